@@ -33,14 +33,16 @@ fn status_bytes(pid: u32, field: &str) -> Result<u64> {
     Ok(kilobytes * 1024)
 }
 
-/// Processor time that a process took so far, with all its threads. The kernel counts it in ticks, usually of
-/// 10 ms.
+/// Processor time that a process took so far, with all its threads.
 ///
 /// # Errors
 /// When there is no such process.
 pub fn cpu_time(pid: u32) -> Result<Duration> {
-    // utime and stime.
-    times(&format!("/proc/{pid}/stat"), 14)
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.try_into()?));
+    Ok(clock
+        .and_then(nix::time::clock_gettime)
+        .with_context(|| format!("the clock of process {pid}"))?
+        .into())
 }
 
 /// Processor time of each thread of a process that runs, by name. Threads of the same name are added up.

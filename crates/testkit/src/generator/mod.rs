@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | `Closed` | when its connection has all replies | the time when it was sent |
 //! | `Open` | when it is due, even while other requests wait | the time when it was *due*: a stall of the server cannot slow the measurement down |
+//! | `Counted` | as `Closed`, until its connection has sent its number of requests | the time when it was sent |
 //! | `Once` | as `Closed`, until each key had its request | the time when it was sent |
 //!
 //! It does not check values, follow redirects or retry anything. The workloads of [`load`](crate::load) do.
@@ -99,6 +100,8 @@ pub enum Pace {
         /// See `Closed`.
         length: Duration,
     },
+    /// As fast as replies come, until each connection has sent this many requests.
+    Counted(usize),
     /// As fast as replies come, until each key of each target had one request. For requests with one key.
     Once,
 }
@@ -189,7 +192,12 @@ pub fn run(plan: &Plan) -> Result<Measured> {
                 Pace::Once => Choice::Once { next: n, step: target.connections },
                 _ => Choice::Random(Random::new(number)),
             };
-            shares[number as usize % plan.threads].push(Line::open(target, choice)?);
+            let left = match plan.pace {
+                Pace::Once => target.keys.len().saturating_sub(n).div_ceil(target.connections),
+                Pace::Counted(requests) => requests,
+                Pace::Closed { .. } | Pace::Open { .. } => usize::MAX,
+            };
+            shares[number as usize % plan.threads].push(Line::open(target, choice, left)?);
             number += 1;
         }
     }
@@ -221,6 +229,7 @@ fn check(plan: &Plan) -> Result<()> {
             ensure!(per_second >= 1 && !length.is_zero(), "some requests for some time");
             ensure!(plan.threads == 1 && plan.depth == 1, "an open loop has one thread and depth 1");
         }
+        Pace::Counted(requests) => ensure!(requests >= 1, "some requests"),
         Pace::Once => ensure!(plan.template.keys() == 1, "a request with one key"),
     }
     Ok(())
@@ -233,6 +242,8 @@ struct Line {
     addr: SocketAddr,
     keys: Arc<[u32]>,
     choice: Choice,
+    /// Number of requests that it may still send.
+    left: usize,
     frames: Frames,
     /// Requests without a reply, in the order in which they were sent.
     owed: VecDeque<Owed>,
@@ -259,7 +270,7 @@ enum Choice {
 }
 
 impl Line {
-    fn open(target: &Target, choice: Choice) -> Result<Line> {
+    fn open(target: &Target, choice: Choice, left: usize) -> Result<Line> {
         let socket = TcpStream::connect_timeout(&target.addr, CONNECT_PATIENCE)
             .with_context(|| format!("connecting to {}", target.addr))?;
         socket.set_nodelay(true)?;
@@ -269,18 +280,11 @@ impl Line {
             addr: target.addr,
             keys: Arc::clone(&target.keys),
             choice,
+            left,
             frames: Frames::default(),
             owed: VecDeque::new(),
             unsent: Vec::new(),
         })
-    }
-
-    /// The number of requests that it may send now, at most `wanted`.
-    fn allowed(&self, wanted: usize) -> usize {
-        match self.choice {
-            Choice::Random(_) => wanted,
-            Choice::Once { next, step } => self.keys.len().saturating_sub(next).div_ceil(step).min(wanted),
-        }
     }
 
     fn next_key(&mut self) -> u32 {
@@ -333,7 +337,7 @@ impl<'a> Worker<'a> {
             Pace::Closed { warm_up, length } | Pace::Open { warm_up, length, .. } => {
                 nanos(warm_up)..nanos(warm_up + length)
             }
-            Pace::Once => 0..u64::MAX,
+            Pace::Counted(_) | Pace::Once => 0..u64::MAX,
         };
         Ok(Worker {
             plan,
@@ -401,7 +405,7 @@ impl<'a> Worker<'a> {
             );
         }
         self.measured.length = match self.plan.pace {
-            Pace::Once => self.began.elapsed(),
+            Pace::Counted(_) | Pace::Once => self.began.elapsed(),
             _ => Duration::from_nanos(self.window.end - self.window.start),
         };
         self.measured.cpu = thread_cpu().saturating_sub(cpu_before);
@@ -432,13 +436,15 @@ impl<'a> Worker<'a> {
     /// Sends requests whose duration counts from `since_ns`.
     fn send(&mut self, at: usize, since_ns: u64, wanted: usize) -> Result<()> {
         let line = &mut self.lines[at];
-        let requests = line.allowed(wanted);
+        let requests = wanted.min(line.left);
+        line.left -= requests;
         if requests == 0 {
             return Ok(());
         }
         let bytes = self.pipeline.fill(requests, || line.next_key());
-        line.owed.push_back(Owed { since_ns, replies: requests as u64 });
-        self.owed += requests as u64;
+        let replies = (requests * self.plan.template.commands()) as u64;
+        line.owed.push_back(Owed { since_ns, replies });
+        self.owed += replies;
         if !line.unsent.is_empty() {
             line.unsent.extend_from_slice(bytes);
             return Ok(());

@@ -1,7 +1,5 @@
 //! Requests as bytes in which only the numbers of the keys change.
 
-use crate::resp::encode;
-
 /// Digits of the number that ends a key, as redis-benchmark writes it.
 const DIGITS: usize = 12;
 /// The number of digits that change: keys have numbers below a million.
@@ -16,38 +14,75 @@ pub enum Arg {
     Text(&'static str),
     /// A key: this prefix and a number of twelve digits.
     Key(&'static str),
+    /// This prefix and the number of the request's first key.
+    Again(&'static str),
+    /// An integer of seven digits. Each number of the request's first key has its own, in another order.
+    Integer,
     /// A value: this many times the letter x.
     Value(usize),
+    /// No argument: the command ends, and another one begins.
+    Then,
 }
 
-/// A request.
+/// The number that the changing digits of an argument get.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Hole {
+    First,
+    Next,
+    Scattered,
+}
+
+/// A permutation of the numbers below [`MOST_KEYS`] in which neighbours lie far apart (Fibonacci hashing).
+fn scattered(number: u32) -> u32 {
+    (u64::from(number) * 618_033 % u64::from(MOST_KEYS)) as u32
+}
+
+/// A request: one command, or several that belong together.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Template {
     bytes: Vec<u8>,
-    /// For each key, the position of the digits that change.
-    holes: Vec<usize>,
+    /// The positions of the digits that change.
+    holes: Vec<(usize, Hole)>,
+    commands: usize,
 }
 
 impl Template {
     /// A request with these arguments.
     pub fn new(args: &[Arg]) -> Template {
-        let argv: Vec<Vec<u8>> = args
-            .iter()
-            .map(|arg| match arg {
-                Arg::Text(text) => text.as_bytes().to_vec(),
-                Arg::Key(prefix) => key(prefix, 0).into_bytes(),
-                Arg::Value(length) => vec![b'x'; *length],
-            })
-            .collect();
-        let mut holes = Vec::new();
-        for (n, arg) in args.iter().enumerate() {
-            if let Arg::Key(_) = arg {
-                // A shorter request has the same bytes up to this argument, except for the number of arguments.
-                let shorter = encode(&argv[..=n]).len() + digits(args.len()) - digits(n + 1);
-                holes.push(shorter - b"\r\n".len() - CHANGING);
+        let mut template = Template { bytes: Vec::new(), holes: Vec::new(), commands: 0 };
+        let mut of_keys = [Hole::First].into_iter().chain(std::iter::repeat(Hole::Next));
+        for command in args.split(|arg| *arg == Arg::Then) {
+            template.commands += 1;
+            template.bytes.extend(format!("*{}\r\n", command.len()).bytes());
+            for arg in command {
+                let (text, hole) = match arg {
+                    Arg::Text(text) => ((*text).to_owned(), None),
+                    Arg::Key(prefix) => (key(prefix, 0), of_keys.next()),
+                    Arg::Again(prefix) => (key(prefix, 0), Some(Hole::First)),
+                    Arg::Integer => (MOST_KEYS.to_string(), Some(Hole::Scattered)),
+                    Arg::Value(length) => ("x".repeat(*length), None),
+                    Arg::Then => unreachable!("the commands are split there"),
+                };
+                template.bytes.extend(format!("${}\r\n{text}", text.len()).bytes());
+                template.holes.extend(hole.map(|hole| (template.bytes.len() - CHANGING, hole)));
+                template.bytes.extend(b"\r\n");
             }
         }
-        Template { bytes: encode(&argv), holes }
+        template
+    }
+
+    /// The request in a line of words: `@text` is a [key](Arg::Key), `=text` has its number [again](Arg::Again), `%` is an
+    /// [integer](Arg::Integer), `#n` a [value](Arg::Value) of n letters, and `;` stands between commands.
+    pub fn parse(line: &'static str) -> Template {
+        let arg = |word: &'static str| match word.split_at_checked(1) {
+            Some(("@", prefix)) => Arg::Key(prefix),
+            Some(("=", prefix)) => Arg::Again(prefix),
+            Some(("%", "")) => Arg::Integer,
+            Some((";", "")) => Arg::Then,
+            Some(("#", bytes)) if let Ok(bytes) = bytes.parse() => Arg::Value(bytes),
+            _ => Arg::Text(word),
+        };
+        Template::new(&line.split(' ').map(arg).collect::<Vec<_>>())
     }
 
     /// `SET key value`.
@@ -62,28 +97,28 @@ impl Template {
 
     /// A request with exactly these bytes, without keys.
     pub fn raw(bytes: &[u8]) -> Template {
-        Template { bytes: bytes.to_vec(), holes: Vec::new() }
+        Template { bytes: bytes.to_vec(), holes: Vec::new(), commands: 1 }
     }
 
-    /// Number of keys.
+    /// Number of keys whose numbers are chosen.
     pub fn keys(&self) -> usize {
-        self.holes.len()
+        let further = self.holes.iter().filter(|(_, hole)| *hole == Hole::Next).count();
+        usize::from(!self.holes.is_empty()) + further
+    }
+
+    /// Number of commands, and so of replies.
+    pub fn commands(&self) -> usize {
+        self.commands
     }
 
     /// The request `depth` times in a row.
     pub fn repeat(&self, depth: usize) -> Pipeline {
-        let starts = (0..depth).map(|n| n * self.bytes.len());
         Pipeline {
             bytes: self.bytes.repeat(depth),
-            holes: starts.flat_map(|start| self.holes.iter().map(move |hole| start + hole)).collect(),
+            holes: self.holes.clone(),
             request_bytes: self.bytes.len(),
-            keys_per_request: self.holes.len(),
         }
     }
-}
-
-fn digits(number: usize) -> usize {
-    number.to_string().len()
 }
 
 /// The key with this number.
@@ -95,18 +130,30 @@ pub fn key(prefix: &str, number: u32) -> String {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pipeline {
     bytes: Vec<u8>,
-    holes: Vec<usize>,
+    /// Those of one request.
+    holes: Vec<(usize, Hole)>,
     request_bytes: usize,
-    keys_per_request: usize,
 }
 
 impl Pipeline {
     /// The first `requests` requests, with the next numbers in their keys.
     pub fn fill(&mut self, requests: usize, mut number: impl FnMut() -> u32) -> &[u8] {
-        for &hole in &self.holes[..requests * self.keys_per_request] {
-            write_digits(&mut self.bytes[hole..hole + CHANGING], number());
+        let bytes = &mut self.bytes[..requests * self.request_bytes];
+        if self.holes.is_empty() {
+            return bytes;
         }
-        &self.bytes[..requests * self.request_bytes]
+        for request in bytes.chunks_exact_mut(self.request_bytes) {
+            let first = number();
+            for &(at, hole) in &self.holes {
+                let number = match hole {
+                    Hole::First => first,
+                    Hole::Next => number(),
+                    Hole::Scattered => scattered(first),
+                };
+                write_digits(&mut request[at..at + CHANGING], number);
+            }
+        }
+        bytes
     }
 }
 
@@ -121,6 +168,16 @@ fn write_digits(place: &mut [u8], mut number: u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resp::encode;
+
+    #[test]
+    fn commands_of_one_request_share_a_number() {
+        let template = Template::parse("ZADD z % @m: ; ZREM z =m: #2");
+        assert_eq!((template.keys(), template.commands()), (1, 2));
+        let member = key("m:", 2);
+        let expected = [encode(&["ZADD", "z", "1236066", &member]), encode(&["ZREM", "z", &member, "xx"])];
+        assert_eq!(template.repeat(1).fill(1, || 2), expected.concat());
+    }
 
     #[test]
     fn numbers_are_written_where_they_belong() {

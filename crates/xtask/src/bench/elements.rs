@@ -3,17 +3,16 @@
 //! Every measurement starts a new server. Otherwise the allocator would reuse freed memory, which the measurement would miss.
 
 use anyhow::{Context, Result};
-use kvorum_testkit::generator::template::MOST_KEYS;
+use kvorum_testkit::Cluster;
+use kvorum_testkit::generator::template::{MOST_KEYS, Template};
 use kvorum_testkit::oracle::Redis;
-use kvorum_testkit::{Cluster, Shape};
 
 use super::Run;
-use super::commands::template;
 use super::figures::{Rounds, Spread};
 use super::memory::settled;
 use super::plot::Bars;
 use super::report::{Report, Table};
-use super::workload::{Subject, disk};
+use super::workload::{Subject, disk, without_snapshots};
 
 /// Arguments of `cargo xtask bench elements`.
 #[derive(Debug, clap::Args)]
@@ -26,7 +25,7 @@ pub(crate) struct Args {
 }
 
 /// The kinds of collections: name, number of elements in each request, and the request.
-const KINDS: [(&str, u32, &str); 14] = [
+const KINDS: [(&str, u32, &str); 17] = [
     ("small hashes of 5 fields", 5, "HSET @h: name #8 city #8 mail #8 age 42 role #8"),
     ("small lists of 5", 5, "RPUSH @l: #8 #8 #8 #8 #8"),
     ("small sets of 5", 5, "SADD @s: alpha beta gamma delta epsilon"),
@@ -35,8 +34,11 @@ const KINDS: [(&str, u32, &str); 14] = [
     ("one large hash", 1, "HSET hash @f: #8"),
     ("one large list", 1, "RPUSH list @e:"),
     ("one large set", 1, "SADD set @m:"),
-    ("one large sorted set", 1, "ZADD zset 1.5 @m:"),
+    ("one large sorted set", 1, "ZADD zset % @m:"),
+    ("one large list of integers", 1, "RPUSH list %"),
+    ("one large set of integers", 1, "SADD set %"),
     ("one large stream", 1, "XADD stream * field @v:"),
+    ("one large hash, 100 bytes", 1, "HSET hash @f: #100"),
     (
         "one large list, 100 bytes",
         1,
@@ -50,9 +52,9 @@ const KINDS: [(&str, u32, &str); 14] = [
     (
         "one large sorted set, 100 bytes",
         1,
-        "ZADD zset 1.5 @mmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmm",
+        "ZADD zset % @mmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmm",
     ),
-    ("fields with deadlines", 1, "HSETEX hash EXAT 33177117420 FIELDS 1 @f: #8"),
+    ("fields with deadlines", 1, "HSETEX hash EX % FIELDS 1 @f: #8"),
 ];
 
 /// Runs the measurements and prints the result.
@@ -64,9 +66,6 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let has_valkey = std::env::var_os("KVORUM_VALKEY").is_some();
     let names: &[&str] = if has_valkey { &["Redis", "Kvorum", "Valkey"] } else { &["Redis", "Kvorum"] };
     let kinds: Vec<_> = KINDS.iter().filter(|(kind, ..)| kind.contains(&args.only)).collect();
-    // A snapshot would copy what changes meanwhile.
-    let settings = vec![format!("snapshot-log-bytes = {}", 1u64 << 40)];
-    let shape = Shape { settings, ..Shape::standalone(1, "none") };
     let mut bytes = Rounds::new(kinds.len(), names.len());
     for round in 1..=args.run.rounds {
         for (row, (kind, each, line)) in kinds.iter().enumerate() {
@@ -77,7 +76,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
                 }
                 let grown = match *name {
                     "Kvorum" => {
-                        let server = Cluster::start_program(&program, shape.clone()).await?;
+                        let server = Cluster::start_program(&program, without_snapshots()).await?;
                         let pid = server.pid(1).context("server 1 runs")?;
                         growth(&Subject::ours(name, &server)?, pid, line).await?
                     }
@@ -136,9 +135,9 @@ const WARM_UP: u32 = 500_000;
 
 async fn growth(subject: &Subject, pid: u32, line: &'static str) -> Result<f64> {
     // Buffers, the last entries of the log and the first huge pages take some megabytes, whatever is stored.
-    subject.fill(template("SET @warm: #8"), "", WARM_UP).await?;
+    subject.fill(Template::parse("SET @warm: #8"), "", WARM_UP).await?;
     let before = settled(pid).await?;
-    subject.fill(template(line), "", MOST_KEYS).await?;
+    subject.fill(Template::parse(line), "", MOST_KEYS).await?;
     let after = settled(pid).await?;
     Ok((after - before) / f64::from(MOST_KEYS))
 }

@@ -15,7 +15,7 @@ use super::Run;
 use super::figures::Spread;
 
 /// The conditions of a measurement.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Conditions {
     commit: String,
     redis: String,

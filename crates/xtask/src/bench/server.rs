@@ -2,12 +2,13 @@
 //! without persistence.
 
 use anyhow::Result;
+use kvorum_testkit::Shape;
 use kvorum_testkit::generator::template::{Arg, Template};
 
 use super::figures::{Rounds, Spread, geometric_mean, thousands};
 use super::plot::Bars;
 use super::report::{Report, Table};
-use super::workload::{CONNECTIONS, DEPTHS, KEYS, Load, Pair, VALUES, Values, closed, disk};
+use super::workload::{CONNECTIONS, DEPTHS, KEYS, Load, Pair, VALUES, Values, calibrate, closed, disk};
 use super::{Run, check_seconds};
 
 /// Number of keys in one MSET, as in redis-benchmark.
@@ -57,7 +58,9 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let (program, mut conditions) = args.run.begin()?;
     conditions.measure_disk(&disk()?)?;
 
-    let Pair { subjects, generator, servers: _servers } = Pair::start(&program).await?;
+    let Pair { subjects, servers } = Pair::start(&program, Shape::standalone(1, "none")).await?;
+    let generator = calibrate(&servers.0).await?;
+    eprintln!("{generator}");
     for subject in &subjects {
         for values in VALUES {
             subject.load(values, KEYS).await?;

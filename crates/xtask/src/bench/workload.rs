@@ -12,6 +12,7 @@ use kvorum_testkit::generator::template::Template;
 use kvorum_testkit::generator::{self, Measured, Pace, Plan, Target, single, spread};
 use kvorum_testkit::oracle::Redis;
 use kvorum_testkit::process::{children_cpu_time, cpu_time};
+use kvorum_testkit::resp::words;
 use kvorum_testkit::{Cluster, Connection, Shape, binary};
 
 /// Number of keys of each size that are loaded before the measurement.
@@ -43,7 +44,7 @@ pub(super) const VALUES: [Values; 2] =
 pub(super) struct Subject {
     pub(super) name: String,
     /// The address of one of its servers.
-    addr: SocketAddr,
+    pub(super) addr: SocketAddr,
     /// Whether it is a cluster with slots.
     cluster: bool,
     /// The process ids of its servers.
@@ -59,12 +60,14 @@ pub(super) struct Load {
     /// Number of threads of the generator.
     pub(super) threads: usize,
     pub(super) pace: Pace,
+    /// Keys have numbers below this.
+    pub(super) keys: u32,
 }
 
 impl Load {
     /// A load with the usual number of connections and one thread.
     pub(super) fn new(depth: usize, pace: Pace) -> Load {
-        Load { depth, connections: CONNECTIONS, threads: 1, pace }
+        Load { depth, connections: CONNECTIONS, threads: 1, pace, keys: KEYS }
     }
 }
 
@@ -96,6 +99,11 @@ impl Subject {
         Ok(Subject { name: name.to_owned(), addr: cluster.addr(1, 0).parse()?, cluster: !standalone, pids })
     }
 
+    /// Sends all requests to the first address, whatever their keys are.
+    pub(super) fn first_shard(self) -> Subject {
+        Subject { cluster: false, ..self }
+    }
+
     /// The current leaders, with the keys among `0..count` that belong to each.
     async fn targets(&self, prefix: &str, count: u32, connections: usize) -> Result<Vec<Target>> {
         if !self.cluster {
@@ -109,8 +117,18 @@ impl Subject {
     /// Sends requests with keys of this prefix and measures them.
     pub(super) async fn measure(&self, template: &Template, prefix: &str, load: Load) -> Result<Outcome> {
         tokio::time::sleep(REST).await;
-        let Load { depth, connections, threads, pace } = load;
-        let mut targets = self.targets(prefix, KEYS, connections).await?;
+        self.measure_at_once(template, prefix, load).await
+    }
+
+    /// Like [`measure`](Self::measure), without a pause before.
+    pub(super) async fn measure_at_once(
+        &self,
+        template: &Template,
+        prefix: &str,
+        load: Load,
+    ) -> Result<Outcome> {
+        let Load { depth, connections, threads, pace, keys } = load;
+        let mut targets = self.targets(prefix, keys, connections).await?;
         // With fewer connections than leaders, the other leaders get no requests.
         targets.truncate(connections);
         let plan = Plan { template: template.clone(), depth, targets, threads, pace };
@@ -148,21 +166,39 @@ impl Subject {
 /// One redis-server without persistence, and one server of ours without durability.
 pub(super) struct Pair {
     pub(super) subjects: [Subject; 2],
-    /// The speed of the generator, for the report.
-    pub(super) generator: String,
     /// They stop when this is dropped.
     pub(super) servers: (Redis, Cluster),
 }
 
 impl Pair {
-    pub(super) async fn start(program: &Path) -> Result<Pair> {
+    pub(super) async fn start(program: &Path, shape: Shape) -> Result<Pair> {
         let redis = Redis::start(&[])?;
-        let ours = Cluster::start_program(program, Shape::standalone(1, "none")).await?;
-        let subjects = [Subject::redis("Redis", &redis)?, Subject::ours("Kvorum", &ours)?];
-        let generator = calibrate(&redis).await?;
-        eprintln!("{generator}");
-        Ok(Pair { subjects, generator, servers: (redis, ours) })
+        let ours = Cluster::start_program(program, shape).await?;
+        let subjects = [Subject::redis("Redis", &redis)?, Subject::ours("Kvorum", &ours)?.first_shard()];
+        Ok(Pair { subjects, servers: (redis, ours) })
     }
+
+    /// Sends the request in a [line](Template::parse) to both servers, for each number in `0..count`.
+    pub(super) async fn fill(&self, line: &'static str, count: u32) -> Result<()> {
+        for subject in &self.subjects {
+            subject.fill(Template::parse(line), "", count).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends one command to both servers.
+    pub(super) async fn call(&self, line: &str) -> Result<()> {
+        for subject in &self.subjects {
+            let reply = Connection::open(&subject.addr.to_string()).await?.call(&words(line)).await?;
+            ensure!(reply.error().is_none(), "{line}: {} answered {reply:?}", subject.name);
+        }
+        Ok(())
+    }
+}
+
+/// One server without durability that takes no snapshots. A snapshot would add its time and memory to whatever is measured at that moment.
+pub(super) fn without_snapshots() -> Shape {
+    Shape { settings: vec![format!("snapshot-log-bytes = {}", 1u64 << 40)], ..Shape::standalone(1, "none") }
 }
 
 /// Runs the generator on a blocking thread, so that the task still notices an interrupt.
