@@ -266,7 +266,9 @@ impl Database {
         let (old, old_due, deadline_ms) = (Totals::of(key, &before), before.next_due(), before.deadline_ms);
         let (form, size, new_due);
         if before.is_packed() {
-            let mut data = Data::Flat(before.content.flat().to_vec());
+            // With room, so that most changes need no second allocation.
+            let mut data = Data::Flat(Vec::with_capacity(MAX_PACKED));
+            data.flat_mut().extend_from_slice(before.content.flat());
             form = edit(form_before, &mut data)?;
             size = data.content().size();
             if form.is_collection() && data.is_empty() {
@@ -276,11 +278,11 @@ impl Database {
             new_due = earliest(deadline_ms, value.content());
             entry.replace(NewRecord { value, form, sequence, deadline_ms, now_ms });
         } else {
-            let may_expire = before.form == Form::ExpiringHash;
-            (form, size) =
-                entry.edit_big(Timing { sequence, deadline_ms }, |data| edit(form_before, data))?;
-            let expires = may_expire || form == Form::ExpiringHash;
-            new_due = if expires { entry.record().next_due() } else { old_due };
+            let mut due = old_due;
+            (form, size) = entry.edit_big(Timing { sequence, deadline_ms }, |data| {
+                edit(form_before, data).inspect(|_| due = earliest(deadline_ms, data.content()))
+            })?;
+            new_due = due;
         }
         // The page counts keys only, and their number stays.
         let new = Totals::of_parts(key, size, deadline_ms);

@@ -162,7 +162,7 @@ impl Keyspace {
                 let after = database.edit(&key, at, (sequence, now_ms), |_, data| {
                     names = hash::remove_due(data, now_ms, limit - removed);
                     is_empty = data.is_empty();
-                    Some(Form::ExpiringHash)
+                    Some(Form::Hash)
                 });
                 if is_empty {
                     database.remove(&key, at, sequence);

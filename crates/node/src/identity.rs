@@ -15,10 +15,10 @@ const FILE: &str = "identity.json";
 const COPY: &str = "owner";
 
 /// Format of `identity.json`. A number never changes its meaning; a new format gets a new number.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 
 /// Formats of the versions before 0.2.
-const TOO_OLD: std::ops::Range<u32> = 1..3;
+const TOO_OLD: std::ops::Range<u32> = 1..4;
 
 /// The content of `identity.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -236,10 +236,13 @@ mod tests {
             assert_eq!(load(dir.path(), &wal).unwrap(), identity);
             let text = String::from_utf8(read(&StdDisk, &dir.path().join(FILE)).unwrap()).unwrap();
             assert_eq!(text.contains("joined"), joined);
-            for (format, why) in
-                [(1, "before version 0.2"), (2, "before version 0.2"), (4, "format 4 is not 3")]
-            {
-                let other = text.replace("\"format\": 3", &format!("\"format\": {format}"));
+            for (format, why) in [
+                (1, "before version 0.2"),
+                (2, "before version 0.2"),
+                (3, "before version 0.2"),
+                (5, "format 5 is not 4"),
+            ] {
+                let other = text.replace("\"format\": 4", &format!("\"format\": {format}"));
                 for file in [dir.path().join(FILE), wal.join(COPY)] {
                     write_durably(&StdDisk, &file, other.as_bytes()).unwrap();
                 }

@@ -308,12 +308,12 @@ fn lindex(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 
 fn lset(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let key = writer.key(args[1]);
-    let len = of_record(writer.get(key))?.ok_or(Error::NO_SUCH_KEY)?.len();
-    let index = position(number::integer(args[2])?, len).ok_or(Error::new("ERR index out of range"))?;
-    writer.change(key, "lset", &[&index.to_le_bytes(), args[3]], |data, _| {
+    writer.try_change(key, "lset", &args[2..], |form, data, _| {
+        let len = of_data(form, data)?.ok_or(Error::NO_SUCH_KEY)?.len();
+        let index = position(number::integer(args[2])?, len).ok_or(Error::new("ERR index out of range"))?;
         list::replace(data, index, args[3]);
-        Form::List
-    });
+        Ok(form)
+    })?;
     out.ok();
     Ok(())
 }
@@ -330,14 +330,11 @@ fn lrange(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 fn ltrim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let ends = (number::integer(args[2])?, number::integer(args[3])?);
     let key = writer.key(args[1]);
-    if let Some(elements) = of_record(writer.get(key))? {
-        let kept = number::range(ends, elements.len());
-        let detail = [kept.start.to_le_bytes(), kept.end.to_le_bytes()].concat();
-        writer.change(key, "ltrim", &[&detail], |data, _| {
-            list::keep(data, kept);
-            Form::List
-        });
-    }
+    writer.try_change(key, "ltrim", &args[2..], |form, data, _| {
+        let Some(elements) = of_data(form, data)? else { return Ok(None) };
+        list::keep(data, number::range(ends, elements.len()));
+        Ok(form)
+    })?;
     out.ok();
     Ok(())
 }

@@ -17,22 +17,7 @@ pub(super) fn int(bytes: &[u8]) -> Result<i32, Error> {
 
 /// Calls `f` with the decimal digits of the number.
 pub(super) fn with_decimal<T>(value: i64, f: impl FnOnce(&[u8]) -> T) -> T {
-    let mut buffer = [0u8; 20];
-    let mut at = buffer.len();
-    let mut rest = value.unsigned_abs();
-    loop {
-        at -= 1;
-        buffer[at] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
-    if value < 0 {
-        at -= 1;
-        buffer[at] = b'-';
-    }
-    f(&buffer[at..])
+    f(itoa::Buffer::new().format(value).as_bytes())
 }
 
 /// Parses a number that is at least this; every other text gets this error.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 const OUT_OF_RANGE: Error = Error::new("ERR value is out of range");
 
 /// Most bytes of a reply in which elements may repeat.
-const REPEATED_BYTES: u64 = 512 << 20;
+const REPEATED_BYTES: usize = 512 << 20;
 
 /// Accounted bytes of an element in a reply, beside its content.
 const ELEMENT_BYTES: usize = 32;
@@ -35,30 +35,40 @@ pub(super) fn options(count: &[u8], options: Args<'_>, option: &str) -> Result<(
     Ok((count, is_on))
 }
 
-/// The ranks of `count` elements of `len`, each at most once; with a negative count, elements may repeat. `longest` is the length of the longest
-/// element, which limits the size of a reply with repeated ones.
-pub(super) fn ranks(
+/// `count` elements of `len`, each at most once; with a negative count, elements may repeat. `at` finds an element by its rank. The `bytes` of
+/// the elements limit a reply with repeated ones.
+pub(super) fn elements<T>(
     reader: &Reader<'_>,
-    len: usize,
-    count: i64,
-    longest: impl FnOnce() -> Option<usize>,
-) -> Result<Vec<usize>, Error> {
+    (len, count): (usize, i64),
+    at: impl Fn(usize) -> Option<T>,
+    bytes: impl Fn(&T) -> usize,
+) -> Result<Vec<T>, Error> {
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if len == 0 || count >= 0 {
-        return Ok(distinct(len, wanted, |below| draw(reader, below)));
+        return Ok(distinct(len, wanted, |below| draw(reader, below)).into_iter().filter_map(at).collect());
     }
-    let longest = longest().unwrap_or(0) + ELEMENT_BYTES;
-    if (wanted as u64).saturating_mul(longest as u64) > REPEATED_BYTES {
-        return Err(OUT_OF_RANGE);
-    }
-    Ok((0..wanted).map(|_| draw(reader, len)).collect())
+    let mut room = REPEATED_BYTES.checked_sub(wanted.saturating_mul(ELEMENT_BYTES)).ok_or(OUT_OF_RANGE)?;
+    let counted = |element: T| {
+        room = room.checked_sub(bytes(&element)).ok_or(OUT_OF_RANGE)?;
+        Ok(element)
+    };
+    (0..wanted).filter_map(|_| at(draw(reader, len))).map(counted).collect()
 }
 
 /// `wanted` different numbers below `len`; all of them in order when there are no more. These are the first steps of a shuffle (Knuth, The Art of
-/// Computer Programming, volume 2, 3.4.2, algorithm P) that keeps only the places which are not in order.
+/// Computer Programming, volume 2, 3.4.2, algorithm P). For few numbers it keeps only the places which are not in order.
 pub(super) fn distinct(len: usize, wanted: usize, mut draw: impl FnMut(usize) -> usize) -> Vec<usize> {
     if wanted >= len {
         return (0..len).collect();
+    }
+    if wanted == 1 {
+        return vec![draw(len)];
+    }
+    if wanted > len / 32 {
+        let mut all: Vec<usize> = (0..len).collect();
+        (0..wanted).for_each(|place| all.swap(place, place + draw(len - place)));
+        all.truncate(wanted);
+        return all;
     }
     let mut moved = BTreeMap::new();
     (0..wanted)
@@ -87,5 +97,16 @@ mod tests {
         }
         assert!(seen.iter().all(|times| (2_250..2_750).contains(times)), "{seen:?}");
         assert_eq!(distinct(3, 9, |_| 0), [0, 1, 2]);
+    }
+
+    #[test]
+    fn few_numbers_are_the_first_of_many() {
+        let chosen = |wanted| {
+            let mut random = SplitMix64::new(5);
+            distinct(100_000, wanted, |below| (random.draw() % below as u64) as usize)
+        };
+        for few in [1, 3_000] {
+            assert_eq!(chosen(few), chosen(50_000)[..few]);
+        }
     }
 }

@@ -10,7 +10,6 @@ use crate::{
     database::Key,
     value::{Data, Form, Member, Members, ValueRef, set},
 };
-use std::collections::BTreeSet;
 
 pub(super) static COMMANDS: &[Command] = &[
     write("sadd", -3, sadd)
@@ -132,14 +131,9 @@ fn add(writer: &mut Writer<'_>, key: Key<'_>, members: &[&[u8]]) -> Result<usize
 }
 
 /// Removes members. Returns how many there were.
-fn remove(
-    writer: &mut Writer<'_>,
-    key: Key<'_>,
-    event: &'static str,
-    members: &[&[u8]],
-) -> Result<usize, Error> {
+fn remove(writer: &mut Writer<'_>, key: Key<'_>, members: &[&[u8]]) -> Result<usize, Error> {
     let mut removed = 0;
-    writer.try_change(key, event, members, |form, data, _| {
+    writer.try_change(key, "srem", members, |form, data, _| {
         let (_, form) = of_data(form, data)?;
         removed = set::remove(data, members.iter().copied(), form);
         Ok((removed > 0).then_some(form))
@@ -155,7 +149,7 @@ fn sadd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
 
 fn srem(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let key = writer.key(args[1]);
-    out.count(remove(writer, key, "srem", &args[2..])?);
+    out.count(remove(writer, key, &args[2..])?);
     Ok(())
 }
 
@@ -190,45 +184,31 @@ fn spop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
         _ => return Err(Error::SYNTAX),
     };
     let key = writer.key(args[1]);
-    let mut draws = writer.random();
-    let mut draw = |below: usize| (draws.draw() % below.max(1) as u64) as usize;
-    let record = writer.get(key);
-    let form = record.map_or(Form::IntegerSet, |record| record.form);
-    let Some(members) = of_record(record)? else {
-        if count.is_some() {
-            out.set(0)
-        } else {
-            out.null()
+    let (mut draws, wanted) = (writer.random(), count.unwrap_or(1));
+    let detail = [wanted as u64, writer.seed()].map(u64::to_le_bytes);
+    writer.try_change(key, "spop", &[detail.as_flattened()], |form, data, rules| {
+        let (members, form) = of_data(form, data)?;
+        let len = members.len();
+        let mut ranks = random::distinct(len, wanted, |below| (draws.draw() % below as u64) as usize);
+        match count {
+            Some(_) => out.set(ranks.len()),
+            None if len == 0 => out.null(),
+            None => {}
         }
-        return Ok(());
-    };
-    let len = members.len();
-    let ranks = random::distinct(len, count.unwrap_or(1), &mut draw);
-    let popped: Vec<Vec<u8>> =
-        ranks.into_iter().filter_map(|rank| members.at(rank)).map(|member| member.to_vec()).collect();
-    if count.is_some() {
-        out.set(popped.len());
-    }
-    popped.iter().for_each(|member| out.bulk(member));
-    if popped.is_empty() {
-        return Ok(());
-    }
-    let texts: Vec<&[u8]> = popped.iter().map(Vec::as_slice).collect();
-    // Redis makes a new set of the members that are left if they are few.
-    let is_new = count.is_some() && 5 * (len - popped.len()) <= popped.len();
-    writer.change(key, "spop", &texts, |data, rules| {
-        if is_new {
-            let gone: BTreeSet<&[u8]> = texts.iter().copied().collect();
-            let members: Vec<Member<'_>> = Members::of(form, data.content()).iter().collect();
-            let left = members.iter().map(|member| &**member).filter(|member| !gone.contains(member));
-            let (form, left) = set::build(left, rules);
-            drop(members);
-            *data = left;
-            return form;
+        ranks.iter().filter_map(|rank| members.at(*rank)).for_each(|member| out.bulk(&member));
+        if ranks.is_empty() {
+            return Ok(None);
         }
-        set::remove(data, texts.iter().copied(), form);
-        form
-    });
+        ranks.sort_unstable();
+        set::remove_ranks(data, &ranks, form);
+        if count.is_none() || 5 * (len - ranks.len()) > ranks.len() {
+            return Ok(Some(form));
+        }
+        // Redis makes a new set of the members that are left if they are few.
+        let (form, left) = set::build(&Members::of(form, data.content()).iter().collect::<Vec<_>>(), rules);
+        *data = left;
+        Ok(Some(form))
+    })?;
     Ok(())
 }
 
@@ -244,10 +224,10 @@ fn srandmember(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
         _ => return Err(Error::SYNTAX),
     };
     let members = read_set(reader, args[1])?;
-    let longest = || members.iter().map(|member| member.len()).max();
-    let ranks = random::ranks(reader, members.len(), count, longest)?;
-    out.array(ranks.len());
-    ranks.into_iter().filter_map(|rank| members.at(rank)).for_each(|member| out.bulk(&member));
+    let chosen =
+        random::elements(reader, (members.len(), count), |rank| members.at(rank), |member| member.len())?;
+    out.array(chosen.len());
+    chosen.iter().for_each(|member| out.bulk(member));
     Ok(())
 }
 
@@ -262,7 +242,7 @@ fn smove(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
         }
     };
     if there && args[1] != args[2] {
-        remove(writer, source, "srem", &[member])?;
+        remove(writer, source, &[member])?;
         add(writer, destination, &[member])?;
     }
     out.int(i64::from(there));
@@ -277,27 +257,44 @@ enum Operation {
     Difference,
 }
 
-/// The combination of several sets, at most `limit` members. The order is that of the first set or, for an intersection, of the smallest one.
+/// The combination of several sets; an intersection ends at `limit` members. The order is that of the first set or, for an intersection, of the smallest one.
 fn combine<'a>(
     reader: &'a Reader<'_>,
     keys: Args<'_>,
     operation: Operation,
     limit: usize,
 ) -> Result<Vec<Member<'a>>, Error> {
-    let sets = keys.iter().map(|key| read_set(reader, key)).collect::<Result<Vec<_>, _>>()?;
+    let mut sets = keys.iter().map(|key| read_set(reader, key)).collect::<Result<Vec<_>, _>>()?;
+    if let Operation::Intersection = operation {
+        sets.sort_by_key(|set| set.len());
+    }
     let Some((first, others)) = sets.split_first() else { return Ok(Vec::new()) };
+    let rules = &reader.keyspace().rules;
     Ok(match operation {
         Operation::Union => {
-            let mut seen = BTreeSet::new();
-            let all = sets.iter().flat_map(|set| set.iter());
-            all.filter(|member| seen.insert(member.to_vec())).take(limit).collect()
+            let mut all = Vec::with_capacity(sets.iter().map(|set| set.len()).max().unwrap_or(0));
+            // Many sets with the same members need no more memory than a few.
+            let mut different = first.len();
+            for (n, set) in sets.iter().enumerate() {
+                all.extend(set.iter());
+                if all.len() > 4 * different || n == others.len() {
+                    set::deduplicate(&mut all, rules);
+                    different = all.len();
+                }
+            }
+            all
         }
         Operation::Intersection => {
-            let smallest = sets.iter().min_by_key(|set| set.len()).unwrap_or(first);
-            smallest.iter().filter(|member| sets.iter().all(|set| set.contains(member))).take(limit).collect()
+            first.iter().filter(|member| others.iter().all(|set| set.contains(member))).take(limit).collect()
         }
         Operation::Difference => {
-            first.iter().filter(|member| !others.iter().any(|set| set.contains(member))).take(limit).collect()
+            let (lens, all) = (others.iter().map(|set| set.len()), others.iter().flat_map(|set| set.iter()));
+            match set::merged(first.len(), lens, all, rules) {
+                Some(others) => first.iter().filter(|member| others.get(member).is_none()).collect(),
+                None => {
+                    first.iter().filter(|member| !others.iter().any(|set| set.contains(member))).collect()
+                }
+            }
         }
     })
 }
@@ -313,7 +310,7 @@ fn store(writer: &mut Writer<'_>, args: Args<'_>, operation: Operation, out: &mu
     let (len, form, data): (usize, Form, Data) = {
         let reader = writer.reader();
         let members = combine(&reader, &args[2..], operation, usize::MAX)?;
-        let (form, data) = set::build(members.iter().map(|member| &**member), writer.rules());
+        let (form, data) = set::build(&members, writer.rules());
         (members.len(), form, data)
     };
     let key = writer.key(args[1]);

@@ -37,6 +37,10 @@ pub(super) fn packed(score: f64) -> Vec<u8> {
 /// Parses a float that takes the whole text: decimal, hexadecimal, or an infinity. `None` also for numbers that are too large, or too small to
 /// differ from zero.
 pub(crate) fn parse(text: &[u8]) -> Option<f64> {
+    // Most scores are integers. The conversion rounds as `strtod` does.
+    if let Some(integer) = super::integer(text) {
+        return Some(integer as f64);
+    }
     if text.is_empty() || text[0].is_ascii_whitespace() {
         return None;
     }

@@ -1,6 +1,7 @@
 //! Texts in one run of bytes, each after its length (unsigned LEB128): the form of small collections.
 
 use crate::argv::{put_varint, take_varint};
+use std::ops::Range;
 
 /// The texts of a run that [`push`] has written.
 pub(super) fn texts(run: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
@@ -30,23 +31,65 @@ pub(super) fn size(text: &[u8]) -> usize {
 
 /// Replaces the bytes between two offsets by these texts.
 pub(super) fn splice(run: &mut Vec<u8>, from: usize, to: usize, texts: &[&[u8]]) {
-    let new: usize = texts.iter().map(|text| size(text)).sum();
-    let (old_end, len) = (to, run.len());
-    if new > to - from {
-        run.resize(len + new - (to - from), 0);
+    let (end, len) = (from + texts.iter().map(|text| size(text)).sum::<usize>(), run.len());
+    if end != to {
+        run.resize(len.max(end + len - to), 0);
+        run.copy_within(to..len, end);
+        run.truncate(end + len - to);
     }
-    run.copy_within(old_end..len, from + new);
-    run.truncate(len + new - (to - from));
-    let mut place = &mut run[from..from + new];
+    let mut at = from;
     for text in texts {
-        let mut head = Vec::with_capacity(4);
-        put_varint(&mut head, text.len() as u64);
-        let (head_to, rest) = std::mem::take(&mut place).split_at_mut(head.len());
-        head_to.copy_from_slice(&head);
-        let (text_to, rest) = rest.split_at_mut(text.len());
-        text_to.copy_from_slice(text);
-        place = rest;
+        let text_at = at + size(text) - text.len();
+        for (n, byte) in run[at..text_at].iter_mut().enumerate() {
+            *byte = (text.len() >> (7 * n)) as u8 | 0x80;
+        }
+        run[text_at - 1] &= 0x7f;
+        at = text_at + text.len();
+        run[text_at..at].copy_from_slice(text);
     }
+}
+
+/// Removes the texts with these indexes, which exist and ascend.
+pub(super) fn remove(run: &mut Vec<u8>, indexes: &[usize]) {
+    let (mut at, mut next) = (0, 0);
+    for &index in indexes {
+        let place = place(&run[at..], index - next);
+        run.drain(at + place.start..at + place.end);
+        (at, next) = (at + place.start, index + 1);
+    }
+}
+
+/// In a run of names and values in turn: the bytes of the pair with this name, and its value.
+#[inline]
+pub(super) fn find_pair<'a>(run: &'a [u8], name: &[u8]) -> Option<(Range<usize>, &'a [u8])> {
+    let mut rest = run;
+    loop {
+        let start = run.len() - rest.len();
+        let (other, value) = (take(&mut rest)?, take(&mut rest)?);
+        if is_same(other, name) {
+            return Some((start..run.len() - rest.len(), value));
+        }
+    }
+}
+
+/// Removes the [pair](find_pair) with this name. Returns whether there was one.
+pub(super) fn remove_pair(run: &mut Vec<u8>, name: &[u8]) -> bool {
+    find_pair(run, name).map(|(place, _)| place).map(|place| run.drain(place)).is_some()
+}
+
+/// Whether two texts are equal. Most names differ in their last byte, which saves the call that compares all.
+#[inline]
+pub(super) fn is_same(a: &[u8], b: &[u8]) -> bool {
+    a.last() == b.last() && a == b
+}
+
+/// The bytes of the text with this index; none at the end.
+pub(super) fn place(run: &[u8], index: usize) -> Range<usize> {
+    let mut rest = run;
+    (0..index).for_each(|_| _ = take(&mut rest));
+    let start = run.len() - rest.len();
+    take(&mut rest);
+    start..run.len() - rest.len()
 }
 
 #[cfg(test)]

@@ -1,13 +1,11 @@
 //! Hashes: fields with values.
 //!
-//! A small hash is a run of texts, a field and its value in turn, in the order in which the fields were added. A large one is a [`Map`]. A hash
-//! with a field that has a deadline is an [`ExpiringHash`].
+//! A small hash is a run of texts, a field and its value in turn, in the order in which the fields were added. Any other one is a
+//! [`LargeHash`], and so is a hash with a field that has a deadline.
 
 use super::{
-    Content, Data, ExpiringHash, Form, Large, Rules,
-    expiring::{Field, Moment},
-    flat,
-    map::Map,
+    Content, Data, Form, Large, LargeHash, Rules, flat,
+    large_hash::{Field, Moment},
 };
 
 /// The fields of a hash and their values.
@@ -17,9 +15,8 @@ pub struct Fields<'a>(Kind<'a>);
 #[derive(Clone, Copy, Debug)]
 enum Kind<'a> {
     Small(&'a [u8]),
-    Large(&'a Map),
     /// At this time.
-    Expiring(&'a ExpiringHash, Moment<'a>),
+    Large(&'a LargeHash, Moment<'a>),
 }
 
 impl Default for Fields<'_> {
@@ -31,8 +28,7 @@ impl Default for Fields<'_> {
 impl<'a> Fields<'a> {
     pub(super) fn of(content: Content<'a>) -> Fields<'a> {
         Fields(match content {
-            Content::Large(Large::Hash(map)) => Kind::Large(map),
-            Content::Large(Large::ExpiringHash(hash)) => Kind::Expiring(hash, Moment::default()),
+            Content::Large(Large::Hash(hash)) => Kind::Large(hash, Moment::default()),
             other => Kind::Small(other.flat()),
         })
     }
@@ -42,18 +38,18 @@ impl<'a> Fields<'a> {
     where
         'a: 'b,
     {
-        if let Kind::Expiring(hash, _) = self.0 { Fields(Kind::Expiring(hash, at)) } else { self }
+        if let Kind::Large(hash, _) = self.0 { Fields(Kind::Large(hash, at)) } else { self }
     }
 
     /// Whether the deadlines of all fields have passed.
     pub(super) fn is_gone(self) -> bool {
-        matches!(self.0, Kind::Expiring(hash, at) if hash.is_gone(at))
+        matches!(self.0, Kind::Large(hash, at) if hash.is_gone(at))
     }
 
     /// The deadline of a field; `None` when there is no such field.
     pub(crate) fn deadline_of(self, field: &[u8]) -> Option<Option<u64>> {
         match self.0 {
-            Kind::Expiring(hash, at) => {
+            Kind::Large(hash, at) => {
                 hash.get(field).filter(|field| field.lives(at)).map(|field| field.deadline_ms)
             }
             _ => self.get(field).map(|_| None),
@@ -63,7 +59,7 @@ impl<'a> Fields<'a> {
     /// All fields with their deadlines; `None` when none has one.
     pub(super) fn with_deadlines(self) -> Option<impl Iterator<Item = (&'a [u8], Field<'a>)>> {
         match self.0 {
-            Kind::Expiring(hash, at) if hash.expiring() > hash.passed(at) => {
+            Kind::Large(hash, at) if hash.expiring() > hash.passed(at) => {
                 Some(hash.iter().filter(move |(_, field)| field.lives(at)))
             }
             _ => None,
@@ -73,7 +69,7 @@ impl<'a> Fields<'a> {
     /// Calls `visit` with each field, and with its value as it is stored.
     pub(super) fn visit(self, visit: &mut dyn FnMut(&[u8])) {
         match self.0 {
-            Kind::Expiring(hash, _) => hash.visit(visit),
+            Kind::Large(hash, _) => hash.visit(visit),
             _ => self.iter().for_each(|(field, value)| {
                 visit(field);
                 visit(value);
@@ -85,8 +81,7 @@ impl<'a> Fields<'a> {
     pub fn len(self) -> usize {
         match self.0 {
             Kind::Small(run) => flat::texts(run).count() / 2,
-            Kind::Large(map) => map.len(),
-            Kind::Expiring(hash, at) => hash.len() - hash.passed(at),
+            Kind::Large(hash, at) => hash.len() - hash.passed(at),
         }
     }
 
@@ -98,11 +93,8 @@ impl<'a> Fields<'a> {
     /// The value of a field.
     pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
         match self.0 {
-            Kind::Small(run) => find(run, field).map(|place| place.value),
-            Kind::Large(map) => map.get(field),
-            Kind::Expiring(hash, at) => {
-                hash.get(field).filter(|field| field.lives(at)).map(|field| field.value)
-            }
+            Kind::Small(run) => flat::find_pair(run, field).map(|(_, value)| value),
+            Kind::Large(hash, at) => hash.get(field).filter(|field| field.lives(at)).map(|field| field.value),
         }
     }
 
@@ -113,22 +105,19 @@ impl<'a> Fields<'a> {
                 let mut texts = flat::texts(run);
                 Box::new(std::iter::from_fn(move || Some((texts.next()?, texts.next()?))))
             }
-            Kind::Large(map) => Box::new(map.iter()),
-            Kind::Expiring(hash, at) => {
+            Kind::Large(hash, at) => {
                 let fields = hash.iter().filter(move |(_, field)| field.lives(at));
                 Box::new(fields.map(|(name, field)| (name, field.value)))
             }
         }
     }
 
-    /// The field with this rank, and its value.
-    pub(crate) fn at(self, rank: usize) -> Option<(&'a [u8], &'a [u8])> {
-        match self.0 {
-            Kind::Large(map) => map.at(rank),
-            Kind::Expiring(hash, at) if hash.passed(at) == 0 => {
-                hash.at(rank).map(|(name, field)| (name, field.value))
-            }
-            Kind::Small(_) | Kind::Expiring(..) => self.iter().nth(rank),
+    /// Finds fields and their values by their rank.
+    pub(crate) fn by_rank(self) -> impl Fn(usize) -> Option<(&'a [u8], &'a [u8])> {
+        let large = if let Kind::Large(hash, at) = self.0 { Some(hash.by_rank(at)) } else { None };
+        move |rank| match &large {
+            Some(find) => find(rank).map(|(name, field)| (name, field.value)),
+            None => self.iter().nth(rank),
         }
     }
 
@@ -139,40 +128,13 @@ impl<'a> Fields<'a> {
                 self.iter().for_each(|(field, value)| visit(field, value));
                 0
             }
-            Kind::Large(map) => map.scan(cursor, count, visit),
-            Kind::Expiring(hash, at) => hash.scan(cursor, count, |name, field| {
+            Kind::Large(hash, at) => hash.scan(cursor, count, |name, field| {
                 if field.lives(at) {
                     visit(name, field.value);
                 }
             }),
         }
     }
-}
-
-/// The place of a field in a small hash.
-struct Place<'a> {
-    start: usize,
-    value: &'a [u8],
-    end: usize,
-}
-
-fn find<'a>(run: &'a [u8], field: &[u8]) -> Option<Place<'a>> {
-    let mut rest = run;
-    loop {
-        let start = run.len() - rest.len();
-        let name = flat::take(&mut rest)?;
-        let value = flat::take(&mut rest)?;
-        if name == field {
-            return Some(Place { start, value, end: run.len() - rest.len() });
-        }
-    }
-}
-
-/// The large form of a small hash.
-fn grown(run: &[u8], rules: &Rules) -> Map {
-    let mut map = Map::new(rules.seed);
-    Fields(Kind::Small(run)).iter().for_each(|(field, value)| _ = map.put(field, value));
-    map
 }
 
 /// How long a field lives that gets a value.
@@ -186,74 +148,63 @@ pub(crate) enum Life {
     Same,
 }
 
-/// Sets fields to the values that follow them in `pairs`. Returns the number of new fields, and the form that the hash has now; it had the
-/// form `before`. As in Redis, a large hash stays large when it shrinks.
-pub(crate) fn set(
-    data: &mut Data,
-    pairs: &[&[u8]],
-    (life, at): (Life, Moment<'_>),
-    before: Form,
-    rules: &Rules,
-) -> (usize, Form) {
-    if before == Form::ExpiringHash || matches!(life, Life::Until(_)) {
-        let hash = expiring(data, rules);
-        let mut added = 0;
-        for pair in pairs.chunks_exact(2) {
-            let old = hash.get(pair[0]).filter(|field| field.lives(at));
-            added += usize::from(old.is_none());
-            let deadline_ms = match life {
-                Life::Endless => None,
-                Life::Until(deadline) => Some(deadline),
-                Life::Same => old.and_then(|field| field.deadline_ms),
-            };
-            hash.put(pair[0], Field { value: pair[1], deadline_ms });
-        }
-        return (added, Form::ExpiringHash);
-    }
-    set_endless(data, pairs, before, rules)
+/// The form that a hash has.
+pub(crate) fn form(data: &Data) -> Form {
+    if let Data::Flat(_) = data { Form::SmallHash } else { Form::Hash }
 }
 
-fn set_endless(data: &mut Data, pairs: &[&[u8]], before: Form, rules: &Rules) -> (usize, Form) {
-    let mut added = 0;
-    if before == Form::SmallHash && pairs.iter().any(|text| text.len() > rules.limits.hash_value) {
-        *data = Data::Large(Large::Hash(grown(data.flat(), rules)));
-    }
-    if let Data::Flat(run) = data {
-        let mut len = Fields(Kind::Small(run)).len();
-        for (n, pair) in pairs.chunks_exact(2).enumerate() {
-            match find(run, pair[0]).map(|place| (place.start, place.end)) {
-                Some((start, end)) => flat::splice(run, start, end, pair),
+/// Sets fields to the values that follow them in `pairs`. Returns the number of new fields. As in Redis, a large hash stays large when it
+/// shrinks.
+pub(crate) fn set(data: &mut Data, pairs: &[&[u8]], (life, at): (Life, Moment<'_>), rules: &Rules) -> usize {
+    let (mut added, mut rest) = (0, pairs.chunks_exact(2));
+    if let Data::Flat(run) = data
+        && !matches!(life, Life::Until(_))
+        && pairs.iter().all(|text| text.len() <= rules.limits.hash_value)
+    {
+        // A pair takes at least two bytes, so a short run need not be counted.
+        let may_outgrow = (run.len() + pairs.len()) / 2 > rules.limits.hash_entries;
+        let len = if may_outgrow { Fields(Kind::Small(run)).len() } else { 0 };
+        while len + added <= rules.limits.hash_entries {
+            let Some(pair) = rest.next() else { return added };
+            match flat::find_pair(run, pair[0]) {
+                Some((place, _)) => flat::splice(run, place.start, place.end, pair),
                 None => {
                     pair.iter().for_each(|text| flat::push(run, text));
-                    (added, len) = (added + 1, len + 1);
+                    added += 1;
                 }
             }
-            if len > rules.limits.hash_entries {
-                *data = Data::Large(Large::Hash(grown(run, rules)));
-                let (more, form) = set_endless(data, &pairs[2 * (n + 1)..], Form::Hash, rules);
-                return (added + more, form);
-            }
         }
-        return (added, Form::SmallHash);
     }
-    if let Data::Large(Large::Hash(map)) = data {
-        added = pairs.chunks_exact(2).filter(|pair| map.put(pair[0], pair[1])).count();
+    let hash = large(data, rules);
+    for pair in rest {
+        let deadline_ms = match life {
+            Life::Until(deadline) => Some(deadline),
+            Life::Same if hash.expiring() > 0 => {
+                hash.get(pair[0]).filter(|field| field.lives(at)).and_then(|field| field.deadline_ms)
+            }
+            Life::Same | Life::Endless => None,
+        };
+        added += usize::from(!hash.put(pair[0], Field { value: pair[1], deadline_ms }, at));
     }
-    (added, Form::Hash)
+    added
 }
 
-/// The hash, in the structure whose fields can have deadlines.
-fn expiring<'a>(data: &'a mut Data, rules: &Rules) -> &'a mut ExpiringHash {
-    if !matches!(data, Data::Large(Large::ExpiringHash(_))) {
-        let mut hash = ExpiringHash::new(rules.seed);
-        let fields = Fields::of(data.content()).iter();
-        fields.for_each(|(name, value)| hash.put(name, Field { value, deadline_ms: None }));
-        *data = Data::Large(Large::ExpiringHash(hash));
+/// The hash in its large form.
+fn large<'a>(data: &'a mut Data, rules: &Rules) -> &'a mut LargeHash {
+    if let Data::Flat(run) = data {
+        *data = of_pairs(flat::texts(run).collect::<Vec<_>>().as_chunks().0, rules);
     }
     match data {
-        Data::Large(Large::ExpiringHash(hash)) => hash,
-        _ => unreachable!("it has just been made"),
+        Data::Large(Large::Hash(hash)) => hash,
+        _ => unreachable!("the caller has checked the type"),
     }
+}
+
+fn of_pairs<T: AsRef<[u8]>>(pairs: &[[T; 2]], rules: &Rules) -> Data {
+    let hash = LargeHash::of(rules.seed, pairs, |[name, value]| {
+        (name.as_ref(), Field { value: value.as_ref(), deadline_ms: None })
+    });
+    Data::Large(Large::Hash(hash))
 }
 
 /// Gives existing fields another deadline, or none.
@@ -263,19 +214,19 @@ pub(crate) fn set_deadline(
     deadline_ms: Option<u64>,
     rules: &Rules,
 ) -> Form {
-    let hash = expiring(data, rules);
+    let hash = large(data, rules);
     for name in fields {
         if let Some(value) = hash.get(name).map(|field| field.value.to_vec()) {
-            hash.put(name, Field { value: &value, deadline_ms });
+            hash.put(name, Field { value: &value, deadline_ms }, Moment::default());
         }
     }
-    Form::ExpiringHash
+    Form::Hash
 }
 
 /// Removes fields whose deadline has passed, at most `limit` of them. Returns their names.
 pub(crate) fn remove_due(data: &mut Data, now_ms: u64, limit: usize) -> Vec<Vec<u8>> {
     match data {
-        Data::Large(Large::ExpiringHash(hash)) => hash.remove_due(now_ms, limit),
+        Data::Large(Large::Hash(hash)) => hash.remove_due(now_ms, limit),
         _ => Vec::new(),
     }
 }
@@ -283,45 +234,46 @@ pub(crate) fn remove_due(data: &mut Data, now_ms: u64, limit: usize) -> Vec<Vec<
 /// Removes fields. Returns how many there were.
 pub(crate) fn remove(data: &mut Data, fields: &[&[u8]], at: Moment<'_>) -> usize {
     match data {
-        Data::Large(Large::Hash(map)) => fields.iter().filter(|field| map.remove(field)).count(),
-        Data::Large(Large::ExpiringHash(hash)) => {
-            let lives =
-                |hash: &ExpiringHash, name: &[u8]| hash.get(name).is_some_and(|field| field.lives(at));
-            fields.iter().filter(|name| lives(hash, name) & hash.remove(name)).count()
-        }
-        data => {
-            let run = data.flat_mut();
-            let mut remove = |field: &&&[u8]| {
-                let place = find(run, field).map(|place| place.start..place.end);
-                place.map(|place| run.drain(place)).is_some()
+        Data::Large(Large::Hash(hash)) => {
+            // A field whose deadline has passed stays for its own removal, so nothing has changed when the result is 0.
+            let has_passed = |hash: &LargeHash, name| {
+                hash.expiring() > 0 && hash.get(name).is_some_and(|field| !field.lives(at))
             };
-            fields.iter().filter(|field| remove(field)).count()
+            fields.iter().filter(|name| !has_passed(hash, name) && hash.remove(name, at)).count()
         }
+        data => fields.iter().filter(|name| flat::remove_pair(data.flat_mut(), name)).count(),
     }
 }
 
 /// Builds a hash from its fields with their deadlines. Fails if there is no field, or if two are equal.
-pub(super) fn build_expiring(
-    fields: &[(Vec<u8>, Vec<u8>, Option<u64>)],
+pub(super) fn build_expiring<T: AsRef<[u8]>>(
+    fields: &[(T, T, Option<u64>)],
     rules: &Rules,
 ) -> Option<(Form, Data)> {
     if fields.iter().all(|(.., deadline)| deadline.is_none()) {
-        let texts: Vec<&[u8]> = fields.iter().flat_map(|(name, value, _)| [&name[..], value]).collect();
-        return build(&texts, rules);
+        return build(&fields.iter().flat_map(|(name, value, _)| [name, value]).collect::<Vec<_>>(), rules);
     }
-    let mut hash = ExpiringHash::new(rules.seed);
-    for (name, value, deadline_ms) in fields {
-        hash.put(name, Field { value, deadline_ms: *deadline_ms });
-    }
-    (hash.len() == fields.len()).then_some((Form::ExpiringHash, Data::Large(Large::ExpiringHash(hash))))
+    let hash = LargeHash::of(rules.seed, fields, |(name, value, deadline_ms)| {
+        (name.as_ref(), Field { value: value.as_ref(), deadline_ms: *deadline_ms })
+    });
+    (hash.len() == fields.len()).then_some((Form::Hash, Data::Large(Large::Hash(hash))))
 }
 
 /// Builds a hash of the smallest form. Fails if there is no field, or if two are equal.
-pub(super) fn build(texts: &[&[u8]], rules: &Rules) -> Option<(Form, Data)> {
+pub(super) fn build<T: AsRef<[u8]>>(texts: &[T], rules: &Rules) -> Option<(Form, Data)> {
+    let (pairs @ [_, ..], []) = texts.as_chunks() else { return None };
     let mut data = Data::default();
-    let is_possible = !texts.is_empty() && texts.len().is_multiple_of(2);
-    let (added, form) = is_possible.then(|| set_endless(&mut data, texts, Form::SmallHash, rules))?;
-    (2 * added == texts.len()).then_some((form, data))
+    if pairs.len() > rules.limits.hash_entries {
+        data = of_pairs(pairs, rules);
+    } else {
+        set(
+            &mut data,
+            &texts.iter().map(T::as_ref).collect::<Vec<_>>(),
+            (Life::Endless, Moment::default()),
+            rules,
+        );
+    }
+    (Fields::of(data.content()).len() == pairs.len()).then(|| (form(&data), data))
 }
 
 #[cfg(test)]
@@ -360,9 +312,11 @@ mod tests {
                             None => model.push((field.clone(), value.clone())),
                         }
                     }
-                    let (added, now) = set(&mut data, &flat, (Life::Endless, Moment::default()), form, &rules);
+                    let added = set(&mut data, &flat, (Life::Endless, Moment::default()), &rules);
                     prop_assert_eq!(added, model.len() - before);
-                    form = now;
+                    if model.len() > hash_entries || flat.iter().any(|text| text.len() > rules.limits.hash_value) {
+                        form = Form::Hash;
+                    }
                 }
                 let (mut found, mut expected) = (content(&data), model.clone());
                 if form == Form::Hash {

@@ -3,8 +3,9 @@
 //! A list whose texts take at most [`SMALL_BYTES`] is one run of them, a larger one is a [`Tree`]. Redis has one name for both.
 
 use super::{
-    Content, Data, Large, flat,
-    tree::{At, Edit, Tree},
+    Content, Data, Large,
+    flat::{self, place},
+    tree::{At, Edit, Loader, Tree},
 };
 use std::ops::Range;
 
@@ -15,7 +16,7 @@ const SMALL_BYTES: usize = 2048;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Row {
     tree: Tree<0>,
-    /// Bytes that the elements would take in one run.
+    /// Bytes of the elements.
     bytes: usize,
 }
 
@@ -82,8 +83,16 @@ impl<'a> Elements<'a> {
 }
 
 impl Row {
+    /// Bytes of the elements, and one for the length of each.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.len()
+    }
+
+    /// Whether the elements fit into a small list.
+    #[inline]
+    fn is_small(&self) -> bool {
+        let exact = || self.tree.iter(0).map(|(_, text)| flat::size(text)).sum::<usize>();
+        self.bytes() <= SMALL_BYTES && exact() <= SMALL_BYTES
     }
 
     pub(super) fn len(&self) -> usize {
@@ -91,7 +100,7 @@ impl Row {
     }
 
     fn insert(&mut self, index: usize, element: &[u8]) {
-        self.bytes += flat::size(element);
+        self.bytes += element.len();
         self.edit(index, Edit::Insert(element), |_| ());
     }
 
@@ -100,32 +109,19 @@ impl Row {
         let bytes = &mut self.bytes;
         self.tree.edit(At::Index(index), edit, |old| {
             if let Some(old) = old {
-                *bytes -= flat::size(old);
+                *bytes -= old.len();
                 see(old);
             }
         });
     }
 }
 
-/// The bytes of a small list's element.
-fn place(run: &[u8], index: usize) -> Range<usize> {
-    let mut rest = run;
-    (0..index).for_each(|_| _ = flat::take(&mut rest));
-    let start = run.len() - rest.len();
-    flat::take(&mut rest);
-    start..run.len() - rest.len()
-}
-
 /// Chooses the structure that fits the size: the same one on every replica.
 fn settle(data: &mut Data) {
     match data {
-        Data::Flat(run) if run.len() > SMALL_BYTES => {
-            let mut row = Row::default();
-            flat::texts(run).for_each(|text| row.insert(row.len(), text));
-            *data = Data::Large(Large::List(row));
-        }
-        Data::Large(Large::List(row)) if row.bytes <= SMALL_BYTES => {
-            let mut run = Vec::with_capacity(row.bytes);
+        Data::Flat(run) if run.len() > SMALL_BYTES => *data = build(flat::texts(run)),
+        Data::Large(Large::List(row)) if row.is_small() => {
+            let mut run = Vec::with_capacity(row.bytes());
             row.tree.iter(0).for_each(|(_, text)| flat::push(&mut run, text));
             *data = Data::Flat(run);
         }
@@ -165,7 +161,7 @@ pub(crate) fn append(data: &mut Data, elements: &[&[u8]]) {
 pub(crate) fn replace(data: &mut Data, index: usize, element: &[u8]) {
     match data {
         Data::Large(Large::List(row)) => {
-            row.bytes += flat::size(element);
+            row.bytes += element.len();
             row.edit(index, Edit::Put(element), |_| ());
         }
         Data::Flat(run) => {
@@ -193,28 +189,54 @@ pub(crate) fn take(data: &mut Data, index: usize, see: impl FnOnce(&[u8])) {
 
 /// Removes existing elements. Their indexes ascend.
 pub(crate) fn remove(data: &mut Data, indexes: &[usize]) {
-    indexes.iter().rev().for_each(|index| take(data, *index, |_| ()));
+    match data {
+        Data::Large(Large::List(row)) => row.tree.remove_ranks(indexes, |element| row.bytes -= element.len()),
+        _ => flat::remove(data.flat_mut(), indexes),
+    }
+    settle(data);
 }
 
-/// Keeps these elements, and removes all others. Takes time for the smaller part.
+/// Keeps these elements, and removes all others.
 pub(crate) fn keep(data: &mut Data, kept: Range<usize>) {
-    let elements = Elements::of(data.content());
-    let len = elements.len();
-    if kept.len() < len / 2 {
-        let mut new = Data::default();
-        elements.iter(kept.start).take(kept.len()).for_each(|element| append(&mut new, &[element]));
-        *data = new;
-    } else {
-        let removed: Vec<usize> = (0..kept.start).chain(kept.end..len).collect();
-        remove(data, &removed);
+    match data {
+        Data::Large(Large::List(row)) => {
+            row.bytes -= row.tree.remove_range(kept.end..row.len()) + row.tree.remove_range(0..kept.start);
+        }
+        _ => {
+            let run = data.flat_mut();
+            run.drain(..place(run, kept.start).start);
+            run.truncate(place(run, kept.len()).start);
+        }
     }
+    settle(data);
 }
 
 /// A list of these elements.
 pub(crate) fn build<'a>(elements: impl IntoIterator<Item = &'a [u8]>) -> Data {
-    let mut data = Data::default();
-    elements.into_iter().for_each(|element| append(&mut data, &[element]));
-    data
+    let mut builder = Builder::default();
+    elements.into_iter().for_each(|element| builder.push(element));
+    builder.finish()
+}
+
+/// Builds a list from its elements.
+#[derive(Default)]
+pub(super) struct Builder {
+    loader: Loader<0>,
+    bytes: usize,
+}
+
+impl Builder {
+    #[inline]
+    pub(super) fn push(&mut self, element: &[u8]) {
+        self.bytes += element.len();
+        self.loader.push(0, element);
+    }
+
+    pub(super) fn finish(self) -> Data {
+        let mut data = Data::Large(Large::List(Row { tree: self.loader.finish(), bytes: self.bytes }));
+        settle(&mut data);
+        data
+    }
 }
 
 #[cfg(test)]
@@ -278,6 +300,7 @@ mod tests {
                 }
                 let bytes: usize = model.iter().map(|text| flat::size(text)).sum();
                 prop_assert_eq!(matches!(data, Data::Large(_)), bytes > SMALL_BYTES);
+                prop_assert_eq!(data.content().size(), build(model.iter().map(Vec::as_slice)).content().size());
                 let elements = Elements::of(data.content());
                 prop_assert_eq!(elements.len(), model.len());
                 prop_assert!(elements.iter(0).eq(model.iter().map(Vec::as_slice)));

@@ -5,7 +5,6 @@
 //! Texts that look like integers are stored as such. <https://github.com/antirez/listpack/blob/master/listpack.md>
 
 use super::{Member, integer};
-use smallvec::SmallVec;
 
 /// Offset of the first element.
 pub(super) const HEAD_BYTES: usize = 6;
@@ -25,6 +24,15 @@ pub(super) enum Item<'a> {
 }
 
 impl<'a> Item<'a> {
+    /// Calls `f` with the element as a text, without a copy.
+    #[inline]
+    pub(super) fn with_text(self, f: impl FnOnce(&[u8])) {
+        match self {
+            Item::Text(text) => f(text),
+            Item::Number(number) => f(itoa::Buffer::new().format(number).as_bytes()),
+        }
+    }
+
     pub(super) fn text(self) -> Member<'a> {
         match self {
             Item::Text(text) => Member::Text(text),
@@ -170,11 +178,6 @@ pub(super) fn before(listpack: &[u8], end: usize) -> Option<usize> {
 /// Bytes of a listpack without elements.
 pub(super) const EMPTY_BYTES: usize = HEAD_BYTES + 1;
 
-/// Bytes that an element takes.
-pub(super) fn size(text: &[u8]) -> usize {
-    encode(std::iter::once(text)).len() - EMPTY_BYTES
-}
-
 fn put_integer(number: i64, out: &mut Vec<u8>) {
     let bytes = number.to_le_bytes();
     match number {
@@ -218,12 +221,16 @@ fn back_len_bytes(len: usize) -> usize {
 }
 
 /// Groups of seven bits, the highest first. All but the first byte have their top bit set, because they are read backwards.
-fn put_back_len(len: usize, out: &mut impl Extend<u8>) {
+fn back_len(len: usize) -> impl Iterator<Item = u8> {
     let groups = back_len_bytes(len);
-    out.extend((0..groups).rev().map(|group| {
+    (0..groups).rev().map(move |group| {
         let more = if group + 1 == groups { 0 } else { 0x80 };
         (len >> (7 * group)) as u8 & 0x7f | more
-    }));
+    })
+}
+
+fn put_back_len(len: usize, out: &mut Vec<u8>) {
+    out.extend(back_len(len));
 }
 
 /// The elements as texts; `None` if the bytes are no listpack, or if there are more than `most`.
@@ -242,7 +249,7 @@ pub(super) fn check(listpack: &[u8]) -> Option<()> {
 }
 
 /// Calls `visit` with each element. `None` if the bytes are no listpack, or if `visit` returns that.
-fn visit<'a>(listpack: &'a [u8], mut visit: impl FnMut(Item<'a>) -> Option<()>) -> Option<()> {
+pub(super) fn visit<'a>(listpack: &'a [u8], mut visit: impl FnMut(Item<'a>) -> Option<()>) -> Option<()> {
     let (head, mut rest) = listpack.split_first_chunk::<HEAD_BYTES>()?;
     let [a, b, c, d, count @ ..] = *head;
     if u32::from_le_bytes([a, b, c, d]) as usize != listpack.len() {
@@ -255,9 +262,9 @@ fn visit<'a>(listpack: &'a [u8], mut visit: impl FnMut(Item<'a>) -> Option<()>) 
         let before = rest.len();
         visit(take(&mut rest)?)?;
         items += 1;
-        let mut back_len = SmallVec::<[u8; 8]>::new();
-        put_back_len(before - rest.len(), &mut back_len);
-        rest = rest.strip_prefix(back_len.as_slice())?;
+        for byte in back_len(before - rest.len()) {
+            rest = rest.strip_prefix(&[byte])?;
+        }
     }
     let count = u16::from_le_bytes(count);
     (rest == [END] && (count == u16::MAX || usize::from(count) == items)).then_some(())

@@ -17,12 +17,10 @@ pub(super) fn compress(input: &[u8], limit: usize) -> Option<Vec<u8>> {
     }
     let mut out = Runs { bytes: Vec::with_capacity(limit.min(input.len()) + 1), literals: 0 };
     out.bytes.push(0);
-    // The last position of each hash of three bytes; 0 means none.
-    let mut seen = vec![0u32; 1 << HASH_BITS];
+    let mut seen = Seen::new(input);
     let mut at = 0;
     while at + 2 < input.len() {
-        let slot = &mut seen[slot_of(&input[at..])];
-        let before = std::mem::replace(slot, at as u32) as usize;
+        let before = seen.replace(at);
         let distance = at - before;
         if before == 0 || distance > MAX_DISTANCE || input[before..before + 3] != input[at..at + 3] {
             if out.bytes.len() >= limit {
@@ -43,7 +41,7 @@ pub(super) fn compress(input: &[u8], limit: usize) -> Option<Vec<u8>> {
         }
         // Later matches can also begin at the last two positions inside this match.
         for inside in at - 2..at {
-            seen[slot_of(&input[inside..])] = inside as u32;
+            seen.replace(inside);
         }
     }
     // Like Redis, gives up when three more bytes would exceed the limit.
@@ -63,6 +61,34 @@ fn match_len(before: &[u8], here: &[u8]) -> usize {
     let most = most.max(least);
     let same = before.iter().zip(&here[..most]).take_while(|(a, b)| a == b).count();
     same.max(3)
+}
+
+/// The last position of each hash of three bytes; 0 means none. A short input has a short table with linear probing, because clearing a place
+/// for each hash would take much longer than compressing it.
+struct Seen<'a> {
+    input: &'a [u8],
+    positions: Vec<u32>,
+}
+
+impl Seen<'_> {
+    fn new(input: &[u8]) -> Seen<'_> {
+        const SHORT_BYTES: usize = 512;
+        let places =
+            if input.len() <= SHORT_BYTES { 4 * input.len().next_power_of_two() } else { 1 << HASH_BITS };
+        Seen { input, positions: vec![0; places] }
+    }
+
+    /// Notes a position, and returns the last one with the same hash.
+    #[inline]
+    fn replace(&mut self, at: usize) -> usize {
+        let (slot, places) = (slot_of(&self.input[at..]), self.positions.len());
+        let is_other = |position: u32| position != 0 && slot_of(&self.input[position as usize..]) != slot;
+        let mut place = slot & (places - 1);
+        while places < 1 << HASH_BITS && is_other(self.positions[place]) {
+            place = (place + 1) & (places - 1);
+        }
+        std::mem::replace(&mut self.positions[place], at as u32) as usize
+    }
 }
 
 fn slot_of(bytes: &[u8]) -> usize {

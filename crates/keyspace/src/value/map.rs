@@ -3,7 +3,7 @@
 //! The hash is SipHash-1-3 under the cluster's secret seed, cut to 32 bits. So the order is the same on every replica, and a scan can go on
 //! on another one. An element is `[length of the name: 1, or 255 and 4][name][value]`.
 
-use super::tree::{At, Edit, Tree};
+use super::tree::{At, Edit, Loader, Tree};
 use siphasher::sip::SipHasher13;
 use smallvec::SmallVec;
 
@@ -18,9 +18,13 @@ pub(crate) struct Map {
 /// The length of a longer name follows in four bytes.
 const LONG: u8 = 255;
 
+/// The bytes of an element while it is put together.
+pub(super) type Element = SmallVec<[u8; 128]>;
+
 /// The beginning of an element, by which it is found.
-fn head(name: &[u8]) -> SmallVec<[u8; 128]> {
-    let mut head = SmallVec::new();
+#[inline(always)]
+fn head(name: &[u8]) -> Element {
+    let mut head = Element::new();
     match u8::try_from(name.len()) {
         Ok(len) if len != LONG => head.push(len),
         _ => head.extend([LONG].into_iter().chain((name.len() as u32).to_le_bytes())),
@@ -38,13 +42,60 @@ fn parts(element: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
+/// Bytes of the name and the value in an element.
+fn content_bytes(element: &[u8]) -> usize {
+    let (name, value) = parts(element);
+    name.len() + value.len()
+}
+
+pub(super) fn hash(seed: &[u8; 16], name: &[u8]) -> u32 {
+    (SipHasher13::new_with_key(seed).hash(name) >> 32) as u32
+}
+
+/// The hashes and the indexes of these items, in the order that a map has for their names. Of equal names only the first one is left.
+pub(super) fn in_order<T>(seed: &[u8; 16], items: &[T], name: impl Fn(&T) -> &[u8]) -> Vec<(u32, u32)> {
+    let mut order: Vec<(u32, u32)> = items.iter().map(|item| hash(seed, name(item))).zip(0..).collect();
+    // A stable sort only merges names that come from maps, because they are in order already.
+    order.sort_by_key(|(hash, _)| *hash);
+    let name = |index: u32| name(&items[index as usize]);
+    order.dedup_by(|a, b| a.0 == b.0 && name(a.1) == name(b.1));
+    for collision in order.chunk_by_mut(|a, b| a.0 == b.0) {
+        collision.sort_by_key(|(_, index)| head(name(*index)));
+    }
+    order.dedup_by(|a, b| a.0 == b.0 && name(a.1) == name(b.1));
+    order
+}
+
 impl Map {
     pub(crate) fn new(seed: [u8; 16]) -> Map {
         Map { tree: Tree::default(), seed, bytes: 0 }
     }
 
+    /// A map of these items; of those with equal names, the first one. `value` appends the value of an item.
+    pub(super) fn of<T>(
+        seed: [u8; 16],
+        items: &[T],
+        name: impl Fn(&T) -> &[u8],
+        value: impl Fn(&T, &mut Element),
+    ) -> Map {
+        let (mut loader, mut bytes) = (Loader::default(), 0);
+        for group in in_order(&seed, items, &name).chunks(32) {
+            // The waits for memory overlap when a group is read together first.
+            let first_bytes = group.iter().filter_map(|(_, index)| name(&items[*index as usize]).first());
+            std::hint::black_box(first_bytes.fold(0, |all, byte| all ^ byte));
+            for (hash, index) in group {
+                let item = &items[*index as usize];
+                let mut element = head(name(item));
+                value(item, &mut element);
+                bytes += content_bytes(&element);
+                loader.push((*hash).into(), &element);
+            }
+        }
+        Map { tree: loader.finish(), seed, bytes }
+    }
+
     fn hash(&self, name: &[u8]) -> u64 {
-        SipHasher13::new_with_key(&self.seed).hash(name) >> 32
+        hash(&self.seed, name).into()
     }
 
     /// Prefetches memory that look-ups of these names in these maps will read.
@@ -69,20 +120,20 @@ impl Map {
 
     /// Sets the value of a name. Returns whether the name is new.
     pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
-        self.replace(name, value, |old| old.is_none())
+        self.replace(name, |element| element.extend_from_slice(value), |old| old.is_none())
     }
 
-    /// Sets the value of a name. `see` gets the value that it had.
+    /// Sets the value of a name, which `value` appends. `see` gets the value that it had.
     pub(super) fn replace<T>(
         &mut self,
         name: &[u8],
-        value: &[u8],
+        value: impl FnOnce(&mut Element),
         see: impl FnOnce(Option<&[u8]>) -> T,
     ) -> T {
         let mut element = head(name);
         let head = element.len();
-        element.extend_from_slice(value);
-        self.bytes += name.len() + value.len();
+        value(&mut element);
+        self.bytes += name.len() + element.len() - head;
         self.edit(name, &element[..head], Edit::Put(&element), see)
     }
 
@@ -94,6 +145,33 @@ impl Map {
     /// Removes a name. `see` gets the value that it had.
     pub(super) fn take<T>(&mut self, name: &[u8], see: impl FnOnce(Option<&[u8]>) -> T) -> T {
         self.edit(name, &head(name), Edit::Remove, see)
+    }
+
+    /// Removes these names in the order of the map, so that each leaf is read from memory once.
+    pub(super) fn remove_all(&mut self, names: &[&[u8]]) {
+        for (_, index) in in_order(&self.seed, names, |name| name) {
+            self.remove(names[index as usize]);
+        }
+    }
+
+    /// Removes the names with these ranks, which exist and ascend.
+    pub(super) fn remove_ranks(&mut self, ranks: &[usize]) {
+        self.tree.remove_ranks(ranks, |element| self.bytes -= content_bytes(element));
+    }
+
+    /// Builds the map again, from the names and values for which `keep` is true.
+    pub(super) fn retain(&mut self, keep: impl Fn(&[u8], &[u8]) -> bool) {
+        self.tree.retain(|element| {
+            let (name, value) = parts(element);
+            let stays = keep(name, value);
+            self.bytes -= if stays { 0 } else { content_bytes(element) };
+            stays
+        });
+    }
+
+    /// Number of names before this one.
+    pub(super) fn rank(&self, name: &[u8]) -> usize {
+        self.tree.rank(self.hash(name), &head(name))
     }
 
     fn edit<T>(
@@ -123,7 +201,7 @@ impl Map {
 
     /// Appends a name that belongs behind all others. Returns false, and changes nothing, when it does not.
     pub(crate) fn push(&mut self, name: &[u8], value: &[u8]) -> bool {
-        self.tree.rank(self.hash(name), &head(name)) == self.len() && self.put(name, value)
+        self.rank(name) == self.len() && self.put(name, value)
     }
 
     /// Visits about `count` names from a cursor on, and returns the next cursor; 0 begins and ends a scan. Names with the same hash are
@@ -159,6 +237,18 @@ mod tests {
         let mut name = format!("{n:05}").into_bytes();
         name.resize(5 + len, b'n');
         name
+    }
+
+    /// Among so many names, some have the same hash.
+    #[test]
+    fn a_map_that_is_built_at_once_equals_one_that_has_grown() {
+        let names: Vec<String> = (0..400_000).map(|n| (n % 200_000).to_string()).collect();
+        let built = Map::of([7; 16], &names, |name| name.as_bytes(), |_, value| value.push(1));
+        let mut grown = Map::new([7; 16]);
+        names[..200_000].iter().for_each(|name| _ = grown.put(name.as_bytes(), &[1]));
+        assert!(built.tree.iter(0).zip(built.tree.iter(1)).any(|(a, b)| a.0 == b.0));
+        assert!(built.iter().eq(grown.iter()));
+        assert_eq!(built.bytes(), grown.bytes());
     }
 
     proptest! {

@@ -2,11 +2,11 @@
 
 pub(crate) mod bits;
 pub(crate) mod double;
-mod expiring;
 mod flat;
 pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
+mod large_hash;
 pub(crate) mod lcs;
 pub(crate) mod list;
 mod listpack;
@@ -22,9 +22,9 @@ mod tree;
 mod ziplist;
 
 use crate::Error;
-use expiring::ExpiringHash;
-pub(crate) use expiring::Moment;
 pub use hash::Fields;
+use large_hash::LargeHash;
+pub(crate) use large_hash::Moment;
 pub use list::Elements;
 pub(crate) use long_double::LongDouble;
 pub(crate) use map::Map;
@@ -54,6 +54,13 @@ pub(crate) fn integer(bytes: &[u8]) -> Option<i64> {
         value = value * 10 + u64::from(digit - b'0');
     }
     if negative { 0i64.checked_sub_unsigned(value) } else { i64::try_from(value).ok() }
+}
+
+/// The first eight bytes as a number, the highest first. Missing ones are zeros.
+#[inline]
+pub(crate) fn big_endian(bytes: &[u8]) -> u64 {
+    // Faster than a copy of a length that varies.
+    bytes.iter().zip((0..8).rev()).fold(0, |number, (byte, at)| number | u64::from(*byte) << (8 * at))
 }
 
 /// Limits that are the same on every replica: the largest small collections, because a small one takes less memory and a large one less time, and
@@ -109,13 +116,17 @@ impl Rules {
     pub(crate) fn new(seed: [u8; 16]) -> Rules {
         Rules { seed, limits: Limits::default() }
     }
+
+    /// The hash that orders the names in large collections.
+    pub(crate) fn hash(&self, name: &[u8]) -> u32 {
+        map::hash(&self.seed, name)
+    }
 }
 
 /// A collection that is too large for one run of bytes.
 #[derive(Clone, Debug)]
 pub(crate) enum Large {
-    Hash(Map),
-    ExpiringHash(ExpiringHash),
+    Hash(LargeHash),
     Set(Map),
     SortedSet(sorted_set::Ranking),
     List(list::Row),
@@ -133,8 +144,8 @@ impl Large {
     /// Number of elements.
     pub(crate) fn len(&self) -> usize {
         match self {
-            Large::Hash(map) | Large::Set(map) => map.len(),
-            Large::ExpiringHash(hash) => hash.len(),
+            Large::Set(map) => map.len(),
+            Large::Hash(hash) => hash.len(),
             Large::SortedSet(ranking) => ranking.len(),
             Large::List(row) => row.len(),
             Large::Stream(stream) => stream.entries.len(),
@@ -144,8 +155,8 @@ impl Large {
     /// Its elements by name, and whether a command names them in its last argument or right behind the key.
     pub(crate) fn names(&self) -> Option<(&Map, bool)> {
         match self {
-            Large::Hash(map) | Large::Set(map) => Some((map, false)),
-            Large::ExpiringHash(hash) => Some((hash.names(), false)),
+            Large::Set(map) => Some((map, false)),
+            Large::Hash(hash) => Some((hash.names(), false)),
             Large::SortedSet(ranking) => Some((ranking.names(), true)),
             Large::List(_) | Large::Stream(_) => None,
         }
@@ -154,8 +165,8 @@ impl Large {
     /// Accounted bytes. They depend on the elements only.
     fn size(&self) -> usize {
         match self {
-            Large::Hash(map) | Large::Set(map) => map.bytes() + map.len() * ELEMENT_CHARGE,
-            Large::ExpiringHash(hash) => {
+            Large::Set(map) => map.bytes() + map.len() * ELEMENT_CHARGE,
+            Large::Hash(hash) => {
                 hash.bytes() + hash.len() * ELEMENT_CHARGE + hash.expiring() * DEADLINE_CHARGE
             }
             Large::SortedSet(ranking) => ranking.bytes() + 2 * ranking.len() * ELEMENT_CHARGE,
@@ -227,7 +238,7 @@ impl<'a> Content<'a> {
 
     /// The earliest deadline of a part of the value.
     pub(crate) fn next_deadline(self) -> Option<u64> {
-        if let Content::Large(Large::ExpiringHash(hash)) = self { hash.next_deadline() } else { None }
+        if let Content::Large(Large::Hash(hash)) = self { hash.next_deadline() } else { None }
     }
 
     /// Accounted bytes.
@@ -333,7 +344,7 @@ pub enum Form {
     Text = 2,
     /// The string was stored as a whole under another key and copied: an integer that Redis does not share.
     Copied = 3,
-    /// A hash that has always had few and short fields: a `listpack` in Redis.
+    /// A hash that has always had few and short fields, all without a deadline: a `listpack` in Redis.
     SmallHash = 4,
     /// Any other hash: a `hashtable`.
     Hash = 5,
@@ -347,12 +358,10 @@ pub enum Form {
     SmallSortedSet = 9,
     /// Any other sorted set: a `skiplist`.
     SortedSet = 10,
-    /// A hash that has or had a field with a deadline: a `hashtable`.
-    ExpiringHash = 11,
     /// A set that has always had few and short members, not all of them integers: a `hashtable` in Redis 7.0.
-    SmallSet = 12,
+    SmallSet = 11,
     /// A stream.
-    Stream = 13,
+    Stream = 12,
 }
 
 impl Form {
@@ -370,7 +379,7 @@ impl Form {
     }
 
     pub(crate) fn from_number(number: u8) -> Option<Form> {
-        const ALL: [Form; 14] = [
+        const ALL: [Form; 13] = [
             Form::Whole,
             Form::Edited,
             Form::Text,
@@ -382,7 +391,6 @@ impl Form {
             Form::Set,
             Form::SmallSortedSet,
             Form::SortedSet,
-            Form::ExpiringHash,
             Form::SmallSet,
             Form::Stream,
         ];
@@ -412,7 +420,7 @@ impl<'a> ValueRef<'a> {
     pub(crate) fn of(form: Form, content: Content<'a>) -> ValueRef<'a> {
         match form {
             Form::Whole | Form::Edited | Form::Text | Form::Copied => ValueRef::String(content.flat()),
-            Form::SmallHash | Form::Hash | Form::ExpiringHash => ValueRef::Hash(Fields::of(content)),
+            Form::SmallHash | Form::Hash => ValueRef::Hash(Fields::of(content)),
             Form::List => ValueRef::List(Elements::of(content)),
             Form::IntegerSet | Form::SmallSet | Form::Set => ValueRef::Set(Members::of(form, content)),
             Form::SmallSortedSet | Form::SortedSet => ValueRef::SortedSet(Scored::of(content)),
@@ -480,7 +488,7 @@ impl<'a> ValueRef<'a> {
         let bytes = self.string().unwrap_or_default();
         match form {
             Form::SmallHash | Form::SmallSortedSet => "listpack",
-            Form::Hash | Form::ExpiringHash | Form::SmallSet | Form::Set => "hashtable",
+            Form::Hash | Form::SmallSet | Form::Set => "hashtable",
             Form::List => "quicklist",
             Form::IntegerSet => "intset",
             Form::SortedSet => "skiplist",

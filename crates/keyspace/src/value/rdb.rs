@@ -7,10 +7,11 @@
 mod stream;
 
 use super::{
-    Data, Form, Large, MAX_STRING_BYTES, Rules, ValueRef, double, hash, integer, list,
+    Data, Form, Large, MAX_STRING_BYTES, Member, Rules, ValueRef, double, hash, integer, list,
     listpack::{self, array, take_bytes},
     lzf, set, sorted_set, ziplist,
 };
+use std::borrow::Cow;
 
 /// The RDB version of Redis 7.0.
 const VERSION: u16 = 10;
@@ -111,7 +112,7 @@ pub(crate) fn restore_libraries(dump: &[u8]) -> Result<Vec<Vec<u8>>, DumpError> 
     while let [kind, behind @ ..] = rest {
         rest = behind;
         let source = (*kind == LIBRARY).then(|| read(&mut rest)).flatten();
-        sources.push(source.ok_or(DumpError::Value)?);
+        sources.push(source.ok_or(DumpError::Value)?.into_owned());
     }
     Ok(sources)
 }
@@ -150,16 +151,17 @@ fn encode(value: ValueRef<'_>, form: Form) -> (u8, Vec<u8>) {
             HASH
         }
         ValueRef::List(elements) => {
-            let (mut nodes, mut node, mut bytes) = (Vec::new(), Vec::new(), listpack::EMPTY_BYTES);
+            let empty = || listpack::encode(std::iter::empty());
+            let (mut nodes, mut node) = (Vec::new(), empty());
             for element in elements.iter(0) {
-                if bytes + element.len() + ELEMENT_BYTES > NODE_BYTES && !node.is_empty() {
-                    nodes.push(listpack::encode(node.drain(..)));
-                    bytes = listpack::EMPTY_BYTES;
+                if node.len() + element.len() + ELEMENT_BYTES > NODE_BYTES
+                    && node.len() > listpack::EMPTY_BYTES
+                {
+                    nodes.push(std::mem::replace(&mut node, empty()));
                 }
-                node.push(element);
-                bytes += listpack::size(element);
+                listpack::append(&mut node, |end| end.text(element));
             }
-            nodes.push(listpack::encode(node.into_iter()));
+            nodes.push(node);
             write_len(nodes.len(), &mut out);
             for node in nodes {
                 write_len(PACKED_NODE as usize, &mut out);
@@ -268,12 +270,12 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
     let [kind] = array(&mut rest)?;
     let rest = &mut rest;
     match kind {
-        STRING => Some((Form::Whole, Data::Flat(read(rest)?))),
+        STRING => Some((Form::Whole, Data::Flat(read(rest)?.into_owned()))),
         LIST => of_list(&read_texts(rest, 1)?),
         LIST_ZIPLIST => of_list(&ziplist::decode(&read(rest)?, MOST)?),
         LIST_ZIPLISTS | LIST_LISTPACKS => {
             let nodes = read_len(rest)?.number();
-            let (mut texts, mut bytes) = (Vec::new(), 0);
+            let (mut list, mut bytes) = (list::Builder::default(), 0);
             for _ in 0..nodes {
                 let is_plain = match kind {
                     LIST_ZIPLISTS => false,
@@ -286,12 +288,15 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
                 let node = read(rest)?;
                 bytes = add_bytes(bytes, node.len())?;
                 match kind {
-                    _ if is_plain => texts.push(node),
-                    LIST_ZIPLISTS => texts.append(&mut ziplist::decode(&node, MOST)?),
-                    _ => texts.append(&mut listpack::decode(&node, MOST)?),
+                    _ if is_plain => list.push(&node),
+                    LIST_ZIPLISTS => ziplist::decode(&node, MOST)?.iter().for_each(|text| list.push(text)),
+                    _ => listpack::visit(&node, |item| {
+                        item.with_text(|text| list.push(text));
+                        Some(())
+                    })?,
                 }
             }
-            of_list(&texts)
+            Some((Form::List, list.finish())).filter(|(_, list)| !list.is_empty())
         }
         SET => of_set(&read_texts(rest, 1)?, rules),
         SET_INTEGERS => of_set(&set::integers::restore(&read(rest)?)?, rules),
@@ -348,10 +353,10 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
             let value = stream::decode(kind, rest)?;
             Some((Form::Stream, Data::Large(Large::Stream(Box::new(value)))))
         }
-        HASH => of_hash(&read_texts(rest, 2)?, rules),
-        HASH_ZIPMAP => of_hash(&ziplist::decode_map(&read(rest)?, MOST)?, rules),
-        HASH_ZIPLIST => of_hash(&ziplist::decode(&read(rest)?, MOST)?, rules),
-        HASH_LISTPACK => of_hash(&listpack::decode(&read(rest)?, MOST)?, rules),
+        HASH => hash::build(&read_texts(rest, 2)?, rules),
+        HASH_ZIPMAP => hash::build(&ziplist::decode_map(&read(rest)?, MOST)?, rules),
+        HASH_ZIPLIST => hash::build(&ziplist::decode(&read(rest)?, MOST)?, rules),
+        HASH_LISTPACK => hash::build(&listpack::decode(&read(rest)?, MOST)?, rules),
         _ => None,
     }
 }
@@ -367,7 +372,7 @@ fn add_bytes(bytes: usize, more: usize) -> Option<usize> {
 }
 
 /// A count, and for each one `each` texts.
-fn read_texts(rest: &mut &[u8], each: u64) -> Option<Vec<Vec<u8>>> {
+fn read_texts<'a>(rest: &mut &'a [u8], each: u64) -> Option<Vec<Cow<'a, [u8]>>> {
     let count = read_len(rest)?.number().checked_mul(each)?;
     let (mut texts, mut bytes) = (Vec::new(), 0);
     for _ in 0..count {
@@ -388,35 +393,31 @@ fn read_score(rest: &mut &[u8]) -> Option<f64> {
     }
 }
 
-fn of_list(texts: &[Vec<u8>]) -> Option<(Form, Data)> {
-    (!texts.is_empty()).then(|| (Form::List, list::build(texts.iter().map(Vec::as_slice))))
+fn of_list(texts: &[impl AsRef<[u8]>]) -> Option<(Form, Data)> {
+    (!texts.is_empty()).then(|| (Form::List, list::build(texts.iter().map(AsRef::as_ref))))
 }
 
-fn of_set(texts: &[Vec<u8>], rules: &Rules) -> Option<(Form, Data)> {
-    let (form, data) = set::build(texts.iter().map(Vec::as_slice), rules);
+fn of_set(texts: &[impl AsRef<[u8]>], rules: &Rules) -> Option<(Form, Data)> {
+    let (form, data) = set::build(texts, rules);
     let len = ValueRef::of(form, data.content()).set().ok()?.len();
     (len > 0 && len == texts.len()).then_some((form, data))
 }
 
-fn of_sorted_set(entries: &[(Vec<u8>, f64)], rules: &Rules) -> Option<(Form, Data)> {
+fn of_sorted_set(entries: &[(impl AsRef<[u8]>, f64)], rules: &Rules) -> Option<(Form, Data)> {
     if entries.iter().any(|(_, score)| score.is_nan()) {
         return None;
     }
     let (form, data) =
-        sorted_set::build(entries.iter().map(|(member, score)| (member.as_slice(), *score)), rules);
+        sorted_set::build(entries.iter().map(|(member, score)| (member.as_ref(), *score)), rules);
     let len = ValueRef::of(form, data.content()).sorted_set().ok()?.len();
     (len > 0 && len == entries.len()).then_some((form, data))
 }
 
-fn of_hash(texts: &[Vec<u8>], rules: &Rules) -> Option<(Form, Data)> {
-    hash::build(&texts.iter().map(Vec::as_slice).collect::<Vec<_>>(), rules)
-}
-
 /// Takes a text off the front.
-fn read(rest: &mut &[u8]) -> Option<Vec<u8>> {
-    let decimal = |number: i64| Some(number.to_string().into_bytes());
+fn read<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
+    let decimal = |number: i64| Some(Member::of(number).to_vec().into());
     match read_len(rest)? {
-        Len::Plain(len) => take_bytes(rest, len).map(<[u8]>::to_vec),
+        Len::Plain(len) => take_bytes(rest, len).map(Cow::Borrowed),
         Len::Encoded(INT_8) => decimal(i8::from_le_bytes(array(rest)?).into()),
         Len::Encoded(INT_16) => decimal(i16::from_le_bytes(array(rest)?).into()),
         Len::Encoded(INT_32) => decimal(i32::from_le_bytes(array(rest)?).into()),
@@ -427,10 +428,10 @@ fn read(rest: &mut &[u8]) -> Option<Vec<u8>> {
             let compressed = take_bytes(rest, compressed)?;
             match len {
                 // Redis treats a failed decompression as an empty result, which matches an announced length of 0.
-                0 => Some(Vec::new()),
+                0 => Some(Cow::default()),
                 // Without this limit, a few megabytes could give a string longer than any other command can make.
                 _ if len > MAX_STRING_BYTES as u64 => None,
-                _ => lzf::decompress(compressed, len),
+                _ => lzf::decompress(compressed, len).map(Cow::Owned),
             }
         }
         Len::Encoded(_) => None,
@@ -600,14 +601,14 @@ mod tests {
         let list: Vec<&[u8]> = list.iter().map(Vec::as_slice).collect();
         for ((form, data), expected, kind) in [
             (
-                hash::build(&[b"field", b"1000", b"", b"text"], &rules).unwrap(),
+                hash::build::<&[u8]>(&[b"field", b"1000", b"", b"text"], &rules).unwrap(),
                 Form::SmallHash,
                 HASH_LISTPACK,
             ),
-            (hash::build(&[b"field", &long], &rules).unwrap(), Form::Hash, HASH),
+            (hash::build::<&[u8]>(&[b"field", &long], &rules).unwrap(), Form::Hash, HASH),
             ((Form::List, list::build(list.iter().copied())), Form::List, LIST_LISTPACKS),
-            (set::build([&b"70000"[..], b"-3", b"5"], &rules), Form::IntegerSet, SET_INTEGERS),
-            (set::build([&b"a"[..], b"1"], &rules), Form::SmallSet, SET),
+            (set::build(&[&b"70000"[..], b"-3", b"5"], &rules), Form::IntegerSet, SET_INTEGERS),
+            (set::build(&[&b"a"[..], b"1"], &rules), Form::SmallSet, SET),
             (
                 sorted_set::build([(&b"a"[..], 1.5), (b"b", -0.0)], &rules),
                 Form::SmallSortedSet,
@@ -749,8 +750,8 @@ mod tests {
             hash,
             hash::build(&texts[..4], &rules).unwrap(),
             (Form::List, list::build(texts.iter().copied())),
-            set::build([&b"70000"[..], b"-3", b"5"], &rules),
-            set::build(texts.iter().copied(), &rules),
+            set::build(&[&b"70000"[..], b"-3", b"5"], &rules),
+            set::build(&texts, &rules),
             sorted_set::build(entries(), &rules),
             sorted_set::build(entries().take(4), &rules),
         ];

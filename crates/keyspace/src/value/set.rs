@@ -3,9 +3,12 @@
 //! A small set of integers is sorted: `[bytes of each: 2, 4 or 8][integers, little-endian]`. Another small set is a run of texts, in the order in
 //! which they were added. Any other set is a [`Map`] without values.
 
-use super::{Content, Data, Form, Large, Rules, flat, integer, map::Map};
+use super::{
+    Content, Data, Form, Large, Rules, flat, integer,
+    map::{self, Map},
+};
 use smallvec::SmallVec;
-use std::{fmt::Write as _, ops::Deref};
+use std::ops::Deref;
 
 /// The members of a set.
 #[derive(Clone, Copy, Debug)]
@@ -46,17 +49,7 @@ impl AsRef<[u8]> for Member<'_> {
 
 impl Member<'_> {
     pub(super) fn of(number: i64) -> Self {
-        struct Text(SmallVec<[u8; 24]>);
-        impl std::fmt::Write for Text {
-            fn write_str(&mut self, text: &str) -> std::fmt::Result {
-                self.0.extend_from_slice(text.as_bytes());
-                Ok(())
-            }
-        }
-        let mut text = Text(SmallVec::new());
-        // Writing to memory never fails.
-        let _ = write!(text, "{number}");
-        Member::Integer(text.0)
+        Member::Integer(SmallVec::from_slice(itoa::Buffer::new().format(number).as_bytes()))
     }
 }
 
@@ -95,7 +88,7 @@ impl<'a> Members<'a> {
             Kind::Integers(run) => {
                 integer(member).is_some_and(|number| integers::search(run, number).is_ok())
             }
-            Kind::Small(run) => flat::texts(run).any(|text| text == member),
+            Kind::Small(run) => flat::texts(run).any(|text| flat::is_same(text, member)),
             Kind::Large(map) => map.get(member).is_some(),
         }
     }
@@ -153,7 +146,8 @@ pub(crate) fn add<'a>(
         }
         if let (Form::SmallSet, Data::Flat(run)) = (form, &mut *data) {
             let (mut len, mut is_there) = (0, false);
-            flat::texts(run).for_each(|text| (len, is_there) = (len + 1, is_there || text == member));
+            flat::texts(run)
+                .for_each(|text| (len, is_there) = (len + 1, is_there || flat::is_same(text, member)));
             let is_short = member.len() <= rules.limits.set_value;
             if len + usize::from(!is_there) <= rules.limits.set_texts && is_short {
                 if !is_there {
@@ -162,8 +156,7 @@ pub(crate) fn add<'a>(
                 }
                 continue;
             }
-            let mut map = Map::new(rules.seed);
-            flat::texts(run).for_each(|text| _ = map.put(text, b""));
+            let map = Map::of(rules.seed, &flat::texts(run).collect::<Vec<_>>(), |text| text, |_, _| ());
             (*data, form) = (Data::Large(Large::Set(map)), Form::Set);
         }
         if let Data::Large(Large::Set(map)) = data {
@@ -180,7 +173,7 @@ pub(crate) fn remove<'a>(data: &mut Data, members: impl IntoIterator<Item = &'a 
             let mut end = 0;
             let found = flat::texts(run).find(|text| {
                 end += flat::size(text);
-                *text == member
+                flat::is_same(text, member)
             });
             let start = found.map(|text| end - flat::size(text));
             start.map(|start| run.drain(start..end)).is_some()
@@ -192,11 +185,52 @@ pub(crate) fn remove<'a>(data: &mut Data, members: impl IntoIterator<Item = &'a 
     members.into_iter().filter(|member| remove(member)).count()
 }
 
-/// A set of the smallest form.
-pub(crate) fn build<'a>(members: impl IntoIterator<Item = &'a [u8]>, rules: &Rules) -> (Form, Data) {
+/// Removes the members with these ranks, which exist and ascend, of a set that has this form.
+pub(crate) fn remove_ranks(data: &mut Data, ranks: &[usize], form: Form) {
+    match data {
+        Data::Large(Large::Set(map)) => map.remove_ranks(ranks),
+        data if form == Form::SmallSet => flat::remove(data.flat_mut(), ranks),
+        data => {
+            let run = data.flat_mut();
+            for rank in ranks.iter().rev() {
+                let number = integers::get(run, *rank);
+                integers::remove(run, number);
+            }
+        }
+    }
+}
+
+/// A set of the smallest form. The members should be different.
+pub(crate) fn build<M: AsRef<[u8]>>(members: &[M], rules: &Rules) -> (Form, Data) {
+    if members.len() > rules.limits.set_entries.max(rules.limits.set_texts) {
+        return (Form::Set, Data::Large(Large::Set(Map::of(rules.seed, members, M::as_ref, |_, _| ()))));
+    }
     let mut data = Data::default();
-    let (_, form) = add(&mut data, members, Form::IntegerSet, rules);
+    let (_, form) = add(&mut data, members.iter().map(M::as_ref), Form::IntegerSet, rules);
     (form, data)
+}
+
+/// Removes each member that equals an earlier one.
+pub(crate) fn deduplicate(members: &mut Vec<Member<'_>>, rules: &Rules) {
+    let mut is_first = vec![false; members.len()];
+    for (_, index) in map::in_order(&rules.seed, members, |member| member) {
+        is_first[index as usize] = true;
+    }
+    let mut is_first = is_first.into_iter();
+    members.retain(|_| is_first.next() == Some(true));
+}
+
+/// The members of many sets in one map, if it is faster to build and ask that than to ask each of them `questions` times. `lens` has the
+/// numbers of their members.
+pub(crate) fn merged<'a>(
+    questions: usize,
+    lens: impl ExactSizeIterator<Item = usize>,
+    members: impl Iterator<Item = Member<'a>>,
+    rules: &Rules,
+) -> Option<Map> {
+    let saved = questions.saturating_mul(lens.len().saturating_sub(1));
+    let build = || Map::of(rules.seed, &members.collect::<Vec<_>>(), |member| member, |_, _| ());
+    (saved > 2 * lens.sum::<usize>()).then(build)
 }
 
 /// Sorted integers in one run of bytes, all with the width that the largest one needs.

@@ -3,11 +3,10 @@
 //! A small sorted set is a run of texts, a member and its score in turn. A large one has its members twice: ordered, and by name.
 
 use super::{
-    Content, Data, Form, Large, Rules, flat,
+    Content, Data, Form, Large, Rules, big_endian, flat,
     map::Map,
     tree::{At, Edit, Tree},
 };
-use smallvec::SmallVec;
 use std::{cmp::Ordering, ops::Range};
 
 /// A large sorted set.
@@ -35,9 +34,13 @@ enum Kind<'a> {
 pub(crate) type Entry<'a> = (&'a [u8], f64);
 
 /// A number whose order is that of scores. 0 and -0 are equal.
-fn ordered(score: f64) -> u64 {
+pub(crate) fn ordered(score: f64) -> u64 {
     let bits = (score + 0.0).to_bits();
     if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
+}
+
+fn is_signed_zero(score: f64) -> bool {
+    score == 0.0 && score.is_sign_negative()
 }
 
 /// The score of an [`ordered`] number. The sign of a zero is lost.
@@ -60,13 +63,12 @@ impl Packed {
 }
 
 fn unpack(bytes: &[u8]) -> f64 {
-    let mut bits = [0; 8];
-    let len = bytes.len().min(8);
-    bits[..len].copy_from_slice(&bytes[..len]);
-    f64::from_be_bytes(bits)
+    f64::from_bits(big_endian(bytes))
 }
 
-fn compare(a: Entry<'_>, b: Entry<'_>) -> Ordering {
+/// The order of members: by score, then by name.
+#[inline]
+pub(crate) fn compare(a: Entry<'_>, b: Entry<'_>) -> Ordering {
     ordered(a.1).cmp(&ordered(b.1)).then_with(|| a.0.cmp(b.0))
 }
 
@@ -105,7 +107,7 @@ impl<'a> Scored<'a> {
     /// The score of a member.
     pub fn score(self, member: &[u8]) -> Option<f64> {
         match self.0 {
-            Kind::Small(run) => small(run).find(|(name, _)| *name == member).map(|(_, score)| score),
+            Kind::Small(run) => flat::find_pair(run, member).map(|(_, score)| unpack(score)),
             Kind::Large(ranking) => ranking.scores.get(member).map(unpack),
         }
     }
@@ -129,6 +131,16 @@ impl<'a> Scored<'a> {
         match self.0 {
             Kind::Small(run) => Box::new(small(run).skip(from)),
             Kind::Large(ranking) => Box::new(ranking.order.iter(from).map(|entry| ranking.entry(entry))),
+        }
+    }
+
+    /// All members; those of a large sorted set in the order of their hashes.
+    pub(crate) fn by_name(self) -> Box<dyn Iterator<Item = Entry<'a>> + 'a> {
+        match self.0 {
+            Kind::Small(run) => Box::new(small(run)),
+            Kind::Large(ranking) => {
+                Box::new(ranking.scores.iter().map(|(member, score)| (member, unpack(score))))
+            }
         }
     }
 
@@ -196,6 +208,24 @@ impl Ranking {
         Ranking { scores: Map::new(rules.seed), order: Tree::default(), has_signed_zero: false }
     }
 
+    /// Of equal members, the first one counts.
+    fn of(entries: Vec<Entry<'_>>, rules: &Rules) -> Ranking {
+        let scores = Map::of(
+            rules.seed,
+            &entries,
+            |(member, _)| member,
+            |(_, score), to| to.extend_from_slice(pack(*score).bytes()),
+        );
+        let mut entries = match scores.len() == entries.len() {
+            true => entries,
+            false => scores.iter().map(|(member, score)| (member, unpack(score))).collect(),
+        };
+        entries.sort_unstable_by(|a, b| compare(*a, *b));
+        let has_signed_zero = entries.iter().any(|(_, score)| is_signed_zero(*score));
+        let order = entries.into_iter().map(|(member, score)| (ordered(score), member)).collect();
+        Ranking { scores, order, has_signed_zero }
+    }
+
     pub(super) fn names(&self) -> &Map {
         &self.scores
     }
@@ -216,8 +246,12 @@ impl Ranking {
     }
 
     fn put(&mut self, member: &[u8], score: f64) {
-        self.has_signed_zero |= score == 0.0 && score.is_sign_negative();
-        let old = self.scores.replace(member, pack(score).bytes(), |old| old.map(unpack));
+        self.has_signed_zero |= is_signed_zero(score);
+        let old = self.scores.replace(
+            member,
+            |to| to.extend_from_slice(pack(score).bytes()),
+            |old| old.map(unpack),
+        );
         self.leave(member, old);
         self.order.edit(At::Key(ordered(score), member), Edit::Insert(member), |_| ());
     }
@@ -228,11 +262,23 @@ impl Ranking {
         old.is_some()
     }
 
-    fn remove_at(&mut self, rank: usize) {
-        let copy = |member: Option<&[u8]>| member.map(SmallVec::<[u8; 128]>::from_slice);
-        if let Some(member) = self.order.edit(At::Index(rank), Edit::Remove, copy) {
-            self.scores.remove(&member);
+    fn remove_ranks(&mut self, ranks: Range<usize>) {
+        let Ranking { scores, order, .. } = self;
+        if ranks.len() == 1 {
+            order.edit(At::Index(ranks.start), Edit::Remove, |member| {
+                member.map(|member| scores.remove(member))
+            });
+            return;
         }
+        if order.is_many(ranks.len()) {
+            let removed = order.get(At::Index(ranks.start))..=order.get(At::Index(ranks.end - 1));
+            scores.retain(|member, score| !removed.contains(&Some((ordered(unpack(score)), member))));
+        } else {
+            let members: Vec<&[u8]> =
+                order.iter(ranks.start).take(ranks.len()).map(|(_, member)| member).collect();
+            scores.remove_all(&members);
+        }
+        order.remove_range(ranks);
     }
 
     /// Removes a member with this score from the order.
@@ -244,7 +290,7 @@ impl Ranking {
 
     /// Appends a member that belongs behind all others. Returns false when it does not.
     fn push(&mut self, member: &[u8], score: f64) -> bool {
-        self.has_signed_zero |= score == 0.0 && score.is_sign_negative();
+        self.has_signed_zero |= is_signed_zero(score);
         let is_last = self.order.rank(ordered(score), member) == self.len();
         if is_last && self.scores.put(member, pack(score).bytes()) {
             self.order.edit(At::Key(ordered(score), member), Edit::Insert(member), |_| ());
@@ -257,7 +303,7 @@ impl Ranking {
 /// Gives a member a score, whether it is there or not. Returns the form that the sorted set has now; it had the form `before`.
 pub(crate) fn put(data: &mut Data, (member, score): Entry<'_>, before: Form, rules: &Rules) -> Form {
     if let Data::Flat(run) = data {
-        let was_there = remove_small(run, member);
+        let was_there = flat::remove_pair(run, member);
         let (mut at, mut len) = (0, 0);
         for entry in small(run) {
             if compare(entry, (member, score)) == Ordering::Less {
@@ -271,9 +317,7 @@ pub(crate) fn put(data: &mut Data, (member, score): Entry<'_>, before: Form, rul
             flat::splice(run, at, at, &[member, pack(score + 0.0).bytes()]);
             return before;
         }
-        let mut ranking = Ranking::new(rules);
-        small(run).for_each(|(member, score)| ranking.put(member, score));
-        *data = Data::Large(Large::SortedSet(ranking));
+        *data = Data::Large(Large::SortedSet(Ranking::of(small(run).collect(), rules)));
     }
     if let Data::Large(Large::SortedSet(ranking)) = data {
         ranking.put(member, score);
@@ -281,23 +325,10 @@ pub(crate) fn put(data: &mut Data, (member, score): Entry<'_>, before: Form, rul
     Form::SortedSet
 }
 
-fn remove_small(run: &mut Vec<u8>, member: &[u8]) -> bool {
-    let (mut start, mut found) = (0, None);
-    for (name, score) in small(run) {
-        let end = start + flat::size(name) + flat::size(pack(score).bytes());
-        if name == member {
-            found = Some(start..end);
-            break;
-        }
-        start = end;
-    }
-    found.map(|place| run.drain(place)).is_some()
-}
-
 /// Removes a member. Returns whether it was there.
 pub(crate) fn remove(data: &mut Data, member: &[u8]) -> bool {
     match data {
-        Data::Flat(run) => remove_small(run, member),
+        Data::Flat(run) => flat::remove_pair(run, member),
         Data::Large(Large::SortedSet(ranking)) => ranking.remove(member),
         Data::Large(_) => false,
     }
@@ -307,21 +338,15 @@ pub(crate) fn remove(data: &mut Data, member: &[u8]) -> bool {
 pub(crate) fn remove_ranks(data: &mut Data, ranks: Range<usize>) {
     match data {
         Data::Flat(run) => {
-            let end_of = |count| -> usize {
-                let size = |(member, score)| flat::size(member) + flat::size(pack(score).bytes());
-                small(run).take(count).map(size).sum()
-            };
-            let place = end_of(ranks.start)..end_of(ranks.end);
-            run.drain(place);
+            let start = flat::place(run, 2 * ranks.start).start;
+            run.drain(start..start + flat::place(&run[start..], 2 * ranks.len()).start);
         }
-        Data::Large(Large::SortedSet(ranking)) => {
-            ranks.rev().for_each(|rank| ranking.remove_at(rank));
-        }
+        Data::Large(Large::SortedSet(ranking)) => ranking.remove_ranks(ranks),
         Data::Large(_) => {}
     }
 }
 
-/// A sorted set of the smallest form. Later scores of a member replace earlier ones.
+/// A sorted set of the smallest form. Of equal members, only one is left.
 pub(crate) fn build<'a>(entries: impl IntoIterator<Item = Entry<'a>>, rules: &Rules) -> (Form, Data) {
     let entries: Vec<Entry<'_>> = entries.into_iter().collect();
     let limits = &rules.limits;
@@ -341,8 +366,11 @@ pub(crate) fn part<'a>(
 }
 
 fn put_all<'a>(entries: impl IntoIterator<Item = Entry<'a>>, is_large: bool, rules: &Rules) -> (Form, Data) {
-    let (mut data, mut form) =
-        if is_large { (large(rules), Form::SortedSet) } else { (Data::default(), Form::SmallSortedSet) };
+    if is_large {
+        let ranking = Ranking::of(entries.into_iter().collect(), rules);
+        return (Form::SortedSet, Data::Large(Large::SortedSet(ranking)));
+    }
+    let (mut data, mut form) = (Data::default(), Form::SmallSortedSet);
     for entry in entries {
         form = put(&mut data, entry, form, rules);
     }

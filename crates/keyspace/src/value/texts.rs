@@ -4,7 +4,7 @@
 //! by its score. Equal values have equal texts on every replica, and a value is built again from them.
 
 use super::{
-    Data, ExpiringHash, Form, Large, Map, Rules, ValueRef, flat, integer, list, set, sorted_set, stream,
+    Data, Form, Large, LargeHash, Map, Rules, ValueRef, flat, integer, list, set, sorted_set, stream,
 };
 
 impl ValueRef<'_> {
@@ -46,8 +46,7 @@ impl Builder {
     /// The form must be that of a collection.
     pub(crate) fn new(form: Form, rules: &Rules) -> Builder {
         let data = match form {
-            Form::Hash => Data::Large(Large::Hash(Map::new(rules.seed))),
-            Form::ExpiringHash => Data::Large(Large::ExpiringHash(ExpiringHash::new(rules.seed))),
+            Form::Hash => Data::Large(Large::Hash(LargeHash::new(rules.seed))),
             Form::Set => Data::Large(Large::Set(Map::new(rules.seed))),
             Form::SortedSet => sorted_set::large(rules),
             _ => Data::default(),
@@ -75,8 +74,7 @@ impl Builder {
                 [first.as_slice(), text].into_iter().for_each(|text| flat::push(run, text));
                 is_new
             }
-            (Form::Hash, Data::Large(Large::Hash(map))) => map.push(&first, text),
-            (Form::ExpiringHash, Data::Large(Large::ExpiringHash(hash))) => hash.push(&first, text),
+            (Form::Hash, Data::Large(Large::Hash(hash))) => hash.push(&first, text),
             (Form::SmallSet, Data::Flat(run)) => {
                 let is_new = flat::texts(run).all(|other| other != text);
                 flat::push(run, text);

@@ -6,14 +6,16 @@ use crate::{
     command::Command,
     error::until_zero,
     slot::{hash_tag, slot_of},
-    value::{Form, ValueRef, double, list},
+    value::{Form, Member, ValueRef, big_endian, double, list, sorted_set::ordered},
 };
-use std::{borrow::Cow, cmp::Ordering};
+use std::ops::Range;
 
 /// The options of SORT.
 #[derive(Default)]
 struct Options<'a> {
     by: Option<&'a [u8]>,
+    /// Whether a pattern of BY has no `*`: then the elements are not sorted.
+    keeps_order: bool,
     limit: (i64, i64),
     get: Vec<&'a [u8]>,
     is_descending: bool,
@@ -49,6 +51,7 @@ impl<'a> Options<'a> {
                 }
                 (b"by", [pattern, more @ ..]) => {
                     options.by = Some(pattern);
+                    options.keeps_order |= !pattern.contains(&b'*');
                     more
                 }
                 (b"get", [pattern, more @ ..]) => {
@@ -85,7 +88,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    fn value<'v>(&self, reader: &'v Reader<'_>, element: &Cow<'v, [u8]>) -> Option<Cow<'v, [u8]>> {
+    fn value<'v>(&self, reader: &'v Reader<'_>, element: &Member<'v>) -> Option<Member<'v>> {
         match self {
             Pattern::Element => Some(element.clone()),
             Pattern::Nothing => None,
@@ -95,7 +98,7 @@ impl<'a> Pattern<'a> {
                     Some(field) => value.hash().ok()?.get(field),
                     None => value.string().ok(),
                 };
-                found.map(Cow::Borrowed)
+                found.map(Member::Text)
             }
         }
     }
@@ -147,73 +150,86 @@ pub(super) fn reads_as(args: Args<'_>) -> Option<&'static Command> {
     destination(args).is_none().then(|| COMMANDS.iter().find(|row| row.name == "sort_ro")).flatten()
 }
 
-/// An element and what it is sorted by.
-struct Item<'a> {
-    element: Cow<'a, [u8]>,
-    number: f64,
-    text: Option<Cow<'a, [u8]>>,
-}
-
 /// The elements of a collection, sorted and cut, and for each one the values that the client wants.
 fn sorted<'a>(
     reader: &'a Reader<'_>,
     key: &[u8],
     options: &Options<'_>,
-) -> Result<Vec<Option<Cow<'a, [u8]>>>, Error> {
-    let by = options.by.map(Pattern::parse);
-    let (mut is_sorted, mut is_alphabetical) =
-        (!matches!(by, Some(Pattern::Nothing)), options.is_alphabetical);
-    let mut by = by.filter(|by| matches!(by, Pattern::Key { .. }));
-    let mut elements: Vec<Cow<'a, [u8]>> = match reader.get(key).map(|record| record.value) {
-        None => Vec::new(),
-        Some(ValueRef::List(elements)) => elements.iter(0).map(Cow::Borrowed).collect(),
-        Some(ValueRef::Set(members)) => {
-            if !is_sorted && options.destination.is_some() {
-                // A set has no order of its own that would be worth storing.
-                (is_sorted, is_alphabetical, by) = (true, true, None);
-            }
-            members.iter().map(|member| Cow::Owned(member.to_vec())).collect()
-        }
-        Some(ValueRef::SortedSet(members)) if options.is_descending && !is_sorted => {
-            members.iter_back(members.len()).map(|(member, _)| Cow::Borrowed(member)).collect()
-        }
-        Some(ValueRef::SortedSet(members)) => {
-            members.iter(0).map(|(member, _)| Cow::Borrowed(member)).collect()
-        }
-        Some(_) => return Err(Error::WRONG_TYPE),
-    };
-    if is_sorted {
-        let item = |element: Cow<'a, [u8]>| {
-            let text = match &by {
-                Some(by) => by.value(reader, &element),
-                None => Some(element.clone()),
-            };
-            let number = match &text {
-                Some(text) if !is_alphabetical => parse(text)?,
-                _ => 0.0,
-            };
-            Ok(Item { element, number, text })
-        };
-        let mut items: Vec<Item<'a>> = elements.into_iter().map(item).collect::<Result<_, Error>>()?;
-        items.sort_by(|a, b| {
-            let order = if is_alphabetical {
-                a.text.cmp(&b.text)
-            } else {
-                let order = a.number.partial_cmp(&b.number).unwrap_or(Ordering::Equal);
-                order.then_with(|| a.element.cmp(&b.element))
-            };
-            if options.is_descending { order.reverse() } else { order }
-        });
-        elements = items.into_iter().map(|item| item.element).collect();
-    }
+) -> Result<Vec<Option<Member<'a>>>, Error> {
+    let Some(record) = reader.get(key) else { return Ok(Vec::new()) };
     let (start, count) = options.limit;
     let start = usize::try_from(start).unwrap_or(0);
-    let elements = elements.into_iter().skip(start).take(usize::try_from(count).unwrap_or(usize::MAX));
+    let wanted = start..start.saturating_add(usize::try_from(count).unwrap_or(usize::MAX));
+    // A set has no order of its own that would be worth storing.
+    let needs_order = record.value.set().is_ok() && options.destination.is_some();
+    let elements = if options.keeps_order && !needs_order {
+        elements(record.value, wanted, options.is_descending)?
+    } else {
+        let all = elements(record.value, 0..usize::MAX, false)?;
+        let by = options.by.filter(|_| !options.keeps_order).map(Pattern::parse);
+        let weights: Option<Vec<_>> =
+            by.map(|by| all.iter().map(|element| by.value(reader, element)).collect());
+        let weight = |n: usize| weights.as_ref().map_or(Some(&*all[n]), |weights| weights[n].as_deref());
+        let order = if options.is_alphabetical || options.keeps_order {
+            arrange(abbreviated((0..all.len()).map(weight)), weight, wanted, options.is_descending)
+        } else {
+            let numbers = (0..all.len()).map(|n| Ok((ordered(weight(n).map_or(Ok(0.0), parse)?), n)));
+            arrange(numbers.collect::<Result<_, Error>>()?, |n| &*all[n], wanted, options.is_descending)
+        };
+        order.into_iter().map(|(_, n)| all[n].clone()).collect()
+    };
     if options.get.is_empty() {
-        return Ok(elements.map(Some).collect());
+        return Ok(elements.into_iter().map(Some).collect());
     }
     let get: Vec<Pattern<'_>> = options.get.iter().map(|pattern| Pattern::parse(pattern)).collect();
-    Ok(elements.flat_map(|element| get.iter().map(move |get| get.value(reader, &element))).collect())
+    Ok(elements.iter().flat_map(|element| get.iter().map(move |get| get.value(reader, element))).collect())
+}
+
+/// The elements with these ranks in the collection's own order. That of a set is never reversed.
+fn elements(value: ValueRef<'_>, ranks: Range<usize>, is_reversed: bool) -> Result<Vec<Member<'_>>, Error> {
+    let (skipped, most) = (ranks.start, ranks.len());
+    Ok(match value {
+        ValueRef::List(list) => {
+            let left = list.len().saturating_sub(skipped);
+            let elements = if is_reversed { list.iter_back(left) } else { list.iter(skipped) };
+            elements.take(most.min(left)).map(Member::Text).collect()
+        }
+        ValueRef::SortedSet(scored) => {
+            let left = scored.len().saturating_sub(skipped);
+            let entries = if is_reversed { scored.iter_back(left) } else { scored.iter(skipped) };
+            entries.take(most.min(left)).map(|(member, _)| Member::Text(member)).collect()
+        }
+        ValueRef::Set(members) => members.iter().skip(skipped).take(most).collect(),
+        _ => return Err(Error::WRONG_TYPE),
+    })
+}
+
+/// For each text its index, after a number that decides most comparisons: the first eight bytes behind those that all texts share.
+fn abbreviated<'a>(texts: impl Iterator<Item = Option<&'a [u8]>> + Clone) -> Vec<(u64, usize)> {
+    let shared =
+        texts.clone().flatten().reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
+    let shared = shared.map_or(0, <[u8]>::len);
+    texts.map(|text| text.map_or(0, |text| big_endian(&text[shared..]))).zip(0..).collect()
+}
+
+/// Sorts indexes by their numbers, then by `tie`, and keeps the `wanted` ranks. Equal ones stay in their order.
+fn arrange<T: Ord>(
+    mut items: Vec<(u64, usize)>,
+    tie: impl Fn(usize) -> T,
+    wanted: Range<usize>,
+    is_descending: bool,
+) -> Vec<(u64, usize)> {
+    let compare = |a: &(u64, usize), b: &(u64, usize)| {
+        let order = a.0.cmp(&b.0).then_with(|| tie(a.1).cmp(&tie(b.1)));
+        if is_descending { order.reverse() } else { order }.then(a.1.cmp(&b.1))
+    };
+    if wanted.end < items.len() {
+        items.select_nth_unstable_by(wanted.end, compare);
+        items.truncate(wanted.end);
+    }
+    items.sort_unstable_by(compare);
+    items.drain(..wanted.start.min(items.len()));
+    items
 }
 
 fn parse(text: &[u8]) -> Result<f64, Error> {

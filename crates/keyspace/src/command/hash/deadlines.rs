@@ -74,7 +74,7 @@ fn expire(
     let deadline_ms = expiry.natural_deadline(args[2], writer.now_ms(), command)?;
     let names = fields(rest, 1, NUMBER_OF_FIELDS)?;
     let (key, now_ms) = (writer.key(args[1]), writer.now_ms());
-    let (hash, _) = of_record(writer.get(key))?;
+    let hash = of_record(writer.get(key))?;
     let done = if deadline_ms <= now_ms { REMOVED } else { DONE };
     // A field may stand twice. The second time it has the new deadline, or is gone.
     let mut changed: BTreeSet<&[u8]> = BTreeSet::new();
@@ -149,7 +149,7 @@ pub(super) fn hpexpiretime(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Si
 pub(super) fn hpersist(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let names = fields(&args[2..], 1, NUMBER_OF_FIELDS)?;
     let key = writer.key(args[1]);
-    let (hash, _) = of_record(writer.get(key))?;
+    let hash = of_record(writer.get(key))?;
     let mut changed: BTreeSet<&[u8]> = BTreeSet::new();
     out.array(names.len());
     for name in names {
@@ -177,7 +177,7 @@ fn reply_values(hash: Fields<'_>, names: &[&[u8]], removes: bool, out: &mut dyn 
 pub(super) fn hgetdel(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let names = fields(&args[2..], 1, NUMBER_OF_FIELDS)?;
     let key = writer.key(args[1]);
-    let (hash, _) = of_record(writer.get(key))?;
+    let hash = of_record(writer.get(key))?;
     reply_values(hash, names, true, out);
     remove(writer, key, names)?;
     Ok(())
@@ -230,7 +230,7 @@ pub(super) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
     let options = Options::parse(options, false)?;
     let names = fields(rest, 1, NUMBER_OF_FIELDS)?;
     let (key, now_ms) = (writer.key(args[1]), writer.now_ms());
-    let (hash, _) = of_record(writer.get(key))?;
+    let hash = of_record(writer.get(key))?;
     let deadline_ms = options.deadline(now_ms, "hgetex")?;
     let removes = deadline_ms.is_some_and(|deadline| deadline <= now_ms);
     reply_values(hash, names, removes, out);
@@ -250,7 +250,7 @@ pub(super) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
     let pairs = fields(rest, 2, NUMBER_OF_FIELDS)?;
     let names: Vec<&[u8]> = pairs.chunks_exact(2).map(|pair| pair[0]).collect();
     let (key, now_ms) = (writer.key(args[1]), writer.now_ms());
-    let (hash, _) = of_record(writer.get(key))?;
+    let hash = of_record(writer.get(key))?;
     let deadline_ms = options.deadline(now_ms, "hsetex")?;
     let fits_key = options.key_exists.is_none_or(|exists| exists != hash.is_empty());
     let fits_fields =

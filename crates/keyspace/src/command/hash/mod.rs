@@ -11,7 +11,7 @@ use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     database::Key,
     value::{
-        Fields, Form, LongDouble, Moment,
+        Data, Fields, Form, LongDouble, Moment, ValueRef,
         hash::{self, Life},
     },
 };
@@ -114,12 +114,17 @@ pub(super) static COMMANDS: &[Command] = &[
 
 /// The hash under a key; an empty one when the key is absent.
 fn read_hash<'a>(reader: &'a Reader<'_>, key: &[u8]) -> Result<Fields<'a>, Error> {
-    reader.get(key).map_or(Ok(Fields::default()), |record| record.value.hash())
+    of_record(reader.get(key))
 }
 
-/// Like [`read_hash`], for a hash that is about to be changed; with its form.
-fn of_record(record: Option<Record<'_>>) -> Result<(Fields<'_>, Form), Error> {
-    record.map_or(Ok((Fields::default(), Form::SmallHash)), |record| Ok((record.value.hash()?, record.form)))
+/// Like [`read_hash`], for a hash that is about to be changed.
+fn of_record(record: Option<Record<'_>>) -> Result<Fields<'_>, Error> {
+    record.map_or(Ok(Fields::default()), |record| record.value.hash())
+}
+
+/// Fails when the value that a command changes is no hash.
+fn check_type(form: Option<Form>, data: &Data) -> Outcome {
+    ValueRef::of_data(form, data).map_or(Ok(()), |value| value.hash().map(drop))
 }
 
 /// Sets fields to the values that follow them in `pairs`. Returns the number of new fields.
@@ -129,7 +134,6 @@ fn set(
     (event, life): (&'static str, Life),
     pairs: &[&[u8]],
 ) -> Result<usize, Error> {
-    let (_, form) = of_record(writer.get(key))?;
     let at = Moment::of_entry(writer.now_ms());
     let (number, with_number);
     let mut detail = pairs;
@@ -139,11 +143,11 @@ fn set(
         detail = &with_number;
     }
     let mut added = 0;
-    writer.change(key, event, detail, |hash, rules| {
-        let (new, form) = hash::set(hash, pairs, (life, at), form, rules);
-        added = new;
-        form
-    });
+    writer.try_change(key, event, detail, |form, data, rules| {
+        check_type(form, data)?;
+        added = hash::set(data, pairs, (life, at), rules);
+        Ok(Some(hash::form(data)))
+    })?;
     Ok(added)
 }
 
@@ -169,7 +173,7 @@ fn hmset(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
 
 fn hsetnx(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let key = writer.key(args[1]);
-    let is_new = of_record(writer.get(key))?.0.get(args[2]).is_none();
+    let is_new = of_record(writer.get(key))?.get(args[2]).is_none();
     if is_new {
         set(writer, key, ("hset", Life::Endless), &args[2..])?;
     }
@@ -231,14 +235,12 @@ fn hstrlen(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 /// Removes fields. Returns how many there were.
 fn remove(writer: &mut Writer<'_>, key: Key<'_>, fields: &[&[u8]]) -> Result<usize, Error> {
     let at = Moment::of_entry(writer.now_ms());
-    let (hash, form) = of_record(writer.get(key))?;
     let mut removed = 0;
-    if fields.iter().any(|field| hash.get(field).is_some()) {
-        writer.change(key, "hdel", fields, |hash, _| {
-            removed = hash::remove(hash, fields, at);
-            form
-        });
-    }
+    writer.try_change(key, "hdel", fields, |form, data, _| {
+        check_type(form, data)?;
+        removed = hash::remove(data, fields, at);
+        Ok(form.filter(|_| removed > 0))
+    })?;
     Ok(removed)
 }
 
@@ -251,7 +253,7 @@ fn hdel(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
 fn hincrby(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let by = number::integer(args[3])?;
     let key = writer.key(args[1]);
-    let old = match of_record(writer.get(key))?.0.get(args[2]) {
+    let old = match of_record(writer.get(key))?.get(args[2]) {
         Some(value) => number::parse(value).ok_or(Error::new("ERR hash value is not an integer"))?,
         None => 0,
     };
@@ -267,7 +269,7 @@ fn hincrbyfloat(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> 
         return Err(Error::new("ERR value is NaN or Infinity"));
     }
     let key = writer.key(args[1]);
-    let old = match of_record(writer.get(key))?.0.get(args[2]) {
+    let old = match of_record(writer.get(key))?.get(args[2]) {
         Some(value) => LongDouble::parse(value).ok_or(Error::new("ERR hash value is not a float"))?,
         None => LongDouble::ZERO,
     };
@@ -281,21 +283,20 @@ fn hrandfield(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
     let hash = || read_hash(reader, args[1]);
     let Some(count) = args.get(2) else {
         let hash = hash()?;
-        out.bulk_or_null(
-            random::one(reader, hash.len()).and_then(|rank| hash.at(rank)).map(|(field, _)| field),
-        );
+        out.bulk_or_null(random::one(reader, hash.len()).and_then(hash.by_rank()).map(|(field, _)| field));
         return Ok(());
     };
     let (count, with_values) = random::options(count, &args[3..], "withvalues")?;
     let hash = hash()?;
-    let longest = || hash.iter().map(|(field, value)| field.len() + value.len()).max();
-    let ranks = random::ranks(reader, hash.len(), count, longest)?;
+    let chosen = random::elements(reader, (hash.len(), count), hash.by_rank(), |(field, value)| {
+        field.len() + value.len()
+    })?;
     if with_values {
-        out.pairs(ranks.len())
+        out.pairs(chosen.len())
     } else {
-        out.array(ranks.len())
+        out.array(chosen.len())
     }
-    for (field, value) in ranks.into_iter().filter_map(|rank| hash.at(rank)) {
+    for (field, value) in chosen {
         if with_values {
             out.pair();
             out.bulk(field);

@@ -4,7 +4,7 @@ use super::reply;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
-    value::{Member, Members, Scored, ValueRef, double, sorted_set},
+    value::{Member, Members, Rules, Scored, ValueRef, double, set, sorted_set},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,10 +53,11 @@ impl<'a> Source<'a> {
         }
     }
 
+    /// Large sources have their members in the same order here, so look-ups in one for the members of another read memory in order.
     fn iter(self) -> Box<dyn Iterator<Item = (Member<'a>, f64)> + 'a> {
         match self {
             Source::SortedSet(members) => {
-                Box::new(members.iter(0).map(|(member, score)| (Member::Text(member), score)))
+                Box::new(members.by_name().map(|(member, score)| (Member::Text(member), score)))
             }
             Source::Set(members) => Box::new(members.iter().map(|member| (member, 1.0))),
         }
@@ -105,6 +106,7 @@ struct Combination<'a> {
     aggregate: Aggregate,
     with_scores: bool,
     limit: usize,
+    rules: &'a Rules,
 }
 
 impl<'a> Combination<'a> {
@@ -124,6 +126,7 @@ impl<'a> Combination<'a> {
             aggregate: Aggregate::Sum,
             with_scores: false,
             limit: usize::MAX,
+            rules: &reader.keyspace().rules,
         };
         let has_scores = operation != Operation::Difference && used != Use::Count;
         while let [option, rest @ ..] = options {
@@ -159,6 +162,14 @@ impl<'a> Combination<'a> {
     }
 
     /// The members of the result, by score and name.
+    fn sorted(self, operation: Operation) -> Vec<(Member<'a>, f64)> {
+        let mut result = self.run(operation);
+        result
+            .sort_unstable_by(|(a, score_a), (b, score_b)| sorted_set::compare((a, *score_a), (b, *score_b)));
+        result
+    }
+
+    /// The members of the result, in any order.
     fn run(mut self, operation: Operation) -> Vec<(Member<'a>, f64)> {
         let weighted = |score: f64, weight: f64| number_or_zero(score * weight);
         // Scores are added in the order that Redis has, because the order decides how a sum is rounded.
@@ -166,10 +177,14 @@ impl<'a> Combination<'a> {
             self.sources.sort_by_key(|(source, _)| source.len());
         }
         let Some(((first, first_weight), others)) = self.sources.split_first() else { return Vec::new() };
-        let mut result: Vec<(Member<'a>, f64)> = match operation {
+        match operation {
             Operation::Difference => {
-                let is_left = |(member, _): &(Member<'_>, f64)| {
-                    !others.iter().any(|(source, _)| source.score(member).is_some())
+                let all = others.iter().flat_map(|(source, _)| source.iter()).map(|(member, _)| member);
+                let merged =
+                    set::merged(first.len(), others.iter().map(|(source, _)| source.len()), all, self.rules);
+                let is_left = |(member, _): &(Member<'_>, f64)| match &merged {
+                    Some(others) => others.get(member).is_none(),
+                    None => !others.iter().any(|(source, _)| source.score(member).is_some()),
                 };
                 first.iter().filter(is_left).collect()
             }
@@ -188,23 +203,19 @@ impl<'a> Combination<'a> {
                 let all = self.sources.iter().flat_map(|(source, weight)| {
                     source.iter().map(|(member, score)| (member, weighted(score, *weight)))
                 });
-                let mut all: Vec<(Member<'a>, f64)> = all.collect();
-                all.sort_by(|(a, _), (b, _)| a.cmp(b));
-                all.dedup_by(|(member, score), (kept, total)| {
+                let mut all: Vec<_> = all.map(|entry| (self.rules.hash(&entry.0), entry)).collect();
+                // In the order of hashes, the members of large sources only have to be merged.
+                all.sort_by(|(hash_a, (a, _)), (hash_b, (b, _))| hash_a.cmp(hash_b).then_with(|| a.cmp(b)));
+                all.dedup_by(|(_, (member, score)), (_, (kept, total))| {
                     let is_same = **member == **kept;
                     if is_same {
                         *total = self.aggregate.of(*total, *score);
                     }
                     is_same
                 });
-                all
+                all.into_iter().map(|(_, entry)| entry).collect()
             }
-        };
-        // No score is NaN, and 0 equals -0.
-        result.sort_by(|(a, score_a), (b, score_b)| {
-            score_a.partial_cmp(score_b).unwrap_or(std::cmp::Ordering::Equal).then_with(|| a.cmp(b))
-        });
-        result
+        }
     }
 }
 
@@ -216,7 +227,7 @@ fn show(
 ) -> Outcome {
     let combination = Combination::parse(reader, &args[1..], (name, operation, Use::Reply))?;
     let with_scores = combination.with_scores;
-    let members = combination.run(operation);
+    let members = combination.sorted(operation);
     reply(members.len(), members.into_iter(), with_scores, out);
     Ok(())
 }
@@ -230,7 +241,7 @@ fn store(
     let (len, (form, data)) = {
         let reader = writer.reader();
         let combination = Combination::parse(&reader, &args[2..], (name, operation, Use::Store))?;
-        let members = combination.run(operation);
+        let members = combination.sorted(operation);
         let entries = members.iter().map(|(member, score)| (&**member, *score));
         (members.len(), sorted_set::build(entries, writer.rules()))
     };

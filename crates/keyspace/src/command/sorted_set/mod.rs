@@ -609,9 +609,13 @@ fn zrandmember(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
     };
     let (count, with_scores) = random::options(count, &args[3..], "withscores")?;
     let members = read_sorted_set(reader, args[1])?;
-    let longest = || members.iter(0).map(|(member, _)| member.len()).max();
-    let ranks = random::ranks(reader, members.len(), count, longest)?;
-    reply(ranks.len(), ranks.into_iter().filter_map(|rank| members.at(rank)), with_scores, out);
+    let chosen = random::elements(
+        reader,
+        (members.len(), count),
+        |rank| members.at(rank),
+        |(member, _)| member.len(),
+    )?;
+    reply(chosen.len(), chosen.into_iter(), with_scores, out);
     Ok(())
 }
 

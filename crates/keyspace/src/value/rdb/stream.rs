@@ -60,7 +60,7 @@ pub(super) fn decode(kind: u8, rest: &mut &[u8]) -> Option<Stream> {
     let mut stream = Stream::default();
     let (entries, mut bytes) = (&mut stream.entries, 0);
     for _ in 0..read_len(rest)?.number() {
-        let (id, block) = (Id::of_bytes(read(rest)?.try_into().ok()?), read(rest)?);
+        let (id, block) = (Id::of_bytes((*read(rest)?).try_into().ok()?), read(rest)?.into_owned());
         bytes = add_bytes(bytes, block.len())?;
         if !entries.push_block(id, block) {
             return None;

@@ -7,8 +7,10 @@
 //! Contract: the elements determine every answer. How they are cut into nodes depends on the history, differs between replicas, and must
 //! never be visible.
 
+mod bulk;
 mod pack;
 
+pub(crate) use bulk::Loader;
 use pack::{Pack, SPARE, halve, run, seek};
 use smallvec::SmallVec;
 use triomphe::Arc;
@@ -183,15 +185,30 @@ impl<const W: usize> Tree<W> {
             let left = Child { key: 0, tail: Box::default(), len: len - right.len, node: root.clone() };
             *root = Node::Branch(Arc::new(vec![left, right]));
         }
-        while let Node::Branch(children) = root
+        self.lower_root();
+        seen.expect("each change looks at its place")
+    }
+
+    /// Removes roots with one child, and the root of an empty tree.
+    #[inline]
+    fn lower_root(&mut self) {
+        while let Some(Node::Branch(children)) = &self.root
             && let [only] = &children[..]
         {
-            *root = only.node.clone();
+            self.root = Some(only.node.clone());
         }
-        if len == 0 {
+        if self.len == 0 {
             self.root = None;
         }
-        seen.expect("each change looks at its place")
+    }
+}
+
+impl<const W: usize> Child<W> {
+    /// A branch of these children, which begins where the first one does.
+    fn branch(mut children: Vec<Child<W>>) -> Child<W> {
+        let (key, tail) = (children[0].key, std::mem::take(&mut children[0].tail));
+        let len = children.iter().map(|child| child.len).sum();
+        Child { key, tail, len, node: Node::Branch(Arc::new(children)) }
     }
 }
 
@@ -244,11 +261,9 @@ impl<const W: usize> Node<W> {
         let len = children.len();
         let right = (len > FAN).then(|| {
             // A tree that grows at its end leaves full branches behind.
-            let mut right = children.split_off(if place + 2 == len { len - 1 } else { len / 2 });
+            let right = children.split_off(if place + 2 == len { len - 1 } else { len / 2 });
             children.shrink_to_fit();
-            let (key, tail) = (right[0].key, std::mem::take(&mut right[0].tail));
-            let len = right.iter().map(|child| child.len).sum();
-            Child { key, tail, len, node: Node::Branch(Arc::new(right)) }
+            Child::branch(right)
         });
         (others + below, right)
     }
@@ -297,7 +312,7 @@ impl<const W: usize> Pack<W> {
         match (edit, old_len) {
             (Edit::Remove, None) => None,
             (Edit::Remove, Some(_)) => {
-                self.remove(index);
+                self.remove(index..index + 1);
                 None
             }
             (Edit::Put(element), Some(old_len)) => {
@@ -305,7 +320,7 @@ impl<const W: usize> Pack<W> {
                     self.replace(index, element);
                     return None;
                 }
-                self.remove(index);
+                self.remove(index..index + 1);
                 self.insert_or_split(index, key, element)
             }
             (Edit::Insert(element) | Edit::Put(element), _) => self.insert_or_split(index, key, element),
@@ -341,14 +356,17 @@ impl<const W: usize> Pack<W> {
 
 /// A leaf with the elements from `cut` on, the first of which is not the first of all.
 fn leaf_from<const W: usize>(all: &[(u64, &[u8])], cut: usize) -> Child<W> {
-    let ((last_key, last), (key, first)) = (all[cut - 1], all[cut]);
-    let mut tail = Box::default();
-    if W > 0 && key == last_key {
-        // The shortest text that parts the two.
-        let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-        tail = first[..shared + 1].into();
-    }
+    let (key, tail) = (all[cut].0, separator::<W>(all[cut - 1], all[cut]));
     Child { key, tail, len: all.len() - cut, node: Node::Leaf(Pack::of(&all[cut..])) }
+}
+
+/// The shortest text that parts two neighbours; empty when their keys do.
+fn separator<const W: usize>((last_key, last): (u64, &[u8]), (key, first): (u64, &[u8])) -> Box<[u8]> {
+    if W == 0 || key != last_key {
+        return Box::default();
+    }
+    let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+    first[..shared + 1].into()
 }
 
 /// Makes two leaves of the two that a leaf at `place` was split into and a neighbour, if they have room. So leaves are about four fifths full,
@@ -559,6 +577,40 @@ mod tests {
                     prop_assert_eq!(tree.get(At::Index(rank)).map(|(_, element)| element), model.get(rank).map(|(_, element)| element.as_slice()));
                 }
             }
+        }
+
+        /// Trees of up to three levels.
+        #[test]
+        fn changes_of_many_elements_equal_single_ones(
+            len in 0..6_000u16,
+            keys in 1..3_000u64,
+            steps in vec((any::<usize>(), any::<usize>(), 0..30usize), 1..6),
+        ) {
+            let mut model: Vec<_> = (0..len).map(|n| (u64::from(n) % keys, element(n))).collect();
+            model.sort();
+            let mut tree: Tree<8> = model.iter().map(|(key, element)| (*key, element.as_slice())).collect();
+            let frozen = (tree.clone(), model.clone());
+            for (a, b, step) in steps {
+                let (a, b) = (a % (model.len() + 1), b % (model.len() + 1));
+                let (range, mut bytes) = (a.min(b)..a.max(b), 0);
+                let removed: Vec<_> = if step % 2 == 0 {
+                    bytes = tree.remove_range(range.clone());
+                    model.drain(range).collect()
+                } else {
+                    let ranks: Vec<usize> = range.step_by(step).collect();
+                    tree.remove_ranks(&ranks, |element| bytes += element.len());
+                    ranks.iter().rev().map(|rank| model.remove(*rank)).collect()
+                };
+                prop_assert_eq!(bytes, removed.iter().map(|(_, element)| element.len()).sum::<usize>());
+                for (key, element) in removed.into_iter().step_by(7) {
+                    tree.edit(At::Key(key, &element), Edit::Insert(&element), |_| ());
+                    model.push((key, element));
+                }
+                model.sort();
+                prop_assert!(tree.len() == model.len() && content(&tree) == model);
+                prop_assert!(model.iter().enumerate().all(|(rank, (key, element))| tree.rank(*key, element) == rank));
+            }
+            prop_assert!(content(&frozen.0) == frozen.1);
         }
 
         /// Few keys, so that many elements share one. They differ in one byte, in two, or in all.

@@ -1,15 +1,15 @@
 //! A pack: the elements of one leaf, back to back in one allocation.
 //!
-//! Layout, numbers little-endian: `[bytes in use: 4][number of elements: 2][index behind the last insertion: 2][base: 2]
-//! [frame: 10, only for scores][for each element its key, and its start: 2][elements][room]`. An element begins at the sum of its start and the
-//! base, behind the begin of the first one. So a change moves the starts of the shorter side only. The sum has 16 bits, so only the last element
-//! of a pack may be long.
+//! Layout, numbers little-endian: `[bytes of the elements: 4][number of elements: 2][index behind the last insertion: 2][base: 2]
+//! [frame: 10, only for scores][elements][room][slots]`. As in a slotted page, the slots grow downwards from the end, so a change moves only the
+//! elements and slots that follow it. The slot of an element is `[start: 2][key]`. An element begins at the sum of its start and the base, so a
+//! change corrects the starts of the shorter side only. The sum has 16 bits, so only the last element of a pack may be long.
 //!
 //! A look-up waits for memory about twice: places are computed from constants and from the caller's guess, not from bytes that were just
 //! read.
 
 use std::ops::Range;
-use triomphe::Arc;
+use triomphe::{Arc, UniqueArc};
 
 /// Clones share the bytes. A change of a shared pack copies it first.
 #[derive(Clone, Debug)]
@@ -67,36 +67,37 @@ struct Parts<'a, const W: usize> {
     frame: Frame,
     mask: u64,
     base: u16,
-    /// The slots and the elements.
+    len: usize,
     all: &'a [u8],
-    slots: &'a [u8],
     elements: &'a [u8],
 }
 
 impl<'a, const W: usize> Parts<'a, W> {
+    /// Where the slot of an element ends.
+    #[inline]
+    fn slot_end(self, index: usize) -> usize {
+        self.all.len() - index * Pack::<W>::slot(self.frame)
+    }
+
     #[inline]
     fn key(self, index: usize) -> u64 {
-        let slot = &self.all[index * Pack::<W>::slot(self.frame)..];
-        if !Pack::<W>::IS_FRAMED {
-            let mut key = [0; 8];
-            key[..W].copy_from_slice(&slot[..W]);
-            return u64::from_le_bytes(key);
+        if W == 0 {
+            return 0;
         }
         // Reading eight bytes and dropping some is faster than reading a number of them that varies.
-        let stored = match slot.first_chunk() {
-            Some(bytes) => u64::from_le_bytes(*bytes),
-            None => slot.iter().rev().fold(0, |stored, byte| stored << 8 | u64::from(*byte)),
-        };
-        self.frame.base | stored << self.frame.shift & self.mask
+        let bytes = self.all[..self.slot_end(index)].last_chunk().expect("the head is longer");
+        let stored = u64::from_le_bytes(*bytes).wrapping_shr(u64::BITS - 8 * u32::from(self.frame.width));
+        if Pack::<W>::IS_FRAMED { self.frame.base | stored << self.frame.shift & self.mask } else { stored }
     }
 
     /// Where an element begins; for the number of elements, where the last one ends.
     #[inline]
     fn start(self, index: usize) -> usize {
-        match self.slots.get((index + 1) * Pack::<W>::slot(self.frame) - START..) {
-            Some(&[low, high, ..]) => u16::from_le_bytes([low, high]).wrapping_add(self.base).into(),
-            _ => self.elements.len(),
+        if index == self.len {
+            return self.elements.len();
         }
+        let start = self.all[self.slot_end(index + 1)..].first_chunk().expect("a slot has a start");
+        u16::from_le_bytes(*start).wrapping_add(self.base).into()
     }
 
     #[inline]
@@ -105,11 +106,47 @@ impl<'a, const W: usize> Parts<'a, W> {
     }
 }
 
+/// Elements that are collected for a pack.
+#[derive(Default)]
+pub(super) struct Draft<const W: usize> {
+    /// `None` without elements.
+    frame: Option<Frame>,
+    /// The key and the start of each element.
+    slots: Vec<(u64, usize)>,
+    elements: Vec<u8>,
+}
+
+impl<const W: usize> Draft<W> {
+    /// Like [`Pack::size_with`].
+    #[inline]
+    pub(super) fn size_with(&self, key: u64, bytes: usize) -> usize {
+        let frame = Pack::<W>::widened(self.frame, key);
+        Pack::<W>::size_of(frame, self.slots.len() + 1, self.elements.len() + bytes)
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, key: u64, element: &[u8]) {
+        self.frame = Some(Pack::<W>::widened(self.frame, key));
+        self.slots.push((key, self.elements.len()));
+        self.elements.extend_from_slice(element);
+    }
+
+    pub(super) fn last(&self) -> Option<(u64, &[u8])> {
+        self.slots.last().map(|(key, start)| (*key, &self.elements[*start..]))
+    }
+
+    /// Moves the elements into a pack.
+    pub(super) fn take(&mut self) -> Pack<W> {
+        let frame = self.frame.take().unwrap_or(Frame::whole(W));
+        let pack = Pack::made(frame, self.slots.drain(..), [&self.elements[..]].into_iter());
+        self.elements.clear();
+        pack
+    }
+}
+
 impl<const W: usize> Default for Pack<W> {
     fn default() -> Pack<W> {
-        let mut bytes = [0; 20];
-        bytes[0] = Self::HEAD as u8;
-        Pack(Arc::from(&bytes[..Self::HEAD]))
+        Pack::of(&[])
     }
 }
 
@@ -123,14 +160,17 @@ impl<const W: usize> Pack<W> {
         START + if Self::IS_FRAMED { usize::from(frame.width) } else { W }
     }
 
-    fn write(frame: Frame, key: u64, slot: &mut [u8]) {
-        match Self::IS_FRAMED {
-            true => {
-                let stored = (key >> frame.shift).to_le_bytes().into_iter().take(frame.width.into());
-                slot.iter_mut().zip(stored).for_each(|(to, byte)| *to = byte);
-            }
-            false => slot[..W].copy_from_slice(&key.to_le_bytes()[..W]),
-        }
+    /// Bytes in use with this number of elements and of their bytes.
+    #[inline]
+    fn size_of(frame: Frame, len: usize, element_bytes: usize) -> usize {
+        Self::HEAD + element_bytes + len * Self::slot(frame)
+    }
+
+    #[inline]
+    fn write(frame: Frame, (key, start): (u64, u16), slot: &mut [u8]) {
+        let (start_to, key_to) = slot.split_at_mut(START);
+        start_to.copy_from_slice(&start.to_le_bytes());
+        key_to.iter_mut().zip((key >> frame.shift).to_le_bytes()).for_each(|(to, byte)| *to = byte);
     }
 
     /// Number of elements.
@@ -144,16 +184,21 @@ impl<const W: usize> Pack<W> {
         usize::from(u16::from_le_bytes([self.0[6], self.0[7]]))
     }
 
+    /// Bytes of all elements.
+    #[inline]
+    pub(super) fn element_bytes(&self) -> usize {
+        u32::from_le_bytes([self.0[0], self.0[1], self.0[2], self.0[3]]) as usize
+    }
+
     /// Bytes in use.
     #[inline]
     pub(super) fn size(&self) -> usize {
-        u32::from_le_bytes([self.0[0], self.0[1], self.0[2], self.0[3]]) as usize
+        Self::size_of(self.frame(), self.len(), self.element_bytes())
     }
 
     /// Bytes in use after another element of so many bytes was added.
     pub(super) fn size_with(&self, key: u64, bytes: usize) -> usize {
-        let (old, new) = (self.frame(), self.frame_with(key));
-        self.size() + self.len() * (Self::slot(new) - Self::slot(old)) + Self::slot(new) + bytes
+        Self::size_of(self.frame_with(key), self.len() + 1, self.element_bytes() + bytes)
     }
 
     #[inline]
@@ -168,20 +213,21 @@ impl<const W: usize> Pack<W> {
 
     /// The frame that a further key needs.
     fn frame_with(&self, key: u64) -> Frame {
-        match self.frame() {
-            frame if !Self::IS_FRAMED => frame,
-            _ if self.len() == 0 => Frame::of(key),
-            frame => frame.with(key),
-        }
+        Self::widened((self.len() > 0).then(|| self.frame()), key)
+    }
+
+    /// The frame for a key and for those of another frame.
+    #[inline]
+    fn widened(frame: Option<Frame>, key: u64) -> Frame {
+        if Self::IS_FRAMED { frame.map_or(Frame::of(key), |frame| frame.with(key)) } else { Frame::whole(W) }
     }
 
     #[inline]
     fn parts(&self) -> Parts<'_, W> {
-        let frame = self.frame();
-        let all = &self.0[Self::HEAD..self.size()];
-        let (slots, elements) = all.split_at(self.len() * Self::slot(frame));
+        let (frame, all) = (self.frame(), &self.0[..]);
+        let elements = &all[Self::HEAD..][..self.element_bytes()];
         let mask = if Self::IS_FRAMED { frame.mask() } else { 0 };
-        Parts { frame, mask, base: u16::from_le_bytes([self.0[8], self.0[9]]), all, slots, elements }
+        Parts { frame, mask, base: u16::from_le_bytes([all[8], all[9]]), len: self.len(), all, elements }
     }
 
     /// An element with its key.
@@ -209,123 +255,130 @@ impl<const W: usize> Pack<W> {
     pub(super) fn insert(&mut self, index: usize, key: u64, element: &[u8]) {
         let frame = self.frame_with(key);
         if frame != self.frame() {
-            *self = Pack::framed(frame, &self.iter(0..self.len()).collect::<Vec<_>>());
+            let parts = self.parts();
+            let slots = (0..parts.len).map(|index| (parts.key(index), parts.start(index)));
+            *self = Pack::made(frame, slots, [parts.elements].into_iter());
         }
-        let (len, size, width) = (self.len(), self.size(), Self::slot(frame));
-        let (slot, start) = (Self::HEAD + index * width, self.parts().start(index));
-        let at = Self::HEAD + len * width + start;
-        let start = u16::try_from(start).expect("only the last element is long");
-        let new_size = size + width + element.len();
-        let bytes = self.open(new_size);
-        bytes.copy_within(at..size, at + width + element.len());
-        bytes.copy_within(slot..at, slot + width);
-        bytes[at + width..][..element.len()].copy_from_slice(element);
-        Self::write(frame, key, &mut bytes[slot..]);
-        let base = u16::from_le_bytes([bytes[8], bytes[9]]);
-        bytes[slot + width - START..][..START].copy_from_slice(&start.wrapping_sub(base).to_le_bytes());
-        Self::shift(bytes, (len + 1, width), index + 1, element.len());
+        let bytes = self.splice(index..index, Some((key, element)));
         bytes[6..8].copy_from_slice(&(index as u16 + 1).to_le_bytes());
-        Self::close(bytes, new_size, len + 1);
     }
 
-    pub(super) fn remove(&mut self, index: usize) {
-        let (len, size, parts) = (self.len(), self.size(), self.parts());
-        let width = Self::slot(parts.frame);
-        let (slot, elements) = (Self::HEAD + index * width, Self::HEAD + len * width);
-        let (at, end) = (elements + parts.start(index), elements + parts.start(index + 1));
-        let new_size = size - width - (end - at);
-        let bytes = self.open(size);
-        bytes.copy_within(slot + width..at, slot);
-        bytes.copy_within(end..size, at - width);
-        Self::shift(bytes, (len - 1, width), index, (end - at).wrapping_neg());
-        Self::close(bytes, new_size, len - 1);
+    /// Removes elements. Returns their bytes.
+    pub(super) fn remove(&mut self, indexes: Range<usize>) -> usize {
+        let before = self.element_bytes();
+        self.splice(indexes, None);
         self.trim();
+        before - self.element_bytes()
     }
 
-    /// Replaces an element.
+    /// Replaces an element. Its key stays.
     pub(super) fn replace(&mut self, index: usize, element: &[u8]) {
-        let (len, size, parts) = (self.len(), self.size(), self.parts());
-        let width = Self::slot(parts.frame);
-        let elements = Self::HEAD + len * width;
-        let (at, end) = (elements + parts.start(index), elements + parts.start(index + 1));
-        let new_size = size - (end - at) + element.len();
-        let bytes = self.open(size.max(new_size));
-        if new_size != size {
-            bytes.copy_within(end..size, at + element.len());
-            Self::shift(bytes, (len, width), index + 1, element.len().wrapping_sub(end - at));
-        }
-        bytes[at..][..element.len()].copy_from_slice(element);
-        Self::close(bytes, new_size, len);
+        self.splice(index..index + 1, Some((self.parts().key(index), element)));
         self.trim();
     }
 
-    /// Moves the elements from `index` on. There are `len` in these bytes.
-    fn shift(bytes: &mut [u8], (len, width): (usize, usize), index: usize, by: usize) {
+    /// Puts an element, or none, in the place of some others. Its key must fit the frame. Returns the bytes of the pack.
+    #[inline(always)]
+    fn splice(&mut self, old: Range<usize>, new: Option<(u64, &[u8])>) -> &mut [u8] {
+        let parts @ Parts { frame, base, len, .. } = self.parts();
+        let (from, to, end) = (parts.start(old.start), parts.start(old.end), parts.elements.len());
+        // The elements behind the change get this index and this start.
+        let (next, next_start) =
+            new.map_or((old.start, from), |(_, element)| (old.start + 1, from + element.len()));
+        let (new_len, new_end) = (next + len - old.end, next_start + end - to);
+        let bytes = self.open(Self::size_of(frame, new_len, new_end));
+        let (width, capacity) = (Self::slot(frame), bytes.len());
+        let slots = |indexes: Range<usize>| capacity - indexes.end * width..capacity - indexes.start * width;
+        if old.end < len && next != old.end {
+            bytes.copy_within(slots(old.end..len), slots(next..new_len).start);
+        }
+        if old.end < len && next_start != to {
+            bytes.copy_within(Self::HEAD + to..Self::HEAD + end, Self::HEAD + next_start);
+        }
+        if let Some((key, element)) = new {
+            let start = u16::try_from(from).expect("only the last element is long").wrapping_sub(base);
+            Self::write(frame, (key, start), &mut bytes[slots(old.start..next)]);
+            bytes[Self::HEAD + from..Self::HEAD + next_start].copy_from_slice(element);
+        }
         let add = |number: &mut [u8], by: u16| {
-            number
-                .copy_from_slice(&u16::from_le_bytes([number[0], number[1]]).wrapping_add(by).to_le_bytes());
+            let sum = u16::from_le_bytes([number[0], number[1]]).wrapping_add(by);
+            number[..START].copy_from_slice(&sum.to_le_bytes());
         };
-        let (head, rest) = bytes.split_at_mut(Self::HEAD);
-        let (before, behind) = rest[..len * width].split_at_mut(index * width);
-        let (slots, by) = if before.len() < behind.len() {
-            add(&mut head[8..10], by as u16);
-            (before, by.wrapping_neg())
-        } else {
-            (behind, by)
+        let (corrected, by) = match next_start.wrapping_sub(to) as u16 {
+            0 => (0..0, 0),
+            by if next < new_len / 2 => {
+                add(&mut bytes[8..], by);
+                (0..next, by.wrapping_neg())
+            }
+            by => (next..new_len, by),
         };
-        slots.chunks_exact_mut(width).for_each(|slot| add(&mut slot[width - START..], by as u16));
+        bytes[slots(corrected)].chunks_exact_mut(width).for_each(|slot| add(slot, by));
+        Self::close(bytes, new_len, new_end);
+        bytes
     }
 
     /// A pack of these elements.
     pub(super) fn of(all: &[(u64, &[u8])]) -> Pack<W> {
-        let frame = match all {
-            [(first, _), rest @ ..] if Self::IS_FRAMED => {
-                rest.iter().fold(Frame::of(*first), |frame, (key, _)| frame.with(*key))
-            }
-            _ => Frame::whole(W),
-        };
-        Pack::framed(frame, all)
+        let frame = all.iter().fold(None, |frame, (key, _)| Some(Self::widened(frame, *key)));
+        let mut end = 0;
+        let slots = all.iter().map(|(key, element)| {
+            end += element.len();
+            (*key, end - element.len())
+        });
+        Pack::made(frame.unwrap_or(Frame::whole(W)), slots, all.iter().map(|(_, element)| *element))
     }
 
-    fn framed(frame: Frame, all: &[(u64, &[u8])]) -> Pack<W> {
-        let width = Self::slot(frame);
-        let size = Self::HEAD + all.iter().map(|(_, element)| width + element.len()).sum::<usize>();
-        let mut pack = Pack::default();
-        let (head, rest) = pack.open(size).split_at_mut(Self::HEAD);
-        if Self::IS_FRAMED {
-            head[10..18].copy_from_slice(&frame.base.to_le_bytes());
-            head[18..].copy_from_slice(&[frame.shift, frame.width]);
-        }
-        let (slots, mut to) = rest.split_at_mut(all.len() * width);
-        let mut start = 0;
-        for ((key, element), slot) in all.iter().zip(slots.chunks_exact_mut(width)) {
-            Self::write(frame, *key, slot);
-            slot[width - START..].copy_from_slice(&(start as u16).to_le_bytes());
-            start += element.len();
-            to[..element.len()].copy_from_slice(element);
-            to = &mut to[element.len()..];
-        }
-        Self::close(pack.open(size), size, all.len());
-        pack
+    /// A pack with these keys and starts. The bytes of its elements come in any number of pieces.
+    fn made<'a>(
+        frame: Frame,
+        slots: impl ExactSizeIterator<Item = (u64, usize)>,
+        pieces: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Pack<W> {
+        let (len, element_bytes) = (slots.len(), pieces.clone().map(<[u8]>::len).sum());
+        Pack::allocate(Self::size_of(frame, len, element_bytes), |bytes| {
+            if Self::IS_FRAMED {
+                bytes[10..18].copy_from_slice(&frame.base.to_le_bytes());
+                bytes[18..20].copy_from_slice(&[frame.shift, frame.width]);
+            }
+            for ((key, start), slot) in slots.zip(bytes.rchunks_exact_mut(Self::slot(frame))) {
+                Self::write(frame, (key, start as u16), slot);
+            }
+            pieces.fold(Self::HEAD, |at, piece| {
+                bytes[at..][..piece.len()].copy_from_slice(piece);
+                at + piece.len()
+            });
+            Self::close(bytes, len, element_bytes);
+        })
+    }
+
+    /// A pack with room for so many bytes, which `fill` writes.
+    fn allocate(size: usize, fill: impl FnOnce(&mut [u8])) -> Pack<W> {
+        // The allocator's next size, because doubling would waste a quarter on average.
+        let step = ((size + SPARE).next_power_of_two() / 8).max(16);
+        let capacity = (size + SPARE).next_multiple_of(step) - SPARE;
+        let mut bytes: UniqueArc<[u8]> = std::iter::repeat_n(0, capacity).collect();
+        fill(&mut bytes);
+        Pack(bytes.shareable())
     }
 
     /// The bytes, to be changed: not shared, and with room for so many.
+    #[inline]
     fn open(&mut self, size: usize) -> &mut [u8] {
-        if size > self.0.len() {
-            self.resize(size);
-        } else if !self.0.is_unique() {
-            self.0 = Arc::from(&self.0[..]);
+        if size > self.0.len() || !self.0.is_unique() {
+            self.resize(size.max(self.size()));
         }
         Arc::get_mut(&mut self.0).expect("not shared any more")
     }
 
-    /// Ends a change: so many bytes are in use now, by so many elements.
-    fn close(bytes: &mut [u8], size: usize, len: usize) {
-        bytes[..4].copy_from_slice(&(size as u32).to_le_bytes());
+    /// Ends a change: the pack has this number of elements now, and of their bytes.
+    #[inline]
+    fn close(bytes: &mut [u8], len: usize, element_bytes: usize) {
+        bytes[..4].copy_from_slice(&(element_bytes as u32).to_le_bytes());
         bytes[4..6].copy_from_slice(&(len as u16).to_le_bytes());
     }
 
     /// Gives memory back when much of it has become free.
+    #[inline]
     fn trim(&mut self) {
         let size = self.size();
         if size + size / 2 + 64 < self.0.len() {
@@ -334,13 +387,15 @@ impl<const W: usize> Pack<W> {
     }
 
     /// Moves the elements to an allocation with room for so many bytes.
+    #[cold]
     fn resize(&mut self, size: usize) {
-        // The allocator's next size, because doubling would waste a quarter on average.
-        let step = ((size + SPARE).next_power_of_two() / 8).max(16);
-        let mut bytes = vec![0; (size + SPARE).next_multiple_of(step) - SPARE];
-        let used = self.size();
-        bytes[..used].copy_from_slice(&self.0[..used]);
-        self.0 = Arc::from(bytes);
+        let front = &self.0[..Self::HEAD + self.element_bytes()];
+        let slots = &self.0[self.parts().slot_end(self.len())..];
+        *self = Pack::allocate(size, |bytes| {
+            let slots_at = bytes.len() - slots.len();
+            bytes[..front.len()].copy_from_slice(front);
+            bytes[slots_at..].copy_from_slice(slots);
+        });
     }
 }
 

@@ -1,11 +1,11 @@
-//! Hashes whose fields may have deadlines.
+//! Large hashes. Each field may have a deadline, so the first deadline does not change the other fields.
 //!
 //! The value of a field stands behind its deadline: `[bytes of the deadline: 0 for none, else as many as needed][deadline, little-endian][value]`.
 //! An index has the fields by deadline. A field whose deadline has passed stays until it is overwritten or
-//! [removed](ExpiringHash::remove_due); readers skip it.
+//! [removed](LargeHash::remove_due); readers skip it.
 
 use super::{
-    map::Map,
+    map::{Element, Map},
     tree::{At, Edit, Tree},
 };
 use std::cell::Cell;
@@ -41,7 +41,7 @@ impl<'a> Moment<'a> {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ExpiringHash {
+pub(crate) struct LargeHash {
     fields: Map,
     /// The fields that have a deadline, under it.
     due: Tree<8>,
@@ -60,29 +60,41 @@ impl<'a> Field<'a> {
         self.deadline_ms.is_none_or(|deadline| !at.is_after(deadline))
     }
 
-    fn pack(self) -> Vec<u8> {
+    #[inline]
+    fn pack(self, to: &mut Element) {
         let deadline = self.deadline_ms.unwrap_or(0);
         let len = (u64::BITS - deadline.leading_zeros()).div_ceil(8) as usize;
-        [&[len as u8], &deadline.to_le_bytes()[..len], self.value].concat()
+        to.push(len as u8);
+        deadline.to_le_bytes()[..len].iter().for_each(|byte| to.push(*byte));
+        to.extend_from_slice(self.value);
     }
 
+    #[inline]
     fn unpack(packed: &'a [u8]) -> Field<'a> {
         let (len, rest) = packed.split_first().unwrap_or((&0, &[]));
         let (deadline, value) = rest.split_at_checked(usize::from(*len).min(8)).unwrap_or((&[], rest));
-        let mut number = [0; 8];
-        number[..deadline.len()].copy_from_slice(deadline);
-        Field { value, deadline_ms: (*len > 0).then(|| u64::from_le_bytes(number)) }
+        let number = || deadline.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
+        Field { value, deadline_ms: (*len > 0).then(number) }
     }
 }
 
-/// The deadline of a field that is stored like this.
-fn deadline_of(packed: Option<&[u8]>) -> Option<u64> {
-    packed.and_then(|packed| Field::unpack(packed).deadline_ms)
+/// Whether a field that is stored like this is there at this time, and its deadline.
+fn state_of(packed: Option<&[u8]>, at: Moment<'_>) -> (bool, Option<u64>) {
+    packed.map(Field::unpack).map_or((false, None), |field| (field.lives(at), field.deadline_ms))
 }
 
-impl ExpiringHash {
-    pub(crate) fn new(seed: [u8; 16]) -> ExpiringHash {
-        ExpiringHash { fields: Map::new(seed), due: Tree::default() }
+impl LargeHash {
+    pub(crate) fn new(seed: [u8; 16]) -> LargeHash {
+        LargeHash { fields: Map::new(seed), due: Tree::default() }
+    }
+
+    /// A hash of these items; of those with equal names, the first one.
+    pub(super) fn of<T>(seed: [u8; 16], items: &[T], field: impl Fn(&T) -> (&[u8], Field<'_>)) -> LargeHash {
+        let fields = Map::of(seed, items, |item| field(item).0, |item, to| field(item).1.pack(to));
+        let due = fields.iter().filter_map(|(name, packed)| Some((Field::unpack(packed).deadline_ms?, name)));
+        let mut due: Vec<_> = due.collect();
+        due.sort_unstable();
+        LargeHash { due: due.into_iter().collect(), fields }
     }
 
     pub(super) fn names(&self) -> &Map {
@@ -133,9 +145,20 @@ impl ExpiringHash {
         self.fields.iter().map(|(name, packed)| (name, Field::unpack(packed)))
     }
 
-    /// The field with this rank.
-    pub(crate) fn at(&self, rank: usize) -> Option<(&[u8], Field<'_>)> {
-        self.fields.at(rank).map(|(name, packed)| (name, Field::unpack(packed)))
+    /// Finds fields by their rank among those whose deadline has not passed.
+    pub(super) fn by_rank<'a>(
+        &'a self,
+        at: Moment<'_>,
+    ) -> impl Fn(usize) -> Option<(&'a [u8], Field<'a>)> + use<'a> {
+        // For each field whose deadline has passed: the number of other fields before it.
+        let mut gaps: Vec<usize> =
+            self.due.iter(0).take(self.passed(at)).map(|(_, name)| self.fields.rank(name)).collect();
+        gaps.sort_unstable();
+        gaps.iter_mut().enumerate().for_each(|(earlier, rank)| *rank -= earlier);
+        move |rank| {
+            let (name, packed) = self.fields.at(rank + gaps.partition_point(|before| *before <= rank))?;
+            Some((name, Field::unpack(packed)))
+        }
     }
 
     /// Like [`Map::scan`].
@@ -148,16 +171,20 @@ impl ExpiringHash {
         self.fields.scan(cursor, count, |name, packed| visit(name, Field::unpack(packed)))
     }
 
-    /// Sets a field, whether it exists or not.
-    pub(crate) fn put(&mut self, name: &[u8], field: Field<'_>) {
-        let old = self.fields.replace(name, &field.pack(), deadline_of);
-        self.forget_deadline(name, old);
-        self.note_deadline(name, field);
+    /// Sets a field. Returns whether it was there at this time.
+    pub(crate) fn put(&mut self, name: &[u8], field: Field<'_>, at: Moment<'_>) -> bool {
+        let (was_there, deadline_ms) =
+            self.fields.replace(name, |to| field.pack(to), |old| state_of(old, at));
+        if deadline_ms != field.deadline_ms {
+            self.forget_deadline(name, deadline_ms);
+            self.note_deadline(name, field);
+        }
+        was_there
     }
 
-    /// Removes a field. Returns whether there was one.
-    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
-        let (was_there, deadline_ms) = self.fields.take(name, |old| (old.is_some(), deadline_of(old)));
+    /// Removes a field. Returns whether it was there at this time.
+    pub(crate) fn remove(&mut self, name: &[u8], at: Moment<'_>) -> bool {
+        let (was_there, deadline_ms) = self.fields.take(name, |old| state_of(old, at));
         self.forget_deadline(name, deadline_ms);
         was_there
     }
@@ -178,7 +205,7 @@ impl ExpiringHash {
     pub(crate) fn remove_due(&mut self, now_ms: u64, limit: usize) -> Vec<Vec<u8>> {
         let due = self.due.iter(0).take(self.passed(Moment::of_entry(now_ms)).min(limit));
         let names: Vec<Vec<u8>> = due.map(|(_, name)| name.to_vec()).collect();
-        names.iter().for_each(|name| _ = self.remove(name));
+        names.iter().for_each(|name| _ = self.remove(name, Moment::default()));
         names
     }
 
@@ -192,8 +219,9 @@ impl ExpiringHash {
 
     /// Appends what [`visit`](Self::visit) has shown. Returns false when it does not belong there.
     pub(super) fn push(&mut self, name: &[u8], packed: &[u8]) -> bool {
-        let field = Field::unpack(packed);
-        let is_added = field.pack() == packed && self.fields.push(name, packed);
+        let (field, mut again) = (Field::unpack(packed), Element::new());
+        field.pack(&mut again);
+        let is_added = *again == *packed && self.fields.push(name, packed);
         if is_added {
             self.note_deadline(name, field);
         }
@@ -212,12 +240,12 @@ mod tests {
         fn fields_expire_in_their_order(
             steps in vec((0..30u8, prop::option::of(1..60u64), 0..6u8), 1..300),
         ) {
-            let (mut hash, mut model) = (ExpiringHash::new([1; 16]), BTreeMap::new());
+            let (mut hash, mut model) = (LargeHash::new([1; 16]), BTreeMap::new());
             let mut now_ms = 0;
             for (name, deadline_ms, step) in steps {
                 match step {
                     0 => {
-                        prop_assert_eq!(hash.remove(&[name]), model.remove(&vec![name]).is_some());
+                        prop_assert_eq!(hash.remove(&[name], Moment::default()), model.remove(&vec![name]).is_some());
                     }
                     1 => {
                         now_ms += 1;
@@ -228,16 +256,18 @@ mod tests {
                         }
                     }
                     _ => {
-                        hash.put(&[name], Field { value: &[name; 3], deadline_ms });
+                        hash.put(&[name], Field { value: &[name; 3], deadline_ms }, Moment::default());
                         model.insert(vec![name], deadline_ms);
                     }
                 }
                 prop_assert_eq!(hash.len(), model.len());
+                let at = Moment::of_entry(now_ms);
+                prop_assert!((0..).map_while(hash.by_rank(at)).eq(hash.iter().filter(|(_, field)| field.lives(at))));
                 prop_assert_eq!(hash.next_deadline(), model.values().copied().flatten().min());
                 prop_assert_eq!(hash.passed(Moment::of_entry(now_ms)), model.values().flatten().filter(|due| **due <= now_ms).count());
                 prop_assert!(model.iter().all(|(name, due)| hash.get(name).is_some_and(|field| field.deadline_ms == *due)));
             }
-            let mut copy = ExpiringHash::new([1; 16]);
+            let mut copy = LargeHash::new([1; 16]);
             let mut texts = Vec::new();
             hash.visit(&mut |text| texts.push(text.to_vec()));
             prop_assert!(texts.chunks(2).all(|pair| copy.push(&pair[0], &pair[1])));
