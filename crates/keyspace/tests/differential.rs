@@ -10,7 +10,7 @@ use kvorum_testkit::{
     differential::{Commands, NO_ERROR_BEFORE, without_times},
     random,
 };
-use support::{Bare, Reply, generated::Generator, redis::Redis};
+use support::{Bare, Reply, generated::Generator, number, redis::Redis};
 
 const KEYS: &[&[u8]] = &[b"a", b"b", b"c", b"d", b"", b"{tag}e"];
 
@@ -137,10 +137,6 @@ fn random_deadlines_of_fields_work_as_in_valkey() {
             compare_keys(&mut bare, &mut valkey, None, &context());
         }
     }
-}
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
 /// `KVORUM_COMMANDS` is the number of commands, `KVORUM_SEED` the seed.

@@ -12,6 +12,11 @@ use kvorum_keyspace::{
     Command, Error, Keyspace, Outcome, Run, Settings, Sink, format_double, lookup, unknown_command,
 };
 
+/// The number in an environment variable.
+pub fn number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
 /// Builds a tree of the replies.
 #[derive(Default)]
 pub struct TreeSink {
@@ -92,10 +97,18 @@ pub struct Bare {
     pub db: u16,
 }
 
+const SETTINGS: Settings = Settings { databases: 16, hash_seed: *b"sixteen bytes ok" };
+
 impl Bare {
     pub fn new() -> Bare {
-        let settings = Settings { databases: 16, hash_seed: *b"sixteen bytes ok" };
-        Bare { keyspace: Keyspace::new(settings), now_ms: 1_700_000_000_000, db: 0 }
+        Bare { keyspace: Keyspace::new(SETTINGS), now_ms: 1_700_000_000_000, db: 0 }
+    }
+
+    /// Continues with a keyspace that was loaded from a snapshot of this one, as another replica would.
+    pub fn reload(&mut self) {
+        let loaded = Keyspace::restore(SETTINGS, self.now_ms, &mut self.keyspace.dump().as_slice()).unwrap();
+        assert_eq!(loaded.used_memory(), self.keyspace.used_memory());
+        self.keyspace = loaded;
     }
 
     pub fn run(&mut self, args: &[&[u8]]) -> Reply {
