@@ -12,7 +12,7 @@ mod snapshot;
 use crate::settings::limits;
 use crate::{Configure, Entry, EntryError, Header, Mode, Part, SplitMix64};
 use assembly::Assembly;
-use kvorum_keyspace::command::transaction::refused;
+use kvorum_keyspace::command::{transaction::refused, work};
 use kvorum_keyspace::{
     ArgVec, Args, Clients, Command, Context, Demand, Effect, Error, Flags, Garbage, Key, Keys, Keyspace, Run,
     Settings, Sink, Slot, argv, lookup, slot_of,
@@ -68,7 +68,7 @@ pub trait Witness: Clients {
     /// The `n`-th command waits for a key. Its reply comes with this number.
     fn waits(&mut self, _n: usize, _waiter: u64) {}
 
-    /// The function that runs a [lengthy](Command::is_lengthy) command, or one on many elements. It must call its argument exactly once.
+    /// The function that runs a [long](ShardMachine::is_long) command. It must call its argument exactly once.
     fn runner(&self) -> fn(&mut dyn FnMut()) {
         |work| work()
     }
@@ -439,7 +439,7 @@ impl ShardMachine {
         // may be behind theirs. Such an entry takes the time of the entry before it.
         self.clock_ms = self.clock_ms.max(header.clock_ms);
         let mut seeds = SplitMix64::new(header.seed);
-        let mut n = 0;
+        let (mut n, mut work) = (0, 0);
         let mut parts = entry.parts();
         let mut group = Vec::with_capacity(FETCHED);
         loop {
@@ -452,7 +452,7 @@ impl ShardMachine {
                 match part? {
                     Part::Command { db, argv } => {
                         let key = keys.get(at).copied().flatten();
-                        self.apply_command(n, db, (&argv, key), header, seeds.draw(), witness)?;
+                        self.apply_command((n, &mut work), db, (&argv, key), header, seeds.draw(), witness)?;
                         n += 1;
                     }
                     Part::Configure(configure) => {
@@ -484,7 +484,14 @@ impl ShardMachine {
                                 if !packed.is_empty() {
                                     return Err(EntryError::NoCommand);
                                 }
-                                self.apply_command(n, db, (&argv, None), header, seeds.draw(), witness)?;
+                                self.apply_command(
+                                    (n, &mut work),
+                                    db,
+                                    (&argv, None),
+                                    header,
+                                    seeds.draw(),
+                                    witness,
+                                )?;
                             }
                             None => {
                                 seeds.draw();
@@ -526,7 +533,7 @@ impl ShardMachine {
 
     fn apply_command(
         &mut self,
-        n: usize,
+        (n, work): (usize, &mut usize),
         db: u16,
         (args, key): (Args<'_>, Option<Key<'_>>),
         header: Header,
@@ -546,7 +553,7 @@ impl ShardMachine {
         #[cfg(feature = "bugs")]
         let args = unguarded.as_deref().unwrap_or(args);
 
-        let is_long = command.is_lengthy() || self.visits_much(command, db, args);
+        let is_long = self.is_long(command, db, (args, key), work);
         let aside = witness.runner();
         let runner = is_long.then_some(aside);
         let sink = witness.sink(n, self);
@@ -610,13 +617,27 @@ impl ShardMachine {
         }
     }
 
-    /// Whether a command may visit all elements of large collections.
-    fn visits_much(&self, command: &Command, db: u16, args: Args<'_>) -> bool {
-        let mut bytes = 0;
-        if command.visits_elements() {
-            command.for_each_key(args, &mut |key| bytes += self.keyspace.size_of(db, key));
+    /// Whether other tasks should run beside a command, because it takes long alone or together with those before it. `work` is the
+    /// [estimate](Command::estimate) for the commands since the last long one; it begins with 0. `key` is like that of [`ReadTerms`].
+    #[inline]
+    pub fn is_long(
+        &self,
+        command: &Command,
+        db: u16,
+        (args, key): (Args<'_>, Option<Key<'_>>),
+        work: &mut usize,
+    ) -> bool {
+        if db >= self.keyspace.databases() {
+            return false;
         }
-        bytes > MANY_BYTES
+        let reader = || {
+            self.keyspace
+                .reader(db, self.clock_ms, self.clock_ms)
+                .within(Context { key, ..Context::default() })
+        };
+        let all = work.saturating_add(command.estimate(args, reader));
+        *work = if all > work::SHORT { 0 } else { all };
+        all > work::SHORT
     }
 
     fn configure(&mut self, new: Configure) -> Result<(), EntryError> {
@@ -670,8 +691,5 @@ fn owned_slots(configuration: Option<&Configure>) -> Option<impl Fn(Slot) -> boo
     let configuration = configuration.filter(|is| is.mode == Mode::Cluster)?;
     Some(|slot| configuration.slots.contains(slot))
 }
-
-/// Other tasks may run beside a command on elements of more bytes than this.
-const MANY_BYTES: usize = 256 << 10;
 
 const OUT_OF_MEMORY: &[u8] = b"OOM command not allowed when used memory > 'maxmemory'.";

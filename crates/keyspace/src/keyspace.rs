@@ -20,6 +20,7 @@ use std::{
     cmp::Reverse,
     sync::atomic::{AtomicU64, Ordering},
 };
+use triomphe::Arc;
 
 /// Values of fewer bytes are probably in the processor's cache, as far as they are used often.
 const CACHED_BYTES: usize = 4 << 20;
@@ -46,8 +47,9 @@ pub struct Keyspace {
     pub(crate) sequence: u64,
     pub(crate) expired_keys: u64,
     pub(crate) checksum: Checksum,
-    pub(crate) reads: ReadCounters,
-    pub(crate) hot_keys: HotKeys,
+    /// Shared with [frozen](Self::frozen) copies, like the hot keys, so that reads there count and draw new random numbers.
+    pub(crate) reads: Arc<ReadCounters>,
+    pub(crate) hot_keys: Arc<HotKeys>,
     pub(crate) hash: Hash,
     pub(crate) rules: Rules,
     pub(crate) scripts: Scripts,
@@ -102,8 +104,8 @@ impl Keyspace {
             sequence: 0,
             expired_keys: 0,
             checksum: Checksum::default(),
-            reads: ReadCounters::default(),
-            hot_keys: HotKeys::default(),
+            reads: Arc::default(),
+            hot_keys: Arc::default(),
             hash,
             rules: Rules::new(settings.hash_seed),
             scripts: Scripts::default(),

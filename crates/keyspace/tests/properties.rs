@@ -4,7 +4,7 @@
 
 mod support;
 
-use kvorum_keyspace::{Keyspace, Limits, Settings, Slot, argv, slot_of, value::Fields};
+use kvorum_keyspace::{Keyspace, Limits, Settings, Slot, argv, command::work, slot_of, value::Fields};
 use proptest::{collection::vec, prelude::*};
 use std::collections::{BTreeMap, BTreeSet};
 use support::{Bare, Reply};
@@ -752,4 +752,38 @@ fn fetching_takes_any_arguments_and_changes_nothing() {
         .fetch(commands.iter().map(|args| Some((0, args[1]))), |n| commands[n].as_slice().into());
     assert_eq!(located.iter().flatten().count(), commands.len());
     assert_eq!(bare.run(&[b"DEBUG", b"DIGEST"]), before);
+}
+
+/// A long command that counts as short holds up other shards, and a short one that counts as long is slow.
+#[test]
+fn commands_are_long_when_they_visit_many_elements() {
+    let mut bare = Bare::new();
+    for n in 0..2 * work::SHORT {
+        for line in ["HSET h @ v", "RPUSH l @", "SADD s @", "ZADD z @ @"] {
+            bare.line(&line.replace('@', &n.to_string()));
+        }
+    }
+    let is_long = |line: &str| {
+        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let reader = || bare.keyspace.reader(0, bare.now_ms, bare.now_ms);
+        kvorum_keyspace::lookup(args[0]).unwrap().estimate(&args, reader) > work::SHORT
+    };
+    for (short, long) in [
+        ("HGET h 1", "HGETALL h"),
+        ("HSCAN h 0", "HSCAN h 0 COUNT 99999"),
+        ("LRANGE l -10 -1", "LRANGE l 0 -1"),
+        ("LTRIM l 1 -1", "LTRIM l 0 0"),
+        ("LPOP none 99999", "LPOP l 99999"),
+        ("SRANDMEMBER s -5", "SRANDMEMBER s -99999"),
+        ("SUNION none", "SUNION none s"),
+        ("ZRANGE z -inf +inf BYSCORE LIMIT 0 5", "ZRANGE z -inf +inf BYSCORE"),
+        ("ZREVRANGEBYSCORE z 9 0", "ZREVRANGEBYSCORE z +inf 0"),
+        ("ZREMRANGEBYSCORE z 0 9", "ZREMRANGEBYRANK z 1 -1"),
+        ("ZMPOP 1 z MIN", "ZMPOP 1 z MIN COUNT 99999"),
+        ("DEL z", "DUMP z"),
+        ("SORT none", "SORT l STORE new"),
+        ("SCAN 0", "KEYS *"),
+    ] {
+        assert_eq!((is_long(short), is_long(long)), (false, true), "{short}; {long}");
+    }
 }

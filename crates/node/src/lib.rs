@@ -44,6 +44,7 @@ mod running;
 mod shard;
 mod short_way;
 mod small_file;
+mod state_lock;
 mod stopwatch;
 mod submission;
 #[cfg(test)]

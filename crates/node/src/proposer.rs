@@ -8,7 +8,7 @@
 
 use crate::checks::Checks;
 use crate::gather::{Gathering, PATIENCE};
-use crate::replica::{Pending, Replica, Waiting, local};
+use crate::replica::{Pending, Replica, local};
 use crate::room::Rooms;
 use crate::submission::{Submission, Upload};
 use crate::upload::{UploadError, Uploader};
@@ -441,7 +441,7 @@ impl Proposer {
         }
     }
 
-    /// Serves batches of reads while no entry is in flight. A batch that has to wait for the log's clock stays in the
+    /// Serves batches of reads while no entry is in flight. A batch that has to wait or takes long stays in the
     /// queue, and so do all batches behind it.
     fn serve_reads(&self, waiting: &mut Vec<Submission>) {
         if self.group.lease().is_err() || !self.replica.clock.is_set() {
@@ -454,14 +454,14 @@ impl Proposer {
                 continue;
             }
             let start = submission.out.mark();
-            match self.replica.read(
+            match self.replica.read_at_once(
                 &submission.batch,
                 0,
                 |_| self.replica.clock.now_ms(),
                 &mut *submission.out,
             ) {
                 Ok(()) => submission.answered(),
-                Err(Waiting { .. }) => {
+                Err(_) => {
                     submission.out.rewind(start);
                     rest.push(submission);
                 }

@@ -2,11 +2,12 @@
 //! worker applies entries to it, and connections read from it. On a leader, applying an entry also answers the batches
 //! that the entry was made of.
 
-use crate::batch::{Batch, ReplySink};
+use crate::batch::{Batch, BatchItem, ReplySink};
 use crate::clock::LogClock;
 use crate::long_scripts::{Found, LongScripts, kills};
 use crate::mail::{Mail, Post, Waiter as Waits};
 use crate::platform::Observer;
+use crate::state_lock::StateLock;
 use crate::stopwatch::Stopwatch;
 use crate::submission::Submission;
 use crate::views::Views;
@@ -15,9 +16,9 @@ use kvorum_cluster::{
     ReadTerms, Refusal, ReplicaId, ShardId, ShardMachine, ShardSnapshot, Topology, Witness,
 };
 use kvorum_keyspace::command::{blocking, transaction::refused};
-use kvorum_keyspace::{Clients, Command, Demand, Effect, Garbage, Keys, NullSink, Sink, argv, slot_of};
+use kvorum_keyspace::{Args, Clients, Command, Demand, Effect, Garbage, Keys, NullSink, Sink, argv, slot_of};
 use kvorum_raft::{Committed, Fatal, Image, Local, Machine, give_way};
-use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLockReadGuard};
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,9 +26,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
-
-/// Longer than most readers hold the lock.
-const SHORT_WAIT: Duration = Duration::from_micros(200);
 
 /// Longer than any read holds the lock, and most commands in the log.
 const LONG_WAIT: Duration = Duration::from_millis(100);
@@ -72,7 +70,9 @@ pub trait Audience: Send + Sync {
 
 /// State and clock of one replica.
 pub(crate) struct Replica {
-    machine: RwLock<ShardMachine>,
+    machine: StateLock<ShardMachine>,
+    /// Held during a long read. Each takes a thread and much memory, so a shard runs one at a time.
+    long_read: tokio::sync::Mutex<()>,
     pub(crate) clock: LogClock,
     /// Copy of the machine's clock for tasks that wait for it.
     applied_clock_ms: AtomicU64,
@@ -115,7 +115,8 @@ impl Replica {
             id,
             views,
             observer,
-            machine: RwLock::new(ShardMachine::new()),
+            machine: StateLock::default(),
+            long_read: tokio::sync::Mutex::default(),
             clock,
             applied_clock_ms: AtomicU64::new(0),
             next_deadline_ms: AtomicU64::new(u64::MAX),
@@ -158,7 +159,7 @@ impl Replica {
         audience.tell(effects);
     }
 
-    /// Reads the state under its lock. `look` must be short.
+    /// Reads the state under its lock. `look` must be short. While a long write has the lock, other tasks run.
     pub(crate) fn with<R>(&self, look: impl FnOnce(&ShardMachine) -> R) -> R {
         look(&self.machine.read())
     }
@@ -236,58 +237,71 @@ impl Replica {
 
     /// Runs the reads of `batch` from command `from` on. `Err` names the command that has to wait, and the time that
     /// the log's clock has to reach for it. The reply of that command is not in `out`.
-    pub(crate) fn read(
+    pub(crate) async fn read(
+        &self,
+        batch: &Batch,
+        mut from: usize,
+        now_ms: impl Fn(&ShardMachine) -> u64,
+        out: &mut dyn ReplySink,
+    ) -> Result<(), Waiting> {
+        loop {
+            match self.read_at_once(batch, from, &now_ms, out) {
+                Ok(()) => return Ok(()),
+                Err(Pause::Clock(waiting)) => return Err(waiting),
+                Err(Pause::Locked(n)) => {
+                    self.machine.unlocked().await;
+                    from = n;
+                }
+                Err(Pause::Long(n)) => {
+                    let _turn = self.long_read.lock().await;
+                    self.read_frozen(batch, n, &now_ms, out)?;
+                    if out.is_full() {
+                        return Ok(());
+                    }
+                    from = n + 1;
+                }
+            }
+        }
+    }
+
+    /// Like [`read`](Self::read), up to the first command that cannot run at once.
+    pub(crate) fn read_at_once(
         &self,
         batch: &Batch,
         from: usize,
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
-    ) -> Result<(), Waiting> {
-        let mut next = from;
+    ) -> Result<(), Pause> {
+        let (mut next, mut work) = (from, 0);
         while next < batch.len() {
-            let command = batch.command(next);
-            if runs_alone(command) {
-                match kills(command) {
-                    Some(functions) => self.kill_scripts(functions, batch, next, &now_ms, out)?,
-                    None if command.walks => self.read_frozen(batch, next, &now_ms, out)?,
-                    None => self.read_script(batch, next, &now_ms, out)?,
-                }
-                next += 1;
-                if out.is_full() {
-                    return Ok(());
-                }
-                continue;
-            }
-            let machine = self.machine.read();
-            let terms = machine.terms(now_ms(&machine));
+            // A script may run for a second, so other commands do not share its hold of the lock.
             let end = batch.len().min(next + READ_SLICE);
-            let end = (next..end).find(|&n| runs_alone(batch.command(n))).unwrap_or(end);
-            let mut watch = Stopwatch::start(out.slow_after());
-            let mut keys = Keys::new();
-            for n in next..end {
-                let at = (n - next) % FETCHED;
-                if at == 0 {
-                    keys = fetch(&machine, batch, n..end.min(n + FETCHED));
-                }
-                let terms = ReadTerms { key: keys.get(at).copied().flatten(), ..terms };
-                answered(read_one(&machine, batch, n, terms, out), n, out)?;
-                watch.ran(batch, n, n + 1 == end || out.is_full(), out);
-                if out.is_full() {
-                    return Ok(());
-                }
+            let end = (next..end).find(|&n| runs_script(batch.command(n))).unwrap_or(end);
+            let lock = || self.machine.try_read().ok_or(Pause::Locked(next));
+            if end > next {
+                let machine = lock()?;
+                read_slice(&machine, batch, next..end, (now_ms(&machine), &mut work), out)?;
+            } else if let Some(functions) = kills(batch.command(next)) {
+                self.kill_scripts(functions, batch, next, &now_ms, out)?;
+            } else {
+                self.read_script(lock()?, batch, next, &now_ms, out)?;
             }
-            next = end;
+            if out.is_full() {
+                break;
+            }
+            next = end.max(next + 1);
         }
         Ok(())
     }
 
-    /// Answers a batch of writes that have nothing to change. Returns false, with `out` as it was, when there is something to change.
+    /// Answers a batch of writes that have nothing to change. Returns false, with `out` as it was, when there is something to change, or an
+    /// entry is being applied.
     pub(crate) fn answer_idle(&self, batch: &Batch, out: &mut dyn ReplySink) -> bool {
         let start = out.mark();
         let writes = batch
             .iter()
             .map(|item| (item.db, item.command, item.argv().expect("a batch holds what it packed itself")));
-        let is_idle = self.machine.read().answer_idle(writes, out);
+        let is_idle = self.machine.try_read().is_some_and(|machine| machine.answer_idle(writes, out));
         if !is_idle {
             out.rewind(start);
         }
@@ -302,7 +316,7 @@ impl Replica {
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Waiting> {
-        let machine = self.machine.read().frozen();
+        let machine = self.with(ShardMachine::frozen);
         let terms = machine.terms(now_ms(&machine));
         let command = batch.command(n);
         let script = runs_script(command).then(|| self.long_scripts.add(command));
@@ -322,17 +336,16 @@ impl Replica {
     /// for it, and a client can kill it.
     fn read_script(
         &self,
+        machine: RwLockReadGuard<'_, ShardMachine>,
         batch: &Batch,
         n: usize,
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Waiting> {
         let mut watch = Stopwatch::start(out.slow_after());
-        let outcome = {
-            let machine = self.machine.read();
-            let terms = ReadTerms { demand: Some(&|| Demand::Stop), ..machine.terms(now_ms(&machine)) };
-            give_way(|| read_one(&machine, batch, n, terms, out))
-        };
+        let terms = ReadTerms { demand: Some(&|| Demand::Stop), ..machine.terms(now_ms(&machine)) };
+        let outcome = give_way(|| read_one(&machine, batch, n, terms, out));
+        drop(machine);
         if outcome == Err(Refusal::Stopped) {
             return self.read_frozen(batch, n, now_ms, out);
         }
@@ -354,7 +367,7 @@ impl Replica {
             Found::Killed => out.ok(),
             Found::Functions => out.error(BUSY_FUNCTION),
             Found::Scripts => out.error(BUSY_SCRIPT),
-            Found::Nothing => match give_way(|| self.machine.try_read_for(LONG_WAIT)) {
+            Found::Nothing => match self.machine.read_within(LONG_WAIT) {
                 Some(machine) => {
                     let terms = machine.terms(now_ms(&machine));
                     answered(read_one(&machine, batch, n, terms, out), n, out)?;
@@ -364,11 +377,6 @@ impl Replica {
             },
         }
         Ok(())
-    }
-
-    /// Locks the state for a change. During a long wait for the lock it lets other tasks run, such as votes and entries of other shards.
-    fn state(&self) -> RwLockWriteGuard<'_, ShardMachine> {
-        self.machine.try_write_for(SHORT_WAIT).unwrap_or_else(|| give_way(|| self.machine.write()))
     }
 
     /// Waits until the log's clock has reached `clock_ms`. Makes the proposer propose a tick for it.
@@ -387,7 +395,7 @@ impl Replica {
     fn apply_now(&self, entry: Committed<'_>) -> Result<(), Fatal> {
         let pending = entry.local.and_then(|local| Arc::clone(local).downcast::<Pending>().ok());
         let mut submissions = pending.and_then(|pending| pending.take());
-        let mut machine = self.state();
+        let mut machine = self.machine.write();
         let audience = self.audience.get().filter(|audience| audience.is_there());
         #[cfg(feature = "bugs")]
         let audience = audience.filter(|_| !kvorum_bugs::has(kvorum_bugs::Bug::ChangesToldEarly));
@@ -503,13 +511,28 @@ pub(crate) struct Waiting {
     pub(crate) clock_ms: u64,
 }
 
+/// Why a read cannot run at once. The numbers are indexes in its batch.
+pub(crate) enum Pause {
+    Clock(Waiting),
+    /// A change has the lock.
+    Locked(usize),
+    /// The read would hold up other tasks.
+    Long(usize),
+}
+
+impl From<Waiting> for Pause {
+    fn from(waiting: Waiting) -> Pause {
+        Pause::Clock(waiting)
+    }
+}
+
 impl Machine for Replica {
     fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
         self.apply_now(entry)
     }
 
     fn blank(&self, index: u64, term: u64) {
-        let mut machine = self.state();
+        let mut machine = self.machine.write();
         if term > machine.term() {
             self.mail.return_all();
             self.tell_of_loss();
@@ -533,11 +556,11 @@ impl Machine for Replica {
     }
 
     fn snapshot_bytes(&self) -> u64 {
-        self.machine.read().keyspace().used_memory()
+        self.used_bytes()
     }
 
     fn snapshot(&self) -> Box<dyn Image> {
-        Box::new(Frozen(self.machine.read().snapshot()))
+        Box::new(Frozen(self.with(ShardMachine::snapshot)))
     }
 
     fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
@@ -587,9 +610,34 @@ fn runs_script(command: &Command) -> bool {
     command.group == "scripting"
 }
 
-/// Whether other commands of the batch do not run under the same hold of the lock. A script may run for a second.
-fn runs_alone(command: &Command) -> bool {
-    command.walks || runs_script(command)
+/// Runs reads under one hold of the lock, until `out` is full. `work` is that of [`ShardMachine::is_long`].
+fn read_slice(
+    machine: &ShardMachine,
+    batch: &Batch,
+    reads: Range<usize>,
+    (now_ms, work): (u64, &mut usize),
+    out: &mut dyn ReplySink,
+) -> Result<(), Pause> {
+    let terms = machine.terms(now_ms);
+    let mut watch = Stopwatch::start(out.slow_after());
+    let mut keys = Keys::new();
+    for n in reads.clone() {
+        let at = (n - reads.start) % FETCHED;
+        if at == 0 {
+            keys = fetch(machine, batch, n..reads.end.min(n + FETCHED));
+        }
+        let (item, key) = (batch.item(n), keys.get(at).copied().flatten());
+        let argv = item.argv().expect("a batch holds what it packed itself");
+        if machine.is_long(item.command, item.db, (&argv, key), work) {
+            return Err(Pause::Long(n));
+        }
+        answered(read_item(machine, batch, (&item, &argv), ReadTerms { key, ..terms }, out), n, out)?;
+        watch.ran(batch, n, n + 1 == reads.end || out.is_full(), out);
+        if out.is_full() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn read_one(
@@ -600,13 +648,22 @@ fn read_one(
     out: &mut dyn ReplySink,
 ) -> Result<(), Refusal> {
     let item = batch.item(n);
+    read_item(machine, batch, (&item, &item.argv().expect("a batch holds what it packed itself")), terms, out)
+}
+
+#[inline]
+fn read_item(
+    machine: &ShardMachine,
+    batch: &Batch,
+    (item, args): (&BatchItem<'_>, Args<'_>),
+    terms: ReadTerms<'_>,
+    out: &mut dyn ReplySink,
+) -> Result<(), Refusal> {
     if item.refused {
         out.error(&refused(item.command, NO_ROOM));
         return Ok(());
     }
-    let argv = item.argv().expect("a batch holds what it packed itself");
-    let terms = ReadTerms { touches: batch.touches(), ..terms };
-    machine.read_on(terms, item.db, item.command, &argv, out)
+    machine.read_on(ReadTerms { touches: batch.touches(), ..terms }, item.db, item.command, args, out)
 }
 
 /// Answers a read that was refused, unless it has to wait.
@@ -651,12 +708,14 @@ struct Replies<'a, 'm> {
     watch: Stopwatch,
     /// The write that is running: the batch, and the command in it.
     running: Option<(usize, usize)>,
+    /// That of the reads, for [`ShardMachine::is_long`].
+    work: usize,
 }
 
 impl<'a, 'm> Replies<'a, 'm> {
     fn new(submissions: &'a mut [Submission], post: &'a mut Post<'m>) -> Replies<'a, 'm> {
         let watch = Stopwatch::start(submissions.iter().find_map(|submission| submission.out.slow_after()));
-        Replies { submissions, post, batch: 0, command: 0, null: NullSink, watch, running: None }
+        Replies { submissions, post, batch: 0, command: 0, null: NullSink, watch, running: None, work: 0 }
     }
 
     /// The write before has ended.
@@ -676,9 +735,12 @@ impl<'a, 'm> Replies<'a, 'm> {
                     return;
                 }
                 let terms = machine.terms(machine.clock_ms());
-                let mut read = || read_one(machine, batch, self.command, terms, &mut **out);
-                let lengthy = batch.item(self.command).command.is_lengthy();
-                if let Err(refusal) = if lengthy { give_way(read) } else { read() } {
+                let item = batch.item(self.command);
+                let argv = item.argv().expect("a batch holds what it packed itself");
+                let mut read = || read_item(machine, batch, (&item, &argv), terms, &mut **out);
+                let is_long = runs_script(item.command)
+                    || machine.is_long(item.command, item.db, (&argv, None), &mut self.work);
+                if let Err(refusal) = if is_long { give_way(read) } else { read() } {
                     refuse(&mut **out, refusal);
                 }
                 self.watch.ran(batch, self.command, self.command + 1 == batch.len(), &mut **out);

@@ -249,7 +249,7 @@ impl Shard {
                 out.rewind(start);
                 return Err(error);
             }
-            match replica.read(batch, from, |_| replica.clock.now_ms(), out) {
+            match replica.read(batch, from, |_| replica.clock.now_ms(), out).await {
                 Ok(()) => return Ok(()),
                 Err(Waiting { command, clock_ms }) => {
                     from = command;
@@ -285,7 +285,7 @@ impl Shard {
     pub async fn read_stale(&self, batch: &Batch, out: &mut dyn ReplySink) -> Result<(), ReadError> {
         assert_eq!(batch.writes(), 0, "reads only");
         self.confirm_freshness().await?;
-        let read = self.0.replica.read(batch, 0, |machine| machine.clock_ms(), out);
+        let read = self.0.replica.read(batch, 0, |machine| machine.clock_ms(), out).await;
         debug_assert!(read.is_ok(), "a read at the log's own clock waits for nothing");
         Ok(())
     }

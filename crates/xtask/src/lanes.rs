@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal};
 use crate::tools;
 
 /// The end-to-end lanes: test targets of `kvorum-tests`, in the order in which they run.
-pub(crate) const END_TO_END: [&str; 33] = [
+pub(crate) const END_TO_END: [&str; 34] = [
     "first_slice",
     "standalone",
     "queues",
@@ -39,6 +39,7 @@ pub(crate) const END_TO_END: [&str; 33] = [
     "handover",
     "leader_kill",
     "large_values",
+    "collections",
     "torn_and_flipped",
     "full_disk",
     "jepsen",

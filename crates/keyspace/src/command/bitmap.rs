@@ -1,6 +1,6 @@
 //! Bitmaps: strings whose bits are used one by one, or as fields of some bits.
 
-use super::{Command, key, keys, number, read, write};
+use super::{Command, Work, key, keys, number, read, write};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     error::until_zero,
@@ -21,6 +21,7 @@ pub(super) static COMMANDS: &[Command] = &[
     write("setbit", 4, setbit)
         .flags("denyoom")
         .keys(&[key(1, "RW access update")])
+        .work(Work::Constant)
         .usage("key offset value:integer")
         .about("bitmap", "2.2.0", "Sets or clears a bit, and returns the old one"),
     read("getbit", 3, getbit).flags("fast").keys(&[key(1, "RO access")]).usage("key offset").about(
@@ -47,6 +48,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .keys(&[key(1, "RW access update variable_flags")])
         .access_with(bitfield_access)
         .reads_as(|args| only_reads(args).then_some(&BITFIELD_RO))
+        .work(Work::Constant)
         .usage(
             "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] \
                 <SET encoding offset value:integer | INCRBY encoding offset increment>> \

@@ -1,6 +1,6 @@
 //! Lists.
 
-use super::{Command, blocking, counted, key, keys, number, read, write};
+use super::{Command, Work, blocking, counted, key, keys, number, read, write};
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     database::Key,
@@ -29,41 +29,44 @@ pub(super) static COMMANDS: &[Command] = &[
         .keys(&[key(1, "RW insert")])
         .usage("key element [element ...]")
         .about("list", "2.2.0", "Appends elements to an existing list"),
-    write("lpop", -2, lpop).flags("fast").keys(&[key(1, "RW access delete")]).usage("key [count]").about(
-        "list",
-        "1.0.0",
-        "Removes and returns the first elements",
-    ),
-    write("rpop", -2, rpop).flags("fast").keys(&[key(1, "RW access delete")]).usage("key [count]").about(
-        "list",
-        "1.0.0",
-        "Removes and returns the last elements",
-    ),
+    write("lpop", -2, lpop)
+        .flags("fast")
+        .keys(&[key(1, "RW access delete")])
+        .work(Work::POPPED)
+        .usage("key [count]")
+        .about("list", "1.0.0", "Removes and returns the first elements"),
+    write("rpop", -2, rpop)
+        .flags("fast")
+        .keys(&[key(1, "RW access delete")])
+        .work(Work::POPPED)
+        .usage("key [count]")
+        .about("list", "1.0.0", "Removes and returns the last elements"),
     read("llen", 2, llen).flags("fast").keys(&[key(1, "RO")]).usage("key").about(
         "list",
         "1.0.0",
         "Number of elements",
     ),
-    read("lindex", 3, lindex).keys(&[key(1, "RO access")]).usage("key index").about(
+    read("lindex", 3, lindex).keys(&[key(1, "RO access")]).work(Work::Constant).usage("key index").about(
         "list",
         "1.0.0",
         "Returns the element at an index",
     ),
-    write("lset", 4, lset).flags("denyoom").keys(&[key(1, "RW update")]).usage("key index element").about(
-        "list",
-        "1.0.0",
-        "Replaces the element at an index",
-    ),
-    read("lrange", 4, lrange).keys(&[key(1, "RO access")]).usage("key start stop").about(
-        "list",
-        "1.0.0",
-        "Returns a range of elements",
-    ),
-    write("ltrim", 4, ltrim).keys(&[key(1, "RW delete")]).usage("key start stop").about(
-        "list",
-        "1.0.0",
-        "Removes all elements outside of a range",
-    ),
+    write("lset", 4, lset)
+        .flags("denyoom")
+        .keys(&[key(1, "RW update")])
+        .work(Work::Constant)
+        .usage("key index element")
+        .about("list", "1.0.0", "Replaces the element at an index"),
+    read("lrange", 4, lrange)
+        .keys(&[key(1, "RO access")])
+        .work(Work::Part(in_range))
+        .usage("key start stop")
+        .about("list", "1.0.0", "Returns a range of elements"),
+    write("ltrim", 4, ltrim)
+        .keys(&[key(1, "RW delete")])
+        .work(Work::Part(|value, args| Some(value.list().ok()?.len() - in_range(value, args)?)))
+        .usage("key start stop")
+        .about("list", "1.0.0", "Removes all elements outside of a range"),
     write("lrem", 4, lrem).keys(&[key(1, "RW delete")]).usage("key count element").about(
         "list",
         "1.0.0",
@@ -81,43 +84,51 @@ pub(super) static COMMANDS: &[Command] = &[
     write("lmove", 5, lmove)
         .flags("denyoom")
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
+        .work(Work::Constant)
         .usage("source destination <LEFT | RIGHT> <LEFT | RIGHT>")
         .about("list", "6.2.0", "Moves an element from one end of a list to an end of another"),
     write("rpoplpush", 3, rpoplpush)
         .flags("denyoom")
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .deprecated("6.2.0", "LMOVE with the RIGHT and LEFT arguments")
+        .work(Work::Constant)
         .usage("source destination")
         .about("list", "1.2.0", "Moves the last element of a list to the head of another"),
     write("lmpop", -4, lmpop)
         .flags("movablekeys")
         .keys(&[counted(1, "RW access delete")])
+        .work(Work::COUNT_OR_FEW)
         .usage("numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")
         .about("list", "7.0.0", "Removes and returns elements of the first list that has any"),
     write("blpop", -3, blpop)
         .flags("noscript blocking")
         .keys(&[keys(1, -2, 1, "RW access delete")])
+        .work(Work::Constant)
         .usage("key [key ...] timeout:double")
         .about("list", "2.0.0", "Removes and returns the first element of a list, or waits for one"),
     write("brpop", -3, brpop)
         .flags("noscript blocking")
         .keys(&[keys(1, -2, 1, "RW access delete")])
+        .work(Work::Constant)
         .usage("key [key ...] timeout:double")
         .about("list", "2.0.0", "Removes and returns the last element of a list, or waits for one"),
     write("blmove", 6, blmove)
         .flags("denyoom noscript blocking")
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
+        .work(Work::Constant)
         .usage("source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout:double")
         .about("list", "6.2.0", "Moves an element from a list to another, or waits for one"),
     write("brpoplpush", 4, brpoplpush)
         .flags("denyoom noscript blocking")
         .keys(&[key(1, "RW access delete"), key(2, "RW insert")])
         .deprecated("6.2.0", "BLMOVE with the RIGHT and LEFT arguments")
+        .work(Work::Constant)
         .usage("source destination timeout:double")
         .about("list", "2.2.0", "Moves the last element of a list to the head of another, or waits for one"),
     write("blmpop", -5, blmpop)
         .flags("blocking movablekeys")
         .keys(&[counted(2, "RW access delete")])
+        .work(Work::COUNT_OR_FEW)
         .usage("timeout:double numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")
         .about(
             "list",
@@ -316,6 +327,11 @@ fn lset(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     })?;
     out.ok();
     Ok(())
+}
+
+/// Number of elements in the range of LRANGE or LTRIM.
+fn in_range(value: ValueRef<'_>, args: Args<'_>) -> Option<usize> {
+    Some(number::range((number::parse(args[2])?, number::parse(args[3])?), value.list().ok()?.len()).len())
 }
 
 fn lrange(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {

@@ -25,6 +25,7 @@ mod string;
 mod table;
 pub mod transaction;
 pub mod usage;
+pub mod work;
 
 use crate::{Args, Error, Outcome, Reader, Sink, Writer};
 pub use flags::Flags;
@@ -34,6 +35,7 @@ pub use number::integer;
 pub use server::{debug, memory};
 use std::{any::Any, fmt, sync::LazyLock};
 pub use table::Table;
+use work::Work;
 
 /// One row of the command table: a command, or a subcommand inside its container.
 #[derive(Debug)]
@@ -70,8 +72,8 @@ pub struct Command {
     pub deprecated: Option<(&'static str, &'static str)>,
     /// Whether it is a command for other servers and for tests, not for users.
     pub internal: bool,
-    /// Whether a read visits every key of a database.
-    pub walks: bool,
+    /// The quantity that its time grows with.
+    pub work: Work,
     /// Whether the arguments are the commands of a [`transaction`].
     pub transaction: bool,
     /// Why a cluster refuses the command although all its keys are on this shard; gets the number of databases.
@@ -206,7 +208,7 @@ impl Command {
             tips: "",
             deprecated: None,
             internal: false,
-            walks: false,
+            work: Work::Values,
             transaction: false,
             refused_in_cluster: None,
             level: 1,
@@ -218,6 +220,9 @@ impl Command {
     /// Adds flags, in the words of COMMAND, separated by blanks. An unknown word does not compile.
     pub const fn flags(mut self, words: &str) -> Command {
         self.flags = self.flags.and(Flags::of(words));
+        if self.flags.has(Flags::FAST) && matches!(self.work, Work::Values) {
+            self.work = Work::Constant;
+        }
         self
     }
 
@@ -283,16 +288,16 @@ impl Command {
         self
     }
 
-    /// Sets [`Command::walks`].
-    const fn walks(mut self) -> Command {
-        self.walks = true;
+    /// Sets [`Command::work`].
+    const fn work(mut self, work: Work) -> Command {
+        self.work = work;
         self
     }
 
     /// Sets [`Command::transaction`].
     const fn transaction(mut self) -> Command {
         self.transaction = true;
-        self
+        self.work(Work::Other(transaction::work))
     }
 
     /// Sets [`Command::refused_in_cluster`].
@@ -393,27 +398,6 @@ impl Command {
     /// Whether the command reads the keyspace and changes nothing.
     pub fn is_read(&self) -> bool {
         matches!(self.run, Run::Read(_))
-    }
-
-    /// Whether the command may take long. The thread that runs it should then let other tasks run.
-    pub fn is_lengthy(&self) -> bool {
-        match self.run {
-            Run::Write(_) => self.flags.has(Flags::ADMIN),
-            _ => !self.flags.has(Flags::FAST) && !self.transaction,
-        }
-    }
-
-    /// Whether the time of a write may grow with the number of elements that its keys have.
-    pub fn visits_elements(&self) -> bool {
-        let on_elements = || {
-            ["hash", "list", "set", "sorted-set", "geo", "stream", "scripting"].contains(&self.group)
-                || ["sort", "bitop"].contains(&self.name)
-        };
-        // These find an element by its rank.
-        let is_short = || ["lmove", "lset", "rpoplpush"].contains(&self.name);
-        // Most writes are about strings, so that is checked first.
-        let may_visit = self.is_write() && !self.flags.has(Flags::FAST) && self.group != "string";
-        may_visit && (self.transaction || on_elements() && !is_short())
     }
 
     /// The ACL categories of the command, in the order of [`ACL_CATEGORIES`].

@@ -1,7 +1,7 @@
 //! Sets.
 
 use super::{
-    Command, counted,
+    Command, Work, counted,
     generic::{Scanned, scan_elements},
     key, keys, number, random, read, write,
 };
@@ -46,11 +46,13 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("fast")
         .keys(&[key(1, "RW access delete")])
         .tips("nondeterministic_output")
+        .work(Work::POPPED)
         .usage("key [count]")
         .about("set", "1.0.0", "Removes and returns random members"),
     read("srandmember", -2, srandmember)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
+        .work(Work::COUNT_BEHIND_KEY)
         .usage("key [count]")
         .about("set", "1.0.0", "Returns random members"),
     write("smove", 4, smove)
@@ -96,6 +98,7 @@ pub(super) static COMMANDS: &[Command] = &[
     read("sscan", -3, sscan)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
+        .work(Work::COUNT_OR_FEW)
         .usage("key cursor [MATCH pattern] [COUNT count]")
         .about("set", "2.8.0", "Lists members step by step"),
 ];

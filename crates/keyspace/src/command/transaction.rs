@@ -136,6 +136,17 @@ pub(super) fn for_each_key(args: Args<'_>, f: &mut dyn FnMut(&[u8])) {
     }
 }
 
+/// The work of all commands, on the data before the first one.
+pub(super) fn work(reader: &Reader<'_>, args: Args<'_>) -> usize {
+    let work = |packed: &&[u8]| match part(packed) {
+        Ok(Part::Data(command, db, argv)) if db < reader.keyspace().databases() => {
+            reader.with_db(db, |reader| command.estimate_on(reader, &argv)).max(argv.len() / 4)
+        }
+        _ => 0,
+    };
+    args[2..].iter().map(work).fold(0, usize::saturating_add)
+}
+
 /// Whether no watched key has changed. `sequence_of` tells the change sequence of a key, or `None` when it is absent.
 fn is_unchanged(
     mut watched: &[u8],

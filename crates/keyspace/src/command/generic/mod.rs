@@ -7,9 +7,11 @@ mod sort;
 mod transfer;
 
 use super::{
-    Command, Run,
+    Command, Run, Work,
     expiry::{Conditions, Expiry},
-    key, keys, number, read, unknown, write,
+    key, keys, number, read, unknown,
+    work::count_option,
+    write,
 };
 use crate::{Args, Outcome, Reader, Record, Sink, Writer};
 pub(super) use scan::{Scanned, scan_elements};
@@ -19,7 +21,7 @@ pub(super) static COMMANDS: &[Command] =
     &[
         write("del", -2, del)
             .keys(&[keys(1, -1, 1, "RM delete")])
-            .tips("request_policy:multi_shard response_policy:agg_sum")
+            .tips("request_policy:multi_shard response_policy:agg_sum").work(Work::Constant)
             .usage("key [key ...]")
             .about("generic", "1.0.0", "Removes keys"),
         write("unlink", -2, unlink)
@@ -93,7 +95,7 @@ pub(super) static COMMANDS: &[Command] =
             "Type of a key's value",
         ),
         write("rename", 3, transfer::rename)
-            .keys(&[key(1, "RW access delete"), key(2, "OW update")])
+            .keys(&[key(1, "RW access delete"), key(2, "OW update")]).work(Work::Constant)
             .usage("key newkey")
             .about("generic", "1.0.0", "Gives a key another name"),
         write("renamenx", 3, transfer::renamenx)
@@ -104,7 +106,7 @@ pub(super) static COMMANDS: &[Command] =
         write("copy", -3, transfer::copy)
             .flags("denyoom")
             .keys(&[key(1, "RO access"), key(2, "OW update")])
-            .refused_in_cluster(transfer::copy_refused)
+            .refused_in_cluster(transfer::copy_refused).work(Work::Constant)
             .usage("source destination [DB destination-db] [REPLACE]")
             .about("generic", "6.2.0", "Copies a value to another key"),
         write("move", 3, transfer::move_to)
@@ -121,27 +123,27 @@ pub(super) static COMMANDS: &[Command] =
         write("restore", -4, dump::restore)
             .flags("denyoom")
             .keys(&[key(1, "OW update")])
-            .categories("dangerous keyspace")
+            .categories("dangerous keyspace").work(Work::Other(|_, args| args[3].len() / 4))
             .usage("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
             .about("generic", "2.6.0", "Creates a key from the bytes of DUMP"),
         write("restore-asking", -4, dump::restore)
             .flags("denyoom asking")
             .keys(&[key(1, "OW update")])
             .categories("dangerous keyspace")
-            .internal()
+            .internal().work(Work::Other(|_, args| args[3].len() / 4))
             .usage("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
             .about("server", "3.0.0", "RESTORE on a server that does not own the slot yet"),
         read("keys", 2, scan::keys)
             .categories("dangerous keyspace")
             .tips("request_policy:all_shards nondeterministic_output_order")
-            .walks()
+            .work(Work::LONG)
             .usage("pattern")
             .about("generic", "1.0.0", "Lists the keys that match a pattern"),
         read("randomkey", 1, scan::randomkey)
             .tips("request_policy:all_shards nondeterministic_output")
             .about("generic", "1.0.0", "Returns some key"),
         read("scan", -2, scan::scan)
-            .tips("nondeterministic_output request_policy:special")
+            .tips("nondeterministic_output request_policy:special").work(Work::Other(|reader, args| count_option(args).unwrap_or(0).min(reader.len())))
             .usage("cursor [MATCH pattern] [COUNT count] [TYPE type]")
             .about("generic", "2.8.0", "Lists keys step by step"),
         object::OBJECT,

@@ -1,6 +1,6 @@
 //! OBJECT: the encoding of a value, and the time of its last use.
 
-use super::{Command, Run, key, read};
+use super::{Command, Run, Work, key, read};
 use crate::{Args, Outcome, Reader, Record, Sink};
 
 pub(super) const OBJECT: Command = Command::new("object", -2, Run::Container)
@@ -9,21 +9,25 @@ pub(super) const OBJECT: Command = Command::new("object", -2, Run::Container)
         read("object|encoding", 3, encoding)
             .keys(&[key(2, "RO")])
             .tips("nondeterministic_output")
+            .work(Work::Constant)
             .usage("key")
             .about("generic", "2.2.3", "Encoding of a value"),
         read("object|freq", 3, freq)
             .keys(&[key(2, "RO")])
             .tips("nondeterministic_output")
+            .work(Work::Constant)
             .usage("key")
             .about("generic", "4.0.0", "How often a key is used"),
         read("object|idletime", 3, idletime)
             .keys(&[key(2, "RO")])
             .tips("nondeterministic_output")
+            .work(Work::Constant)
             .usage("key")
             .about("generic", "2.2.3", "Seconds since a key was last used"),
         read("object|refcount", 3, refcount)
             .keys(&[key(2, "RO")])
             .tips("nondeterministic_output")
+            .work(Work::Constant)
             .usage("key")
             .about("generic", "2.2.3", "Number of references to a value"),
         Command::new("object|help", 2, Run::Read(help)).flags("loading stale").about(

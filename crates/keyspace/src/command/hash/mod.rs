@@ -3,7 +3,7 @@
 mod deadlines;
 
 use super::{
-    Command,
+    Command, Work,
     generic::{Scanned, scan_elements},
     key, number, random, read, write,
 };
@@ -90,12 +90,12 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("hash", "2.6.0", "Adds a decimal fraction to the number in a field"),
     read("hrandfield", -2, hrandfield)
         .keys(&[key(1, "RO access")])
-        .tips("nondeterministic_output")
+        .tips("nondeterministic_output").work(Work::COUNT_BEHIND_KEY)
         .usage("key [count [WITHVALUES]]")
         .about("hash", "6.2.0", "Returns some fields"),
     read("hscan", -3, hscan)
         .keys(&[key(1, "RO access")])
-        .tips("nondeterministic_output")
+        .tips("nondeterministic_output").work(Work::COUNT_OR_FEW)
         .usage("key cursor [MATCH pattern] [COUNT count] [NOVALUES]")
         .about("hash", "2.8.0", "Lists fields and values step by step"),
     write("hexpire", -6, deadlines::hexpire).flags("fast").keys(&[key(1, "RW update")]).usage("key seconds [NX | XX | GT | LT] FIELDS numfields:integer field [field ...]").about("hash", "9.0.0", "Sets the lifetime of fields in seconds"),

@@ -3,7 +3,7 @@
 //! COMMAND does not show them. Their keys never redirect a client, except the prefix of DEBUG POPULATE in a cluster; a replica answers for its own
 //! data. The server crate has the other subcommands, and decides which clients may use DEBUG.
 
-use super::{Command, Run, key, number};
+use super::{Command, Run, Work, key, number};
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     error::until_zero,
@@ -27,7 +27,10 @@ pub const POPULATE: Command = subcommand("debug|populate", -3, Run::Write(popula
 
 /// A row for a subcommand of DEBUG.
 pub const fn subcommand(name: &'static str, arity: i8, run: Run) -> Command {
-    Command::new(name, arity, run).flags("admin noscript loading stale").about("server", "1.0.0", "")
+    Command::new(name, arity, run)
+        .flags("admin noscript loading stale")
+        .work(Work::LONG)
+        .about("server", "1.0.0", "")
 }
 
 /// A hash over all keys of all databases, computed as Redis does. It does not depend on the order of the keys.

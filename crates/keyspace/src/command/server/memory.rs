@@ -1,11 +1,12 @@
 //! MEMORY USAGE: the memory of a key.
 
-use super::{Command, key, number, read};
+use super::{Command, Work, key, number, read};
 use crate::{Args, Error, Outcome, Reader, Sink};
 
 /// MEMORY USAGE.
 pub const USAGE: Command = read("memory|usage", -3, usage)
     .keys(&[key(2, "RO")])
+    .work(Work::Constant)
     .usage("key [SAMPLES count]")
     .about("server", "4.0.0", "Bytes that a key takes");
 

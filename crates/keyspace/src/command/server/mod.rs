@@ -3,7 +3,7 @@
 pub mod debug;
 pub mod memory;
 
-use super::{Command, Run, generic::swapdb, key, number, read, write};
+use super::{Command, Run, Work, generic::swapdb, key, number, read, write};
 use crate::{Args, Error, Outcome, Reader, Sink, Writer};
 
 pub(super) static COMMANDS: &[Command] = &[

@@ -4,7 +4,7 @@ use super::{Conditions, add, of_record, read_sorted_set};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::{
-        Command, KeySpec, key,
+        Command, KeySpec, Work, key,
         key_spec::{Begin, Find},
         number, read, write,
     },
@@ -40,22 +40,24 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
     write("geoadd", -5, geoadd)
         .flags("denyoom")
         .keys(&[key(1, "RW update")])
+        .work(Work::Constant)
         .usage("key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]")
         .about("geo", "3.2.0", "Adds members with their places, or moves them"),
     read("geodist", -4, geodist)
         .keys(&[key(1, "RO access")])
+        .work(Work::Constant)
         .usage("key member1 member2 [M | KM | FT | MI]")
         .about("geo", "3.2.0", "Distance between two members"),
-    read("geohash", -2, geohash).keys(&[key(1, "RO access")]).usage("key member [member ...]").about(
-        "geo",
-        "3.2.0",
-        "Places of members as geohashes",
-    ),
-    read("geopos", -2, geopos).keys(&[key(1, "RO access")]).usage("key member [member ...]").about(
-        "geo",
-        "3.2.0",
-        "Longitude and latitude of members",
-    ),
+    read("geohash", -2, geohash)
+        .keys(&[key(1, "RO access")])
+        .work(Work::Constant)
+        .usage("key member [member ...]")
+        .about("geo", "3.2.0", "Places of members as geohashes"),
+    read("geopos", -2, geopos)
+        .keys(&[key(1, "RO access")])
+        .work(Work::Constant)
+        .usage("key member [member ...]")
+        .about("geo", "3.2.0", "Longitude and latitude of members"),
     read("geosearch", -7, |reader, args, out| show(reader, args, Form::Search, out))
         .keys(&[key(1, "RO access")])
         .usage(

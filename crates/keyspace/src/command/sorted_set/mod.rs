@@ -5,7 +5,7 @@ pub(super) mod geo;
 mod range;
 
 use super::{
-    Command, blocking, counted,
+    Command, Work, blocking, counted,
     generic::{Scanned, scan_elements},
     key, keys, number, random, read, write,
 };
@@ -14,6 +14,7 @@ use crate::{
     database::Key,
     value::{Data, Form, Scored, ValueRef, double, sorted_set},
 };
+use range::By;
 use smallvec::SmallVec;
 use std::ops::Range;
 
@@ -60,36 +61,43 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "2.0.0", "Position of a member, by descending score"),
     read("zrange", -4, range::zrange)
         .keys(&[key(1, "RO access")])
+        .work(Work::Part(|value, args| range::selected(value, &args[2..], (None, None))))
         .usage("key start:string stop:string [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]")
         .about("sorted-set", "1.2.0", "Returns a range of members"),
     write("zrangestore", -5, range::zrangestore)
         .flags("denyoom")
         .keys(&[key(1, "OW update"), key(2, "RO access")])
+        .work(Work::Part(|value, args| range::selected(value, &args[3..], (None, None))))
         .usage("dst src min:string max:string [BYSCORE | BYLEX] [REV] [LIMIT offset count]")
         .about("sorted-set", "6.2.0", "Stores a range of members"),
     read("zrevrange", -4, range::zrevrange)
         .keys(&[key(1, "RO access")])
         .deprecated("6.2.0", "ZRANGE with the REV argument")
+        .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Rank), Some(true)))))
         .usage("key start stop [WITHSCORES]")
         .about("sorted-set", "1.2.0", "Returns a range of members, by descending score"),
     read("zrangebyscore", -4, range::zrangebyscore)
         .keys(&[key(1, "RO access")])
         .deprecated("6.2.0", "ZRANGE with the BYSCORE argument")
+        .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Score), Some(false)))))
         .usage("key min max [WITHSCORES] [LIMIT offset count]")
         .about("sorted-set", "1.0.5", "Returns members with scores in a range"),
     read("zrevrangebyscore", -4, range::zrevrangebyscore)
         .keys(&[key(1, "RO access")])
         .deprecated("6.2.0", "ZRANGE with the REV and BYSCORE arguments")
+        .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Score), Some(true)))))
         .usage("key max min [WITHSCORES] [LIMIT offset count]")
         .about("sorted-set", "2.2.0", "The same by descending score"),
     read("zrangebylex", -4, range::zrangebylex)
         .keys(&[key(1, "RO access")])
         .deprecated("6.2.0", "ZRANGE with the BYLEX argument")
+        .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Name), Some(false)))))
         .usage("key min:string max:string [LIMIT offset count]")
         .about("sorted-set", "2.8.9", "Returns members of equal score in a range of names"),
     read("zrevrangebylex", -4, range::zrevrangebylex)
         .keys(&[key(1, "RO access")])
         .deprecated("6.2.0", "ZRANGE with the REV and BYLEX arguments")
+        .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Name), Some(true)))))
         .usage("key max:string min:string [LIMIT offset count]")
         .about("sorted-set", "2.8.9", "The same in descending order"),
     read("zcount", 4, range::zcount).flags("fast").keys(&[key(1, "RO access")]).usage("key min max").about(
@@ -104,29 +112,35 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("sorted-set", "2.8.9", "Number of members of equal score in a range of names"),
     write("zremrangebyrank", 4, range::zremrangebyrank)
         .keys(&[key(1, "RW delete")])
+        .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Rank), Some(false)))))
         .usage("key start stop")
         .about("sorted-set", "2.0.0", "Removes members at a range of positions"),
     write("zremrangebyscore", 4, range::zremrangebyscore)
         .keys(&[key(1, "RW delete")])
+        .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Score), Some(false)))))
         .usage("key min max")
         .about("sorted-set", "1.2.0", "Removes members with scores in a range"),
     write("zremrangebylex", 4, range::zremrangebylex)
         .keys(&[key(1, "RW delete")])
+        .work(Work::Part(|value, args| range::selected(value, &args[2..], (Some(By::Name), Some(false)))))
         .usage("key min:string max:string")
         .about("sorted-set", "2.8.9", "Removes members of equal score in a range of names"),
     write("zpopmin", -2, zpopmin)
         .flags("fast")
         .keys(&[key(1, "RW access delete")])
+        .work(Work::POPPED)
         .usage("key [count]")
         .about("sorted-set", "5.0.0", "Removes and returns the members with the lowest scores"),
     write("zpopmax", -2, zpopmax)
         .flags("fast")
         .keys(&[key(1, "RW access delete")])
+        .work(Work::POPPED)
         .usage("key [count]")
         .about("sorted-set", "5.0.0", "Removes and returns the members with the highest scores"),
     write("zmpop", -4, zmpop)
         .flags("movablekeys")
         .keys(&[counted(1, "RW access delete")])
+        .work(Work::COUNT_OR_FEW)
         .usage("numkeys key [key ...] <MIN | MAX> [COUNT count]")
         .about("sorted-set", "7.0.0", "Removes and returns members of the first sorted set that has any"),
     write("bzpopmin", -3, bzpopmin)
@@ -150,6 +164,7 @@ pub(super) static COMMANDS: &[Command] = &[
     write("bzmpop", -5, bzmpop)
         .flags("blocking movablekeys")
         .keys(&[counted(2, "RW access delete")])
+        .work(Work::COUNT_OR_FEW)
         .usage("timeout:double numkeys key [key ...] <MIN | MAX> [COUNT count]")
         .about(
             "sorted-set",
@@ -159,6 +174,7 @@ pub(super) static COMMANDS: &[Command] = &[
     read("zrandmember", -2, zrandmember)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
+        .work(Work::COUNT_BEHIND_KEY)
         .usage("key [count [WITHSCORES]]")
         .about("sorted-set", "6.2.0", "Returns random members"),
     read("zunion", -3, combine::zunion)
@@ -207,6 +223,7 @@ pub(super) static COMMANDS: &[Command] = &[
     read("zscan", -3, zscan)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
+        .work(Work::COUNT_OR_FEW)
         .usage("key cursor [MATCH pattern] [COUNT count]")
         .about("sorted-set", "2.8.0", "Lists members and scores step by step"),
 ];

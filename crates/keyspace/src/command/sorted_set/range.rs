@@ -7,13 +7,13 @@ use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
     error::until_zero,
-    value::{Scored, double, sorted_set},
+    value::{Scored, ValueRef, double, sorted_set},
 };
 use std::ops::Range;
 
 /// The kind of a range's ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum By {
+pub(super) enum By {
     Rank,
     Score,
     Name,
@@ -202,6 +202,19 @@ impl<'a> Selection<'a> {
         } else {
             reply(len, members.iter(ranks.start).take(len), self.with_scores, out);
         }
+    }
+}
+
+/// The number of members that the arguments behind the key select at most.
+pub(super) fn selected(
+    value: ValueRef<'_>,
+    args: Args<'_>,
+    (by, is_reversed): (Option<By>, Option<bool>),
+) -> Option<usize> {
+    let selection = Selection::parse(args, Fixed { by, is_reversed, stores: false }).ok()?;
+    match selection.limit.map(|(_, count)| usize::try_from(count)) {
+        Some(Ok(count @ ..=100)) => Some(count),
+        _ => Some(selection.ranks(value.sorted_set().ok()?).len()),
     }
 }
 

@@ -1,6 +1,8 @@
 //! XINFO: facts about streams, groups and consumers.
 
-use super::{Command, Run, key, no_group_of_key, of_record, reading, reply_entries, reply_entry, reply_id};
+use super::{
+    Command, Run, Work, key, no_group_of_key, of_record, reading, reply_entries, reply_entry, reply_id,
+};
 use crate::{
     Args, Error, Outcome, Reader, Sink,
     command::number,
@@ -12,16 +14,18 @@ pub(super) const XINFO: Command = Command::new("xinfo", -2, Run::Container)
     .subcommands(&[
         reading("xinfo|stream", -3, stream)
             .keys(&[key(2, "RO access")])
+            .work(Work::COUNT_OR_FEW)
             .usage("key [FULL [COUNT count]]")
             .about("stream", "5.0.0", "Describes a stream"),
-        reading("xinfo|groups", 3, groups).keys(&[key(2, "RO access")]).usage("key").about(
-            "stream",
-            "5.0.0",
-            "Lists the groups of a stream",
-        ),
+        reading("xinfo|groups", 3, groups)
+            .keys(&[key(2, "RO access")])
+            .work(Work::Constant)
+            .usage("key")
+            .about("stream", "5.0.0", "Lists the groups of a stream"),
         reading("xinfo|consumers", 4, consumers)
             .keys(&[key(2, "RO access")])
             .tips("nondeterministic_output")
+            .work(Work::Constant)
             .usage("key groupname")
             .about("stream", "5.0.0", "Lists the consumers of a group"),
         Command::new("xinfo|help", 2, Run::Read(help)).flags("loading stale").about(

@@ -7,7 +7,7 @@ mod info;
 mod read;
 
 use super::{
-    Command, KeySpec, Run, key,
+    Command, KeySpec, Run, Work, key,
     key_spec::{Begin, Find},
     number, read as reading, write,
 };
@@ -58,10 +58,12 @@ pub(super) static COMMANDS: &[Command] = &[
     ),
     reading("xrange", -4, xrange)
         .keys(&[key(1, "RO access")])
+        .work(Work::COUNT_OR_ALL)
         .usage("key start:string end:string [COUNT count]")
         .about("stream", "5.0.0", "Returns entries in a range of ids"),
     reading("xrevrange", -4, xrevrange)
         .keys(&[key(1, "RO access")])
+        .work(Work::COUNT_OR_ALL)
         .usage("key end:string start:string [COUNT count]")
         .about("stream", "5.0.0", "The same from the last entry to the first"),
     XREAD.flags("blocking").reads_as(|args| (!read::may_wait(args)).then_some(&XREAD_NOW)),
@@ -94,6 +96,7 @@ pub(super) static COMMANDS: &[Command] = &[
     reading("xpending", -3, consume::xpending)
         .keys(&[key(1, "RO access")])
         .tips("nondeterministic_output")
+        .work(Work::Constant)
         .usage("key group [[IDLE min-idle-time] start:string end:string count [consumer]]")
         .about("stream", "5.0.0", "Lists pending entries"),
     group::XGROUP,
@@ -107,12 +110,14 @@ const XREAD: Command = Command { run: Run::Write(read::xread_or_wait), ..XREAD_N
 const XREAD_NOW: Command = reading("xread", -4, read::xread)
     .flags("movablekeys")
     .keys(&[streams(1)])
+    .work(Work::COUNT_OR_ALL)
     .usage("[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]")
     .about("stream", "5.0.0", "Returns the entries after an id, from several streams");
 const XREADGROUP: Command = XREADGROUP_NOW;
 const XREADGROUP_NOW: Command = write("xreadgroup", -7, read::xreadgroup)
     .flags("movablekeys")
     .keys(&[streams(4)])
+    .work(Work::COUNT_OR_ALL)
     .usage(
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
     )

@@ -4,7 +4,7 @@ mod compare;
 mod substring;
 
 use super::{
-    Command, KeySpec,
+    Command, KeySpec, Work,
     expiry::Expiry,
     key,
     key_spec::{Begin, Find},
@@ -25,7 +25,7 @@ pub(super) static COMMANDS: &[Command] = &[
     write("set", -3, set)
         .flags("denyoom")
         .keys(&[key(1, "RW access update variable_flags")])
-        .access_with(set_access)
+        .access_with(set_access).work(Work::Constant)
         .usage(
             "key value [NX | XX | IFEQ comparison | IFNE comparison | IFDEQ digest | IFDNE digest] [GET] \
                 [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | \
@@ -37,14 +37,14 @@ pub(super) static COMMANDS: &[Command] = &[
         "1.0.0",
         "Stores a string if the key does not exist",
     ),
-    write("setex", 4, setex).flags("denyoom").keys(&[key(1, "OW update")]).usage("key seconds value").about(
+    write("setex", 4, setex).flags("denyoom").keys(&[key(1, "OW update")]).work(Work::Constant).usage("key seconds value").about(
         "string",
         "2.0.0",
         "Stores a string with a lifetime in seconds",
     ),
     write("psetex", 4, psetex)
         .flags("denyoom")
-        .keys(&[key(1, "OW update")])
+        .keys(&[key(1, "OW update")]).work(Work::Constant)
         .usage("key milliseconds value")
         .about("string", "2.6.0", "Stores a string with a lifetime in milliseconds"),
     write("getset", 3, getset)
@@ -78,21 +78,21 @@ pub(super) static COMMANDS: &[Command] = &[
     ),
     write("setrange", 4, substring::setrange)
         .flags("denyoom")
-        .keys(&[key(1, "RW update")])
+        .keys(&[key(1, "RW update")]).work(Work::Constant)
         .usage("key offset value")
         .about("string", "2.2.0", "Overwrites a string from an offset on"),
-    read("getrange", 4, substring::getrange).keys(&[key(1, "RO access")]).usage("key start end").about(
+    read("getrange", 4, substring::getrange).keys(&[key(1, "RO access")]).work(Work::Constant).usage("key start end").about(
         "string",
         "2.4.0",
         "Returns a part of a string",
     ),
     read("substr", 4, substring::getrange)
         .keys(&[key(1, "RO access")])
-        .deprecated("2.0.0", "GETRANGE")
+        .deprecated("2.0.0", "GETRANGE").work(Work::Constant)
         .usage("key start end")
         .about("string", "1.0.0", "Returns a part of a string"),
     read("lcs", -3, substring::lcs)
-        .keys(&[keys(1, 1, 1, "RO access")])
+        .keys(&[keys(1, 1, 1, "RO access")]).work(Work::Other(substring::lcs_work))
         .usage("key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]")
         .about("string", "7.0.0", "Finds the longest common subsequence of two strings"),
     write("incr", 2, incr).flags("denyoom fast").keys(&[key(1, "RW access update")]).usage("key").about(
@@ -129,13 +129,13 @@ pub(super) static COMMANDS: &[Command] = &[
     write("mset", -3, mset)
         .flags("denyoom")
         .keys(&[keys(1, -1, 2, "OW update")])
-        .tips("request_policy:multi_shard response_policy:all_succeeded")
+        .tips("request_policy:multi_shard response_policy:all_succeeded").work(Work::Constant)
         .usage("key value [key value ...]")
         .about("string", "1.0.1", "Stores several strings"),
     write("msetnx", -3, msetnx)
         .flags("denyoom")
         .keys(&[keys(1, -1, 2, "OW insert")])
-        .tips("request_policy:multi_shard response_policy:agg_min")
+        .tips("request_policy:multi_shard response_policy:agg_min").work(Work::Constant)
         .usage("key value [key value ...]")
         .about("string", "1.0.1", "Stores several strings if none of the keys exists"),
     read("digest", 2, compare::digest).flags("fast").keys(&[key(1, "RO access")]).usage("key").about(
@@ -161,7 +161,7 @@ pub(super) static COMMANDS: &[Command] = &[
             find: Find::Count { number: 0, first: 1, step: 2 },
             access: "OW update",
         }])
-        .tips("request_policy:multi_shard response_policy:all_succeeded")
+        .tips("request_policy:multi_shard response_policy:all_succeeded").work(Work::Constant)
         .usage("numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]")
         .about("string", "9.1.0", "Sets several keys and their lifetimes, or none"),
 ];

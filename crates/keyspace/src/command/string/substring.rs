@@ -62,6 +62,12 @@ fn part(value: &[u8], start: i64, end: i64) -> &[u8] {
     value.get(position(start)..position(end).saturating_add(1).min(value.len())).unwrap_or(b"")
 }
 
+/// LCS compares each byte of one string with each of the other.
+pub(super) fn lcs_work(reader: &Reader<'_>, args: Args<'_>) -> usize {
+    let [a, b] = [args[1], args[2]].map(|key| reader.keyspace().size_of(reader.db(), key));
+    a.saturating_mul(b) / crate::command::work::BYTES
+}
+
 pub(super) fn lcs(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let string = |key: &[u8]| match reader.get(key) {
         Some(record) => {

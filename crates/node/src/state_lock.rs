@@ -1,0 +1,79 @@
+//! The lock around the state of a replica.
+//!
+//! A long write holds it for seconds, while the tasks of its thread go on. A task that blocked on the lock would stop that thread again, with all
+//! its other shards. So no method here blocks the runtime for longer than [`SHORT_WAIT`].
+
+use kvorum_raft::give_way;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Longer than most readers and writers hold the lock.
+const SHORT_WAIT: Duration = Duration::from_micros(200);
+
+/// A lock for many readers or one writer.
+#[derive(Default)]
+pub(crate) struct StateLock<T> {
+    lock: RwLock<T>,
+    /// Signalled when a writer has released the lock.
+    released: Notify,
+}
+
+impl<T> StateLock<T> {
+    /// `None` while a writer has the lock or waits for it.
+    pub(crate) fn try_read(&self) -> Option<RwLockReadGuard<'_, T>> {
+        self.lock.try_read()
+    }
+
+    /// Waits until the current writer is done, if there is one. Any number of tasks can wait here.
+    pub(crate) async fn unlocked(&self) {
+        let released = self.released.notified();
+        if self.lock.is_locked_exclusive() {
+            released.await;
+        }
+    }
+
+    /// A long wait takes a thread. So connections use [`unlocked`](Self::unlocked) instead.
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
+        self.lock.try_read_for(SHORT_WAIT).unwrap_or_else(|| give_way(|| self.lock.read()))
+    }
+
+    /// Like [`read`](Self::read); `None` after the time-out.
+    pub(crate) fn read_within(&self, timeout: Duration) -> Option<RwLockReadGuard<'_, T>> {
+        give_way(|| self.lock.try_read_for(timeout))
+    }
+
+    pub(crate) fn write(&self) -> WriteGuard<'_, T> {
+        let guard = self.lock.try_write_for(SHORT_WAIT).unwrap_or_else(|| give_way(|| self.lock.write()));
+        WriteGuard { guard, _released: Signal(&self.released) }
+    }
+}
+
+/// The fields are dropped in their order: the signal follows the release.
+pub(crate) struct WriteGuard<'a, T> {
+    guard: RwLockWriteGuard<'a, T>,
+    _released: Signal<'a>,
+}
+
+struct Signal<'a>(&'a Notify);
+
+impl Drop for Signal<'_> {
+    fn drop(&mut self) {
+        self.0.notify_waiters();
+    }
+}
+
+impl<T> Deref for WriteGuard<'_, T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.guard
+    }
+}
+
+impl<T> DerefMut for WriteGuard<'_, T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.guard
+    }
+}

@@ -1,0 +1,127 @@
+//! Large collections on three servers: long commands hold up no other shard, and a scan goes on under another leader.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::SlotRange;
+use kvorum_testkit::resp::{Value, words};
+use kvorum_testkit::slots::key_in;
+use kvorum_testkit::{Cluster, Connection, Shape};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Clients that wait for the busy shard: more than a runtime has threads for blocking work.
+const READERS: usize = 600;
+
+async fn call(connection: &mut Connection, line: &str) -> Result<Value> {
+    let reply = connection.call_within(PATIENCE, &words(line)).await?;
+    ensure!(reply.error().is_none(), "{line:.80}: {reply:?}");
+    Ok(reply)
+}
+
+/// Adds the members `0..count`, each with itself as its score.
+async fn fill(connection: &mut Connection, key: &str, count: u32) -> Result<()> {
+    for from in (0..count).step_by(1_000) {
+        let pairs: String = (from..from + 1_000).map(|n| format!(" {n} {n}")).collect();
+        call(connection, &format!("ZADD {key}{pairs}")).await?;
+    }
+    Ok(())
+}
+
+fn key_of(range: &SlotRange) -> String {
+    key_in("key", 0, |slot| (range.first..=range.last).contains(&slot))
+}
+
+/// The comparison is with the time of the long command itself, so it holds on a slow machine, too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_commands_hold_up_no_other_shard() -> Result<()> {
+    let settings = vec!["threads = 1".to_owned()];
+    let cluster =
+        Cluster::start(Shape { shards: 4, durability: "quorum-memory", settings, ..Shape::default() })
+            .await?;
+    let mut ranges = cluster.ranges().await?;
+    ranges.sort_by_key(|range| cluster.server_of(&range.leader));
+    let on_one_server =
+        |two: &&[SlotRange]| cluster.server_of(&two[0].leader) == cluster.server_of(&two[1].leader);
+    let two =
+        ranges.windows(2).find(on_one_server).context("one of three servers leads two of four shards")?;
+    let (large, small) = (key_of(&two[0]), key_of(&two[1]));
+    let (mut busy, mut other) =
+        (Connection::open(&two[0].leader).await?, Connection::open(&two[1].leader).await?);
+    fill(&mut busy, &large, 200_000).await?;
+    let mut readers = Vec::new();
+    for _ in 0..READERS {
+        readers.push(Connection::open(&two[0].leader).await?);
+    }
+
+    let sources = |count: usize| format!("{count}{}", format!(" {large}").repeat(count));
+    for lines in [
+        vec![format!("ZINTERCARD {}", sources(40))],
+        vec!["MULTI".to_owned(), format!("ZINTERCARD {}", sources(40)), "EXEC".to_owned()],
+        vec![format!("ZINTERSTORE {{{large}}}:new {}", sources(20))],
+    ] {
+        let began = Instant::now();
+        let took = std::cell::OnceCell::new();
+        let long = async {
+            for line in &lines {
+                call(&mut busy, line).await?;
+            }
+            anyhow::Ok(*took.get_or_init(|| began.elapsed()))
+        };
+        let waiting = async {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            for reader in &mut readers {
+                reader.send(&["ZCARD", &large]).await?;
+            }
+            for reader in &mut readers {
+                let reply = reader.receive_within(PATIENCE).await?;
+                ensure!(reply.as_ref().and_then(Value::integer) == Some(200_000), "{reply:?}");
+            }
+            Ok(())
+        };
+        let beside = async {
+            let mut longest = Duration::ZERO;
+            while took.get().is_none() {
+                let sent = Instant::now();
+                call(&mut other, &format!("INCR {small}")).await?;
+                longest = longest.max(sent.elapsed());
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+            anyhow::Ok(longest)
+        };
+        let (took, (), longest) = tokio::try_join!(long, waiting, beside)?;
+        eprintln!("{:.11} took {took:?}; the other shard waited {longest:?} at most", lines[0]);
+        ensure!(longest < took / 2, "the other shard had to wait");
+    }
+
+    let choose = format!("ZRANDMEMBER {large} 20000");
+    ensure!(
+        call(&mut busy, &choose).await? != call(&mut busy, &choose).await?,
+        "long reads repeat their random numbers"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scan_goes_on_under_another_leader() -> Result<()> {
+    let mut cluster = Cluster::start(Shape { shards: 1, ..Shape::default() }).await?;
+    let leader = cluster.leader(0).await?;
+    fill(&mut Connection::open(&leader).await?, "key", 5_000).await?;
+    let (mut client, mut cursor, mut found) = (cluster.client(), "0".to_owned(), BTreeSet::new());
+    for step in 0.. {
+        let reply = client.call(&["ZSCAN", "key", &cursor, "COUNT", "100"]).await.expect_ok();
+        let Some([next, members]) = reply.items() else { anyhow::bail!("{reply:?}") };
+        found.extend(members.items().into_iter().flatten().filter_map(Value::text));
+        cursor = next.text().context("a cursor")?;
+        if cursor == "0" {
+            break;
+        }
+        if step == 20 {
+            cluster.kill(cluster.server_of(&leader))?;
+            client = cluster.client();
+        }
+    }
+    ensure!(found.len() == 5_000 && cluster.running().len() == 2, "{} members", found.len());
+    Ok(())
+}
