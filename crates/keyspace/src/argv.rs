@@ -37,13 +37,16 @@ pub fn pack<'a>(out: &mut Vec<u8>, argv: impl ExactSizeIterator<Item = &'a [u8]>
     }
 }
 
-/// The first argument of a packed command, which is the key of most commands.
-pub fn first_argument(mut packed: &[u8]) -> Option<&[u8]> {
-    let argc = take_varint(&mut packed).ok()?;
-    let name = take_varint(&mut packed).ok()?;
-    packed = packed.get(usize::try_from(name).ok()?..)?;
-    let len = take_varint(&mut packed).ok()?;
-    if argc > 1 { packed.get(..usize::try_from(len).ok()?) } else { None }
+/// The argument of a packed command with this index, or the last one if there are fewer.
+#[inline]
+pub fn argument(mut packed: &[u8], index: usize) -> Option<&[u8]> {
+    let (argc, mut argument) = (usize::try_from(take_varint(&mut packed).ok()?).ok()?, None);
+    for _ in 0..argc.min(index.saturating_add(1)) {
+        let len = usize::try_from(take_varint(&mut packed).ok()?).ok()?;
+        let (next, rest) = packed.split_at_checked(len)?;
+        (argument, packed) = (Some(next), rest);
+    }
+    argument
 }
 
 /// Takes one command off the front of `packed`. After an error, `packed` begins where the error was found.
@@ -108,11 +111,11 @@ mod tests {
     fn the_first_argument_follows_the_name() {
         let mut packed = Vec::new();
         pack(&mut packed, [&b"get"[..], b"k"].into_iter());
-        assert_eq!(first_argument(&packed), Some(&b"k"[..]));
+        assert_eq!(argument(&packed, 1), Some(&b"k"[..]));
         packed.clear();
         pack(&mut packed, [&b"dbsize"[..]].into_iter());
-        assert_eq!(first_argument(&packed), None);
-        assert_eq!(first_argument(&[2, 200]), None);
+        assert_eq!(argument(&packed, 1), argument(&packed, 0));
+        assert_eq!(argument(&[2, 200], 1), None);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::{
     SLOTS, Slot,
     big_keys::BigKeys,
     slot_of,
-    table::{Hash, NewRecord, Record, Table, Timing},
+    table::{Hash, NewRecord, Record, Table, Timing, ValueMut},
     value::{Big, Content, Data, Form, MAX_PACKED, Moment, NewValue},
 };
 use std::{collections::BTreeSet, mem};
@@ -117,8 +117,9 @@ impl Totals {
     }
 }
 
+#[inline]
 fn earliest(deadline_ms: Option<u64>, content: Content<'_>) -> Option<u64> {
-    deadline_ms.into_iter().chain(content.next_deadline()).min()
+    content.next_deadline().map(|of_part| deadline_ms.map_or(of_part, |own| own.min(of_part))).or(deadline_ms)
 }
 
 /// The value of a record that is about to be removed, if it takes long to free.
@@ -140,11 +141,6 @@ impl<'a> Record<'a> {
         'a: 'b,
     {
         Record { value: self.value.as_of(at), ..self }
-    }
-
-    /// Whether the value fits into the record.
-    fn is_packed(&self) -> bool {
-        matches!(self.content, Content::Flat(bytes) if bytes.len() <= MAX_PACKED)
     }
 
     /// Bytes that the key with this record adds to the accounted memory.
@@ -260,36 +256,40 @@ impl Database {
             }
             return Some((form, size));
         };
-        let before = entry.record();
-        before.used.touch(now_ms);
-        let form_before = Some(before.form);
-        let (old, old_due, deadline_ms) = (Totals::of(key, &before), before.next_due(), before.deadline_ms);
+        let (form_before, deadline_ms, value) = entry.open(now_ms);
+        let state = |content: Content<'_>| (content.size(), earliest(deadline_ms, content));
+        let content = match &value {
+            ValueMut::Packed(bytes) => Content::Flat(bytes),
+            ValueMut::Big(big) => big.content(),
+        };
+        let (old_size, old_due) = state(content);
         let (form, size, new_due);
-        if before.is_packed() {
+        if matches!(content, Content::Flat(_)) && old_size <= MAX_PACKED {
             // With room, so that most changes need no second allocation.
             let mut data = Data::Flat(Vec::with_capacity(MAX_PACKED));
-            data.flat_mut().extend_from_slice(before.content.flat());
-            form = edit(form_before, &mut data)?;
-            size = data.content().size();
+            data.flat_mut().extend_from_slice(content.flat());
+            form = edit(Some(form_before), &mut data)?;
+            (size, new_due) = state(data.content());
             if form.is_collection() && data.is_empty() {
                 return Some((form, size));
             }
-            let value = NewValue::of(&mut data);
-            new_due = earliest(deadline_ms, value.content());
-            entry.replace(NewRecord { value, form, sequence, deadline_ms, now_ms });
+            entry.replace(NewRecord { value: NewValue::of(&mut data), form, sequence, deadline_ms, now_ms });
         } else {
-            let mut due = old_due;
-            (form, size) = entry.edit_big(Timing { sequence, deadline_ms }, |data| {
-                edit(form_before, data).inspect(|_| due = earliest(deadline_ms, data.content()))
-            })?;
-            new_due = due;
+            let ValueMut::Big(big) = value else { unreachable!("a packed value is short") };
+            form = big.edit(|data| edit(Some(form_before), data))?;
+            (size, new_due) = state(big.content());
+            entry.stamp(form, sequence);
         }
-        // The page counts keys only, and their number stays.
-        let new = Totals::of_parts(key, size, deadline_ms);
-        totals.change(old, new);
-        self.tables.totals.change(old, new);
-        self.resized(key, old.bytes, new.bytes);
-        self.move_due(at, old_due, new_due);
+        if size != old_size {
+            // The page counts keys only, and their number stays.
+            let [old, new] = [old_size, size].map(|size| Totals::of_parts(key, size, deadline_ms));
+            totals.change(old, new);
+            self.tables.totals.change(old, new);
+            self.resized(key, old.bytes, new.bytes);
+        }
+        if new_due != old_due {
+            self.move_due(at, old_due, new_due);
+        }
         Some((form, size))
     }
 

@@ -5,14 +5,14 @@
 //! out: the ownership of slots, the clock, and when to expire keys. The caller knows them.
 
 use crate::{
-    ArgVec, Context, Key, Slot,
+    Context, Key, Slot,
     checksum::{Change, Checksum, Effect},
     database::{Database, Locator, Remains, Tables},
     hot_keys::{HotKey, HotKeys},
     scripts::Scripts,
     slot_of,
     table::{Hash, Table},
-    value::{Content, Form, Limits, Map, Rules, hash},
+    value::{Content, Form, Limits, Prefetch, Rules, hash, is_same},
     waiters::Waiters,
 };
 use smallvec::SmallVec;
@@ -23,7 +23,7 @@ use std::{
 use triomphe::Arc;
 
 /// Values of fewer bytes are probably in the processor's cache, as far as they are used often.
-const CACHED_BYTES: usize = 4 << 20;
+const CACHED_BYTES: usize = 512 << 10;
 
 /// The keys of some commands; `None` for one without a key.
 pub type Keys<'a> = SmallVec<[Option<Key<'a>>; 16]>;
@@ -357,14 +357,14 @@ impl Keyspace {
     /// takes little longer than fetching one of them. Changes nothing; about 16 keys at a time are best. The caller may take the first
     /// argument of a command for its key, because that is right for nearly all commands, and a wrong key does no harm.
     ///
-    /// `args` returns the arguments of the n-th command, which probably name an element of the value. Such an element is prefetched too when
-    /// the value is so large that it will not be in the processor's cache.
+    /// `argument` returns an argument of the n-th command by its index, or the last one if there are fewer. The element that a command probably
+    /// names is prefetched too when the value is so large that it will not be in the processor's cache.
     ///
     /// Returns the keys for [`Context::key`], in the same order.
     pub fn fetch<'a>(
         &self,
         keys: impl Iterator<Item = Option<(u16, &'a [u8])>>,
-        args: impl Fn(usize) -> ArgVec<'a>,
+        argument: impl Fn(usize, usize) -> &'a [u8],
     ) -> Keys<'a> {
         let (mut all, mut large) = (Keys::new(), SmallVec::<[_; 16]>::new());
         let mut last = None;
@@ -390,18 +390,18 @@ impl Keyspace {
                 large.push((n, names, is_last));
             }
         });
-        let mut names = SmallVec::<[_; 16]>::new();
+        let mut elements = Prefetch::default();
         for (n, map, is_last) in large {
             let place = |key: &Option<Key<'_>>| key.map(|key| key.at);
-            let in_a_row = all[n..].iter().take_while(|key| place(key) == place(&all[n])).count();
-            names.extend((n..n + in_a_row).filter_map(|n| {
-                let args = args(n);
-                Some((map, *if is_last { args.last() } else { args.get(2) }?))
-            }));
+            let mut last = None;
+            for n in (n..all.len()).take_while(|next| place(&all[*next]) == place(&all[n])) {
+                let name = argument(n, if is_last { usize::MAX } else { 2 });
+                if last.replace(name).is_none_or(|last| !is_same(last, name)) {
+                    map.fetch(name, &mut elements);
+                }
+            }
         }
-        if !names.is_empty() {
-            Map::fetch(names.into_iter());
-        }
+        elements.finish();
         all
     }
 

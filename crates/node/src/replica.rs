@@ -601,8 +601,8 @@ fn fetch<'a>(machine: &ShardMachine, batch: &'a Batch, reads: Range<usize>) -> K
         return Keys::new();
     }
     let item = |n| batch.item(reads.start + n);
-    let keys = (0..reads.len()).map(item).map(|item| Some((item.db, argv::first_argument(item.packed)?)));
-    machine.keyspace().fetch(keys, |n| item(n).argv().unwrap_or_default())
+    let keys = (0..reads.len()).map(item).map(|item| Some((item.db, argv::argument(item.packed, 1)?)));
+    machine.keyspace().fetch(keys, |n, index| argv::argument(item(n).packed, index).unwrap_or_default())
 }
 
 /// Whether a command runs a script or a function, or is about them.

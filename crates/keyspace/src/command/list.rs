@@ -189,10 +189,18 @@ fn of_data(form: Option<Form>, data: &Data) -> Result<Option<Elements<'_>>, Erro
 }
 
 /// Adds elements at an end, one after the other. Returns the new length.
-fn push(writer: &mut Writer<'_>, key: Key<'_>, end: End, elements: &[&[u8]]) -> Result<usize, Error> {
-    let mut len = elements.len();
+fn push(
+    writer: &mut Writer<'_>,
+    key: Key<'_>,
+    (end, only_existing): (End, bool),
+    elements: &[&[u8]],
+) -> Result<usize, Error> {
+    let mut len = 0;
     writer.try_change(key, end.push_event(), elements, |form, data, _| {
-        len += of_data(form, data)?.map_or(0, Elements::len);
+        if only_existing && form.is_none() {
+            return Ok(None);
+        }
+        len = elements.len() + of_data(form, data)?.map_or(0, Elements::len);
         end.add(data, elements);
         Ok(Some(Form::List))
     })?;
@@ -206,11 +214,7 @@ fn push_command(
     out: &mut dyn Sink,
 ) -> Outcome {
     let key = writer.key(args[1]);
-    let len = match only_existing && !writer.contains(key) {
-        true => 0,
-        false => push(writer, key, end, &args[2..])?,
-    };
-    out.count(len);
+    out.count(push(writer, key, (end, only_existing), &args[2..])?);
     Ok(())
 }
 
@@ -483,7 +487,7 @@ fn move_element(
     let index = from.first(1, elements.len()).start;
     let element = elements.at(index).unwrap_or_default().to_vec();
     let destination = writer.key(args[2]);
-    push(writer, destination, to, &[&element])?;
+    push(writer, destination, (to, false), &[&element])?;
     pop(writer, source, (from, 1), out, |_, _| ())
 }
 

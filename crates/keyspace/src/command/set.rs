@@ -121,11 +121,7 @@ fn of_data(form: Option<Form>, data: &Data) -> Result<(Members<'_>, Form), Error
 fn add(writer: &mut Writer<'_>, key: Key<'_>, members: &[&[u8]]) -> Result<usize, Error> {
     let mut added = 0;
     writer.try_change(key, "sadd", members, |form, data, rules| {
-        let (known, form) = of_data(form, data)?;
-        // A large set finds out by itself.
-        if form != Form::Set && members.iter().all(|member| known.contains(member)) {
-            return Ok(None);
-        }
+        let (_, form) = of_data(form, data)?;
         let (new, form) = set::add(data, members.iter().copied(), form, rules);
         added = new;
         Ok((new > 0).then_some(form))

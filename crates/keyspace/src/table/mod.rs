@@ -11,11 +11,11 @@ mod access;
 mod chunks;
 mod segment;
 
-use crate::value::{Big, Data, Form};
+use crate::value::{Big, Form};
 pub use access::AccessClock;
 pub use segment::Record;
 use segment::{MAX_RECORDS, Segment};
-pub(crate) use segment::{NewRecord, Timing};
+pub(crate) use segment::{NewRecord, Timing, ValueMut};
 use siphasher::sip::SipHasher13;
 use smallvec::SmallVec;
 use triomphe::Arc;
@@ -58,8 +58,10 @@ pub(crate) struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    pub(crate) fn record(&self) -> Record<'_> {
-        self.segment.record(self.cell)
+    /// The form, the deadline and the value. Counts as a use of the key.
+    #[inline]
+    pub(crate) fn open(&mut self, now_ms: u64) -> (Form, Option<u64>, ValueMut<'_>) {
+        self.segment.open(self.cell, now_ms)
     }
 
     /// Gives the key another record.
@@ -67,18 +69,10 @@ impl Entry<'_> {
         self.segment.replace(self.cell, record);
     }
 
-    /// Changes a big value in place, and gives it the form that `edit` returns, and another sequence. `timing` has the deadline that it already
-    /// has. Returns the form and the accounted bytes of the value; `None` when `edit` does, and then the key is as it was.
-    pub(crate) fn edit_big(
-        &mut self,
-        timing: Timing,
-        edit: impl FnOnce(&mut Data) -> Option<Form>,
-    ) -> Option<(Form, usize)> {
-        let big = self.segment.big_value_mut(self.cell).expect("the caller has seen its length");
-        let form = big.edit(edit)?;
-        let size = big.content().size();
-        self.segment.retime(self.cell, form, timing);
-        Some((form, size))
+    /// Gives the key another form and sequence, after its value was changed in place.
+    #[inline]
+    pub(crate) fn stamp(self, form: Form, sequence: u64) {
+        self.segment.stamp(self.cell, form, sequence);
     }
 }
 

@@ -51,6 +51,13 @@ pub struct Record<'a> {
     pub(crate) used: &'a AccessClock,
 }
 
+/// A value that is about to change.
+pub(crate) enum ValueMut<'a> {
+    /// It lies in its record, which has to be replaced.
+    Packed(&'a [u8]),
+    Big(&'a mut Big),
+}
+
 /// A record to be stored.
 #[derive(Debug)]
 pub(crate) struct NewRecord<'a> {
@@ -159,22 +166,13 @@ impl Segment {
 
     pub(super) fn record(&self, cell: usize) -> Record<'_> {
         let bytes = self.bytes(cell);
-        let head = bytes[0];
         let mut sequence = [0; 8];
         sequence[..6].copy_from_slice(&bytes[1..KEY_LEN_AT]);
-        let value_at = KEY_AT + usize::from(bytes[KEY_LEN_AT]);
-        let (value, mut tail) = bytes[value_at..].split_at(usize::from(bytes[VALUE_LEN_AT]));
-        let deadline_ms = (head & HAS_DEADLINE != 0).then(|| {
-            let (deadline, rest) = tail.split_at(DEADLINE_BYTES);
-            tail = rest;
-            u64::from_le_bytes(array(deadline))
-        });
-        let big = (head & VALUE_OUTSIDE != 0).then(|| {
-            let number = u32::from_le_bytes(array(&tail[..OUTSIDE_BYTES])) as usize;
+        let (form, deadline_ms, value, outside) = read(bytes);
+        let big = outside.map(|number| {
             self.outside[number].as_ref().and_then(|outside| outside.value.as_ref()).expect("flagged outside")
         });
         let content = big.map_or(Content::Flat(value), Big::content);
-        let form = Form::from_number(head & FORM).expect("written by this code");
         Record {
             value: ValueRef::of(form, content),
             big,
@@ -293,10 +291,22 @@ impl Segment {
         self.outside_of(cell)?.value.as_ref()
     }
 
-    /// The value of a key when it lies outside, to be changed in place.
-    pub(super) fn big_value_mut(&mut self, cell: usize) -> Option<&mut Big> {
-        let number = self.outside_number(cell)?;
-        self.outside[number].as_mut()?.value.as_mut()
+    /// The form, the deadline and the value of a key that is about to change. Counts as a use of the key.
+    #[inline]
+    pub(super) fn open(&mut self, cell: usize, now_ms: u64) -> (Form, Option<u64>, ValueMut<'_>) {
+        let Cell { place, used } = &self.cells[cell];
+        used.touch(now_ms);
+        let (form, deadline_ms, packed, outside) = read(self.chunks.at(*place));
+        let big = outside.and_then(|number| self.outside[number].as_mut()?.value.as_mut());
+        (form, deadline_ms, big.map_or(ValueMut::Packed(packed), ValueMut::Big))
+    }
+
+    /// Gives a key another form and sequence.
+    #[inline]
+    pub(super) fn stamp(&mut self, cell: usize, form: Form, sequence: u64) {
+        let bytes = self.chunks.at_mut(self.cells[cell].place);
+        bytes[0] = bytes[0] & !FORM | form as u8;
+        write_sequence(bytes, sequence);
     }
 
     pub(super) fn remove(&mut self, cell: usize) {
@@ -394,6 +404,21 @@ impl Segment {
             *self = fresh;
         }
     }
+}
+
+/// Of the record that begins here: the form, the deadline, the value, and the number of the outside part if the value lies there.
+#[inline(always)]
+fn read(bytes: &[u8]) -> (Form, Option<u64>, &[u8], Option<usize>) {
+    let (head, value_at) = (bytes[0], KEY_AT + usize::from(bytes[KEY_LEN_AT]));
+    let (value, mut tail) = bytes[value_at..].split_at(usize::from(bytes[VALUE_LEN_AT]));
+    let deadline_ms = (head & HAS_DEADLINE != 0).then(|| {
+        let (deadline, rest) = tail.split_at(DEADLINE_BYTES);
+        tail = rest;
+        u64::from_le_bytes(array(deadline))
+    });
+    let outside =
+        (head & VALUE_OUTSIDE != 0).then(|| u32::from_le_bytes(array(&tail[..OUTSIDE_BYTES])) as usize);
+    (Form::from_number(head & FORM).expect("written by this code"), deadline_ms, value, outside)
 }
 
 fn tag_of(hash: u64) -> u8 {

@@ -79,7 +79,7 @@ pub(super) fn remove_pair(run: &mut Vec<u8>, name: &[u8]) -> bool {
 
 /// Whether two texts are equal. Most names differ in their last byte, which saves the call that compares all.
 #[inline]
-pub(super) fn is_same(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn is_same(a: &[u8], b: &[u8]) -> bool {
     a.last() == b.last() && a == b
 }
 

@@ -189,6 +189,18 @@ pub(crate) fn set(data: &mut Data, pairs: &[&[u8]], (life, at): (Life, Moment<'_
     added
 }
 
+/// The value of a field, to be changed in place.
+pub(crate) fn value_mut<'a>(data: &'a mut Data, name: &[u8], at: Moment<'_>) -> Option<&'a mut [u8]> {
+    match data {
+        Data::Large(Large::Hash(hash)) => hash.value_mut(name, at),
+        data => {
+            let run = data.flat_mut();
+            let value = flat::find_pair(run, name).map(|(pair, value)| pair.end - value.len()..pair.end)?;
+            Some(&mut run[value])
+        }
+    }
+}
+
 /// The hash in its large form.
 fn large<'a>(data: &'a mut Data, rules: &Rules) -> &'a mut LargeHash {
     if let Data::Flat(run) = data {

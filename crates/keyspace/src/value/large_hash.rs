@@ -140,6 +140,14 @@ impl LargeHash {
         self.fields.get(name).map(Field::unpack)
     }
 
+    /// The value of a field that is there at this time, to be changed in place.
+    pub(super) fn value_mut(&mut self, name: &[u8], at: Moment<'_>) -> Option<&mut [u8]> {
+        let packed = self.fields.get_mut(name)?;
+        let field = Field::unpack(packed);
+        let start = field.lives(at).then_some(packed.len() - field.value.len())?;
+        Some(&mut packed[start..])
+    }
+
     /// All fields.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], Field<'_>)> {
         self.fields.iter().map(|(name, packed)| (name, Field::unpack(packed)))

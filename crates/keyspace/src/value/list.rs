@@ -105,6 +105,7 @@ impl Row {
     }
 
     /// Makes a change. `see` gets the element that was there, if any.
+    #[inline(always)]
     fn edit(&mut self, index: usize, edit: Edit<'_>, see: impl FnOnce(&[u8])) {
         let bytes = &mut self.bytes;
         self.tree.edit(At::Index(index), edit, |old| {

@@ -3,9 +3,8 @@
 //! The hash is SipHash-1-3 under the cluster's secret seed, cut to 32 bits. So the order is the same on every replica, and a scan can go on
 //! on another one. An element is `[length of the name: 1, or 255 and 4][name][value]`.
 
-use super::tree::{At, Edit, Loader, Tree};
+use super::tree::{At, Edit, Loader, Prefetch, Tree};
 use siphasher::sip::SipHasher13;
-use smallvec::SmallVec;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Map {
@@ -19,12 +18,13 @@ pub(crate) struct Map {
 const LONG: u8 = 255;
 
 /// The bytes of an element while it is put together.
-pub(super) type Element = SmallVec<[u8; 128]>;
+pub(super) type Element = Vec<u8>;
 
 /// The beginning of an element, by which it is found.
 #[inline(always)]
 fn head(name: &[u8]) -> Element {
-    let mut head = Element::new();
+    // With room for a short value. The allocator is faster here than a buffer on the stack that may overflow.
+    let mut head = Element::with_capacity(name.len() + 64);
     match u8::try_from(name.len()) {
         Ok(len) if len != LONG => head.push(len),
         _ => head.extend([LONG].into_iter().chain((name.len() as u32).to_le_bytes())),
@@ -98,9 +98,9 @@ impl Map {
         hash(&self.seed, name).into()
     }
 
-    /// Prefetches memory that look-ups of these names in these maps will read.
-    pub(crate) fn fetch<'a>(names: impl Iterator<Item = (&'a Map, &'a [u8])>) {
-        Tree::fetch(names.map(|(map, name)| (&map.tree, map.hash(name))));
+    /// Begins to prefetch the memory that a look-up of this name will read.
+    pub(crate) fn fetch<'a>(&'a self, name: &[u8], all: &mut Prefetch<'a, 4>) {
+        all.add(&self.tree, self.hash(name));
     }
 
     /// Number of names.
@@ -114,8 +114,26 @@ impl Map {
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<&[u8]> {
+        // Nearly always the first element with the hash is the only one.
+        let hash = self.hash(name);
+        match self.tree.get(At::Key(hash, &[])).map(|(key, element)| (key, parts(element))) {
+            Some((key, _)) if key != hash => None,
+            Some((_, (found, value))) if found == name => Some(value),
+            _ => self.get_among_equal(hash, name),
+        }
+    }
+
+    #[cold]
+    fn get_among_equal(&self, hash: u64, name: &[u8]) -> Option<&[u8]> {
         let head = head(name);
-        self.tree.get(At::Key(self.hash(name), &head))?.1.strip_prefix(&head[..])
+        self.tree.get(At::Key(hash, &head))?.1.strip_prefix(&head[..])
+    }
+
+    /// The value of a name, to be changed in place.
+    pub(super) fn get_mut(&mut self, name: &[u8]) -> Option<&mut [u8]> {
+        let (hash, head) = (self.hash(name), head(name));
+        let (found, value) = self.tree.get_mut(At::Key(hash, &head))?.split_at_mut_checked(head.len())?;
+        (*found == *head).then_some(value)
     }
 
     /// Sets the value of a name. Returns whether the name is new.
@@ -174,6 +192,7 @@ impl Map {
         self.tree.rank(self.hash(name), &head(name))
     }
 
+    #[inline(always)]
     fn edit<T>(
         &mut self,
         name: &[u8],
@@ -248,7 +267,13 @@ mod tests {
         names[..200_000].iter().for_each(|name| _ = grown.put(name.as_bytes(), &[1]));
         assert!(built.tree.iter(0).zip(built.tree.iter(1)).any(|(a, b)| a.0 == b.0));
         assert!(built.iter().eq(grown.iter()));
+        assert!(names[..200_000].iter().all(|name| built.get(name.as_bytes()).is_some()));
         assert_eq!(built.bytes(), grown.bytes());
+
+        let mut changed = built.clone();
+        names[..200_000].iter().for_each(|name| changed.get_mut(name.as_bytes()).unwrap()[0] += 1);
+        assert_eq!(changed.get_mut(b"absent"), None);
+        assert!(changed.iter().all(|(_, value)| value == [2]) && built.iter().eq(grown.iter()));
     }
 
     proptest! {

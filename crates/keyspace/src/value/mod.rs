@@ -22,6 +22,7 @@ mod tree;
 mod ziplist;
 
 use crate::Error;
+pub(crate) use flat::is_same;
 pub use hash::Fields;
 use large_hash::LargeHash;
 pub(crate) use large_hash::Moment;
@@ -32,6 +33,7 @@ pub use set::{Member, Members};
 pub use sorted_set::Scored;
 pub use stream::Stream;
 pub(crate) use texts::Builder;
+pub(crate) use tree::Prefetch;
 use triomphe::Arc;
 
 /// Parses a signed 64-bit integer in its canonical form: no blanks, no plus, no leading zero, no `-0`.
@@ -237,8 +239,12 @@ impl<'a> Content<'a> {
     }
 
     /// The earliest deadline of a part of the value.
+    #[inline]
     pub(crate) fn next_deadline(self) -> Option<u64> {
-        if let Content::Large(Large::Hash(hash)) = self { hash.next_deadline() } else { None }
+        match self {
+            Content::Large(Large::Hash(hash)) if hash.expiring() > 0 => hash.next_deadline(),
+            _ => None,
+        }
     }
 
     /// Accounted bytes.

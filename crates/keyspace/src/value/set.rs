@@ -125,7 +125,8 @@ impl<'a> Members<'a> {
     }
 }
 
-/// Adds members. Returns how many are new, and the form that the set has now; it had the form `before`.
+/// Adds members. Returns how many are new, and the form that the set has now; it had the form `before`. Without a new member
+/// nothing changes, even when the limits have been lowered.
 pub(crate) fn add<'a>(
     data: &mut Data,
     members: impl IntoIterator<Item = &'a [u8]>,
@@ -136,8 +137,9 @@ pub(crate) fn add<'a>(
     for member in members {
         if let (Form::IntegerSet, Data::Flat(run)) = (form, &mut *data) {
             let number = integer(member);
-            added += usize::from(number.is_some_and(|number| integers::insert(run, number)));
-            if number.is_some() && integers::len(run) <= rules.limits.set_entries {
+            let is_new = number.is_some_and(|number| integers::insert(run, number));
+            added += usize::from(is_new);
+            if number.is_some() && (!is_new || integers::len(run) <= rules.limits.set_entries) {
                 continue;
             }
             let mut texts = Vec::new();
@@ -149,7 +151,7 @@ pub(crate) fn add<'a>(
             flat::texts(run)
                 .for_each(|text| (len, is_there) = (len + 1, is_there || flat::is_same(text, member)));
             let is_short = member.len() <= rules.limits.set_value;
-            if len + usize::from(!is_there) <= rules.limits.set_texts && is_short {
+            if is_there && added == 0 || len + usize::from(!is_there) <= rules.limits.set_texts && is_short {
                 if !is_there {
                     flat::push(run, member);
                     added += 1;

@@ -253,12 +253,22 @@ fn hdel(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
 fn hincrby(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let by = number::integer(args[3])?;
     let key = writer.key(args[1]);
-    let old = match of_record(writer.get(key))?.get(args[2]) {
-        Some(value) => number::parse(value).ok_or(Error::new("ERR hash value is not an integer"))?,
-        None => 0,
-    };
-    let new = old.checked_add(by).ok_or(Error::OVERFLOW)?;
-    number::with_decimal(new, |text| set(writer, key, ("hincrby", Life::Same), &[args[2], text]))?;
+    let (at, mut new) = (Moment::of_entry(writer.now_ms()), by);
+    writer.try_change(key, "hincrby", &args[2..], |form, data, rules| {
+        check_type(form, data)?;
+        let value = hash::value_mut(data, args[2], at);
+        if let Some(old) = &value {
+            let old = number::parse(old).ok_or(Error::new("ERR hash value is not an integer"))?;
+            new = old.checked_add(by).ok_or(Error::OVERFLOW)?;
+        }
+        let mut digits = itoa::Buffer::new();
+        let text = digits.format(new).as_bytes();
+        match value {
+            Some(value) if value.len() == text.len() => value.copy_from_slice(text),
+            _ => _ = hash::set(data, &[args[2], text], (Life::Same, at), rules),
+        }
+        Ok(Some(hash::form(data)))
+    })?;
     out.int(new);
     Ok(())
 }

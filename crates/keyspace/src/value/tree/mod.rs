@@ -9,17 +9,21 @@
 
 mod bulk;
 mod pack;
+mod prefetch;
 
 pub(crate) use bulk::Loader;
-use pack::{Pack, SPARE, halve, run, seek};
-use smallvec::SmallVec;
+use pack::{Pack, SPARE, seek};
+pub(crate) use prefetch::Prefetch;
 use triomphe::Arc;
 
 /// Longest leaf with more than one element, in bytes. Of the allocator's sizes, this one wastes little.
-const LEAF: usize = 3584 - SPARE;
+const LEAF: usize = 4096 - SPARE;
 
 /// Most children of a branch.
 const FAN: usize = 127;
+
+/// Most branches on the way to a leaf. Each further level takes [`FAN`] splits of the one below, so no server lives long enough for more.
+const DEPTH: usize = 10;
 
 /// A sequence of elements.
 #[derive(Clone, Default, Debug)]
@@ -79,9 +83,28 @@ impl<const W: usize> Tree<W> {
     }
 
     /// The key and the bytes of an element. For a place without an element: those of the next one.
+    #[inline(always)]
     pub(crate) fn get(&self, at: At<'_>) -> Option<(u64, &[u8])> {
         let (pack, index) = self.leaf(at, |_| ())?;
         pack.get(index)
+    }
+
+    /// Like [`get`](Self::get), for a change that keeps the length and the order.
+    #[inline(always)]
+    pub(crate) fn get_mut(&mut self, mut at: At<'_>) -> Option<&mut [u8]> {
+        let (mut spread, mut node) = (self.spread(), self.root.as_mut()?);
+        loop {
+            match node {
+                Node::Leaf(pack) => {
+                    let index = pack.index(at, spread);
+                    return (index < pack.len()).then(|| pack.get_mut(index));
+                }
+                Node::Branch(children) => {
+                    let place = child(children, &mut at, &mut spread, false);
+                    node = &mut Arc::make_mut(children)[place].node;
+                }
+            }
+        }
     }
 
     /// Number of elements below (key, bytes).
@@ -122,7 +145,7 @@ impl<const W: usize> Tree<W> {
     }
 
     /// The leaf of a place, and the index there. `pass` gets the children before the one that is taken.
-    #[inline]
+    #[inline(always)]
     fn leaf(&self, mut at: At<'_>, mut pass: impl FnMut(&[Child<W>])) -> Option<(&Pack<W>, usize)> {
         let (mut node, mut spread) = (self.root.as_ref()?, self.spread());
         loop {
@@ -137,56 +160,47 @@ impl<const W: usize> Tree<W> {
         }
     }
 
-    /// Prefetches memory that look-ups of these keys in these trees will read. The look-ups go down level by level together, and each level is
-    /// read for all of them before the next step, so the waits overlap.
-    pub(crate) fn fetch<'a>(keys: impl Iterator<Item = (&'a Tree<W>, u64)>) {
-        let begin = |(tree, key): (&'a Tree<W>, u64)| Some((tree.root.as_ref()?, key, tree.spread()));
-        let mut ways: SmallVec<[(&'a Node<W>, u64, Spread); 16]> = keys.filter_map(begin).collect();
-        let mut is_below = false;
-        while !is_below {
-            is_below = true;
-            let read = ways.iter().map(|(node, key, spread)| match node {
-                Node::Leaf(pack) => pack.len() as u64,
+    /// Makes a change. `see` gets the element that was at the place; `None` without one, and for [`Edit::Insert`].
+    #[inline(always)]
+    pub(crate) fn edit<T>(&mut self, at: At<'_>, edit: Edit<'_>, see: impl FnOnce(Option<&[u8]>) -> T) -> T {
+        let (mut inside, mut spread) = (at, self.spread());
+        let mut node = self.root.get_or_insert_with(|| Node::Leaf(Pack::default()));
+        // For each branch on the way: the place of the child, and its number of elements.
+        let (mut places, mut lens) = ([0; DEPTH], [const { None::<&mut usize> }; DEPTH]);
+        let mut depth = 0;
+        let pack = loop {
+            match node {
+                Node::Leaf(pack) => break pack,
                 Node::Branch(children) => {
-                    children[guess(*key, Spread { len: children.len(), ..*spread })].key
-                }
-            });
-            std::hint::black_box(read.fold(0, |all, read| all ^ read));
-            for (node, key, spread) in &mut ways {
-                if let Node::Branch(children) = node {
-                    let place = child(children, &mut At::Key(*key, &[]), spread, false);
-                    *node = &children[place].node;
-                    is_below = false;
+                    let children = Arc::make_mut(children);
+                    let place = child(children, &mut inside, &mut spread, matches!(edit, Edit::Insert(_)));
+                    let child = &mut children[place];
+                    (places[depth], lens[depth], node) = (place as u8, Some(&mut child.len), &mut child.node);
+                    depth += 1;
                 }
             }
+        };
+        let (seen, right) = pack.edit(inside, edit, spread, see);
+        let len = pack.len() + right.as_ref().map_or(0, |right| right.len);
+        let is_sparse = len < spread.len && pack.size() < LEAF / 4;
+        for count in lens[..depth].iter_mut().flatten().chain([&mut &mut self.len]) {
+            **count = **count + len - spread.len;
         }
-        let packs = ways.iter().filter_map(|(node, key, spread)| match node {
-            Node::Leaf(pack) => Some((pack, *key, guess(*key, *spread))),
-            Node::Branch(_) => None,
-        });
-        let near = packs.clone().filter_map(|(pack, _, guess)| pack.get(guess));
-        std::hint::black_box(near.fold(0, |all, (key, _)| all ^ key));
-        // Collected first, because a search between two of these reads would let them wait for each other.
-        let first =
-            |(pack, key, guess): (&'a Pack<W>, u64, usize)| pack.get(pack.search(key, &[], guess))?.1.first();
-        let found: SmallVec<[&u8; 16]> = packs.filter_map(first).collect();
-        std::hint::black_box(found.iter().fold(0, |all, byte| all ^ **byte));
+        if right.is_some() || is_sparse {
+            self.balance(&places[..depth], right);
+        }
+        seen
     }
 
-    /// Makes a change. `see` gets the element that was at the place; `None` without one, and for [`Edit::Insert`].
-    pub(crate) fn edit<T>(&mut self, at: At<'_>, edit: Edit<'_>, see: impl FnOnce(Option<&[u8]>) -> T) -> T {
-        let (mut see, mut seen) = (Some(see), None);
-        let mut see = |old: Option<&[u8]>| seen = see.take().map(|see| see(old));
-        let spread = self.spread();
-        let root = self.root.get_or_insert_with(|| Node::Leaf(Pack::default()));
-        let (len, right) = root.edit(at, edit, spread, &mut see);
-        self.len = len;
-        if let Some(right) = right {
-            let left = Child { key: 0, tail: Box::default(), len: len - right.len, node: root.clone() };
+    /// Splits and joins the nodes on a way to a leaf that has become sparse, or from which `right` was split.
+    fn balance(&mut self, way: &[u8], right: Option<Child<W>>) {
+        if let Some(root) = &mut self.root
+            && let Some(right) = root.balance(way, right)
+        {
+            let left = Child { key: 0, tail: Box::default(), len: self.len - right.len, node: root.clone() };
             *root = Node::Branch(Arc::new(vec![left, right]));
         }
         self.lower_root();
-        seen.expect("each change looks at its place")
     }
 
     /// Removes roots with one child, and the root of an empty tree.
@@ -222,30 +236,12 @@ fn guess(key: u64, Spread { from, to, len }: Spread) -> usize {
 }
 
 impl<const W: usize> Node<W> {
-    /// Makes a change below this node. Returns the number of elements afterwards, and the part of them that does not fit any more and belongs to
-    /// the right of the node.
-    fn edit(
-        &mut self,
-        mut at: At<'_>,
-        edit: Edit<'_>,
-        mut spread: Spread,
-        see: &mut dyn FnMut(Option<&[u8]>),
-    ) -> (usize, Option<Child<W>>) {
-        let len = spread.len;
-        let children = match self {
-            Node::Leaf(pack) => {
-                let right = pack.edit(at, edit, spread, see);
-                return (pack.len() + right.as_ref().map_or(0, |right| right.len), right);
-            }
-            Node::Branch(children) => Arc::make_mut(children),
-        };
-        let place = child(children, &mut at, &mut spread, matches!(edit, Edit::Insert(_)));
+    /// Like [`Tree::balance`]. Returns the part of this node that does not fit any more and belongs to its right.
+    fn balance(&mut self, way: &[u8], right: Option<Child<W>>) -> Option<Child<W>> {
+        let (Node::Branch(children), [place, below @ ..]) = (self, way) else { return right };
+        let (children, place, is_smaller) = (Arc::make_mut(children), usize::from(*place), right.is_none());
         let child = &mut children[place];
-        let others = len - child.len;
-        let (below, right) = child.node.edit(at, edit, spread, see);
-        let is_smaller = below < child.len;
-        child.len = below;
-        if let Some(right) = right {
+        if let Some(right) = child.node.balance(below, right) {
             child.len -= right.len;
             if children.len() == children.capacity() {
                 // Doubling would waste a quarter on average.
@@ -253,19 +249,18 @@ impl<const W: usize> Node<W> {
             }
             children.insert(place + 1, right);
             level(children, place);
-        } else if below == 0 {
+        } else if child.len == 0 {
             children.remove(place);
         } else if is_smaller && child.node.fill() < 0.25 {
             join(children, if place + 1 < children.len() { place } else { place.saturating_sub(1) });
         }
         let len = children.len();
-        let right = (len > FAN).then(|| {
+        (len > FAN).then(|| {
             // A tree that grows at its end leaves full branches behind.
             let right = children.split_off(if place + 2 == len { len - 1 } else { len / 2 });
             children.shrink_to_fit();
             Child::branch(right)
-        });
-        (others + below, right)
+        })
     }
 
     /// The share of the node that is in use.
@@ -278,6 +273,7 @@ impl<const W: usize> Node<W> {
 }
 
 impl<const W: usize> Pack<W> {
+    #[inline(always)]
     fn index(&self, at: At<'_>, spread: Spread) -> usize {
         match at {
             At::Index(index) => index,
@@ -285,46 +281,44 @@ impl<const W: usize> Pack<W> {
         }
     }
 
-    fn edit(
+    #[inline(always)]
+    fn edit<T>(
         &mut self,
         at: At<'_>,
         edit: Edit<'_>,
         spread: Spread,
-        see: &mut dyn FnMut(Option<&[u8]>),
-    ) -> Option<Child<W>> {
+        see: impl FnOnce(Option<&[u8]>) -> T,
+    ) -> (T, Option<Child<W>>) {
         let index = self.index(at, spread);
         let old = if let Edit::Insert(_) = edit { None } else { self.get(index) };
         let old = old.filter(|(old_key, old)| match at {
             At::Index(_) => true,
             At::Key(key, bytes) => *old_key == key && old.starts_with(bytes),
         });
-        see(old.map(|(_, old)| old));
-        if let (Edit::Put(element), Some((_, old))) = (edit, old)
-            && element == old
-        {
-            return None;
-        }
-        let (old_key, old_len) = old.map(|(key, old)| (key, old.len())).unzip();
+        let seen = see(old.map(|(_, old)| old));
         let key = match at {
             At::Key(key, _) => key,
-            At::Index(_) => old_key.unwrap_or(0),
+            At::Index(_) => old.map_or(0, |(key, _)| key),
         };
-        match (edit, old_len) {
-            (Edit::Remove, None) => None,
-            (Edit::Remove, Some(_)) => {
-                self.remove(index..index + 1);
-                None
+        match (edit, old.map(|(_, old)| old)) {
+            (Edit::Remove, None) => {}
+            (Edit::Remove, Some(_)) => _ = self.remove(index..index + 1),
+            (Edit::Put(element), Some(old)) if element.len() == old.len() => {
+                self.get_mut(index).copy_from_slice(element)
             }
-            (Edit::Put(element), Some(old_len)) => {
-                if element.len() <= old_len || self.has_room(key, element.len()) {
-                    self.replace(index, element);
-                    return None;
+            (Edit::Put(element), Some(old))
+                if element.len() < old.len() || self.has_room(key, element.len()) =>
+            {
+                self.replace(index, element)
+            }
+            (Edit::Insert(element) | Edit::Put(element), old) => {
+                if old.is_some() {
+                    self.remove(index..index + 1);
                 }
-                self.remove(index..index + 1);
-                self.insert_or_split(index, key, element)
+                return (seen, self.insert_or_split(index, key, element));
             }
-            (Edit::Insert(element) | Edit::Put(element), _) => self.insert_or_split(index, key, element),
         }
+        (seen, None)
     }
 
     /// Whether the leaf has room for another element of so many bytes.
@@ -332,22 +326,34 @@ impl<const W: usize> Pack<W> {
         self.len() == 0 || self.size_with(key, bytes) <= LEAF
     }
 
+    #[inline]
     fn insert_or_split(&mut self, index: usize, key: u64, element: &[u8]) -> Option<Child<W>> {
         if self.has_room(key, element.len()) {
             self.insert(index, key, element);
             return None;
         }
+        self.split(index, key, element)
+    }
+
+    /// Adds an element to a full leaf. Returns the leaf that follows it from now on.
+    #[cold]
+    fn split(&mut self, index: usize, key: u64, element: &[u8]) -> Option<Child<W>> {
         let len = self.len();
+        // A tree that grows at one end leaves full leaves behind.
+        if index == len {
+            return Some(leaf_from(&[self.get(len - 1)?, (key, element)], 1));
+        }
+        if index == 0 {
+            let first = self.get(0)?;
+            let (first_key, tail) = (first.0, separator::<W>((key, element), first));
+            let node = Node::Leaf(std::mem::replace(self, Pack::of(&[(key, element)])));
+            return Some(Child { key: first_key, tail, len, node });
+        }
         let mut all: Vec<_> = self.iter(0..len).collect();
         all.insert(index, (key, element));
-        // A tree that grows at one end leaves full leaves behind. A long element is the last one of its leaf.
-        let cut = match index {
-            0 => 1,
-            _ if index == len || element.len() > LEAF / 4 => index + usize::from(index < len),
-            // So does one that grows somewhere in its middle: the next element will be the last one of its leaf.
-            _ if index == self.after_last_insertion() => index + 1,
-            _ => all.len() / 2,
-        };
+        // So does one that grows at a place in its middle. And a long element is the last one of its leaf.
+        let is_last = index == self.after_last_insertion() || element.len() > LEAF / 4;
+        let cut = if is_last { index + 1 } else { all.len() / 2 };
         let right = leaf_from(&all, cut);
         *self = Pack::of(&all[..cut]);
         Some(right)
@@ -369,7 +375,7 @@ fn separator<const W: usize>((last_key, last): (u64, &[u8]), (key, first): (u64,
     first[..shared + 1].into()
 }
 
-/// Makes two leaves of the two that a leaf at `place` was split into and a neighbour, if they have room. So leaves are about four fifths full,
+/// Makes two leaves of the two that a leaf at `place` was split into and a neighbour, if they have room. So leaves are more than four fifths full,
 /// as in a B*-tree, and not two thirds.
 fn level<const W: usize>(children: &mut Vec<Child<W>>, place: usize) {
     for first in [place, place.wrapping_sub(1)] {
@@ -387,7 +393,7 @@ fn level<const W: usize>(children: &mut Vec<Child<W>>, place: usize) {
         let packs = [a, b, c];
         let sizes = packs.map(|pack| pack.size());
         // A longer leaf has a long element, which can only be its last one.
-        if sizes.iter().any(|size| *size > LEAF) || sizes.iter().sum::<usize>() > LEAF * 7 / 4 {
+        if sizes.iter().any(|size| *size > LEAF) || sizes.iter().sum::<usize>() > LEAF * 15 / 8 {
             continue;
         }
         let all: Vec<_> = packs.iter().flat_map(|pack| pack.iter(0..pack.len())).collect();
@@ -406,48 +412,62 @@ fn level<const W: usize>(children: &mut Vec<Child<W>>, place: usize) {
 }
 
 /// The child for a place, which becomes a place in that child. At the border of two children, `inserts` takes the end of the first one.
-#[inline]
+#[inline(always)]
 fn child<const W: usize>(
     children: &[Child<W>],
     at: &mut At<'_>,
     spread: &mut Spread,
     inserts: bool,
 ) -> usize {
-    let len = children.len();
-    let place = match at {
+    match at {
+        At::Key(key, bytes) if W > 0 => child_by_key(children, (*key, bytes), spread),
+        At::Key(..) => unreachable!("the tree has no keys"),
         At::Index(index) => {
-            let reaches = |start| start < *index || start == *index && !inserts;
-            // From the nearer end, because lists change at their ends.
-            let (mut place, mut start) = match *index > spread.len / 2 {
-                true => (len - 1, spread.len - children[len - 1].len),
-                false => (0, 0),
-            };
-            while place > 0 && !reaches(start) {
-                place -= 1;
-                start -= children[place].len;
-            }
-            while place + 1 < len && reaches(start + children[place].len) {
-                start += children[place].len;
-                place += 1;
-            }
-            *index -= start;
+            let (place, start) = child_by_rank(children, index.saturating_sub(inserts.into()), spread.len);
+            (*index, spread.len) = (*index - start, children[place].len);
             place
         }
-        At::Key(key, bytes) => {
-            // The first child begins where its parent does: its own key and tail may be those of elements that are gone.
-            let (key, others) = (*key, &children[1..]);
-            let spread_out = Spread { len: others.len(), ..*spread };
-            let mut place = seek(others.len(), guess(key, spread_out), |i| others[i].key < key);
-            let same = &others[place..];
-            let same = &same[..run(same.len(), |i| same[i].key == key)];
-            place += halve(same.len(), |i| *same[i].tail <= **bytes);
-            if let Some(before) = place.checked_sub(1) {
-                spread.from = others[before].key;
-            }
-            spread.to = others.get(place).map_or(spread.to, |next| next.key);
-            place
-        }
-    };
+    }
+}
+
+/// The child that has a rank among `len` elements, or the last one; and the rank at which it begins.
+#[inline]
+fn child_by_rank<const W: usize>(children: &[Child<W>], rank: usize, len: usize) -> (usize, usize) {
+    // From the nearer end, because lists change at their ends.
+    if rank < len / 2 {
+        let mut end = 0;
+        let place = children.iter().position(|child| {
+            end += child.len;
+            end > rank
+        });
+        place.map_or((0, 0), |place| (place, end - children[place].len))
+    } else {
+        let mut start = len;
+        let place = children.iter().rposition(|child| {
+            start -= child.len;
+            start <= rank
+        });
+        (place.unwrap_or(0), start)
+    }
+}
+
+#[inline(always)]
+fn child_by_key<const W: usize>(
+    children: &[Child<W>],
+    (key, bytes): (u64, &[u8]),
+    spread: &mut Spread,
+) -> usize {
+    // The first child begins where its parent does: its own key and tail may be those of elements that are gone.
+    let others = &children[1..];
+    let mut place =
+        seek(others.len(), guess(key, Spread { len: children.len(), ..*spread }), |i| others[i].key < key);
+    if others.get(place).is_some_and(|next| next.key == key) {
+        place += others[place..].partition_point(|child| child.key == key && *child.tail <= *bytes);
+    }
+    if let Some(before) = place.checked_sub(1) {
+        spread.from = others[before].key;
+    }
+    spread.to = others.get(place).map_or(spread.to, |next| next.key);
     spread.len = children[place].len;
     place
 }
@@ -628,7 +648,9 @@ mod tests {
             prop_assert_eq!(&content(&tree), &model);
             // Prefetching changes nothing, whatever the keys are.
             let (empty, few) = (Tree::<8>::default(), model.iter().step_by(97).map(|(key, _)| *key));
-            Tree::fetch(few.chain([0, 1, u64::MAX]).flat_map(|key| [(&tree, key), (&empty, key)]));
+            let mut prefetch = Prefetch::default();
+            few.chain([0, 1, u64::MAX]).for_each(|key| [&tree, &empty].into_iter().for_each(|tree| prefetch.add(tree, key)));
+            prefetch.finish();
             for (rank, (key, element)) in model.iter().enumerate().step_by(97) {
                 prop_assert_eq!(tree.rank(*key, element), rank);
                 prop_assert_eq!(tree.get(At::Key(*key, element)), Some((*key, element.as_slice())));

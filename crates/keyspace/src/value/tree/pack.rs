@@ -8,6 +8,7 @@
 //! A look-up waits for memory about twice: places are computed from constants and from the caller's guess, not from bytes that were just
 //! read.
 
+use prefetch_index::prefetch_index;
 use std::ops::Range;
 use triomphe::{Arc, UniqueArc};
 
@@ -19,6 +20,9 @@ pub(super) struct Pack<const W: usize>(Arc<[u8]>);
 pub(super) const SPARE: usize = 8;
 
 const START: usize = 2;
+
+/// Bytes that the processor reads from memory at a time.
+const CACHE_LINE: usize = 64;
 
 /// How keys are stored. Scores that are neighbours in the order have most of their eight bytes in common: those bytes are stored once for the
 /// pack, and for each element only the `width` bytes above the lowest `shift` bits. Shorter keys are hashes, which are stored as they are.
@@ -100,7 +104,7 @@ impl<'a, const W: usize> Parts<'a, W> {
         u16::from_le_bytes(*start).wrapping_add(self.base).into()
     }
 
-    #[inline]
+    #[inline(always)]
     fn get(self, index: usize) -> &'a [u8] {
         &self.elements[self.start(index)..self.start(index + 1)]
     }
@@ -231,7 +235,7 @@ impl<const W: usize> Pack<W> {
     }
 
     /// An element with its key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn get(&self, index: usize) -> Option<(u64, &[u8])> {
         let parts = self.parts();
         (index < self.len()).then(|| (parts.key(index), parts.get(index)))
@@ -244,12 +248,40 @@ impl<const W: usize> Pack<W> {
     }
 
     /// Number of elements below (key, bytes). The search begins at a guess.
-    #[inline]
+    #[inline(always)]
     pub(super) fn search(&self, key: u64, bytes: &[u8], guess: usize) -> usize {
         let (parts, len) = (self.parts(), self.len());
-        let low = seek(len, guess, |index| parts.key(index) < key);
+        let low = if W == 4 {
+            // As an array, the slots of hashes need no check of each place.
+            let (slots, _) = parts.all[parts.slot_end(len)..].as_chunks::<6>();
+            let is_behind = |[_, _, hash @ ..]: &[u8; 6]| u64::from(u32::from_le_bytes(*hash)) >= key;
+            len - seek(slots.len(), len.saturating_sub(guess), |index| is_behind(&slots[index]))
+        } else {
+            seek(len, guess, |index| parts.key(index) < key)
+        };
+        if bytes.is_empty() || low == len || parts.key(low) != key {
+            return low;
+        }
         let same = run(len - low, |index| parts.key(low + index) == key);
         low + halve(same, |index| parts.get(low + index) < bytes)
+    }
+
+    /// Prefetches the head, and the slots around an index. It reads nothing, so it does not wait.
+    #[inline]
+    pub(super) fn fetch_slots(&self, index: usize) {
+        let at = self.0.len().saturating_sub(index * (START + W));
+        for at in [0, at.saturating_sub(CACHE_LINE), at, at + CACHE_LINE] {
+            prefetch_index(&self.0[..], at);
+        }
+    }
+
+    /// Prefetches the beginning of an element.
+    #[inline]
+    pub(super) fn fetch_element(&self, index: usize) {
+        let at = Self::HEAD + self.parts().start(index);
+        for at in [at, at + CACHE_LINE] {
+            prefetch_index(&self.0[..], at);
+        }
     }
 
     pub(super) fn insert(&mut self, index: usize, key: u64, element: &[u8]) {
@@ -269,6 +301,14 @@ impl<const W: usize> Pack<W> {
         self.splice(indexes, None);
         self.trim();
         before - self.element_bytes()
+    }
+
+    /// The bytes of an element, to be changed.
+    #[inline]
+    pub(super) fn get_mut(&mut self, index: usize) -> &mut [u8] {
+        let parts = self.parts();
+        let place = Self::HEAD + parts.start(index)..Self::HEAD + parts.start(index + 1);
+        &mut self.open(0)[place]
     }
 
     /// Replaces an element. Its key stays.
@@ -399,39 +439,35 @@ impl<const W: usize> Pack<W> {
     }
 }
 
-/// The first index below `len` for which `is_before` is false, or `len`. The search begins at a guess, and doubles its steps.
+/// The first index below `len` for which `is_before` is false, or `len`. The search begins at a guess.
 ///
-/// It has branches on purpose: while memory is on its way, the processor already reads what it will probably need next.
-#[inline]
+/// It takes single steps near the guess, because the processor then mispredicts only the last one.
+#[inline(always)]
 pub(super) fn seek(len: usize, guess: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high, mut step) = (guess.min(len), guess.min(len), 1);
-    if low < len && is_before(low) {
-        (low, high) = (low + 1, low + 1);
-        while high < len && is_before(high) {
-            low = high + 1;
-            high = (low + step).min(len);
-            step *= 2;
-        }
+    const NEAR: usize = 12;
+    let guess = guess.min(len);
+    if guess < len && is_before(guess) {
+        let far = len.min(guess + NEAR);
+        (guess + 1..far)
+            .find(|index| !is_before(*index))
+            .unwrap_or_else(|| far + halve(len - far, |index| is_before(far + index)))
     } else {
-        while low > 0 && !is_before(low - 1) {
-            high = low - 1;
-            low = high.saturating_sub(step);
-            step *= 2;
-        }
+        let far = guess.saturating_sub(NEAR);
+        (far..guess)
+            .rfind(|index| is_before(*index))
+            .map_or_else(|| halve(far, &is_before), |index| index + 1)
     }
-    low + halve(high - low, |index| is_before(low + index))
 }
 
-/// Number of equal keys at the beginning. Hashes are rarely equal, and scores are often equal up to the end.
+/// Number of equal keys at the beginning, where there is at least one. Hashes are rarely equal, and scores are often equal up to the end.
 #[inline]
-pub(super) fn run(len: usize, is_same: impl Fn(usize) -> bool) -> usize {
-    let guess = if len > 1 && is_same(1) { len } else { 1 };
-    seek(len, guess, is_same)
+fn run(len: usize, is_same: impl Fn(usize) -> bool) -> usize {
+    if len > 1 && is_same(1) { seek(len, len, is_same) } else { 1 }
 }
 
 /// Like [`seek`], without a guess.
 #[inline]
-pub(super) fn halve(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
+fn halve(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (0, len);
     while low < high {
         let middle = low.midpoint(high);

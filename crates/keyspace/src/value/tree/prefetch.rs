@@ -1,0 +1,45 @@
+//! Prefetches the memory that several look-ups will read (group prefetching).
+//!
+//! The look-ups go down level by level together. Each level is requested for all of them before the next step, so the waits overlap.
+
+use super::{Node, Spread, Tree, child_by_key, guess};
+use prefetch_index::prefetch_index;
+use smallvec::SmallVec;
+
+/// Look-ups on their way: the next node of each, and its key.
+#[derive(Default)]
+pub(crate) struct Prefetch<'a, const W: usize>(SmallVec<[(&'a Node<W>, u64, Spread); 16]>);
+
+impl<'a, const W: usize> Prefetch<'a, W> {
+    #[inline]
+    pub(crate) fn add(&mut self, tree: &'a Tree<W>, key: u64) {
+        if let Some(root) = &tree.root {
+            self.0.push((root, key, tree.spread()));
+        }
+    }
+
+    /// Takes all look-ups to their elements.
+    pub(crate) fn finish(&mut self) {
+        let mut is_below = false;
+        while !is_below {
+            is_below = true;
+            for (node, key, spread) in &mut self.0 {
+                let Node::Branch(children) = node else { continue };
+                *node = &children[child_by_key(children, (*key, &[]), spread)].node;
+                match node {
+                    Node::Leaf(pack) => pack.fetch_slots(guess(*key, *spread)),
+                    Node::Branch(children) => {
+                        let near = guess(*key, Spread { len: children.len(), ..*spread }).saturating_sub(2);
+                        (near..near + 5).for_each(|place| prefetch_index(&children[..], place));
+                        is_below = false;
+                    }
+                }
+            }
+        }
+        for (node, key, spread) in &self.0 {
+            if let Node::Leaf(pack) = node {
+                pack.fetch_element(pack.search(*key, &[], guess(*key, *spread)));
+            }
+        }
+    }
+}
