@@ -105,7 +105,7 @@ enum Bench {
     Memory(bench::memory::Args),
     /// Memory for each element of collections
     Elements(bench::elements::Args),
-    /// Processor time of one command of each kind
+    /// Processor time of commands of each kind and on collections of each size, and the delays that long commands cause
     Commands(bench::commands::Args),
     /// Times from LPUSH to the reply of BLPOP and from PUBLISH to a thousand subscribers, and the cost of 10,000 clients that wait
     Waiting(bench::waiting::Args),

@@ -188,16 +188,7 @@ pub fn run(plan: &Plan) -> Result<Measured> {
     let mut number = 0;
     for target in &plan.targets {
         for n in 0..target.connections {
-            let choice = match plan.pace {
-                Pace::Once => Choice::Once { next: n, step: target.connections },
-                _ => Choice::Random(Random::new(number)),
-            };
-            let left = match plan.pace {
-                Pace::Once => target.keys.len().saturating_sub(n).div_ceil(target.connections),
-                Pace::Counted(requests) => requests,
-                Pace::Closed { .. } | Pace::Open { .. } => usize::MAX,
-            };
-            shares[number as usize % plan.threads].push(Line::open(target, choice, left)?);
+            shares[number as usize % plan.threads].push(Line::open(target, n, plan.pace, number)?);
             number += 1;
         }
     }
@@ -270,7 +261,16 @@ enum Choice {
 }
 
 impl Line {
-    fn open(target: &Target, choice: Choice, left: usize) -> Result<Line> {
+    /// The n-th connection of a target. `seed` determines its random keys.
+    fn open(target: &Target, n: usize, pace: Pace, seed: u64) -> Result<Line> {
+        let (step, random) = (target.connections, Choice::Random(Random::new(seed)));
+        let (choice, left) = match pace {
+            Pace::Once => {
+                (Choice::Once { next: n, step }, target.keys.len().saturating_sub(n).div_ceil(step))
+            }
+            Pace::Counted(requests) => (random, requests),
+            Pace::Closed { .. } | Pace::Open { .. } => (random, usize::MAX),
+        };
         let socket = TcpStream::connect_timeout(&target.addr, CONNECT_PATIENCE)
             .with_context(|| format!("connecting to {}", target.addr))?;
         socket.set_nodelay(true)?;
@@ -604,8 +604,8 @@ mod tests {
         let target = Target { addr, connections: 3, keys: (0..10).collect() };
         let mut seen = BTreeMap::new();
         for n in 0..3 {
-            let mut line = Line::open(&target, Choice::Once { next: n, step: 3 }).unwrap();
-            while line.allowed(1) > 0 {
+            let mut line = Line::open(&target, n, Pace::Once, 0).unwrap();
+            for _ in 0..line.left {
                 *seen.entry(line.next_key()).or_insert(0) += 1;
             }
         }

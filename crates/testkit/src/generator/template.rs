@@ -16,8 +16,9 @@ pub enum Arg {
     Key(&'static str),
     /// This prefix and the number of the request's first key.
     Again(&'static str),
-    /// An integer of seven digits. Each number of the request's first key has its own, in another order.
-    Integer,
+    /// An integer of this many digits, from 1 to 9, that follows from the number of the request's first key. The integers have another order
+    /// than the numbers, and from seven digits on each number has its own.
+    Integer(u32),
     /// A value: this many times the letter x.
     Value(usize),
     /// No argument: the command ends, and another one begins.
@@ -29,7 +30,8 @@ pub enum Arg {
 enum Hole {
     First,
     Next,
-    Scattered,
+    /// An integer of this many digits.
+    Scattered(u32),
 }
 
 /// A permutation of the numbers below [`MOST_KEYS`] in which neighbours lie far apart (Fibonacci hashing).
@@ -41,7 +43,7 @@ fn scattered(number: u32) -> u32 {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Template {
     bytes: Vec<u8>,
-    /// The positions of the digits that change.
+    /// Where the digits that change end.
     holes: Vec<(usize, Hole)>,
     commands: usize,
 }
@@ -59,25 +61,25 @@ impl Template {
                     Arg::Text(text) => ((*text).to_owned(), None),
                     Arg::Key(prefix) => (key(prefix, 0), of_keys.next()),
                     Arg::Again(prefix) => (key(prefix, 0), Some(Hole::First)),
-                    Arg::Integer => (MOST_KEYS.to_string(), Some(Hole::Scattered)),
+                    Arg::Integer(digits) => ("0".repeat(*digits as usize), Some(Hole::Scattered(*digits))),
                     Arg::Value(length) => ("x".repeat(*length), None),
                     Arg::Then => unreachable!("the commands are split there"),
                 };
                 template.bytes.extend(format!("${}\r\n{text}", text.len()).bytes());
-                template.holes.extend(hole.map(|hole| (template.bytes.len() - CHANGING, hole)));
+                template.holes.extend(hole.map(|hole| (template.bytes.len(), hole)));
                 template.bytes.extend(b"\r\n");
             }
         }
         template
     }
 
-    /// The request in a line of words: `@text` is a [key](Arg::Key), `=text` has its number [again](Arg::Again), `%` is an
-    /// [integer](Arg::Integer), `#n` a [value](Arg::Value) of n letters, and `;` stands between commands.
+    /// The request in a line of words: `@text` is a [key](Arg::Key), `=text` has its number [again](Arg::Again), `%n` is an
+    /// [integer](Arg::Integer) of n digits or of seven, `#n` a [value](Arg::Value) of n letters, and `;` stands between commands.
     pub fn parse(line: &'static str) -> Template {
         let arg = |word: &'static str| match word.split_at_checked(1) {
             Some(("@", prefix)) => Arg::Key(prefix),
             Some(("=", prefix)) => Arg::Again(prefix),
-            Some(("%", "")) => Arg::Integer,
+            Some(("%", digits)) => Arg::Integer(digits.parse().unwrap_or(7)),
             Some((";", "")) => Arg::Then,
             Some(("#", bytes)) if let Ok(bytes) = bytes.parse() => Arg::Value(bytes),
             _ => Arg::Text(word),
@@ -145,12 +147,15 @@ impl Pipeline {
         for request in bytes.chunks_exact_mut(self.request_bytes) {
             let first = number();
             for &(at, hole) in &self.holes {
-                let number = match hole {
-                    Hole::First => first,
-                    Hole::Next => number(),
-                    Hole::Scattered => scattered(first),
+                let (digits, number) = match hole {
+                    Hole::First => (CHANGING, first),
+                    Hole::Next => (CHANGING, number()),
+                    Hole::Scattered(digits) => {
+                        let lowest = 10u32.pow(digits - 1);
+                        (digits as usize, lowest + scattered(first) % (9 * lowest))
+                    }
                 };
-                write_digits(&mut request[at..at + CHANGING], number);
+                write_digits(&mut request[at - digits..at], number);
             }
         }
         bytes
@@ -158,7 +163,6 @@ impl Pipeline {
 }
 
 fn write_digits(place: &mut [u8], mut number: u32) {
-    debug_assert!(number < MOST_KEYS);
     for digit in place.iter_mut().rev() {
         *digit = b'0' + (number % 10) as u8;
         number /= 10;

@@ -120,7 +120,8 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         run: &args.run,
         conditions,
         legend: format!(
-            "Growth of resident memory (VmRSS) for each element, median of {} rounds with new servers; {MOST_KEYS} requests each",
+            "Growth of resident memory (VmRSS) for each element, median of {} rounds with new servers; {MOST_KEYS} requests each, \
+             five times as many for large lists and streams",
             args.run.rounds
         ),
         table,
@@ -136,8 +137,13 @@ const WARM_UP: u32 = 500_000;
 async fn growth(subject: &Subject, pid: u32, line: &'static str) -> Result<f64> {
     // Buffers, the last entries of the log and the first huge pages take some megabytes, whatever is stored.
     subject.fill(Template::parse("SET @warm: #8"), "", WARM_UP).await?;
+    subject.fill(Template::parse("MSET warm @ warm #100"), "", WARM_UP).await?;
     let before = settled(pid).await?;
-    subject.fill(Template::parse(line), "", MOST_KEYS).await?;
+    // Resident memory grows in steps of 2 MB, which is too coarse for a million short elements.
+    let times = if line.starts_with("RPUSH list") || line.starts_with("XADD") { 5 } else { 1 };
+    for _ in 0..times {
+        subject.fill(Template::parse(line), "", MOST_KEYS).await?;
+    }
     let after = settled(pid).await?;
-    Ok((after - before) / f64::from(MOST_KEYS))
+    Ok((after - before) / f64::from(times * MOST_KEYS))
 }

@@ -6,7 +6,7 @@
 //! | [`scaling`] | SET and GET for several numbers of connections and shards |
 //! | [`server`] | the string tests of redis-benchmark on one server |
 //! | [`latency`] | the latency of SETs at a fixed rate |
-//! | [`commands`] | the processor time of one command of each kind |
+//! | [`commands`] | the processor time of commands, and the delays that long ones cause |
 //! | [`sessions`] | the processor time of a page view with a session of ASP.NET |
 //! | [`memory`], [`elements`] | bytes per key, and per element of a collection |
 //! | [`restart`] | the time of a start with a million keys |
