@@ -517,7 +517,7 @@ impl ShardMachine {
         };
         let keys = (0..parts.len()).map(|n| command(n).and_then(|(db, argv)| Some((db, *argv.get(1)?))));
         self.keyspace
-            .fetch(keys, |n, index| command(n).map_or(&[], |(_, argv)| argv[index.min(argv.len() - 1)]))
+            .fetch(keys, true, |n, index| command(n).map_or(&[], |(_, argv)| argv[index.min(argv.len() - 1)]))
     }
 
     fn note(&mut self, index: u64) {

@@ -28,17 +28,15 @@ impl BigKeys {
     /// Notes another size of a key, in accounted bytes; 0 when it is absent. Returns whether it is time to [clean up](Self::clean_up).
     #[inline]
     pub(crate) fn resized(&mut self, key: &[u8], before: u64, after: u64) -> bool {
-        before.max(after) >= self.least && self.note(key, before, after)
+        let stays_noted = || before.min(after) >= self.least && after.ilog2() <= before.ilog2();
+        before.max(after) >= self.least && !stays_noted() && self.note(key, after)
     }
 
     #[cold]
-    fn note(&mut self, key: &[u8], before: u64, after: u64) -> bool {
+    fn note(&mut self, key: &[u8], after: u64) -> bool {
         if after < self.least {
             self.gone += 1;
             return self.gone >= KEPT;
-        }
-        if before >= self.least && after.ilog2() <= before.ilog2() {
-            return false;
         }
         self.names.push(key.into());
         self.names.len() >= 2 * KEPT

@@ -57,8 +57,7 @@ impl Effect {
     }
 }
 
-const HEAD_BYTES: usize = 40;
-const EVENT_AT: usize = 28;
+const EVENT_BYTES: usize = 12;
 
 impl Checksum {
     pub(crate) fn restored(value: u64) -> Checksum {
@@ -79,19 +78,18 @@ impl Checksum {
     /// Adds a change of a database, made at this change sequence.
     #[inline]
     pub(crate) fn note(&mut self, db: u16, sequence: u64, change: &Change<'_>) {
-        let mut head = [0; HEAD_BYTES];
-        head[..2].copy_from_slice(&db.to_le_bytes());
-        head[2..10].copy_from_slice(&sequence.to_le_bytes());
-        if let Some(number) = change.number {
-            head[10] = 1;
-            head[11..19].copy_from_slice(&number.to_le_bytes());
-        }
-        if let Some((form, len)) = change.after {
-            head[19] = 1 + form as u8;
-            head[20..EVENT_AT].copy_from_slice(&(len as u64).to_le_bytes());
-        }
-        head[EVENT_AT..].iter_mut().zip(change.event.bytes()).for_each(|(to, byte)| *to = byte);
-        self.take(&head);
+        let (has_number, number) = change.number.map_or((0, 0), |number| (1, number));
+        let (form, len) = change.after.map_or((0, 0), |(form, len)| (1 + form as u64, len as u64));
+        let event = change.event.bytes().take(EVENT_BYTES).rfold(0, |all, byte| all << 8 | u128::from(byte));
+        // The head is written in words, as the hash reads it. A read of several recent writes would stall the processor.
+        let head = [
+            u64::from(db) | sequence << 16,
+            sequence >> 48 | has_number << 16 | number << 24,
+            number >> 40 | form << 24 | len << 32,
+            len >> 32 | (event as u64) << 32,
+            (event >> 32) as u64,
+        ];
+        self.take(head.map(u64::to_le_bytes).as_flattened());
         self.take(change.key);
         change.detail.iter().for_each(|part| self.take(part));
     }

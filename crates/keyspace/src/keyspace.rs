@@ -364,6 +364,7 @@ impl Keyspace {
     pub fn fetch<'a>(
         &self,
         keys: impl Iterator<Item = Option<(u16, &'a [u8])>>,
+        are_writes: bool,
         argument: impl Fn(usize, usize) -> &'a [u8],
     ) -> Keys<'a> {
         let (mut all, mut large) = (Keys::new(), SmallVec::<[_; 16]>::new());
@@ -401,7 +402,7 @@ impl Keyspace {
                 }
             }
         }
-        elements.finish();
+        elements.finish(are_writes);
         all
     }
 

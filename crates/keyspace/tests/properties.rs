@@ -747,7 +747,7 @@ fn fetching_takes_any_arguments_and_changes_nothing() {
         .iter()
         .flat_map(|key| [vec![&b"GET"[..], key], vec![b"GET", key, b"a"], vec![b"GET", key, b"1", &long]])
         .collect();
-    let located = bare.keyspace.fetch(commands.iter().map(|args| Some((0, args[1]))), |n, index| {
+    let located = bare.keyspace.fetch(commands.iter().map(|args| Some((0, args[1]))), true, |n, index| {
         commands[n][index.min(commands[n].len() - 1)]
     });
     assert_eq!(located.iter().flatten().count(), commands.len());

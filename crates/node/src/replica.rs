@@ -602,7 +602,9 @@ fn fetch<'a>(machine: &ShardMachine, batch: &'a Batch, reads: Range<usize>) -> K
     }
     let item = |n| batch.item(reads.start + n);
     let keys = (0..reads.len()).map(item).map(|item| Some((item.db, argv::argument(item.packed, 1)?)));
-    machine.keyspace().fetch(keys, |n, index| argv::argument(item(n).packed, index).unwrap_or_default())
+    machine
+        .keyspace()
+        .fetch(keys, false, |n, index| argv::argument(item(n).packed, index).unwrap_or_default())
 }
 
 /// Whether a command runs a script or a function, or is about them.

@@ -153,6 +153,7 @@ impl Segment {
         memchr::memchr_iter(tag_of(hash), &self.tags)
     }
 
+    #[inline]
     pub(super) fn key(&self, cell: usize) -> &[u8] {
         let bytes = self.bytes(cell);
         if bytes[0] & KEY_OUTSIDE != 0 {

@@ -1,6 +1,6 @@
 //! Changes of many elements at once. They work on whole leaves, which is several times faster than a change for each element.
 
-use super::{At, Child, Edit, FAN, LEAF, Node, Pack, Tree, join, pack::Draft, separator};
+use super::{At, Child, Edit, LEAF, Node, Pack, Tree, fan, join, pack::Draft, separator};
 use std::ops::Range;
 use triomphe::Arc;
 
@@ -17,7 +17,7 @@ impl<const W: usize> Loader<W> {
     /// Appends an element that belongs behind all others.
     #[inline]
     pub(crate) fn push(&mut self, key: u64, element: &[u8]) {
-        if self.next.size_with(key, element.len()) > LEAF
+        if self.next.load_with(key, element.len()) > LEAF
             && let Some(last) = self.next.last()
         {
             let tail = separator::<W>(last, (key, element));
@@ -38,9 +38,9 @@ impl<const W: usize> Loader<W> {
         }
         let mut level = self.leaves;
         while level.len() > 1 {
-            let branches = level.len().div_ceil(FAN);
+            let branches = level.len().div_ceil(fan(W));
             let mut children = level.into_iter();
-            level = (0..branches).map(|_| Child::branch(children.by_ref().take(FAN).collect())).collect();
+            level = (0..branches).map(|_| Child::branch(children.by_ref().take(fan(W)).collect())).collect();
         }
         level.pop().map_or_else(Tree::default, |root| Tree { root: Some(root.node), len: root.len })
     }

@@ -16,13 +16,15 @@ use pack::{Pack, SPARE, seek};
 pub(crate) use prefetch::Prefetch;
 use triomphe::Arc;
 
-/// Longest leaf with more than one element, in bytes. Of the allocator's sizes, this one wastes little.
+/// Highest [load](Pack::load) of a leaf with more than one element, in bytes. Of the allocator's sizes, this one wastes little.
 const LEAF: usize = 4096 - SPARE;
 
-/// Most children of a branch.
-const FAN: usize = 127;
+/// Most children of a branch in a tree with keys of this width. Trees in hash order have more leaves, and are rarely searched by rank.
+const fn fan(width: usize) -> usize {
+    if width == 4 { 255 } else { 127 }
+}
 
-/// Most branches on the way to a leaf. Each further level takes [`FAN`] splits of the one below, so no server lives long enough for more.
+/// Most branches on the way to a leaf. Each further level takes [`fan`] splits of the one below, so no server lives long enough for more.
 const DEPTH: usize = 10;
 
 /// A sequence of elements.
@@ -182,7 +184,7 @@ impl<const W: usize> Tree<W> {
         };
         let (seen, right) = pack.edit(inside, edit, spread, see);
         let len = pack.len() + right.as_ref().map_or(0, |right| right.len);
-        let is_sparse = len < spread.len && pack.size() < LEAF / 4;
+        let is_sparse = len < spread.len && pack.load() < LEAF / 4;
         for count in lens[..depth].iter_mut().flatten().chain([&mut &mut self.len]) {
             **count = **count + len - spread.len;
         }
@@ -229,6 +231,10 @@ impl<const W: usize> Child<W> {
 /// The probable index of a key, if the keys are evenly spread, as hashes are, and scores and times nearly are.
 #[inline]
 fn guess(key: u64, Spread { from, to, len }: Spread) -> usize {
+    // At the root of a tree in hash order.
+    if to - from == u64::from(u32::MAX) {
+        return (((key.clamp(from, to) - from) * len as u64) >> u32::BITS) as usize;
+    }
     // The highest 16 bits are enough, and the division of short numbers is faster.
     let scale = 48u32.saturating_sub((to - from).leading_zeros());
     let [part, whole] = [key.clamp(from, to), to].map(|key| ((key - from) >> scale) as u32);
@@ -245,7 +251,7 @@ impl<const W: usize> Node<W> {
             child.len -= right.len;
             if children.len() == children.capacity() {
                 // Doubling would waste a quarter on average.
-                children.reserve_exact(FAN / 8);
+                children.reserve_exact(16);
             }
             children.insert(place + 1, right);
             level(children, place);
@@ -255,7 +261,7 @@ impl<const W: usize> Node<W> {
             join(children, if place + 1 < children.len() { place } else { place.saturating_sub(1) });
         }
         let len = children.len();
-        (len > FAN).then(|| {
+        (len > fan(W)).then(|| {
             // A tree that grows at its end leaves full branches behind.
             let right = children.split_off(if place + 2 == len { len - 1 } else { len / 2 });
             children.shrink_to_fit();
@@ -266,8 +272,8 @@ impl<const W: usize> Node<W> {
     /// The share of the node that is in use.
     fn fill(&self) -> f64 {
         match self {
-            Node::Leaf(pack) => pack.size() as f64 / LEAF as f64,
-            Node::Branch(children) => children.len() as f64 / FAN as f64,
+            Node::Leaf(pack) => pack.load() as f64 / LEAF as f64,
+            Node::Branch(children) => children.len() as f64 / fan(W) as f64,
         }
     }
 }
@@ -323,7 +329,7 @@ impl<const W: usize> Pack<W> {
 
     /// Whether the leaf has room for another element of so many bytes.
     fn has_room(&self, key: u64, bytes: usize) -> bool {
-        self.len() == 0 || self.size_with(key, bytes) <= LEAF
+        self.len() == 0 || self.load_with(key, bytes) <= LEAF
     }
 
     #[inline]
@@ -391,9 +397,9 @@ fn level<const W: usize>(children: &mut Vec<Child<W>>, place: usize) {
             continue;
         };
         let packs = [a, b, c];
-        let sizes = packs.map(|pack| pack.size());
+        let loads = packs.map(|pack| pack.load());
         // A longer leaf has a long element, which can only be its last one.
-        if sizes.iter().any(|size| *size > LEAF) || sizes.iter().sum::<usize>() > LEAF * 15 / 8 {
+        if loads.iter().any(|load| *load > LEAF) || loads.iter().sum::<usize>() > LEAF * 15 / 8 {
             continue;
         }
         let all: Vec<_> = packs.iter().flat_map(|pack| pack.iter(0..pack.len())).collect();
@@ -650,7 +656,7 @@ mod tests {
             let (empty, few) = (Tree::<8>::default(), model.iter().step_by(97).map(|(key, _)| *key));
             let mut prefetch = Prefetch::default();
             few.chain([0, 1, u64::MAX]).for_each(|key| [&tree, &empty].into_iter().for_each(|tree| prefetch.add(tree, key)));
-            prefetch.finish();
+            prefetch.finish(true);
             for (rank, (key, element)) in model.iter().enumerate().step_by(97) {
                 prop_assert_eq!(tree.rank(*key, element), rank);
                 prop_assert_eq!(tree.get(At::Key(*key, element)), Some((*key, element.as_slice())));

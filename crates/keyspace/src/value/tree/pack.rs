@@ -121,11 +121,11 @@ pub(super) struct Draft<const W: usize> {
 }
 
 impl<const W: usize> Draft<W> {
-    /// Like [`Pack::size_with`].
+    /// Like [`Pack::load_with`].
     #[inline]
-    pub(super) fn size_with(&self, key: u64, bytes: usize) -> usize {
+    pub(super) fn load_with(&self, key: u64, bytes: usize) -> usize {
         let frame = Pack::<W>::widened(self.frame, key);
-        Pack::<W>::size_of(frame, self.slots.len() + 1, self.elements.len() + bytes)
+        Pack::<W>::load_of(frame, self.slots.len() + 1, self.elements.len() + bytes)
     }
 
     #[inline]
@@ -200,9 +200,21 @@ impl<const W: usize> Pack<W> {
         Self::size_of(self.frame(), self.len(), self.element_bytes())
     }
 
-    /// Bytes in use after another element of so many bytes was added.
-    pub(super) fn size_with(&self, key: u64, bytes: usize) -> usize {
-        Self::size_of(self.frame_with(key), self.len() + 1, self.element_bytes() + bytes)
+    /// Bytes that count against the limit of a leaf. In hash order, each insertion moves half of a leaf that is not in the processor's cache.
+    /// So an element counts at least as a cache line there, which keeps leaves of short elements small.
+    #[inline]
+    pub(super) fn load(&self) -> usize {
+        Self::load_of(self.frame(), self.len(), self.element_bytes())
+    }
+
+    #[inline]
+    fn load_of(frame: Frame, len: usize, element_bytes: usize) -> usize {
+        Self::size_of(frame, len, element_bytes).max(if W == 4 { len * CACHE_LINE } else { 0 })
+    }
+
+    /// The load after another element of so many bytes was added.
+    pub(super) fn load_with(&self, key: u64, bytes: usize) -> usize {
+        Self::load_of(self.frame_with(key), self.len() + 1, self.element_bytes() + bytes)
     }
 
     #[inline]
@@ -270,17 +282,23 @@ impl<const W: usize> Pack<W> {
     #[inline]
     pub(super) fn fetch_slots(&self, index: usize) {
         let at = self.0.len().saturating_sub(index * (START + W));
-        for at in [0, at.saturating_sub(CACHE_LINE), at, at + CACHE_LINE] {
+        for at in [0, at.saturating_sub(CACHE_LINE / 2), at + CACHE_LINE / 2] {
             prefetch_index(&self.0[..], at);
         }
     }
 
-    /// Prefetches the beginning of an element.
+    /// Prefetches the beginning of the element with a key. Without one, `may_insert` prefetches what an insertion will move.
     #[inline]
-    pub(super) fn fetch_element(&self, index: usize) {
-        let at = Self::HEAD + self.parts().start(index);
-        for at in [at, at + CACHE_LINE] {
-            prefetch_index(&self.0[..], at);
+    pub(super) fn fetch_element(&self, key: u64, guess: usize, may_insert: bool) {
+        let (parts, index) = (self.parts(), self.search(key, &[], guess));
+        let at = Self::HEAD + parts.start(index);
+        if index < parts.len && parts.key(index) == key {
+            prefetch_index(parts.all, at);
+            prefetch_index(parts.all, at + CACHE_LINE / 2);
+        } else if may_insert {
+            (at..parts.all.len().min(super::LEAF))
+                .step_by(CACHE_LINE)
+                .for_each(|at| prefetch_index(parts.all, at));
         }
     }
 
@@ -466,7 +484,7 @@ fn run(len: usize, is_same: impl Fn(usize) -> bool) -> usize {
 }
 
 /// Like [`seek`], without a guess.
-#[inline]
+#[inline(always)]
 fn halve(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (0, len);
     while low < high {

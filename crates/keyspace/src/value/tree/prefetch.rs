@@ -18,8 +18,8 @@ impl<'a, const W: usize> Prefetch<'a, W> {
         }
     }
 
-    /// Takes all look-ups to their elements.
-    pub(crate) fn finish(&mut self) {
+    /// Takes all look-ups to their elements. With `may_insert`, an absent key is expected to be added.
+    pub(crate) fn finish(&mut self, may_insert: bool) {
         let mut is_below = false;
         while !is_below {
             is_below = true;
@@ -38,7 +38,7 @@ impl<'a, const W: usize> Prefetch<'a, W> {
         }
         for (node, key, spread) in &self.0 {
             if let Node::Leaf(pack) = node {
-                pack.fetch_element(pack.search(*key, &[], guess(*key, *spread)));
+                pack.fetch_element(*key, guess(*key, *spread), may_insert);
             }
         }
     }
