@@ -7,13 +7,16 @@ use std::path::Path;
 use anyhow::Result;
 use kvorum_testkit::generator::template::Template;
 
-use super::{Args, DEPTH, Findings, TURN_COMMANDS, TURNS, shown, turn, verdict};
+use super::{Args, DEPTH, Findings, TURN_COMMANDS, shown, turn, verdict};
 use crate::bench::figures::{Rounds, digits, geometric_mean};
 use crate::bench::report::Table;
 use crate::bench::workload::{KEYS, Pair, without_snapshots};
 
 /// The command with whose ratio the others are compared. It has a turn before each of them.
 const SET: &str = "SET @key: #3";
+
+/// Number of turns of each server for a command in one round.
+const TURNS: usize = 5;
 
 /// Lowest share of the ratio of SET that a command should have.
 const TARGET: f64 = 0.9;

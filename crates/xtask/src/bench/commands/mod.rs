@@ -31,9 +31,6 @@ const DEPTH: usize = 16;
 /// within a second.
 const TURN_COMMANDS: usize = 100 * CONNECTIONS * DEPTH;
 
-/// Number of turns of each server for a command in one round.
-const TURNS: usize = 5;
-
 /// Arguments of `cargo xtask bench commands`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

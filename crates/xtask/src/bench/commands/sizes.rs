@@ -8,13 +8,13 @@ use std::path::Path;
 use anyhow::Result;
 use kvorum_testkit::generator::template::{MOST_KEYS, Template};
 
-use super::{Args, DEPTH, Findings, TURNS, shown, turn, verdict};
+use super::{Args, DEPTH, Findings, shown, turn, verdict};
 use crate::bench::figures::Rounds;
 use crate::bench::report::Table;
 use crate::bench::workload::{Pair, without_snapshots};
 
-/// Numbers of elements.
-const SIZES: [u32; 3] = [100, 10_000, MOST_KEYS];
+/// Numbers of elements, and of turns in a round. The largest collection has the target, so it gets most of the time.
+const SIZES: [(u32, usize); 3] = [(100, 1), (10_000, 1), (MOST_KEYS, 9)];
 
 /// Adding an element and removing it at once may take this many times as long as in Redis, because it moves a part of a leaf twice.
 const ADD_AND_REMOVE: f64 = 1.6;
@@ -47,7 +47,7 @@ pub(super) async fn measure(args: &Args, program: &Path) -> Result<Findings> {
     let commands: Vec<_> = COMMANDS.into_iter().filter(|(line, _)| args.wants(line)).collect();
     let mut times = SIZES.map(|_| Rounds::new(commands.len(), 2));
     for round in (1..=args.run.rounds).filter(|_| !commands.is_empty()) {
-        for (size, times) in SIZES.into_iter().zip(&mut times) {
+        for ((size, turns), times) in SIZES.into_iter().zip(&mut times) {
             let pair = Pair::start(program, without_snapshots()).await?;
             for line in COLLECTIONS {
                 pair.fill(line, size).await?;
@@ -56,7 +56,7 @@ pub(super) async fn measure(args: &Args, program: &Path) -> Result<Findings> {
                 |line: &str| Template::parse(line.replace(" RANK", &format!(" %{}", size.ilog10())).leak());
             for (row, (line, without)) in commands.iter().enumerate() {
                 let (line, without) = (template(line), template(without));
-                for _ in 0..TURNS {
+                for _ in 0..turns {
                     let (with, without) =
                         (turn(&pair, &line, size).await?, turn(&pair, &without, size).await?);
                     times.push_row(row, [with[0] - without[0], with[1] - without[1]]);
@@ -66,7 +66,7 @@ pub(super) async fn measure(args: &Args, program: &Path) -> Result<Findings> {
         eprintln!("sizes: round {round} of {}", args.run.rounds);
     }
 
-    let heads = SIZES.map(|size| format!("{size} elements"));
+    let heads = SIZES.map(|(size, _)| format!("{size} elements"));
     let mut table =
         Table::new([&["µs, Redis / Kvorum".to_owned()], &heads[..], &["ratio".to_owned()]].concat());
     let (mut ratios, mut slower) = (Vec::new(), Vec::new());
@@ -84,7 +84,7 @@ pub(super) async fn measure(args: &Args, program: &Path) -> Result<Findings> {
     let legend = format!(
         "Processor time of the server above that of the same request on a missing key, median of {} alternating turns, \
          {DEPTH} commands at once on each connection; the ratio is Redis's time over Kvorum's in the largest collection",
-        args.run.rounds as usize * TURNS
+        SIZES.map(|(_, turns)| (args.run.rounds as usize * turns).to_string()).join(", ")
     );
     Ok(Findings {
         legend,
