@@ -2,11 +2,13 @@
 //!
 //! A lane is a cargo command. All lanes run even when one fails, so that one run shows all failures. A lane that ran no
 //! test has failed. The tests of a lane run one at a time, because they start whole clusters and measure time.
+//! The end-to-end lanes mostly wait, so the simulation runs beside them, in the processor time that they leave.
 
 use std::collections::VecDeque;
+use std::ffi::{OsStr, OsString};
 use std::io::{BufRead, BufReader, Write, pipe};
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -57,6 +59,11 @@ pub(crate) const END_TO_END: [&str; 34] = [
 /// The lanes of the simulation, with the arguments that select their tests. Both use one optimised build.
 const SIMULATED: [(&str, &[&str]); 2] =
     [("simulation", &["--bins", "--test", "simulation"]), ("bugs", &["--test", "bugs"])];
+/// The arguments of cargo that these lanes share.
+const SIMULATION: [&str; 8] =
+    ["test", "--locked", "--profile", "e2e", "--package", "kvorum-sim", "--features", "bugs"];
+/// The last arguments of cargo for a lane that starts clusters.
+const ONE_AT_A_TIME: [&str; 4] = ["--", "--test-threads", "1", "--nocapture"];
 /// Time limit of a lane.
 const LANE_LIMIT: Duration = Duration::from_secs(20 * 60);
 
@@ -72,7 +79,7 @@ pub(crate) struct Args {
 
 /// Runs all checks that must pass.
 pub(crate) fn ci() -> Result<()> {
-    let mut report = Report::default();
+    let mut report = Report::new();
     report.run("format", cargo(&["fmt", "--all", "--check"]), false);
     let clippy = ["clippy", "--locked", "--workspace", "--all-targets", "--", "-D", "warnings"];
     report.run("clippy", cargo(&clippy), false);
@@ -92,7 +99,7 @@ pub(crate) fn test(args: &Args) -> Result<()> {
     if let Some(unknown) = args.lanes.iter().find(|lane| !names.contains(&lane.as_str())) {
         bail!("there is no lane {unknown}; there are {}", names.join(", "));
     }
-    let mut report = Report::default();
+    let mut report = Report::new();
     run_tests(args, &mut report)?;
     report.close()
 }
@@ -120,16 +127,46 @@ fn run_tests(args: &Args, report: &mut Report) -> Result<()> {
         // Crates may have no examples; existing ones must pass.
         report.run("doctest", cargo(&arguments), false);
     }
-    for (lane, arguments) in SIMULATED {
-        if wanted(lane) {
-            let test =
-                ["test", "--locked", "--profile", "e2e", "--package", "kvorum-sim", "--features", "bugs"];
-            let tail = ["--", "--test-threads", "1", "--nocapture"];
-            report.run(lane, cargo(&[&test[..], arguments, &tail[..]].concat()), true);
-        }
+    let simulated: Vec<_> = SIMULATED.into_iter().filter(|(lane, _)| wanted(lane)).collect();
+    if !simulated.is_empty() {
+        report.run("build simulation", cargo(&[&SIMULATION[..], &["--no-run"]].concat()), false);
     }
+    let end_to_end = end_to_end(&lanes, args, &python, report);
+    std::thread::scope(|scope| {
+        let simulation = scope.spawn(|| simulate(&simulated));
+        for (lane, command) in end_to_end {
+            report.run(lane, command, true);
+        }
+        report.lanes.extend(simulation.join().expect("running a lane does not panic").lanes);
+    });
+    Ok(())
+}
+
+/// Runs lanes of the simulation with the scheduling policy `SCHED_IDLE`, which gives way to every other process at once.
+fn simulate(lanes: &[(&str, &[&str])]) -> Report {
+    let mut report = Report::new();
+    for (lane, arguments) in lanes {
+        let mut command = in_workspace("chrt".as_ref());
+        command
+            .args(["--idle", "0"])
+            .arg(cargo_program())
+            .args(SIMULATION)
+            .args(*arguments)
+            .args(ONE_AT_A_TIME);
+        report.run(lane, command, true);
+    }
+    report
+}
+
+/// Builds the programs for these end-to-end lanes, and returns their commands; none when the build has failed.
+fn end_to_end<'a>(
+    lanes: &[&'a str],
+    args: &Args,
+    python: &Path,
+    report: &mut Report,
+) -> Vec<(&'a str, Command)> {
     if lanes.is_empty() {
-        return Ok(());
+        return Vec::new();
     }
     let mut build = |name, make: &dyn Fn() -> Result<PathBuf>| {
         let began = Instant::now();
@@ -143,16 +180,16 @@ fn run_tests(args: &Args, report: &mut Report) -> Result<()> {
         Some(program) => program.canonicalize().with_context(|| format!("{}", program.display())),
         None => binary::build("e2e"),
     });
-    let Some(program) = program else { return Ok(()) };
-    for lane in lanes {
+    let Some(program) = program else { return Vec::new() };
+    let command = |lane| {
         let mut command = lane_command(lane);
-        command.env("KVORUM_BIN", &program).env("KVORUM_PYTHON", &python);
+        command.env("KVORUM_BIN", &program).env("KVORUM_PYTHON", python);
         if let Some(program) = &static_program {
             command.env("KVORUM_STATIC_BIN", program);
         }
-        report.run(lane, command, true);
-    }
-    Ok(())
+        (lane, command)
+    };
+    lanes.iter().copied().map(command).collect()
 }
 
 /// Runs one lane with other numbers, passed in environment variables.
@@ -168,25 +205,32 @@ pub(crate) fn soak(lane: &str, numbers: &[(&str, u64)]) -> Result<()> {
     Ok(())
 }
 
-/// The command for an end-to-end lane. It selects the same packages as the unit tests, so that cargo compiles shared libraries
-/// with the same features, which means once.
+/// The command for an end-to-end lane. Other packages have tests with the same names, which belong to `unit`.
 fn lane_command(lane: &str) -> Command {
-    let packages = ["--workspace", "--exclude", "kvorum-sim"];
-    let test = ["--test", lane, "--", "--test-threads", "1", "--nocapture"];
-    cargo(&[&["test", "--locked"], &packages[..], &test[..]].concat())
+    cargo(&[&["test", "--locked", "--package", "kvorum-tests", "--test", lane], &ONE_AT_A_TIME[..]].concat())
 }
 
 fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(arguments).current_dir(workspace());
+    let mut command = in_workspace(&cargo_program());
+    command.args(arguments);
+    command
+}
+
+fn cargo_program() -> OsString {
+    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
+}
+
+fn in_workspace(program: &OsStr) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(workspace());
     // The text of an error says enough, and would be lost among the hundred lines of its backtrace.
     command.env("RUST_LIB_BACKTRACE", "0");
     command
 }
 
 /// The results of the lanes so far.
-#[derive(Default)]
 struct Report {
+    began: Instant,
     lanes: Vec<Lane>,
 }
 
@@ -207,6 +251,10 @@ pub(crate) struct Tests {
 }
 
 impl Report {
+    fn new() -> Report {
+        Report { began: Instant::now(), lanes: Vec::new() }
+    }
+
     fn run(&mut self, name: &str, command: Command, has_tests: bool) {
         println!("\n=== {name}");
         let began = Instant::now();
@@ -243,17 +291,16 @@ impl Report {
             }
         }
         println!("\n{:<18} {:>9}  {:>7}  result", "lane", "minutes", "tests");
-        let mut sum = (Duration::ZERO, Tests::default());
+        let mut sum = Tests::default();
         for lane in &self.lanes {
             let result = lane.failure.as_deref().map_or("ok".to_owned(), |why| format!("FAILED: {why}"));
             let minutes = lane.took.as_secs_f64() / 60.0;
             println!("{:<18} {minutes:>9.1}  {:>7}  {result}", lane.name, lane.tests.passed);
-            sum.0 += lane.took;
-            sum.1.passed += lane.tests.passed;
-            sum.1.failed += lane.tests.failed;
+            sum.passed += lane.tests.passed;
+            sum.failed += lane.tests.failed;
         }
-        println!("{:<18} {:>9.1}", "all", sum.0.as_secs_f64() / 60.0);
-        println!("\n{} passed, {} failed", sum.1.passed, sum.1.failed);
+        println!("{:<18} {:>9.1}", "all", self.began.elapsed().as_secs_f64() / 60.0);
+        println!("\n{} passed, {} failed", sum.passed, sum.failed);
         let failed: Vec<&str> =
             self.lanes.iter().filter(|l| l.failure.is_some()).map(|l| l.name.as_str()).collect();
         ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
