@@ -135,7 +135,7 @@ pub enum SyncMode {
     Before,
     /// After `write`, with an `fdatasync` within [`WalConfig::lazy_sync_interval`]: survives the death of the process.
     Lazy,
-    /// After `write`. Synced only together with a request that needs a sync.
+    /// After `write`. Synced only together with a request that needs a sync, or in the background after some megabytes.
     Never,
 }
 

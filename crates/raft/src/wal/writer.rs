@@ -36,8 +36,8 @@ const SEALED_SEGMENTS_UNTOUCHED: usize = 4;
 const LIVE_PARTS_MAX: u64 = 8;
 /// Bytes copied per turn, at least one entry.
 const COPY_BYTES: usize = 256 << 10;
-/// A lazy sync begins early when this much waits for it. The next segment is opened only when this one is synced, and
-/// all writes wait for that.
+/// A lazy sync begins when this much is not synced, also if no request asks for one. The next segment is opened only when
+/// this one is synced, and all writes wait for that.
 const LAZY_BYTES: u64 = 4 << 20;
 /// Interval between checks of the free space on the disk.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -112,6 +112,7 @@ impl Writer {
         let last_write = shared.environment.now();
         let mut writer = Writer {
             shared,
+            covered: segments.offset,
             segments,
             sequence,
             synced: sequence,
@@ -120,7 +121,6 @@ impl Writer {
             oldest,
             hard,
             lazy_since: None,
-            covered: 0,
             lazy,
             copies: VecDeque::new(),
             look_at_oldest: true,
@@ -239,10 +239,10 @@ impl Writer {
 
     /// When the next lazy sync has to begin.
     fn lazy_due(&self) -> Option<Duration> {
-        let waits = self.segments.offset.saturating_sub(self.covered);
-        let interval =
-            if waits < LAZY_BYTES { self.shared.config.lazy_sync_interval } else { Duration::ZERO };
-        self.lazy_since.map(|since| since + interval)
+        if self.segments.offset.saturating_sub(self.covered) >= LAZY_BYTES {
+            return Some(self.last_write);
+        }
+        self.lazy_since.map(|since| since + self.shared.config.lazy_sync_interval)
     }
 
     /// Since when the last frame is on disk while no later frame says so. Until one does, damage to it would look like

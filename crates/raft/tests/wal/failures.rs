@@ -156,18 +156,20 @@ fn lazy_appends_are_synced_by_themselves() {
 
 #[test]
 fn much_that_waits_for_a_lazy_sync_does_not_wait_for_long() {
-    let disk = MemoryDisk::default();
-    let config = WalConfig { segment_bytes: 16 << 20, batch_bytes: 8 << 20, ..small() };
-    let (wal, _) = open_with(&disk, config.clone()).unwrap();
-    let log = wal.group(ONE);
-    log.set_sync(SyncMode::Lazy);
-    log.append_now(records(0..3, 1, 1 << 20)).unwrap();
-    assert_eq!(log.frames().1, 1, "only the first frame is synced");
-    log.append_now(records(3..6, 1, 1 << 20)).unwrap();
-    until("the appends are synced", || log.frames().1 == log.frames().0);
-    drop((log, wal));
-    let (wal, _) = open_with(&disk.power_cut(0), config).unwrap();
-    assert_eq!(wal.group(ONE).state().last, Some(at(5, 1)));
+    for mode in [SyncMode::Lazy, SyncMode::Never] {
+        let disk = MemoryDisk::default();
+        let config = WalConfig { segment_bytes: 16 << 20, batch_bytes: 8 << 20, ..small() };
+        let (wal, _) = open_with(&disk, config.clone()).unwrap();
+        let log = wal.group(ONE);
+        log.set_sync(mode);
+        log.append_now(records(0..3, 1, 1 << 20)).unwrap();
+        assert_eq!(log.frames().1, 1, "only the first frame is synced");
+        log.append_now(records(3..6, 1, 1 << 20)).unwrap();
+        until("the appends are synced", || log.frames().1 == log.frames().0);
+        drop((log, wal));
+        let (wal, _) = open_with(&disk.power_cut(0), config).unwrap();
+        assert_eq!(wal.group(ONE).state().last, Some(at(5, 1)));
+    }
 }
 
 #[test]
