@@ -476,34 +476,37 @@ impl ShardMachine {
                         self.assembly = Assembly::follow(so_far, offset, total, bytes);
                     }
                     Part::Assembled { db, total } => {
-                        let assembly = self.assembly.take();
-                        match assembly.and_then(|assembly| assembly.complete(total)) {
-                            Some(command) => {
-                                let mut packed = command.as_slice();
-                                let argv = argv::unpack(&mut packed).map_err(|_| EntryError::NoCommand)?;
-                                if !packed.is_empty() {
-                                    return Err(EntryError::NoCommand);
-                                }
-                                self.apply_command(
-                                    (n, &mut work),
-                                    db,
-                                    (&argv, None),
-                                    header,
-                                    seeds.draw(),
-                                    witness,
-                                )?;
-                            }
-                            None => {
-                                seeds.draw();
-                                witness.sink(n, self);
-                                witness.refused(n, Refusal::Incomplete);
-                            }
-                        }
+                        // Copying its megabytes takes long, whatever the command is.
+                        let (seed, mut outcome) = (seeds.draw(), Ok(()));
+                        witness.runner()(&mut || {
+                            outcome = self.apply_assembled(n, (db, total), header, seed, witness);
+                        });
+                        outcome?;
                         n += 1;
                     }
                 }
             }
         }
+    }
+
+    /// Runs the `n`-th command of an entry, whose `total` bytes have come in chunks.
+    fn apply_assembled(
+        &mut self,
+        n: usize,
+        (db, total): (u16, u64),
+        header: Header,
+        seed: u64,
+        witness: &mut dyn Witness,
+    ) -> Result<(), EntryError> {
+        let Some(command) = self.assembly.take().and_then(|assembly| assembly.complete(total)) else {
+            witness.sink(n, self);
+            witness.refused(n, Refusal::Incomplete);
+            return Ok(());
+        };
+        let mut packed = command.as_slice();
+        let argv =
+            argv::unpack(&mut packed).ok().filter(|_| packed.is_empty()).ok_or(EntryError::NoCommand)?;
+        self.apply_command((n, &mut 0), db, (&argv, None), header, seed, witness)
     }
 
     /// Prefetches the data that these parts need from memory, and returns their keys. A single part needs neither.

@@ -4,6 +4,7 @@ use crate::mail::Waiter;
 use kvorum_cluster::BASE_LEVEL;
 use kvorum_keyspace::argv::{self, Malformed};
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, NullSink, Sink, Slot, lookup};
+use kvorum_raft::copying;
 use std::any::Any;
 use std::time::Duration;
 
@@ -134,7 +135,8 @@ impl Batch {
 
     /// Appends a command; `argv[0]` is its name. The command must be a read or a write of the keyspace.
     pub fn push(&mut self, command: &'static Command, db: u16, argv: Args<'_>) {
-        argv::pack(&mut self.packed, argv.iter().copied());
+        let bytes = argv.iter().map(|arg| arg.len()).sum();
+        copying(bytes, || argv::pack(&mut self.packed, argv.iter().copied()));
         if command.is_write() {
             self.writes += 1;
             self.level = self.level.max(command.level);

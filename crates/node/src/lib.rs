@@ -69,7 +69,7 @@ pub use handover::HandoverError;
 pub use identity::IdentityError;
 pub use kvorum_raft::metrics::{Buckets, Metrics};
 pub use kvorum_raft::wal::WalConfig;
-pub use kvorum_raft::{Role, Status, next_turn};
+pub use kvorum_raft::{Role, Status, copying, next_turn};
 pub use kvorum_raft::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use mail::{Served, Waiter};
 pub use node::{Node, ServerIdentity};

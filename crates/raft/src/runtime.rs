@@ -59,6 +59,13 @@ pub fn give_way<R>(work: impl FnOnce() -> R) -> R {
     }
 }
 
+/// Runs work that copies this many bytes, and [gives way](give_way) if they are megabytes. New memory is slow, because the kernel clears it
+/// first.
+#[inline]
+pub fn copying<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
+    if bytes > 1 << 20 { give_way(work) } else { work() }
+}
+
 /// Sleeps until the environment's clock shows `deadline`, or a little longer, together with the other tasks of this process.
 pub(crate) async fn sleep_until(environment: &Environment, deadline: Duration) {
     let now = environment.now();

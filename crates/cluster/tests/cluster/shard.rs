@@ -704,5 +704,9 @@ fn the_witness_runs_what_may_take_long_and_nothing_else() {
         machine.apply(index, 1, &entry.finish(), &mut Ran(Unwitnessed)).unwrap();
         assert_eq!(RUN.load(std::sync::atomic::Ordering::Relaxed), run, "{command}");
     }
-    assert_eq!(read(&machine, "DBSIZE", START_MS).unwrap(), ":13");
+    let (mut entry, large) = (at(START_MS), large());
+    entry.chunk(0, large.len() as u64, &large).assembled(0, large.len() as u64);
+    machine.apply(4, 1, &entry.finish(), &mut Ran(Unwitnessed)).unwrap();
+    assert_eq!(RUN.load(std::sync::atomic::Ordering::Relaxed), 2, "a write that came in chunks");
+    assert_eq!(read(&machine, "DBSIZE", START_MS).unwrap(), ":14");
 }

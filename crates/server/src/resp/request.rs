@@ -9,6 +9,7 @@
 
 use super::inline;
 use kvorum_keyspace::ArgVec;
+use kvorum_node::copying;
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -137,7 +138,8 @@ impl RequestDecoder {
             }
             _ => doubled,
         };
-        self.buffer.reserve_exact(doubled.min(enough).max(least) - self.buffer.len());
+        let more = doubled.min(enough).max(least) - self.buffer.len();
+        copying(self.buffer.len(), || self.buffer.reserve_exact(more));
     }
 
     fn shift(&mut self, by: usize) {
