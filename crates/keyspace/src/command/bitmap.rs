@@ -231,8 +231,11 @@ impl OnField {
         match self.action {
             Action::Get => (Some(old), None),
             Action::Set(new) => {
-                // An unsigned field takes a negative number for a very large one.
-                let new = if self.field.is_signed { new.into() } else { new.cast_unsigned().into() };
+                // An unsigned field takes a negative number for a very large one. In Redis a narrow signed field does so, too, when the
+                // distance from the number to the field's highest one has more than 63 bits.
+                let is_far = self.field.width < 64 && new < i64::MIN + (1 << (self.field.width - 1));
+                let new =
+                    if self.field.is_signed && !is_far { new.into() } else { new.cast_unsigned().into() };
                 let new = self.field.fit(new, self.overflow);
                 (new.map(|_| old), new)
             }
