@@ -437,7 +437,8 @@ fn rank(reader: &Reader<'_>, args: Args<'_>, end: End, out: &mut dyn Sink) -> Ou
     let with_score = match &args[3..] {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"withscore") => true,
-        _ => return Err(Error::SYNTAX),
+        [_] => return Err(Error::SYNTAX),
+        _ => return Err(Error::wrong_arity(if end == End::Lowest { "zrank" } else { "zrevrank" })),
     };
     let members = read_sorted_set(reader, args[1])?;
     let found = members.rank(args[2]);
