@@ -213,6 +213,17 @@ impl<'a> Writer<'a> {
         self.store(key, NewValue::of(&mut data), form, deadline_ms);
     }
 
+    /// Like [`put_as`](Self::put_as), for the value of a dump. The checksum takes the dump, which is much faster than taking each element.
+    pub(crate) fn put_restored(
+        &mut self,
+        key: Key<'_>,
+        (form, mut data): (Form, Data),
+        dump: &[u8],
+        deadline_ms: Option<u64>,
+    ) {
+        self.store_from(key, (NewValue::of(&mut data), form), Some(dump), deadline_ms);
+    }
+
     /// Stores a collection that was made from others, without a deadline. An empty one removes the key.
     pub(crate) fn put_result(&mut self, key: Key<'_>, form: Form, data: Data) {
         match data.is_empty() {
@@ -225,6 +236,17 @@ impl<'a> Writer<'a> {
     }
 
     pub(crate) fn store(&mut self, key: Key<'_>, value: NewValue<'_>, form: Form, deadline_ms: Option<u64>) {
+        self.store_from(key, (value, form), None, deadline_ms);
+    }
+
+    #[inline]
+    fn store_from(
+        &mut self,
+        key: Key<'_>,
+        (value, form): (NewValue<'_>, Form),
+        dump: Option<&[u8]>,
+        deadline_ms: Option<u64>,
+    ) {
         if deadline_ms.is_some_and(|deadline| deadline <= self.now_ms) {
             self.remove(key);
             return;
@@ -237,9 +259,11 @@ impl<'a> Writer<'a> {
             after: Some((form, content.size())),
             ..Change::of("set", key.bytes)
         };
-        match content {
-            Content::Flat(bytes) => self.note(&Change { detail: &[bytes], ..change }),
-            Content::Large(_) => {
+        match (dump, content) {
+            (Some(bytes), _) | (None, Content::Flat(bytes)) => {
+                self.note(&Change { detail: &[bytes], ..change })
+            }
+            (None, Content::Large(_)) => {
                 self.note(&change);
                 let checksum = &mut self.keyspace.checksum;
                 ValueRef::of(form, content).visit(&mut |text| checksum.take(text));

@@ -90,6 +90,8 @@ fn memory_is_bounded() {
     memory_follows_what_was_read();
     values_that_move_are_not_copied();
     what_a_command_refuses_takes_no_memory();
+    large_collections_are_shared_and_freed_elsewhere();
+    integers_in_lists_are_packed();
 }
 
 /// With a million keys of 16 bytes, each slot has about 60. The keys of 256 slots are enough to measure their memory.
@@ -151,6 +153,50 @@ fn values_that_move_are_not_copied() {
     assert!(peak >= LEN, "{peak}");
     let (peak, ()) = peak_while(|| drop(bare.line("SETRANGE from 0 x")));
     assert!(peak < LEN, "{peak}");
+}
+
+/// Runs a line for each number below `count`, which takes the place of `@`.
+fn fill(bare: &mut Bare, line: &str, count: usize) {
+    (0..count).for_each(|n| _ = bare.line(&line.replace('@', &(1_000_000 + n).to_string())));
+}
+
+fn large_collections_are_shared_and_freed_elsewhere() {
+    const LITTLE: usize = 100 << 10;
+    for (add, change) in [
+        ("HSET k field:@ value", "HSET k field:1000005 other"),
+        ("RPUSH k element:@", "LSET k 50000 other"),
+        ("SADD k member:@", "SREM k member:1000005"),
+        ("ZADD k @ member:@", "ZINCRBY k 50000 member:1000005"),
+    ] {
+        let mut bare = Bare::new();
+        fill(&mut bare, add, 100_000);
+        let (peak, snapshot) = peak_while(|| {
+            let snapshot = bare.keyspace.snapshot();
+            bare.line(change);
+            snapshot
+        });
+        assert!(peak < LITTLE, "a snapshot and {change} take {peak} bytes");
+        drop(snapshot);
+
+        // The command that removes the value frees none of its elements.
+        for remove in ["DEL k", "SET k text", "PEXPIREAT k 1", "FLUSHALL"] {
+            bare.line("DEL k");
+            drop(bare.keyspace.take_garbage());
+            fill(&mut bare, add, 30_000);
+            let before = ALLOCATED.load(SeqCst);
+            bare.line(remove);
+            assert!(ALLOCATED.load(SeqCst) + LITTLE > before, "{add}, {remove}");
+            drop(bare.keyspace.take_garbage());
+            assert!(ALLOCATED.load(SeqCst) + 4 * LITTLE < before, "{add}, {remove}");
+        }
+    }
+}
+
+fn integers_in_lists_are_packed() {
+    let (mut bare, before) = (Bare::new(), IN_BLOCKS.load(SeqCst));
+    fill(&mut bare, "RPUSH k @", 100_000);
+    let bytes = IN_BLOCKS.load(SeqCst) - before;
+    assert!(bytes < 7 * 100_000, "{bytes}");
 }
 
 fn what_a_command_refuses_takes_no_memory() {

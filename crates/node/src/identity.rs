@@ -15,10 +15,10 @@ const FILE: &str = "identity.json";
 const COPY: &str = "owner";
 
 /// Format of `identity.json`. A number never changes its meaning; a new format gets a new number.
-const FORMAT: u32 = 4;
+const FORMAT: u32 = 5;
 
 /// Formats of the versions before 0.2.
-const TOO_OLD: std::ops::Range<u32> = 1..4;
+const TOO_OLD: std::ops::Range<u32> = 1..5;
 
 /// The content of `identity.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -240,9 +240,10 @@ mod tests {
                 (1, "before version 0.2"),
                 (2, "before version 0.2"),
                 (3, "before version 0.2"),
-                (5, "format 5 is not 4"),
+                (4, "before version 0.2"),
+                (6, "format 6 is not 5"),
             ] {
-                let other = text.replace("\"format\": 4", &format!("\"format\": {format}"));
+                let other = text.replace("\"format\": 5", &format!("\"format\": {format}"));
                 for file in [dir.path().join(FILE), wal.join(COPY)] {
                     write_durably(&StdDisk, &file, other.as_bytes()).unwrap();
                 }

@@ -255,8 +255,8 @@ fn pop(
             return Ok(Some(Form::List));
         }
         match end {
-            End::Head => elements.iter(0).take(indexes.len()).for_each(|element| out.bulk(element)),
-            End::Tail => elements.iter_back(len).take(indexes.len()).for_each(|element| out.bulk(element)),
+            End::Head => elements.iter(0).take(indexes.len()).for_each(|element| out.bulk(&element)),
+            End::Tail => elements.iter_back(len).take(indexes.len()).for_each(|element| out.bulk(&element)),
         }
         if indexes.is_empty() {
             return Ok(None);
@@ -317,7 +317,7 @@ fn lindex(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     };
     let index = number::integer(args[2])?;
     let index = if index < 0 { position(index, elements.len()) } else { usize::try_from(index).ok() };
-    out.bulk_or_null(index.and_then(|index| elements.at(index)));
+    out.bulk_or_null(index.and_then(|index| elements.at(index)).as_deref());
     Ok(())
 }
 
@@ -343,7 +343,7 @@ fn lrange(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let elements = of_record(reader.get(args[1]))?.unwrap_or_default();
     let range = number::range(ends, elements.len());
     out.array(range.len());
-    elements.iter(range.start).take(range.len()).for_each(|element| out.bulk(element));
+    elements.iter(range.start).take(range.len()).for_each(|element| out.bulk(&element));
     Ok(())
 }
 
@@ -367,14 +367,7 @@ fn lrem(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     };
     let key = writer.key(args[1]);
     let elements = of_record(writer.get(key))?.unwrap_or_default();
-    let is_it = |(_, element): &(usize, &[u8])| *element == args[3];
-    let mut removed: Vec<usize> = if count < 0 {
-        let len = elements.len();
-        let back = elements.iter_back(len).enumerate().filter(is_it).take(most);
-        back.map(|(back, _)| len - 1 - back).collect()
-    } else {
-        elements.iter(0).enumerate().filter(is_it).take(most).map(|(index, _)| index).collect()
-    };
+    let mut removed: Vec<usize> = elements.find(args[3], count < 0, usize::MAX).take(most).collect();
     removed.sort_unstable();
     if !removed.is_empty() {
         writer.change(key, "lrem", &[args[2], args[3]], |data, _| {
@@ -400,7 +393,7 @@ fn linsert(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
         return Ok(());
     };
     let len = elements.len();
-    let Some(pivot) = elements.iter(0).position(|element| element == args[3]) else {
+    let Some(pivot) = elements.find(args[3], false, usize::MAX).next() else {
         out.int(-1);
         return Ok(());
     };
@@ -440,17 +433,9 @@ fn lpos(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     }
     let elements = of_record(reader.get(args[1]))?.unwrap_or_default();
     let limit = |number: usize| if number == 0 { usize::MAX } else { number };
-    let is_it = |(_, element): &(usize, &[u8])| *element == args[2];
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
     let (most, wanted) = (limit(most), limit(count.unwrap_or(1)));
-    let found: Vec<usize> = if rank > 0 {
-        let all = elements.iter(0).enumerate().take(most).filter(is_it);
-        all.skip(skipped).take(wanted).map(|(index, _)| index).collect()
-    } else {
-        let len = elements.len();
-        let all = elements.iter_back(len).enumerate().take(most).filter(is_it);
-        all.skip(skipped).take(wanted).map(|(back, _)| len - 1 - back).collect()
-    };
+    let found: Vec<usize> = elements.find(args[2], rank < 0, most).skip(skipped).take(wanted).collect();
     match (count, found.first()) {
         (Some(_), _) => {
             out.array(found.len());
@@ -485,7 +470,7 @@ fn move_element(
     }
     let Some(elements) = of_record(writer.get(source))? else { return Ok(false) };
     let index = from.first(1, elements.len()).start;
-    let element = elements.at(index).unwrap_or_default().to_vec();
+    let element = elements.at(index).as_deref().unwrap_or_default().to_vec();
     let destination = writer.key(args[2]);
     push(writer, destination, (to, false), &[&element])?;
     pop(writer, source, (from, 1), out, |_, _| ())

@@ -204,7 +204,7 @@ fn spop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
             return Ok(Some(form));
         }
         // Redis makes a new set of the members that are left if they are few.
-        let (form, left) = set::build(&Members::of(form, data.content()).iter().collect::<Vec<_>>(), rules);
+        let (form, left) = set::build(len - ranks.len(), Members::of(form, data.content()).iter(), rules);
         *data = left;
         Ok(Some(form))
     })?;
@@ -309,7 +309,7 @@ fn store(writer: &mut Writer<'_>, args: Args<'_>, operation: Operation, out: &mu
     let (len, form, data): (usize, Form, Data) = {
         let reader = writer.reader();
         let members = combine(&reader, &args[2..], operation, usize::MAX)?;
-        let (form, data) = set::build(&members, writer.rules());
+        let (form, data) = set::build(members.len(), members.iter(), writer.rules());
         (members.len(), form, data)
     };
     let key = writer.key(args[1]);

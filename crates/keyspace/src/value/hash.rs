@@ -204,7 +204,7 @@ pub(crate) fn value_mut<'a>(data: &'a mut Data, name: &[u8], at: Moment<'_>) -> 
 /// The hash in its large form.
 fn large<'a>(data: &'a mut Data, rules: &Rules) -> &'a mut LargeHash {
     if let Data::Flat(run) = data {
-        *data = of_pairs(flat::texts(run).collect::<Vec<_>>().as_chunks().0, rules);
+        *data = of_texts(Fields(Kind::Small(run)).len(), flat::texts(run), rules);
     }
     match data {
         Data::Large(Large::Hash(hash)) => hash,
@@ -212,11 +212,10 @@ fn large<'a>(data: &'a mut Data, rules: &Rules) -> &'a mut LargeHash {
     }
 }
 
-fn of_pairs<T: AsRef<[u8]>>(pairs: &[[T; 2]], rules: &Rules) -> Data {
-    let hash = LargeHash::of(rules.seed, pairs, |[name, value]| {
-        (name.as_ref(), Field { value: value.as_ref(), deadline_ms: None })
-    });
-    Data::Large(Large::Hash(hash))
+/// A large hash of about `len` fields. The texts are a field and its value in turn.
+fn of_texts(len: usize, mut texts: impl Iterator<Item = impl AsRef<[u8]>>, rules: &Rules) -> Data {
+    let fields = std::iter::from_fn(|| Some((texts.next()?, texts.next()?, None)));
+    Data::Large(Large::Hash(LargeHash::of(rules.seed, len, fields)))
 }
 
 /// Gives existing fields another deadline, or none.
@@ -259,33 +258,32 @@ pub(crate) fn remove(data: &mut Data, fields: &[&[u8]], at: Moment<'_>) -> usize
 
 /// Builds a hash from its fields with their deadlines. Fails if there is no field, or if two are equal.
 pub(super) fn build_expiring<T: AsRef<[u8]>>(
-    fields: &[(T, T, Option<u64>)],
+    fields: Vec<(T, T, Option<u64>)>,
     rules: &Rules,
 ) -> Option<(Form, Data)> {
+    let len = fields.len();
     if fields.iter().all(|(.., deadline)| deadline.is_none()) {
-        return build(&fields.iter().flat_map(|(name, value, _)| [name, value]).collect::<Vec<_>>(), rules);
+        return build(len, fields.into_iter().flat_map(|(name, value, _)| [name, value]), rules);
     }
-    let hash = LargeHash::of(rules.seed, fields, |(name, value, deadline_ms)| {
-        (name.as_ref(), Field { value: value.as_ref(), deadline_ms: *deadline_ms })
-    });
-    (hash.len() == fields.len()).then_some((Form::Hash, Data::Large(Large::Hash(hash))))
+    let hash = LargeHash::of(rules.seed, len, fields.into_iter());
+    (hash.len() == len).then_some((Form::Hash, Data::Large(Large::Hash(hash))))
 }
 
-/// Builds a hash of the smallest form. Fails if there is no field, or if two are equal.
-pub(super) fn build<T: AsRef<[u8]>>(texts: &[T], rules: &Rules) -> Option<(Form, Data)> {
-    let (pairs @ [_, ..], []) = texts.as_chunks() else { return None };
+/// Builds a hash of the smallest form from fields and values in turn. Fails unless there are `len` different fields, and at least one.
+pub(super) fn build(
+    len: usize,
+    texts: impl Iterator<Item = impl AsRef<[u8]>>,
+    rules: &Rules,
+) -> Option<(Form, Data)> {
     let mut data = Data::default();
-    if pairs.len() > rules.limits.hash_entries {
-        data = of_pairs(pairs, rules);
+    if len > rules.limits.hash_entries {
+        data = of_texts(len, texts, rules);
     } else {
-        set(
-            &mut data,
-            &texts.iter().map(T::as_ref).collect::<Vec<_>>(),
-            (Life::Endless, Moment::default()),
-            rules,
-        );
+        let texts: Vec<_> = texts.collect();
+        let pairs: Vec<&[u8]> = texts.iter().map(AsRef::as_ref).collect();
+        set(&mut data, &pairs, (Life::Endless, Moment::default()), rules);
     }
-    (Fields::of(data.content()).len() == pairs.len()).then(|| (form(&data), data))
+    (len > 0 && Fields::of(data.content()).len() == len).then(|| (form(&data), data))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! [removed](LargeHash::remove_due); readers skip it.
 
 use super::{
-    map::{Element, Map},
+    map::{Builder, Element, Map},
     tree::{At, Edit, Tree},
 };
 use std::cell::Cell;
@@ -88,12 +88,24 @@ impl LargeHash {
         LargeHash { fields: Map::new(seed), due: Tree::default() }
     }
 
-    /// A hash of these items; of those with equal names, the first one.
-    pub(super) fn of<T>(seed: [u8; 16], items: &[T], field: impl Fn(&T) -> (&[u8], Field<'_>)) -> LargeHash {
-        let fields = Map::of(seed, items, |item| field(item).0, |item, to| field(item).1.pack(to));
-        let due = fields.iter().filter_map(|(name, packed)| Some((Field::unpack(packed).deadline_ms?, name)));
-        let mut due: Vec<_> = due.collect();
-        due.sort_unstable();
+    /// A hash of about `len` fields: names, values and deadlines. Of those with equal names, the first one counts.
+    pub(super) fn of<T: AsRef<[u8]>>(
+        seed: [u8; 16],
+        len: usize,
+        fields: impl Iterator<Item = (T, T, Option<u64>)>,
+    ) -> LargeHash {
+        let (mut builder, mut has_deadlines) = (Builder::new(seed, len), false);
+        for (name, value, deadline_ms) in fields {
+            has_deadlines |= deadline_ms.is_some();
+            builder.push(name.as_ref(), |to| Field { value: value.as_ref(), deadline_ms }.pack(to));
+        }
+        let (fields, mut due) = (builder.finish(), Vec::new());
+        if has_deadlines {
+            due.extend(
+                fields.iter().filter_map(|(name, packed)| Some((Field::unpack(packed).deadline_ms?, name))),
+            );
+            due.sort_unstable();
+        }
         LargeHash { due: due.into_iter().collect(), fields }
     }
 

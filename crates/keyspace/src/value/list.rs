@@ -1,22 +1,34 @@
 //! Lists: elements in the order in which clients put them.
 //!
-//! A list whose texts take at most [`SMALL_BYTES`] is one run of them, a larger one is a [`Tree`]. Redis has one name for both.
+//! A list whose elements take at most [`SMALL_BYTES`] is one run of them, a larger one is a [`Tree`]. Redis has one name for both.
+//!
+//! Both hold the elements [encoded](encode): an integer takes a marker and up to eight bytes. Each element has one encoding, so elements are
+//! compared without decoding them.
 
 use super::{
-    Content, Data, Large,
+    Content, Data, Large, Member,
     flat::{self, place},
+    integer,
     tree::{At, Edit, Loader, Tree},
 };
+use smallvec::SmallVec;
 use std::ops::Range;
 
 /// Most bytes of a small list. A change moves up to this many.
 const SMALL_BYTES: usize = 2048;
 
+/// The first byte of an encoded integer. The number follows, little-endian, in as few bytes as it needs.
+const INTEGER: u8 = 0xff;
+/// Stands before a text that begins with this byte or with [`INTEGER`]. No text in UTF-8 does.
+const ESCAPE: u8 = 0xfe;
+/// Integers that are shorter as text than with a marker, or as short.
+const SHORT_INTEGERS: Range<i64> = -9..100;
+
 /// A large list.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Row {
     tree: Tree<0>,
-    /// Bytes of the elements.
+    /// Bytes of the encoded elements.
     bytes: usize,
 }
 
@@ -58,27 +70,76 @@ impl<'a> Elements<'a> {
     }
 
     /// The element at an index.
-    pub fn at(self, index: usize) -> Option<&'a [u8]> {
+    pub fn at(self, index: usize) -> Option<Member<'a>> {
         match self.0 {
             Kind::Small(run) => flat::texts(run).nth(index),
             Kind::Large(row) => row.tree.get(At::Index(index)).map(|(_, element)| element),
         }
+        .map(decode)
     }
 
     /// The elements from an index on.
-    pub fn iter(self, from: usize) -> Box<dyn Iterator<Item = &'a [u8]> + 'a> {
+    pub fn iter(self, from: usize) -> impl Iterator<Item = Member<'a>> {
+        self.encoded(from).map(decode)
+    }
+
+    /// The elements before an index, backwards.
+    pub(crate) fn iter_back(self, before: usize) -> impl Iterator<Item = Member<'a>> {
+        self.encoded_back(before).map(decode)
+    }
+
+    /// The indexes of the elements that equal this one, among the first `most` from the head or from the tail.
+    pub(crate) fn find(self, element: &[u8], from_tail: bool, most: usize) -> impl Iterator<Item = usize> {
+        let wanted = encode(element, SmallVec::<[u8; 64]>::from_slice);
+        let len = if from_tail { self.len() } else { 0 };
+        let all = if from_tail { self.encoded_back(len) } else { self.encoded(0) };
+        let found = all.take(most).enumerate().filter(move |(_, other)| flat::is_same(other, &wanted));
+        found.map(move |(n, _)| if from_tail { len - 1 - n } else { n })
+    }
+
+    fn encoded(self, from: usize) -> Box<dyn Iterator<Item = &'a [u8]> + 'a> {
         match self.0 {
             Kind::Small(run) => Box::new(flat::texts(run).skip(from)),
             Kind::Large(row) => Box::new(row.tree.iter(from).map(|(_, element)| element)),
         }
     }
 
-    /// The elements before an index, backwards.
-    pub(crate) fn iter_back(self, before: usize) -> Box<dyn Iterator<Item = &'a [u8]> + 'a> {
+    fn encoded_back(self, before: usize) -> Box<dyn Iterator<Item = &'a [u8]> + 'a> {
         match self.0 {
             Kind::Small(run) => Box::new(flat::texts(run).take(before).collect::<Vec<_>>().into_iter().rev()),
             Kind::Large(row) => Box::new(row.tree.iter_back(before).map(|(_, element)| element)),
         }
+    }
+}
+
+/// Calls `f` with an element as a list holds it.
+#[inline]
+fn encode<T>(element: &[u8], f: impl FnOnce(&[u8]) -> T) -> T {
+    match integer(element) {
+        Some(number) => encode_integer(number, f),
+        None if matches!(element, [ESCAPE | INTEGER, ..]) => f(&[&[ESCAPE], element].concat()),
+        None => f(element),
+    }
+}
+
+#[inline]
+fn encode_integer<T>(number: i64, f: impl FnOnce(&[u8]) -> T) -> T {
+    if SHORT_INTEGERS.contains(&number) {
+        return f(&Member::of(number));
+    }
+    let bytes = (i128::from(number) << 8 | i128::from(INTEGER)).to_le_bytes();
+    // All leading bits but one only repeat the sign.
+    let spare_bits = (number ^ number >> 63).leading_zeros() - 1;
+    f(&bytes[..9 - spare_bits as usize / 8])
+}
+
+#[inline]
+fn decode(encoded: &[u8]) -> Member<'_> {
+    match encoded {
+        [INTEGER, low @ .., high] => Member::of(
+            low.iter().rfold(i64::from(high.cast_signed()), |number, byte| number << 8 | i64::from(*byte)),
+        ),
+        [ESCAPE, text @ ..] | text => Member::Text(text),
     }
 }
 
@@ -120,7 +181,11 @@ impl Row {
 /// Chooses the structure that fits the size: the same one on every replica.
 fn settle(data: &mut Data) {
     match data {
-        Data::Flat(run) if run.len() > SMALL_BYTES => *data = build(flat::texts(run)),
+        Data::Flat(run) if run.len() > SMALL_BYTES => {
+            let mut builder = Builder::default();
+            flat::texts(run).for_each(|element| builder.push_encoded(element));
+            *data = builder.finish();
+        }
         Data::Large(Large::List(row)) if row.is_small() => {
             let mut run = Vec::with_capacity(row.bytes());
             row.tree.iter(0).for_each(|(_, text)| flat::push(&mut run, text));
@@ -134,14 +199,14 @@ fn settle(data: &mut Data) {
 pub(crate) fn insert(data: &mut Data, index: usize, elements: &[&[u8]], reversed: bool) {
     for (n, element) in elements.iter().enumerate() {
         let index = if reversed { index } else { index + n };
-        match data {
+        encode(element, |element| match data {
             Data::Large(Large::List(row)) => row.insert(index, element),
             Data::Flat(run) => {
                 let at = if index == 0 { 0 } else { place(run, index).start };
                 flat::splice(run, at, at, &[element]);
             }
             Data::Large(_) => unreachable!("the caller has checked the type"),
-        }
+        });
         settle(data);
     }
 }
@@ -149,18 +214,18 @@ pub(crate) fn insert(data: &mut Data, index: usize, elements: &[&[u8]], reversed
 /// Appends elements.
 pub(crate) fn append(data: &mut Data, elements: &[&[u8]]) {
     for element in elements {
-        match data {
+        encode(element, |element| match data {
             Data::Large(Large::List(row)) => row.insert(row.len(), element),
             Data::Flat(run) => flat::push(run, element),
             Data::Large(_) => unreachable!("the caller has checked the type"),
-        }
+        });
         settle(data);
     }
 }
 
 /// Replaces an existing element.
 pub(crate) fn replace(data: &mut Data, index: usize, element: &[u8]) {
-    match data {
+    encode(element, |element| match data {
         Data::Large(Large::List(row)) => {
             row.bytes += element.len();
             row.edit(index, Edit::Put(element), |_| ());
@@ -170,12 +235,13 @@ pub(crate) fn replace(data: &mut Data, index: usize, element: &[u8]) {
             flat::splice(run, place.start, place.end, &[element]);
         }
         Data::Large(_) => unreachable!("the caller has checked the type"),
-    }
+    });
     settle(data);
 }
 
 /// Removes an existing element. `see` gets it.
 pub(crate) fn take(data: &mut Data, index: usize, see: impl FnOnce(&[u8])) {
+    let see = |encoded: &[u8]| see(&decode(encoded));
     match data {
         Data::Large(Large::List(row)) => row.edit(index, Edit::Remove, see),
         Data::Flat(run) => {
@@ -213,9 +279,9 @@ pub(crate) fn keep(data: &mut Data, kept: Range<usize>) {
 }
 
 /// A list of these elements.
-pub(crate) fn build<'a>(elements: impl IntoIterator<Item = &'a [u8]>) -> Data {
+pub(crate) fn build(elements: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Data {
     let mut builder = Builder::default();
-    elements.into_iter().for_each(|element| builder.push(element));
+    elements.into_iter().for_each(|element| builder.push(element.as_ref()));
     builder.finish()
 }
 
@@ -229,6 +295,16 @@ pub(super) struct Builder {
 impl Builder {
     #[inline]
     pub(super) fn push(&mut self, element: &[u8]) {
+        encode(element, |element| self.push_encoded(element));
+    }
+
+    #[inline]
+    pub(super) fn push_integer(&mut self, number: i64) {
+        encode_integer(number, |element| self.push_encoded(element));
+    }
+
+    #[inline]
+    fn push_encoded(&mut self, element: &[u8]) {
         self.bytes += element.len();
         self.loader.push(0, element);
     }
@@ -265,12 +341,42 @@ mod tests {
         ]
     }
 
+    fn texts<'a>(elements: impl Iterator<Item = Member<'a>>) -> Vec<Vec<u8>> {
+        elements.map(|element| element.to_vec()).collect()
+    }
+
+    #[test]
+    fn integers_take_few_bytes_and_all_elements_come_back() {
+        for (element, bytes) in [
+            (&b"7"[..], 1),
+            (b"-9", 2),
+            (b"127", 2),
+            (b"128", 3),
+            (b"-128", 2),
+            (b"-129", 3),
+            (b"1000000", 4),
+            (b"9223372036854775807", 9),
+            (b"-9223372036854775808", 9),
+            (b"9223372036854775808", 19),
+            (b"0100", 4),
+            (b"", 0),
+            (b"\xff\x7f", 3),
+            (b"\xfe", 2),
+        ] {
+            let encoded = encode(element, <[u8]>::to_vec);
+            assert_eq!((&*decode(&encoded), encoded.len()), (element, bytes));
+        }
+    }
+
     proptest! {
         #[test]
         fn a_list_equals_a_vector(steps in vec(step(), 1..200)) {
             let (mut data, mut model) = (Data::default(), Vec::<Vec<u8>>::new());
             for (n, step) in steps.into_iter().enumerate() {
-                let text = |len: usize| vec![n as u8; len];
+                let text = |len: usize| match len {
+                    40..60 => ((i64::from(n as u8) - 50) << (2 * (len - 40))).to_string().into_bytes(),
+                    _ => vec![!n as u8; len],
+                };
                 let len = model.len();
                 match step {
                     Step::Insert(at, size, reversed) => {
@@ -299,15 +405,20 @@ mod tests {
                     }
                     _ => {}
                 }
-                let bytes: usize = model.iter().map(|text| flat::size(text)).sum();
+                let bytes: usize = model.iter().map(|text| encode(text, flat::size)).sum();
                 prop_assert_eq!(matches!(data, Data::Large(_)), bytes > SMALL_BYTES);
                 prop_assert_eq!(data.content().size(), build(model.iter().map(Vec::as_slice)).content().size());
                 let elements = Elements::of(data.content());
                 prop_assert_eq!(elements.len(), model.len());
-                prop_assert!(elements.iter(0).eq(model.iter().map(Vec::as_slice)));
+                prop_assert_eq!(&texts(elements.iter(0)), &model);
                 let half = model.len() / 2;
-                prop_assert!(elements.iter_back(half).eq(model[..half].iter().rev().map(Vec::as_slice)));
-                prop_assert_eq!(elements.at(half), model.get(half).map(Vec::as_slice));
+                prop_assert!(texts(elements.iter_back(half)).iter().eq(model[..half].iter().rev()));
+                prop_assert_eq!(elements.at(half).map(|element| element.to_vec()), model.get(half).cloned());
+                if let Some(wanted) = model.get(half) {
+                    let equal = (0..model.len()).filter(|index| model[*index] == *wanted);
+                    prop_assert!(elements.find(wanted, false, usize::MAX).eq(equal.clone()));
+                    prop_assert!(elements.find(wanted, true, model.len() - half).eq(equal.filter(|index| *index >= half).rev()));
+                }
             }
         }
     }

@@ -24,15 +24,6 @@ pub(super) enum Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// Calls `f` with the element as a text, without a copy.
-    #[inline]
-    pub(super) fn with_text(self, f: impl FnOnce(&[u8])) {
-        match self {
-            Item::Text(text) => f(text),
-            Item::Number(number) => f(itoa::Buffer::new().format(number).as_bytes()),
-        }
-    }
-
     pub(super) fn text(self) -> Member<'a> {
         match self {
             Item::Text(text) => Member::Text(text),
@@ -175,9 +166,6 @@ pub(super) fn before(listpack: &[u8], end: usize) -> Option<usize> {
     end.checked_sub(bytes + len).filter(|at| *at >= HEAD_BYTES)
 }
 
-/// Bytes of a listpack without elements.
-pub(super) const EMPTY_BYTES: usize = HEAD_BYTES + 1;
-
 fn put_integer(number: i64, out: &mut Vec<u8>) {
     let bytes = number.to_le_bytes();
     match number {
@@ -262,14 +250,16 @@ pub(super) fn visit<'a>(listpack: &'a [u8], mut visit: impl FnMut(Item<'a>) -> O
         let before = rest.len();
         visit(take(&mut rest)?)?;
         items += 1;
-        for byte in back_len(before - rest.len()) {
-            rest = rest.strip_prefix(&[byte])?;
-        }
+        rest = match before - rest.len() {
+            short @ ..0x80 => rest.strip_prefix(&[short as u8])?,
+            long => back_len(long).try_fold(rest, |rest, byte| rest.strip_prefix(&[byte]))?,
+        };
     }
     let count = u16::from_le_bytes(count);
     (rest == [END] && (count == u16::MAX || usize::from(count) == items)).then_some(())
 }
 
+#[inline(always)]
 fn take<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     let (&first, data) = rest.split_first()?;
     *rest = data;

@@ -8,6 +8,7 @@
 const MAX_LITERAL: usize = 1 << 5;
 const MAX_DISTANCE: usize = 1 << 13;
 const MAX_LENGTH: usize = (1 << 8) + (1 << 3);
+const SHORT_RUN: usize = 16;
 const HASH_BITS: u32 = 16;
 
 /// Compresses the input; `None` when the result would have more than `limit` bytes.
@@ -148,16 +149,19 @@ pub(super) fn decompress(input: &[u8], len: u64) -> Option<Vec<u8>> {
         return None;
     }
     // The input may give less than `len` bytes, so most of the memory is allocated as they come.
-    let mut out = Vec::with_capacity(len.min(input.len().saturating_mul(4)));
+    let mut out = Vec::with_capacity(len.min(input.len().saturating_mul(4)) + MAX_LITERAL);
+    // Most runs are short. Copying a fixed number of bytes and dropping some is faster than copying a number that varies.
     let mut rest = input;
     while let Some((&first, more)) = rest.split_first() {
         rest = more;
         if usize::from(first) < MAX_LITERAL {
             let (literals, more) = rest.split_at_checked(usize::from(first) + 1)?;
-            if out.len() + literals.len() > len {
-                return None;
+            let end = Some(out.len() + literals.len()).filter(|end| *end <= len)?;
+            match rest.first_chunk::<MAX_LITERAL>() {
+                Some(enough) => out.extend_from_slice(enough),
+                None => out.extend_from_slice(literals),
             }
-            out.extend_from_slice(literals);
+            out.truncate(end);
             rest = more;
             continue;
         }
@@ -171,10 +175,11 @@ pub(super) fn decompress(input: &[u8], len: u64) -> Option<Vec<u8>> {
         rest = more;
         let distance = (usize::from(first & 0x1f) << 8 | usize::from(low)) + 1;
         let from = out.len().checked_sub(distance)?;
-        if out.len() + size > len {
-            return None;
-        }
-        if distance >= size {
+        let end = Some(out.len() + size).filter(|end| *end <= len)?;
+        if size <= SHORT_RUN && distance >= SHORT_RUN {
+            out.extend_from_within(from..from + SHORT_RUN);
+            out.truncate(end);
+        } else if distance >= size {
             out.extend_from_within(from..from + size);
         } else {
             // A reference can overlap its own output, so the bytes are copied one by one.

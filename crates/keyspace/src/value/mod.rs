@@ -83,6 +83,8 @@ pub struct Limits {
     pub sorted_set_entries: usize,
     /// Most bytes of each of its members.
     pub sorted_set_value: usize,
+    /// The size of the nodes into which a dump cuts a list: a number of elements, or -1 to -5 for 4 to 64 KiB.
+    pub list_node: i64,
     /// Most work of a script: simple instructions, or as much of other work.
     pub script_work: u64,
     /// Most bytes of its memory.
@@ -100,6 +102,7 @@ impl Default for Limits {
             set_value: 64,
             sorted_set_entries: 128,
             sorted_set_value: 64,
+            list_node: -2,
             script_work: 300_000_000,
             script_memory: 64 << 20,
         }

@@ -7,8 +7,9 @@
 mod stream;
 
 use super::{
-    Data, Form, Large, MAX_STRING_BYTES, Member, Rules, ValueRef, double, hash, integer, list,
-    listpack::{self, array, take_bytes},
+    Data, Elements, Form, Large, Limits, MAX_STRING_BYTES, Member, Members, Rules, ValueRef, double, hash,
+    integer, list,
+    listpack::{self, Item, array, take_bytes},
     lzf, set, sorted_set, ziplist,
 };
 use std::borrow::Cow;
@@ -17,8 +18,8 @@ use std::borrow::Cow;
 const VERSION: u16 = 10;
 /// The RDB version of Valkey 9, for what older ones do not have.
 const VERSION_DEADLINES: u16 = 80;
-/// The last version of Redis, 8.2, whose dumps are read.
-const VERSION_READ: u16 = 12;
+/// The RDB version of Redis 8.8, the last one whose dumps are read.
+const VERSION_READ: u16 = 14;
 const FOOTER_BYTES: usize = 10;
 
 const STRING: u8 = 0;
@@ -51,7 +52,7 @@ const HASH_DEADLINES_LISTPACK: u8 = 25;
 const PLAIN_NODE: u64 = 1;
 const PACKED_NODE: u64 = 2;
 
-/// Redis begins another node when an element would make the last one longer than this.
+/// Redis begins another node when an element would make the last one longer than this, unless its setting names a size.
 const NODE_BYTES: usize = 8192;
 /// Redis's estimate of what an element takes beside its bytes.
 const ELEMENT_BYTES: usize = 8;
@@ -81,8 +82,8 @@ pub(crate) enum DumpError {
 }
 
 /// The dump of a value.
-pub(crate) fn dump(value: ValueRef<'_>, form: Form) -> Vec<u8> {
-    let (kind, value) = encode(value, form);
+pub(crate) fn dump(value: ValueRef<'_>, form: Form, limits: &Limits) -> Vec<u8> {
+    let (kind, value) = encode(value, form, limits);
     let version = if kind == HASH_DEADLINES { VERSION_DEADLINES } else { VERSION };
     signed([&[kind], value.as_slice()].concat(), version)
 }
@@ -118,12 +119,12 @@ pub(crate) fn restore_libraries(dump: &[u8]) -> Result<Vec<Vec<u8>>, DumpError> 
 }
 
 /// Length of the value in a dump, without type, version and CRC.
-pub(crate) fn dumped_len(value: ValueRef<'_>, form: Form) -> usize {
-    encode(value, form).1.len()
+pub(crate) fn dumped_len(value: ValueRef<'_>, form: Form, limits: &Limits) -> usize {
+    encode(value, form, limits).1.len()
 }
 
 /// The type and the bytes of a value.
-fn encode(value: ValueRef<'_>, form: Form) -> (u8, Vec<u8>) {
+fn encode(value: ValueRef<'_>, form: Form, limits: &Limits) -> (u8, Vec<u8>) {
     let mut out = Vec::new();
     let kind = match value {
         ValueRef::String(text) => {
@@ -151,17 +152,7 @@ fn encode(value: ValueRef<'_>, form: Form) -> (u8, Vec<u8>) {
             HASH
         }
         ValueRef::List(elements) => {
-            let empty = || listpack::encode(std::iter::empty());
-            let (mut nodes, mut node) = (Vec::new(), empty());
-            for element in elements.iter(0) {
-                if node.len() + element.len() + ELEMENT_BYTES > NODE_BYTES
-                    && node.len() > listpack::EMPTY_BYTES
-                {
-                    nodes.push(std::mem::replace(&mut node, empty()));
-                }
-                listpack::append(&mut node, |end| end.text(element));
-            }
-            nodes.push(node);
+            let nodes = list_nodes(elements, limits.list_node);
             write_len(nodes.len(), &mut out);
             for node in nodes {
                 write_len(PACKED_NODE as usize, &mut out);
@@ -198,6 +189,26 @@ fn encode(value: ValueRef<'_>, form: Form) -> (u8, Vec<u8>) {
         }
     };
     (kind, out)
+}
+
+/// The listpacks in which Redis would have a list that was appended to. `setting` is [`Limits::list_node`].
+fn list_nodes(elements: Elements<'_>, setting: i64) -> Vec<Vec<u8>> {
+    let (most_bytes, most_elements) = match setting {
+        ..0 => (2048 << setting.unsigned_abs().min(5), i64::MAX),
+        _ => (NODE_BYTES, setting),
+    };
+    let empty = || (listpack::encode(std::iter::empty()), 0);
+    let (mut nodes, (mut node, mut len)) = (Vec::new(), empty());
+    for element in elements.iter(0) {
+        if len > 0 && (len >= most_elements || node.len() + element.len() + ELEMENT_BYTES > most_bytes) {
+            nodes.push(node);
+            (node, len) = empty();
+        }
+        listpack::append(&mut node, |end| end.text(&element));
+        len += 1;
+    }
+    nodes.push(node);
+    nodes
 }
 
 fn write(text: &[u8], out: &mut Vec<u8>) {
@@ -271,8 +282,14 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
     let rest = &mut rest;
     match kind {
         STRING => Some((Form::Whole, Data::Flat(read(rest)?.into_owned()))),
-        LIST => of_list(&read_texts(rest, 1)?),
-        LIST_ZIPLIST => of_list(&ziplist::decode(&read(rest)?, MOST)?),
+        LIST => {
+            let len = read_count(rest)?;
+            of_list(len, read_texts(rest, len))
+        }
+        LIST_ZIPLIST => {
+            let texts = ziplist::decode(&read(rest)?, MOST)?;
+            of_list(texts.len(), texts.iter())
+        }
         LIST_ZIPLISTS | LIST_LISTPACKS => {
             let nodes = read_len(rest)?.number();
             let (mut list, mut bytes) = (list::Builder::default(), 0);
@@ -291,15 +308,27 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
                     _ if is_plain => list.push(&node),
                     LIST_ZIPLISTS => ziplist::decode(&node, MOST)?.iter().for_each(|text| list.push(text)),
                     _ => listpack::visit(&node, |item| {
-                        item.with_text(|text| list.push(text));
+                        match item {
+                            Item::Text(text) => list.push(text),
+                            Item::Number(number) => list.push_integer(number),
+                        }
                         Some(())
                     })?,
                 }
             }
             Some((Form::List, list.finish())).filter(|(_, list)| !list.is_empty())
         }
-        SET => of_set(&read_texts(rest, 1)?, rules),
-        SET_INTEGERS => of_set(&set::integers::restore(&read(rest)?)?, rules),
+        SET => {
+            let len = read_count(rest)?;
+            of_set(len, read_texts(rest, len), rules)
+        }
+        SET_INTEGERS | SET_LISTPACK => {
+            let texts = match kind {
+                SET_INTEGERS => set::integers::restore(&read(rest)?)?,
+                _ => listpack::decode(&read(rest)?, MOST)?,
+            };
+            of_set(texts.len(), texts.iter(), rules)
+        }
         SORTED_SET | SORTED_SET_TEXT => {
             let count = read_len(rest)?.number();
             let (mut entries, mut bytes) = (Vec::new(), 0);
@@ -321,7 +350,6 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
             let entry = |[member, score]: &[Vec<u8>; 2]| Some((member.clone(), double::parse(score)?));
             of_sorted_set(&pairs.iter().map(entry).collect::<Option<Vec<_>>>()?, rules)
         }
-        SET_LISTPACK => of_set(&listpack::decode(&read(rest)?, MOST)?, rules),
         HASH_DEADLINES | HASH_DEADLINES_REDIS => {
             let first = if kind == HASH_DEADLINES { 0 } else { u64::from_le_bytes(array(rest)?) };
             let count = read_len(rest)?.number();
@@ -338,7 +366,7 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
                 };
                 fields.push((name, value, read_deadline(deadline, -1)?));
             }
-            hash::build_expiring(&fields, rules)
+            hash::build_expiring(fields, rules)
         }
         HASH_DEADLINES_LISTPACK => {
             array::<8>(rest)?;
@@ -347,16 +375,24 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
             let field = |[name, value, deadline]: &[Vec<u8>; 3]| {
                 Some((name.clone(), value.clone(), read_deadline(integer(deadline)?, 0)?))
             };
-            hash::build_expiring(&triples.iter().map(field).collect::<Option<Vec<_>>>()?, rules)
+            hash::build_expiring(triples.iter().map(field).collect::<Option<Vec<_>>>()?, rules)
         }
         stream::OLDEST | stream::KIND | stream::NEWEST => {
             let value = stream::decode(kind, rest)?;
             Some((Form::Stream, Data::Large(Large::Stream(Box::new(value)))))
         }
-        HASH => hash::build(&read_texts(rest, 2)?, rules),
-        HASH_ZIPMAP => hash::build(&ziplist::decode_map(&read(rest)?, MOST)?, rules),
-        HASH_ZIPLIST => hash::build(&ziplist::decode(&read(rest)?, MOST)?, rules),
-        HASH_LISTPACK => hash::build(&listpack::decode(&read(rest)?, MOST)?, rules),
+        HASH => {
+            let len = read_count(rest)?;
+            hash::build(len, read_texts(rest, 2 * len), rules)
+        }
+        HASH_ZIPMAP | HASH_ZIPLIST | HASH_LISTPACK => {
+            let texts = match kind {
+                HASH_ZIPMAP => ziplist::decode_map(&read(rest)?, MOST)?,
+                HASH_ZIPLIST => ziplist::decode(&read(rest)?, MOST)?,
+                _ => listpack::decode(&read(rest)?, MOST)?,
+            };
+            hash::build(texts.len().div_ceil(2), texts.iter(), rules)
+        }
         _ => None,
     }
 }
@@ -371,16 +407,20 @@ fn add_bytes(bytes: usize, more: usize) -> Option<usize> {
     Some(bytes + more).filter(|bytes| *bytes <= MAX_STRING_BYTES)
 }
 
-/// A count, and for each one `each` texts.
-fn read_texts<'a>(rest: &mut &'a [u8], each: u64) -> Option<Vec<Cow<'a, [u8]>>> {
-    let count = read_len(rest)?.number().checked_mul(each)?;
-    let (mut texts, mut bytes) = (Vec::new(), 0);
-    for _ in 0..count {
+/// A number of elements, each of which takes at least a byte.
+fn read_count(rest: &mut &[u8]) -> Option<usize> {
+    usize::try_from(read_len(rest)?.number()).ok().filter(|count| *count <= rest.len())
+}
+
+/// `count` texts; fewer when one is malformed.
+fn read_texts<'a>(rest: &mut &'a [u8], count: usize) -> impl Iterator<Item = Cow<'a, [u8]>> {
+    let mut bytes = 0;
+    let next = move |_| {
         let text = read(rest)?;
         bytes = add_bytes(bytes, text.len())?;
-        texts.push(text);
-    }
-    Some(texts)
+        Some(text)
+    };
+    (0..count).map_while(next).fuse()
 }
 
 /// A score as a text after its length; some lengths stand for special numbers.
@@ -393,14 +433,14 @@ fn read_score(rest: &mut &[u8]) -> Option<f64> {
     }
 }
 
-fn of_list(texts: &[impl AsRef<[u8]>]) -> Option<(Form, Data)> {
-    (!texts.is_empty()).then(|| (Form::List, list::build(texts.iter().map(AsRef::as_ref))))
+fn of_list(len: usize, texts: impl Iterator<Item = impl AsRef<[u8]>>) -> Option<(Form, Data)> {
+    let list = list::build(texts);
+    (len > 0 && Elements::of(list.content()).len() == len).then_some((Form::List, list))
 }
 
-fn of_set(texts: &[impl AsRef<[u8]>], rules: &Rules) -> Option<(Form, Data)> {
-    let (form, data) = set::build(texts, rules);
-    let len = ValueRef::of(form, data.content()).set().ok()?.len();
-    (len > 0 && len == texts.len()).then_some((form, data))
+fn of_set(len: usize, texts: impl Iterator<Item = impl AsRef<[u8]>>, rules: &Rules) -> Option<(Form, Data)> {
+    let (form, data) = set::build(len, texts, rules);
+    (len > 0 && Members::of(form, data.content()).len() == len).then_some((form, data))
 }
 
 fn of_sorted_set(entries: &[(impl AsRef<[u8]>, f64)], rules: &Rules) -> Option<(Form, Data)> {
@@ -522,7 +562,7 @@ mod tests {
     }
 
     fn dumped(text: &[u8]) -> Vec<u8> {
-        dump(ValueRef::String(text), Form::Whole)
+        dump(ValueRef::String(text), Form::Whole, &Limits::default())
     }
 
     /// The form and the texts of a restored value.
@@ -601,14 +641,14 @@ mod tests {
         let list: Vec<&[u8]> = list.iter().map(Vec::as_slice).collect();
         for ((form, data), expected, kind) in [
             (
-                hash::build::<&[u8]>(&[b"field", b"1000", b"", b"text"], &rules).unwrap(),
+                hash::build(2, ["field", "1000", "", "text"].iter(), &rules).unwrap(),
                 Form::SmallHash,
                 HASH_LISTPACK,
             ),
-            (hash::build::<&[u8]>(&[b"field", &long], &rules).unwrap(), Form::Hash, HASH),
+            (hash::build(1, [&b"field"[..], &long].iter(), &rules).unwrap(), Form::Hash, HASH),
             ((Form::List, list::build(list.iter().copied())), Form::List, LIST_LISTPACKS),
-            (set::build(&[&b"70000"[..], b"-3", b"5"], &rules), Form::IntegerSet, SET_INTEGERS),
-            (set::build(&[&b"a"[..], b"1"], &rules), Form::SmallSet, SET),
+            (set::build(3, ["70000", "-3", "5"].iter(), &rules), Form::IntegerSet, SET_INTEGERS),
+            (set::build(2, ["a", "1"].iter(), &rules), Form::SmallSet, SET),
             (
                 sorted_set::build([(&b"a"[..], 1.5), (b"b", -0.0)], &rules),
                 Form::SmallSortedSet,
@@ -623,7 +663,7 @@ mod tests {
             let value = ValueRef::of(form, data.content());
             let mut texts = Vec::new();
             value.visit(&mut |text| texts.push(text.to_vec()));
-            let dumped = dump(value, form);
+            let dumped = dump(value, form, &rules.limits);
             assert_eq!((form, dumped[0]), (expected, kind));
             assert_eq!(restored(&dumped), Ok((form, texts)));
         }
@@ -726,7 +766,7 @@ mod tests {
             for (name, deadline) in expected {
                 assert_eq!(fields.deadline_of(name), Some(deadline));
             }
-            let again = super::dump(value, form);
+            let again = super::dump(value, form, &rules.limits);
             assert_eq!((again[0], again.len()), (HASH_DEADLINES, valkey.len()));
         }
         // A small hash of Redis 8.2, with a deadline for `a` alone.
@@ -744,14 +784,14 @@ mod tests {
         let long = [b'l'; 100];
         let texts: Vec<&[u8]> = vec![b"a", b"1", b"field", b"-70000", b"x", &long];
         let entries = || texts.iter().copied().zip([1.0, 2.5, f64::INFINITY, -3.0, 0.1, 7.0]);
-        let mut hash = hash::build(&texts, &rules).unwrap();
+        let mut hash = hash::build(3, texts.iter(), &rules).unwrap();
         hash.0 = hash::set_deadline(&mut hash.1, &[b"a"], Some(1 << 45), &rules);
         let values = [
             hash,
-            hash::build(&texts[..4], &rules).unwrap(),
+            hash::build(2, texts[..4].iter(), &rules).unwrap(),
             (Form::List, list::build(texts.iter().copied())),
-            set::build(&[&b"70000"[..], b"-3", b"5"], &rules),
-            set::build(&texts, &rules),
+            set::build(3, ["70000", "-3", "5"].iter(), &rules),
+            set::build(6, texts.iter(), &rules),
             sorted_set::build(entries(), &rules),
             sorted_set::build(entries().take(4), &rules),
         ];
@@ -760,7 +800,7 @@ mod tests {
         let mut accepted = 0;
         for n in 0..70_000 {
             let (form, data) = &values[n % values.len()];
-            let mut dump = dump(ValueRef::of(*form, data.content()), *form);
+            let mut dump = dump(ValueRef::of(*form, data.content()), *form, &rules.limits);
             dump.truncate(dump.len() - 8);
             for _ in 0..1 + draw(3) {
                 let at = draw(dump.len() - 2);
@@ -772,7 +812,7 @@ mod tests {
                 let (value, mut texts) = (ValueRef::of(form, data.content()), 0);
                 value.visit(&mut |_| texts += 1);
                 assert_eq!(texts, value.texts());
-                super::dump(value, form);
+                super::dump(value, form, &rules.limits);
                 accepted += 1;
             }
         }

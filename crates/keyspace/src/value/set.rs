@@ -21,7 +21,7 @@ enum Kind<'a> {
     Large(&'a Map),
 }
 
-/// A member as text.
+/// A member of a set, or an element of a list, as text.
 #[derive(Clone, Debug)]
 pub enum Member<'a> {
     /// It is stored as a text.
@@ -158,7 +158,7 @@ pub(crate) fn add<'a>(
                 }
                 continue;
             }
-            let map = Map::of(rules.seed, &flat::texts(run).collect::<Vec<_>>(), |text| text, |_, _| ());
+            let map = Map::of(rules.seed, len, flat::texts(run));
             (*data, form) = (Data::Large(Large::Set(map)), Form::Set);
         }
         if let Data::Large(Large::Set(map)) = data {
@@ -202,21 +202,25 @@ pub(crate) fn remove_ranks(data: &mut Data, ranks: &[usize], form: Form) {
     }
 }
 
-/// A set of the smallest form. The members should be different.
-pub(crate) fn build<M: AsRef<[u8]>>(members: &[M], rules: &Rules) -> (Form, Data) {
-    if members.len() > rules.limits.set_entries.max(rules.limits.set_texts) {
-        return (Form::Set, Data::Large(Large::Set(Map::of(rules.seed, members, M::as_ref, |_, _| ()))));
+/// A set of the smallest form, from `len` members. They should be different.
+pub(crate) fn build(
+    len: usize,
+    members: impl Iterator<Item = impl AsRef<[u8]>>,
+    rules: &Rules,
+) -> (Form, Data) {
+    if len > rules.limits.set_entries.max(rules.limits.set_texts) {
+        return (Form::Set, Data::Large(Large::Set(Map::of(rules.seed, len, members))));
     }
-    let mut data = Data::default();
-    let (_, form) = add(&mut data, members.iter().map(M::as_ref), Form::IntegerSet, rules);
+    let (mut data, members) = (Data::default(), members.collect::<Vec<_>>());
+    let (_, form) = add(&mut data, members.iter().map(AsRef::as_ref), Form::IntegerSet, rules);
     (form, data)
 }
 
 /// Removes each member that equals an earlier one.
 pub(crate) fn deduplicate(members: &mut Vec<Member<'_>>, rules: &Rules) {
     let mut is_first = vec![false; members.len()];
-    for (_, index) in map::in_order(&rules.seed, members, |member| member) {
-        is_first[index as usize] = true;
+    for index in map::in_order(&rules.seed, members, |member| member) {
+        is_first[index] = true;
     }
     let mut is_first = is_first.into_iter();
     members.retain(|_| is_first.next() == Some(true));
@@ -231,8 +235,8 @@ pub(crate) fn merged<'a>(
     rules: &Rules,
 ) -> Option<Map> {
     let saved = questions.saturating_mul(lens.len().saturating_sub(1));
-    let build = || Map::of(rules.seed, &members.collect::<Vec<_>>(), |member| member, |_, _| ());
-    (saved > 2 * lens.sum::<usize>()).then(build)
+    let len = lens.sum();
+    (saved > 2 * len).then(|| Map::of(rules.seed, len, members))
 }
 
 /// Sorted integers in one run of bytes, all with the width that the largest one needs.

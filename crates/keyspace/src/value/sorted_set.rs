@@ -4,7 +4,7 @@
 
 use super::{
     Content, Data, Form, Large, Rules, big_endian, flat,
-    map::Map,
+    map::{self, Map},
     tree::{At, Edit, Tree},
 };
 use std::{cmp::Ordering, ops::Range};
@@ -210,12 +210,11 @@ impl Ranking {
 
     /// Of equal members, the first one counts.
     fn of(entries: Vec<Entry<'_>>, rules: &Rules) -> Ranking {
-        let scores = Map::of(
-            rules.seed,
-            &entries,
-            |(member, _)| member,
-            |(_, score), to| to.extend_from_slice(pack(*score).bytes()),
-        );
+        let mut scores = map::Builder::new(rules.seed, entries.len());
+        for (member, score) in &entries {
+            scores.push(member, |to| to.extend_from_slice(pack(*score).bytes()));
+        }
+        let scores = scores.finish();
         let mut entries = match scores.len() == entries.len() {
             true => entries,
             false => scores.iter().map(|(member, score)| (member, unpack(score))).collect(),

@@ -25,7 +25,7 @@ impl ValueRef<'_> {
         match self {
             ValueRef::String(bytes) => visit(bytes),
             ValueRef::Hash(fields) => fields.visit(visit),
-            ValueRef::List(elements) => elements.iter(0).for_each(visit),
+            ValueRef::List(elements) => elements.iter(0).for_each(|element| visit(&element)),
             ValueRef::Set(members) => members.iter().for_each(|member| visit(&member)),
             ValueRef::SortedSet(scored) => sorted_set::visit(*scored, visit),
             ValueRef::Stream(stream) => stream.visit(visit),

@@ -65,7 +65,7 @@ fn take(rest: &mut &[u8]) -> Option<Vec<u8>> {
 
 /// The fields and values of a zipmap, in turn.
 pub(super) fn decode_map(zipmap: &[u8], most: usize) -> Option<Vec<Vec<u8>>> {
-    let (_count, mut rest) = zipmap.split_first()?;
+    let (&count, mut rest) = zipmap.split_first()?;
     let mut texts = Vec::new();
     while let [first, ..] = *rest
         && first != END
@@ -80,7 +80,7 @@ pub(super) fn decode_map(zipmap: &[u8], most: usize) -> Option<Vec<Vec<u8>>> {
             return None;
         }
     }
-    (rest == [END]).then_some(texts)
+    (rest == [END] && (count == LONG || 2 * usize::from(count) == texts.len())).then_some(texts)
 }
 
 fn take_len(rest: &mut &[u8]) -> Option<u64> {

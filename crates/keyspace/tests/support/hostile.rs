@@ -68,20 +68,6 @@ pub fn payload(random: &mut Random, dumped: &[Vec<u8>]) -> Vec<u8> {
             }
         }
     }
-    let version = if below(random, 10) == 0 { 13u16 } else { 1 + below(random, 10) as u16 };
-    payload.extend(version.to_le_bytes());
-    let crc = crc64(&payload);
-    payload.extend(crc.to_le_bytes());
-    payload
-}
-
-/// Computes the CRC bit by bit, unlike the crate.
-fn crc64(bytes: &[u8]) -> u64 {
-    const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
-    bytes.iter().fold(0, |crc, byte| {
-        (0..8).fold(
-            crc ^ u64::from(*byte),
-            |crc, _| if crc & 1 == 1 { (crc >> 1) ^ POLYNOMIAL } else { crc >> 1 },
-        )
-    })
+    let version = if below(random, 10) == 0 { 15u16 } else { 1 + below(random, 10) as u16 };
+    super::payload::signed(&payload, version)
 }

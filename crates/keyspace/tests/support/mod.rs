@@ -4,6 +4,7 @@
 
 pub mod generated;
 pub mod hostile;
+pub mod payload;
 pub mod redis;
 
 pub use kvorum_testkit::reply::Reply;

@@ -7,7 +7,8 @@ use crate::{
 };
 
 pub(super) fn dump(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let dumped = reader.get(args[1]).map(|record| rdb::dump(record.value, record.form));
+    let limits = &reader.keyspace().rules.limits;
+    let dumped = reader.get(args[1]).map(|record| rdb::dump(record.value, record.form, limits));
     out.bulk_or_null(dumped.as_deref());
     Ok(())
 }
@@ -34,7 +35,7 @@ pub(super) fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
     };
     // When the deadline has passed, the old value is removed and nothing is stored.
     let deadline = deadline.map(|deadline| u64::try_from(deadline).unwrap_or(0));
-    writer.named("restore").put_as(key, form, value, deadline);
+    writer.named("restore").put_restored(key, (form, value), args[3], deadline);
     if let Some(seconds) = options.idle {
         writer.set_idle(key, seconds);
     }

@@ -191,8 +191,10 @@ fn elements(value: ValueRef<'_>, ranks: Range<usize>, is_reversed: bool) -> Resu
     Ok(match value {
         ValueRef::List(list) => {
             let left = list.len().saturating_sub(skipped);
-            let elements = if is_reversed { list.iter_back(left) } else { list.iter(skipped) };
-            elements.take(most.min(left)).map(Member::Text).collect()
+            match is_reversed {
+                true => list.iter_back(left).take(most.min(left)).collect(),
+                false => list.iter(skipped).take(most.min(left)).collect(),
+            }
         }
         ValueRef::SortedSet(scored) => {
             let left = scored.len().saturating_sub(skipped);

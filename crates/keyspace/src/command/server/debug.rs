@@ -63,7 +63,7 @@ fn object(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
         reader.hash_of(args[2]) >> 16 | 1,
         record.refcount(),
         record.encoding(),
-        rdb::dumped_len(record.value, record.form),
+        rdb::dumped_len(record.value, record.form, &reader.keyspace().rules.limits),
         record.access_clock(),
         record.idle_seconds(reader.now_ms()),
     ));
@@ -182,7 +182,7 @@ impl Signature {
             }
             ValueRef::List(elements) => {
                 self.mix(&LIST.to_be_bytes());
-                elements.iter(0).for_each(|element| self.mix(element));
+                elements.iter(0).for_each(|element| self.mix(&element));
             }
             ValueRef::Set(members) => {
                 self.mix(&SET.to_be_bytes());

@@ -434,7 +434,7 @@ mod tests {
             prop_assert_eq!(&content(stream.entries.range_back(from, to)), &part);
             // Built again, the stream also goes on in the same way.
             let again = rebuilt(&texts(&stream)).unwrap();
-            let dump = rdb::dump(ValueRef::Stream(&stream), Form::Stream);
+            let dump = rdb::dump(ValueRef::Stream(&stream), Form::Stream, &crate::Limits::default());
             for mut copy in [again, restored(&dump)] {
                 prop_assert_eq!(texts(&copy), texts(&stream));
                 prop_assert_eq!((copy.size(), copy.entries.first()), (stream.size(), stream.entries.first()));
@@ -474,7 +474,7 @@ mod tests {
                     prop_assert_eq!(group.len_of(number), group.owned(number, Id::MIN).count());
                 }
             }
-            let dump = rdb::dump(ValueRef::Stream(&stream), Form::Stream);
+            let dump = rdb::dump(ValueRef::Stream(&stream), Form::Stream, &crate::Limits::default());
             for copy in [rebuilt(&texts(&stream)).unwrap(), restored(&dump)] {
                 prop_assert_eq!(texts(&copy), texts(&stream));
                 prop_assert_eq!(copy.size(), stream.size());

@@ -12,6 +12,7 @@ mod pack;
 mod prefetch;
 
 pub(crate) use bulk::Loader;
+pub(crate) use pack::CACHE_LINE;
 use pack::{Pack, SPARE, seek};
 pub(crate) use prefetch::Prefetch;
 use triomphe::Arc;

@@ -22,7 +22,7 @@ pub(super) const SPARE: usize = 8;
 const START: usize = 2;
 
 /// Bytes that the processor reads from memory at a time.
-const CACHE_LINE: usize = 64;
+pub(crate) const CACHE_LINE: usize = 64;
 
 /// How keys are stored. Scores that are neighbours in the order have most of their eight bytes in common: those bytes are stored once for the
 /// pack, and for each element only the `width` bytes above the lowest `shift` bits. Shorter keys are hashes, which are stored as they are.

@@ -3,7 +3,10 @@
 //! The hash is SipHash-1-3 under the cluster's secret seed, cut to 32 bits. So the order is the same on every replica, and a scan can go on
 //! on another one. An element is `[length of the name: 1, or 255 and 4][name][value]`.
 
-use super::tree::{At, Edit, Loader, Prefetch, Tree};
+mod bulk;
+
+use super::tree::{At, Edit, Prefetch, Tree};
+pub(super) use bulk::{Builder, in_order};
 use siphasher::sip::SipHasher13;
 
 #[derive(Clone, Debug)]
@@ -25,12 +28,17 @@ pub(super) type Element = Vec<u8>;
 fn head(name: &[u8]) -> Element {
     // With room for a short value. The allocator is faster here than a buffer on the stack that may overflow.
     let mut head = Element::with_capacity(name.len() + 64);
-    match u8::try_from(name.len()) {
-        Ok(len) if len != LONG => head.push(len),
-        _ => head.extend([LONG].into_iter().chain((name.len() as u32).to_le_bytes())),
-    }
-    head.extend_from_slice(name);
+    put_head(name, &mut head);
     head
+}
+
+#[inline(always)]
+fn put_head(name: &[u8], to: &mut Element) {
+    match u8::try_from(name.len()) {
+        Ok(len) if len != LONG => to.push(len),
+        _ => to.extend([LONG].into_iter().chain((name.len() as u32).to_le_bytes())),
+    }
+    to.extend_from_slice(name);
 }
 
 /// The name and the value in an element.
@@ -52,46 +60,16 @@ pub(super) fn hash(seed: &[u8; 16], name: &[u8]) -> u32 {
     (SipHasher13::new_with_key(seed).hash(name) >> 32) as u32
 }
 
-/// The hashes and the indexes of these items, in the order that a map has for their names. Of equal names only the first one is left.
-pub(super) fn in_order<T>(seed: &[u8; 16], items: &[T], name: impl Fn(&T) -> &[u8]) -> Vec<(u32, u32)> {
-    let mut order: Vec<(u32, u32)> = items.iter().map(|item| hash(seed, name(item))).zip(0..).collect();
-    // A stable sort only merges names that come from maps, because they are in order already.
-    order.sort_by_key(|(hash, _)| *hash);
-    let name = |index: u32| name(&items[index as usize]);
-    order.dedup_by(|a, b| a.0 == b.0 && name(a.1) == name(b.1));
-    for collision in order.chunk_by_mut(|a, b| a.0 == b.0) {
-        collision.sort_by_key(|(_, index)| head(name(*index)));
-    }
-    order.dedup_by(|a, b| a.0 == b.0 && name(a.1) == name(b.1));
-    order
-}
-
 impl Map {
     pub(crate) fn new(seed: [u8; 16]) -> Map {
         Map { tree: Tree::default(), seed, bytes: 0 }
     }
 
-    /// A map of these items; of those with equal names, the first one. `value` appends the value of an item.
-    pub(super) fn of<T>(
-        seed: [u8; 16],
-        items: &[T],
-        name: impl Fn(&T) -> &[u8],
-        value: impl Fn(&T, &mut Element),
-    ) -> Map {
-        let (mut loader, mut bytes) = (Loader::default(), 0);
-        for group in in_order(&seed, items, &name).chunks(32) {
-            // The waits for memory overlap when a group is read together first.
-            let first_bytes = group.iter().filter_map(|(_, index)| name(&items[*index as usize]).first());
-            std::hint::black_box(first_bytes.fold(0, |all, byte| all ^ byte));
-            for (hash, index) in group {
-                let item = &items[*index as usize];
-                let mut element = head(name(item));
-                value(item, &mut element);
-                bytes += content_bytes(&element);
-                loader.push((*hash).into(), &element);
-            }
-        }
-        Map { tree: loader.finish(), seed, bytes }
+    /// A map of about `len` names without values.
+    pub(super) fn of(seed: [u8; 16], len: usize, names: impl Iterator<Item = impl AsRef<[u8]>>) -> Map {
+        let mut builder = Builder::new(seed, len);
+        names.for_each(|name| builder.push(name.as_ref(), |_| ()));
+        builder.finish()
     }
 
     fn hash(&self, name: &[u8]) -> u64 {
@@ -167,8 +145,8 @@ impl Map {
 
     /// Removes these names in the order of the map, so that each leaf is read from memory once.
     pub(super) fn remove_all(&mut self, names: &[&[u8]]) {
-        for (_, index) in in_order(&self.seed, names, |name| name) {
-            self.remove(names[index as usize]);
+        for index in in_order(&self.seed, names, |name| name) {
+            self.remove(names[index]);
         }
     }
 
@@ -262,7 +240,11 @@ mod tests {
     #[test]
     fn a_map_that_is_built_at_once_equals_one_that_has_grown() {
         let names: Vec<String> = (0..400_000).map(|n| (n % 200_000).to_string()).collect();
-        let built = Map::of([7; 16], &names, |name| name.as_bytes(), |_, value| value.push(1));
+        let mut builder = Builder::new([7; 16], names.len());
+        for (n, name) in names.iter().enumerate() {
+            builder.push(name.as_bytes(), |value| value.push(if n < 200_000 { 1 } else { 9 }));
+        }
+        let built = builder.finish();
         let mut grown = Map::new([7; 16]);
         names[..200_000].iter().for_each(|name| _ = grown.put(name.as_bytes(), &[1]));
         assert!(built.tree.iter(0).zip(built.tree.iter(1)).any(|(a, b)| a.0 == b.0));

@@ -1,0 +1,74 @@
+//! Payloads of RESTORE, and what must hold for any of them. The target `restore` of `fuzz/` uses this, too.
+
+use kvorum_keyspace::{Keyspace, NullSink, Run, Settings, lookup};
+
+/// A payload of these bytes, with an RDB version and a right CRC.
+pub fn signed(body: &[u8], version: u16) -> Vec<u8> {
+    let payload = [body, &version.to_le_bytes()].concat();
+    [&payload[..], &crc64(&payload).to_le_bytes()].concat()
+}
+
+/// Computes the CRC bit by bit, unlike the crate.
+fn crc64(bytes: &[u8]) -> u64 {
+    const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
+    bytes.iter().fold(0, |crc, byte| {
+        (0..8).fold(
+            crc ^ u64::from(*byte),
+            |crc, _| if crc & 1 == 1 { (crc >> 1) ^ POLYNOMIAL } else { crc >> 1 },
+        )
+    })
+}
+
+/// Commands that read and change a value of each type.
+const USES: [&str; 20] = [
+    "DUMP k",
+    "SORT k ALPHA",
+    "HGETALL k",
+    "HRANDFIELD k -3",
+    "HSET k a b",
+    "HPERSIST k FIELDS 1 c",
+    "LINSERT k BEFORE a 1000",
+    "RPOP k 2",
+    "SADD k 5",
+    "SPOP k 2",
+    "ZINCRBY k 1 a",
+    "ZPOPMAX k 2",
+    "XINFO STREAM k FULL",
+    "XREVRANGE k + -",
+    "XADD k * a b",
+    "XREADGROUP GROUP g d STREAMS k >",
+    "XAUTOCLAIM k g d 0 0",
+    "XDEL k 1-1",
+    "XTRIM k MAXLEN 1",
+    "DUMP k",
+];
+
+/// Restores these bytes, and uses the value if they are one.
+///
+/// # Panics
+/// When a command does, or when a replica could not load the value from a snapshot.
+pub fn check(body: &[u8]) {
+    const NOW_MS: u64 = 1_700_000_000_000;
+    let settings = || Settings { databases: 1, hash_seed: [7; 16] };
+    let mut keyspace = Keyspace::new(settings());
+    let mut run = |args: &[&[u8]]| {
+        let command = lookup(args[0]).and_then(|command| command.resolve(args).ok()).expect("a command");
+        let outcome = match command.run {
+            Run::Read(read) => read(&keyspace.reader(0, NOW_MS, NOW_MS), args, &mut NullSink),
+            Run::Write(write) => write(&mut keyspace.writer(0, NOW_MS, 0), args, &mut NullSink),
+            _ => unreachable!("only commands on data"),
+        };
+        if outcome.is_ok() {
+            let snapshot = keyspace.dump();
+            let loaded = Keyspace::restore(settings(), NOW_MS, &mut snapshot.as_slice());
+            let loaded = loaded.unwrap_or_else(|error| panic!("after {}: {error}", command.name));
+            assert!(loaded.dump() == snapshot && loaded.used_memory() == keyspace.used_memory());
+        }
+        outcome.is_ok()
+    };
+    if run(&[b"RESTORE", b"k", b"0", &signed(body, 10)]) {
+        for line in USES {
+            run(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        }
+    }
+}
