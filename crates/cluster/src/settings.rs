@@ -41,12 +41,10 @@ const HASH_VALUE: &str = "hash-max-listpack-value";
 const SET_ENTRIES: &str = "set-max-intset-entries";
 const SORTED_SET_ENTRIES: &str = "zset-max-listpack-entries";
 const SORTED_SET_VALUE: &str = "zset-max-listpack-value";
+const LIST_NODE: &str = "list-max-listpack-size";
 
 const SCRIPT_WORK: &str = "script-work-limit";
 const SCRIPT_MEMORY: &str = "script-memory-limit";
-
-/// The largest limit of small collections. They are searched from the beginning, so more would be slow.
-const MOST: i64 = 1 << 20;
 
 const fn of_data(
     name: &'static str,
@@ -55,7 +53,7 @@ const fn of_data(
     default: i64,
     about: &'static str,
 ) -> ClusterSetting {
-    ClusterSetting { name, old_name, about, unit, default, range: 0..=MOST, in_shards: true }
+    ClusterSetting { name, old_name, about, unit, default, range: 0..=i64::MAX, in_shards: true }
 }
 
 /// All settings of the whole cluster.
@@ -105,6 +103,24 @@ pub const SETTINGS: &[ClusterSetting] = &[
         "The longest member of such a sorted set",
     ),
     ClusterSetting {
+        name: LIST_NODE,
+        old_name: Some("list-max-ziplist-size"),
+        about: "The size of the nodes into which DUMP cuts a list: a number of elements, or -1 to -5 for 4 to 64 KiB. It does not change how lists are stored here",
+        unit: Unit::Count,
+        default: -2,
+        range: i32::MIN as i64..=i32::MAX as i64,
+        in_shards: true,
+    },
+    ClusterSetting {
+        name: "list-compress-depth",
+        old_name: None,
+        about: "Has no effect, because lists are never compressed. Scripts that configure a Redis can set it",
+        unit: Unit::Count,
+        default: 0,
+        range: 0..=i32::MAX as i64,
+        in_shards: false,
+    },
+    ClusterSetting {
         name: SCRIPT_WORK,
         old_name: None,
         about: "How much a Lua script may do, in simple instructions. The default is one to three seconds of work. A script that reaches a limit ends with an error and has changed nothing. Other commands of the same shard wait for a script, unless it only reads",
@@ -153,6 +169,7 @@ pub(crate) fn limits(changed: &BTreeMap<String, i64>) -> Limits {
         set_entries: value(SET_ENTRIES),
         sorted_set_entries: value(SORTED_SET_ENTRIES),
         sorted_set_value: value(SORTED_SET_VALUE),
+        list_node: value_of(changed, LIST_NODE),
         script_work: value(SCRIPT_WORK) as u64,
         script_memory: value(SCRIPT_MEMORY) as u64,
         ..Limits::default()

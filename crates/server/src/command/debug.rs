@@ -4,6 +4,7 @@ use super::{Answer, Call, DONE, Later, Service, help, in_order, integer, persist
 use crate::gate::{Held, Holder};
 use crate::resp::Protocol;
 use crate::settings::{self, Extent};
+use crate::word::parse_bytes;
 use kvorum_keyspace::command::debug;
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use std::time::Duration;
@@ -27,6 +28,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("debug", -2, Run::Contai
         subcommand("debug|error", 3, &in_order(error)),
         subcommand("debug|log", 3, &in_order(log)),
         subcommand("debug|protocol", 3, &in_order(protocol)),
+        subcommand("debug|quicklist-packed-threshold", 3, &in_order(packed_threshold)),
         subcommand("debug|help", 2, &in_order(|call| help(call, HELP))),
     ])];
 
@@ -65,6 +67,8 @@ const HELP: &[&str] = &[
     "    Reply with a test value of the specified type. <type> can be: string,",
     "    integer, double, bignum, null, array, set, map, attrib, push, verbatim,",
     "    true, false.",
+    "QUICKLIST-PACKED-THRESHOLD <size>",
+    "    Check the size and do nothing; elements of any size are stored alike.",
     "RELOAD [option ...]",
     "    Write a snapshot; the data in memory stay. Valid <option> values:",
     "    * MERGE, NOFLUSH: the same.",
@@ -95,6 +99,16 @@ fn set_active_expire(Call { args, place, out, .. }: Call<'_>) -> Answer {
     let replica = place.replica.ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
     // Like C's atoi, which reads text that is not a number as 0.
     replica.set_active_expire(integer(args[2]).is_ok_and(|number| number != 0));
+    out.ok();
+    DONE
+}
+
+/// Redis's tests of lists send this before they begin.
+fn packed_threshold(Call { args, out, .. }: Call<'_>) -> Answer {
+    const MOST_BYTES: u64 = (1 << 32) - (1 << 20);
+    if !parse_bytes(&String::from_utf8_lossy(args[2])).is_ok_and(|bytes| bytes <= MOST_BYTES) {
+        return Err(Error::new("ERR argument must be a memory value bigger than 1 and smaller than 4gb"));
+    }
     out.ok();
     DONE
 }

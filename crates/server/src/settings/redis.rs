@@ -56,6 +56,7 @@ pub(super) static ROWS: &[Row] = &[
     only("lazyfree-lazy-user-flush", Form::Flag, |_| yes()),
     only("lazyfree-lazy-expire", Form::Flag, |_| yes()),
     only("lazyfree-lazy-server-del", Form::Flag, |_| yes()),
+    only("sanitize-dump-payload", Form::OneOf(&["no", "yes", "clients"]), |_| yes()),
     only("save", Form::Text, |_| String::new()),
     only("appendonly", Form::Flag, |_| yes()),
     only("appendfsync", Form::OneOf(&["everysec", "always", "no"]), |place| {
