@@ -67,22 +67,16 @@ fn comparable(words: &Words, ours: Reply, theirs: Reply) -> (Reply, Reply) {
     }
 }
 
-/// Compares all keys of a database and their values; without a database, those of a Valkey, whose strings have other encodings.
-fn compare_keys(bare: &mut Bare, redis: &mut Redis, db: Option<&str>, context: &str) {
+/// Compares all keys of a database and their values.
+fn compare_keys(bare: &mut Bare, redis: &mut Redis, db: &str, context: &str) {
     let mut both = |args: &[&[u8]]| (bare.run(args).sorted(), redis.run(args).sorted());
-    if let Some(db) = db {
-        both(&[b"SELECT", db.as_bytes()]);
-    }
+    both(&[b"SELECT", db.as_bytes()]);
     let (ours, theirs) = both(&[b"KEYS", b"*"]);
     assert!(ours == theirs, "{context}\nours: {}\nRedis: {}", ours.render(), theirs.render());
     let Reply::Array(keys) = ours else { panic!("{ours:?}") };
     for key in keys.iter().filter_map(Reply::bytes) {
         let (ours, theirs) = both(&[b"OBJECT", b"ENCODING", key]);
-        assert!(
-            db.is_none() || ours == theirs,
-            "{context}\nkey {}, ours: {ours:?}, Redis: {theirs:?}",
-            key.escape_ascii()
-        );
+        assert!(ours == theirs, "{context}\nkey {}, ours: {ours:?}, Redis: {theirs:?}", key.escape_ascii());
         for kind in [&b"STREAM"[..], b"GROUPS"] {
             let (ours, theirs) = both(&[b"XINFO", kind, key]);
             if kind == b"STREAM" && both(&[b"XLEN", key]).0 == Reply::Int(0) {
@@ -100,18 +94,36 @@ fn compare_keys(bare: &mut Bare, redis: &mut Redis, db: Option<&str>, context: &
     }
 }
 
-/// Like the test below, for the commands that only Valkey has.
 #[test]
-#[cfg(feature = "valkey")]
-fn random_deadlines_of_fields_work_as_in_valkey() {
+#[cfg(feature = "newer")]
+fn newer_random_commands_answer_as_valkey_does() {
+    compare_deadlines(Redis::valkey(), true);
+}
+
+#[test]
+#[cfg(feature = "newer")]
+fn newer_random_commands_answer_as_redis_8_does() {
+    compare_deadlines(Redis::redis_8(), false);
+}
+
+/// Like the test below, for the deadlines of fields.
+#[cfg(feature = "newer")]
+fn compare_deadlines(mut server: Redis, is_valkey: bool) {
     let (commands, seed) = (number("KVORUM_COMMANDS", 40_000), number("KVORUM_SEED", 1));
-    let (mut valkey, mut bare) = (Redis::valkey(), Bare::new());
+    let mut bare = Bare::new();
     let mut random = Commands::on_deadlines(random::Random::new(seed), KEYS);
     let mut history: Vec<String> = Vec::new();
     for n in 0..commands {
         let words = random.command();
         let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        let (ours, theirs) = (bare.run(&args), valkey.run(&args));
+        let theirs = server.run(&args);
+        // Redis 8 refuses deadlines after the year 4199. Valkey and Kvorum accept them.
+        if !is_valkey
+            && matches!(&theirs, Reply::Error(text) if text.starts_with(b"ERR invalid expire time in"))
+        {
+            continue;
+        }
+        let ours = bare.run(&args);
         history.push(
             words.iter().map(|word| format!("\"{}\"", word.escape_ascii())).collect::<Vec<_>>().join(" "),
         );
@@ -119,8 +131,11 @@ fn random_deadlines_of_fields_work_as_in_valkey() {
         if let (b"DUMP", Reply::Bulk(payload), Reply::Bulk(other)) =
             (args[0].to_ascii_uppercase().as_slice(), &ours, &theirs)
         {
-            // Both must restore both. They have other versions in them.
-            [payload, other].into_iter().for_each(|payload| random.remember(payload));
+            // Both must restore both, but Redis 8 does not know Valkey's form of deadlines.
+            random.remember(other);
+            if is_valkey {
+                random.remember(payload);
+            }
             continue;
         }
         let (ours, theirs) = comparable(&words, ours, theirs);
@@ -128,13 +143,27 @@ fn random_deadlines_of_fields_work_as_in_valkey() {
         let both_fail = matches!((&ours, &theirs), (Reply::Error(_), Reply::Error(_)));
         assert!(
             both_fail || ours == theirs,
-            "seed {seed}, after\n{}\nours: {}\nValkey: {}",
+            "seed {seed}, after\n{}\nours: {}\ntheirs: {}",
             context(),
             ours.render(),
             theirs.render()
         );
         if n % 500 == 0 {
-            compare_keys(&mut bare, &mut valkey, None, &context());
+            for key in KEYS {
+                let names = bare.run(&[b"HKEYS", key]);
+                let names = if let Reply::Array(names) = &names { &names[..] } else { &[] };
+                let count = names.len().to_string();
+                let fields = names.iter().filter_map(Reply::bytes);
+                let deadlines =
+                    [b"HPEXPIRETIME", *key, b"FIELDS", count.as_bytes()].into_iter().chain(fields);
+                let mut questions = vec![vec![&b"GET"[..], key], vec![b"HGETALL", key]];
+                questions.extend((!names.is_empty()).then(|| deadlines.collect()));
+                // The digest of Redis 8 has the deadlines in it.
+                questions.extend(is_valkey.then(|| vec![&b"DEBUG"[..], b"DIGEST-VALUE", key]));
+                for args in questions {
+                    assert_eq!(bare.run(&args).sorted(), server.run(&args).sorted(), "{}", context());
+                }
+            }
         }
     }
 }
@@ -201,7 +230,7 @@ fn random_commands_answer_as_redis_does() {
                 }
             }
             for db in ["0", "1", "2", "15"] {
-                compare_keys(&mut bare, &mut redis, Some(db), &context());
+                compare_keys(&mut bare, &mut redis, db, &context());
             }
             let digest: &[&[u8]] = &[b"DEBUG", b"DIGEST"];
             assert_eq!(bare.run(digest), redis.run(digest), "seed {seed}, after\n{}", context());

@@ -47,6 +47,16 @@ impl Redis {
         Redis::start_program(Path::new(&program), "valkey_version:9.1.", &[])
     }
 
+    /// Redis 8, for the same commands. `KVORUM_REDIS_8` is the path of its server.
+    ///
+    /// # Errors
+    /// Like [`Redis::valkey`].
+    pub fn redis_8() -> Result<Redis> {
+        let program =
+            std::env::var_os("KVORUM_REDIS_8").context("KVORUM_REDIS_8 is the path of redis-server 8")?;
+        Redis::start_program(Path::new(&program), "redis_version:8.", &[])
+    }
+
     fn start_program(program: &Path, version: &str, arguments: &[&str]) -> Result<Redis> {
         // Below `target`, because /tmp is often in memory, where syncs are free.
         let place = target_dir().join("redis");

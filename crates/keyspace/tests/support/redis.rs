@@ -21,6 +21,11 @@ impl Redis {
         Redis::of(oracle::Redis::valkey().unwrap())
     }
 
+    /// The same for Redis 8.
+    pub fn redis_8() -> Redis {
+        Redis::of(oracle::Redis::redis_8().unwrap())
+    }
+
     fn of(server: oracle::Redis) -> Redis {
         Redis { connection: server.connect().unwrap(), _server: server }
     }
