@@ -31,7 +31,6 @@ mod chaos;
 mod failover;
 mod fuzz;
 mod lanes;
-mod snapshot;
 mod soak;
 mod storm;
 mod tools;
@@ -117,8 +116,8 @@ enum Bench {
     Idle(bench::idle::Args),
     /// Ten open pages of the web console; fails when they take 1 % of a core on a server, or the p99 of other clients grows by more than 5 %
     Console(bench::console::Args),
-    /// GET and SET while a shard of a million keys writes a snapshot; fails when the 99th percentile doubles
-    Snapshot(snapshot::Args),
+    /// GET and SET at a fixed rate while a shard writes a snapshot; fails when the 99th percentile grows too much
+    Snapshot(bench::snapshot::Args),
     /// A thousand connections at once, and ten thousand a second; fails when an established client's p99 is more than three times its quiet value
     Burst(storm::Args),
     /// A client that opens connections until it is refused; fails when another client's p99 doubles, or no other client can connect
@@ -184,7 +183,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Restart(args)) => block_on(bench::restart::run(&args)),
         Task::Bench(Bench::Idle(args)) => block_on(bench::idle::run(&args)),
         Task::Bench(Bench::Console(args)) => block_on(bench::console::run(&args)),
-        Task::Bench(Bench::Snapshot(args)) => block_on(snapshot::run(&args)),
+        Task::Bench(Bench::Snapshot(args)) => block_on(bench::snapshot::run(&args)),
         Task::Bench(Bench::Burst(args)) => block_on(storm::burst_bar(&args)),
         Task::Bench(Bench::Leak(args)) => block_on(storm::leak_bar(&args)),
         Task::Chaos(args) => chaos::run(&args),

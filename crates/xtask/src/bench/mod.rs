@@ -9,6 +9,7 @@
 //! | [`commands`] | the processor time of commands, and the delays that long ones cause |
 //! | [`sessions`] | the processor time of a page view with a session of ASP.NET |
 //! | [`memory`], [`elements`] | bytes per key, and per element of a collection |
+//! | [`snapshot`] | the latency of GET and SET while a snapshot is written |
 //! | [`restart`] | the time of a start with a million keys |
 //! | [`idle`] | the processor time of an idle cluster |
 //! | [`waiting`] | clients that wait for a key or for a message |
@@ -36,6 +37,7 @@ pub(crate) mod restart;
 pub(crate) mod scaling;
 pub(crate) mod server;
 pub(crate) mod sessions;
+pub(crate) mod snapshot;
 pub(crate) mod soak;
 pub(crate) mod waiting;
 mod workload;

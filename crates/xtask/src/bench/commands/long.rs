@@ -40,8 +40,11 @@ const COLLECTIONS: [(&str, u32); 7] = [
     ("ZADD {b}zset2 % @f: % =g:", MOST_KEYS / 2),
 ];
 
+/// Redis links the nodes of a restored list without looking at its elements. For this command it checks them, as Kvorum always does.
+const CHECKED: &str = "RESTORE {b}new 0 {b}list, checked by Redis too";
+
 /// Commands that leave the collections as they are. The last word of a RESTORE stands for Redis's dump of that key.
-const KEEPING: [&str; 32] = [
+const KEEPING: [&str; 33] = [
     "HGETALL {b}hash",
     "HRANDFIELD {b}hash 500000",
     "LRANGE {b}list 0 -1",
@@ -74,6 +77,7 @@ const KEEPING: [&str; 32] = [
     "RESTORE {b}new 0 {b}list",
     "RESTORE {b}new 0 {b}set",
     "RESTORE {b}new 0 {b}zset",
+    CHECKED,
 ];
 
 /// Commands that remove elements. Their collections are loaded again afterwards.
@@ -103,6 +107,11 @@ pub(super) async fn measure(args: &Args, program: &Path) -> Result<Findings> {
         }
         for (row, line) in commands.iter().enumerate() {
             let request = request(line, redis).await?;
+            let checks = if *line == CHECKED { "yes" } else { "no" };
+            Connection::open(&redis.to_string())
+                .await?
+                .call(&["CONFIG", "SET", "sanitize-dump-payload", checks])
+                .await?;
             let [redis, ..] = beside_others(&request, [redis; 2]).context(*line)?;
             let [ours, same, other] = beside_others(&request, shards).context(*line)?;
             times.push_row(row, [redis, ours, same, other].map(|time| time.as_secs_f64() * 1e3));
@@ -134,7 +143,7 @@ pub(super) async fn measure(args: &Args, program: &Path) -> Result<Findings> {
 }
 
 async fn request(line: &str, redis: SocketAddr) -> Result<Vec<u8>> {
-    let mut argv = words(line);
+    let mut argv = words(line.split_once(',').map_or(line, |(command, _remark)| command));
     if let [name, .., last] = &mut argv[..]
         && *name == "RESTORE"
     {

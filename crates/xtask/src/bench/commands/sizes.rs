@@ -14,7 +14,7 @@ use crate::bench::report::Table;
 use crate::bench::workload::{Pair, without_snapshots};
 
 /// Numbers of elements, and of turns in a round. The largest collection has the target, so it gets most of the time.
-const SIZES: [(u32, usize); 3] = [(100, 1), (10_000, 1), (MOST_KEYS, 9)];
+const SIZES: [(u32, usize); 3] = [(100, 4), (10_000, 4), (MOST_KEYS, 9)];
 
 /// Adding an element and removing it at once may take this many times as long as in Redis, because it moves a part of a leaf twice.
 const ADD_AND_REMOVE: f64 = 1.6;
