@@ -304,7 +304,7 @@ impl Host {
             reports: Reports::new(environment.clone()),
         };
         let replica = Replica::new(parts, begin, applier, receiver);
-        let managed = Arc::new(Managed { replica: replica.clone(), config: snapshot_config.clone() });
+        let managed = Arc::new(Managed::new(replica.clone(), snapshot_config.clone()));
         self.shared.snapshots.insert(&managed);
         let tasks = [
             environment.spawn(replica.clone().drive()),

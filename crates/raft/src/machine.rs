@@ -14,7 +14,8 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    snapshot::{Header, SnapshotFile, SnapshotStore, blocking},
+    runtime::blocking,
+    snapshot::{Header, SnapshotFile, SnapshotStore},
     types::{Payload, StoredMembership, is_membership},
     wal::{GroupLog, Local, Position, Record},
 };

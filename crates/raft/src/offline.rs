@@ -19,7 +19,7 @@ use crate::{
     clock::Environment,
     disk::Disk,
     machine::{Image, Machine, restore, run},
-    snapshot::{Header, SnapshotConfig, SnapshotFile, SnapshotStore, Urgency},
+    snapshot::{Header, SnapshotConfig, SnapshotFile, SnapshotStore},
     types::{Member, Membership, Payload, StoredMembership, is_membership},
     wal::{GroupId, GroupLog, OfflineLog, Position, Record, Wal, WalError, finish},
 };
@@ -207,7 +207,7 @@ pub fn begin_with<'a>(
         let store = SnapshotStore::open(wal.disk(), snapshots, group.0, environment.clone(), wal.space())?;
         let store = Arc::new(store);
         let header = Header { group: group.0, id: store.draw_id(), last, membership };
-        store.build(store.begin_build(), Urgency::High, (header, image)).await?;
+        store.build(store.begin_build(), (header, image)).await?;
         let log = wal.group(group);
         finish(|done| log.purge_to(last, done)).await?;
         // The terms continue, too: the first leader gets the next one.

@@ -59,6 +59,20 @@ pub fn give_way<R>(work: impl FnOnce() -> R) -> R {
     }
 }
 
+/// Runs work that blocks on the disk or takes long: on a thread of its own, or in a simulation on this thread.
+pub async fn blocking<T: Send + 'static>(
+    environment: &Environment,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if environment.is_simulated() {
+        return work();
+    }
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    }
+}
+
 /// Runs work that copies this many bytes, and [gives way](give_way) if they are megabytes. New memory is slow, because the kernel clears it
 /// first.
 #[inline]

@@ -3,10 +3,11 @@
 //!
 //! A server builds one snapshot at a time. Each decision is a function of a group's figures ([`Figures`]); the task collects
 //! them, then acts. While the disk is nearly full, a snapshot that frees space comes first. While it is full, only such snapshots
-//! are taken.
+//! are taken. The checks go on during a snapshot, and decide how fast it is written.
 
 use std::{
     collections::BTreeMap,
+    pin::pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
@@ -17,7 +18,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::{SnapshotConfig, Urgency};
+use super::{SnapshotConfig, pace::Urgency};
 use crate::{
     replica::{Parts, Replica},
     wal::{GroupId, SpaceHandle},
@@ -62,6 +63,8 @@ pub struct SnapshotStats {
 pub(crate) struct Managed {
     pub(crate) replica: Arc<Replica>,
     pub(crate) config: SnapshotConfig,
+    /// The size of the last snapshot that was built here, over the size that the machine had expected. 1 before the first one.
+    correction: Mutex<f64>,
 }
 
 /// Snapshots of all groups of a server.
@@ -71,6 +74,8 @@ pub(crate) struct Snapshots {
     groups: Mutex<BTreeMap<GroupId, Weak<Managed>>>,
     /// Held while a snapshot is built.
     building: Semaphore,
+    /// Each caller that waits for a snapshot holds a clone.
+    callers: Arc<()>,
 }
 
 /// Shortest pause after an attempt that failed.
@@ -78,7 +83,13 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
 impl Snapshots {
     pub(crate) fn new(config: SnapshotConfig, space: SpaceHandle) -> Arc<Snapshots> {
-        Arc::new(Snapshots { config, space, groups: Mutex::default(), building: Semaphore::new(1) })
+        Arc::new(Snapshots {
+            config,
+            space,
+            groups: Mutex::default(),
+            building: Semaphore::new(1),
+            callers: Arc::default(),
+        })
     }
 
     pub(crate) fn insert(&self, managed: &Arc<Managed>) {
@@ -95,12 +106,41 @@ impl Snapshots {
 
     /// Builds a snapshot of everything applied, unless the newest one already contains it. Returns the index of its last entry.
     pub(crate) async fn take(&self, managed: &Managed) -> Result<u64, SnapshotError> {
-        self.take_with(managed, Urgency::High).await
+        let _waits = Arc::clone(&self.callers);
+        let _one_at_a_time = self.building.acquire().await.map_err(|_| SnapshotError::Failed)?;
+        managed.replica.shared.snapshots.set_urgency(Urgency::High);
+        managed.build().await
     }
 
-    async fn take_with(&self, managed: &Managed, urgency: Urgency) -> Result<u64, SnapshotError> {
+    /// Like [`take`](Self::take), but only as fast as it has to be.
+    async fn take_calmly(&self, managed: &Arc<Managed>) -> Result<u64, SnapshotError> {
         let _one_at_a_time = self.building.acquire().await.map_err(|_| SnapshotError::Failed)?;
-        managed.build(urgency).await
+        let (begin, mut build) = (managed.figures(), pin!(managed.build()));
+        loop {
+            managed.replica.shared.snapshots.set_urgency(self.urgency(managed, &begin));
+            if let Ok(built) = tokio::time::timeout(self.config.interval, &mut build).await {
+                return built;
+            }
+        }
+    }
+
+    /// How much time a snapshot has now, which began with these figures.
+    fn urgency(&self, managed: &Arc<Managed>, begin: &Figures) -> Urgency {
+        let groups = self.live();
+        let figures = self.survey(&groups);
+        if Arc::strong_count(&self.callers) > 1 || self.space.worthwhile_bytes().is_some() {
+            return Urgency::High;
+        }
+        let others = groups.iter().zip(figures).filter(|(other, _)| !Arc::ptr_eq(other, managed));
+        let others: Vec<Figures> = others.map(|(_, figures)| figures).collect();
+        Figures { damaged: managed.figures().damaged, ..*begin }.urgency(&self.config, &others)
+    }
+
+    /// Collects the figures of groups, and keeps room on the disk for the largest snapshot.
+    fn survey(&self, groups: &[Arc<Managed>]) -> Vec<Figures> {
+        let figures: Vec<Figures> = groups.iter().map(|managed| managed.figures()).collect();
+        self.space.set_snapshot_bytes(figures.iter().map(|figures| figures.next_bytes).max().unwrap_or(0));
+        figures
     }
 
     /// Allows no more snapshots, and waits until none is being built.
@@ -136,17 +176,18 @@ impl Snapshots {
         for managed in &groups {
             managed.replica.receiver.tidy().await;
         }
-        let figures: Vec<Figures> = groups.iter().map(|managed| managed.figures()).collect();
-        self.space.set_snapshot_bytes(figures.iter().map(|figures| figures.next_bytes).max().unwrap_or(0));
+        let figures = self.survey(&groups);
         let releasing = self.space.worthwhile_bytes().and_then(|worthwhile| {
             let room = self.space.snapshot_room().unwrap_or(0);
             most_freeing(&figures, room, worthwhile).map(|which| (which, Due::Release))
         });
         let urgent = || most_urgent(&self.config, &figures).filter(|_| !self.space.is_disk_full());
         let Some((which, due)) = releasing.or_else(urgent) else { return Ok(()) };
-        let managed = &groups[which];
+        // A snapshot may take minutes, and other groups may be removed meanwhile.
+        let managed = &Arc::clone(&groups[which]);
+        drop(groups);
         match due {
-            Due::Snapshot => match self.take_with(managed, figures[which].urgency(&self.config)).await {
+            Due::Snapshot => match self.take_calmly(managed).await {
                 // The status of a stopped replica already shows that it has stopped.
                 Err(SnapshotError::Failed | SnapshotError::Empty) => {}
                 result => {
@@ -179,6 +220,8 @@ struct Figures {
     snapshot_bytes: u64,
     /// Approximate size of the next snapshot.
     next_bytes: u64,
+    /// The same, corrected by how far the last estimate was off. It is closer, but more often too low.
+    expected_bytes: u64,
     /// Bytes of the shared log from the group's first entry on.
     pinned_bytes: u64,
     /// The same without the newest segment, which is never dropped.
@@ -199,14 +242,20 @@ impl Figures {
         config.log_bytes.max(self.snapshot_bytes / 2) + self.passing_bytes
     }
 
-    /// How soon a snapshot has to be complete that is due now.
-    fn urgency(&self, config: &SnapshotConfig) -> Urgency {
-        // The log may exceed its limit by a quarter before the snapshot begins, and by another one before it is complete.
-        let spare_bytes = self.log_max(config) / 4;
-        if self.damaged || self.log_bytes > self.log_max(config) + spare_bytes {
+    /// Whether the group's snapshot should have begun by now: its log may exceed the limit by a quarter until then.
+    fn is_overdue(&self, config: &SnapshotConfig) -> bool {
+        self.damaged || self.log_bytes > self.log_max(config) + self.log_max(config) / 4
+    }
+
+    /// How soon a snapshot has to be complete that begins with these figures, when the server's other groups have `others`.
+    fn urgency(&self, config: &SnapshotConfig, others: &[Figures]) -> Urgency {
+        let next = most_urgent(config, others).map(|(at, _)| &others[at]);
+        if self.is_overdue(config) || next.is_some_and(|next| next.is_overdue(config)) {
             return Urgency::High;
         }
-        Urgency::Low { expected_bytes: self.next_bytes.max(1), log_bytes: spare_bytes }
+        // The log may exceed its limit by a half until the snapshot is complete.
+        let log_bytes = self.log_max(config) + self.log_max(config) / 2 - self.log_bytes;
+        Urgency::Low { expected_bytes: self.expected_bytes.max(1), log_bytes, has_queue: next.is_some() }
     }
 }
 
@@ -259,6 +308,10 @@ fn most_freeing(groups: &[Figures], room: u64, worthwhile: u64) -> Option<usize>
 }
 
 impl Managed {
+    pub(crate) fn new(replica: Arc<Replica>, config: SnapshotConfig) -> Managed {
+        Managed { replica, config, correction: Mutex::new(1.0) }
+    }
+
     /// Allows no more snapshots, and waits until none is being built.
     pub(crate) async fn close(&self) {
         let store = &self.replica.shared.snapshots;
@@ -268,10 +321,12 @@ impl Managed {
 
     fn figures(&self) -> Figures {
         let Parts { log, machine, snapshots: store, .. } = &**self.replica.shared;
+        let next_bytes = machine.snapshot_bytes();
         Figures {
             log_bytes: store.uncovered_bytes(),
             snapshot_bytes: store.current().map_or(0, |file| file.bytes),
-            next_bytes: machine.snapshot_bytes(),
+            next_bytes,
+            expected_bytes: (next_bytes as f64 * *self.correction.lock()) as u64,
             pinned_bytes: log.pinned_bytes(),
             sealed_bytes: log.pinned_bytes().saturating_sub(log.segment_bytes()),
             passing_bytes: store.passing_bytes(),
@@ -306,7 +361,7 @@ impl Managed {
     }
 
     /// Builds a snapshot of everything applied. Returns the index of its last entry.
-    async fn build(&self, urgency: Urgency) -> Result<u64, SnapshotError> {
+    async fn build(&self) -> Result<u64, SnapshotError> {
         let store = &self.replica.shared.snapshots;
         let (attempt, index, frozen) = {
             // Nothing is applied meanwhile.
@@ -321,8 +376,12 @@ impl Managed {
             }
             (store.begin_build(), last.index, applier.freeze().ok_or(SnapshotError::Empty)?)
         };
-        let built = store.build(attempt, urgency, frozen).await;
-        built.map(|_| index).map_err(|error| SnapshotError::Write(error.to_string()))
+        let estimate = self.replica.shared.machine.snapshot_bytes();
+        let built =
+            store.build(attempt, frozen).await.map_err(|error| SnapshotError::Write(error.to_string()))?;
+        // In a small snapshot, the header would count for too much.
+        *self.correction.lock() = (built.bytes as f64 / estimate.max(1) as f64).min(1.0);
+        Ok(index)
     }
 
     /// Whether the log still has entries that are in the newest snapshot.
@@ -365,6 +424,19 @@ mod tests {
         assert_eq!(most_urgent(&CONFIG(), &[busy, quiet, busier]), Some((2, Due::Snapshot)));
         let failed = Figures { failed: true, ..busier };
         assert_eq!(most_urgent(&CONFIG(), &[busy, failed]), Some((0, Due::Snapshot)));
+    }
+
+    #[test]
+    fn a_snapshot_has_less_time_when_others_need_one() {
+        let due = Figures { log_bytes: 110, expected_bytes: 700, ..Figures::default() };
+        let (quiet, overdue) = (Figures { log_bytes: 99, ..due }, Figures { log_bytes: 126, ..due });
+        let low = |has_queue| Urgency::Low { expected_bytes: 700, log_bytes: 40, has_queue };
+        assert_eq!(due.urgency(&CONFIG(), &[quiet]), low(false));
+        assert_eq!(due.urgency(&CONFIG(), &[quiet, due]), low(true));
+        assert_eq!(due.urgency(&CONFIG(), &[due, overdue]), Urgency::High);
+        assert_eq!(due.urgency(&CONFIG(), &[Figures { failed: true, ..overdue }]), low(false));
+        assert_eq!(due.urgency(&CONFIG(), &[Figures { damaged: true, ..quiet }]), Urgency::High);
+        assert_eq!(overdue.urgency(&CONFIG(), &[]), Urgency::High);
     }
 
     #[test]

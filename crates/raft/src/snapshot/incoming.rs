@@ -15,14 +15,14 @@ use kvorum_proto::{
 use tokio::sync::{Mutex, watch};
 
 use super::{
-    CHUNK_BYTES_MAX, SnapshotFile, SnapshotStore, blocking,
+    CHUNK_BYTES_MAX, SnapshotFile, SnapshotStore,
     format::{is_wrong, salted_crc},
     store::Partial,
 };
 use crate::{
     disk::is_full,
     replica::{Judged, Replica},
-    runtime::give_way,
+    runtime::{blocking, give_way},
     types::{Vote, from_log_id},
     wal::{Position, finish},
 };

@@ -12,8 +12,8 @@
 //! - a snapshot is checked to its last byte before it replaces the machine's state. Damage is an error that names file and
 //!   offset; a snapshot that was damaged on its way between servers is sent again;
 //! - reading and writing hold one block in memory (in a simulation the whole content), and no lock that entries need;
-//! - the disk holds one finished snapshot, one that is being built or received, and a log of at most half of the snapshot or
-//!   [`SnapshotConfig::log_bytes`], whichever is more;
+//! - the disk holds one finished snapshot, one that is being built or received, and a log. The log's limit is half of the snapshot or
+//!   [`SnapshotConfig::log_bytes`], whichever is more. It may exceed that by a half while the next snapshot is written;
 //! - a failed build costs only the attempt. A replica whose snapshot cannot be installed, or is missing at the start, stops.
 //!
 //! The machine defines the content. Snapshots are not compressed, and followers do not send any.
@@ -30,14 +30,13 @@ use std::{io, path::PathBuf, thread, time::Duration};
 
 use tokio::sync::oneshot;
 
-use crate::{clock::Environment, disk::DiskFile};
+use crate::disk::DiskFile;
 
 pub(crate) use driver::{Managed, Snapshots};
 pub use driver::{SnapshotError, SnapshotStats};
 pub(crate) use format::Header;
 pub(crate) use incoming::Receiver;
 pub(crate) use outgoing::{SendError, send};
-pub(crate) use pace::Urgency;
 pub(crate) use start::start;
 pub(crate) use store::{SnapshotFile, SnapshotStore};
 
@@ -59,7 +58,7 @@ pub struct SnapshotConfig {
     /// Bytes of content in a block. Default 64 KiB.
     pub block_bytes: usize,
     /// Most bytes of a snapshot that are written in a second, so that other work can use the disk; 0 for no limit. Default 64
-    /// MiB. A snapshot that has time takes more of it.
+    /// MiB. A snapshot that nobody waits for is written more slowly.
     pub bytes_per_second: u64,
     /// Time between two checks of the groups. Default 500 ms.
     pub interval: Duration,
@@ -109,20 +108,6 @@ impl Flow {
             self.begun = end;
         }
         Ok(())
-    }
-}
-
-/// Runs work that blocks on the disk or takes long: on a thread of its own, or in a simulation on this thread.
-pub(crate) async fn blocking<T: Send + 'static>(
-    environment: &Environment,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> T {
-    if environment.is_simulated() {
-        return work();
-    }
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }
 

@@ -11,8 +11,9 @@ use std::{
 use bytes::Bytes;
 use kvorum_proto::peer::{self, snapshot_reply::Reply, snapshot_request::Request};
 
-use super::{CHUNK_BYTES, SnapshotFile, SnapshotStore, blocking, format::salted_crc};
+use super::{CHUNK_BYTES, SnapshotFile, SnapshotStore, format::salted_crc};
 use crate::{
+    runtime::blocking,
     transport::{Link, LinkError},
     types::{Vote, to_log_id},
 };

@@ -6,13 +6,14 @@
 use std::{io, path::PathBuf, sync::Arc};
 
 use super::{
-    Receiver, SnapshotFile, SnapshotStore, blocking,
+    Receiver, SnapshotFile, SnapshotStore,
     format::{Header, ReadError},
     store::Partial,
 };
 use crate::{
     machine::Machine,
     machine::restore,
+    runtime::blocking,
     wal::{GroupLog, GroupState, finish},
 };
 

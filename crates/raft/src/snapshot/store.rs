@@ -196,6 +196,8 @@ pub(crate) struct SnapshotStore {
     /// Provides blocks when the file system has none.
     space: SpaceHandle,
     closed: AtomicBool,
+    /// That of the snapshot that is being built.
+    urgency: Mutex<Urgency>,
     current: Mutex<Option<Arc<SnapshotFile>>>,
     /// The newest snapshot turned out to be damaged, so another one is needed soon.
     damaged: AtomicBool,
@@ -245,6 +247,7 @@ impl SnapshotStore {
             config: config.clone(),
             space,
             closed: AtomicBool::new(false),
+            urgency: Mutex::default(),
             current: Mutex::new(None),
             damaged: AtomicBool::new(false),
             applied_bytes: AtomicU64::new(0),
@@ -454,7 +457,6 @@ impl SnapshotStore {
     pub(crate) async fn build(
         self: &Arc<Self>,
         attempt: Attempt,
-        urgency: Urgency,
         (header, image): (Header, Box<dyn Image>),
     ) -> io::Result<Arc<SnapshotFile>> {
         let begun = self.environment.now();
@@ -465,7 +467,7 @@ impl SnapshotStore {
         } else {
             let store = self.clone();
             let build = move || {
-                let (file, bytes) = store.write(&header, image, urgency)?;
+                let (file, bytes) = store.write(&header, image)?;
                 store.publish(header, file, bytes)
             };
             let caught = move || {
@@ -499,22 +501,23 @@ impl SnapshotStore {
     }
 
     /// Writes the whole content, on a thread that may block, and slowly enough to leave other work its share of the disk.
-    fn write(
-        &self,
-        header: &Header,
-        image: Box<dyn Image>,
-        urgency: Urgency,
-    ) -> io::Result<(Arc<dyn DiskFile>, u64)> {
+    fn write(&self, header: &Header, image: Box<dyn Image>) -> io::Result<(Arc<dyn DiskFile>, u64)> {
         let mut building = self.create_build()?;
         let file = building.file.clone();
         let (begun, applied) = (self.environment.now(), self.applied_bytes.load(Ordering::Relaxed));
         let mut flow = Flow::default();
-        let mut pace = Pace::new(self.config.bytes_per_second, urgency);
+        let mut pace = Pace::new(self.config.bytes_per_second);
         let mut gate = |offset: u64| {
             building.make_room(offset)?;
             flow.reaches(&*file, offset)?;
             let log_bytes = self.applied_bytes.load(Ordering::Relaxed) - applied;
-            std::thread::sleep(pace.pause(offset, self.environment.now().saturating_sub(begun), log_bytes));
+            let urgency = *self.urgency.lock();
+            std::thread::sleep(pace.pause(
+                urgency,
+                offset,
+                self.environment.now().saturating_sub(begun),
+                log_bytes,
+            ));
             Ok(())
         };
         let mut writer = BlockWriter::begin(&*file, header, self.config.block_bytes, &mut gate)?;
@@ -585,6 +588,11 @@ impl SnapshotStore {
     /// The newest snapshot.
     pub(crate) fn current(&self) -> Option<Arc<SnapshotFile>> {
         self.current.lock().clone()
+    }
+
+    /// Sets how much time the snapshot has that is being built, or the next one.
+    pub(super) fn set_urgency(&self, urgency: Urgency) {
+        *self.urgency.lock() = urgency;
     }
 
     /// Begins an attempt to build a snapshot of everything applied.

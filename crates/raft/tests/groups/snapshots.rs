@@ -16,7 +16,7 @@ use kvorum_proto::{
 };
 use kvorum_raft::{GroupId, HostError, SnapshotConfig, SnapshotError, Transport, Weather, disk::Disk};
 
-use crate::cluster::{Cluster, GROUP, eventually, members, put, snapshot_config, text};
+use crate::cluster::{Cluster, GROUP, PATIENCE, eventually, members, put, snapshot_config, text};
 
 /// Files of the group's directory on a server's disk.
 fn files(cluster: &Cluster, server: u64) -> Vec<PathBuf> {
@@ -456,6 +456,19 @@ async fn the_log_stays_short_by_itself_and_keeps_a_tail() {
     // Without new entries there are no new snapshots.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(group.snapshot_stats(), stats);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_calm_snapshot_hurries_when_somebody_waits_for_another() {
+    // At its calm speed, this snapshot would take twice the patience.
+    let cluster = alone(SnapshotConfig { log_bytes: 160 << 20, ..snapshot_config() }, &[GROUP]).await;
+    fill(&cluster, 1, 0..160, 1 << 20).await;
+    let is_writing = || files(&cluster, 1).iter().any(|file| file.ends_with("build.tmp"));
+    eventually("a snapshot begins", || is_writing().then_some(())).await;
+    let group = cluster.server(1).group();
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(group.snapshot_stats().built, 0);
+    tokio::time::timeout(PATIENCE, group.snapshot()).await.expect("it has not hurried").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

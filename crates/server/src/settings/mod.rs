@@ -233,8 +233,8 @@ settings! {
         /// half the size of the last snapshot is larger, that counts instead. Smaller: faster restarts, less disk space, more writing [default:
         /// 67108864]
         snapshot_log_bytes: Bytes = Bytes(64 << 20), 1 << 20..=1 << 40;
-        /// How fast a snapshot is written at most, so that it does not slow down other writes; 0 for no limit. A quarter of the default is enough while
-        /// the log grows slowly [default: 67108864]
+        /// How fast a snapshot is written at most, so that it does not slow down other writes; 0 for no limit. A snapshot that nobody waits for is
+        /// written as slowly as the growth of the log allows, down to 4 MiB a second [default: 67108864]
         snapshot_bytes_per_second: Bytes = Bytes(64 << 20);
         /// How much disk space is allocated at the first start, for the operations that continue when the disk is full; at least 128 MiB [default:
         /// 268435456]
