@@ -103,6 +103,50 @@ async fn long_commands_hold_up_no_other_shard() -> Result<()> {
     Ok(())
 }
 
+/// Like the test above, this one compares with the time of the command itself.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_restore_is_decoded_beside_its_shard_and_equal_on_followers() -> Result<()> {
+    let mut cluster =
+        Cluster::start(Shape { shards: 1, durability: "quorum-memory", ..Shape::default() }).await?;
+    let leader = cluster.leader(0).await?;
+    let mut connection = Connection::open(&leader).await?;
+    fill(&mut connection, "key", 200_000).await?;
+    let Value::Bulk(dump) = call(&mut connection, "DUMP key").await? else { anyhow::bail!("no dump") };
+    ensure!(dump.len() > 2 << 20, "too small for chunks");
+
+    // The slow log has the time for which a write has held the shard. In a transaction, that includes the decoding.
+    call(&mut connection, "CONFIG SET slowlog-log-slower-than 0").await?;
+    let mut least_us = [i64::MAX; 2];
+    for (is_alone, least_us) in [true, false].into_iter().zip(&mut least_us) {
+        for _ in 0..3 {
+            call(&mut connection, "SLOWLOG RESET").await?;
+            let restore = [&b"RESTORE"[..], b"new", b"0", &dump, b"REPLACE"];
+            if is_alone {
+                ensure!(connection.call_within(PATIENCE, &restore).await? == Value::ok());
+            } else {
+                call(&mut connection, "MULTI").await?;
+                connection.call_within(PATIENCE, &restore).await?;
+                call(&mut connection, "EXEC").await?;
+            }
+            let log = call(&mut connection, "SLOWLOG GET").await?;
+            let times =
+                log.items().into_iter().flatten().filter_map(|entry| entry.items()?.get(2)?.integer());
+            *least_us = times.max().context("an empty slow log")?.min(*least_us);
+        }
+    }
+    eprintln!("RESTORE held the shard for {least_us:?} µs, alone and in a transaction");
+    ensure!(least_us[0] < least_us[1] / 2, "the payload was decoded in the shard");
+
+    let restore = [&b"RESTORE"[..], b"last", b"0", &dump];
+    ensure!(connection.call_within(PATIENCE, &restore).await? == Value::ok());
+    let scanned = call(&mut connection, "ZSCAN last 0 COUNT 100").await?;
+    cluster.kill(cluster.server_of(&leader))?;
+    let mut client = cluster.client();
+    assert_eq!(client.call(&["ZSCAN", "last", "0", "COUNT", "100"]).await.expect_ok(), scanned);
+    ensure!(client.call(&["DUMP", "last"]).await.expect_ok() == Value::Bulk(dump));
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scan_goes_on_under_another_leader() -> Result<()> {
     let mut cluster = Cluster::start(Shape { shards: 1, ..Shape::default() }).await?;

@@ -14,8 +14,8 @@ use crate::{Configure, Entry, EntryError, Header, Mode, Part, SplitMix64};
 use assembly::Assembly;
 use kvorum_keyspace::command::{transaction::refused, work};
 use kvorum_keyspace::{
-    ArgVec, Args, Clients, Command, Context, Demand, Effect, Error, Flags, Garbage, Key, Keys, Keyspace, Run,
-    Settings, Sink, Slot, argv, lookup, slot_of,
+    ArgVec, Args, Clients, Command, Context, Decoded, Demand, Effect, Error, Flags, Garbage, Key, Keys,
+    Keyspace, Run, Settings, Sink, Slot, argv, lookup, slot_of,
 };
 pub use snapshot::{RestoreError, ShardSnapshot};
 use std::cell::Cell;
@@ -67,6 +67,11 @@ pub trait Witness: Clients {
 
     /// The `n`-th command waits for a key. Its reply comes with this number.
     fn waits(&mut self, _n: usize, _waiter: u64) {}
+
+    /// The payload of the entry's [assembled](Part::Assembled) command, if the witness has decoded it before.
+    fn decoded(&mut self) -> Option<Decoded> {
+        None
+    }
 
     /// The function that runs a [long](ShardMachine::is_long) command. It must call its argument exactly once.
     fn runner(&self) -> fn(&mut dyn FnMut()) {
@@ -452,7 +457,14 @@ impl ShardMachine {
                 match part? {
                     Part::Command { db, argv } => {
                         let key = keys.get(at).copied().flatten();
-                        self.apply_command((n, &mut work), db, (&argv, key), header, seeds.draw(), witness)?;
+                        self.apply_command(
+                            (n, &mut work),
+                            db,
+                            (&argv, key, None),
+                            header,
+                            seeds.draw(),
+                            witness,
+                        )?;
                         n += 1;
                     }
                     Part::Configure(configure) => {
@@ -498,6 +510,7 @@ impl ShardMachine {
         seed: u64,
         witness: &mut dyn Witness,
     ) -> Result<(), EntryError> {
+        let decoded = witness.decoded();
         let Some(command) = self.assembly.take().and_then(|assembly| assembly.complete(total)) else {
             witness.sink(n, self);
             witness.refused(n, Refusal::Incomplete);
@@ -506,7 +519,7 @@ impl ShardMachine {
         let mut packed = command.as_slice();
         let argv =
             argv::unpack(&mut packed).ok().filter(|_| packed.is_empty()).ok_or(EntryError::NoCommand)?;
-        self.apply_command((n, &mut 0), db, (&argv, None), header, seed, witness)
+        self.apply_command((n, &mut 0), db, (&argv, None, decoded.as_ref()), header, seed, witness)
     }
 
     /// Prefetches the data that these parts need from memory, and returns their keys. A single part needs neither.
@@ -539,7 +552,7 @@ impl ShardMachine {
         &mut self,
         (n, work): (usize, &mut usize),
         db: u16,
-        (args, key): (Args<'_>, Option<Key<'_>>),
+        (args, key, decoded): (Args<'_>, Option<Key<'_>>, Option<&Decoded>),
         header: Header,
         seed: u64,
         witness: &mut dyn Witness,
@@ -579,6 +592,7 @@ impl ShardMachine {
                 may_wait: command.flags.has(Flags::BLOCKING),
                 demand: None,
                 key,
+                decoded,
                 runner: aside,
             };
             let clock_ms = self.clock_ms;

@@ -1,6 +1,6 @@
 //! The conditions under which a command runs.
 
-use crate::{Key, Slot};
+use crate::{Decoded, Key, Slot};
 pub use kvorum_script::Demand;
 use std::fmt;
 
@@ -19,6 +19,8 @@ pub struct Context<'a> {
     pub demand: Option<&'a dyn Fn() -> Demand>,
     /// A key of the command, if it was hashed before.
     pub key: Option<Key<'a>>,
+    /// The payload of the command, if it was decoded before.
+    pub decoded: Option<&'a Decoded>,
     /// Runs work that takes long, so that other tasks can run beside it. It calls its argument exactly once.
     pub runner: fn(&mut dyn FnMut()),
 }
@@ -31,6 +33,7 @@ impl Default for Context<'_> {
             may_wait: false,
             demand: None,
             key: None,
+            decoded: None,
             runner: |work| work(),
         }
     }

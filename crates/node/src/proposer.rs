@@ -302,10 +302,7 @@ impl Proposer {
         waiting: &mut Vec<Submission>,
     ) {
         match outcome {
-            Ok(()) => {
-                submission.uploaded();
-                waiting.push(submission);
-            }
+            Ok(()) => waiting.push(submission),
             Err(UploadError::NotLeader) => submission.not_leader(),
             Err(UploadError::TooLarge) => submission.too_large(),
             Err(UploadError::NoSpace) if submission.batch.ends_in_growth() => {

@@ -16,7 +16,9 @@ use kvorum_cluster::{
     ReadTerms, Refusal, ReplicaId, ShardId, ShardMachine, ShardSnapshot, Topology, Witness,
 };
 use kvorum_keyspace::command::{blocking, transaction::refused};
-use kvorum_keyspace::{Args, Clients, Command, Demand, Effect, Garbage, Keys, NullSink, Sink, argv, slot_of};
+use kvorum_keyspace::{
+    Args, Clients, Command, Decoded, Demand, Effect, Garbage, Keys, NullSink, Sink, argv, slot_of,
+};
 use kvorum_raft::{Committed, Fatal, Image, Local, Machine, give_way};
 use parking_lot::{Mutex, RwLockReadGuard};
 use std::io;
@@ -816,6 +818,11 @@ impl Witness for Replies<'_, '_> {
         let patience = blocking::patience(item.command, &argv);
         let served = self.post.mail().open(id, out.another());
         out.waits(Waits { id, patience, slot: slot.unwrap_or_else(|| slot_of(b"")), served });
+    }
+
+    fn decoded(&mut self) -> Option<Decoded> {
+        // An entry has at most one uploaded write.
+        self.submissions.iter_mut().find_map(Submission::take_decoded)
     }
 
     fn runner(&self) -> fn(&mut dyn FnMut()) {

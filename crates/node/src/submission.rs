@@ -2,6 +2,7 @@
 
 use crate::batch::{Batch, BatchItem, ReplySink};
 use crate::cancellation::Cancellation;
+use kvorum_keyspace::Decoded;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::oneshot;
@@ -30,8 +31,8 @@ pub(crate) enum Upload {
     Wanted(oneshot::Sender<()>),
     /// The disk has no room for the write: its reply is an error.
     Refused,
-    /// All chunks of the write are in the log.
-    Done,
+    /// All chunks of the write are in the log. A RESTORE comes with its decoded payload.
+    Done(Option<Box<Decoded>>),
 }
 
 /// Why a batch has no replies.
@@ -114,7 +115,7 @@ impl Submission {
     /// Sets whether the writes that may grow the data are refused. A large write whose chunks are in the log runs in any case.
     pub(crate) fn refuse_growth(&mut self, refuse: bool) {
         let refuse = match self.upload {
-            Upload::Done => false,
+            Upload::Done(_) => false,
             Upload::Refused => true,
             Upload::NotNeeded | Upload::Wanted(_) => refuse,
         };
@@ -122,7 +123,7 @@ impl Submission {
     }
 
     pub(crate) fn is_uploaded(&self) -> bool {
-        matches!(self.upload, Upload::Done)
+        matches!(self.upload, Upload::Done(_))
     }
 
     /// The writes that go into an entry as they are.
@@ -139,10 +140,16 @@ impl Submission {
         }
     }
 
-    pub(crate) fn uploaded(&mut self) {
-        if let Upload::Wanted(heard) = std::mem::replace(&mut self.upload, Upload::Done) {
+    pub(crate) fn uploaded(&mut self, decoded: Option<Box<Decoded>>) {
+        if let Upload::Wanted(heard) = std::mem::replace(&mut self.upload, Upload::Done(decoded)) {
             let _ = heard.send(());
         }
+    }
+
+    /// Takes the decoded payload of the uploaded write.
+    pub(crate) fn take_decoded(&mut self) -> Option<Decoded> {
+        let Upload::Done(decoded) = &mut self.upload else { return None };
+        decoded.take().map(|decoded| *decoded)
     }
 }
 

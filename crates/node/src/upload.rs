@@ -2,7 +2,8 @@
 //!
 //! Contract: no client sees an effect of an upload. If it fails, the write did not run, so every error is definite.
 //! Each shard runs one upload at a time, because the chunks of a second one would displace those of the first. Other
-//! entries can be proposed between the chunks, so a large write does not block the shard.
+//! entries can be proposed between the chunks, so a large write does not block the shard. For the same reason, the
+//! payload of a RESTORE is decoded before its upload.
 
 use crate::batch::Batch;
 use crate::replica::Replica;
@@ -13,8 +14,9 @@ use crate::{
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::{CHUNKED_BYTES_MAX, EntryBuilder};
+use kvorum_keyspace::Decoded;
 use kvorum_raft::wal::{Purpose, Wal};
-use kvorum_raft::{Environment, Group, Proposal, ProposeError};
+use kvorum_raft::{Environment, Group, Proposal, ProposeError, blocking};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,12 +54,34 @@ pub(crate) enum UploadError {
 impl Uploader {
     /// Uploads the large write of a submission. Returns `Ok` when all its chunks are committed.
     pub(crate) async fn run(self, submission: Submission) -> (Submission, Result<(), UploadError>) {
+        let (mut submission, decoded) = self.decode(submission).await;
         let result = self.upload(&submission.batch, &submission.reply).await;
-        if matches!(result, Err(UploadError::NoSpace | UploadError::Unwanted)) {
+        match result {
+            Ok(()) => submission.uploaded(decoded),
             // Tells the replicas to drop the chunks that have arrived.
-            let _ = self.propose(|entry| _ = entry.chunk(0, 0, &[])).await;
+            Err(UploadError::NoSpace | UploadError::Unwanted) => {
+                let _ = self.propose(|entry| _ = entry.chunk(0, 0, &[])).await;
+            }
+            Err(UploadError::NotLeader | UploadError::TooLarge) => {}
         }
         (submission, result)
+    }
+
+    /// Decodes the payload of the large write, if it has one. Another thread does it, because this task proposes the entries of all clients.
+    async fn decode(&self, submission: Submission) -> (Submission, Option<Box<Decoded>>) {
+        let has_payload =
+            submission.batch.large(self.chunk_bytes).is_some_and(|item| item.command.has_payload());
+        if !has_payload || self.term().is_none() {
+            return (submission, None);
+        }
+        let (replica, chunk_bytes) = (Arc::clone(&self.replica), self.chunk_bytes);
+        blocking(&self.environment, move || {
+            let decoder = replica.with(|machine| machine.keyspace().decoder());
+            let args = submission.batch.large(chunk_bytes).and_then(|item| item.argv().ok());
+            let decoded = args.map(|args| Box::new(decoder.decode(&args)));
+            (submission, decoded)
+        })
+        .await
     }
 
     async fn upload(&self, batch: &Batch, reply: &ReplySender) -> Result<(), UploadError> {
@@ -84,6 +108,8 @@ impl Uploader {
                 self.wal.admit(purpose, total - offset).map_err(|_| UploadError::NoSpace)?;
                 in_flight.push(self.propose(|entry| _ = entry.chunk(offset, total, chunk)).await?);
                 offset += chunk.len() as u64;
+                // Without durability a chunk is committed at once, so nothing else here lets other tasks run.
+                tokio::task::yield_now().await;
             }
             match tokio::time::timeout(self.patience, in_flight.next()).await {
                 Ok(None) => return Ok(()),

@@ -3,7 +3,7 @@ use kvorum_cluster::{
     Configure, EntryBuilder, EntryError, Header, Mode, Refusal, ShardId, ShardMachine, SlotSet, Unwitnessed,
     Witness,
 };
-use kvorum_keyspace::{ArgVec, Clients, Sink, Slot, argv, lookup, slot_of};
+use kvorum_keyspace::{ArgVec, Clients, Decoded, Sink, Slot, argv, lookup, slot_of};
 use proptest::prelude::*;
 
 const START_MS: u64 = 1_000_000;
@@ -51,6 +51,7 @@ struct Told {
     /// A command to read before each command of the next entry, and the results.
     read_before: Option<&'static str>,
     reads: Vec<Result<String, Refusal>>,
+    decoded: Option<Decoded>,
 }
 
 impl Clients for Told {
@@ -72,12 +73,16 @@ impl Witness for Told {
     fn refused(&mut self, n: usize, refusal: Refusal) {
         self.replies.0.push(format!("{n} {refusal:?}"));
     }
+
+    fn decoded(&mut self) -> Option<Decoded> {
+        self.decoded.take()
+    }
 }
 
 fn read(machine: &ShardMachine, command: &str, now_ms: u64) -> Result<String, Refusal> {
     let args = words(command);
     let mut out = Rendered::default();
-    let result = machine.read(0, now_ms, lookup(args[0]).unwrap(), &args, &mut out);
+    let result = machine.read(0, now_ms, lookup(args[0]).unwrap().resolve(&args).unwrap(), &args, &mut out);
     match result {
         Ok(()) => Ok(out.0.join(" ")),
         Err(refusal) => {
@@ -579,6 +584,31 @@ fn end(shard: &mut Shard, term: u64, command: &[u8]) -> Vec<String> {
             .assembled(0, command.len() as u64)
             .command(0, &packed(&[b"SET", b"after", b"1"]));
     })
+}
+
+#[test]
+fn a_payload_that_was_decoded_before_counts_while_the_settings_stay() {
+    /// A hash with the field `f`, and a string.
+    const HASH: &[u8] = b"\x04\x01\x01f\x01v\x0a\x00\xad\xf2CV\xb1\x86\x0e\xfc";
+    const STRING: &[u8] = b"\x00\x01s\x0a\x00jg\x36\xacbG\x3a\x97";
+    let restore = |payload: &'static [u8]| [&b"RESTORE"[..], b"k", b"0", payload];
+    // Sends one payload, after another one was decoded and the settings were changed.
+    let run = |sent, decoded: Option<&'static [u8]>, settings: &[(&str, i64)]| {
+        let (mut shard, command) = (Shard::new(&configure()), packed(&restore(sent)));
+        shard.told.decoded =
+            decoded.map(|payload| shard.machine.keyspace().decoder().decode(&restore(payload)));
+        let settings = settings.iter().map(|(name, value)| (name.to_string(), *value)).collect();
+        shard.run_in(1, |entry| _ = entry.configure(&Configure { version: 2, settings, ..configure() }));
+        send(&mut shard, 1, &command, 0..command.len());
+        let reply = end(&mut shard, 1, &command).remove(1);
+        (reply, shard.read("OBJECT ENCODING k").unwrap(), shard.machine.snapshot().dump())
+    };
+    let no_small_hashes = [("hash-max-listpack-entries", 0)];
+    for (payload, settings) in [(HASH, &[][..]), (STRING, &[]), (&HASH[1..], &[]), (HASH, &no_small_hashes)] {
+        assert_eq!(run(payload, Some(payload), settings), run(payload, None, settings));
+    }
+    assert!(run(HASH, Some(HASH), &no_small_hashes).1.contains("hashtable"));
+    assert!(run(STRING, Some(HASH), &[]).1.contains("listpack"), "the payload is not decoded again");
 }
 
 #[test]

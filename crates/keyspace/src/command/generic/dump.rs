@@ -23,10 +23,12 @@ pub(super) fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
     if ttl < 0 {
         return Err(Error::new("ERR Invalid TTL value, must be >= 0"));
     }
-    let (form, value) = rdb::restore(args[3], writer.rules()).map_err(|error| match error {
-        DumpError::Footer => Error::new("ERR DUMP payload version or checksum are wrong"),
-        DumpError::Value => Error::new("ERR Bad data format"),
-    })?;
+    let decoded = writer.context().decoded.and_then(|decoded| decoded.take(writer.rules()));
+    let (form, value) =
+        decoded.unwrap_or_else(|| rdb::restore(args[3], writer.rules())).map_err(|error| match error {
+            DumpError::Footer => Error::new("ERR DUMP payload version or checksum are wrong"),
+            DumpError::Value => Error::new("ERR Bad data format"),
+        })?;
     let deadline = match ttl {
         0 => None,
         ttl if options.absolute => Some(ttl),
