@@ -56,9 +56,40 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+/// Returns free memory to the system now. That takes about 100 ms for a gigabyte. Otherwise any thread that allocates does it, a second after
+/// the memory was freed.
+pub fn release() {
+    // The library declares this function only together with many others.
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    mi_collect(true);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Number of pages of this process that are in memory.
+    fn resident_pages() -> usize {
+        let figures = std::fs::read_to_string("/proc/self/statm").unwrap();
+        figures.split(' ').nth(1).unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn freed_memory_is_released_on_demand() {
+        let (layout, before) = (Layout::from_size_align(4096, 8).unwrap(), resident_pages());
+        // SAFETY: the size is not 0, and each block is written within its size and freed once.
+        let full = unsafe {
+            let blocks: Vec<_> = (0..1 << 16).map(|_| Allocator.alloc(layout)).collect();
+            blocks.iter().for_each(|block| block.write_volatile(1));
+            let full = resident_pages();
+            blocks.into_iter().for_each(|block| Allocator.dealloc(block, layout));
+            full
+        };
+        release();
+        assert!(resident_pages() < before + (full - before) / 2);
+    }
 
     #[test]
     fn blocks_of_all_sizes_have_their_alignment_and_keep_their_content() {

@@ -25,12 +25,16 @@ use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 
 /// Longer than any read holds the lock, and most commands in the log.
 const LONG_WAIT: Duration = Duration::from_millis(100);
+
+/// Data that take longer to free are so large that their memory is returned to the system at once. Otherwise the thread of a shard would do
+/// that later, while its clients wait.
+const LONG_FREEING: Duration = Duration::from_millis(5);
 
 /// Number of commands whose data are fetched from memory together.
 const FETCHED: usize = 16;
@@ -460,7 +464,13 @@ impl Replica {
 fn free(garbage: Garbage) {
     match Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
-            runtime.spawn_blocking(|| drop(garbage));
+            runtime.spawn_blocking(|| {
+                let began = Instant::now();
+                drop(garbage);
+                if began.elapsed() > LONG_FREEING {
+                    kvorum_allocator::release();
+                }
+            });
         }
         _ => drop(garbage),
     }
