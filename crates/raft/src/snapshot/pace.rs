@@ -112,11 +112,15 @@ mod tests {
     #[test]
     fn a_snapshot_hurries_as_far_as_the_log_grows() {
         // 40 MiB of log take 5 seconds, so the snapshot has to be done by then.
+        let busy = seconds(64 * MB, low(160, true), 8 * MB);
+        assert!((4.5..=5.2).contains(&busy), "{busy}");
+        // It hurries from the second block on.
+        let busiest = seconds(64 * MB, low(160, true), 100 * MB);
+        assert!((2.5..2.6).contains(&busiest), "{busiest}");
+        // Without a queue, a calm block takes a quarter of a second.
         let busy = seconds(64 * MB, low(160, false), 8 * MB);
         assert!((4.5..=5.3).contains(&busy), "{busy}");
-        // It hurries from the second block on.
-        let busiest = seconds(64 * MB, low(160, false), 100 * MB);
-        assert!((2.5..2.8).contains(&busiest), "{busiest}");
+        assert_eq!(seconds(64 * MB, low(160, false), 100 * MB), 0.25 + 159.0 / 64.0);
         // It is twice as large as expected, so it hurries through its second half.
         let larger = seconds(64 * MB, low(80, false), 8 * MB);
         assert!((6.0..=6.6).contains(&larger), "{larger}");
