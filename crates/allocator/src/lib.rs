@@ -56,7 +56,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Returns free memory to the system now. That takes about 100 ms for a gigabyte. Otherwise any thread that allocates does it, a second after
+/// Returns free memory to the system now. That can take tens of milliseconds. Otherwise any thread that allocates does it, a second after
 /// the memory was freed.
 pub fn release() {
     // The library declares this function only together with many others.
