@@ -29,6 +29,7 @@ async fn random_faults_cause_no_anomaly() {
             rate: 1000,
             seed,
             program: binary::kvorum().to_owned(),
+            upgrade_from: None,
             report: binary::target_dir().join("jepsen").join(workload.name),
         };
         let verdict = test(&plan).await.expect("the report can be written");

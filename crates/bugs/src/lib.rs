@@ -61,10 +61,16 @@ pub enum Bug {
     HalfScriptKept,
     /// A replica that is restored from a snapshot has no scripts and functions.
     FunctionsLost,
+    /// An error has another text than in the release.
+    TextChanged,
+    /// A command costs a script one unit of work more than in the release.
+    CostChanged,
+    /// A deadline counts for one byte more than in the release.
+    SizeChanged,
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 26] = [
+pub const BUGS: [(&str, Bug); 29] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -91,6 +97,9 @@ pub const BUGS: [(&str, Bug); 26] = [
     ("local-clock-in-scripts", Bug::LocalClockInScripts),
     ("half-script-kept", Bug::HalfScriptKept),
     ("functions-lost", Bug::FunctionsLost),
+    ("text-changed", Bug::TextChanged),
+    ("cost-changed", Bug::CostChanged),
+    ("size-changed", Bug::SizeChanged),
 ];
 
 static CHOSEN: OnceLock<Option<Bug>> = OnceLock::new();

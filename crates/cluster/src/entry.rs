@@ -5,18 +5,10 @@
 //! memory than a small multiple of the bytes' length, and nothing unknown is skipped. There is no checksum here,
 //! because the write-ahead log and the transport have their own.
 
-use crate::{Mode, Shard, ShardId, SlotSet, Topology, hex};
+use crate::{Mode, NewerLevel, Shard, ShardId, SlotSet, Topology, VERSION, hex};
 use kvorum_keyspace::{ArgVec, argv};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// The feature level of this version: the highest level of an entry that it can apply. Raised whenever an entry may
-/// hold something, or have an effect, that earlier versions do not know. Version 0.2 begins with level 1.
-pub const FEATURE_LEVEL: u16 = 1;
-
-/// The level of entries that every version can apply. A server stops at an entry whose level it does not know, so the
-/// builder raises the level only of entries that need it.
-pub const BASE_LEVEL: u16 = 1;
 
 /// The largest packed command that may come in chunks: the most that a client may send (1 GiB), and room for the
 /// packing.
@@ -37,8 +29,7 @@ const ASSEMBLED: u8 = 6;
 /// The leader's decisions for a whole entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// Lowest [`FEATURE_LEVEL`] that can apply the entry, at least [`BASE_LEVEL`]. The builder raises it to the level
-    /// that the parts need.
+    /// The cluster's active [level](crate::level), as far as the leader knows it. The shard's level is the highest so far.
     pub feature_level: u16,
     /// The leader's clock, in milliseconds since the epoch. The shard's time is the largest clock so far.
     pub clock_ms: u64,
@@ -158,16 +149,6 @@ impl EntryBuilder {
         self
     }
 
-    /// Raises the entry to the level that the next commands need; see
-    /// [`Command::level`](kvorum_keyspace::Command::level).
-    pub fn needs(&mut self, level: u16) -> &mut EntryBuilder {
-        let at = &mut self.bytes[LEVEL_AT..LEVEL_AT + 2];
-        if u16::from_le_bytes([at[0], at[1]]) < level {
-            at.copy_from_slice(&level.to_le_bytes());
-        }
-        self
-    }
-
     /// Adds the configuration of the shard from here on.
     pub fn configure(&mut self, configure: &Configure) -> &mut EntryBuilder {
         let json = serde_json::to_vec(configure).expect("numbers and texts have a JSON form");
@@ -243,9 +224,7 @@ impl<'a> Entry<'a> {
             bytes.split_first_chunk::<HEADER_BYTES>().ok_or(EntryError::Malformed { offset: bytes.len() })?;
         let &[_, flags, l0, l1, c0, c1, c2, c3, c4, c5, c6, c7, s0, s1, s2, s3, s4, s5, s6, s7] = header;
         let feature_level = u16::from_le_bytes([l0, l1]);
-        if feature_level > FEATURE_LEVEL {
-            return Err(EntryError::NewerFeatureLevel(feature_level));
-        }
+        NewerLevel::check(feature_level)?;
         if feature_level == 0 {
             return Err(EntryError::Malformed { offset: LEVEL_AT });
         }
@@ -334,18 +313,22 @@ fn take_part<'a>(rest: &mut &'a [u8]) -> Option<Part<'a>> {
 pub enum EntryError {
     #[error("malformed entry, at byte {offset}")]
     Malformed { offset: usize },
-    #[error("entry format {0} is not known to this version")]
+    #[error("entry format {0} needs a version after Kvorum {VERSION}")]
     UnknownFormat(u8),
-    #[error("the entry needs feature level {0}, this version has {FEATURE_LEVEL}")]
-    NewerFeatureLevel(u16),
+    #[error("the entry {0}")]
+    NewerLevel(#[from] NewerLevel),
     #[error("entry {got} came when {expected} was due")]
     IndexGap { expected: u64, got: u64 },
     #[error("term {got} came after term {term}")]
     TermWentBack { term: u64, got: u64 },
     #[error("the chunks of a command are no command")]
     NoCommand,
-    #[error("command '{0}' is not known to this version")]
+    #[error("command '{0}' needs a version after Kvorum {VERSION}")]
     UnknownCommand(String),
+    #[error("command '{0}' is above the level of its shard")]
+    AboveLevel(String),
+    #[error(transparent)]
+    Setting(#[from] crate::UnknownSetting),
     #[error("command '{0}' is no write and does not belong in a log")]
     NotAWrite(String),
     #[error("command '{0}' has a wrong number of arguments")]

@@ -23,6 +23,7 @@ mod failover;
 mod hex;
 mod ids;
 mod leaders;
+pub mod level;
 mod liveness;
 mod meta;
 mod place;
@@ -35,20 +36,22 @@ pub mod spread;
 mod topology;
 
 pub use address::{Address, ParseAddressError, is_host};
-pub use entry::{
-    BASE_LEVEL, CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, FEATURE_LEVEL, Header, Part,
-};
+pub use entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
 pub use failover::{FailoverEvent, FailoverWatch, MasterNames, Picture, SentinelId, quorum};
 pub use ids::{NodeId, ParseNodeIdError, ReplicaId, ServerId, ShardId};
 pub use kvorum_keyspace::SplitMix64;
 pub use leaders::{Leader, Leaders, ShownRole, View};
+pub use level::{BASE_LEVEL, FEATURE_LEVEL, NewerLevel, VERSION, VersionOf};
 pub use liveness::{Evidence, Heartbeat, Liveness, Outage, ServingLeaders};
 pub use meta::{Create, MetaCommand, MetaError, MetaFault, MetaMachine, MetaRefusal, NewServer};
 pub use place::{MAX_SHARDS, place, slots_of_shard};
 pub use recovered::Successor;
 pub use route::{Footing, Intent, Route, route};
-pub use settings::{ClusterSetting, MAX_MEMORY, SETTINGS, Unit};
-pub use shard::{Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Unwitnessed, Witness};
+pub use settings::{ClusterSetting, MAX_MEMORY, SETTINGS, Unit, UnknownSetting};
+pub use shard::{
+    Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Unwitnessed, Witness, level_of,
+    needs_upgrade,
+};
 pub use slots::{ParseSlotsError, SlotSet};
 pub use topology::{
     Durability, Layout, Mode, ParseDurabilityError, ParseModeError, Replica, Server, Shard, Stage, Tenure,

@@ -5,15 +5,19 @@
 //! entry that this version cannot read stops the server. Each change increases the version of the topology; a command
 //! that changes nothing keeps it.
 
+use crate::level::{base_level, is_base_level};
 use crate::{
-    Address, BASE_LEVEL, Durability, Layout, MAX_SHARDS, Mode, Replica, ReplicaId, RestoreError, SETTINGS,
-    Server, ServerId, Shard, ShardId, SplitMix64, Stage, Tenure, Topology, TopologyError, hex, place,
-    place::node_id, spread,
+    Address, BASE_LEVEL, Durability, Layout, MAX_SHARDS, Mode, NewerLevel, Replica, ReplicaId, RestoreError,
+    Server, ServerId, Shard, ShardId, SplitMix64, Stage, Tenure, Topology, TopologyError, UnknownSetting,
+    VERSION, hex, place, place::node_id, settings, spread,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
-const FORMAT: u32 = 1;
+/// The format of entries and snapshots of a level: 1 for level 1, and above it 2, which names the level.
+fn format_of(level: u16) -> u32 {
+    if level == BASE_LEVEL { 1 } else { 2 }
+}
 
 /// The commands in the meta log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -152,8 +156,15 @@ pub enum MetaCommand {
     },
     /// Changes settings of the whole cluster: all of them, or none.
     Set {
-        /// Their new values by name; see [`SETTINGS`].
+        /// Their new values by name; see [`SETTINGS`](crate::SETTINGS).
         settings: BTreeMap<String, i64>,
+    },
+    /// Raises the active level of the cluster. Changes nothing if it has that level already, or a higher one.
+    RaiseLevel {
+        /// The new level.
+        level: u16,
+        /// The servers that have reported this level. The cluster must have no other one.
+        servers: Vec<ServerId>,
     },
 }
 
@@ -180,6 +191,9 @@ pub struct Create {
     pub id_seed: u64,
     /// The servers.
     pub servers: Vec<NewServer>,
+    /// The first active level: the highest one that all servers know.
+    #[serde(default = "base_level", skip_serializing_if = "is_base_level")]
+    pub level: u16,
 }
 
 /// A server of a new cluster; it counts as up.
@@ -202,6 +216,8 @@ pub struct NewServer {
 #[serde(deny_unknown_fields)]
 struct Envelope {
     format: u32,
+    #[serde(default = "base_level", skip_serializing_if = "is_base_level")]
+    level: u16,
     command: MetaCommand,
 }
 
@@ -209,29 +225,40 @@ struct Envelope {
 #[derive(Deserialize)]
 struct AnyEnvelope {
     format: u32,
+    #[serde(default = "base_level")]
+    level: u16,
 }
 
 impl MetaCommand {
     /// The log entry.
     pub fn encode(&self) -> Vec<u8> {
-        let envelope = Envelope { format: FORMAT, command: self.clone() };
+        let level = self.feature_level();
+        let envelope = Envelope { format: format_of(level), level, command: self.clone() };
         serde_json::to_vec(&envelope).expect("numbers and texts have a JSON form")
     }
 
     /// Reads a log entry.
     pub fn decode(entry: &[u8]) -> Result<MetaCommand, MetaFault> {
         let malformed = |error: serde_json::Error| MetaFault::Malformed(error.to_string());
-        let AnyEnvelope { format } = serde_json::from_slice(entry).map_err(malformed)?;
-        if format != FORMAT {
+        let AnyEnvelope { format, level } = serde_json::from_slice(entry).map_err(malformed)?;
+        NewerLevel::check(level)?;
+        if format != format_of(level) {
             return Err(MetaFault::UnknownFormat(format));
         }
         let envelope: Envelope = serde_json::from_slice(entry).map_err(malformed)?;
+        // A refusal would leave this server behind others that know the setting.
+        if let MetaCommand::Set { settings } = &envelope.command {
+            settings::check(settings)?;
+        }
         Ok(envelope.command)
     }
 
     /// The feature level of the servers that know the command. A server below that level stops at its entry.
-    pub fn feature_level(&self) -> u16 {
-        BASE_LEVEL
+    fn feature_level(&self) -> u16 {
+        match self {
+            MetaCommand::Create(Create { level, .. }) | MetaCommand::RaiseLevel { level, .. } => *level,
+            _ => BASE_LEVEL,
+        }
     }
 
     /// The result of the command for a topology: the next version, or `None` if it changes nothing. A leader asks this
@@ -376,14 +403,18 @@ impl MetaCommand {
                 Ok(())
             }),
             MetaCommand::Set { settings } => changed(topology, |layout| {
-                for (name, value) in settings {
-                    let setting = SETTINGS.iter().find(|setting| setting.name == name);
-                    let fits = setting.is_some_and(|setting| setting.range.contains(value));
-                    if !fits {
-                        return Err(MetaRefusal::Setting(name.clone(), *value));
-                    }
-                    layout.settings.insert(name.clone(), *value);
+                settings::check(settings)
+                    .map_err(|UnknownSetting { name, value }| MetaRefusal::Setting(name, value))?;
+                layout.settings.extend(settings.clone());
+                Ok(())
+            }),
+            MetaCommand::RaiseLevel { level, servers } => changed(topology, |layout| {
+                if *level > layout.level
+                    && let Some(server) = layout.servers.keys().find(|server| !servers.contains(server))
+                {
+                    return Err(MetaRefusal::LevelNotReported(*server));
                 }
+                layout.level = layout.level.max(*level);
                 Ok(())
             }),
         }
@@ -438,6 +469,8 @@ pub enum MetaRefusal {
     NotOutgoing(ShardId, ReplicaId),
     #[error("{0} cannot be {1}")]
     Setting(String, i64),
+    #[error("server {0} has joined meanwhile, and its version is not known")]
+    LevelNotReported(ServerId),
     #[error(transparent)]
     Topology(#[from] TopologyError),
 }
@@ -448,9 +481,13 @@ pub enum MetaRefusal {
 pub enum MetaFault {
     #[error("meta entry {got} came when {expected} was due")]
     IndexGap { expected: u64, got: u64 },
-    #[error("meta entry format {0} is not known to this version")]
+    #[error("meta entry format {0} needs a version after Kvorum {VERSION}")]
     UnknownFormat(u32),
-    #[error("meta entry is not understood: {0}")]
+    #[error("the meta entry {0}")]
+    NewerLevel(#[from] NewerLevel),
+    #[error(transparent)]
+    Setting(#[from] UnknownSetting),
+    #[error("meta entry is not understood by Kvorum {VERSION}: {0}")]
     Malformed(String),
 }
 
@@ -466,6 +503,8 @@ pub struct MetaMachine {
 #[serde(deny_unknown_fields)]
 struct State {
     format: u32,
+    #[serde(default = "base_level", skip_serializing_if = "is_base_level")]
+    level: u16,
     applied: Option<u64>,
     topology: Option<Topology>,
 }
@@ -512,15 +551,17 @@ impl MetaMachine {
     /// The current state as JSON. `docs/data-on-disk.md`, "Snapshot content", describes its fields.
     pub fn snapshot(&self) -> Vec<u8> {
         let topology = self.topology.as_deref().cloned();
-        let state = State { format: FORMAT, applied: self.applied, topology };
+        let level = topology.as_ref().map_or(BASE_LEVEL, |topology| topology.level);
+        let state = State { format: format_of(level), level, applied: self.applied, topology };
         serde_json::to_vec(&state).expect("numbers and texts have a JSON form")
     }
 
     /// Restores the state from a snapshot. Content that this version does not know is an error; it is not skipped.
     pub fn restore(snapshot: &[u8]) -> Result<MetaMachine, RestoreError> {
         let malformed = |error: serde_json::Error| RestoreError::Malformed(error.to_string());
-        let AnyEnvelope { format } = serde_json::from_slice(snapshot).map_err(malformed)?;
-        if format != FORMAT {
+        let AnyEnvelope { format, level } = serde_json::from_slice(snapshot).map_err(malformed)?;
+        NewerLevel::check(level)?;
+        if format != format_of(level) {
             return Err(RestoreError::UnknownFormat(format));
         }
         let State { applied, topology, .. } = serde_json::from_slice(snapshot).map_err(malformed)?;
@@ -652,6 +693,7 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
         last_server: 0,
         wanted_replicas: 0,
         settings: BTreeMap::new(),
+        level: create.level,
         servers,
     };
     Ok(Topology::new(layout)?)

@@ -1,6 +1,6 @@
 //! Settings of the whole cluster. The meta group's log has their values, so all servers have the same ones.
 
-use crate::Layout;
+use crate::{Layout, VERSION};
 use kvorum_keyspace::Limits;
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -139,6 +139,24 @@ pub const SETTINGS: &[ClusterSetting] = &[
         in_shards: true,
     },
 ];
+
+/// A setting, or a value of it, that this version does not know. A later version has written it.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the setting {name} = {value} needs a version after Kvorum {VERSION}")]
+pub struct UnknownSetting {
+    pub(crate) name: String,
+    pub(crate) value: i64,
+}
+
+/// Checks that this version knows each of these settings, and its value.
+pub(crate) fn check(changed: &BTreeMap<String, i64>) -> Result<(), UnknownSetting> {
+    let is_known =
+        |name: &str, value| SETTINGS.iter().any(|known| known.name == name && known.range.contains(value));
+    match changed.iter().find(|(name, value)| !is_known(name, value)) {
+        Some((name, &value)) => Err(UnknownSetting { name: name.clone(), value }),
+        None => Ok(()),
+    }
+}
 
 /// The value of a setting among those that were changed. An unknown name has the value 0.
 fn value_of(changed: &BTreeMap<String, i64>, name: &str) -> i64 {

@@ -9,10 +9,13 @@
 mod assembly;
 mod snapshot;
 
-use crate::settings::limits;
-use crate::{Configure, Entry, EntryError, Header, Mode, Part, SplitMix64};
+use crate::settings::{self, limits};
+use crate::{BASE_LEVEL, Configure, Entry, EntryError, Header, Mode, Part, SplitMix64, VersionOf};
 use assembly::Assembly;
-use kvorum_keyspace::command::{transaction::refused, work};
+use kvorum_keyspace::command::{
+    transaction::{self, refused},
+    work,
+};
 use kvorum_keyspace::{
     ArgVec, Args, Clients, Command, Context, Decoded, Demand, Effect, Error, Flags, Garbage, Key, Keys,
     Keyspace, Run, Settings, Sink, Slot, argv, lookup, slot_of,
@@ -26,6 +29,8 @@ use std::collections::VecDeque;
 pub struct ShardMachine {
     applied: Option<u64>,
     term: u64,
+    /// The highest feature level of the entries so far.
+    level: u16,
     clock_ms: u64,
     configuration: Option<Configure>,
     keyspace: Keyspace,
@@ -137,6 +142,7 @@ impl ShardMachine {
         ShardMachine {
             applied: None,
             term: 0,
+            level: BASE_LEVEL,
             clock_ms: 0,
             configuration: None,
             keyspace: Keyspace::new(Settings { databases: 1, hash_seed: [0; 16] }),
@@ -163,7 +169,7 @@ impl ShardMachine {
                 Keyspace::new(Settings { databases, hash_seed })
             }
         };
-        ShardMachine {
+        let mut successor = ShardMachine {
             applied: self.applied.or(Some(0)),
             term: self.term.max(1),
             clock_ms: self.clock_ms,
@@ -171,7 +177,9 @@ impl ShardMachine {
             keyspace,
             // Checksum notes and chunks belong to the old log.
             ..ShardMachine::new()
-        }
+        };
+        successor.raise_level(self.level);
+        successor
     }
 
     /// Takes data that were removed and take long to free: see [`Keyspace::take_garbage`]. The next entry frees what is still there.
@@ -213,6 +221,7 @@ impl ShardMachine {
         ShardMachine {
             applied: self.applied,
             term: self.term,
+            level: self.level,
             clock_ms: self.clock_ms,
             configuration: self.configuration.clone(),
             keyspace: self.keyspace.frozen(),
@@ -271,6 +280,10 @@ impl ShardMachine {
         self.check_ownership(command, args)?;
         if db >= self.keyspace.databases() {
             out.error(b"ERR DB index is out of range");
+            return Ok(());
+        }
+        if command.level > self.level {
+            out.error(needs_upgrade(command.level).as_bytes());
             return Ok(());
         }
         // A reply cannot be taken back from `out`. If some key may have expired by only one of the two clocks, a first
@@ -359,6 +372,11 @@ impl ShardMachine {
         self.term
     }
 
+    /// The shard's feature level: the highest one of the entries so far.
+    pub fn level(&self) -> u16 {
+        self.level
+    }
+
     /// The configuration of the shard; `None` until its log has one.
     pub fn configured(&self) -> Option<&Configure> {
         self.configuration.as_ref()
@@ -397,6 +415,11 @@ impl ShardMachine {
     /// The earliest deadline of any key, in milliseconds since the epoch.
     pub fn next_deadline(&self) -> Option<u64> {
         self.keyspace.next_deadline()
+    }
+
+    fn raise_level(&mut self, level: u16) {
+        self.level = self.level.max(level);
+        self.keyspace.set_level(self.level);
     }
 
     fn enter(&mut self, index: u64, term: u64) -> Result<(), EntryError> {
@@ -443,6 +466,7 @@ impl ShardMachine {
         // A former leader that was elected again may propose before it has applied the entries in between, so its clock
         // may be behind theirs. Such an entry takes the time of the entry before it.
         self.clock_ms = self.clock_ms.max(header.clock_ms);
+        self.raise_level(header.feature_level);
         let mut seeds = SplitMix64::new(header.seed);
         let (mut n, mut work) = (0, 0);
         let mut parts = entry.parts();
@@ -563,6 +587,9 @@ impl ShardMachine {
             .ok_or_else(|| EntryError::UnknownCommand(name()))?;
         let Run::Write(run) = command.run else { return Err(EntryError::NotAWrite(name())) };
         command.check_arity(args).map_err(|_| EntryError::WrongArity(name()))?;
+        if level_of(command, args)? > self.level {
+            return Err(EntryError::AboveLevel(name()));
+        }
 
         #[cfg(feature = "bugs")]
         let unguarded = (command.transaction && kvorum_bugs::has(kvorum_bugs::Bug::WatchIgnored))
@@ -659,8 +686,10 @@ impl ShardMachine {
     }
 
     fn configure(&mut self, new: Configure) -> Result<(), EntryError> {
+        settings::check(&new.settings)?;
         let Some(old) = &self.configuration else {
             self.keyspace = Keyspace::new(Settings { databases: new.databases, hash_seed: new.hash_seed });
+            self.keyspace.set_level(self.level);
             self.keyspace.set_limits(limits(&new.settings));
             self.configuration = Some(new);
             return Ok(());
@@ -702,6 +731,24 @@ impl ShardMachine {
     pub fn assembling_bytes(&self) -> u64 {
         self.assembly.as_ref().map_or(0, Assembly::len)
     }
+}
+
+/// The feature level that a command needs; for a transaction, the highest one of its commands.
+///
+/// # Errors
+/// When a transaction has a command that this version does not know.
+#[inline]
+pub fn level_of(command: &Command, args: Args<'_>) -> Result<u16, EntryError> {
+    if !command.transaction {
+        return Ok(command.level);
+    }
+    transaction::level(args)
+        .map_err(|name| EntryError::UnknownCommand(String::from_utf8_lossy(&name).into_owned()))
+}
+
+/// The error for a client that asks for something of a level that is not active yet.
+pub fn needs_upgrade(level: u16) -> String {
+    format!("ERR this needs {} on all servers, and then `kvorum cluster upgrade --finish`", VersionOf(level))
 }
 
 /// In cluster mode: whether a shard with this configuration owns a slot. `None` for a standalone shard, which owns them all.

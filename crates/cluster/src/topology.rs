@@ -1,7 +1,11 @@
 //! The topology: the servers of the cluster, its shards, and the slots of each shard. Only the meta machine makes new
 //! versions; all other code reads them.
 
-use crate::{Address, MAX_SHARDS, NodeId, ReplicaId, ServerId, ShardId, SlotSet, address::is_host, hex};
+use crate::level::{base_level, is_base_level};
+use crate::{
+    Address, MAX_SHARDS, NewerLevel, NodeId, ReplicaId, ServerId, ShardId, SlotSet, UnknownSetting,
+    address::is_host, hex, settings,
+};
 use kvorum_keyspace::{SLOTS, Slot};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -60,6 +64,9 @@ pub struct Layout {
     /// Settings of the whole cluster that were changed, by name; see [`crate::SETTINGS`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, i64>,
+    /// The active [level](crate::level) of the cluster. It never falls.
+    #[serde(default = "base_level", skip_serializing_if = "is_base_level")]
+    pub level: u16,
 }
 
 /// A server process.
@@ -256,6 +263,10 @@ pub enum TopologyError {
     NobodyArrived(ShardId),
     #[error("node id {0} stands twice")]
     NodeIdTwice(NodeId),
+    #[error("the topology {0}")]
+    NewerLevel(#[from] NewerLevel),
+    #[error(transparent)]
+    Setting(#[from] UnknownSetting),
 }
 
 impl Server {
@@ -400,6 +411,8 @@ fn is_none_wanted(replicas: &u16) -> bool {
 }
 
 fn check_cluster(layout: &Layout) -> Result<(), TopologyError> {
+    NewerLevel::check(layout.level)?;
+    settings::check(&layout.settings)?;
     if layout.databases == 0 {
         return Err(TopologyError::NoDatabase);
     }

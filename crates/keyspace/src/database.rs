@@ -106,6 +106,8 @@ impl Totals {
     fn of_parts(key: &[u8], value_len: usize, deadline_ms: Option<u64>) -> Totals {
         let expiring = deadline_ms.is_some();
         let deadline = if expiring { DEADLINE_CHARGE } else { 0 };
+        #[cfg(feature = "bugs")]
+        let deadline = deadline + u64::from(expiring && kvorum_bugs::has(kvorum_bugs::Bug::SizeChanged));
         let bytes = KEY_CHARGE + (key.len() + value_len) as u64 + deadline;
         Totals { keys: 1, expiring: usize::from(expiring), bytes }
     }

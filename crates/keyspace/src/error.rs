@@ -24,6 +24,10 @@ impl Error {
 
     /// The whole text, code included.
     pub fn text(&self) -> &[u8] {
+        #[cfg(feature = "bugs")]
+        if *self == Error::DB_OUT_OF_RANGE && kvorum_bugs::has(kvorum_bugs::Bug::TextChanged) {
+            return b"ERR DB index is out of range.";
+        }
         &self.0
     }
 

@@ -148,6 +148,11 @@ impl Keyspace {
         self.rules.limits = limits;
     }
 
+    /// Sets the feature level for the commands from now on. A new keyspace has level 1.
+    pub fn set_level(&mut self, level: u16) {
+        self.rules.level = level;
+    }
+
     /// Removes keys and fields of hashes whose deadline is `now_ms` or earlier, earliest first, at most `limit` of them. Returns how many were
     /// removed. All removals of one call have the same change sequence.
     pub fn expire_due(&mut self, now_ms: u64, limit: usize) -> usize {

@@ -10,9 +10,11 @@ use crate::node::Node;
 use crate::renewal::FormerPlace;
 use crate::room::Room;
 use crate::timeline::TimelineEvent;
+use crate::versions::{Build, level_from, upgrade_notice};
 use futures::future::BoxFuture;
+use kvorum_cluster::level::base_level;
 use kvorum_cluster::{
-    Address, Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, Mode, ParseAddressError, ReplicaId,
+    Address, BASE_LEVEL, Create, Durability, MetaCommand, MetaMachine, Mode, ParseAddressError, ReplicaId,
     ServerId, ShardId, Stage, Tenure, Topology,
 };
 use kvorum_proto::admin::admin_server::{Admin, AdminServer};
@@ -82,8 +84,8 @@ pub struct Description {
     pub base_port: u16,
     /// `host:port` that is announced to other servers.
     pub peer: String,
-    /// Version of the server's program.
-    pub version: String,
+    /// The server's program.
+    pub build: Build,
     /// The replicas on the server.
     pub replicas: Vec<ReplicaStatus>,
     /// Set on a server that does not trust its data directory and waits until its cluster takes it in again.
@@ -112,6 +114,7 @@ impl From<rpc::DescribeReply> for Description {
             committed: here.committed,
             applied: here.applied,
             failed: Some(here.failed).filter(|failed| !failed.is_empty()),
+            level: level_from(here.level).max(BASE_LEVEL),
         });
         Description {
             server_hex: reply.server_hex,
@@ -120,7 +123,7 @@ impl From<rpc::DescribeReply> for Description {
             host: reply.host,
             base_port: reply.base_port as u16,
             peer: reply.peer,
-            version: reply.version,
+            build: Build::reported(reply.build),
             replicas: replicas.collect(),
             was: reply.was.map(|rpc::FormerPlace { cluster_id, server_id, why }| FormerPlace {
                 cluster_id,
@@ -142,6 +145,7 @@ impl From<Description> for rpc::DescribeReply {
             committed: replica.committed,
             applied: replica.applied,
             failed: replica.failed.unwrap_or_default(),
+            level: replica.level.into(),
             ..Default::default()
         });
         let was = description.was.map(|FormerPlace { cluster_id, server_id, why }| rpc::FormerPlace {
@@ -156,7 +160,8 @@ impl From<Description> for rpc::DescribeReply {
             host: description.host,
             base_port: description.base_port.into(),
             peer: description.peer,
-            version: description.version,
+            build: Some((&description.build).into()),
+            version: description.build.version,
             shards: shards.collect(),
             was,
         }
@@ -186,6 +191,9 @@ pub struct ReplicaStatus {
     pub applied: u64,
     /// Why the replica stopped, or was not opened.
     pub failed: Option<String>,
+    /// The feature level of its data.
+    #[serde(default = "base_level")]
+    pub level: u16,
 }
 
 /// The cluster as one server sees it.
@@ -206,6 +214,12 @@ pub struct ClusterStatus {
     /// Replicas that are moving or still have to move, and servers that wait to be taken in again, as text.
     #[serde(default)]
     pub to_do: Vec<String>,
+    /// The active feature level.
+    #[serde(default = "base_level")]
+    pub level: u16,
+    /// Says that an upgrade is under way or waits to be finished.
+    #[serde(default)]
+    pub upgrade: Option<String>,
 }
 
 /// One server in a [`ClusterStatus`].
@@ -227,6 +241,9 @@ pub struct ServerStatus {
     /// Whether its disk is full, so that the server accepts no more data.
     #[serde(default)]
     pub disk_full: bool,
+    /// The program that it runs, or ran last; `None` when that is not known.
+    #[serde(default)]
+    pub build: Option<Build>,
 }
 
 /// One shard in a [`ClusterStatus`].
@@ -308,6 +325,18 @@ impl AdminClient {
             let reply = self.client.describe(rpc::DescribeRequest {}).await;
             Ok(Description::from(reply.map_err(|status| self.refused(&status))?.into_inner()))
         })
+    }
+
+    /// Like [`describe`](Self::describe), for a server that is new to the cluster and may run the first release.
+    async fn describe_new(&mut self) -> Result<Description, AdminError> {
+        let description = self.describe().await?;
+        if description.build.level == BASE_LEVEL
+            && let Err(status) = self.client.console(rpc::ConsoleRequest::default()).await
+            && status.code() == tonic::Code::Unimplemented
+        {
+            return Ok(Description { build: Build::first_release(), ..description });
+        }
+        Ok(description)
     }
 
     /// Creates a cluster of new servers, one of which must be this server. The shards elect their leaders after this returns.
@@ -452,6 +481,14 @@ impl AdminClient {
         self.change(Change::Want(rpc::WantReplicas { replicas: replicas.into() })).await
     }
 
+    /// Raises the active level to the highest one that all servers know. No server can go back afterwards.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub async fn finish_upgrade(&mut self) -> Result<(), AdminError> {
+        self.change(Change::Finish(rpc::FinishUpgrade {})).await
+    }
+
     fn change(&mut self, change: Change) -> BoxFuture<'_, Result<(), AdminError>> {
         Box::pin(async move {
             let request = rpc::ChangeRequest { change: Some(change), ..Default::default() };
@@ -518,10 +555,14 @@ impl AdminService {
         let mut servers = Vec::new();
         let mut meta_members = Vec::new();
         let mut seen = Vec::new();
+        let own = &self.node.config().build;
+        let mut level = own.level;
         for (n, server) in (1..).zip(&request.servers) {
             let mut client =
                 AdminClient::connect_by(&connector, &server.addr).await.map_err(|error| error.to_string())?;
-            let description = client.describe().await.map_err(|error| error.to_string())?;
+            let description = client.describe_new().await.map_err(|error| error.to_string())?;
+            description.build.fits(&format!("server {}", server.addr), BASE_LEVEL, own)?;
+            level = level.min(description.build.level);
             if let Some(other) = description.cluster_id {
                 return Err(format!("server {} already belongs to cluster {other}", server.addr));
             }
@@ -558,6 +599,7 @@ impl AdminService {
             databases: small(request.databases, "databases")?,
             hash_seed: hash_seed(self.node.environment()),
             id_seed: self.node.environment().draw(),
+            level,
         });
         // Check the command first, so that a command that every server would refuse changes no server.
         MetaMachine::new().apply(0, &create.encode()).map_err(|refusal| refusal.to_string())?;
@@ -596,7 +638,12 @@ impl AdminService {
         let mut client = AdminClient::connect_by(&self.connector(), &request.addr)
             .await
             .map_err(|error| error.to_string())?;
-        let new = client.describe().await.map_err(|error| error.to_string())?;
+        let new = client.describe_new().await.map_err(|error| error.to_string())?;
+        new.build.fits(
+            &format!("server {}", request.addr),
+            view.topology.level,
+            &self.node.config().build,
+        )?;
         match &new.cluster_id {
             Some(other) if *other != cluster_id => {
                 return Err(format!("server {} already belongs to cluster {other}", request.addr));
@@ -657,8 +704,13 @@ impl AdminService {
             Some(format!("server {} waits to be taken in again as another one: {}", server.id, was.why))
         });
         let waiting: Vec<String> = waiting.collect();
+        let build_of = |server: ServerId| {
+            let mut described = described.iter().flatten();
+            let now = described.find(|description| description.server_id == server.0);
+            now.map(|description| description.build.clone()).or_else(|| self.node.build_of(server))
+        };
         let found: Vec<ReplicaStatus> =
-            described.into_iter().flatten().flat_map(|description| description.replicas).collect();
+            described.iter().flatten().flat_map(|description| description.replicas.clone()).collect();
         let servers = topology.servers.values().map(|server| ServerStatus {
             id: server.id.0,
             peer: server.peer_addr(),
@@ -667,6 +719,7 @@ impl AdminService {
             up: view.is_server_up(server.id),
             tenure: server.tenure,
             disk_full: self.node.has_full_disk(server.id),
+            build: build_of(server.id),
         });
         let shards = topology.shards.iter().map(|shard| {
             let leader = view.leaders.leader(shard.id).filter(|_| !view.is_leaderless(shard.id));
@@ -682,6 +735,7 @@ impl AdminService {
                     committed: 0,
                     applied: 0,
                     failed: None,
+                    level: BASE_LEVEL,
                 })
             });
             ShardStatus {
@@ -703,6 +757,8 @@ impl AdminService {
             servers: servers.collect(),
             shards: shards.collect(),
             to_do: to_do(topology).into_iter().chain(waiting).collect(),
+            level: topology.level,
+            upgrade: upgrade_notice(topology, build_of),
         })
     }
 }
@@ -758,6 +814,7 @@ impl Node {
                 committed: status.committed,
                 applied: status.applied,
                 failed: shard.wrong().or_else(|| status.failed.clone()),
+                level: shard.level(),
             }
         });
         let unopened = self.unopened().into_iter().map(|unopened| ReplicaStatus {
@@ -770,6 +827,7 @@ impl Node {
             committed: 0,
             applied: 0,
             failed: Some(unopened.why),
+            level: BASE_LEVEL,
         });
         Description {
             server_hex: identity.server_hex,
@@ -778,7 +836,7 @@ impl Node {
             host,
             base_port: announced_port,
             peer: self.config().peer_addr(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            build: self.config().build.clone(),
             replicas: open.chain(unopened).collect(),
             was: self.former_place(),
         }
@@ -879,7 +937,7 @@ impl Node {
             leaders: self.leaders(),
             from_server: me.0,
             cluster_id,
-            feature_level: FEATURE_LEVEL.into(),
+            feature_level: self.config().build.level.into(),
             notes: Vec::new(),
             sentinel_port: Some(self.0.introductions.own_port()),
             server_hex: self.server().server_hex,
@@ -887,6 +945,7 @@ impl Node {
             disk_full: self.is_disk_full(),
             memory_short: self.room().memory_short,
             synced_frame: self.0.wal.stats().synced_frame,
+            topology: self.0.views.note(),
         }
     }
 
@@ -925,7 +984,8 @@ impl Node {
         }
         self.hear(from);
         self.learn_leaders(&request.leaders, None);
-        self.learn_notes(ServerId(request.from_server), request.feature_level, &request.notes);
+        self.learn_notes(from, &request.notes);
+        self.compare_topology(from, request.topology);
         let introductions = &self.0.introductions;
         introductions.learn(ServerId(request.from_server), &request.server_hex, request.sentinel_port);
         let (disk_full, memory_short) = (request.disk_full, request.memory_short);
@@ -933,7 +993,7 @@ impl Node {
         self.0.running.learn_frame(from.0, request.synced_frame);
         Ok(rpc::AnnounceReply {
             leaders: self.leaders(),
-            feature_level: FEATURE_LEVEL.into(),
+            feature_level: self.config().build.level.into(),
             notes: if request.notes.is_empty() { Vec::new() } else { self.notes() },
             sentinel_port: Some(introductions.own_port()),
             server_hex: self.server().server_hex,
@@ -966,7 +1026,14 @@ impl Admin for AdminService {
     }
 
     async fn adopt(&self, request: Request<rpc::AdoptRequest>) -> Result<Response<rpc::AdoptReply>, Status> {
-        let reply = self.node.answer_adopt(request.into_inner()).await;
+        let request = request.into_inner();
+        // Only the first release does not name the data directories of a new cluster.
+        if request.meta_members.iter().any(|member| member.server_hex.is_empty()) {
+            let fits =
+                Build::first_release().fits("the creating server", BASE_LEVEL, &self.node.config().build);
+            fits.map_err(Status::failed_precondition)?;
+        }
+        let reply = self.node.answer_adopt(request).await;
         Ok(Response::new(reply.map_err(Status::failed_precondition)?))
     }
 
@@ -1121,7 +1188,7 @@ impl Announcer {
                     node.hear(to);
                     node.0.clocks.learn(to, reply.wall_ms, asked_us);
                     node.learn_leaders(&reply.leaders, Some(asked));
-                    node.learn_notes(to, reply.feature_level, &reply.notes);
+                    node.learn_notes(to, &reply.notes);
                     node.0.introductions.learn(to, &reply.server_hex, reply.sentinel_port);
                     let (disk_full, memory_short) = (reply.disk_full, reply.memory_short);
                     node.0.rooms.learn(to, Room { disk_full, memory_short }, node.now());

@@ -1,7 +1,7 @@
 //! The commands from one client read that travel together to one shard, and the sink for their replies.
 
 use crate::mail::Waiter;
-use kvorum_cluster::BASE_LEVEL;
+use kvorum_cluster::{BASE_LEVEL, level_of};
 use kvorum_keyspace::argv::{self, Malformed};
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, NullSink, Sink, Slot, lookup};
 use kvorum_raft::copying;
@@ -139,7 +139,7 @@ impl Batch {
         copying(bytes, || argv::pack(&mut self.packed, argv.iter().copied()));
         if command.is_write() {
             self.writes += 1;
-            self.level = self.level.max(command.level);
+            self.level = self.level.max(level_of(command, argv).unwrap_or(u16::MAX));
             self.needing_keys += usize::from(command.needs_keys());
         }
         self.growing += usize::from(may_grow(command));

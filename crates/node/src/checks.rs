@@ -6,34 +6,29 @@
 //! a majority of the voters stops serving at once, transfers its leadership and shuts down. Without a majority no
 //! replica is stopped: an operator has to decide.
 //!
-//! A leader proposes a check only when every member of the group has announced a version that knows checks. A group of
-//! one has nothing to compare.
+//! Servers compare their topologies, too. A difference is reported, because no majority can say which one is right.
 
 mod driver;
 
-use kvorum_cluster::{Address, BASE_LEVEL, Note, ReplicaId, ServerId, Topology};
-use kvorum_raft::Status;
+use kvorum_cluster::{Note, ReplicaId, ServerId};
+use kvorum_proto::admin::TopologyNote;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Replicas are compared, and checksum notes are sent, once in this many announcements: about as often as there are new notes.
 pub(crate) const CHECK_TURNS: usize = 5;
 
-/// After this long, every server that is up has announced itself.
-const HEARD_AFTER: Duration = Duration::from_secs(2);
-
 /// Number of checksum notes that are kept for each replica on another server. A replica that is further behind is not compared.
 const KEPT: usize = 64;
 
-/// The feature levels of all servers, and the checksum notes of the replicas on other servers.
+/// The checksum notes of the replicas on other servers.
 #[derive(Default)]
 pub(crate) struct Checks(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The feature level of each server that was heard since the start, including this one.
-    levels: BTreeMap<ServerId, u16>,
+    /// The servers that had another topology than this one under the same version.
+    other_topology: BTreeSet<ServerId>,
     /// For each replica on another server: its checksums by log index.
     notes: BTreeMap<ReplicaId, BTreeMap<u64, u64>>,
     /// The last index at which the replicas of a shard differed without a majority, by the replica here. Each case is logged once.
@@ -41,58 +36,13 @@ struct State {
 }
 
 impl Checks {
-    /// Records the feature level that a server announced.
-    pub(crate) fn hear(&self, server: ServerId, level: u16) {
-        self.0.lock().levels.insert(server, level);
-    }
-
-    /// Whether an entry of this level may be proposed to a group; `None` while that is not known. `up` is the time
-    /// since this replica was opened.
-    ///
-    /// A server that was not heard within `HEARD_AFTER` is down. It does not stop the others from using newer features.
-    /// If it runs an earlier version, its replicas stop at the entry until it is upgraded.
-    pub(crate) fn may_propose(&self, status: &Status, level: u16, up: Duration) -> Option<bool> {
-        if level <= BASE_LEVEL {
-            return Some(true);
+    /// Compares the topology of a server with this one's, if they have the same version. Returns whether a difference is new.
+    fn compare_topology(&self, server: ServerId, theirs: TopologyNote, own: TopologyNote) -> bool {
+        let differing = &mut self.0.lock().other_topology;
+        if theirs == own {
+            differing.remove(&server);
         }
-        let levels = &self.0.lock().levels;
-        let known = status.members.values().map(|member| levels.get(&ServerId(member.server)));
-        let (mut unheard, mut earlier) = (false, false);
-        for known in known {
-            unheard |= known.is_none();
-            earlier |= known.is_some_and(|&known| known < level);
-        }
-        match (earlier, unheard) {
-            (true, _) => Some(false),
-            (false, true) if up < HEARD_AFTER => None,
-            (false, _) => Some(true),
-        }
-    }
-
-    /// Why an entry of the meta group that needs this level must not be proposed yet. Either a server is known to run
-    /// an earlier version, which would stop at the entry, or a server that is up has not announced its version yet.
-    ///
-    /// As for entries of shards, a server that is down and was not heard yet does not count.
-    pub(crate) fn too_early_for(&self, topology: &Topology, level: u16) -> Option<String> {
-        if level <= BASE_LEVEL {
-            return None;
-        }
-        let levels = &self.0.lock().levels;
-        topology.servers.values().find_map(|server| {
-            let why = match levels.get(&server.id) {
-                Some(known) if *known >= level => return None,
-                Some(_) => "is of an earlier version, which would stop at this: upgrade it first",
-                None if server.up => "has not said yet of which version it is: try again",
-                None => return None,
-            };
-            Some(format!("server {} at {} {why}", server.id, Address::new(&server.host, server.base_port)))
-        })
-    }
-
-    /// Whether all servers that are up have announced their version.
-    pub(crate) fn all_told(&self, topology: &Topology) -> bool {
-        let levels = &self.0.lock().levels;
-        topology.servers.values().all(|server| !server.up || levels.contains_key(&server.id))
+        theirs.version == own.version && theirs != own && differing.insert(server)
     }
 
     fn learn(&self, replica: ReplicaId, note: Note) {

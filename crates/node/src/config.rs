@@ -1,5 +1,6 @@
 //! Settings of one server, as the node needs them. The caller reads them from files and flags.
 
+use crate::versions::Build;
 use kvorum_cluster::Address;
 use kvorum_raft::{SnapshotConfig, wal::WalConfig};
 use std::collections::BTreeMap;
@@ -76,6 +77,8 @@ pub struct NodeConfig {
     pub leader_balance: Option<Duration>,
     /// Threads on which Raft, the transport, apply and the clients' connections run.
     pub threads: usize,
+    /// The program, as this server reports it. Tests lower its level to stand in for an earlier version.
+    pub build: Build,
 }
 
 impl NodeConfig {
@@ -100,6 +103,7 @@ impl NodeConfig {
             server_replace_after: Duration::from_secs(600),
             leader_balance: Some(LEADER_CALM),
             threads: 2,
+            build: Build::own("unknown"),
         }
     }
 

@@ -2,6 +2,8 @@
 //! of the server and is never derived from the log. See docs/data-on-disk.md, "Identity".
 
 use crate::small_file::{read, write_durably};
+use kvorum_cluster::level::{base_level, is_base_level};
+use kvorum_cluster::{BASE_LEVEL, NewerLevel};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::Environment;
 use kvorum_raft::disk::Disk;
@@ -17,6 +19,9 @@ const COPY: &str = "owner";
 /// Format of `identity.json`. A number never changes its meaning; a new format gets a new number.
 const FORMAT: u32 = 5;
 
+/// The format above level 1. It names the level, and Kvorum 0.1 refuses it.
+const FORMAT_WITH_LEVEL: u32 = 6;
+
 /// Formats of the versions before 0.2.
 const TOO_OLD: std::ops::Range<u32> = 1..5;
 
@@ -24,10 +29,23 @@ const TOO_OLD: std::ops::Range<u32> = 1..5;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Identity {
     format: u32,
+    /// The highest active level of its cluster that the server has seen. The directory may hold data of that level.
+    #[serde(default = "base_level", skip_serializing_if = "is_base_level")]
+    pub(crate) level: u16,
     /// 40 hex digits, drawn at random at the first start.
     pub(crate) server_hex: String,
     /// The server's membership in its cluster; `None` for a new server, which belongs to no cluster yet.
     pub(crate) cluster: Option<Membership>,
+}
+
+/// The part of `identity.json` that every format from 6 on has.
+#[derive(Deserialize)]
+struct OfAnyFormat {
+    level: u16,
+}
+
+fn format_of(level: u16) -> u32 {
+    if level == BASE_LEVEL { FORMAT } else { FORMAT_WITH_LEVEL }
 }
 
 /// A server's membership in its cluster.
@@ -103,6 +121,14 @@ pub enum IdentityError {
         /// The file.
         path: PathBuf,
     },
+    /// The cluster was upgraded to a later version.
+    #[error("{path}: the data directory {newer}")]
+    TooNew {
+        /// The file.
+        path: PathBuf,
+        /// Its level.
+        newer: NewerLevel,
+    },
     /// The log that belongs to this identity is missing, so the server may have lost a vote.
     #[error("{path}: the log of server {server_hex} is gone; a server that lost its log must not vote again")]
     LogGone {
@@ -153,9 +179,12 @@ impl Identity {
             // A server without a cluster has acknowledged nothing that it could lose.
             (Some(identity), None) => identity,
             (None, Some(copy)) => copy,
-            (None, None) => {
-                Identity { format: FORMAT, server_hex: random_hex::<20>(environment), cluster: None }
-            }
+            (None, None) => Identity {
+                format: FORMAT,
+                level: BASE_LEVEL,
+                server_hex: random_hex::<20>(environment),
+                cluster: None,
+            },
         };
         if !is_whole {
             // Write the copy first: an identity without a copy would look like a lost log.
@@ -175,20 +204,31 @@ impl Identity {
             Err(source) => return Err(IdentityError::Io { path: path.to_owned(), source }),
         };
         let damaged = |reason: String| IdentityError::Damaged { path: path.to_owned(), reason };
+        // A later format may change every field but this one.
+        if let Ok(OfAnyFormat { level }) = serde_json::from_slice(&bytes) {
+            NewerLevel::check(level)
+                .map_err(|newer| IdentityError::TooNew { path: path.to_owned(), newer })?;
+        }
         let identity: Identity =
             serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
         if TOO_OLD.contains(&identity.format) {
             return Err(IdentityError::TooOld { path: path.to_owned() });
         }
-        if identity.format != FORMAT {
-            return Err(damaged(format!("format {} is not {FORMAT}", identity.format)));
+        let format = format_of(identity.level);
+        if identity.format != format {
+            return Err(damaged(format!("format {} is not {format}", identity.format)));
         }
         Ok(Some(identity))
     }
 
     /// The identity of the same server with a membership in a cluster.
     pub(crate) fn with(&self, membership: Membership) -> Identity {
-        Identity { format: FORMAT, server_hex: self.server_hex.clone(), cluster: Some(membership) }
+        Identity { cluster: Some(membership), ..self.clone() }
+    }
+
+    /// The identity of the same server in a cluster of this level.
+    pub(crate) fn at_level(&self, level: u16) -> Identity {
+        Identity { format: format_of(level), level, ..self.clone() }
     }
 
     /// Replaces the file in `dir`, atomically and durably, and then the copy in the directory of the log.
@@ -251,6 +291,20 @@ mod tests {
                 assert!(error.to_string().contains(why), "{error}");
             }
         }
+    }
+
+    #[test]
+    fn the_level_is_kept_and_a_later_one_names_its_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let (identity, wal) = (adopted(dir.path()), dir.path().join("wal"));
+        let text = || String::from_utf8(read(&StdDisk, &dir.path().join(FILE)).unwrap()).unwrap();
+        assert!(text().contains("\"format\": 5") && !text().contains("level"), "as Kvorum 0.1 wrote it");
+        identity.at_level(2).save(&StdDisk, dir.path()).unwrap();
+        assert!(text().contains("\"format\": 6"), "Kvorum 0.1 refuses it");
+        assert_eq!(load(dir.path(), &wal).unwrap().level, 2);
+        write_durably(&StdDisk, &dir.path().join(FILE), br#"{"format": 9, "level": 7}"#).unwrap();
+        let error = load(dir.path(), &wal).unwrap_err().to_string();
+        assert!(error.contains("identity.json: the data directory needs Kvorum 0.7 or later"), "{error}");
     }
 
     fn adopted(dir: &Path) -> Identity {

@@ -51,7 +51,9 @@ mod submission;
 mod testing;
 mod timeline;
 mod topology_file;
+mod upgrade;
 mod upload;
+mod versions;
 mod views;
 
 pub use admin::{
@@ -82,3 +84,4 @@ pub use running::RunningError;
 pub use shard::{ReadError, Shard};
 pub use submission::SubmitError;
 pub use timeline::{Peer, TIMELINE_LENGTH, TimelineEvent};
+pub use versions::Build;

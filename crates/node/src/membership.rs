@@ -561,14 +561,15 @@ impl Node {
         self.view().filter(|view| view.topology.cluster_id == cluster_id).ok_or("another cluster".to_owned())
     }
 
-    async fn change_topology(&self, topology: &Topology, command: &MetaCommand) -> Result<(), String> {
+    pub(crate) async fn change_topology(
+        &self,
+        topology: &Topology,
+        command: &MetaCommand,
+    ) -> Result<(), String> {
         let group = self.meta_group().filter(|group| group.status().borrow().ready);
         let group = group.ok_or("this server does not lead the meta group")?;
         if command.applied_to(topology).map_err(|refusal| refusal.to_string())?.is_none() {
             return Ok(());
-        }
-        if let Some(why) = self.0.checks.too_early_for(topology, command.feature_level()) {
-            return Err(why);
         }
         meta::propose(&group, command).await.map_err(|error| error.to_string())?;
         debug!(command = meta::name(command), "proposed");

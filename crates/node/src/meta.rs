@@ -168,5 +168,6 @@ pub(crate) fn name(command: &MetaCommand) -> String {
         MetaCommand::Prefer { shard, replica } => format!("replica {replica} of shard {shard} preferred"),
         MetaCommand::WantReplicas { replicas } => format!("{replicas} replicas wanted"),
         MetaCommand::Set { settings } => format!("settings {settings:?}"),
+        MetaCommand::RaiseLevel { level, .. } => format!("level {level}"),
     }
 }

@@ -24,11 +24,12 @@ use crate::running::Running;
 use crate::shard::Shard;
 use crate::timeline::{Introductions, Timeline};
 use crate::topology_file::TopologyFile;
+use crate::versions::Builds;
 use crate::views::Views;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    Address, Configure, Durability, FEATURE_LEVEL, MAX_MEMORY, ReplicaId, ServerId, ShardId, Stage, Topology,
+    Address, Configure, Durability, MAX_MEMORY, NewerLevel, ReplicaId, ServerId, ShardId, Stage, Topology,
     View,
 };
 use kvorum_proto::admin as rpc;
@@ -100,7 +101,8 @@ pub(crate) struct Inner {
     pub(crate) views: Arc<Views>,
     pub(crate) shards: watch::Sender<BTreeMap<ShardId, Shard>>,
     meta: Mutex<Option<Group>>,
-    pub(crate) checks: Arc<Checks>,
+    pub(crate) checks: Checks,
+    pub(crate) builds: Builds,
     pub(crate) rooms: Arc<Rooms>,
     pub(crate) memory_short: AtomicBool,
     /// When other servers and leaders were last heard.
@@ -232,9 +234,31 @@ impl Node {
         self.0.identity.lock().cluster.clone()
     }
 
+    /// The active level of the cluster, as far as this server knows it.
+    pub(crate) fn active_level(&self) -> u16 {
+        self.0.views.level().max(self.0.identity.lock().level)
+    }
+
+    /// Writes a higher active level into the identity, durably. Returns whether it was higher.
+    pub(crate) fn record_level(&self, level: u16) -> Result<bool, IdentityError> {
+        let identity = self.0.identity.lock().clone();
+        if level <= identity.level {
+            return Ok(false);
+        }
+        // A server with a topology has its membership, so nothing else changes the identity meanwhile.
+        let raised = identity.at_level(level);
+        raised.save(&*self.0.platform.disk, &self.0.config.dir)?;
+        *self.0.identity.lock() = raised;
+        Ok(true)
+    }
+
     /// Opens the data directory. Has to be called on the runtime that will run the node.
     fn open(config: NodeConfig, platform: Platform) -> Result<Node, StartError> {
         let Opened { identity, running, wal, recovery, renewal } = renewal::open(&config, &platform)?;
+        if identity.level > config.build.level {
+            let (path, newer) = (config.dir.clone(), NewerLevel(identity.level));
+            return Err(IdentityError::TooNew { path, newer }.into());
+        }
         let Platform { transport, environment, threads, .. } = &platform;
         info!(?recovery, "log opened");
         let timing = Timing {
@@ -265,7 +289,8 @@ impl Node {
             views: Views::new(),
             shards: watch::Sender::new(BTreeMap::new()),
             meta: Mutex::new(None),
-            checks: Arc::default(),
+            checks: Checks::default(),
+            builds: Builds::default(),
             rooms: Arc::default(),
             memory_short: AtomicBool::new(false),
             heard: Heard::default(),
@@ -599,6 +624,7 @@ impl Node {
         self.follow_members(me);
         self.spawn(self.clone().balance_leaders(me));
         self.spawn(self.clone().leave_full_disk());
+        self.spawn(self.clone().record_levels());
         self.spawn(self.clone().announce(me));
         self.spawn(self.clone().watch_failovers(me));
         Ok(())
@@ -712,9 +738,7 @@ impl Node {
             configuration: Configure::of(topology, shard),
             views: Arc::clone(&inner.views),
             settled: AtomicU64::new(0),
-            checks: Arc::clone(&inner.checks),
             rooms: Arc::clone(&inner.rooms),
-            since: self.environment().now(),
             chunk_bytes: inner.config.chunk_bytes,
             patience: inner.config.write_timeout,
         });
@@ -786,7 +810,6 @@ impl Node {
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut views = self.views();
         let mut peers: BTreeMap<ServerId, admin::Announcer> = BTreeMap::new();
-        self.0.checks.hear(me, FEATURE_LEVEL);
         let mut turns = 0_usize;
         loop {
             tokio::select! {
@@ -819,8 +842,8 @@ impl Node {
     }
 }
 
-/// Exchanges greetings with other servers. A greeting lists the last starts of a data directory, which shows whether
-/// the directory is an old copy (see `running.rs`).
+/// Exchanges greetings with other servers. A greeting names the server's version (see `upgrade.rs`), and lists the last
+/// starts of its data directory, which shows whether the directory is an old copy (see `running.rs`).
 struct Lives(Weak<Inner>);
 
 impl Acquaintance for Lives {
@@ -828,13 +851,17 @@ impl Acquaintance for Lives {
         let Some(node) = self.0.upgrade().filter(|node| node.identity.lock().cluster.is_some()) else {
             return Bytes::new();
         };
-        node.running.greeting().encode_to_vec().into()
+        let (build, active_level) =
+            (Some((&node.config.build).into()), Node(Arc::clone(&node)).active_level().into());
+        rpc::Greeting { build, active_level, ..node.running.greeting() }.encode_to_vec().into()
     }
 
     fn meet(&self, server: u64, greeting: &Bytes) -> Result<(), MeetError> {
-        let node = self.0.upgrade().ok_or_else(|| MeetError::Failed("stopped".to_owned()))?;
-        let greeting = rpc::Greeting::decode(&greeting[..]);
-        node.running.meet(server, greeting.map_err(|error| MeetError::Failed(error.to_string()))?)
+        let node = Node(self.0.upgrade().ok_or_else(|| MeetError::Failed("stopped".to_owned()))?);
+        let greeting = (!greeting.is_empty()).then(|| rpc::Greeting::decode(&greeting[..]));
+        let greeting = greeting.transpose().map_err(|error| MeetError::Failed(error.to_string()))?;
+        node.judge_version(ServerId(server), greeting.as_ref()).map_err(MeetError::Incompatible)?;
+        node.0.running.meet(server, greeting.unwrap_or_default())
     }
 
     fn told(&self, forgot: &str) {

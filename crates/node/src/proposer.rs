@@ -6,7 +6,6 @@
 //! that write is [uploaded](crate::upload). Reads between writes run at their place when the entry is applied. Batches
 //! of reads alone join the next entry; when no entry is in flight, they are served at once.
 
-use crate::checks::Checks;
 use crate::gather::{Gathering, PATIENCE};
 use crate::replica::{Pending, Replica, local};
 use crate::room::Rooms;
@@ -17,7 +16,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use kvorum_cluster::{BASE_LEVEL, Configure, EntryBuilder, Header};
+use kvorum_cluster::{Configure, EntryBuilder, Header};
 use kvorum_keyspace::{argv, command::blocking};
 use kvorum_raft::wal::{Purpose, Wal};
 use kvorum_raft::{Environment, Group, NotLeased, ProposeError};
@@ -86,12 +85,8 @@ pub(crate) struct Proposer {
     pub(crate) views: Arc<Views>,
     /// Version of the last topology whose settings the shard has.
     pub(crate) settled: AtomicU64,
-    /// The feature levels of the servers, and whether the replicas can be compared.
-    pub(crate) checks: Arc<Checks>,
     /// The servers that have room on their disks.
     pub(crate) rooms: Arc<Rooms>,
-    /// When the replica was opened.
-    pub(crate) since: Duration,
     /// Writes larger than this are uploaded in chunks of this many bytes.
     pub(crate) chunk_bytes: usize,
     /// Time-out of a chunk.
@@ -125,7 +120,7 @@ impl Uploads {
 /// The header of an entry that this leader proposes now.
 pub(crate) fn header(replica: &Replica, environment: &Environment) -> Header {
     Header {
-        feature_level: BASE_LEVEL,
+        feature_level: replica.active_level(),
         clock_ms: replica.clock.now_ms(),
         seed: environment.draw(),
         out_of_memory: false,
@@ -207,7 +202,8 @@ impl Proposer {
                             check = self.is_check_due();
                         }
                         let abandoned = self.abandoned();
-                        if check || self.is_due() || self.is_clock_old() || !abandoned.is_empty() {
+                        let is_old = self.is_clock_old() || self.replica.level() < self.replica.active_level();
+                        if check || self.is_due() || is_old || !abandoned.is_empty() {
                             tick_in_flight = true;
                             let limit = self.tick_limit();
                             let fill = |builder: &mut EntryBuilder| {
@@ -357,13 +353,16 @@ impl Proposer {
     }
 
     /// Makes an entry of these batches. Answers those that cannot go into the log.
-    fn entry(&self, submissions: Vec<Submission>) -> Option<(Bytes, Arc<Pending>)> {
+    fn entry(&self, mut submissions: Vec<Submission>) -> Option<(Bytes, Arc<Pending>)> {
         // Until this term's first entry is applied, the log may hold clock readings that this replica has not seen yet.
         if !self.replica.is_configured() || !self.leads() {
             submissions.into_iter().for_each(Submission::not_leader);
             return None;
         }
-        let mut submissions = self.supported(submissions);
+        let level = self.replica.active_level();
+        submissions
+            .extract_if(.., |submission| submission.batch.level() > level)
+            .for_each(Submission::needs_upgrade);
         submissions.retain(|submission| submission.cancellation.start());
         if submissions.is_empty() {
             return None;
@@ -387,7 +386,6 @@ impl Proposer {
             builder.tick(TICK_LIMIT.max(TICK_PER_WRITE * writes as u64));
         }
         for submission in &submissions {
-            builder.needs(submission.level);
             for item in submission.writes() {
                 builder.command(item.db, item.packed);
             }
@@ -402,25 +400,6 @@ impl Proposer {
             return None;
         }
         Some((builder.finish().into(), Pending::new(submissions)))
-    }
-
-    /// Returns the submissions that all servers understand, and answers the others.
-    fn supported(&self, submissions: Vec<Submission>) -> Vec<Submission> {
-        if submissions.iter().all(|submission| submission.level <= BASE_LEVEL) {
-            return submissions;
-        }
-        let up = self.environment.now().saturating_sub(self.since);
-        let status = self.group.status().borrow().clone();
-        let mut supported = Vec::with_capacity(submissions.len());
-        for submission in submissions {
-            match self.checks.may_propose(&status, submission.level, up) {
-                Some(true) => supported.push(submission),
-                Some(false) => submission.not_supported(),
-                // The server submits the batch again, and by then the answer is known.
-                None => submission.not_leader(),
-            }
-        }
-        supported
     }
 
     /// Proposes an entry without commands of clients.

@@ -13,7 +13,7 @@ use crate::submission::Submission;
 use crate::views::Views;
 use bytes::Bytes;
 use kvorum_cluster::{
-    ReadTerms, Refusal, ReplicaId, ShardId, ShardMachine, ShardSnapshot, Topology, Witness,
+    BASE_LEVEL, ReadTerms, Refusal, ReplicaId, ShardId, ShardMachine, ShardSnapshot, Topology, Witness,
 };
 use kvorum_keyspace::command::{blocking, transaction::refused};
 use kvorum_keyspace::{
@@ -23,7 +23,7 @@ use kvorum_raft::{Committed, Fatal, Image, Local, Machine, give_way};
 use parking_lot::{Mutex, RwLockReadGuard};
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -84,6 +84,8 @@ pub(crate) struct Replica {
     applied_clock_ms: AtomicU64,
     /// Copy of the machine's earliest deadline; `u64::MAX` when no key has one.
     next_deadline_ms: AtomicU64,
+    /// Copy of the machine's feature level.
+    level: AtomicU16,
     /// Copy of the memory that the data take.
     used_bytes: AtomicU64,
     /// Bytes of a large write of which some chunks have arrived.
@@ -126,6 +128,7 @@ impl Replica {
             clock,
             applied_clock_ms: AtomicU64::new(0),
             next_deadline_ms: AtomicU64::new(u64::MAX),
+            level: AtomicU16::new(BASE_LEVEL),
             used_bytes: AtomicU64::new(0),
             assembling_bytes: AtomicU64::new(0),
             clock_waiters: AtomicU64::new(0),
@@ -194,6 +197,16 @@ impl Replica {
     /// Whether a tick at `now_ms` would remove a key.
     pub(crate) fn is_due(&self, now_ms: u64) -> bool {
         self.expires_actively() && self.next_deadline_ms.load(Ordering::Relaxed) <= now_ms
+    }
+
+    /// The feature level of the entries that this replica has applied.
+    pub(crate) fn level(&self) -> u16 {
+        self.level.load(Ordering::Relaxed)
+    }
+
+    /// The feature level of the next entry: the cluster's, which the shard may know before this server does.
+    pub(crate) fn active_level(&self) -> u16 {
+        self.level().max(self.views.level())
     }
 
     /// Bytes that the data take.
@@ -448,6 +461,7 @@ impl Replica {
     fn applied(&self, after: After) {
         self.clock.observe(after.term, after.clock_ms);
         self.next_deadline_ms.store(after.next_deadline_ms, Ordering::Relaxed);
+        self.level.store(after.level, Ordering::Relaxed);
         self.used_bytes.store(after.used_bytes, Ordering::Relaxed);
         self.applied_clock_ms.store(after.clock_ms, Ordering::SeqCst);
         self.assembling_bytes.store(after.assembling_bytes, Ordering::Relaxed);
@@ -479,6 +493,7 @@ fn free(garbage: Garbage) {
 /// The values of a machine's state that are copied out of the lock after an entry.
 struct After {
     term: u64,
+    level: u16,
     clock_ms: u64,
     next_deadline_ms: u64,
     used_bytes: u64,
@@ -490,6 +505,7 @@ impl After {
     fn of(machine: &ShardMachine) -> After {
         After {
             term: machine.term(),
+            level: machine.level(),
             clock_ms: machine.clock_ms(),
             next_deadline_ms: machine.next_deadline().unwrap_or(u64::MAX),
             used_bytes: machine.keyspace().used_memory(),

@@ -144,7 +144,7 @@ impl Lives {
     }
 
     fn greeting(&self) -> rpc::Greeting {
-        rpc::Greeting { life: self.count, ids: self.ids.clone(), first_frame: 0 }
+        rpc::Greeting { life: self.count, ids: self.ids.clone(), ..Default::default() }
     }
 
     fn last(&self) -> Option<Life> {
@@ -547,7 +547,7 @@ mod tests {
         let disk = MemoryDisk::default();
         let running = load(&disk, "a");
         disk.set_capacity(0);
-        let greeting = |id| rpc::Greeting { life: 1, ids: vec![id], first_frame: 0 };
+        let greeting = |id| rpc::Greeting { life: 1, ids: vec![id], ..Default::default() };
         running.meet(2, greeting(5)).unwrap();
         assert!(matches!(running.meet(2, greeting(6)), Err(MeetError::Forgot(_))));
     }

@@ -202,6 +202,11 @@ impl Shard {
         }
     }
 
+    /// The feature level of the replica's data.
+    pub fn level(&self) -> u16 {
+        self.0.replica.level()
+    }
+
     /// Makes the proposer check whether this replica leads.
     pub(crate) fn wake_proposer(&self) {
         self.0.replica.leads.notify_one();
@@ -362,11 +367,9 @@ impl Shard {
         } else {
             (Upload::NotNeeded, None)
         };
-        let level = batch.level();
         let cancellation = Cancellation::default();
         let ticket = self.0.short_way.ticket();
-        let submission =
-            Submission { batch, out, reply, upload, level, cancellation: cancellation.clone(), ticket };
+        let submission = Submission { batch, out, reply, upload, cancellation: cancellation.clone(), ticket };
         // Do not wait for room in the queue: this keeps batches in the order in which they are submitted. When the
         // queue is full, the caller gets the batch back and can submit it again.
         let queued = match self.0.short_way.take(submission) {

@@ -16,8 +16,6 @@ pub(crate) struct Submission {
     pub(crate) out: Box<dyn ReplySink>,
     pub(crate) reply: ReplySender,
     pub(crate) upload: Upload,
-    /// The lowest feature level of an entry that can hold its writes.
-    pub(crate) level: u16,
     /// Started when the batch goes into an entry; cancelled when the batch reaches its time-out before that.
     pub(crate) cancellation: Cancellation,
     pub(crate) ticket: Ticket,
@@ -45,9 +43,8 @@ pub enum SubmitError {
     TimedOut,
     /// Definite: no command ran, because one is larger than the limit.
     TooLarge,
-    /// Definite: no command ran. A server runs an earlier version that does not know a command or an option, or does
-    /// not accept such a large write.
-    NotSupported,
+    /// Definite: no command ran, because one needs this feature level, which is not active yet.
+    NeedsUpgrade(u16),
     /// Definite: no command ran, because the disk has no room.
     NoSpace,
 }
@@ -59,7 +56,7 @@ impl std::fmt::Debug for SubmitError {
             SubmitError::Unknown => "Unknown",
             SubmitError::TimedOut => "TimedOut",
             SubmitError::TooLarge => "TooLarge",
-            SubmitError::NotSupported => "NotSupported",
+            SubmitError::NeedsUpgrade(_) => "NeedsUpgrade",
             SubmitError::NoSpace => "NoSpace",
         })
     }
@@ -82,8 +79,8 @@ impl Submission {
         let _ = self.reply.send(Err(SubmitError::TooLarge));
     }
 
-    pub(crate) fn not_supported(self) {
-        let _ = self.reply.send(Err(SubmitError::NotSupported));
+    pub(crate) fn needs_upgrade(self) {
+        let _ = self.reply.send(Err(SubmitError::NeedsUpgrade(self.batch.level())));
     }
 
     pub(crate) fn no_space(self) {

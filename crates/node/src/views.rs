@@ -1,20 +1,25 @@
 //! The cluster as this server knows it, published as one immutable [`View`]: the topology from the meta group, and the
 //! leaders from its own replicas and from the announcements of other servers.
 
-use kvorum_cluster::{Leaders, Liveness, ReplicaId, ShardId, Topology, View};
+use kvorum_cluster::{BASE_LEVEL, Leaders, Liveness, ReplicaId, ShardId, Topology, View};
+use kvorum_proto::admin::TopologyNote;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use tokio::sync::watch;
 
 /// Owner of this server's [`View`].
 pub(crate) struct Views {
     state: Mutex<State>,
     published: watch::Sender<Option<Arc<View>>>,
+    /// Copy of the topology's level, which every entry needs.
+    level: AtomicU16,
 }
 
 #[derive(Default)]
 struct State {
     topology: Option<Arc<Topology>>,
+    note: Option<TopologyNote>,
     leaders: Leaders,
     /// Clients are not redirected to a silent leader. They are held until it is heard again or another replica leads.
     liveness: Liveness,
@@ -22,7 +27,11 @@ struct State {
 
 impl Views {
     pub(crate) fn new() -> Arc<Views> {
-        Arc::new(Views { state: Mutex::default(), published: watch::Sender::new(None) })
+        Arc::new(Views {
+            state: Mutex::default(),
+            published: watch::Sender::new(None),
+            level: AtomicU16::new(BASE_LEVEL),
+        })
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Arc<View>>> {
@@ -33,11 +42,24 @@ impl Views {
         self.published.borrow().clone()
     }
 
+    /// The active level of the cluster, as far as this server knows it.
+    pub(crate) fn level(&self) -> u16 {
+        self.level.load(Ordering::Relaxed)
+    }
+
+    /// Version and checksum of the topology.
+    pub(crate) fn note(&self) -> Option<TopologyNote> {
+        self.state.lock().note
+    }
+
     /// Learns a topology. Ignores one that is not newer than the current one.
     pub(crate) fn learn_topology(&self, topology: Arc<Topology>) {
         let mut state = self.state.lock();
         let newer = state.topology.as_ref().is_none_or(|current| current.version < topology.version);
         if newer {
+            let text = serde_json::to_vec(&*topology).expect("a topology is plain data");
+            state.note = Some(TopologyNote { version: topology.version, checksum: crc32c::crc32c(&text) });
+            self.level.store(topology.level, Ordering::Relaxed);
             state.topology = Some(topology);
             self.publish(&state);
         }

@@ -59,7 +59,7 @@ const since = ms => h("small", null, `since ${clock(ms)}, for ${span(now.now_ms 
 const command = text => h("code", { tabindex: 0 }, text)
 
 function showHealth() {
-  const { problems, servers, shards, moves, well_since_ms } = now
+  const { problems, servers, shards, moves, upgrade, well_since_ms } = now
   const level = problems.length ? problems[0].level : "well"
   document.body.className = ""
   document.title = `${SIGNS[level]} ${problems[0]?.title ?? "Kvorum"}`
@@ -71,7 +71,8 @@ function showHealth() {
     h("h2", null, sign(problem.level), problem.title, since(problem.since_ms)),
     h("p", null, problem.means),
     problem.remedies.map(remedy => h("p", null, remedy.text, " ", remedy.command && command(remedy.command))))),
-    problems.length === 0 && well(), moves.map(move => h("p.soft", null, move)))
+    problems.length === 0 && well(), moves.map(move => h("p.soft", null, move)),
+    upgrade && h("p", null, upgrade.split("`").map((part, index) => index % 2 ? command(part) : part)))
 }
 
 function showShards() {
@@ -89,7 +90,7 @@ function showShards() {
   const head = server => h("th", { scope: "col" },
     h("b", null, server.console ? h("a", { href: `http://${server.console}/` }, `Server ${server.id}`) : `Server ${server.id}`), " ",
     server.up ? h("span.well", null, "✓ up") : h("span.bad", null, "✕ down"),
-    h("div.wide", null, server.address),
+    h("div.wide", null, server.address, server.version && ` · ${server.version}`, server.commit && ` (${server.commit})`),
     h("div.wide", null, server.memory_bytes === null ? "does not answer"
       : `${bytes(server.memory_bytes)} · ${few(server.cpu_cores * 100)} % CPU · ${count(server.connections)} clients`))
   const line = shard => h("tr", null,

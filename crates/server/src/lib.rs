@@ -61,3 +61,9 @@ pub use settings::{
     MAX_SHARDS, PEER_PORT_OFFSET, PeerAddresses, Percentiles, ReadMode, SentinelPort, Source, log_filter,
 };
 pub use word::Bytes;
+
+/// The commit that this program was built from.
+pub const COMMIT: &str = env!("BUILD_COMMIT");
+
+/// The version of this program, with its commit.
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");

@@ -379,10 +379,9 @@ pub(crate) async fn submit(shard: Shard, batch: Batch, out: Box<RespSink>) -> Re
         // The same error as after the hold time: no command ran.
         Err(SubmitError::TimedOut) => refused(dispatch::CLUSTER_DOWN),
         Err(SubmitError::TooLarge) => refused("ERR the command is larger than 1 GiB"),
-        Err(SubmitError::NotSupported) => refused(
-            "ERR not all servers of the cluster know this command, this option or commands so large: \
-             upgrade them",
-        ),
+        Err(SubmitError::NeedsUpgrade(level)) => {
+            Err(Failure::Refused(kvorum_cluster::needs_upgrade(level).into()))
+        }
         Err(SubmitError::NoSpace) => {
             refused("MISCONF The disk is full, and so is the reserve for commands that free space.")
         }

@@ -64,6 +64,7 @@ impl Scripted {
         let databases = if mode == Mode::Cluster { 1 } else { 16 };
         let layout = Layout {
             version: 1,
+            level: kvorum_cluster::FEATURE_LEVEL,
             cluster_id: "test".to_owned(),
             mode,
             durability: Durability::QuorumFsync,

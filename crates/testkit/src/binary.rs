@@ -80,6 +80,23 @@ pub(crate) fn build_with(profile: &str, rustc: &[&str]) -> Result<PathBuf> {
     Ok(target_dir().join(folder).join("kvorum"))
 }
 
+/// A script in `dir` that runs the program under test as one that knows only this feature level. It stands in for an earlier version.
+///
+/// # Errors
+/// When the script cannot be written.
+pub fn at_level(dir: &Path, level: u16) -> Result<PathBuf> {
+    let path = dir.join(format!("kvorum-of-level-{level}"));
+    // A shell writes it: a file that this process has open for writing cannot be run while another thread starts a child.
+    let script = format!("#!/bin/sh\nKVORUM_FEATURE_LEVEL={level} exec '{}' \"$@\"\n", kvorum().display());
+    let write = ["-c", r#"printf %s "$1" > "$2" && chmod +x "$2""#, "sh", &script];
+    ensure!(
+        Command::new("sh").args(write).arg(&path).status()?.success(),
+        "{} cannot be written",
+        path.display()
+    );
+    Ok(path)
+}
+
 /// A Python with redis-py: `KVORUM_PYTHON`, or the environment that `cargo xtask prepare` creates.
 ///
 /// # Errors

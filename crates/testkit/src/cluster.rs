@@ -130,6 +130,7 @@ enum Wires {
 struct Server {
     number: u16,
     config: PathBuf,
+    program: PathBuf,
     process: Option<Child>,
     /// Number of boots of its machine, as the server is told.
     boots: u32,
@@ -249,7 +250,14 @@ impl Cluster {
                 Disks::Shared | Disks::Thin(..) => None,
             };
             cluster.disks.extend(disk.map(|disk| (number, disk)));
-            cluster.servers.push(Server { number, config, process: None, boots: 1, clock_offset_ms: 0 });
+            cluster.servers.push(Server {
+                number,
+                config,
+                program: program.to_owned(),
+                process: None,
+                boots: 1,
+                clock_offset_ms: 0,
+            });
         }
         Ok(cluster)
     }
@@ -451,7 +459,7 @@ impl Cluster {
     /// When the server runs already, or the program cannot be started.
     pub fn spawn(&mut self, number: u16) -> Result<()> {
         let log = self.open_log(number)?;
-        let program = self.program.clone();
+        let program = self.server(number).program.clone();
         ensure!(self.server(number).process.is_none(), "server {number} runs already");
         let mut command = match &self.wires {
             Wires::Namespaces(namespaces) => namespaces.command(number, &program),
@@ -470,6 +478,12 @@ impl Cluster {
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         server.process = Some(command.spawn().with_context(|| format!("starting server {number}"))?);
         Ok(())
+    }
+
+    /// Chooses the program with which a server starts from now on. Commands of operators use the one that was chosen last.
+    pub fn set_program(&mut self, number: u16, program: &Path) {
+        self.program = program.to_owned();
+        self.server_mut(number).program = program.to_owned();
     }
 
     /// Kills a server like a power failure: at its next start the server finds that its machine was booted, too. Data that

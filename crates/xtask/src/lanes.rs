@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal};
 use crate::tools;
 
 /// The end-to-end lanes: test targets of `kvorum-tests`, in the order in which they run.
-pub(crate) const END_TO_END: [&str; 34] = [
+pub(crate) const END_TO_END: [&str; 36] = [
     "first_slice",
     "standalone",
     "queues",
@@ -51,6 +51,8 @@ pub(crate) const END_TO_END: [&str; 34] = [
     "addresses",
     "recover",
     "catch_up",
+    "upgrade",
+    "interfaces",
     "partition",
     "namespaces",
     "client_failover",
@@ -210,13 +212,13 @@ fn lane_command(lane: &str) -> Command {
     cargo(&[&["test", "--locked", "--package", "kvorum-tests", "--test", lane], &ONE_AT_A_TIME[..]].concat())
 }
 
-fn cargo(arguments: &[&str]) -> Command {
+pub(crate) fn cargo(arguments: &[&str]) -> Command {
     let mut command = in_workspace(&cargo_program());
     command.args(arguments);
     command
 }
 
-fn cargo_program() -> OsString {
+pub(crate) fn cargo_program() -> OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 

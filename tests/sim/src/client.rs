@@ -578,7 +578,7 @@ async fn serve(node: Node, argv: Vec<Vec<u8>>, way: Way) -> Served {
             Err(
                 SubmitError::TimedOut
                 | SubmitError::TooLarge
-                | SubmitError::NotSupported
+                | SubmitError::NeedsUpgrade(_)
                 | SubmitError::NoSpace,
             ) => {
                 return Served::Told(Told::Refused);

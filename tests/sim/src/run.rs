@@ -230,6 +230,7 @@ async fn found(
         replicas: 3,
         hash_seed: [7; 16],
         id_seed: random.next(),
+        level: kvorum_cluster::FEATURE_LEVEL,
         servers: (1..=servers)
             .map(|id| NewServer { id: ServerId(id), host: host(id), base_port: base_port(), peer: None })
             .collect(),

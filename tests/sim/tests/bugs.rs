@@ -8,6 +8,8 @@ const SEEDS: u64 = 200;
 /// Bugs that the simulation cannot show: its clients read nothing between a change and the message about it, and send no script that works too
 /// long. `docs/testing.md` tells how they are found.
 const LEFT_OUT: [&str; 2] = ["changes-told-early", "half-script-kept"];
+/// Changes of behaviour that no single version can show. The corpus finds them.
+const CHANGES: [&str; 3] = ["text-changed", "cost-changed", "size-changed"];
 
 fn hunt(bug: &str) -> Result<String, String> {
     let seeds = SEEDS.to_string();
@@ -26,7 +28,10 @@ fn hunt(bug: &str) -> Result<String, String> {
 
 #[test]
 fn each_bug_is_found_within_two_hundred_seeds() {
-    let names = kvorum_bugs::BUGS.iter().map(|(name, _)| *name).filter(|name| !LEFT_OUT.contains(name));
+    let names = kvorum_bugs::BUGS
+        .iter()
+        .map(|(name, _)| *name)
+        .filter(|name| !LEFT_OUT.contains(name) && !CHANGES.contains(name));
     let hunts: Vec<_> = names.map(hunt).collect();
     for hunt in &hunts {
         match hunt {
@@ -35,4 +40,22 @@ fn each_bug_is_found_within_two_hundred_seeds() {
     }
     let missed: Vec<_> = hunts.into_iter().filter_map(Result::err).collect();
     assert!(missed.is_empty(), "{missed:#?}");
+}
+
+/// A process has one bug, so this test runs itself again for each.
+#[test]
+fn the_corpus_notices_a_changed_text_cost_and_size() {
+    if std::env::var_os("KVORUM_BUG").is_some() {
+        let recordings = kvorum_corpus::Recording::of_level(1).expect("the corpus can be read");
+        let difference = recordings.iter().find_map(|recording| kvorum_corpus::replay(recording).err());
+        return eprintln!("{:#}", difference.expect("the corpus notices nothing"));
+    }
+    for change in CHANGES {
+        let mut again = Command::new(std::env::current_exe().expect("this test is a file"));
+        again.args(["the_corpus_notices", "--nocapture"]).env("KVORUM_BUG", change);
+        let output = again.output().expect("this test can be started");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && said.contains("has another outcome"), "{change}: {said}");
+        eprintln!("{change}: {}", said.chars().take(200).collect::<String>());
+    }
 }

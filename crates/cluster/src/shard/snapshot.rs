@@ -7,8 +7,8 @@
 //! the bytes here, because files and the transport have their own.
 
 use super::{NOTES, Note, ShardMachine, assembly::Assembly};
-use crate::settings::limits;
-use crate::{BASE_LEVEL, CHUNKED_BYTES_MAX, Configure, FEATURE_LEVEL};
+use crate::settings::{self, limits};
+use crate::{CHUNKED_BYTES_MAX, Configure, NewerLevel, UnknownSetting, VERSION};
 use kvorum_keyspace::{Keyspace, Settings, Snapshot, argv};
 use std::{
     collections::VecDeque,
@@ -33,6 +33,7 @@ const MAX_CONFIGURATION_BYTES: u64 = 1 << 20;
 pub struct ShardSnapshot {
     applied: Option<u64>,
     term: u64,
+    level: u16,
     clock_ms: u64,
     notes: VecDeque<Note>,
     configuration: Option<Configure>,
@@ -51,11 +52,14 @@ pub enum RestoreError {
     #[error("malformed snapshot: {0}")]
     Malformed(String),
     /// A later version wrote it.
-    #[error("snapshot format {0} is not known to this version")]
+    #[error("snapshot format {0} needs a version after Kvorum {VERSION}")]
     UnknownFormat(u32),
     /// A later version wrote it.
-    #[error("the snapshot needs feature level {0}, this version has {FEATURE_LEVEL}")]
-    NewerFeatureLevel(u16),
+    #[error("the snapshot {0}")]
+    NewerLevel(#[from] NewerLevel),
+    /// A later version wrote it.
+    #[error(transparent)]
+    Setting(#[from] UnknownSetting),
 }
 
 impl RestoreError {
@@ -85,6 +89,7 @@ impl ShardMachine {
         ShardSnapshot {
             applied: self.applied,
             term: self.term,
+            level: self.level,
             clock_ms: self.clock_ms,
             notes: self.notes.clone(),
             configuration: self.configuration.clone(),
@@ -122,8 +127,7 @@ impl ShardSnapshot {
         let mut head = Vec::new();
         head.extend_from_slice(MAGIC);
         head.push(FORMAT);
-        // The lowest level that knows everything in the snapshot.
-        head.extend_from_slice(&BASE_LEVEL.to_le_bytes());
+        head.extend_from_slice(&self.level.to_le_bytes());
         head.push(u8::from(self.applied.is_some()));
         head.extend_from_slice(&self.applied.unwrap_or(0).to_le_bytes());
         head.extend_from_slice(&self.term.to_le_bytes());
@@ -179,8 +183,9 @@ fn read<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
         return Err(RestoreError::UnknownFormat(u32::from(format)));
     }
     let level = u16::from_le_bytes(array(from)?);
-    if level > FEATURE_LEVEL {
-        return Err(RestoreError::NewerFeatureLevel(level));
+    NewerLevel::check(level)?;
+    if level == 0 {
+        return Err(RestoreError::malformed("no level"));
     }
     let has_applied = match array(from)? {
         [0] => false,
@@ -201,6 +206,7 @@ fn read<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
         machine.keyspace.set_limits(limits(&configuration.settings));
         machine.configuration = Some(configuration);
     }
+    machine.raise_level(level);
     machine.assembly = read_assembly(from)?;
     let blank = (machine.term, machine.clock_ms, index) == (0, 0, 0) && machine.notes.is_empty();
     if !has_applied && (!blank || machine.configuration.is_some() || machine.assembly.is_some()) {
@@ -269,6 +275,7 @@ fn read_configuration<R: BufRead>(from: &mut R) -> Result<Option<Configure>, Res
     if configuration.databases == 0 {
         return Err(RestoreError::malformed("no database"));
     }
+    settings::check(&configuration.settings)?;
     Ok(Some(configuration))
 }
 

@@ -10,6 +10,7 @@ fn created(servers: u64, shards: u16, replicas: u16) -> Topology {
     let servers =
         (1..=servers).map(|id| NewServer { id: ServerId(id), host: host(id), base_port: 7100, peer: None });
     let create = MetaCommand::Create(Create {
+        level: 1,
         cluster_id: "test".to_owned(),
         mode: Mode::Cluster,
         durability: Durability::QuorumFsync,

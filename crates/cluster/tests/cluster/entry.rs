@@ -59,19 +59,16 @@ fn the_persisted_form() {
     );
 }
 
-/// Only the entries that need it have a higher level, so that a server that is not upgraded yet stops only at those.
 #[test]
-fn a_newer_command_raises_the_level_of_its_entry() {
+fn a_check_in_its_persisted_form() {
     let mut entry = EntryBuilder::new(HEADER);
-    entry.command(0, &pack("SET k v")).check().needs(1);
-    let bytes = entry.clone().finish();
+    entry.command(0, &pack("SET k v")).check();
+    let bytes = entry.finish();
     let mut expected = vec![1, 0, 1, 0, 4, 3, 2, 1, 0, 0, 0, 0, 0xb0, 0xa0, 0, 0, 0, 0, 0, 0];
     expected.extend(b"\x01\x00\x03\x03SET\x01k\x01v");
     expected.push(4);
     assert_eq!(bytes, expected);
     assert_eq!(parts(&bytes).unwrap()[1], Part::Check);
-    entry.needs(FEATURE_LEVEL + 1).needs(1);
-    assert_eq!(parts(&entry.finish()), Err(EntryError::NewerFeatureLevel(FEATURE_LEVEL + 1)));
 }
 
 #[test]
@@ -124,7 +121,7 @@ fn a_newer_version_is_named() {
     );
     let mut bytes = sample();
     bytes[2] = u8::try_from(FEATURE_LEVEL + 1).unwrap();
-    assert_eq!(parts(&bytes), Err(EntryError::NewerFeatureLevel(FEATURE_LEVEL + 1)));
+    assert_eq!(parts(&bytes), Err(EntryError::NewerLevel(kvorum_cluster::NewerLevel(FEATURE_LEVEL + 1))));
 }
 
 /// Each case has the offset that the error names.

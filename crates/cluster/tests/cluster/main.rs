@@ -7,6 +7,7 @@ mod describe;
 mod determinism;
 mod entry;
 mod failover;
+mod level;
 mod liveness;
 mod meta;
 mod route;

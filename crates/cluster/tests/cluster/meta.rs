@@ -462,8 +462,12 @@ fn settings_of_the_whole_cluster_change_together_or_not_at_all() {
     let next = meta.applied().unwrap() + 1;
     meta.apply(next, &set(&[("maxmemory", 100)]).encode()).unwrap();
     assert_eq!(value(&meta), 100);
-    let refused = refusal(&mut meta, set(&[("maxmemory", 200), ("nothing", 1)]));
-    assert_eq!(refused.to_string(), "nothing cannot be 1");
-    assert_eq!(refusal(&mut meta, set(&[("maxmemory", -1)])).to_string(), "maxmemory cannot be -1");
+    for (wrong, told) in
+        [(("nothing", 1), "nothing cannot be 1"), (("maxmemory", -1), "maxmemory cannot be -1")]
+    {
+        let command = set(&[("maxmemory", 200), wrong]);
+        assert_eq!(command.applied_to(&meta.topology().unwrap()).unwrap_err().to_string(), told);
+        assert!(meta.clone().apply(next + 1, &command.encode()).is_err(), "{told}");
+    }
     assert_eq!(value(&meta), 100);
 }

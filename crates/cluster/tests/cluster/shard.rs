@@ -375,7 +375,7 @@ fn what_stops_a_replica() {
         (2, 1, command(0, "SET k w"), IndexGap { expected: 3, got: 2 }),
         (4, 1, command(0, "SET k w"), IndexGap { expected: 3, got: 4 }),
         (3, 0, command(0, "SET k w"), TermWentBack { term: 1, got: 0 }),
-        (3, 1, newer, NewerFeatureLevel(99)),
+        (3, 1, newer, NewerLevel(kvorum_cluster::NewerLevel(99))),
         (3, 1, vec![7], UnknownFormat(7)),
         (3, 1, torn, Malformed { offset: 30 }),
     ] {

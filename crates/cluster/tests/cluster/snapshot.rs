@@ -1,7 +1,7 @@
 use crate::support::{create, created, pack};
 use kvorum_cluster::{
-    BASE_LEVEL, Configure, EntryBuilder, FEATURE_LEVEL, Header, MetaCommand, MetaMachine, Mode, Note,
-    RestoreError, ServerId, ShardId, ShardMachine, SlotSet, Unwitnessed,
+    BASE_LEVEL, Configure, EntryBuilder, Header, MetaCommand, MetaMachine, Mode, Note, RestoreError,
+    ServerId, ShardId, ShardMachine, SlotSet, Unwitnessed, VERSION,
 };
 use proptest::prelude::*;
 
@@ -178,8 +178,11 @@ fn what_a_snapshot_cannot_say_is_refused() {
         restore(&bytes).unwrap_err().to_string()
     };
     assert_eq!(with(0, b'k'), "malformed snapshot: it is none");
-    assert_eq!(with(3, 2), "snapshot format 2 is not known to this version");
-    assert_eq!(with(4, 6), format!("the snapshot needs feature level 6, this version has {FEATURE_LEVEL}"));
+    assert_eq!(with(3, 2), format!("snapshot format 2 needs a version after Kvorum {VERSION}"));
+    assert_eq!(
+        with(4, 6),
+        format!("the snapshot needs Kvorum 0.6 or later (level 6); this is Kvorum {VERSION}")
+    );
     assert_eq!(with(6, 2), "malformed snapshot: neither applied nor not");
     assert_eq!(with(6, 0), "malformed snapshot: a state before the first entry");
     assert_eq!(with(31, 17), "malformed snapshot: too many notes");
@@ -274,7 +277,7 @@ fn the_meta_machine_as_json() {
     let error = |text: &str| MetaMachine::restore(text.as_bytes()).unwrap_err().to_string();
     assert_eq!(
         error(&text.replacen("\"format\":1", "\"format\":2", 1)),
-        "snapshot format 2 is not known to this version"
+        format!("snapshot format 2 needs a version after Kvorum {VERSION}")
     );
     for (from, to) in [
         ("\"applied\":2", "\"applied\":null"),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 /// Servers 1 to `servers` on 127.0.0.1 from port 7100 on. Each shard has replicas on up to three servers.
 pub(crate) fn create(servers: u64, shards: u16, mode: Mode) -> Create {
     Create {
+        level: 1,
         cluster_id: "test".to_owned(),
         mode,
         durability: Durability::QuorumFsync,

@@ -78,7 +78,7 @@ pub struct Command {
     pub transaction: bool,
     /// Why a cluster refuses the command although all its keys are on this shard; gets the number of databases.
     pub refused_in_cluster: Option<fn(Args<'_>, u16) -> Option<Error>>,
-    /// For a write: the lowest feature level of a log entry that holds it.
+    /// The feature level that brought it. A shard of a lower level does not know it, and neither do its scripts.
     pub level: u16,
     /// Rows of the subcommands.
     pub subcommands: &'static [Command],
@@ -167,6 +167,11 @@ pub fn data() -> &'static Table {
 /// The top-level command on data with this name, in upper or lower case, or one that only a log has; `None` when there is none.
 pub fn lookup(name: &[u8]) -> Option<&'static Command> {
     DATA.lookup(name).or_else(|| transaction::row(name)).or_else(|| blocking::row(name))
+}
+
+/// The top-level command on data with this name, if a shard of this feature level knows it.
+fn lookup_at(level: u16, name: &[u8]) -> Option<&'static Command> {
+    DATA.lookup(name).filter(|command| command.level <= level)
 }
 
 /// A row for a command that reads the keyspace.

@@ -127,6 +127,20 @@ fn parts<'a>(args: Args<'a>, databases: u16) -> Result<Vec<Part<'a>>, Error> {
     args[2..].iter().map(part).collect::<Option<_>>().ok_or(Error::SYNTAX)
 }
 
+/// The highest feature level of a transaction's commands, or the name of one that this version does not know.
+pub fn level(args: Args<'_>) -> Result<u16, Vec<u8>> {
+    let level_of = |packed: &&[u8]| {
+        let Some((&DATA, mut rest)) = packed.split_first() else {
+            return part(packed).map(|_| 1).map_err(|_| args[0].to_vec());
+        };
+        let argv = argv::take_varint(&mut rest).and_then(|_| argv::unpack(&mut rest));
+        let argv = argv.map_err(|_| args[0].to_vec())?;
+        let command = super::DATA.lookup(argv[0]).and_then(|command| command.resolve(&argv).ok());
+        command.map(|command| command.level).ok_or_else(|| argv[0].to_vec())
+    };
+    args[2..].iter().map(level_of).try_fold(1, |highest, level| Ok(level?.max(highest)))
+}
+
 /// Calls `f` with each key of the commands.
 pub(super) fn for_each_key(args: Args<'_>, f: &mut dyn FnMut(&[u8])) {
     for packed in args.iter().skip(2) {

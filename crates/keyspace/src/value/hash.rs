@@ -304,7 +304,7 @@ mod tests {
             steps in vec((vec((0..20u8, 0..200usize), 1..4), any::<bool>()), 1..40),
             hash_entries in prop_oneof![Just(512usize), 0..10usize],
         ) {
-            let rules = Rules { seed: [3; 16], limits: Limits { hash_entries, ..Limits::default() } };
+            let rules = Rules { level: 1, seed: [3; 16], limits: Limits { hash_entries, ..Limits::default() } };
             let (mut data, mut form, mut model) = (Data::default(), Form::SmallHash, Model::new());
             for (pairs, removes) in steps {
                 let texts: Vec<(Vec<u8>, Vec<u8>)> = pairs.iter().map(|(field, len)| (vec![*field], vec![*field; *len])).collect();

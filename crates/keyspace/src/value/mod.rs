@@ -115,11 +115,13 @@ pub(crate) struct Rules {
     /// Key of the hash that orders the names in large collections.
     pub(crate) seed: [u8; 16],
     pub(crate) limits: Limits,
+    /// The shard's feature level. Commands behave as the version that brought this level.
+    pub(crate) level: u16,
 }
 
 impl Rules {
     pub(crate) fn new(seed: [u8; 16]) -> Rules {
-        Rules { seed, limits: Limits::default() }
+        Rules { seed, limits: Limits::default(), level: 1 }
     }
 
     /// The hash that orders the names in large collections.

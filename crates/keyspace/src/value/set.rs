@@ -345,7 +345,7 @@ mod tests {
             set_entries in 1..60usize,
             set_texts in 1..60usize,
         ) {
-            let rules = Rules { seed: [3; 16], limits: Limits { set_entries, set_texts, ..Limits::default() } };
+            let rules = Rules { level: 1, seed: [3; 16], limits: Limits { set_entries, set_texts, ..Limits::default() } };
             let (mut data, mut form, mut model) = (Data::default(), Form::IntegerSet, BTreeSet::new());
             for (n, (number, removes)) in steps.into_iter().enumerate() {
                 let text = if word == Some(n) { b"word".to_vec() } else { number.to_string().into_bytes() };

@@ -446,7 +446,7 @@ mod tests {
             steps in vec((0..60u8, prop_oneof![-5..5i32, Just(0), any::<i32>()], any::<bool>()), 1..200),
             sorted_set_entries in 0..80usize,
         ) {
-            let rules = Rules { seed: [3; 16], limits: Limits { sorted_set_entries, ..Limits::default() } };
+            let rules = Rules { level: 1, seed: [3; 16], limits: Limits { sorted_set_entries, ..Limits::default() } };
             let (mut data, mut form) = (Data::default(), Form::SmallSortedSet);
             let mut model: Vec<(f64, Vec<u8>)> = Vec::new();
             for (n, score, removes) in steps {

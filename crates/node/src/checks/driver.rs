@@ -29,15 +29,32 @@ impl Node {
     }
 
     /// Learns the checksum notes that another server sent. Notes of replicas that are not on that server are ignored.
-    pub(crate) fn learn_notes(&self, from: ServerId, level: u32, notes: &[rpc::ReplicaNote]) {
+    pub(crate) fn learn_notes(&self, from: ServerId, notes: &[rpc::ReplicaNote]) {
         let Some(view) = self.view() else { return };
-        self.0.checks.hear(from, u16::try_from(level).unwrap_or(u16::MAX));
         for &rpc::ReplicaNote { replica, index, checksum } in notes {
             let replica = ReplicaId(replica);
             if view.topology.server_of(replica).is_some_and(|server| server.id == from) {
                 self.0.checks.learn(replica, Note { index, checksum });
             }
         }
+    }
+
+    /// Compares the topology that another server announced with this one's.
+    pub(crate) fn compare_topology(&self, from: ServerId, theirs: Option<rpc::TopologyNote>) {
+        if let (Some(theirs), Some(own)) = (theirs, self.0.views.note())
+            && self.0.checks.compare_topology(from, theirs, own)
+        {
+            error!(
+                server = from.0,
+                version = own.version,
+                "another server has another topology under the same version"
+            );
+        }
+    }
+
+    /// Whether a server has another topology than this one under the same version.
+    pub fn has_other_topology(&self, server: ServerId) -> bool {
+        self.0.checks.0.lock().other_topology.contains(&server)
     }
 
     /// Compares the replicas on this server with the others of their shards, and stops those with wrong data.

@@ -5,9 +5,8 @@ use crate::testing::{Text, batch};
 use crate::{AdminClient, Batch, CreateCluster, Node, NodeConfig, Shard, SubmitError};
 use kvorum_cluster::{Durability, FEATURE_LEVEL, Mode, ServerId, ShardId};
 use kvorum_keyspace::{Command, lookup};
-use kvorum_raft::{Member, Status};
+use kvorum_proto::admin::TopologyNote;
 use kvorum_testkit::ports::PortBlock;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Time-out for everything that these tests wait for.
@@ -185,31 +184,21 @@ async fn a_wrong_leader_steps_down_and_is_replaced() {
 }
 
 #[test]
-fn an_entry_is_proposed_when_no_server_is_known_to_be_too_old_for_it() {
-    let checks = Checks::default();
-    let members = [1, 2, 3].map(|id| (id, Member { server: id, addr: String::new() }));
-    let status = Status { members: Arc::new(members.into()), ..Status::default() };
-    let soon = |level| checks.may_propose(&status, level, Duration::from_millis(100));
-    let later = |level| checks.may_propose(&status, level, Duration::from_secs(60));
-    checks.hear(ServerId(1), 4);
-    checks.hear(ServerId(2), 4);
-    assert_eq!(soon(1), Some(true), "every version knows it");
-    assert_eq!(soon(4), None, "one has not been heard yet");
-    assert_eq!(later(4), Some(true), "one is down, and the others go on");
-    checks.hear(ServerId(3), 2);
-    assert_eq!((soon(4), later(4)), (Some(false), Some(false)), "one is of an earlier version");
-    assert_eq!(soon(2), Some(true));
-    checks.hear(ServerId(3), 4);
-    assert_eq!(soon(4), Some(true), "it was upgraded");
+fn topologies_are_compared_at_the_same_version() {
+    let (checks, server) = (Checks::default(), ServerId(2));
+    let note = |version, checksum| TopologyNote { version, checksum };
+    let differs = || checks.0.lock().other_topology.contains(&server);
+    assert!(!checks.compare_topology(server, note(4, 1), note(5, 2)) && !differs(), "it is only behind");
+    assert!(checks.compare_topology(server, note(5, 1), note(5, 2)) && differs());
+    assert!(!checks.compare_topology(server, note(5, 1), note(5, 2)) && differs(), "told once");
+    assert!(!checks.compare_topology(server, note(6, 3), note(6, 3)) && !differs());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_server_of_an_earlier_version_does_not_know_is_refused() {
+async fn a_command_above_the_active_level_is_refused() {
     let cluster = Cluster::start(3).await;
     assert_eq!(cluster.run("SET key value").await, "OK");
     let leader = cluster.leader(None).await;
-    let led = |node: &&Node| node.shard(ShardId(0)).is_some_and(|shard| shard.replica() == leader.replica());
-    let node = cluster.nodes.iter().find(led).unwrap();
     // A command that exists since a later feature level.
     let newer: &'static Command =
         Box::leak(Box::new(Command { level: FEATURE_LEVEL + 1, ..*lookup(b"SETRANGE").unwrap() }));
@@ -218,14 +207,9 @@ async fn what_a_server_of_an_earlier_version_does_not_know_is_refused() {
         batch.push(newer, 0, &[b"SETRANGE", b"key", b"0", b"V"]);
         batch
     };
-    wait_for("all versions", || {
-        let may = node.0.checks.may_propose(&leader.status(), FEATURE_LEVEL + 1, Duration::ZERO);
-        (may == Some(false)).then_some(())
-    })
-    .await;
     // All servers run this version, which does not know the command.
     let submitted = leader.submit(newer(), Box::<Text>::default()).await;
-    assert!(matches!(submitted, Err(SubmitError::NotSupported)));
+    assert!(matches!(submitted, Err(SubmitError::NeedsUpgrade(level)) if level == FEATURE_LEVEL + 1));
     assert_eq!(cluster.run("GET key").await, "value");
     cluster.stop().await;
 }

@@ -10,7 +10,7 @@
 //! server returns to the address with its data, it is told to renew itself ([`Call::Renew`]) and sets its data aside.
 
 use crate::contact::{Answer, Call};
-use crate::{config::DOWN_AFTER, node::Node};
+use crate::{Build, config::DOWN_AFTER, node::Node};
 use kvorum_cluster::{MetaCommand, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::Group;
@@ -99,6 +99,11 @@ impl Node {
             let why = format!("the cluster has given up server {given_up}: it is server {} now", server.id);
             return self.tell_to_renew(topology, server, (given_up, why)).await;
         }
+        Build::reported(found.build).fits(
+            "the server at its address",
+            topology.level,
+            &self.config().build,
+        )?;
         if server.hex.as_ref() == Some(&found.server_hex) {
             let adopt = rpc::AdoptRequest {
                 cluster_id,

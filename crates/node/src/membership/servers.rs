@@ -218,15 +218,10 @@ impl Node {
     ) -> Result<rpc::ChangeReply, String> {
         let change = request.change.ok_or("nothing is to be changed")?;
         let view = self.view_of(&request.cluster_id)?;
-        // Wait for the versions of all servers. They are missing only just after a start, and the operator need not know about that.
-        let all_told = async {
-            while !self.0.checks.all_told(&view.topology) {
-                tokio::time::sleep(TURN).await;
-            }
-        };
-        let _ = tokio::time::timeout(DOWN_AFTER, all_told).await;
-        let view = self.view_of(&request.cluster_id)?;
         let topology = &view.topology;
+        if let Change::Finish(_) = change {
+            return self.finish_upgrade(topology).await.map(|()| rpc::ChangeReply::default());
+        }
         if let Change::Rebalance(_) = change {
             for server in topology.servers.values().filter(|server| server.tenure == Tenure::Settled) {
                 let command = MetaCommand::SetTenure { server: server.id, tenure: Tenure::Settling };
@@ -308,7 +303,7 @@ fn command_for(
             MetaCommand::ReplicaLeft { shard, replica }
         }
         Change::Set(rpc::Settings { values }) => MetaCommand::Set { settings: values.into_iter().collect() },
-        Change::Rebalance(_) => return Err("it is no single entry".to_owned()),
+        Change::Rebalance(_) | Change::Finish(_) => return Err("it is no single entry".to_owned()),
     };
     Ok(Asked::Command(command))
 }

@@ -5,6 +5,7 @@ mod full_disk;
 mod liveness;
 mod renewals;
 mod servers;
+mod upgrade;
 
 use crate::testing::{Text, batch};
 use crate::{
@@ -84,6 +85,8 @@ struct Machine {
     disk: MemoryDisk,
     /// How far the machine's wall clock is ahead, in milliseconds.
     wrong_by_ms: Arc<AtomicI64>,
+    /// The highest level that its program knows, if that is an earlier version.
+    level: Option<u16>,
     boots: u32,
     starts: u64,
 }
@@ -141,6 +144,7 @@ impl Town {
             hash_seed: [7; 16],
             id_seed: 1,
             servers: servers.collect(),
+            level: (1..=all).map(|id| self.node(id).config().build.level).min().unwrap(),
         });
         let members = (1..=all).map(|id| rpc::MetaMember {
             replica: id,
@@ -197,6 +201,7 @@ impl Town {
         config.snapshots.keep_entries = 2;
         // Reserve few blocks at a time, because some disks here are small.
         config.snapshots.block_bytes = 4 << 10;
+        config.build.level = machine.level.unwrap_or(config.build.level);
         let node = environment.spawn(Node::start_with(config, platform)).await.unwrap().unwrap();
         self.nodes.lock().insert(server, (node, environment));
     }

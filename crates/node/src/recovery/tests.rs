@@ -18,6 +18,7 @@ fn topology(cluster_id: &str, seed: u8) -> Topology {
         peer: None,
     });
     let create = Create {
+        level: 1,
         cluster_id: cluster_id.to_owned(),
         mode: Mode::Cluster,
         durability: Durability::QuorumMemory,

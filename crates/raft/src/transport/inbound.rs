@@ -95,6 +95,9 @@ pub enum MeetError {
     /// The server lost data that it had acknowledged.
     #[error("{0}")]
     Forgot(String),
+    /// The versions of the two servers cannot work together.
+    #[error("{0}")]
+    Incompatible(String),
     /// The server cannot be judged now.
     #[error("a server cannot be judged now: {0}")]
     Failed(String),
@@ -105,7 +108,8 @@ pub trait Acquaintance: Send + Sync + 'static {
     /// The greeting of this server; empty while it belongs to no cluster.
     fn greeting(&self) -> Bytes;
 
-    /// Judges the greeting of another server. May wait for the disk.
+    /// Judges the greeting of another server. It is empty if that server belongs to a cluster and its version sends none. May
+    /// wait for the disk.
     ///
     /// # Errors
     /// The other server is not trusted, and nothing that it sends counts.
@@ -159,7 +163,7 @@ impl Inbound {
     /// See [`Acquaintance::meet`].
     pub(crate) fn meet(&self, server: u64, greeting: &Bytes) -> Result<(), MeetError> {
         match self.acquaintance.get() {
-            Some(acquaintance) if server != 0 && !greeting.is_empty() => acquaintance.meet(server, greeting),
+            Some(acquaintance) if server != 0 => acquaintance.meet(server, greeting),
             _ => Ok(()),
         }
     }

@@ -167,6 +167,9 @@ impl Target {
         if !refused.is_empty() {
             return Err(refused);
         }
+        if greeting.is_empty() && !self.inbound.greeting().is_empty() {
+            return Err("it belongs to no cluster yet, or its version sends no greeting".to_owned());
+        }
         // A peer that is not trusted learns the reason when it connects to this server itself.
         self.inbound.meet(self.server, &greeting).map_err(|error| error.to_string())?;
         connection.on(runtime(&self.inbound, lane, place)).map_err(|error| error.to_string())

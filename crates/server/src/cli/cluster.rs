@@ -8,10 +8,10 @@ use std::io::Write as _;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_cluster::{Address, Durability, Mode, ParseAddressError, ReplicaId, ServerId, ShardId, Tenure};
-use kvorum_node::{AdminClient, ClusterStatus, CreateCluster, Created, ShardStatus};
+use kvorum_node::{AdminClient, Build, ClusterStatus, CreateCluster, Created, ShardStatus};
 use serde::Serialize;
 
-use super::{events, recover};
+use super::{events, recover, upgrade};
 use kvorum::MAX_SHARDS;
 
 /// Replicas of a shard, if there are enough servers.
@@ -39,6 +39,8 @@ pub(crate) enum Command {
     Replicas(ReplicasArgs),
     /// Set the preferred leader of a shard, which leads it whenever all is well
     Prefer(HandoverArgs),
+    /// Show the version of each server, or finish an upgrade when all run the new one
+    Upgrade(upgrade::Args),
     /// Show the failover timeline of a server: which leaders were lost, which replicas took over, when and why
     Events(events::Args),
     /// Open replicas whose logs may have lost their end, when too few other replicas are left to replace them
@@ -200,6 +202,10 @@ pub(crate) struct Overview {
     pub(crate) shards: Vec<ShardRow>,
     /// Replicas that are being added or removed, or are still to be removed, as text; empty when nothing is left to do.
     pub(crate) to_do: Vec<String>,
+    /// The active feature level.
+    pub(crate) level: u16,
+    /// Says that an upgrade is under way or waits to be finished.
+    pub(crate) upgrade: Option<String>,
 }
 
 /// A server of an [`Overview`].
@@ -220,6 +226,8 @@ pub(crate) struct ServerRow {
     pub(crate) tenure: Tenure,
     /// Whether its disk is full, so that its data cannot grow.
     pub(crate) disk_full: bool,
+    /// The program that it runs, or ran last; `None` when that is not known.
+    pub(crate) build: Option<Build>,
 }
 
 /// A shard of an [`Overview`].
@@ -338,6 +346,7 @@ pub(crate) fn run(command: Command) -> Result<()> {
                 args.shard
             ))
         }
+        Command::Upgrade(args) => say(&runtime.block_on(upgrade::run(&args))?),
         Command::Events(args) => say(&runtime.block_on(events::report(&args))?),
         Command::Recover(args) => say(&runtime.block_on(recover::run(&args))?),
         Command::TrustLog(args) => {
@@ -463,7 +472,8 @@ impl ShardRow {
 }
 
 fn table(overview: &Overview) -> String {
-    let Overview { cluster_id, mode, durability, topology_version, servers, shards, to_do } = overview;
+    let Overview { cluster_id, mode, durability, topology_version, servers, shards, to_do, upgrade, .. } =
+        overview;
     let mut text =
         format!("cluster {cluster_id}: {mode} mode, {durability}, topology version {topology_version}\n\n");
     let rows = servers.iter().map(|s| {
@@ -480,9 +490,10 @@ fn table(overview: &Overview) -> String {
             Tenure::Away => format!("{up}, away: its replicas are made anew elsewhere"),
             Tenure::Gone => format!("{up}, gone for good"),
         };
-        [s.id.to_string(), Address::new(&s.host, s.base_port).into(), state].to_vec()
+        let version = s.build.as_ref().map_or("-".to_owned(), Build::to_string);
+        [s.id.to_string(), Address::new(&s.host, s.base_port).into(), state, version].to_vec()
     });
-    columns(&mut text, &["server", "address", "state"], rows.collect());
+    columns(&mut text, &["server", "address", "state", "version"], rows.collect());
     text.push('\n');
     let number = |n: Option<u64>| n.map_or("-".to_owned(), |n| n.to_string());
     let mut rows = Vec::new();
@@ -501,10 +512,10 @@ fn table(overview: &Overview) -> String {
         }
     }
     columns(&mut text, &["shard", "slots", "term", "replica", "role", "applied", "lag"], rows);
-    for line in to_do {
+    for line in to_do.iter().chain(upgrade) {
         let _ = write!(text, "\n{line}");
     }
-    if !to_do.is_empty() {
+    if !to_do.is_empty() || upgrade.is_some() {
         text.push('\n');
     }
     for shard in shards {
@@ -617,6 +628,7 @@ impl From<ClusterStatus> for Overview {
                 up: server.up,
                 tenure: server.tenure,
                 disk_full: server.disk_full,
+                build: server.build,
             })
             .collect();
         let shards = status.shards.into_iter().map(|shard| shard_row(shard, &servers)).collect();
@@ -628,6 +640,8 @@ impl From<ClusterStatus> for Overview {
             servers,
             shards,
             to_do: status.to_do,
+            level: status.level,
+            upgrade: status.upgrade,
         }
     }
 }
@@ -677,6 +691,7 @@ mod tests {
             committed: applied,
             applied,
             failed: None,
+            level: 2,
         }
     }
 
@@ -689,6 +704,7 @@ mod tests {
             up,
             tenure: Tenure::Settled,
             disk_full: false,
+            build: up.then(|| Build { version: "0.2.0".to_owned(), commit: "0a1b2c3".to_owned(), level: 2 }),
         };
         ClusterStatus {
             cluster_id: "c0ffee".to_owned(),
@@ -709,6 +725,8 @@ mod tests {
                 ],
             }],
             to_do: Vec::new(),
+            level: 2,
+            upgrade: None,
         }
     }
 
@@ -719,10 +737,10 @@ mod tests {
             "\
 cluster c0ffee: cluster mode, quorum-fsync, topology version 7
 
-server  address        state
-1       10.0.0.1:7100  up
-2       10.0.0.2:7100  up
-3       10.0.0.3:7100  down
+server  address        state  version
+1       10.0.0.1:7100  up     0.2.0 (0a1b2c3)
+2       10.0.0.2:7100  up     0.2.0 (0a1b2c3)
+3       10.0.0.3:7100  down   -
 
 shard  slots       term  replica        role         applied  lag
 1      5461-10922  4     10.0.0.1:7101  follower     95       5
@@ -739,8 +757,8 @@ shard  slots       term  replica        role         applied  lag
         status.servers[1].disk_full = true;
         status.to_do = vec!["replica 1 of shard 1 is still to leave server 1".to_owned()];
         let text = table(&Overview::from(status));
-        assert!(text.contains("1       10.0.0.1:7100  up, leaves\n"), "{text}");
-        assert!(text.contains("2       10.0.0.2:7100  up, disk full\n"), "{text}");
+        assert!(text.contains("1       10.0.0.1:7100  up, leaves  "), "{text}");
+        assert!(text.contains("2       10.0.0.2:7100  up, disk full  "), "{text}");
         assert!(text.ends_with("\n\nreplica 1 of shard 1 is still to leave server 1\n"), "{text}");
     }
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kvorum_cluster::{Durability, Mode};
+use kvorum_cluster::{Durability, Mode, VersionOf};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -24,6 +24,7 @@ use super::lock::DirLock;
 use super::plan::{Plan, PlannedServer, Wishes};
 use super::ports::{self, PortError};
 use super::signals::StopSignals;
+use super::upgrade;
 
 /// How often the servers are asked whether they are ready.
 const POLL: Duration = Duration::from_millis(50);
@@ -211,12 +212,26 @@ async fn bring_up(
                     Some(server) if Instant::now() < complete_by => {
                         waiting_for(&format!("server {} is not in the cluster yet", server.number));
                     }
-                    _ => return Ok(overview),
+                    _ => {
+                        finish_upgrade(&overview).await;
+                        return Ok(overview);
+                    }
                 }
             }
             Err(why) => waiting_for(&format!("{why:#}")),
         }
         sleep(POLL).await;
+    }
+}
+
+/// Finishes the upgrade of a playground that an earlier version made.
+async fn finish_upgrade(overview: &Overview) {
+    let Some(server) = overview.servers.iter().find(|server| server.up && overview.upgrade.is_some()) else {
+        return;
+    };
+    match upgrade::finish(&server.peer).await {
+        Ok((_, level)) => say(format!("kvorum: the playground is upgraded to {}\n", VersionOf(level))),
+        Err(e) => say(format!("kvorum: the upgrade of the playground is not finished: {e:#}\n")),
     }
 }
 
@@ -293,7 +308,7 @@ fn how_to_connect(
         Mode::Cluster => format!("redis-cli -c -p {port}"),
         Mode::Standalone => format!("redis-cli -p {port}"),
     };
-    let _ = writeln!(text, "\nKvorum {} is up.\n", env!("CARGO_PKG_VERSION"));
+    let _ = writeln!(text, "\nKvorum {} is up.\n", kvorum::VERSION);
     let _ = writeln!(text, "  console   http://{}/", running.http_addr());
     let durability = match durability {
         Durability::None => "durability none".to_owned(),

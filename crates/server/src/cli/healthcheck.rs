@@ -102,6 +102,7 @@ mod tests {
 
     fn description(cluster: bool, failed: Option<&str>) -> Description {
         let replica = |shard| ReplicaStatus {
+            level: 1,
             shard,
             replica: 1,
             server: 1,
@@ -119,7 +120,7 @@ mod tests {
             host: "announced".to_owned(),
             base_port: 17100,
             peer: "inner:7198".to_owned(),
-            version: String::new(),
+            build: kvorum_node::Build::own("test"),
             replicas: if cluster { vec![replica(0), replica(2)] } else { Vec::new() },
             was: None,
         }

@@ -20,6 +20,7 @@ mod resp;
 mod server;
 mod signals;
 mod top;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -27,7 +28,7 @@ use clap::{Parser, Subcommand};
 
 /// Kvorum: a clustered, replicated, Redis-compatible key-value store. An acknowledged write is never lost.
 #[derive(Debug, Parser)]
-#[command(name = "kvorum", version, arg_required_else_help = true)]
+#[command(name = "kvorum", version = kvorum::VERSION, arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use kvorum::{Config, Control, ServeError, Source};
+use kvorum_cluster::BASE_LEVEL;
 use kvorum_node::{Failure, Node};
 use rustix::process::{Pid, Resource, Rlimit, Signal};
 use tokio::sync::oneshot;
@@ -48,6 +49,9 @@ pub(crate) fn run(args: Args) -> Result<()> {
     let env = |name: &str| std::env::var(name).ok();
     let config = Config::load(args.config.as_deref(), &env, args.settings)?;
     logging::start(&config)?;
+    for setting in config.without_effect() {
+        warn!(setting, "this setting has no effect; `threads` sets the number of threads");
+    }
     match run_once(config, args.config)? {
         Ended::Stopped => Ok(()),
         Ended::ToStartAgain => start_again(),
@@ -87,9 +91,16 @@ fn run_once(config: Config, file: Option<PathBuf>) -> Result<Ended> {
 
 async fn serve(config: Config, file: Option<PathBuf>) -> Result<Ended> {
     let mut stop = StopSignals::new()?;
-    let node = Node::start(config.node()).await?;
+    let mut of_node = config.node();
+    // For tests, which have no earlier version at hand.
+    if let Some(level) =
+        std::env::var("KVORUM_FEATURE_LEVEL").ok().and_then(|level| level.parse::<u16>().ok())
+    {
+        of_node.build.level = level.clamp(BASE_LEVEL, of_node.build.level);
+    }
+    let node = Node::start(of_node).await?;
     info!(
-        version = env!("CARGO_PKG_VERSION"),
+        version = kvorum::VERSION,
         pid = std::process::id(),
         host = config.announce_host,
         base_port = config.base_port,

@@ -130,6 +130,9 @@ fn view(overview: &Value, has_colours: bool) -> String {
         let title = format!("✓ All is well since {}", clock(&overview["well_since_ms"]));
         let _ = writeln!(out, "{}", painted(title, 32, has_colours));
     }
+    if overview["upgrade"].is_string() {
+        let _ = writeln!(out, "  {}", text(&overview["upgrade"]));
+    }
     if cluster.is_object() {
         out.push('\n');
         servers(overview, &mut out);

@@ -56,6 +56,8 @@ struct Facts<'a> {
     standing: Standing,
     /// Value of `redis_mode`.
     mode: &'static str,
+    /// Whether the client has asked for the section `raft` by its name.
+    names_raft: bool,
 }
 
 /// Formats the requested sections.
@@ -82,6 +84,7 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, sentinel: &str) -> String
         counts: KeyspaceCounts::default(),
         standing: Standing::default(),
         mode: "sentinel",
+        names_raft: false,
     };
     let mut text = write_sections(args, &facts, &SECTIONS);
     let asked = &args[1..];
@@ -112,6 +115,7 @@ fn info(Call { args, place, out, .. }: Call<'_>) -> Answer {
             Mode::Cluster => "cluster",
             Mode::Standalone => "standalone",
         },
+        names_raft: args[1..].iter().any(|name| name.eq_ignore_ascii_case(b"raft")),
     };
     out.verbatim("txt", write_sections(args, &facts, &SECTIONS).as_bytes());
     DONE
@@ -141,6 +145,7 @@ fn server(facts: &Facts<'_>) -> String {
             ("redis_build_id", &"0000000000000000"),
             ("redis_mode", &mode),
             ("kvorum_version", &env!("CARGO_PKG_VERSION")),
+            ("kvorum_git_sha1", &crate::COMMIT),
             ("os", &process::operating_system()),
             ("arch_bits", &usize::BITS),
             ("monotonic_clock", &"POSIX clock_gettime"),
@@ -523,7 +528,7 @@ fn raft(facts: &Facts<'_>) -> String {
     // Separate fields, because a colon in a value confuses programs that parse INFO.
     let (leader_host, leader_port) = leader.unwrap_or(("", 0));
     let lag = standing.committed.saturating_sub(standing.applied);
-    section(
+    let mut text = section(
         "Raft",
         &[
             ("raft_role", &standing.role),
@@ -538,8 +543,14 @@ fn raft(facts: &Facts<'_>) -> String {
             ("raft_shard", &shard.map_or(-1, i32::from)),
             ("raft_replica", &replica.id()),
             ("raft_topology_version", &view.topology.version),
+            ("raft_feature_level", &view.topology.level),
         ],
-    )
+    );
+    if facts.names_raft {
+        let leader = leader.map_or("-".to_owned(), |(host, port)| format!("{host}:{port}"));
+        write!(text, "raft_leader:{leader}\r\n").expect("a String takes everything");
+    }
+    text
 }
 
 /// Bytes in Redis's format for humans.

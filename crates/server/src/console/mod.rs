@@ -410,7 +410,12 @@ impl Console {
 
     fn state(&self, view: &View, notes: &Notes) -> Overview {
         let (me, now_ms) = (self.me(), wall_ms());
-        let (servers, shards) = overview::join(view, me, now_ms, &self.reports());
+        let (mut servers, shards) = overview::join(view, me, now_ms, &self.reports());
+        for server in &mut servers {
+            let build = self.node.build_of(ServerId(server.id)).filter(|_| server.version.is_some());
+            server.commit = build.map(|build| build.commit);
+            server.has_other_topology = self.node.has_other_topology(ServerId(server.id));
+        }
         let stopped = Console::stopped(notes);
         let hold_ms = self.settings.failover_hold_ms.get();
         let scene = Scene { me, servers: &servers, shards: &shards, hold_ms, stopped: &stopped };
@@ -437,12 +442,14 @@ impl Console {
                 id: topology.cluster_id.clone(),
                 mode: topology.mode.to_string(),
                 durability: topology.durability.to_string(),
+                level: topology.level,
             }),
             well_since_ms: None,
             problems,
             servers,
             shards,
             moves: moves.collect(),
+            upgrade: self.node.upgrade_notice(),
             events: Vec::new(),
             columns: history::COLUMNS,
             rows: Vec::new(),
@@ -531,6 +538,7 @@ impl Console {
             servers: Vec::new(),
             shards: Vec::new(),
             moves: Vec::new(),
+            upgrade: None,
             events: Vec::new(),
             columns: history::COLUMNS,
             rows: Vec::new(),

@@ -92,6 +92,8 @@ pub(super) struct Overview {
     pub(super) shards: Vec<ShardRow>,
     /// Replicas that move or have to move, as text.
     pub(super) moves: Vec<String>,
+    /// Says that an upgrade is under way or waits to be finished.
+    pub(super) upgrade: Option<String>,
     /// Events, the newest first.
     pub(super) events: Vec<Incident>,
     /// Names of the columns of `rows`.
@@ -106,6 +108,8 @@ pub(super) struct ClusterRow {
     pub(super) id: String,
     pub(super) mode: String,
     pub(super) durability: String,
+    /// The active feature level.
+    pub(super) level: u16,
 }
 
 /// A server.
@@ -126,6 +130,11 @@ pub(super) struct ServerRow {
     pub(super) tenure: String,
     pub(super) started_ms: Option<u64>,
     pub(super) version: Option<String>,
+    /// The commit that its program was built from.
+    pub(super) commit: Option<String>,
+    /// Whether it has another topology than the server that answers, under the same version.
+    #[serde(skip)]
+    pub(super) has_other_topology: bool,
     pub(super) memory_bytes: Option<u64>,
     pub(super) memory_short: bool,
     pub(super) disk_full: bool,
@@ -214,6 +223,8 @@ pub(super) fn join(
                     .unwrap_or_default(),
                 started_ms: report.map(|report| report.started_ms),
                 version: report.map(|report| report.version.clone()),
+                commit: None,
+                has_other_topology: false,
                 memory_bytes: report.map(|report| report.memory_bytes),
                 memory_short: report.is_some_and(|report| report.memory_short),
                 disk_full: report.is_some_and(|report| report.disk_full),

@@ -194,6 +194,15 @@ fn servers(scene: &Scene<'_>) -> Vec<Found> {
         all.push(found(level, title, None, means, vec![remedy(text, Some("df -h".to_owned()))]));
     }
     for server in scene.servers {
+        if server.has_other_topology {
+            all.push(found(
+                Level::Risk,
+                format!("Servers {} and {} disagree about the topology", scene.me, server.id),
+                None,
+                "They may redirect clients differently, and use other settings.",
+                vec![remedy("Compare the status on each server. Empty the data directory of the one that differs from most:", Some(format!("kvorum cluster status --server {}", server.peer)))],
+            ));
+        }
         if server.memory_short {
             all.push(found(
                 Level::Risk,

@@ -56,7 +56,7 @@ fn is_own(host: &str, is_known: impl Fn(&str) -> bool) -> bool {
         || is_known(host)
 }
 
-/// Checks a request. `is_page` is set for the page itself, to which other sites may have links. `is_known` knows the host names of this cluster.
+/// Checks a request. `is_page` is set for the page itself, to which other sites may have links. `is_known` accepts further host names.
 pub(super) fn check(
     headers: &HeaderMap,
     is_page: bool,

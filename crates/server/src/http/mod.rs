@@ -189,7 +189,8 @@ async fn respond(
     let page = PAGE.iter().find(|(of_file, ..)| *of_file == path);
     let is_probe = ["/healthz", "/readyz"].contains(&path);
     let is_console = ["/console/overview", "/console/details"].contains(&path);
-    if !is_probe && !is_console && page.is_none() && !["/metrics", "/events"].contains(&path) {
+    let is_monitoring = ["/metrics", "/events"].contains(&path);
+    if !is_probe && !is_console && !is_monitoring && page.is_none() {
         return text(StatusCode::NOT_FOUND, PLAIN, "not found\n");
     }
     if ![Method::GET, Method::HEAD].contains(request.method()) {
@@ -197,8 +198,9 @@ async fn respond(
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return response;
     }
-    // Load balancers probe under any name, and the answer to a probe is no secret.
-    if !is_probe && let Err(refusal) = guard::check(headers, path == "/", |host| subject.is_own_host(host)) {
+    // Load balancers and Prometheus ask under any name. The answer to a probe is no secret, so other sites may ask for it, too.
+    let is_known = |host: &str| is_monitoring || subject.is_own_host(host);
+    if !is_probe && let Err(refusal) = guard::check(headers, path == "/", is_known) {
         return text(StatusCode::FORBIDDEN, PLAIN, refusal.text());
     }
     if let Some((_, kind, content)) = page {

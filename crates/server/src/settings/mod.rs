@@ -26,7 +26,7 @@ pub use types::{
 use crate::limits::{ClientMemory, Networks, OutputLimits, Quota, Rules};
 use crate::password::Password;
 use crate::word::Bytes;
-use kvorum_node::{LEADER_CALM, NodeConfig, SnapshotConfig, Timing, WalConfig};
+use kvorum_node::{Build, LEADER_CALM, NodeConfig, SnapshotConfig, Timing, WalConfig};
 use live::Changeable;
 use serde::Deserialize;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -196,7 +196,7 @@ settings! {
         http_port: HttpPort = HttpPort::default();
         /// Address to listen on for HTTP [default: bind]
         http_bind: HttpBind = HttpBind::default();
-        /// Further host names under which browsers and Prometheus may ask the HTTP port, joined by commas [default: ]
+        /// Further host names under which browsers may open the web console, joined by commas [default: ]
         http_hosts: String = String::new();
         /// Port for clients of Redis Sentinel; 0 for none. If you did not set it and another program uses 26379, the server logs a warning and runs
         /// without a Sentinel port [default: 26379, unless another program has it]
@@ -244,6 +244,10 @@ settings! {
         /// Threads that serve clients and replicate; 0 for one per two CPUs. Each shard uses one of them, so a server with many CPUs needs several
         /// shards [default: 0]
         threads: u16 = 0, 0..=1024;
+        /// Has no effect; see `threads` [default: 0]
+        client_threads: u16 = 0, 0..=1024;
+        /// Has no effect; see `threads` [default: 0]
+        raft_threads: u16 = 0, 0..=1024;
         /// Format of log lines: `human` or `json` [default: human]
         log_format: LogFormat = LogFormat::Human;
         /// Level of the log: `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,kvorum_raft=debug` [default: info]
@@ -344,6 +348,12 @@ impl Config {
         (self.sentinel_announce_port > 0).then_some(self.sentinel_announce_port)
     }
 
+    /// The settings of an earlier version that are set, and have no effect.
+    pub fn without_effect(&self) -> impl Iterator<Item = &'static str> {
+        let retired = [("client-threads", self.client_threads), ("raft-threads", self.raft_threads)];
+        retired.into_iter().filter(|(_, threads)| *threads > 0).map(|(name, _)| name)
+    }
+
     /// The configuration of the node, the part of the server that stores and replicates data.
     pub fn node(&self) -> NodeConfig {
         NodeConfig {
@@ -365,6 +375,7 @@ impl Config {
                 0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1),
                 threads => threads.into(),
             },
+            build: Build::own(crate::COMMIT),
             announced_port: self.announced_port(),
             peer_host: self.peer_host().to_owned(),
             master_name: self.sentinel_master_name.clone(),

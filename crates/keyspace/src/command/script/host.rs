@@ -18,6 +18,8 @@ pub(super) struct Commands<'d, 'k> {
     context: Context<'k>,
     /// The database that the script has selected.
     db: u16,
+    /// The feature level of the shard.
+    level: u16,
     may_write: bool,
     /// Whether the memory limit does not concern the script.
     may_grow: bool,
@@ -125,12 +127,11 @@ impl<'d, 'k> Commands<'d, 'k> {
         permissions: Option<Permissions>,
         keys: &[&[u8]],
     ) -> Commands<'d, 'k> {
-        let (db, context, seed, limits) = match &data {
-            Data::Reads(reader) => {
-                (reader.db(), reader.context(), reader.draw(), reader.keyspace().rules.limits)
-            }
-            Data::Writes(writer) => (writer.db(), writer.context(), writer.seed(), writer.rules().limits),
+        let (db, context, seed, rules) = match &data {
+            Data::Reads(reader) => (reader.db(), reader.context(), reader.draw(), &reader.keyspace().rules),
+            Data::Writes(writer) => (writer.db(), writer.context(), writer.seed(), writer.rules()),
         };
+        let (limits, level) = (rules.limits, rules.level);
         // An old value is not a part of the script's own memory, and may be shared with a new one.
         let most_bytes = 4 * limits.script_memory;
         let flags = permissions.unwrap_or_default();
@@ -142,6 +143,7 @@ impl<'d, 'k> Commands<'d, 'k> {
             data,
             context,
             db,
+            level,
             has_written: false,
             seed,
             lines: Vec::new(),
@@ -152,7 +154,7 @@ impl<'d, 'k> Commands<'d, 'k> {
     }
 
     fn run(&mut self, args: Args<'_>, protocol: Protocol) -> Result<Answer, Error> {
-        let Some(command) = command::data().lookup(args[0]) else { return self.run_other(args) };
+        let Some(command) = command::lookup_at(self.level, args[0]) else { return self.run_other(args) };
         let command = command.resolve(args).map_err(|_| UNKNOWN)?;
         command.check_arity(args).map_err(|_| ARITY)?;
         if command.flags.has(Flags::NOSCRIPT) {
@@ -354,6 +356,9 @@ fn work(
     keys: impl Fn() -> u64,
 ) -> u64 {
     let text: usize = args.iter().map(|arg| arg.len()).sum();
+    #[cfg(feature = "bugs")]
+    let text =
+        text + 8 * usize::from(command.name == "zadd" && kvorum_bugs::has(kvorum_bugs::Bug::CostChanged));
     let growth = after.saturating_sub(before);
     let visited = match command.name {
         "keys" | "scan" | "randomkey" => 10 * keys().min(scanned(command, args)),
@@ -384,7 +389,8 @@ impl Host for Commands<'_, '_> {
 
     fn may_call(&mut self, arguments: &[&[u8]]) -> Option<bool> {
         let is_other = || OTHERS.iter().any(|other| other.as_bytes().eq_ignore_ascii_case(arguments[0]));
-        let command = command::data().lookup(arguments[0]).map(|command| command.resolve(arguments).is_ok());
+        let command =
+            command::lookup_at(self.level, arguments[0]).map(|command| command.resolve(arguments).is_ok());
         command.unwrap_or_else(is_other).then_some(true)
     }
 

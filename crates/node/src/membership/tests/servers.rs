@@ -1,8 +1,7 @@
 //! Servers that join and leave.
 
 use super::*;
-use crate::checks::Checks;
-use kvorum_cluster::{BASE_LEVEL, FEATURE_LEVEL, Tenure, Topology};
+use kvorum_cluster::{Tenure, Topology};
 use kvorum_proto::admin::change_request::Change;
 
 impl Town {
@@ -21,7 +20,7 @@ impl Town {
         self.start(number).await;
     }
 
-    async fn change(&self, asked: u64, change: Change) -> Result<u64, String> {
+    pub(super) async fn change(&self, asked: u64, change: Change) -> Result<u64, String> {
         let (node, environment) = self.process(asked);
         let asking = environment.spawn(async move { node.change(change).await });
         asking.await.unwrap().map(|reply| reply.server)
@@ -395,30 +394,6 @@ async fn leaderships_return_to_the_preferred_leaders_when_all_is_well() {
     .await;
     sleep(Duration::from_secs(30)).await;
     assert!(in_place(&town), "it went back");
-}
-
-#[tokio::test(start_paused = true)]
-async fn nothing_is_proposed_that_a_server_of_an_earlier_version_would_stop_at() {
-    let town = Town::new(Durability::QuorumFsync).await;
-    let topology = town.topology();
-    let newer = FEATURE_LEVEL + 1;
-    // A server that has just started waits for the versions of servers that are up, but not for those of servers that are down.
-    let checks = Checks::default();
-    let down = (1..=3).fold(Topology::clone(&topology), |topology, server| {
-        let down = MetaCommand::ServerUp { server: ServerId(server), up: false };
-        down.applied_to(&topology).unwrap().unwrap()
-    });
-    let told = checks.too_early_for(&topology, newer).unwrap();
-    assert!(told.ends_with("has not said yet of which version it is: try again"), "{told}");
-    assert_eq!(checks.too_early_for(&down, newer), None);
-    assert_eq!(checks.too_early_for(&topology, BASE_LEVEL), None, "every version knows it");
-    (1..=3).for_each(|server| checks.hear(ServerId(server), newer));
-    assert_eq!(checks.too_early_for(&topology, newer), None);
-    checks.hear(ServerId(2), FEATURE_LEVEL);
-    assert_eq!(
-        checks.too_early_for(&topology, newer).unwrap(),
-        "server 2 at 10.0.0.2:7000 is of an earlier version, which would stop at this: upgrade it first"
-    );
 }
 
 #[tokio::test(start_paused = true)]

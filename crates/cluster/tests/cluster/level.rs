@@ -1,0 +1,106 @@
+//! The active level in the two state machines, and data of later versions.
+
+use crate::support::{create, pack};
+use kvorum_cluster::{
+    Configure, Create, EntryBuilder, EntryError, FEATURE_LEVEL, Header, MetaCommand, MetaError, MetaMachine,
+    MetaRefusal, Mode, ServerId, ShardMachine, Unwitnessed, VERSION,
+};
+use kvorum_keyspace::command::transaction::Transaction;
+use kvorum_keyspace::{argv, lookup};
+
+fn meta(level: u16) -> MetaMachine {
+    let mut meta = MetaMachine::new();
+    meta.apply(0, &MetaCommand::Create(Create { level, ..create(3, 1, Mode::Standalone) }).encode()).unwrap();
+    meta
+}
+
+fn entry(feature_level: u16) -> EntryBuilder {
+    EntryBuilder::new(Header { feature_level, clock_ms: 1, seed: 1, out_of_memory: false })
+}
+
+fn configuration() -> Configure {
+    let topology = meta(1).topology().unwrap();
+    Configure::of(&topology, &topology.shards[0])
+}
+
+fn shard() -> ShardMachine {
+    let (mut shard, mut first) = (ShardMachine::new(), entry(1));
+    first.configure(&configuration());
+    shard.apply(0, 1, &first.finish(), &mut Unwitnessed).unwrap();
+    shard
+}
+
+#[test]
+fn the_level_of_the_topology_rises_when_all_servers_are_named_and_never_falls() {
+    let raise = |level, servers: &[u64]| {
+        MetaCommand::RaiseLevel { level, servers: servers.iter().copied().map(ServerId).collect() }.encode()
+    };
+    let mut meta = meta(1);
+    assert!(
+        !String::from_utf8(meta.snapshot()).unwrap().contains("level"),
+        "Kvorum 0.1 refuses unknown fields"
+    );
+    assert_eq!(meta.apply(1, &raise(2, &[1, 3])), Err(MetaRefusal::LevelNotReported(ServerId(2)).into()));
+    assert!(raise(2, &[1, 2, 3]).starts_with(br#"{"format":2,"level":2,"#));
+    meta.apply(2, &raise(2, &[1, 2, 3])).unwrap();
+    meta.apply(3, &raise(1, &[1, 2, 3])).unwrap();
+    assert!(meta.snapshot().starts_with(br#"{"format":2,"level":2,"#));
+    assert_eq!(MetaMachine::restore(&meta.snapshot()).unwrap().topology().unwrap().level, 2);
+}
+
+#[test]
+fn the_meta_machine_stops_at_what_a_later_version_wrote() {
+    let fault = |entry: &str| match meta(FEATURE_LEVEL).apply(1, entry.as_bytes()) {
+        Err(MetaError::Fault(fault)) => fault.to_string(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(
+        fault(r#"{"format":3,"level":7,"order":{}}"#),
+        format!("the meta entry needs Kvorum 0.7 or later (level 7); this is Kvorum {VERSION}")
+    );
+    for (name, value) in [("colour", 1), ("maxmemory", -1)] {
+        assert_eq!(
+            fault(&format!(r#"{{"format":1,"command":{{"set":{{"settings":{{"{name}":{value}}}}}}}}}"#)),
+            format!("the setting {name} = {value} needs a version after Kvorum {VERSION}")
+        );
+    }
+    let later = MetaMachine::restore(br#"{"format":2,"level":7}"#).unwrap_err();
+    assert!(later.to_string().starts_with("the snapshot needs Kvorum 0.7 or later"), "{later}");
+}
+
+#[test]
+fn a_shard_keeps_the_highest_level_of_its_entries_also_through_a_snapshot() {
+    let mut shard = shard();
+    assert_eq!((shard.level(), shard.snapshot().dump()[4]), (1, 1));
+    shard.apply(1, 1, &entry(2).finish(), &mut Unwitnessed).unwrap();
+    shard.apply(2, 2, &entry(1).finish(), &mut Unwitnessed).unwrap();
+    let restored = ShardMachine::restore(&mut shard.snapshot().dump().as_slice()).unwrap();
+    assert_eq!((shard.level(), restored.level(), shard.frozen().level()), (2, 2, 2));
+}
+
+#[test]
+fn a_shard_stops_at_an_unknown_setting() {
+    let mut later = entry(FEATURE_LEVEL);
+    later.configure(&Configure {
+        version: 2,
+        settings: [("colour".to_owned(), 1)].into(),
+        ..configuration()
+    });
+    let error = shard().apply(1, 1, &later.finish(), &mut Unwitnessed).unwrap_err();
+    assert_eq!(error.to_string(), format!("the setting colour = 1 needs a version after Kvorum {VERSION}"));
+}
+
+#[test]
+fn a_shard_stops_at_an_unknown_command_inside_a_transaction() {
+    let (mut transaction, set) = (Transaction::default(), lookup(b"set").unwrap());
+    transaction.push(set, 0, &[b"SET", b"a", b"1"]);
+    transaction.push(set, 0, &[b"SETLATER", b"b", b"2"]);
+    let (mut packed, mut later, mut shard) = (Vec::new(), entry(1), shard());
+    argv::pack(&mut packed, transaction.command().1.into_iter());
+    later.command(0, &packed).command(0, &pack("SET c 3"));
+    let stopped = shard.apply(1, 1, &later.finish(), &mut Unwitnessed);
+    assert_eq!(
+        (stopped, shard.keyspace().len(0)),
+        (Err(EntryError::UnknownCommand("SETLATER".to_owned())), 0)
+    );
+}

@@ -1,0 +1,112 @@
+//! The programs that the servers run, and which of them can work together. See `docs/upgrade.md`.
+//!
+//! Contract: two servers exchange Raft messages only if each knows the active level of the other. Both releases of
+//! Kvorum 0.1 report the same version and no level, so they are told apart by what they lack.
+
+use kvorum_cluster::{BASE_LEVEL, FEATURE_LEVEL, ServerId, Topology, VERSION, VersionOf};
+use kvorum_proto::admin as rpc;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The program that a server runs.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Build {
+    /// Its version.
+    pub version: String,
+    /// The commit that it was built from.
+    pub commit: String,
+    /// The highest feature level that it knows; 0 for the first release, which works with no other.
+    pub level: u16,
+}
+
+impl Build {
+    /// This program, built from this commit.
+    pub fn own(commit: &str) -> Build {
+        Build { version: VERSION.to_owned(), commit: commit.to_owned(), level: FEATURE_LEVEL }
+    }
+
+    /// The first release. It sends no greeting, and has no console.
+    pub(crate) fn first_release() -> Build {
+        Build { version: "0.1.0".to_owned(), commit: "ae6f4dd".to_owned(), level: 0 }
+    }
+
+    /// The build that a server reports. The release of level 1 reports none.
+    pub(crate) fn reported(build: Option<rpc::Build>) -> Build {
+        match build {
+            Some(rpc::Build { version, commit, level }) => {
+                Build { version, commit, level: level_from(level) }
+            }
+            None => Build { commit: "b194e70".to_owned(), level: BASE_LEVEL, ..Build::first_release() },
+        }
+    }
+
+    /// Checks that the server `name`, which runs this build, can be in a cluster of this active level, beside one that
+    /// runs `other`.
+    pub(crate) fn fits(&self, name: &str, active: u16, other: &Build) -> Result<(), String> {
+        if self.level >= active {
+            return Ok(());
+        }
+        let remedy = match self.level {
+            0 => "start it with a later version; `kvorum migrate` converts the directories of a stopped cluster".to_owned(),
+            _ => format!("the cluster is at level {active}, so start it with {} or later", VersionOf(active)),
+        };
+        Err(format!("{name} runs version {self}, which cannot work with version {other}: {remedy}"))
+    }
+}
+
+impl From<&Build> for rpc::Build {
+    fn from(build: &Build) -> rpc::Build {
+        rpc::Build { version: build.version.clone(), commit: build.commit.clone(), level: build.level.into() }
+    }
+}
+
+impl fmt::Display for Build {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.version, self.commit)
+    }
+}
+
+/// A level from a message.
+pub(crate) fn level_from(level: u32) -> u16 {
+    u16::try_from(level).unwrap_or(u16::MAX)
+}
+
+/// The build of each other server, from its last greeting.
+#[derive(Default)]
+pub(crate) struct Builds(Mutex<BTreeMap<ServerId, Build>>);
+
+impl Builds {
+    /// Records the build of a server. Returns whether that is news.
+    pub(crate) fn learn(&self, server: ServerId, build: Build) -> bool {
+        self.0.lock().insert(server, build.clone()) != Some(build)
+    }
+
+    pub(crate) fn of(&self, server: ServerId) -> Option<Build> {
+        self.0.lock().get(&server).cloned()
+    }
+}
+
+/// Says that an upgrade is under way or waits to be finished; `None` when no server knows a level above the active one.
+pub(crate) fn upgrade_notice(
+    topology: &Topology,
+    build_of: impl Fn(ServerId) -> Option<Build>,
+) -> Option<String> {
+    let levels: Vec<(ServerId, u16)> = topology
+        .servers
+        .keys()
+        .map(|&server| (server, build_of(server).map_or(0, |build| build.level)))
+        .collect();
+    let newest = levels.iter().map(|(_, level)| *level).max().filter(|newest| *newest > topology.level)?;
+    let behind = levels.iter().filter(|(_, level)| *level < newest).map(|(server, _)| server.to_string());
+    let (behind, version) = (behind.collect::<Vec<_>>(), VersionOf(newest));
+    Some(match behind.as_slice() {
+        [] => format!("The upgrade to {version} waits to be finished: `kvorum cluster upgrade --finish`"),
+        [server] => format!("An upgrade to {version} is under way: server {server} has not reported it yet"),
+        _ => format!(
+            "An upgrade to {version} is under way: servers {} have not reported it yet",
+            behind.join(", ")
+        ),
+    })
+}

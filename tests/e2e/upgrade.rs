@@ -1,0 +1,102 @@
+//! Upgrades, with the program under test standing in for the version of level 1. `cargo xtask upgrade` uses the real one.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use kvorum_jepsen::{Plan, Target, Verdict, test, workload};
+use kvorum_testkit::cluster::{info_fields, succeed};
+use kvorum_testkit::playground::Playground;
+use kvorum_testkit::random::Random;
+use kvorum_testkit::{Cluster, Outcome, Shape, Value, binary, http};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_write_is_lost_and_no_replica_is_replaced() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let plan = Plan {
+        workload: workload::ALL.iter().find(|workload| workload.name == "append").context("a workload")?,
+        target: Target::Kvorum(3),
+        faults: Vec::new(),
+        commands: None,
+        length: Duration::from_secs(3),
+        clients: 12,
+        rate: 500,
+        seed: Random::for_run("upgrade").1,
+        program: binary::kvorum().to_owned(),
+        upgrade_from: Some(binary::at_level(dir.path(), 1)?),
+        report: binary::target_dir().join("jepsen/upgrade"),
+    };
+    assert_eq!(test(&plan).await?, Verdict::Held, "{}", plan.report.display());
+    Ok(())
+}
+
+/// The output of `kvorum cluster …`, and whether it succeeded.
+fn operate(cluster: &Cluster, words: &[&str]) -> Result<(bool, String)> {
+    let output =
+        cluster.kvorum(&[&["cluster"], words, &["--server", &cluster.peer_addr(1)]].concat()).output()?;
+    Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))
+}
+
+async fn restart_with_this_version(cluster: &mut Cluster, server: u16) -> Result<()> {
+    cluster.stop(server).await?;
+    cluster.set_program(server, binary::kvorum());
+    cluster.spawn(server)?;
+    cluster.listens(server).await?;
+    cluster.caught_up().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_is_told_each_step_and_an_earlier_version_is_refused_after_the_finish() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let earlier = binary::at_level(dir.path(), 1)?;
+    let mut cluster = Cluster::prepare(binary::kvorum(), Shape { spares: 1, ..Shape::default() })?;
+    cluster.set_program(3, &earlier);
+    cluster.set_program(4, &earlier);
+    cluster.spawn_founders().await?;
+    succeed(&mut cluster.create())?;
+    cluster.ready().await?;
+    assert_eq!(cluster.status()?["level"], 1, "one founder runs the earlier version");
+    let (_, said) = operate(&cluster, &["upgrade"])?;
+    assert!(said.contains("brings:\n  - ") && said.contains("one after the other: server 3."), "{said}");
+    let (finished, said) = operate(&cluster, &["upgrade", "--finish"])?;
+    assert!(!finished && said.contains("server 3 runs version"), "{said}");
+
+    restart_with_this_version(&mut cluster, 3).await?;
+    let waits = "waits to be finished: `kvorum cluster upgrade --finish`";
+    assert!(operate(&cluster, &["status"])?.1.contains(waits));
+    let console = format!("127.0.0.1:{}", cluster.base_port(1) + 99);
+    assert!(http::get(&console, "/console/overview").await?.body.contains(waits));
+    let (finished, said) = operate(&cluster, &["upgrade", "--finish"])?;
+    assert!(finished && said.contains("is finished"), "{said}");
+    let status = cluster.status()?;
+    assert_eq!((&status["level"], status["upgrade"].is_null()), (&2.into(), true));
+
+    let version = succeed(&mut cluster.kvorum(&["--version"]))?;
+    let info = info_fields(&cluster.connect(1, 0).await?.call(&["INFO"]).await?);
+    let named = format!("{} ({})", info["kvorum_version"], info["kvorum_git_sha1"]);
+    assert_eq!(version.trim_end(), format!("kvorum {named}"));
+    assert!(operate(&cluster, &["status"])?.1.contains(&named));
+
+    cluster.spawn(4)?;
+    cluster.listens(4).await?;
+    let (joined, said) = operate(&cluster, &["join", "--new", &cluster.peer_addr(4)])?;
+    assert!(!joined && said.contains("start it with Kvorum 0.2 or later"), "{said}");
+    cluster.stop(3).await?;
+    cluster.set_program(3, &earlier);
+    cluster.spawn(3)?;
+    assert!(!cluster.exit_of(3).await?.success());
+    assert!(cluster.log(3).contains("the data directory needs Kvorum 0.2 or later"), "{}", cluster.log(3));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_playground_of_an_earlier_version_continues_and_is_upgraded() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 1)?, Shape::default()).await?;
+    assert_eq!(cluster.client().call(&["SET", "kept", "1"]).await, Outcome::Ok(Value::ok()));
+    cluster.kill_together(&[1, 2, 3])?;
+    let playground = Playground::start(cluster.dir(), &["--data", "."])?;
+    assert!(playground.said().contains("the playground is upgraded to Kvorum 0.2"), "{}", playground.said());
+    assert_eq!(cluster.client().call(&["GET", "kept"]).await, Outcome::Ok(Value::bulk("1")));
+    playground.interrupt()?;
+    Ok(())
+}
