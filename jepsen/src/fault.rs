@@ -183,6 +183,11 @@ pub(crate) struct Scene<'s> {
 }
 
 impl Kind {
+    /// Whether the cluster answers the fault with new replicas.
+    pub(crate) fn replaces_replicas(&self) -> bool {
+        ["wipe", "lost-file", "power", "in-copy", "members"].contains(&self.name)
+    }
+
     /// Causes the fault. It lasts until the scene is healed.
     pub(crate) async fn cause(&self, scene: &mut Scene<'_>) -> Result<String> {
         (self.cause)(scene).await
@@ -222,12 +227,12 @@ impl<'s> Scene<'s> {
         }
     }
 
-    fn nemesis(&mut self) -> Result<&mut dyn Nemesis> {
+    pub(crate) fn nemesis(&mut self) -> Result<&mut dyn Nemesis> {
         self.system.nemesis().context("the test has not started this cluster")
     }
 
     /// The cluster, for faults that only Kvorum can suffer.
-    fn kvorum(&mut self) -> Result<&mut Cluster> {
+    pub(crate) fn kvorum(&mut self) -> Result<&mut Cluster> {
         match self.system {
             System::Kvorum(cluster) => Ok(cluster),
             _ => bail!("only a cluster of Kvorum that the test has started"),
@@ -235,7 +240,7 @@ impl<'s> Scene<'s> {
     }
 
     /// Waits until every replica has what its leader had.
-    async fn catches_up(&mut self) -> Result<()> {
+    pub(crate) async fn catches_up(&mut self) -> Result<()> {
         let deadline = Instant::now() + CATCH_UP;
         while let Err(why) = self.nemesis()?.settled() {
             ensure!(Instant::now() < deadline, "the replicas do not catch up: {why:#}");
@@ -257,7 +262,7 @@ impl<'s> Scene<'s> {
     }
 
     /// The members of the cluster.
-    fn members(&mut self) -> Vec<u16> {
+    pub(crate) fn members(&mut self) -> Vec<u16> {
         let spare = self.spare;
         let servers = self.system.nemesis().map(|nemesis| nemesis.map().numbers());
         servers.into_iter().flatten().filter(|server| Some(*server) != spare).collect()

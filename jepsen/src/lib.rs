@@ -14,6 +14,7 @@ mod run;
 mod scenarios;
 mod stage;
 mod target;
+mod upgrade;
 mod verdict;
 pub mod workload;
 

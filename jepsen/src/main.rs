@@ -84,6 +84,9 @@ struct TestArgs {
     /// Test this program of Kvorum instead of building one
     #[arg(long, value_name = "FILE")]
     bin: Option<PathBuf>,
+    /// Begin with this program of an earlier version; upgrade the servers one by one, go back, upgrade again and finish
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["target", "addresses"])]
+    upgrade_from: Option<PathBuf>,
     /// The folder for the report; with several workloads, it gets a folder for each
     #[arg(long, value_name = "FOLDER")]
     report: Option<PathBuf>,
@@ -181,6 +184,7 @@ impl TestArgs {
             rate: self.rate,
             seed,
             program: program.clone(),
+            upgrade_from: self.upgrade_from.clone(),
             report: report(workload.name),
         };
         Ok(workloads.iter().map(plan).collect())

@@ -1,6 +1,6 @@
 //! One test: a cluster, a workload, faults, a verdict and a report.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::fault::{self, Scene};
 use crate::report;
 use crate::target::{Feature, System, Target};
+use crate::upgrade;
 use crate::verdict::Verdict;
 use crate::workload::{self, Anomaly, Ended, Judgement, Line, Start};
 
@@ -46,6 +47,8 @@ pub struct Plan {
     pub seed: u64,
     /// The program of Kvorum's servers.
     pub program: PathBuf,
+    /// The program of an earlier version. The servers begin with it, and are upgraded during the test.
+    pub upgrade_from: Option<PathBuf>,
     /// The folder of the report.
     pub report: PathBuf,
 }
@@ -64,6 +67,9 @@ impl Plan {
         }
         if let Some(fault::Commands { inject, heal }) = &self.commands {
             command.push_str(&format!(" --inject '{inject}' --heal '{heal}'"));
+        }
+        if let Some(earlier) = &self.upgrade_from {
+            command.push_str(&format!(" --upgrade-from {}", earlier.display()));
         }
         match &self.target {
             Target::Kvorum(3) => {}
@@ -154,7 +160,8 @@ async fn run(plan: &Plan) -> Result<Record> {
         let possible = fault.needs.iter().all(|feature| plan.target.has(*feature));
         ensure!(possible, "the test cannot cause the fault {} in {}", fault.name, plan.target.name());
     }
-    let mut system = System::start(&plan.target, &features, &plan.program).await?;
+    let mut system =
+        System::start(&plan.target, &features, plan.upgrade_from.as_ref().unwrap_or(&plan.program)).await?;
     if plan.workload.needs_transactions {
         system.has_transactions().await?;
     }
@@ -169,7 +176,10 @@ async fn run(plan: &Plan) -> Result<Record> {
     };
     let load = plan.workload.start(Start { first_key, clients, pace, origin, random: random.fork() });
     let mut scene = Scene::new(&mut system, plan.commands.as_ref(), random.fork());
-    let episodes = disturb(&mut scene, &plan.faults, origin, plan.length).await?;
+    let (episodes, replaced) = match &plan.upgrade_from {
+        Some(earlier) => upgrade(&mut scene, plan, earlier, origin).await?,
+        None => (disturb(&mut scene, &plan.faults, origin, plan.length).await?, None),
+    };
     let mut crashes = std::mem::take(&mut scene.crashes);
     drop(scene);
     say(origin, "All faults have ended; the clients stop, and the final state is read.");
@@ -180,10 +190,39 @@ async fn run(plan: &Plan) -> Result<Record> {
     crashes.extend(system.crashes());
     let crash = |why| Anomaly { name: "crash", why, operations: Vec::new() };
     judgement.anomalies.extend(crashes.into_iter().map(crash));
+    judgement.anomalies.extend(replaced);
     if !judgement.anomalies.is_empty() {
         system.keep();
     }
     Ok(Record { lines, episodes, judgement })
+}
+
+/// Takes the steps of an upgrade, with faults between them. Returns an anomaly if a replica was replaced for no reason.
+async fn upgrade(
+    scene: &mut Scene<'_>,
+    plan: &Plan,
+    earlier: &Path,
+    origin: Instant,
+) -> Result<(Vec<Episode>, Option<Anomaly>)> {
+    let now_ns = || origin.elapsed().as_nanos() as u64;
+    let servers: Vec<u16> = scene.kvorum()?.numbers().collect();
+    let steps = upgrade::steps(&servers, earlier, &plan.program);
+    let share = plan.length / u32::try_from(steps.len() + 1)?;
+    let before = upgrade::replicas(scene)?;
+    let mut episodes = disturb(scene, &plan.faults, origin, share).await?;
+    for step in steps {
+        scene.look();
+        let start_ns = now_ns();
+        let what = step.take(scene).await?;
+        say(origin, format_args!("upgrade: {what}."));
+        episodes.push(Episode { name: "upgrade", what, start_ns, end_ns: now_ns() });
+        episodes.extend(disturb(scene, &plan.faults, origin, origin.elapsed() + share).await?);
+    }
+    scene.catches_up().await?;
+    let after = upgrade::replicas(scene)?;
+    let is_replaced = after != before && !plan.faults.iter().any(|fault| fault.replaces_replicas());
+    let why = format!("the replicas were {before:?}, and are {after:?}");
+    Ok((episodes, is_replaced.then_some(Anomaly { name: "replaced", why, operations: Vec::new() })))
 }
 
 /// Causes faults in rounds, with pauses between them, until the time is over.

@@ -35,6 +35,7 @@ async fn random_faults_in_five_containers_cause_no_anomaly() -> Result<()> {
     let (_, seed) = Random::for_run("chaos");
     let faults = ["kill", "pause", "partition", "loss", "wipe"];
     let plan = Plan {
+        upgrade_from: None,
         workload: workload::ALL.iter().find(|workload| workload.name == "append").context("it exists")?,
         target: Target::Containers(5),
         faults: fault::ALL.iter().filter(|fault| faults.contains(&fault.name)).collect(),

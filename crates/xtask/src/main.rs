@@ -16,6 +16,7 @@
 //! | `image` | the container image of the static program |
 //! | `bench burst`, `bench leak` | the effect of very many connections on an established client |
 //! | `chaos` | random faults in a cluster of containers |
+//! | `upgrade` | workloads while a cluster of the previous release is upgraded, goes back, and is upgraded again |
 //! | `soak all` | all random tests for hours: simulations, faults in real clusters, crashes, commands and bytes |
 //! | `soak handover` | planned leader transfers with redis-py and redis-rs |
 //! | `soak calm` | a nearly idle cluster on a busy machine, without an error or an election |
@@ -31,9 +32,11 @@ mod chaos;
 mod failover;
 mod fuzz;
 mod lanes;
+mod release;
 mod soak;
 mod storm;
 mod tools;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -70,6 +73,8 @@ enum Task {
     Fuzz(Fuzz),
     /// Random faults in a cluster of containers, started from the compose files of this repository; needs root
     Chaos(chaos::Args),
+    /// Builds the previous release from the git history, and runs workloads while its servers are upgraded one by one
+    Upgrade(upgrade::Args),
     /// Kills, pauses and cuts off leaders and transfers their leadership, compared with Redis Cluster and Sentinel; fails when a write is lost, a
     /// read is stale, or writes resume too late
     Failover(failover::Args),
@@ -187,6 +192,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Burst(args)) => block_on(storm::burst_bar(&args)),
         Task::Bench(Bench::Leak(args)) => block_on(storm::leak_bar(&args)),
         Task::Chaos(args) => chaos::run(&args),
+        Task::Upgrade(args) => upgrade::run(&args),
         Task::Soak(Soak::All(args)) => soak::run(&args),
         Task::Soak(Soak::Handover(args)) => lanes::soak(
             "handover",
