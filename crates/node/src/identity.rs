@@ -1,6 +1,7 @@
 //! The identity of this server, in a small file of its own (`identity.json`). The file is written before anything else
 //! of the server and is never derived from the log. See docs/data-on-disk.md, "Identity".
 
+use crate::old_data::OldData;
 use crate::small_file::{read, write_durably};
 use kvorum_cluster::level::{base_level, is_base_level};
 use kvorum_cluster::{BASE_LEVEL, NewerLevel};
@@ -21,9 +22,6 @@ const FORMAT: u32 = 5;
 
 /// The format above level 1. It names the level, and Kvorum 0.1 refuses it.
 const FORMAT_WITH_LEVEL: u32 = 6;
-
-/// Formats of the versions before 0.2.
-const TOO_OLD: std::ops::Range<u32> = 1..5;
 
 /// The content of `identity.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -113,13 +111,13 @@ pub enum IdentityError {
         /// The reason.
         reason: String,
     },
-    /// A version before 0.2 made the data directory.
-    #[error(
-        "{path}: the data are of a Kvorum before version 0.2, which no later version reads. Start with an empty directory"
-    )]
-    TooOld {
+    /// The data directory has formats that a server does not read.
+    #[error("{path}: {data}")]
+    Old {
         /// The file.
         path: PathBuf,
+        /// What the directory holds.
+        data: OldData,
     },
     /// The cluster was upgraded to a later version.
     #[error("{path}: the data directory {newer}")]
@@ -198,10 +196,11 @@ impl Identity {
 
     /// The identity in a file; `None` when there is no such file.
     pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Identity>, IdentityError> {
+        let old = || OldData::of(disk, path).map(|data| IdentityError::Old { path: path.to_owned(), data });
         let bytes = match read(disk, path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(IdentityError::Io { path: path.to_owned(), source }),
+            Err(source) => return Err(old().unwrap_or(IdentityError::Io { path: path.to_owned(), source })),
         };
         let damaged = |reason: String| IdentityError::Damaged { path: path.to_owned(), reason };
         // A later format may change every field but this one.
@@ -211,12 +210,9 @@ impl Identity {
         }
         let identity: Identity =
             serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
-        if TOO_OLD.contains(&identity.format) {
-            return Err(IdentityError::TooOld { path: path.to_owned() });
-        }
         let format = format_of(identity.level);
         if identity.format != format {
-            return Err(damaged(format!("format {} is not {format}", identity.format)));
+            return Err(old().unwrap_or_else(|| damaged(format!("format {} is not {format}", identity.format))));
         }
         Ok(Some(identity))
     }
@@ -276,13 +272,7 @@ mod tests {
             assert_eq!(load(dir.path(), &wal).unwrap(), identity);
             let text = String::from_utf8(read(&StdDisk, &dir.path().join(FILE)).unwrap()).unwrap();
             assert_eq!(text.contains("joined"), joined);
-            for (format, why) in [
-                (1, "before version 0.2"),
-                (2, "before version 0.2"),
-                (3, "before version 0.2"),
-                (4, "before version 0.2"),
-                (6, "format 6 is not 5"),
-            ] {
+            for (format, why) in [(4, "never released"), (6, "format 6 is not 5")] {
                 let other = text.replace("\"format\": 5", &format!("\"format\": {format}"));
                 for file in [dir.path().join(FILE), wal.join(COPY)] {
                     write_durably(&StdDisk, &file, other.as_bytes()).unwrap();

@@ -69,7 +69,7 @@ impl Platform {
 }
 
 /// The kernel's boot id. Tests set the variable, because they cannot reboot the machine.
-pub(crate) fn boot_id() -> String {
+pub fn boot_id() -> String {
     let read = std::env::var("KVORUM_BOOT_ID")
         .or_else(|_| std::fs::read_to_string("/proc/sys/kernel/random/boot_id"));
     read.map(|id| id.trim().to_owned()).unwrap_or_default()

@@ -10,23 +10,22 @@
 //! servers are really lost.
 
 use crate::config::{NodeConfig, PEER_PORT_OFFSET};
-use crate::identity::{Identity, Membership, random_hex};
+use crate::identity::{Identity, random_hex};
 use crate::meta::{self, META_GROUP};
-use crate::platform::boot_id;
+use crate::new_directory::{NewDirectory, WriteError};
+use crate::old_data::OldData;
 use crate::renewal::ASIDE;
 use crate::replica;
-use crate::running::{LastNotes, Running};
-use crate::small_file::write_durably;
+use crate::running::LastNotes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
     Address, Configure, Durability, MetaError, MetaMachine, Mode, NewServer, ReplicaId, ServerId, Shard,
     ShardId, ShardMachine, Successor, Topology, Unwitnessed,
 };
-use kvorum_raft::disk::{Disk, ReadOnlyDisk, StdDisk};
-use kvorum_raft::wal::{GroupId, Wal};
+use kvorum_raft::disk::ReadOnlyDisk;
+use kvorum_raft::wal::GroupId;
 use kvorum_raft::{
-    Committed, Environment, Fatal, GroupCopy, Image, Machine, Member, OfflineGroups, Reached, Replayed,
-    SnapshotConfig, begin_with,
+    Committed, Environment, Fatal, GroupCopy, Image, Machine, OfflineGroups, Reached, Replayed,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -36,10 +35,6 @@ use std::sync::Arc;
 
 #[cfg(test)]
 mod tests;
-
-/// Content of `identity.json` until a new directory is complete. No server starts with it.
-const UNFINISHED: &[u8] =
-    b"{\"unfinished\": \"`kvorum cluster recover` did not end. Remove this directory and run it again.\"}\n";
 
 /// Why a cluster cannot be recovered.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +50,14 @@ pub enum RecoverError {
         /// The error of the operating system.
         reason: String,
     },
+    /// The directory has formats that this version does not read.
+    #[error("{}: {data}", dir.display())]
+    Old {
+        /// The data directory.
+        dir: PathBuf,
+        /// What it holds.
+        data: OldData,
+    },
     /// No directory has a topology.
     #[error("none of the directories says which shards the cluster had")]
     NoTopology,
@@ -67,13 +70,8 @@ pub enum RecoverError {
         other: (PathBuf, String),
     },
     /// The new directory cannot be written.
-    #[error("writing {}: {reason}", dir.display())]
-    Write {
-        /// The data directory.
-        dir: PathBuf,
-        /// The reason.
-        reason: String,
-    },
+    #[error(transparent)]
+    Write(#[from] WriteError),
 }
 
 /// The data that are left of a cluster, and the new cluster if one was created from them.
@@ -129,6 +127,9 @@ pub fn recover<'a>(
         let environment = Environment::real();
         let mut old = Vec::new();
         for dir in dirs {
+            if let Some(data) = OldData::in_dir(dir) {
+                return Err(RecoverError::Old { dir: dir.clone(), data });
+            }
             // Data that a server has set aside may still be the best copy.
             let places = [dir.clone(), dir.join(ASIDE)].into_iter().filter(|place| has_data(place));
             let opened = old.len();
@@ -141,7 +142,7 @@ pub fn recover<'a>(
         }
         let topology = newest_topology(&old)?;
         let new = match target {
-            Some(config) => Some(NewDirectory::begin(config, environment, &topology).await?),
+            Some(config) => Some(NewCluster::begin(config, &topology).await?),
             None => None,
         };
         let mut shards = Vec::new();
@@ -152,7 +153,7 @@ pub fn recover<'a>(
                 new.add(shard.id, machine).await?;
             }
         }
-        let new_cluster = new.map(NewDirectory::finish).transpose()?;
+        let new_cluster = new.map(NewCluster::finish).transpose()?;
         let present: BTreeSet<ServerId> = old.iter().filter_map(|dir| dir.server).collect();
         let absent = topology.servers.values().filter(|server| !present.contains(&server.id));
         Ok(Recovery {
@@ -342,35 +343,19 @@ impl Machine for Old<MetaMachine> {
     }
 }
 
-/// The data directory of the new cluster's first server, while it is being created.
-struct NewDirectory<'a> {
-    config: &'a NodeConfig,
-    environment: Environment,
-    identity: Identity,
-    running: Running,
-    wal: Wal,
-    snapshots: SnapshotConfig,
+/// The new cluster, while the data directory of its first server is being written.
+struct NewCluster {
     topology: Topology,
-    member: Member,
+    server: ServerId,
+    directory: NewDirectory,
 }
 
-impl<'a> NewDirectory<'a> {
-    async fn begin(
-        config: &'a NodeConfig,
-        environment: Environment,
-        old: &Topology,
-    ) -> Result<NewDirectory<'a>, RecoverError> {
-        let (dir, disk) = (&config.dir, Arc::new(StdDisk));
-        let wal_dir = dir.join("wal");
-        disk.create_dir_all(dir).map_err(failed(dir))?;
-        let identity = Identity::load(&*disk, dir, &wal_dir, &environment).map_err(failed(dir))?;
-        write_durably(&*disk, &dir.join("identity.json"), UNFINISHED).map_err(failed(dir))?;
-        let running =
-            Running::load(disk.clone(), dir, &boot_id(), environment.draw(), false).map_err(failed(dir))?;
-        let opened = Wal::open_in(&environment, disk, wal_dir, config.wal.clone());
-        let (wal, _) = opened.map_err(failed(dir))?;
+impl NewCluster {
+    async fn begin(config: &NodeConfig, old: &Topology) -> Result<NewCluster, WriteError> {
+        let (dir, environment) = (&config.dir, Environment::real());
+        let server_hex = random_hex::<20>(&environment);
         let usual = Address::new(&config.host, config.announced_port.saturating_add(PEER_PORT_OFFSET));
-        let peer: Address = config.peer_addr().parse().map_err(failed(dir))?;
+        let peer: Address = config.peer_addr().parse().map_err(WriteError::at(dir))?;
         let successor = Successor {
             cluster_id: random_hex::<16>(&environment),
             id_seed: environment.draw(),
@@ -380,64 +365,25 @@ impl<'a> NewDirectory<'a> {
                 base_port: config.announced_port,
                 peer: (peer != usual).then_some(peer),
             },
-            server_hex: identity.server_hex.clone(),
+            server_hex: server_hex.clone(),
         };
-        let topology = old.succeeded_by(successor).map_err(failed(dir))?;
-        let server = topology.last_server().0;
-        // The operator waits for the result, so do not limit the disk bandwidth.
-        let snapshots =
-            SnapshotConfig { dir: dir.join("snapshots"), bytes_per_second: 0, ..config.snapshots.clone() };
-        let member = Member { server, addr: config.peer_addr() };
-        let new = NewDirectory { config, environment, identity, running, wal, snapshots, topology, member };
-        let machine = MetaMachine::starting_with(new.topology.clone());
-        new.start_group(META_GROUP, server, Reached { term: 1, index: 0 }, Box::new(meta::Frozen(machine)))
-            .await?;
-        Ok(new)
+        let topology = old.succeeded_by(successor).map_err(WriteError::at(dir))?;
+        let server = topology.last_server();
+        let mut directory = NewDirectory::begin(dir, server_hex, config.wal.clone())?;
+        directory.add_topology(&topology, server, &BTreeSet::from([server])).await?;
+        Ok(NewCluster { topology, server, directory })
     }
 
     /// Makes the data of a shard the first state of its new group.
-    async fn add(&self, id: ShardId, data: ShardMachine) -> Result<(), RecoverError> {
+    async fn add(&self, id: ShardId, data: ShardMachine) -> Result<(), WriteError> {
         let shard = self.topology.shard(id).expect("the shards are the old ones");
-        let replica = shard.replicas.first().expect("it has one replica").id;
         let data = data.succeeded_by(Configure::of(&self.topology, shard));
-        let at = Reached { term: data.term(), index: data.applied().expect("it has a place in its log") };
-        let lazy = self.topology.durability == Durability::QuorumMemory;
-        self.running.occupy(shard.group, replica, lazy).map_err(failed(&self.config.dir))?;
-        self.start_group(shard.group, replica.0, at, Box::new(replica::Frozen(data.snapshot()))).await
+        self.directory.add_replica(&self.topology, shard, self.server, &data).await
     }
 
-    async fn start_group(
-        &self,
-        group: u64,
-        replica: u64,
-        at: Reached,
-        state: Box<dyn Image>,
-    ) -> Result<(), RecoverError> {
-        let member = (replica, self.member.clone());
-        let started =
-            begin_with(&self.wal, &self.snapshots, &self.environment, GroupId(group), member, at, state);
-        started.await.map_err(failed(&self.config.dir))
+    /// Completes the directory, and returns the cluster's id.
+    fn finish(self) -> Result<String, WriteError> {
+        self.directory.finish()?;
+        Ok(self.topology.cluster_id.clone())
     }
-
-    /// Gives the directory its membership in the new cluster, and returns the cluster's id.
-    fn finish(self) -> Result<String, RecoverError> {
-        let dir = &self.config.dir;
-        self.wal.close();
-        self.running.stopped().map_err(failed(dir))?;
-        let cluster_id = self.topology.cluster_id.clone();
-        let membership = Membership {
-            cluster_id: cluster_id.clone(),
-            server_id: self.member.server,
-            meta_members: Vec::new(),
-            create: serde_json::Value::Null,
-            joined: true,
-        };
-        self.identity.with(membership).save(&StdDisk, dir).map_err(failed(dir))?;
-        Ok(cluster_id)
-    }
-}
-
-fn failed<E: std::fmt::Display>(dir: &Path) -> impl FnOnce(E) -> RecoverError {
-    let dir = dir.to_owned();
-    move |error| RecoverError::Write { dir, reason: error.to_string() }
 }

@@ -52,7 +52,7 @@ pub use host::{Host, HostConfig, HostError};
 pub use lease::{LEASE_MARGIN_PERCENT, NotLeased};
 pub use machine::{Committed, Fatal, Image, Machine};
 pub use membership::MembershipError;
-pub use offline::{GroupCopy, OfflineGroups, Reached, Replayed, begin_with};
+pub use offline::{Beginning, GroupCopy, OfflineGroups, Reached, Replayed, begin_with};
 pub use runtime::{blocking, copying, give_way, next_turn};
 pub use snapshot::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use status::{GroupStats, Position, ProposeError, Role, Status};

@@ -185,8 +185,21 @@ fn reached_by(file: &SnapshotFile) -> Reached {
     Reached { term: last.term, index: last.index }
 }
 
-/// Writes the first state of a new group on this server, as of `at`. Replica `me` is the only member and leads the group as soon
-/// as it is opened. Other replicas may join later. The log must not contain the group yet.
+/// How a new group begins; the same for all its replicas.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Beginning {
+    /// The group.
+    pub group: GroupId,
+    /// The position of the first state. The group's log continues behind it.
+    pub at: Reached,
+    /// Voters and learners, by replica id.
+    pub members: BTreeMap<u64, Member>,
+    /// The members that vote.
+    pub voters: BTreeSet<u64>,
+}
+
+/// Writes the first state of a new group for its replica `me` on this server. Every other member needs the same beginning and
+/// the same state. The group elects a leader as soon as a majority of its voters is opened. The log must not contain the group yet.
 ///
 /// # Errors
 /// Errors of the disk. The files that were written are useless then.
@@ -194,15 +207,14 @@ pub fn begin_with<'a>(
     wal: &'a Wal,
     snapshots: &'a SnapshotConfig,
     environment: &'a Environment,
-    group: GroupId,
-    (me, member): (u64, Member),
-    at: Reached,
+    me: u64,
+    Beginning { group, at, members, voters }: Beginning,
     image: Box<dyn Image>,
 ) -> BoxFuture<'a, io::Result<()>> {
     Box::pin(async move {
         // The leader is 0, because no leader of this group wrote the entry.
         let last = Position { index: at.index, term: at.term, leader: 0 };
-        let members = Membership::of_voters(BTreeMap::from([(me, member)]));
+        let members = Membership { voters: vec![voters], members: Arc::new(members) };
         let membership = StoredMembership { at: Some(last), membership: Arc::new(members) };
         let store = SnapshotStore::open(wal.disk(), snapshots, group.0, environment.clone(), wal.space())?;
         let store = Arc::new(store);

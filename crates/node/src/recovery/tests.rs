@@ -1,10 +1,14 @@
 //! Recovery from handmade data directories of a cluster of three servers.
 
 use super::*;
+use crate::identity::Membership;
+use crate::running::Running;
 use kvorum_cluster::{Create, EntryBuilder, Header, MetaCommand};
 use kvorum_keyspace::argv;
 use kvorum_proto::raft as wire;
-use kvorum_raft::wal::{Record, WalConfig};
+use kvorum_raft::disk::StdDisk;
+use kvorum_raft::wal::{Record, Wal, WalConfig};
+use kvorum_raft::{Beginning, Member, SnapshotConfig, begin_with};
 use prost::Message;
 
 /// The term of each write in a log. The log begins with two more entries: the members of the group, and the shard's configuration.
@@ -71,8 +75,13 @@ async fn leave(dir: &Path, topology: &Topology, server: u64, logs: [Option<Terms
     let (wal, _) = Wal::open(disk.clone(), dir.join("wal"), config).unwrap();
     let snapshots = SnapshotConfig { dir: dir.join("snapshots"), ..SnapshotConfig::default() };
     let meta = Box::new(meta::Frozen(MetaMachine::starting_with(topology.clone())));
-    let (at, member) = (Reached { term: 1, index: 0 }, (server, Member::default()));
-    begin_with(&wal, &snapshots, &environment, GroupId(META_GROUP), member, at, meta).await.unwrap();
+    let beginning = Beginning {
+        group: GroupId(META_GROUP),
+        at: Reached { term: 1, index: 0 },
+        members: [(server, Member::default())].into(),
+        voters: [server].into(),
+    };
+    begin_with(&wal, &snapshots, &environment, server, beginning, meta).await.unwrap();
     for (shard, terms) in topology.shards.iter().zip(logs) {
         let Some(terms) = terms else { continue };
         let replica = shard.replica_on(ServerId(server)).unwrap().id;
