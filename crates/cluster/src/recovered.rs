@@ -1,12 +1,12 @@
 //! The first topology of a cluster that continues with the data of another cluster, whose majority is lost for good.
 //!
-//! Contract: shards, slots, mode, durability, databases and hash seed stay. All identities are new: the cluster's id,
+//! Contract: shards, slots, mode, durability, databases, settings and hash seed stay. The level is the newest. All identities are new: the cluster's id,
 //! and the ids of servers, replicas and groups, which are higher than any id of the old cluster. So no message, vote or
 //! log of the old cluster is valid in the new one. Out of scope: where the data comes from.
 
 use crate::{
-    Durability, Layout, NewServer, Replica, ReplicaId, Server, ServerId, Shard, SplitMix64, Stage, Tenure,
-    Topology, TopologyError, place::node_id,
+    Durability, FEATURE_LEVEL, Layout, NewServer, Replica, ReplicaId, Server, ServerId, Shard, SplitMix64,
+    Stage, Tenure, Topology, TopologyError, place::node_id,
 };
 use std::collections::BTreeMap;
 
@@ -63,7 +63,7 @@ impl Topology {
             shards,
             last_replica: 0,
             last_server: 0,
-            settings: Default::default(),
+            level: FEATURE_LEVEL,
             wanted_replicas: if alone { 0 } else { self.wanted_replicas.max(replicas) },
             ..self.layout().clone()
         })

@@ -158,7 +158,7 @@ impl ShardMachine {
     /// [`Successor`](crate::Successor). `configuration` is the configuration of the shard, with a new version and
     /// group. A replica that was never configured has no data.
     pub fn succeeded_by(self, configuration: Configure) -> ShardMachine {
-        let keyspace = match &self.configuration {
+        let mut keyspace = match &self.configuration {
             Some(old) => {
                 let constant = |is: &Configure| (is.shard, is.mode, is.databases, is.hash_seed);
                 assert_eq!(constant(old), constant(&configuration), "a shard stays what it is");
@@ -169,6 +169,7 @@ impl ShardMachine {
                 Keyspace::new(Settings { databases, hash_seed })
             }
         };
+        keyspace.set_limits(limits(&configuration.settings));
         let mut successor = ShardMachine {
             applied: self.applied.or(Some(0)),
             term: self.term.max(1),

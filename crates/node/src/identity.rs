@@ -212,7 +212,9 @@ impl Identity {
             serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
         let format = format_of(identity.level);
         if identity.format != format {
-            return Err(old().unwrap_or_else(|| damaged(format!("format {} is not {format}", identity.format))));
+            return Err(
+                old().unwrap_or_else(|| damaged(format!("format {} is not {format}", identity.format)))
+            );
         }
         Ok(Some(identity))
     }

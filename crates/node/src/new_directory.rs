@@ -92,7 +92,7 @@ impl NewDirectory {
             self.begin_group(me.0, beginning, Box::new(state)).await?;
             TopologyFile::new(Arc::new(StdDisk), &self.dir).save(topology);
             // Like a server that joined, this one founds no group.
-            self.identity = self.identity.with(Membership {
+            self.identity = self.identity.at_level(topology.level).with(Membership {
                 cluster_id: topology.cluster_id.clone(),
                 server_id: me.0,
                 meta_members: Vec::new(),

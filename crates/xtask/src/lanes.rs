@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal};
 use crate::tools;
 
 /// The end-to-end lanes: test targets of `kvorum-tests`, in the order in which they run.
-pub(crate) const END_TO_END: [&str; 36] = [
+pub(crate) const END_TO_END: [&str; 37] = [
     "first_slice",
     "standalone",
     "queues",
@@ -50,6 +50,7 @@ pub(crate) const END_TO_END: [&str; 36] = [
     "membership",
     "addresses",
     "recover",
+    "released",
     "catch_up",
     "upgrade",
     "interfaces",

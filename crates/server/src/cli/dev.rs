@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::children::{Children, Ended};
 use super::cluster::{self, Overview};
 use super::lock::DirLock;
+use super::migrate;
 use super::plan::{Plan, PlannedServer, Wishes};
 use super::ports::{self, PortError};
 use super::signals::StopSignals;
@@ -78,6 +79,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
     let plan = Plan::settle(&dir, &wishes)?;
     let _lock = DirLock::take(&dir, "`kvorum dev`")?;
     let servers = plan.servers_in(&dir);
+    migrate::refuse_old_playground(&dir, &servers)?;
     if args.prepare {
         plan.write(&dir)?;
         let text = start_commands(&plan, &dir)?;
@@ -374,7 +376,7 @@ fn start_commands(plan: &Plan, dir: &Path) -> Result<String> {
 }
 
 /// The path of this program, relative to the current directory if possible, quoted for a shell.
-fn program() -> Result<String> {
+pub(super) fn program() -> Result<String> {
     let program = std::env::current_exe().context("finding this program's file")?;
     let here = std::env::current_dir().ok();
     let shown = match here.and_then(|here| Some(program.strip_prefix(here).ok()?.to_owned())) {
@@ -384,7 +386,7 @@ fn program() -> Result<String> {
     Ok(quoted(&shown.display().to_string()))
 }
 
-fn quoted(word: &str) -> String {
+pub(super) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:,=@%".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         word.to_owned()

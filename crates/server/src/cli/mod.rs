@@ -1,5 +1,5 @@
 //! The command line: `kvorum dev`, `kvorum server`, `kvorum cluster`, `kvorum clients`, `kvorum top`,
-//! `kvorum healthcheck`.
+//! `kvorum healthcheck`, `kvorum migrate`.
 //!
 //! Each command is a module with its arguments and a function `run`. Commands write their results to standard output. An
 //! error is one line on standard error that starts with `kvorum: `. The exit code is 0 when the command succeeded, 1 when it
@@ -13,6 +13,7 @@ mod events;
 mod healthcheck;
 mod lock;
 mod logging;
+mod migrate;
 mod plan;
 mod ports;
 mod recover;
@@ -49,6 +50,8 @@ enum Command {
     Top(top::Args),
     /// Check whether the server on this machine works; for container engines and init systems
     Healthcheck(healthcheck::Args),
+    /// Convert the data directories of a stopped cluster of the release ae6f4dd for this version
+    Migrate(migrate::Args),
 }
 
 /// Runs the command in the process's arguments.
@@ -60,6 +63,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Clients(args) => clients::run(&args),
         Command::Top(args) => top::run(&args),
         Command::Healthcheck(args) => healthcheck::run(&args),
+        Command::Migrate(args) => migrate::run(&args),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -74,6 +74,7 @@ fn start_again() -> Result<()> {
 }
 
 fn run_once(config: Config, file: Option<PathBuf>) -> Result<Ended> {
+    super::migrate::refuse_old_directory(&config.dir)?;
     let _lock = DirLock::take(&config.dir, "server")?;
     ports::check_free(SocketAddr::new(config.bind, config.peer_port()))?;
     if let Some(http) = config.http() {
