@@ -120,3 +120,30 @@ async fn a_new_cluster_from_one_directory_of_three() -> Result<()> {
     audit(&cluster, &[2, 3], &ledger).await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_that_were_taken_in_turn_are_restored_by_recover() -> Result<()> {
+    let mut cluster = Cluster::start(Shape { shards: 1, ..Shape::default() }).await?;
+    let ledger = fill(&mut cluster, "copies").await?;
+    let mut flags = Vec::new();
+    for number in cluster.numbers() {
+        cluster.stop(number).await?;
+        let copy = cluster.dir().join(format!("copy-{number}"));
+        succeed(
+            Command::new("cp").arg("-a").arg("--sparse=always").arg(cluster.server_dir(number)).arg(&copy),
+        )?;
+        flags.extend([PathBuf::from("--data"), copy]);
+        cluster.spawn(number)?;
+        cluster.caught_up().await?;
+    }
+    cluster.kill_together(&[1, 2, 3])?;
+    let said = succeed(cluster_command(&["recover"]).args(&flags))?;
+    ensure!(said.contains("an old copy") && !said.contains("start them"), "{said}");
+    cluster.wipe(1)?;
+    let config = cluster.server_dir(1).join("kvorum.toml");
+    succeed(cluster_command(&["recover", "--accept-data-loss", "--config"]).arg(config).args(&flags))?;
+    cluster.spawn(1)?;
+    cluster.ready().await?;
+    audit(&cluster, &[1], &ledger).await;
+    Ok(())
+}

@@ -66,6 +66,19 @@ pub fn release() {
     mi_collect(true);
 }
 
+/// Keeps glibc's allocator, which only the C library itself uses here, from reserving 64 MiB of address space for each thread. That would
+/// count against `ulimit -v`. Call this before threads start.
+pub fn limit_system_arenas() {
+    #[cfg(target_env = "gnu")]
+    {
+        unsafe extern "C" {
+            safe fn mallopt(parameter: std::ffi::c_int, value: std::ffi::c_int) -> std::ffi::c_int;
+        }
+        const M_ARENA_MAX: std::ffi::c_int = -8;
+        mallopt(M_ARENA_MAX, 1);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,8 +5,8 @@
 //! memory than a small multiple of the bytes' length, and nothing unknown is skipped. There is no checksum here,
 //! because the write-ahead log and the transport have their own.
 
-use crate::{Mode, NewerLevel, Shard, ShardId, SlotSet, Topology, VERSION, hex};
-use kvorum_keyspace::{ArgVec, argv};
+use crate::{BASE_LEVEL, Mode, NewerLevel, Shard, ShardId, SlotSet, Topology, VERSION, hex};
+use kvorum_keyspace::{ArgVec, Budget, argv};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -14,7 +14,11 @@ use std::collections::BTreeMap;
 /// packing.
 pub const CHUNKED_BYTES_MAX: u64 = (1 << 30) + (64 << 20);
 
-const FORMAT: u8 = 1;
+/// The format of the entries of a level. In format 2, the budget follows the header.
+fn format_of(level: u16) -> u8 {
+    if level <= BASE_LEVEL { 1 } else { 2 }
+}
+
 const HEADER_BYTES: usize = 20;
 const LEVEL_AT: usize = 2;
 const OUT_OF_MEMORY: u8 = 1;
@@ -37,6 +41,8 @@ pub struct Header {
     pub seed: u64,
     /// The leader found memory full: commands that may use more of it are refused.
     pub out_of_memory: bool,
+    /// The limits of the data. An entry of level 1 has none.
+    pub budget: Budget,
 }
 
 /// One part of an entry.
@@ -132,11 +138,18 @@ impl EntryBuilder {
     /// Like [`EntryBuilder::new`], with room for this many bytes.
     pub fn with_capacity(header: Header, bytes: usize) -> EntryBuilder {
         let mut bytes = Vec::with_capacity(bytes);
-        bytes.push(FORMAT);
+        bytes.push(format_of(header.feature_level));
         bytes.push(if header.out_of_memory { OUT_OF_MEMORY } else { 0 });
         bytes.extend_from_slice(&header.feature_level.to_le_bytes());
         bytes.extend_from_slice(&header.clock_ms.to_le_bytes());
         bytes.extend_from_slice(&header.seed.to_le_bytes());
+        if header.feature_level > BASE_LEVEL {
+            let Budget { max_memory, ceiling, room } = header.budget;
+            // "No limit" becomes 0.
+            [max_memory, ceiling, room]
+                .into_iter()
+                .for_each(|limit| argv::put_varint(&mut bytes, limit.wrapping_add(1)));
+        }
         EntryBuilder { bytes }
     }
 
@@ -210,6 +223,8 @@ pub struct Entry<'a> {
     /// The leader's decisions for all its parts.
     pub header: Header,
     bytes: &'a [u8],
+    /// The bytes behind the header.
+    parts: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
@@ -217,33 +232,42 @@ impl<'a> Entry<'a> {
     pub fn decode(bytes: &'a [u8]) -> Result<Entry<'a>, EntryError> {
         // The format comes first, because nothing else is known about an entry of a later format.
         let (&format, _) = bytes.split_first().ok_or(EntryError::Malformed { offset: 0 })?;
-        if format != FORMAT {
+        if !(1..=2).contains(&format) {
             return Err(EntryError::UnknownFormat(format));
         }
-        let (header, _) =
+        let (header, mut parts) =
             bytes.split_first_chunk::<HEADER_BYTES>().ok_or(EntryError::Malformed { offset: bytes.len() })?;
         let &[_, flags, l0, l1, c0, c1, c2, c3, c4, c5, c6, c7, s0, s1, s2, s3, s4, s5, s6, s7] = header;
         let feature_level = u16::from_le_bytes([l0, l1]);
         NewerLevel::check(feature_level)?;
-        if feature_level == 0 {
+        if feature_level == 0 || format != format_of(feature_level) {
             return Err(EntryError::Malformed { offset: LEVEL_AT });
         }
         if flags & !OUT_OF_MEMORY != 0 {
             return Err(EntryError::Malformed { offset: 1 });
         }
+        let mut limit = || {
+            let limit = argv::take_varint(&mut parts).map(|limit| limit.wrapping_sub(1));
+            limit.map_err(|_| EntryError::Malformed { offset: HEADER_BYTES })
+        };
+        let budget = match format {
+            1 => Budget::default(),
+            _ => Budget { max_memory: limit()?, ceiling: limit()?, room: limit()? },
+        };
         let header = Header {
             feature_level,
             clock_ms: u64::from_le_bytes([c0, c1, c2, c3, c4, c5, c6, c7]),
             seed: u64::from_le_bytes([s0, s1, s2, s3, s4, s5, s6, s7]),
             out_of_memory: flags & OUT_OF_MEMORY != 0,
+            budget,
         };
-        Ok(Entry { header, bytes })
+        Ok(Entry { header, bytes, parts })
     }
 
     /// The parts in order. An error is the last item.
     pub fn parts(&self) -> impl Iterator<Item = Result<Part<'a>, EntryError>> + use<'a> {
         let bytes = self.bytes;
-        let mut rest = &bytes[HEADER_BYTES..];
+        let mut rest = self.parts;
         std::iter::from_fn(move || {
             if rest.is_empty() {
                 return None;

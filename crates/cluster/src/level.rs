@@ -13,8 +13,15 @@ pub const FEATURE_LEVEL: u16 = 2;
 pub const BASE_LEVEL: u16 = 1;
 
 /// What each level brings, for operators.
-const CHANGES: &[(u16, &str)] =
-    &[(2, "Servers of Kvorum 0.1 are refused, so none can be started or joined by mistake.")];
+const CHANGES: &[(u16, &str)] = &[
+    (2, "Servers of Kvorum 0.1 are refused, so none can be started or joined by mistake."),
+    (
+        2,
+        "maxmemory and server-memory count for each command, and a command whose result would not fit is refused.",
+    ),
+    (2, "WATCH of an absent key notices that the key was written and removed again."),
+    (2, "XSETID refuses an id below that of a deleted entry."),
+];
 
 /// What a cluster gets when its level is raised from `from` to `to`.
 pub fn changes_between(from: u16, to: u16) -> impl Iterator<Item = &'static str> {

@@ -49,8 +49,8 @@ pub use recovered::Successor;
 pub use route::{Footing, Intent, Route, route};
 pub use settings::{ClusterSetting, MAX_MEMORY, SETTINGS, Unit, UnknownSetting};
 pub use shard::{
-    Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Unwitnessed, Witness, level_of,
-    needs_upgrade,
+    Loading, Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Unwitnessed, Witness,
+    level_of, needs_upgrade,
 };
 pub use slots::{ParseSlotsError, SlotSet};
 pub use topology::{

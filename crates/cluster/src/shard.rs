@@ -7,11 +7,13 @@
 //! Out of scope: which replica leads, when to tick, how replies reach a client.
 
 mod assembly;
+mod history;
 mod snapshot;
 
 use crate::settings::{self, limits};
 use crate::{BASE_LEVEL, Configure, Entry, EntryError, Header, Mode, Part, SplitMix64, VersionOf};
 use assembly::Assembly;
+use history::History;
 use kvorum_keyspace::command::{
     transaction::{self, refused},
     work,
@@ -20,7 +22,7 @@ use kvorum_keyspace::{
     ArgVec, Args, Clients, Command, Context, Decoded, Demand, Effect, Error, Flags, Garbage, Key, Keys,
     Keyspace, Run, Settings, Sink, Slot, argv, lookup, slot_of,
 };
-pub use snapshot::{RestoreError, ShardSnapshot};
+pub use snapshot::{Loading, RestoreError, ShardSnapshot};
 use std::cell::Cell;
 use std::collections::VecDeque;
 
@@ -36,6 +38,7 @@ pub struct ShardMachine {
     keyspace: Keyspace,
     /// The last few checksum notes, ascending by index.
     notes: VecDeque<Note>,
+    history: History,
     /// A large write of this term that is still incomplete.
     assembly: Option<Assembly>,
     stopped: bool,
@@ -66,6 +69,9 @@ pub trait Witness: Clients {
     /// The sink for the reply of the entry's `n`-th command, counted from 0. The command has not run yet: `before` is
     /// the shard at this place of the log, for reads that precede the command.
     fn sink(&mut self, n: usize, before: &ShardMachine) -> &mut dyn Sink;
+
+    /// This command is the next one. `is_long` is the result of [`ShardMachine::is_long`].
+    fn begins(&mut self, _command: &'static Command, _is_long: bool) {}
 
     /// The `n`-th command was not run and has no reply.
     fn refused(&mut self, n: usize, refusal: Refusal);
@@ -147,6 +153,7 @@ impl ShardMachine {
             configuration: None,
             keyspace: Keyspace::new(Settings { databases: 1, hash_seed: [0; 16] }),
             notes: VecDeque::new(),
+            history: History::default(),
             assembly: None,
             stopped: false,
             #[cfg(feature = "bugs")]
@@ -176,7 +183,7 @@ impl ShardMachine {
             clock_ms: self.clock_ms,
             configuration: Some(configuration),
             keyspace,
-            // Checksum notes and chunks belong to the old log.
+            // Checksum notes, history and chunks belong to the old log.
             ..ShardMachine::new()
         };
         successor.raise_level(self.level);
@@ -227,6 +234,7 @@ impl ShardMachine {
             configuration: self.configuration.clone(),
             keyspace: self.keyspace.frozen(),
             notes: VecDeque::new(),
+            history: History::default(),
             assembly: None,
             stopped: self.stopped,
             #[cfg(feature = "bugs")]
@@ -373,6 +381,11 @@ impl ShardMachine {
         self.term
     }
 
+    /// The term of an entry that was applied, if it is one of the last terms and the shard was above level 1 then.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        self.history.term_at(index).filter(|_| Some(index) <= self.applied)
+    }
+
     /// The shard's feature level: the highest one of the entries so far.
     pub fn level(&self) -> u16 {
         self.level
@@ -455,6 +468,9 @@ impl ShardMachine {
             Ok(()) => {
                 self.applied = Some(index);
                 self.term = term;
+                if self.level > BASE_LEVEL {
+                    self.history.note(index, term);
+                }
             }
             Err(_) => self.stopped = true,
         }
@@ -468,6 +484,7 @@ impl ShardMachine {
         // may be behind theirs. Such an entry takes the time of the entry before it.
         self.clock_ms = self.clock_ms.max(header.clock_ms);
         self.raise_level(header.feature_level);
+        self.keyspace.set_budget(header.budget);
         let mut seeds = SplitMix64::new(header.seed);
         let (mut n, mut work) = (0, 0);
         let mut parts = entry.parts();
@@ -494,6 +511,7 @@ impl ShardMachine {
                     }
                     Part::Configure(configure) => {
                         self.configure(*configure)?;
+                        self.keyspace.set_budget(header.budget);
                         // The first configuration brings the secret seed of the hash.
                         keys.clear();
                     }
@@ -544,6 +562,7 @@ impl ShardMachine {
         let mut packed = command.as_slice();
         let argv =
             argv::unpack(&mut packed).ok().filter(|_| packed.is_empty()).ok_or(EntryError::NoCommand)?;
+        lookup(argv[0]).inspect(|command| witness.begins(command, true));
         self.apply_command((n, &mut 0), db, (&argv, None, decoded.as_ref()), header, seed, witness)
     }
 
@@ -601,6 +620,7 @@ impl ShardMachine {
         let is_long = self.is_long(command, db, (args, key), work);
         let aside = witness.runner();
         let runner = is_long.then_some(aside);
+        witness.begins(command, is_long);
         let sink = witness.sink(n, self);
         if let Err(refusal) = self.check_ownership(command, args) {
             witness.refused(n, refusal);
@@ -609,14 +629,18 @@ impl ShardMachine {
         if db >= self.keyspace.databases() {
             return Err(EntryError::UnknownDatabase(db));
         }
-        let outcome = if header.out_of_memory && command.flags.has(Flags::DENYOOM) {
-            Err(Error::owned(refused(command, OUT_OF_MEMORY)))
+        // From level 2 on, the leader's verdict is about the servers.
+        let verdict =
+            || if self.level > BASE_LEVEL { Error::OVER_SERVER_MEMORY } else { Error::OVER_MAX_MEMORY };
+        let full = self.keyspace.out_of_memory().or_else(|| header.out_of_memory.then(verdict));
+        let outcome = if let Some(error) = full.as_ref().filter(|_| command.flags.has(Flags::DENYOOM)) {
+            Err(Error::owned(refused(command, error.text())))
         } else {
             self.keyspace.set_author(sink.author());
             let owns = owned_slots(self.configuration.as_ref());
             let context = Context {
                 owns: owns.as_ref().map(|owns| owns as _),
-                out_of_memory: header.out_of_memory,
+                out_of_memory: full.is_some(),
                 may_wait: command.flags.has(Flags::BLOCKING),
                 demand: None,
                 key,
@@ -757,5 +781,3 @@ fn owned_slots(configuration: Option<&Configure>) -> Option<impl Fn(Slot) -> boo
     let configuration = configuration.filter(|is| is.mode == Mode::Cluster)?;
     Some(|slot| configuration.slots.contains(slot))
 }
-
-const OUT_OF_MEMORY: &[u8] = b"OOM command not allowed when used memory > 'maxmemory'.";

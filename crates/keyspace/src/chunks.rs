@@ -13,6 +13,8 @@ pub enum RestoreError {
     Io(io::Error),
     /// The bytes are wrong in this way.
     Malformed(&'static str),
+    /// The value of this key is one that no command can have made.
+    Value(Vec<u8>),
 }
 
 impl fmt::Display for RestoreError {
@@ -20,6 +22,13 @@ impl fmt::Display for RestoreError {
         match self {
             RestoreError::Io(_) => f.write_str("cannot read the snapshot"),
             RestoreError::Malformed(what) => write!(f, "malformed snapshot: {what}"),
+            RestoreError::Value(key) => {
+                write!(
+                    f,
+                    "malformed snapshot: a value that cannot be, under the key \"{}\"",
+                    key.escape_ascii()
+                )
+            }
         }
     }
 }
@@ -28,7 +37,7 @@ impl std::error::Error for RestoreError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             RestoreError::Io(error) => Some(error),
-            RestoreError::Malformed(_) => None,
+            RestoreError::Malformed(_) | RestoreError::Value(_) => None,
         }
     }
 }
@@ -141,6 +150,17 @@ pub(crate) fn text<R: BufRead>(from: &mut R, text: &mut Vec<u8>) -> Result<(), R
         text.extend_from_slice(part);
         let read = part.len();
         from.consume(read);
+    }
+    Ok(())
+}
+
+/// Passes over a byte string.
+pub(crate) fn skip_text<R: BufRead>(from: &mut R) -> Result<(), RestoreError> {
+    let mut missing = read_number(from)?;
+    while missing > 0 {
+        let read = missing.min(buffer(from)?.len() as u64);
+        from.consume(read as usize);
+        missing -= read;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use crate::{
     big_keys::BigKeys,
     slot_of,
     table::{Hash, NewRecord, Record, Table, Timing, ValueMut},
+    tombstones::Tombstones,
     value::{Big, Content, Data, Form, MAX_PACKED, Moment, NewValue},
 };
 use std::{collections::BTreeSet, mem};
@@ -52,6 +53,8 @@ pub(crate) struct Tables {
     /// Change sequence of the last FLUSHDB or SWAPDB. Each key of the database, present or absent, changed then or
     /// later.
     flushed: u64,
+    /// `None` at level 1.
+    tombstones: Option<Arc<Tombstones>>,
 }
 
 /// Counts over a slot or a database.
@@ -153,7 +156,13 @@ impl<'a> Record<'a> {
 
 impl Database {
     pub(crate) fn new(hash: Hash) -> Database {
-        let tables = Tables { pages: vec![None; PAGES], hash, totals: Totals::default(), flushed: 0 };
+        let tables = Tables {
+            pages: vec![None; PAGES],
+            hash,
+            totals: Totals::default(),
+            flushed: 0,
+            tombstones: None,
+        };
         Database {
             tables,
             deadlines: Deadlines::new(),
@@ -161,6 +170,11 @@ impl Database {
             garbage: Vec::new(),
             big_keys: BigKeys::default(),
         }
+    }
+
+    /// Remembers removed keys from now on.
+    pub(crate) fn keep_tombstones(&mut self) {
+        self.tables.tombstones.get_or_insert_default();
     }
 
     /// A copy for reads. Its index of deadlines holds only the earliest one.
@@ -315,6 +329,10 @@ impl Database {
         let (old_deadline, old_due) = (before.deadline_ms, before.next_due());
         let old = Totals::of(key, &before);
         self.garbage.extend(remains(&before));
+        let changed = before.sequence;
+        if let Some(tombstones) = &mut self.tables.tombstones {
+            Arc::make_mut(tombstones).push(at.hash, changed);
+        }
         let hash = self.tables.hash;
         let slot = self.tables.slot_mut(at.slot);
         slot.table.remove(&hash, key, at.hash);
@@ -340,6 +358,7 @@ impl Database {
     pub(crate) fn flush(&mut self, sequence: u64) -> Database {
         let mut empty = Database::new(self.tables.hash);
         empty.tables.flushed = sequence;
+        empty.tables.tombstones = self.tables.tombstones.as_ref().map(|_| Arc::default());
         empty.garbage = mem::take(&mut self.garbage);
         mem::replace(self, empty)
     }
@@ -397,9 +416,10 @@ pub(crate) struct Loader {
 }
 
 impl Loader {
-    pub(crate) fn new(hash: Hash, flushed: u64) -> Loader {
+    pub(crate) fn new(hash: Hash, flushed: u64, tombstones: Option<Tombstones>) -> Loader {
         let mut database = Database::new(hash);
         database.tables.flushed = flushed;
+        database.tables.tombstones = tombstones.map(Arc::new);
         Loader { database, deadlines: Vec::new() }
     }
 
@@ -452,6 +472,17 @@ impl Tables {
 
     pub(crate) fn flushed(&self) -> u64 {
         self.flushed
+    }
+
+    pub(crate) fn tombstones(&self) -> Option<&Tombstones> {
+        self.tombstones.as_deref()
+    }
+
+    /// Whether a key that is absent now, and was at a change sequence, may have existed in between. It errs only if the database was flushed or
+    /// swapped behind other changes, or if thousands of newer keys were removed, one of them in the same slot.
+    pub(crate) fn may_have_existed(&self, at: Locator, since: u64) -> bool {
+        let was_removed = || self.tombstones().is_none_or(|tombstones| tombstones.may_have(at.hash, since));
+        self.flushed > since.saturating_add(1) || self.slot_deleted(at.slot) > since && was_removed()
     }
 
     /// Change sequence of the slot's last deletion.
@@ -513,9 +544,34 @@ impl Tables {
 
     /// A random key and its record, chosen by two random numbers. A slot is chosen in proportion to its number of
     /// keys, so nearly all keys of the database have the same chance. `None` when the numbers select no key, as in an
-    /// empty database.
+    /// empty database. The result depends on the layout in memory.
     pub(crate) fn random(&self, first: u64, second: u64) -> Option<(&[u8], Record<'_>)> {
-        let mut left = usize::try_from(first.checked_rem(self.totals.keys as u64)?).ok()?;
+        self.slot_by_rank(first)?.0.table.random(second)
+    }
+
+    /// Like [`random`](Self::random), with the same result on every replica: it chooses by the order of hashes.
+    pub(crate) fn random_in_order(&self, first: u64, second: u64) -> Option<Vec<u8>> {
+        /// In a larger slot, counting starts at a random hash, and ends after fewer keys than this.
+        const COUNTED: usize = 64;
+        let (slot, rank) = self.slot_by_rank(first)?;
+        let (mut left, mut found) = (rank % COUNTED, None);
+        let mut count = |_, key: &[u8], _: Record<'_>| {
+            match left.checked_sub(1) {
+                Some(less) => left = less,
+                None => found = Some(key.to_vec()),
+            }
+            found.is_none()
+        };
+        let from = if slot.totals.keys > COUNTED { second } else { 0 };
+        if slot.table.visit(&self.hash, from, &mut count) {
+            slot.table.visit(&self.hash, 0, &mut count);
+        }
+        found
+    }
+
+    /// The slot of the key that a number selects among all keys, and the rank of that key in the slot.
+    fn slot_by_rank(&self, number: u64) -> Option<(&SlotTable, usize)> {
+        let mut left = usize::try_from(number.checked_rem(self.totals.keys as u64)?).ok()?;
         for page in self.pages.iter().flatten() {
             if left >= page.keys {
                 left -= page.keys;
@@ -523,7 +579,7 @@ impl Tables {
             }
             for slot in &page.slots {
                 if left < slot.totals.keys {
-                    return slot.table.random(second);
+                    return Some((slot, left));
                 }
                 left -= slot.totals.keys;
             }

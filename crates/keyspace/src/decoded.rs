@@ -17,11 +17,14 @@ type Value = Result<(Form, Data), DumpError>;
 
 /// Decodes a payload by the settings that a keyspace had.
 #[derive(Debug)]
-pub struct Decoder(Rules);
+pub struct Decoder {
+    rules: Rules,
+    most_bytes: u64,
+}
 
 /// A decoded payload, for the [`Context`](crate::Context) of the command that it belongs to.
 pub struct Decoded {
-    rules: Rules,
+    by: Decoder,
     value: Cell<Option<Value>>,
 }
 
@@ -35,22 +38,24 @@ impl Command {
 impl Keyspace {
     /// A decoder with the current settings.
     pub fn decoder(&self) -> Decoder {
-        Decoder(self.rules.clone())
+        // With half of the memory, so that the result still counts when the data have grown meanwhile.
+        Decoder { rules: self.rules.clone(), most_bytes: self.scratch_bytes() / 2 }
     }
 }
 
 impl Decoder {
     /// Decodes the payload of a command that [has one](Command::has_payload). This takes as long as the command would.
     pub fn decode(self, args: Args<'_>) -> Decoded {
-        let value = args.get(3).map(|payload| rdb::restore(payload, &self.0));
-        Decoded { rules: self.0, value: Cell::new(value) }
+        let value = args.get(3).map(|payload| rdb::restore(payload, &self.rules, self.most_bytes));
+        Decoded { by: self, value: Cell::new(value) }
     }
 }
 
 impl Decoded {
-    /// The value, unless the settings have changed since it was decoded.
-    pub(crate) fn take(&self, rules: &Rules) -> Option<Value> {
-        self.value.take().filter(|_| self.rules == *rules)
+    /// The value, if decoding it with the keyspace's present settings and memory would give the same.
+    pub(crate) fn take(&self, keyspace: &Keyspace) -> Option<Value> {
+        let is_same = self.by.rules == keyspace.rules && self.by.most_bytes <= keyspace.scratch_bytes();
+        self.value.take().filter(|value| is_same && !matches!(value, Err(DumpError::TooLarge)))
     }
 }
 

@@ -5,7 +5,7 @@
 //! out: the ownership of slots, the clock, and when to expire keys. The caller knows them.
 
 use crate::{
-    Context, Key, Slot,
+    Budget, Context, Key, Slot,
     checksum::{Change, Checksum, Effect},
     database::{Database, Locator, Remains, Tables},
     hot_keys::{HotKey, HotKeys},
@@ -52,6 +52,8 @@ pub struct Keyspace {
     pub(crate) hot_keys: Arc<HotKeys>,
     pub(crate) hash: Hash,
     pub(crate) rules: Rules,
+    /// That of the last entry.
+    pub(crate) budget: Budget,
     pub(crate) scripts: Scripts,
     pub(crate) waiters: Waiters,
     /// The changes since the last call of [`take_effects`](Self::take_effects), if somebody wants them.
@@ -108,6 +110,7 @@ impl Keyspace {
             hot_keys: Arc::default(),
             hash,
             rules: Rules::new(settings.hash_seed),
+            budget: Budget::default(),
             scripts: Scripts::default(),
             waiters: Waiters::default(),
             effects: None,
@@ -150,6 +153,9 @@ impl Keyspace {
 
     /// Sets the feature level for the commands from now on. A new keyspace has level 1.
     pub fn set_level(&mut self, level: u16) {
+        if level >= 2 && self.rules.level < 2 {
+            self.databases.iter_mut().for_each(Database::keep_tombstones);
+        }
         self.rules.level = level;
     }
 

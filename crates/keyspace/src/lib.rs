@@ -7,6 +7,7 @@
 
 pub mod argv;
 mod big_keys;
+mod budget;
 mod checksum;
 mod chunks;
 pub mod command;
@@ -24,12 +25,14 @@ mod sink;
 mod slot;
 mod snapshot;
 mod table;
+mod tombstones;
 mod undo;
 pub mod value;
 mod waiters;
 mod writer;
 
 pub use argv::{ArgVec, Args};
+pub use budget::Budget;
 pub use checksum::Effect;
 pub use chunks::{RestoreError, read_number};
 pub use command::introspect::unknown_command;
@@ -42,9 +45,9 @@ pub use hot_keys::HotKey;
 pub use keyspace::{BigKey, Garbage, Keys, Keyspace, Settings, Stats};
 pub use random::SplitMix64;
 pub use reader::Reader;
-pub use sink::{Clients, NullSink, Severity, Sink, Watched};
+pub use sink::{Clients, NullSink, Seen, Severity, Sink, Watched};
 pub use slot::{SLOTS, Slot, slot_of};
-pub use snapshot::Snapshot;
+pub use snapshot::{Purpose, Snapshot};
 pub use table::{AccessClock, Record};
 pub use value::Limits;
 pub use value::double::format as format_double;

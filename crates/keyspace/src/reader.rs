@@ -1,6 +1,6 @@
 //! The view that a reading command has of the keyspace.
 
-use crate::{Context, Keyspace, Slot, random::SplitMix64, table::Record, value::Moment};
+use crate::{Context, Keyspace, Seen, Slot, random::SplitMix64, table::Record, value::Moment};
 use std::{
     cell::{Cell, RefCell},
     sync::atomic::Ordering,
@@ -137,8 +137,29 @@ impl<'a> Reader<'a> {
         self.sequence_if_present(key).unwrap_or_else(deleted)
     }
 
+    /// What WATCH notes of a key.
+    pub(crate) fn watch(&self, key: &[u8]) -> Seen {
+        match self.peek(key) {
+            Some(_) => Seen::Present(self.keyspace.sequence),
+            None if self.keyspace.rules.level >= 2 => Seen::Absent(self.keyspace.sequence),
+            None => Seen::AbsentAtLevel1,
+        }
+    }
+
+    /// Whether a key is as WATCH has seen it, and has been so all the time.
+    pub(crate) fn is_unchanged(&self, key: &[u8], seen: Seen) -> bool {
+        match (seen, self.sequence_if_present(key)) {
+            (Seen::Present(then), Some(now)) => now <= then,
+            (Seen::Absent(then), None) => {
+                !self.keyspace.tables(self.db).may_have_existed(self.keyspace.locate(key), then)
+            }
+            (Seen::AbsentAtLevel1, None) => true,
+            _ => false,
+        }
+    }
+
     /// The change sequence of a key, or `None` when it is absent. FLUSHDB and SWAPDB change every key of a database.
-    pub(crate) fn sequence_if_present(&self, key: &[u8]) -> Option<u64> {
+    fn sequence_if_present(&self, key: &[u8]) -> Option<u64> {
         self.peek(key).map(|record| record.sequence.max(self.keyspace.tables(self.db).flushed()))
     }
 
@@ -176,9 +197,15 @@ impl<'a> Reader<'a> {
         const DRAWS: usize = 100;
         let tables = self.keyspace.tables(self.db);
         for _ in 0..DRAWS {
-            let found = tables.random(self.draw(), self.draw());
-            if let Some((key, _)) = found.filter(|(_, record)| self.see(*record).is_some()) {
-                return Some(key.to_vec());
+            let (first, second) = (self.draw(), self.draw());
+            let found = if self.random.is_some() && self.keyspace.rules.level >= 2 {
+                tables.random_in_order(first, second).filter(|key| self.peek(key).is_some())
+            } else {
+                let found = tables.random(first, second).filter(|(_, record)| self.see(*record).is_some());
+                found.map(|(key, _)| key.to_vec())
+            };
+            if found.is_some() {
+                return found;
             }
         }
         let mut first = None;

@@ -106,8 +106,19 @@ pub struct Watched {
     pub db: u16,
     /// The key.
     pub key: Vec<u8>,
-    /// The change sequence of the keyspace when WATCH saw the key; `None` when there was no such key.
-    pub sequence: Option<u64>,
+    /// What WATCH has seen.
+    pub seen: Seen,
+}
+
+/// The state of a watched key, with the change sequence of the keyspace at that time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Seen {
+    /// The key existed.
+    Present(u64),
+    /// There was no such key.
+    Absent(u64),
+    /// There was no such key, in a shard of level 1. It counts as unchanged whenever it is absent.
+    AbsentAtLevel1,
 }
 
 /// Discards replies. Followers apply commands with it.

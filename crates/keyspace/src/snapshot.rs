@@ -10,10 +10,11 @@
 use crate::{
     Keyspace, RestoreError, SLOTS, Settings, Slot,
     checksum::Checksum,
-    chunks::{CHUNK_BYTES, Chunks, byte, read_number, text},
+    chunks::{CHUNK_BYTES, Chunks, byte, read_number, skip_text, text},
     database::{Database, Loader, Tables},
     scripts::{Known, Scripts},
     table::{NewRecord, Record},
+    tombstones::Tombstones,
     value::{Builder, Data, Form, NewValue, Rules},
     waiters::{Waiters, Waiting},
 };
@@ -36,6 +37,20 @@ pub struct Snapshot {
     scripts: Arc<Known>,
     waiting: Arc<Waiting>,
 }
+
+/// Why a snapshot is read.
+#[derive(Debug)]
+pub enum Purpose<'a> {
+    /// For its data.
+    Load,
+    /// To see whether it can be loaded. The keys are not kept, and a large collection is checked piece by piece.
+    Check,
+    /// For as much of its data as possible. A value that cannot be is left out, and its database and key are added here.
+    Salvage(&'a mut Vec<(u16, Vec<u8>)>),
+}
+
+/// Texts of a collection that a check holds at a time; an even number.
+const CHECKED_TEXTS: u64 = 1024;
 
 /// Stands for "no further slot".
 const END: u16 = SLOTS;
@@ -63,6 +78,7 @@ impl Keyspace {
             hot_keys: self.hot_keys.clone(),
             hash: self.hash,
             rules: self.rules.clone(),
+            budget: self.budget,
             scripts: self.scripts.clone(),
             waiters: Waiters::default(),
         }
@@ -80,14 +96,17 @@ impl Keyspace {
         }
     }
 
-    /// Reads the bytes that [`Snapshot::write`] wrote for a keyspace with these settings, and not one byte more. Each key counts as used at
-    /// `now_ms`.
+    /// Reads the bytes that [`Snapshot::write`] wrote for a keyspace with these settings at this feature level, and not one byte more.
+    /// Each key counts as used at `now_ms`.
     pub fn restore<R: BufRead>(
         settings: Settings,
+        level: u16,
         now_ms: u64,
+        mut purpose: Purpose<'_>,
         from: &mut R,
     ) -> Result<Keyspace, RestoreError> {
         let mut keyspace = Keyspace::new(settings);
+        keyspace.set_level(level);
         keyspace.sequence = count(from)?;
         keyspace.expired_keys = count(from)?;
         let mut checksum = [0; 8];
@@ -103,8 +122,9 @@ impl Keyspace {
         if databases != u64::from(keyspace.databases()) {
             return Err(RestoreError::Malformed("another number of databases"));
         }
-        for db in 0..keyspace.databases.len() {
-            keyspace.databases[db] = read_database(&keyspace, now_ms, from)?.finish();
+        for db in 0..keyspace.databases() {
+            let database = read_database(&keyspace, (db, now_ms), &mut purpose, from)?;
+            keyspace.databases[usize::from(db)] = database.finish();
         }
         let last = keyspace.databases.iter().rposition(|database| database.tables().len() > 0);
         keyspace.touched = last.map_or(0, |last| last + 1);
@@ -124,6 +144,9 @@ impl Snapshot {
         out.number(self.databases.len() as u64);
         for tables in &self.databases {
             out.number(tables.flushed());
+            if let Some(tombstones) = tables.tombstones() {
+                tombstones.write(&mut out);
+            }
             for slot in tables.slots() {
                 write_slot(tables, slot, &mut out);
                 out.pass_on(CHUNK_BYTES)?;
@@ -170,8 +193,16 @@ fn write_slot(tables: &Tables, slot: Slot, out: &mut Chunks<'_>) {
     });
 }
 
-fn read_database<R: BufRead>(keyspace: &Keyspace, now_ms: u64, from: &mut R) -> Result<Loader, RestoreError> {
-    let mut database = Loader::new(keyspace.hash, sequence(keyspace, from)?);
+fn read_database<R: BufRead>(
+    keyspace: &Keyspace,
+    (db, now_ms): (u16, u64),
+    purpose: &mut Purpose<'_>,
+    from: &mut R,
+) -> Result<Loader, RestoreError> {
+    let flushed = sequence(keyspace, from)?;
+    let tombstones = (keyspace.rules.level >= 2).then(|| Tombstones::restore(from)).transpose()?;
+    let mut database = Loader::new(keyspace.hash, flushed, tombstones);
+    let is_check = matches!(purpose, Purpose::Check);
     let mut keys = 0;
     let mut expiring = 0;
     let mut next = 0;
@@ -203,7 +234,7 @@ fn read_database<R: BufRead>(keyspace: &Keyspace, now_ms: u64, from: &mut R) -> 
                 return Err(RestoreError::Malformed("a deadline that cannot be"));
             }
             text(from, &mut key)?;
-            let mut data = read_value(form, &keyspace.rules, from, &mut value)?;
+            let data = read_value((form, &keyspace.rules), is_check, from, &mut value)?;
             let at = keyspace.locate(&key);
             if at.slot != slot {
                 return Err(RestoreError::Malformed("a key in another slot than its own"));
@@ -211,8 +242,15 @@ fn read_database<R: BufRead>(keyspace: &Keyspace, now_ms: u64, from: &mut R) -> 
             if n > 0 && (last_hash, last_key.as_slice()) >= (at.hash, key.as_slice()) {
                 return Err(RestoreError::Malformed("a key that is not in order"));
             }
-            let value = NewValue::of(&mut data);
-            database.add(&key, at, NewRecord { value, form, sequence, deadline_ms, now_ms });
+            match (data, &mut *purpose) {
+                (Some(_), Purpose::Check) => {}
+                (Some(mut data), _) => {
+                    let value = NewValue::of(&mut data);
+                    database.add(&key, at, NewRecord { value, form, sequence, deadline_ms, now_ms });
+                }
+                (None, Purpose::Salvage(left_out)) => left_out.push((db, key.clone())),
+                (None, _) => return Err(RestoreError::Value(key)),
+            }
             expiring += u64::from(deadline_ms.is_some());
             last_hash = at.hash;
             std::mem::swap(&mut last_key, &mut key);
@@ -225,26 +263,35 @@ fn read_database<R: BufRead>(keyspace: &Keyspace, now_ms: u64, from: &mut R) -> 
     Ok(database)
 }
 
-/// Reads a value: a text, or the number of its texts and then each of them.
+/// Reads a value: a text, or the number of its texts and then each of them. `None` when no value has these texts. For a check, the result
+/// holds only a part of the value.
 fn read_value<R: BufRead>(
-    form: Form,
-    rules: &Rules,
+    (form, rules): (Form, &Rules),
+    is_check: bool,
     from: &mut R,
     buffer: &mut Vec<u8>,
-) -> Result<Data, RestoreError> {
-    const IMPOSSIBLE: RestoreError = RestoreError::Malformed("a value that cannot be");
+) -> Result<Option<Data>, RestoreError> {
     if !form.is_collection() {
+        if is_check {
+            skip_text(from)?;
+            return Ok(Some(Data::default()));
+        }
         text(from, buffer)?;
-        return Ok(Data::Flat(std::mem::take(buffer)));
+        return Ok(Some(Data::Flat(std::mem::take(buffer))));
     }
-    let mut builder = Builder::new(form, rules);
-    for _ in 0..read_number(from)? {
+    let (mut builder, mut is_possible) = (Builder::new(form, rules), true);
+    let mut last = [Vec::new(), Vec::new()];
+    for n in 0..read_number(from)? {
         text(from, buffer)?;
-        if !builder.push(buffer) {
-            return Err(IMPOSSIBLE);
+        is_possible = is_possible && builder.push(buffer);
+        if is_check {
+            std::mem::swap(buffer, &mut last[n as usize % 2]);
+            if (n + 1).is_multiple_of(CHECKED_TEXTS) {
+                is_possible = is_possible && builder.forget(&last, rules);
+            }
         }
     }
-    builder.finish().ok_or(IMPOSSIBLE)
+    Ok(builder.finish().filter(|_| is_possible))
 }
 
 /// Reads a change sequence; it must not be higher than the keyspace's own.

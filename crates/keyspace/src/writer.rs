@@ -1,7 +1,7 @@
 //! The changes that a command makes to the keyspace.
 
 use crate::{
-    Context, Error, Key, Keyspace, Reader, Sink,
+    Command, Context, Error, Flags, Key, Keyspace, Outcome, Reader, Sink,
     checksum::Change,
     database::Database,
     random::SplitMix64,
@@ -350,6 +350,21 @@ impl<'a> Writer<'a> {
         Reader::new(self.keyspace, self.db, self.now_ms, self.now_ms)
             .within(self.context)
             .in_entry(self.random())
+    }
+
+    /// The keyspace as a whole.
+    pub(crate) fn keyspace(&self) -> &Keyspace {
+        self.keyspace
+    }
+
+    /// Checks that a command may run within a transaction or a script, which were admitted as a whole.
+    pub(crate) fn admit_part(&self, command: &Command) -> Outcome {
+        if command.flags.has(Flags::DENYOOM) { self.keyspace.admit_growth(0) } else { Ok(()) }
+    }
+
+    /// Checks that a value of this size may be built and stored under a key.
+    pub(crate) fn admit_result(&self, key: &[u8], bytes: usize) -> Outcome {
+        self.keyspace.admit_value(self.size_of(self.db, key), bytes)
     }
 
     /// How collections are stored.

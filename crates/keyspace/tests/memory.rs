@@ -73,7 +73,9 @@ fn peak_while<T>(f: impl FnOnce() -> T) -> (usize, T) {
 
 /// The most bytes that reading this snapshot held at once, and whether it succeeded.
 fn peak_of(bytes: &[u8]) -> (usize, bool) {
-    peak_while(|| Keyspace::restore(settings(), 0, &mut &bytes[..]).is_ok())
+    peak_while(|| {
+        Keyspace::restore(settings(), 1, 0, kvorum_keyspace::Purpose::Load, &mut &bytes[..]).is_ok()
+    })
 }
 
 fn dump_of(fill: impl FnOnce(&mut Bare)) -> Vec<u8> {
@@ -131,7 +133,8 @@ fn a_key_takes_little_more_than_its_bytes() {
         for key in &keys {
             bare.run(&[b"DEL", key]);
         }
-        let left = per_key(IN_BLOCKS.load(SeqCst), before.1);
+        // A database remembers its last 4096 deletions.
+        let left = per_key(IN_BLOCKS.load(SeqCst), before.1 + 4096 * 16);
         assert!(left <= 4, "{what}: {left} bytes a key are left");
     }
 }

@@ -342,7 +342,7 @@ proptest! {
         before.iter().for_each(|step| apply(&mut bare, step));
         let mut other = Bare::new();
         let settings = Settings { databases: 16, hash_seed: *b"sixteen bytes ok" };
-        other.keyspace = Keyspace::restore(settings, 0, &mut bare.keyspace.dump().as_slice()).unwrap();
+        other.keyspace = Keyspace::restore(settings, support::LEVEL, 0, kvorum_keyspace::Purpose::Load, &mut bare.keyspace.dump().as_slice()).unwrap();
         other.now_ms = bare.now_ms;
         invariant_counts_agree(&other);
         for step in &after {
@@ -580,7 +580,14 @@ fn the_use_of_a_key_is_no_state() {
     );
     // After a restore, all keys count as just used.
     let settings = Settings { databases: 16, hash_seed: *b"sixteen bytes ok" };
-    bare.keyspace = Keyspace::restore(settings, bare.now_ms, &mut dump.as_slice()).unwrap();
+    bare.keyspace = Keyspace::restore(
+        settings,
+        support::LEVEL,
+        bare.now_ms,
+        kvorum_keyspace::Purpose::Load,
+        &mut dump.as_slice(),
+    )
+    .unwrap();
     bare.now_ms += 5_000;
     assert_eq!(idle(&mut bare, "k"), "(integer) 5");
     // Reads of a NO-TOUCH client are no uses, but its TOUCH is one.

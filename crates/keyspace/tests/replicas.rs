@@ -4,9 +4,9 @@
 
 mod support;
 
-use kvorum_keyspace::lookup;
+use kvorum_keyspace::{Budget, lookup};
 use std::collections::BTreeSet;
-use support::{Bare, generated::Generator};
+use support::{Bare, LEVEL, Reply, generated::Generator, number};
 
 const KEYS: &[&[u8]] = &[b"a", b"b", b"c", b"d", b"", b"{tag}e"];
 
@@ -51,6 +51,70 @@ fn scripts_write_the_same_after_other_reads() {
         assert_eq!(leader.run(reply), follower.run(reply), "{}", command.join(&b' ').escape_ascii());
     }
     assert_eq!(leader.run(&[b"DEBUG", b"DIGEST"]), follower.run(&[b"DEBUG", b"DIGEST"]));
+}
+
+/// One replica loads a snapshot after every few commands, and the other one never does.
+fn reloads(level: u16, seed: u64, groups: &[&str]) {
+    let (mut steady, mut loaded) = (Bare::at_level(level), Bare::at_level(level));
+    let mut generated = Generator::odd(seed, KEYS, groups);
+    for n in 0..4000 {
+        let words = generated.command();
+        let mut command: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        // Level 1 chooses by the layout in memory.
+        if level == 1 && command[0] == b"randomkey" {
+            continue;
+        }
+        let what = format!("level {level}, seed {seed}, step {n}: {}", command.join(&b' ').escape_ascii());
+        let [first, second] = [&mut steady, &mut loaded].map(|replica| {
+            // Keeps the odd offsets cheap.
+            replica.keyspace.set_budget(Budget { room: 1 << 20, ..Budget::NONE });
+            replica.now_ms += 3;
+            if !is_read(&command) {
+                return replica.run(&command);
+            }
+            replica.run(&[&[&b"EVAL"[..], SCRIPT, b"0"], command.as_slice()].concat());
+            replica.run(&[b"GETDEL", b"reply"])
+        });
+        assert_eq!(first, second, "{what}");
+        command[0] = b"dump";
+        if let Some(Reply::Bulk(payload)) =
+            command.get(..2).filter(|_| n % 16 == 0).map(|dump| steady.run(dump))
+        {
+            generated.remember(&payload);
+        }
+        if n % 8 == 0 {
+            assert!(steady.keyspace.dump() == loaded.keyspace.dump(), "{what}");
+            let reload = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| loaded.reload()));
+            assert!(reload.is_ok(), "{what}");
+        }
+    }
+}
+
+#[test]
+fn every_state_loads_again_and_answers_as_before() {
+    for seed in 0..number("KVORUM_SEEDS", 2) {
+        for level in 1..=LEVEL {
+            reloads(level, seed, &[]);
+            reloads(level, seed, &["stream"]);
+        }
+    }
+}
+
+#[test]
+fn a_stream_whose_last_id_was_set_back_loads_again() {
+    let start = |level| {
+        let mut bare = Bare::at_level(level);
+        for line in ["XADD s 1-1 f v", "XADD s 5-5 f v", "XDEL s 5-5"] {
+            bare.line(line);
+        }
+        bare
+    };
+    let mut old = start(1);
+    assert_eq!([old.line("XSETID s 2-0"), old.line("XADD s 3-0 f v")], ["OK", "\"3-0\""]);
+    let before = old.line("XRANGE s - +");
+    old.reload();
+    assert_eq!(old.line("XRANGE s - +"), before);
+    assert!(start(2).line("XSETID s 2-0").contains("smaller than current max_deleted_entry_id"));
 }
 
 /// A server answers such commands without an entry in the log.

@@ -4,7 +4,7 @@
 
 mod support;
 
-use kvorum_keyspace::{Keyspace, RestoreError, Settings};
+use kvorum_keyspace::{Keyspace, Purpose, RestoreError, Settings};
 use std::io::{self, BufReader, Read};
 use support::Bare;
 
@@ -13,14 +13,14 @@ fn settings(databases: u16) -> Settings {
 }
 
 fn empty() -> Bare {
-    let mut bare = Bare::new();
+    let mut bare = Bare::at_level(1);
     bare.keyspace = Keyspace::new(settings(4));
     bare
 }
 
 fn restore(bytes: &[u8]) -> Result<Keyspace, RestoreError> {
     let mut rest = bytes;
-    let keyspace = Keyspace::restore(settings(4), 0, &mut rest)?;
+    let keyspace = Keyspace::restore(settings(4), 1, 0, Purpose::Load, &mut rest)?;
     assert!(rest.is_empty(), "{} bytes were left", rest.len());
     Ok(keyspace)
 }
@@ -169,12 +169,13 @@ fn a_changed_byte_is_refused_or_gives_a_whole_keyspace() {
             let mut wrong = dump.clone();
             wrong[at] ^= change;
             // Bytes after the end of the snapshot are not read.
-            let Ok(keyspace) = Keyspace::restore(settings(4), 0, &mut wrong.as_slice()) else {
+            let Ok(keyspace) = Keyspace::restore(settings(4), 1, 0, Purpose::Load, &mut wrong.as_slice())
+            else {
                 refused += 1;
                 continue;
             };
             // The restored keyspace has the content of the bytes, and commands work on it.
-            let mut bare = Bare { keyspace, now_ms: sample.now_ms, db: 0 };
+            let mut bare = Bare { keyspace, now_ms: sample.now_ms, db: 0, level: 1 };
             assert!(wrong.starts_with(&bare.keyspace.dump()), "byte {at} ^ {change}");
             bare.line("APPEND long more");
             bare.line("DEL {tag}a");
@@ -204,13 +205,33 @@ fn nothing_is_believed_that_was_not_read() {
         (&[5, 0, 7], "a change from the future"),
         (&[5, 0, 0x80, 0], "a number that is none"),
         (&[5, 0, 0, 1, 14], "a value of an unknown type"),
-        (&[5, 0, 0, 1, 4, 0, 1, b'x', 0], "a value that cannot be"),
+        (&[0x9f, 0x3f, 0, 1, 4, 0, 1, b'x', 0], "a value that cannot be, under the key \"x\""),
         (&[5, 0, 0, 1, 0, 1, 1, b'x', 0], "a key in another slot than its own"),
         (&[0, 0x40, 1, 0], "other numbers of keys"),
     ] {
         let error = restore(&head(rest)).unwrap_err();
         assert_eq!(error.to_string(), format!("malformed snapshot: {what}"));
     }
+}
+
+#[test]
+fn a_value_that_cannot_be_read_can_be_left_out() {
+    let mut bare = empty();
+    for line in ["SET before 1", "HSET hash first 1 other 2", "SET after 2"] {
+        bare.line(line);
+    }
+    // The same field twice.
+    let mut bytes = bare.keyspace.dump();
+    let at = bytes.windows(5).position(|found| found == b"other").unwrap();
+    bytes[at..at + 5].copy_from_slice(b"first");
+    let read = |purpose: Purpose<'_>| Keyspace::restore(settings(4), 1, 0, purpose, &mut bytes.as_slice());
+    for purpose in [Purpose::Load, Purpose::Check] {
+        assert!(read(purpose).unwrap_err().to_string().ends_with("under the key \"hash\""));
+    }
+    let mut left_out = Vec::new();
+    bare.keyspace = read(Purpose::Salvage(&mut left_out)).unwrap();
+    assert_eq!(left_out, [(0, b"hash".to_vec())]);
+    assert_eq!([bare.line("EXISTS before hash after"), bare.line("DBSIZE")], ["(integer) 2"; 2]);
 }
 
 /// Returns a few bytes at a time. Every third call is interrupted; with `broken`, the last call fails.
@@ -240,9 +261,13 @@ impl Read for Slow<'_> {
 fn a_slow_reader_gives_the_same_and_a_broken_one_says_why() {
     let dump = sample().keyspace.dump();
     let slow = |broken| Slow { bytes: &dump, calls: 0, broken };
-    let keyspace = Keyspace::restore(settings(4), 0, &mut BufReader::with_capacity(5, slow(false))).unwrap();
+    let keyspace =
+        Keyspace::restore(settings(4), 1, 0, Purpose::Load, &mut BufReader::with_capacity(5, slow(false)))
+            .unwrap();
     assert_eq!(keyspace.dump(), dump);
-    let error = Keyspace::restore(settings(4), 0, &mut BufReader::with_capacity(5, slow(true))).unwrap_err();
+    let error =
+        Keyspace::restore(settings(4), 1, 0, Purpose::Load, &mut BufReader::with_capacity(5, slow(true)))
+            .unwrap_err();
     assert!(
         matches!(&error, RestoreError::Io(error) if error.to_string() == "the disk is gone"),
         "{error:?}"

@@ -305,10 +305,10 @@ impl AdminClient {
     }
 
     async fn connect_by(connector: &Connector, addr: &str) -> Result<AdminClient, AdminError> {
-        let channel = endpoint(addr)?
-            .connect_with_connector(connector.clone())
-            .await
-            .map_err(|error| AdminError::Unreachable { addr: addr.to_owned(), reason: root_cause(&error) })?;
+        let channel =
+            endpoint(addr)?.timeout(CALL_TIMEOUT).connect_with_connector(connector.clone()).await.map_err(
+                |error| AdminError::Unreachable { addr: addr.to_owned(), reason: root_cause(&error) },
+            )?;
         Ok(AdminClient { addr: addr.to_owned(), client: admin_client::AdminClient::new(channel) })
     }
 
@@ -531,7 +531,7 @@ impl AdminService {
 
     pub(crate) fn into_server(self) -> AdminServer<AdminService> {
         // Messages of publishers can be as large as values.
-        AdminServer::new(self).max_decoding_message_size(usize::MAX)
+        AdminServer::new(self).max_decoding_message_size(kvorum_cluster::CHUNKED_BYTES_MAX as usize)
     }
 
     /// Opens connections to other servers.
@@ -946,6 +946,7 @@ impl Node {
             memory_short: self.room().memory_short,
             synced_frame: self.0.wal.stats().synced_frame,
             topology: self.0.views.note(),
+            holdings: self.holdings(),
         }
     }
 
@@ -990,6 +991,7 @@ impl Node {
         introductions.learn(ServerId(request.from_server), &request.server_hex, request.sentinel_port);
         let (disk_full, memory_short) = (request.disk_full, request.memory_short);
         self.0.rooms.learn(from, Room { disk_full, memory_short }, self.now());
+        self.0.budgets.learn(from, request.holdings.as_ref());
         self.0.running.learn_frame(from.0, request.synced_frame);
         Ok(rpc::AnnounceReply {
             leaders: self.leaders(),

@@ -65,6 +65,8 @@ pub struct NodeConfig {
     pub stale_bound: Duration,
     /// Writes whose packed form is larger go through the log in chunks of this many bytes: [`CHUNK_BYTES`].
     pub chunk_bytes: usize,
+    /// Accounted bytes that the data of all replicas may take together; `u64::MAX` for no limit.
+    pub data_memory: u64,
     /// Sizes and intervals of the log.
     pub wal: WalConfig,
     /// When snapshots are taken, and how much log is kept behind them. The directory is always `snapshots/` in `dir`;
@@ -98,6 +100,7 @@ impl NodeConfig {
             write_timeout: Duration::from_secs(5),
             stale_bound: Duration::from_secs(10),
             chunk_bytes: CHUNK_BYTES,
+            data_memory: u64::MAX,
             wal: WalConfig::default(),
             snapshots: SnapshotConfig::default(),
             server_replace_after: Duration::from_secs(600),

@@ -12,6 +12,7 @@ use crate::publish::Publication;
 use crate::shard::Shard;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kvorum_keyspace::Watched;
 use kvorum_proto::admin::{self as rpc};
 
 /// Runs batches that other servers forward.
@@ -37,15 +38,20 @@ pub struct ForwardedReplies {
     pub errors: Vec<(usize, usize)>,
     /// Messages that the commands publish.
     pub publications: Vec<Publication>,
+    /// The keys that WATCH has noted.
+    pub watched: Vec<Watched>,
 }
 
 impl From<ForwardedReplies> for rpc::ForwardedReplies {
     fn from(replies: ForwardedReplies) -> rpc::ForwardedReplies {
         let (errors, error_starts) =
             replies.errors.into_iter().map(|(reply, start)| (reply as u32, start as u64)).unzip();
+        let mut watched = Vec::new();
+        replies.watched.iter().for_each(|key| key.pack(&mut watched));
+        let watched = watched.into();
         let ForwardedReplies { encoded, count, publications, .. } = replies;
         let publications = publications.into_iter().map(Into::into).collect();
-        rpc::ForwardedReplies { encoded, count: count as u32, errors, error_starts, publications }
+        rpc::ForwardedReplies { encoded, count: count as u32, errors, error_starts, publications, watched }
     }
 }
 
@@ -55,7 +61,15 @@ impl From<rpc::ForwardedReplies> for ForwardedReplies {
             replies.error_starts.into_iter().map(|start| usize::try_from(start).unwrap_or(usize::MAX));
         let errors = replies.errors.into_iter().map(|reply| reply as usize).zip(starts).collect();
         let publications = replies.publications.into_iter().map(Into::into).collect();
-        ForwardedReplies { encoded: replies.encoded, count: replies.count as usize, errors, publications }
+        let mut packed = &replies.watched[..];
+        let watched = std::iter::from_fn(|| Watched::unpack(&mut packed).ok()).collect();
+        ForwardedReplies {
+            encoded: replies.encoded,
+            count: replies.count as usize,
+            errors,
+            publications,
+            watched,
+        }
     }
 }
 

@@ -11,8 +11,10 @@
 //! not again in each crate that awaits them.
 
 mod admin;
+mod applying;
 mod balance;
 mod batch;
+mod budget;
 mod cancellation;
 mod checks;
 mod clock;
@@ -62,6 +64,7 @@ pub use admin::{
     AdminClient, AdminError, ClusterStatus, CreateCluster, Created, Description, ReplicaStatus, ServerStatus,
     ShardStatus,
 };
+pub use applying::Interrupted;
 pub use batch::{Batch, ReplySink};
 pub use clock::{SystemTimeSource, TimeSource};
 pub use config::{CHUNK_BYTES, LEADER_CALM, NodeConfig, ReadMode, Timing};
@@ -73,7 +76,7 @@ pub use handover::HandoverError;
 pub use identity::IdentityError;
 pub use kvorum_raft::metrics::{Buckets, Metrics};
 pub use kvorum_raft::wal::WalConfig;
-pub use kvorum_raft::{Role, Status, copying, next_turn};
+pub use kvorum_raft::{Role, Status, copying, next_turn, peer_port_files};
 pub use kvorum_raft::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use mail::{Served, Waiter};
 pub use new_directory::{NewDirectory, WriteError};
@@ -81,7 +84,7 @@ pub use node::{Node, ServerIdentity};
 pub use old_data::OldData;
 pub use platform::{Observer, Platform, boot_id};
 pub use publish::Publication;
-pub use recovery::{RecoverError, RecoveredShard, Recovery, recover};
+pub use recovery::{Cut, RecoverError, RecoveredShard, Recovery, recover};
 pub use renewal::FormerPlace;
 pub use replica::Audience;
 pub use running::RunningError;

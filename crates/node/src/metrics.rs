@@ -14,6 +14,12 @@ impl Node {
     /// Reports the current values of all metrics. The label `shard` is the shard's number, or `meta` for the meta group.
     pub fn metrics(&self, out: &mut dyn Metrics) {
         metrics::wal(&self.0.wal.stats(), out);
+        out.counter(
+            "kvorum_pubsub_messages_lost_total",
+            "Published messages that may not have reached another server, once for each such server.",
+            &[],
+            self.lost_publications() as f64,
+        );
         if let Some(view) = self.view() {
             let version = view.topology.version;
             out.gauge(
@@ -35,6 +41,14 @@ impl Node {
                 &labels,
                 serves,
             );
+            if let Some(limit) = shard.memory_limit() {
+                out.gauge(
+                    "kvorum_memory_limit_bytes",
+                    "Bytes above which the data do not grow: maxmemory, or what server-memory leaves to the shard.",
+                    &labels,
+                    limit as f64,
+                );
+            }
             if let Some(age) = shard.data_age() {
                 out.gauge(
                     "kvorum_replica_data_age_seconds",

@@ -2,6 +2,8 @@
 //! other servers which shards it leads.
 
 use crate::admin::{self, AdminService};
+use crate::applying::Applying;
+use crate::budget::Budgets;
 use crate::checks::{CHECK_TURNS, Checks};
 use crate::clock::{LogClock, WallClocks};
 use crate::config::{DOWN_AFTER, NodeConfig, PEER_PORT_OFFSET};
@@ -17,6 +19,7 @@ use crate::meta::{self, META_GROUP, MetaReplica};
 use crate::platform::Platform;
 use crate::proposer::Proposer;
 use crate::publish::Publisher;
+use crate::recovery::DIVERGED;
 use crate::renewal::{self, FormerPlace, Opened, Renewal};
 use crate::replica::Replica;
 use crate::room::Rooms;
@@ -29,8 +32,7 @@ use crate::views::Views;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    Address, Configure, Durability, MAX_MEMORY, NewerLevel, ReplicaId, ServerId, ShardId, Stage, Topology,
-    View,
+    Address, Configure, Durability, NewerLevel, ReplicaId, ServerId, ShardId, Stage, Topology, View,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_raft::wal::Wal;
@@ -68,6 +70,9 @@ const HANDOVER_PATIENCE: Duration = Duration::from_secs(2);
 /// HTTP/2 window of a gRPC stream on the peer port: the bytes that a peer may send before this server reads them.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
+/// A gRPC connection that was silent for this long is asked for a sign of life, and has as long again to give one.
+const SILENT_PEER: Duration = Duration::from_secs(10);
+
 /// Number of requests that a peer may cancel before this server has read them.
 const GIVEN_UP_REQUESTS: usize = 1024;
 
@@ -104,6 +109,8 @@ pub(crate) struct Inner {
     pub(crate) checks: Checks,
     pub(crate) builds: Builds,
     pub(crate) rooms: Arc<Rooms>,
+    pub(crate) budgets: Budgets,
+    applying: Applying,
     pub(crate) memory_short: AtomicBool,
     /// When other servers and leaders were last heard.
     pub(crate) heard: Heard,
@@ -276,7 +283,13 @@ impl Node {
         let host_config = HostConfig { server, cluster, timing, snapshots, threads: threads.clone() };
         let host = Host::start(host_config, wal.clone(), Arc::clone(transport), environment.clone())?;
         let clocks = Arc::new(WallClocks::new(Arc::clone(&platform.time)));
+        let applying = match environment.is_simulated() {
+            true => Applying::default(),
+            false => Applying::open(&*platform.disk, &config.dir),
+        };
         let node = Node(Arc::new(Inner {
+            budgets: Budgets::new(config.data_memory),
+            applying,
             config,
             identity: Mutex::new(identity),
             platform,
@@ -564,6 +577,8 @@ impl Node {
     fn serve_peers(&self, listener: tokio::net::TcpListener) {
         // Peers cancel late requests. After a stall, many cancellations can arrive at once. They must not count as an attack.
         let routes = tonic::transport::Server::builder()
+            .http2_keepalive_interval(Some(SILENT_PEER))
+            .http2_keepalive_timeout(Some(SILENT_PEER))
             .http2_max_pending_accept_reset_streams(Some(GIVEN_UP_REQUESTS))
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(2 * STREAM_WINDOW_BYTES)
@@ -720,6 +735,7 @@ impl Node {
             (shard.id, me),
             LogClock::new(Arc::clone(&inner.clocks)),
             Arc::clone(&inner.views),
+            inner.applying.clone(),
             inner.platform.observer.clone(),
         );
         let group = inner.host.open(GroupId(shard.group), me.0, Arc::clone(&replica) as _).await?;
@@ -740,6 +756,7 @@ impl Node {
             settled: AtomicU64::new(0),
             rooms: Arc::clone(&inner.rooms),
             chunk_bytes: inner.config.chunk_bytes,
+            read_mode: inner.config.read_mode,
             patience: inner.config.write_timeout,
         });
         let handle =
@@ -748,6 +765,7 @@ impl Node {
         inner.shards.send_modify(|shards| {
             shards.insert(shard.id, handle);
         });
+        self.divide_memory();
         info!(shard = shard.id.0, replica = me.0, group = shard.group, "replica opened");
         Ok(())
     }
@@ -766,6 +784,8 @@ impl Node {
     async fn follow_leader(self, shard: Shard) {
         let views = &self.0.views;
         let mut statuses = shard.group().status();
+        // The last terms in which this replica was elected, and began to serve.
+        let (mut elected, mut serving) = (0, 0);
         loop {
             let status = statuses.borrow_and_update().clone();
             let me = shard.replica();
@@ -776,7 +796,7 @@ impl Node {
                 if here && !self.is_ending() {
                     error!(shard = shard.id().0, replica = me.0, reason, "replica stopped for good");
                     // A new replica would stop at the same entry.
-                    if !shard.has_refused() {
+                    if !shard.has_refused() && self.keep_diverged(&shard).await {
                         self.request_replacement(&shard, reason.clone());
                     }
                 }
@@ -785,9 +805,15 @@ impl Node {
             match status.leader {
                 // A leader is announced only when it can serve.
                 Some(leader) if leader == me.0 => {
+                    if std::mem::replace(&mut elected, status.term) < status.term {
+                        shard.tell_of_promotion();
+                    }
                     shard.wake_proposer();
                     if shard.serves() {
                         views.learn_leader(shard.id(), status.term, me);
+                        if std::mem::replace(&mut serving, status.term) < status.term {
+                            shard.tell_of_promotion();
+                        }
                     } else {
                         views.learn_vacancy(shard.id(), status.term);
                         // Raft's status does not change when the shard is configured or the clock is set, so check again soon.
@@ -795,13 +821,35 @@ impl Node {
                         continue;
                     }
                 }
-                Some(leader) => views.learn_leader(shard.id(), status.term, ReplicaId(leader)),
-                None => views.learn_vacancy(shard.id(), status.term),
+                // Another one is named when its first entry is committed, or when it announces itself. It has prepared its clients by then.
+                Some(leader) if shard.has_entered(status.term) => {
+                    views.learn_leader(shard.id(), status.term, ReplicaId(leader));
+                }
+                _ => views.learn_vacancy(shard.id(), status.term),
             }
             if statuses.changed().await.is_err() {
                 return;
             }
         }
+    }
+
+    /// Keeps a copy of a stopped replica that has acknowledged writes which its group lacks. Returns whether the replica may be replaced.
+    async fn keep_diverged(&self, shard: &Shard) -> bool {
+        if !shard.has_diverged() {
+            return true;
+        }
+        let dir = self.0.config.dir.join(DIVERGED);
+        let (kept, shard, dir) =
+            (shard.group().copy_to(dir.join("snapshots")).await, shard.id().0, dir.display());
+        match &kept {
+            Ok(()) => {
+                error!(shard, %dir, "this replica has acknowledged writes that its shard lacks; a copy stays for `kvorum cluster recover`")
+            }
+            Err(error) => {
+                error!(shard, %error, "this replica has acknowledged writes that its shard lacks; it is not replaced")
+            }
+        }
+        kept.is_ok()
     }
 
     /// Repeatedly announces to every other server which shards this one leads.
@@ -826,7 +874,7 @@ impl Node {
             self.0.rooms.learn(me, self.room(), self.now());
             self.shards_here().iter().for_each(Shard::note_lease);
             let Some(view) = views.borrow_and_update().clone() else { continue };
-            self.0.rooms.limit_memory(u64::try_from(view.topology.setting(MAX_MEMORY)).unwrap_or(0));
+            self.divide_memory();
             let others = || view.topology.servers.values().filter(|server| server.id != me);
             self.0.views.judge_liveness(|topology, leaders| self.judge_liveness(me, topology, leaders));
             peers.retain(|server, _| view.topology.server(*server).is_some());

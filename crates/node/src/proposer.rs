@@ -6,6 +6,8 @@
 //! that write is [uploaded](crate::upload). Reads between writes run at their place when the entry is applied. Batches
 //! of reads alone join the next entry; when no entry is in flight, they are served at once.
 
+use crate::batch::Batch;
+use crate::config::ReadMode;
 use crate::gather::{Gathering, PATIENCE};
 use crate::replica::{Pending, Replica, local};
 use crate::room::Rooms;
@@ -16,7 +18,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use kvorum_cluster::{Configure, EntryBuilder, Header};
+use kvorum_cluster::{BASE_LEVEL, Configure, EntryBuilder, Header};
 use kvorum_keyspace::{argv, command::blocking};
 use kvorum_raft::wal::{Purpose, Wal};
 use kvorum_raft::{Environment, Group, NotLeased, ProposeError};
@@ -43,7 +45,7 @@ const ENTRY_BYTES: usize = 256 << 10;
 const UNSHARED: u32 = 16;
 
 /// Capacity for the parts of an entry other than its commands.
-const OVERHEAD_BYTES: usize = 64;
+const OVERHEAD_BYTES: usize = 96;
 
 /// Bytes that a command takes in an entry besides its packed form: one for its kind, and one for a database number below 128.
 const PART_BYTES: usize = 2;
@@ -89,6 +91,7 @@ pub(crate) struct Proposer {
     pub(crate) rooms: Arc<Rooms>,
     /// Writes larger than this are uploaded in chunks of this many bytes.
     pub(crate) chunk_bytes: usize,
+    pub(crate) read_mode: ReadMode,
     /// Time-out of a chunk.
     pub(crate) patience: Duration,
     /// Number of entries since the last one with batches of several clients.
@@ -124,6 +127,7 @@ pub(crate) fn header(replica: &Replica, environment: &Environment) -> Header {
         clock_ms: replica.clock.now_ms(),
         seed: environment.draw(),
         out_of_memory: false,
+        budget: replica.budget(),
     }
 }
 
@@ -277,7 +281,11 @@ impl Proposer {
         if uploads.running.is_some() || waiting.iter().any(Submission::is_uploaded) {
             return;
         }
-        if let Some(submission) = uploads.waiting.pop_front() {
+        while let Some(submission) = uploads.waiting.pop_front() {
+            if !self.has_memory_for(&submission.batch) {
+                submission.out_of_memory();
+                continue;
+            }
             let uploader = Uploader {
                 group: self.group.clone(),
                 replica: Arc::clone(&self.replica),
@@ -287,6 +295,7 @@ impl Proposer {
                 patience: self.patience,
             };
             uploads.running = Some(Box::pin(uploader.run(submission)));
+            return;
         }
     }
 
@@ -378,8 +387,8 @@ impl Proposer {
         let bytes: usize = items.map(|item| item.packed.len() + PART_BYTES).sum();
         // Commands that may grow the data were refused. Those that scripts call must not grow them either, unless a large write is in the log already.
         let full = full && !submissions.iter().any(Submission::is_uploaded);
-        let out_of_memory = self.is_out_of_memory() || full;
-        let header = Header { out_of_memory, ..self.header() };
+        let header = self.header();
+        let header = Header { out_of_memory: full || self.is_out_of_memory(&header), ..header };
         let mut builder = EntryBuilder::with_capacity(header, OVERHEAD_BYTES + bytes);
         if self.replica.is_due(header.clock_ms) {
             let writes: usize = submissions.iter().map(|submission| submission.batch.writes()).sum();
@@ -420,7 +429,7 @@ impl Proposer {
     /// Serves batches of reads while no entry is in flight. A batch that has to wait or takes long stays in the
     /// queue, and so do all batches behind it.
     fn serve_reads(&self, waiting: &mut Vec<Submission>) {
-        if self.group.lease().is_err() || !self.replica.clock.is_set() {
+        if self.read_mode == ReadMode::Quorum || self.group.lease().is_err() || !self.replica.clock.is_set() {
             return;
         }
         let mut rest = Vec::new();
@@ -457,10 +466,17 @@ impl Proposer {
             && self.rooms.may_grow(&self.group.status().borrow(), self.environment.now())
     }
 
-    /// Whether commands that may grow the data are refused, because they take all the memory that they may take. All replicas refuse them,
-    /// because the entry says so.
-    fn is_out_of_memory(&self) -> bool {
-        self.rooms.is_out_of_memory(self.replica.used_bytes(), || self.group.status().borrow().clone())
+    /// Whether all commands of an entry that may grow the data are refused. From level 2 on, the replicas apply the budget to each command.
+    fn is_out_of_memory(&self, header: &Header) -> bool {
+        let most = header.budget.max_memory.min(header.budget.ceiling);
+        header.feature_level == BASE_LEVEL && self.replica.used_bytes() > most
+            || self.rooms.is_memory_short(|| self.group.status().borrow().clone())
+    }
+
+    /// Whether there is memory for the large write of a batch. Each replica holds it twice: as a command, and as data.
+    fn has_memory_for(&self, batch: &Batch) -> bool {
+        let needed = self.replica.used_bytes().saturating_add(2 * batch.size_bytes() as u64);
+        !batch.ends_in_growth() || needed <= self.replica.budget().ceiling
     }
 
     fn leads(&self) -> bool {

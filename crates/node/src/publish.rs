@@ -1,8 +1,8 @@
 //! Pub/sub between servers: a message that a client published on this server goes to the subscribers of all others.
 //!
 //! Contract: each other server has a lane of its own, a queue that one task sends in order. So messages of a publisher arrive in the order in which it
-//! published them, each at most once. When a server does not answer, its lane fills up, and further messages for it are lost: pub/sub keeps nothing,
-//! and a publisher never waits.
+//! published them, each at most once. While a server answers, no message for it is dropped: publishers wait when its lane is long. When it does not
+//! answer, its lane fills up, and further messages for it are lost, because pub/sub keeps nothing. Every loss is counted.
 
 mod driver;
 
@@ -11,7 +11,7 @@ use kvorum_cluster::ServerId;
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc;
 
@@ -44,12 +44,24 @@ pub(crate) struct Publisher {
     lanes: Mutex<BTreeMap<ServerId, Lane>>,
     /// Number of requests to other servers so far.
     sent: AtomicU64,
+    /// Number of messages that may not have reached a server, once for each server.
+    lost: AtomicU64,
+    /// Whether the lane of a server that answers is long.
+    lags: AtomicBool,
     subscribers: OnceLock<Box<dyn Fn(Publication) + Send + Sync>>,
     /// The latest request of each other server: the number of its start, and the number of the request.
     heard: Mutex<BTreeMap<u64, (u64, u64)>>,
 }
 
 pub(crate) struct Lane {
-    queue: mpsc::Sender<Publication>,
-    waiting: Arc<AtomicUsize>,
+    queue: mpsc::UnboundedSender<Publication>,
+    state: Arc<LaneState>,
+}
+
+#[derive(Default)]
+struct LaneState {
+    /// Memory of the messages that wait.
+    bytes: AtomicUsize,
+    /// The server did not answer the last request.
+    is_failing: AtomicBool,
 }

@@ -1,7 +1,7 @@
 //! Creates a new cluster with the data of one that lost its majority for good, from the data directories that are left.
 //!
 //! For each shard, the copy whose log [reaches farthest](kvorum_raft::Reached) is used: it has every acknowledged write
-//! that is in any of the directories. Its state becomes the first state of a new Raft group on one server. The group
+//! that is in any of the directories, unless the shard has two histories (see [`copies`]). Its state becomes the first state of a new Raft group on one server. The group
 //! has new ids ([`Topology::succeeded_by`]), so that messages and data of the old cluster are never accepted in the new
 //! one. Other servers join the new cluster as they join any cluster.
 //!
@@ -15,26 +15,39 @@ use crate::meta::{self, META_GROUP};
 use crate::new_directory::{NewDirectory, WriteError};
 use crate::old_data::OldData;
 use crate::renewal::ASIDE;
-use crate::replica;
 use crate::running::LastNotes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    Address, Configure, Durability, MetaError, MetaMachine, Mode, NewServer, ReplicaId, ServerId, Shard,
-    ShardId, ShardMachine, Successor, Topology, Unwitnessed,
+    Address, Configure, Durability, MetaError, MetaMachine, Mode, NewServer, ServerId, ShardId, ShardMachine,
+    Successor, Topology,
 };
 use kvorum_raft::disk::ReadOnlyDisk;
 use kvorum_raft::wal::GroupId;
-use kvorum_raft::{
-    Committed, Environment, Fatal, GroupCopy, Image, Machine, OfflineGroups, Reached, Replayed,
-};
+use kvorum_raft::{Committed, Environment, Fatal, Image, Machine, OfflineGroups, Reached};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+mod copies;
 #[cfg(test)]
 mod tests;
+
+/// Folder in a data directory for copies of replicas that have acknowledged writes which their shards lack. It has the layout of a data
+/// directory, and no server removes it.
+pub(crate) const DIVERGED: &str = "diverged";
+
+/// An entry of a shard's log that the new cluster does not get.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Cut {
+    /// The shard.
+    pub shard: ShardId,
+    /// The index of the entry.
+    pub index: u64,
+    /// Whether it gets none of the later entries either.
+    pub is_end: bool,
+}
 
 /// Why a cluster cannot be recovered.
 #[derive(Debug, thiserror::Error)]
@@ -61,6 +74,9 @@ pub enum RecoverError {
     /// No directory has a topology.
     #[error("none of the directories says which shards the cluster had")]
     NoTopology,
+    /// A cut names a shard that the cluster did not have.
+    #[error("the cluster had no shard {0}")]
+    NoShard(ShardId),
     /// The directories belong to different clusters.
     #[error("{} belongs to cluster {}, {} to cluster {}", one.0.display(), one.1, other.0.display(), other.1)]
     TwoClusters {
@@ -108,8 +124,11 @@ pub struct RecoveredShard {
     pub keys: u64,
     /// Servers that had a replica of which no copy was given.
     pub absent: Vec<ServerId>,
-    /// Whether no acknowledged write is missing: the copies of a majority of the voters are here, undamaged and not in doubt.
+    /// Whether no acknowledged write is missing: the copies of a majority of the voters are here, undamaged and not in doubt, and
+    /// nothing that any copy has is left out.
     pub is_complete: bool,
+    /// Whether acknowledged writes are known to be left out. The remarks say which.
+    pub loses_writes: bool,
     /// Copies that may lack data or cannot be used, and why.
     pub remarks: Vec<String>,
 }
@@ -121,6 +140,7 @@ pub struct RecoveredShard {
 /// See [`RecoverError`]. The old directories are never changed.
 pub fn recover<'a>(
     dirs: &'a [PathBuf],
+    cuts: &'a [Cut],
     target: Option<&'a NodeConfig>,
 ) -> BoxFuture<'a, Result<Recovery, RecoverError>> {
     Box::pin(async move {
@@ -130,8 +150,10 @@ pub fn recover<'a>(
             if let Some(data) = OldData::in_dir(dir) {
                 return Err(RecoverError::Old { dir: dir.clone(), data });
             }
-            // Data that a server has set aside may still be the best copy.
-            let places = [dir.clone(), dir.join(ASIDE)].into_iter().filter(|place| has_data(place));
+            // Data that a server has set aside or kept may still be the best copy.
+            let places = [dir.clone(), dir.join(ASIDE), dir.join(DIVERGED)]
+                .into_iter()
+                .filter(|place| has_data(place));
             let opened = old.len();
             for place in places {
                 old.push(OldDirectory::open(&environment, &place)?);
@@ -141,13 +163,16 @@ pub fn recover<'a>(
             }
         }
         let topology = newest_topology(&old)?;
+        if let Some(cut) = cuts.iter().find(|cut| topology.shard(cut.shard).is_none()) {
+            return Err(RecoverError::NoShard(cut.shard));
+        }
         let new = match target {
             Some(config) => Some(NewCluster::begin(config, &topology).await?),
             None => None,
         };
         let mut shards = Vec::new();
         for shard in &topology.shards {
-            let (found, machine) = best_copy(&old, &topology, shard);
+            let (found, machine) = copies::choose(&old, &topology, shard, cuts);
             shards.push(found);
             if let Some(new) = &new {
                 new.add(shard.id, machine).await?;
@@ -199,7 +224,7 @@ impl OldDirectory {
 
     /// The last topology that this server knew.
     fn topology(&self) -> Option<(Reached, Arc<Topology>)> {
-        let machine = Old(Mutex::new(MetaMachine::new()));
+        let machine = OldMeta(Mutex::new(MetaMachine::new()));
         let replayed = match self.groups.group(GroupId(META_GROUP))?.replay(&machine) {
             Ok(replayed) => replayed?,
             Err(error) => {
@@ -225,100 +250,10 @@ fn newest_topology(old: &[OldDirectory]) -> Result<Arc<Topology>, RecoverError> 
     }
 }
 
-/// Describes what is left of a shard, and returns the state of its best copy.
-fn best_copy(old: &[OldDirectory], topology: &Topology, shard: &Shard) -> (RecoveredShard, ShardMachine) {
-    let copies = old.iter().filter_map(|dir| Some((dir, dir.groups.group(GroupId(shard.group))?)));
-    let mut copies: Vec<(&OldDirectory, GroupCopy)> = copies.collect();
-    copies.sort_by_key(|(_, copy)| std::cmp::Reverse(copy.reached));
-    let here: BTreeSet<ServerId> = copies.iter().filter_map(|(dir, _)| dir.server).collect();
-    let mut remarks = Vec::new();
-    // Replicas whose copies are complete.
-    let mut sound: BTreeSet<u64> = BTreeSet::new();
-    let mut best: Option<(PathBuf, Replayed, ShardMachine)> = None;
-    for (dir, copy) in copies {
-        let replica = dir.notes.as_ref().and_then(|notes| notes.tenant(shard.group));
-        let mut doubt = copy.damage.clone().or_else(|| replica.as_ref()?.1.clone());
-        if best.as_ref().is_none_or(|(_, best, _)| best.reached < copy.reached) {
-            match replay(&copy, topology, shard) {
-                Ok((replayed, machine)) => {
-                    if replayed.reached < copy.reached {
-                        doubt.get_or_insert_with(|| "a part of the log cannot be read".to_owned());
-                    }
-                    if best.as_ref().is_none_or(|(_, best, _)| best.reached < replayed.reached) {
-                        best = Some((dir.path.clone(), replayed, machine));
-                    }
-                }
-                Err(reason) => doubt = Some(format!("not usable: {reason}")),
-            }
-        }
-        match (doubt, replica) {
-            (Some(doubt), _) => remarks.push(format!("{}: {doubt}", dir.path.display())),
-            (None, Some((ReplicaId(replica), _))) => _ = sound.insert(replica),
-            (None, None) => {
-                remarks.push(format!("{}: running.json does not say whose log it is", dir.path.display()));
-            }
-        }
-    }
-    let is_majority = |voters: &BTreeSet<u64>| voters.intersection(&sound).count() > voters.len() / 2;
-    let is_complete = best
-        .as_ref()
-        .is_some_and(|(_, Replayed { voters, .. }, _)| !voters.is_empty() && voters.iter().all(is_majority));
-    let (from, reached, machine) = match best {
-        Some((dir, replayed, machine)) => (Some(dir), Some(replayed.reached), machine),
-        None => (None, None, ShardMachine::new()),
-    };
-    let had: BTreeSet<ServerId> = shard.replicas.iter().map(|replica| replica.server).collect();
-    let keyspace = machine.keyspace();
-    let found = RecoveredShard {
-        id: shard.id,
-        slots: shard.slots.to_string(),
-        from,
-        reached,
-        clock_ms: machine.clock_ms(),
-        keys: (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum(),
-        absent: had.difference(&here).copied().collect(),
-        is_complete,
-        remarks,
-    };
-    (found, machine)
-}
+/// The state machine into which a copy of the meta group is replayed.
+struct OldMeta(Mutex<MetaMachine>);
 
-/// Reads the state of a copy. Fails if the copy is of another shard or cluster.
-fn replay(copy: &GroupCopy, topology: &Topology, shard: &Shard) -> Result<(Replayed, ShardMachine), String> {
-    let machine = Old(Mutex::new(ShardMachine::new()));
-    let replayed = copy.replay(&machine)?.ok_or("nothing can be read")?;
-    let machine = machine.0.into_inner();
-    let is_other = |is: &Configure| is.shard != shard.id || is.hash_seed != topology.hash_seed;
-    if machine.configured().is_some_and(is_other) {
-        return Err("it is of another cluster".to_owned());
-    }
-    Ok((replayed, machine))
-}
-
-/// A state machine into which a copy is replayed.
-struct Old<M>(Mutex<M>);
-
-impl Machine for Old<ShardMachine> {
-    fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
-        let applied = self.0.lock().apply(entry.index, entry.term, entry.data, &mut Unwitnessed);
-        applied.map_err(|error| Fatal(error.to_string()))
-    }
-
-    fn blank(&self, index: u64, term: u64) {
-        self.0.lock().advance(index, term).expect("a copy is read in order");
-    }
-
-    fn snapshot(&self) -> Box<dyn Image> {
-        Box::new(replica::Frozen(self.0.lock().snapshot()))
-    }
-
-    fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
-        *self.0.lock() = ShardMachine::restore(content).map_err(|error| Fatal(error.to_string()))?;
-        Ok(())
-    }
-}
-
-impl Machine for Old<MetaMachine> {
+impl Machine for OldMeta {
     fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
         let applied = self.0.lock().apply(entry.index, entry.data);
         match applied {

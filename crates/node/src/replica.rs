@@ -2,6 +2,7 @@
 //! worker applies entries to it, and connections read from it. On a leader, applying an entry also answers the batches
 //! that the entry was made of.
 
+use crate::applying::{Applying, Trail};
 use crate::batch::{Batch, BatchItem, ReplySink};
 use crate::clock::LogClock;
 use crate::long_scripts::{Found, LongScripts, kills};
@@ -13,11 +14,13 @@ use crate::submission::Submission;
 use crate::views::Views;
 use bytes::Bytes;
 use kvorum_cluster::{
-    BASE_LEVEL, ReadTerms, Refusal, ReplicaId, ShardId, ShardMachine, ShardSnapshot, Topology, Witness,
+    BASE_LEVEL, Loading, ReadTerms, Refusal, ReplicaId, ShardId, ShardMachine, ShardSnapshot, Topology,
+    Witness,
 };
 use kvorum_keyspace::command::{blocking, transaction::refused};
 use kvorum_keyspace::{
-    Args, Clients, Command, Decoded, Demand, Effect, Garbage, Keys, NullSink, Sink, argv, slot_of,
+    Args, Budget, Clients, Command, Decoded, Demand, Effect, Garbage, Keys, NullSink, Purpose, Sink, argv,
+    slot_of,
 };
 use kvorum_raft::{Committed, Fatal, Image, Local, Machine, give_way};
 use parking_lot::{Mutex, RwLockReadGuard};
@@ -35,6 +38,9 @@ const LONG_WAIT: Duration = Duration::from_millis(100);
 /// Data that take longer to free are so large that their memory is returned to the system at once. Otherwise the thread of a shard would do
 /// that later, while its clients wait.
 const LONG_FREEING: Duration = Duration::from_millis(5);
+
+/// Data of this size are dropped before a snapshot is loaded in their place, because both may not fit.
+const DROPPED_FIRST_BYTES: u64 = 16 << 20;
 
 /// Number of commands whose data are fetched from memory together.
 const FETCHED: usize = 16;
@@ -72,6 +78,9 @@ pub trait Audience: Send + Sync {
 
     /// This leader has lost its lease, another leader begins, or the data come from another server. Changes may have been missed.
     fn lost(&self);
+
+    /// This replica has won an election. Called before other servers name it as the leader, and again when it begins to serve.
+    fn promoted(&self) {}
 }
 
 /// State and clock of one replica.
@@ -88,6 +97,10 @@ pub(crate) struct Replica {
     level: AtomicU16,
     /// Copy of the memory that the data take.
     used_bytes: AtomicU64,
+    /// The [ceiling](Budget::ceiling) and the [room](Budget::room) for the entries that this replica proposes.
+    memory: (AtomicU64, AtomicU64),
+    /// Copy of the machine's term.
+    term: AtomicU64,
     /// Bytes of a large write of which some chunks have arrived.
     assembling_bytes: AtomicU64,
     clock_waiters: AtomicU64,
@@ -107,6 +120,9 @@ pub(crate) struct Replica {
     wrong: OnceLock<String>,
     /// The replica stopped at an entry or a snapshot that this version does not accept.
     refused: AtomicBool,
+    /// The replica has applied entries that its group does not have.
+    diverged: AtomicBool,
+    applying: Applying,
     id: (ShardId, ReplicaId),
     views: Arc<Views>,
     observer: Option<Arc<dyn Observer>>,
@@ -117,6 +133,7 @@ impl Replica {
         id: (ShardId, ReplicaId),
         clock: LogClock,
         views: Arc<Views>,
+        applying: Applying,
         observer: Option<Arc<dyn Observer>>,
     ) -> Arc<Replica> {
         Arc::new(Replica {
@@ -130,6 +147,8 @@ impl Replica {
             next_deadline_ms: AtomicU64::new(u64::MAX),
             level: AtomicU16::new(BASE_LEVEL),
             used_bytes: AtomicU64::new(0),
+            memory: (AtomicU64::new(u64::MAX), AtomicU64::new(u64::MAX)),
+            term: AtomicU64::new(0),
             assembling_bytes: AtomicU64::new(0),
             clock_waiters: AtomicU64::new(0),
             clock_moved: Notify::new(),
@@ -142,6 +161,8 @@ impl Replica {
             active_expire: AtomicBool::new(true),
             wrong: OnceLock::new(),
             refused: AtomicBool::new(false),
+            diverged: AtomicBool::new(false),
+            applying,
         })
     }
 
@@ -214,6 +235,23 @@ impl Replica {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
+    /// Sets what `server-memory` allows the shard.
+    pub(crate) fn limit_memory(&self, ceiling: u64, room: u64) {
+        self.memory.0.store(ceiling, Ordering::Relaxed);
+        self.memory.1.store(room, Ordering::Relaxed);
+    }
+
+    /// The budget of the next entry.
+    pub(crate) fn budget(&self) -> Budget {
+        let (ceiling, room) = (self.memory.0.load(Ordering::Relaxed), self.memory.1.load(Ordering::Relaxed));
+        Budget { max_memory: self.views.max_memory(), ceiling, room }
+    }
+
+    /// The term of the last entry that this replica has applied.
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(Ordering::Relaxed)
+    }
+
     /// Whether the last tick reached its limit of keys and left expired ones.
     pub(crate) fn is_overdue(&self) -> bool {
         self.is_due(self.applied_clock_ms())
@@ -247,6 +285,11 @@ impl Replica {
     /// Whether the replica stopped at an entry or a snapshot that this version does not accept. A new replica would stop there, too.
     pub(crate) fn has_refused(&self) -> bool {
         self.refused.load(Ordering::Relaxed)
+    }
+
+    /// Whether the replica has applied entries that its group does not have.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.diverged.load(Ordering::Relaxed)
     }
 
     fn refuse(&self, reason: impl ToString) -> Fatal {
@@ -421,10 +464,11 @@ impl Replica {
         machine.keep_effects(audience.is_some());
         let data: &Bytes = entry.data;
         let mut post = Post::new(&self.mail);
+        let trail = self.applying.entry(self.id.0, entry.index);
         match &mut submissions {
-            None => machine.apply(entry.index, entry.term, data, &mut Unanswered(NullSink, &mut post)),
+            None => machine.apply(entry.index, entry.term, data, &mut Unanswered(NullSink, &mut post, trail)),
             Some(submissions) => {
-                let mut replies = Replies::new(submissions, &mut post);
+                let mut replies = Replies::new(submissions, &mut post, trail);
                 let outcome = machine.apply(entry.index, entry.term, data, &mut replies);
                 replies.note_time();
                 if outcome.is_ok() {
@@ -462,6 +506,7 @@ impl Replica {
         self.clock.observe(after.term, after.clock_ms);
         self.next_deadline_ms.store(after.next_deadline_ms, Ordering::Relaxed);
         self.level.store(after.level, Ordering::Relaxed);
+        self.term.store(after.term, Ordering::Relaxed);
         self.used_bytes.store(after.used_bytes, Ordering::Relaxed);
         self.applied_clock_ms.store(after.clock_ms, Ordering::SeqCst);
         self.assembling_bytes.store(after.assembling_bytes, Ordering::Relaxed);
@@ -570,6 +615,7 @@ impl Machine for Replica {
             observer.applied(self.id, (index, term), None, &machine);
         }
         self.assembling_bytes.store(machine.assembling_bytes(), Ordering::Relaxed);
+        self.term.store(term, Ordering::Relaxed);
         self.clock.entered(term);
     }
 
@@ -595,7 +641,20 @@ impl Machine for Replica {
         if let Some(reason) = self.wrong() {
             return Err(Fatal(reason.to_owned()));
         }
-        let restored = ShardMachine::restore(content).map_err(|error| self.refuse(error))?;
+        let loading = Loading::begin(content).map_err(|error| self.refuse(error))?;
+        if self.with(|machine| loading.contradicts(machine)) {
+            self.contradicted();
+            return Err(Fatal(
+                "it has another history: voters have forgotten what they acknowledged".to_owned(),
+            ));
+        }
+        if self.used_bytes() > DROPPED_FIRST_BYTES {
+            self.configured.store(false, Ordering::Release);
+            let old = std::mem::take(&mut *self.machine.write());
+            drop(old);
+            kvorum_allocator::release();
+        }
+        let restored = loading.finish(Purpose::Load).map_err(|error| self.refuse(error))?;
         let after = After::of(&restored);
         let replaced = {
             let mut machine = self.machine.write();
@@ -611,6 +670,15 @@ impl Machine for Replica {
         // This may free all of the old data, so it happens outside the lock: readers do not wait for it.
         drop(replaced);
         Ok(())
+    }
+
+    fn check(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
+        let checked = Loading::begin(content).and_then(|loading| loading.finish(Purpose::Check));
+        checked.map(drop).map_err(|error| Fatal(error.to_string()))
+    }
+
+    fn contradicted(&self) {
+        self.diverged.store(true, Ordering::Relaxed);
     }
 }
 
@@ -731,6 +799,7 @@ fn refuse(out: &mut dyn ReplySink, refusal: Refusal) {
 struct Replies<'a, 'm> {
     submissions: &'a mut [Submission],
     post: &'a mut Post<'m>,
+    trail: Trail<'a>,
     /// The position of the next command: the batch, and the command in it.
     batch: usize,
     command: usize,
@@ -743,9 +812,19 @@ struct Replies<'a, 'm> {
 }
 
 impl<'a, 'm> Replies<'a, 'm> {
-    fn new(submissions: &'a mut [Submission], post: &'a mut Post<'m>) -> Replies<'a, 'm> {
+    fn new(submissions: &'a mut [Submission], post: &'a mut Post<'m>, trail: Trail<'a>) -> Replies<'a, 'm> {
         let watch = Stopwatch::start(submissions.iter().find_map(|submission| submission.out.slow_after()));
-        Replies { submissions, post, batch: 0, command: 0, null: NullSink, watch, running: None, work: 0 }
+        Replies {
+            submissions,
+            post,
+            trail,
+            batch: 0,
+            command: 0,
+            null: NullSink,
+            watch,
+            running: None,
+            work: 0,
+        }
     }
 
     /// The write before has ended.
@@ -783,7 +862,7 @@ impl<'a, 'm> Replies<'a, 'm> {
 }
 
 /// Applies an entry whose commands no client on this server has sent. It may still serve clients that wait for a key.
-struct Unanswered<'a, 'm>(NullSink, &'a mut Post<'m>);
+struct Unanswered<'a, 'm>(NullSink, &'a mut Post<'m>, Trail<'a>);
 
 impl Clients for Unanswered<'_, '_> {
     fn reply_to(&mut self, waiter: u64) -> &mut dyn Sink {
@@ -806,6 +885,10 @@ impl Clients for Replies<'_, '_> {
 }
 
 impl Witness for Unanswered<'_, '_> {
+    fn begins(&mut self, command: &'static Command, is_long: bool) {
+        self.2.begins(command, is_long);
+    }
+
     fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
         &mut self.0
     }
@@ -818,6 +901,10 @@ impl Witness for Unanswered<'_, '_> {
 }
 
 impl Witness for Replies<'_, '_> {
+    fn begins(&mut self, command: &'static Command, is_long: bool) {
+        self.trail.begins(command, is_long);
+    }
+
     fn sink(&mut self, _: usize, before: &ShardMachine) -> &mut dyn Sink {
         self.note_time();
         self.run_reads(before);

@@ -12,7 +12,7 @@ use kvorum_raft::Status;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The last announcement of each server about its disk, including this server.
@@ -23,8 +23,6 @@ pub(crate) struct Rooms {
     any_full: AtomicBool,
     /// Whether at least one server has hardly any memory left.
     any_short: AtomicBool,
-    /// The setting `maxmemory`.
-    max_memory: AtomicU64,
 }
 
 /// The announcement of a server about itself.
@@ -51,18 +49,8 @@ impl Rooms {
         self.any_short.store(told.values().any(|told| told.room.memory_short), Ordering::Relaxed);
     }
 
-    /// Sets how many bytes the data of a shard may take; 0 for no limit.
-    pub(crate) fn limit_memory(&self, bytes: u64) {
-        self.max_memory.store(bytes, Ordering::Relaxed);
-    }
-
-    /// Whether data of this size must not grow: they take more than `maxmemory`, or the servers of half of the group's voters have
-    /// hardly any memory left.
-    pub(crate) fn is_out_of_memory(&self, used: u64, status: impl FnOnce() -> Arc<Status>) -> bool {
-        let most = self.max_memory.load(Ordering::Relaxed);
-        if most > 0 && used > most {
-            return true;
-        }
+    /// Whether the servers of half of a group's voters have hardly any memory left.
+    pub(crate) fn is_memory_short(&self, status: impl FnOnce() -> Arc<Status>) -> bool {
         if !self.any_short.load(Ordering::Relaxed) {
             return false;
         }
@@ -115,18 +103,16 @@ mod tests {
     }
 
     #[test]
-    fn data_that_take_too_much_memory_do_not_grow() {
+    fn data_do_not_grow_when_half_of_the_voters_are_short_of_memory() {
         let (rooms, group) = (Rooms::default(), Arc::new(group(&[1, 2, 3])));
-        let is_full = |used| rooms.is_out_of_memory(used, || Arc::clone(&group));
-        assert!(!is_full(u64::MAX), "there is no limit");
-        rooms.limit_memory(1_000);
-        assert!(!is_full(1_000) && is_full(1_001));
+        let is_full = || rooms.is_memory_short(|| Arc::clone(&group));
+        assert!(!is_full());
         for (server, full) in [(1, false), (3, true)] {
             rooms.learn(ServerId(server), Room { disk_full: false, memory_short: true }, Duration::ZERO);
-            assert_eq!(is_full(0), full, "server {server} has hardly any left, too");
+            assert_eq!(is_full(), full, "server {server} has hardly any left, too");
         }
         rooms.learn(ServerId(1), Room::default(), Duration::ZERO);
-        assert!(!is_full(0));
+        assert!(!is_full());
     }
 
     #[test]

@@ -390,6 +390,11 @@ impl LastNotes {
         serde_json::from_slice(&bytes).ok().map(LastNotes)
     }
 
+    /// Whether this directory knows of a start of another server that the directory of that server lacks.
+    pub(crate) fn knows_later_start(&self, server: u64, of_it: &LastNotes) -> bool {
+        self.0.met.get(&server).is_some_and(|known| !of_it.0.lives.include(*known))
+    }
+
     /// The replica that owns a group's log, and a reason if the log may lack its end.
     pub(crate) fn tenant(&self, group: u64) -> Option<(ReplicaId, Option<String>)> {
         let tenant = self.0.replicas.get(&group).filter(|tenant| !tenant.gone)?;

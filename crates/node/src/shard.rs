@@ -207,6 +207,37 @@ impl Shard {
         self.0.replica.level()
     }
 
+    /// Accounted bytes of the replica's data.
+    pub fn used_bytes(&self) -> u64 {
+        self.0.replica.used_bytes()
+    }
+
+    /// Sets what `server-memory` allows the shard.
+    pub(crate) fn limit_memory(&self, ceiling: u64, room: u64) {
+        self.0.replica.limit_memory(ceiling, room);
+    }
+
+    /// The size above which the data do not grow, by `maxmemory` or `server-memory`.
+    pub fn memory_limit(&self) -> Option<u64> {
+        let budget = self.0.replica.budget();
+        Some(budget.max_memory.min(budget.ceiling)).filter(|limit| *limit < u64::MAX)
+    }
+
+    /// Whether this replica has applied an entry of this term.
+    pub(crate) fn has_entered(&self, term: u64) -> bool {
+        self.0.replica.term() >= term
+    }
+
+    /// Tells the replica's clients that it has won an election, or begins to serve.
+    pub(crate) fn tell_of_promotion(&self) {
+        self.0.replica.audience.get().into_iter().for_each(|audience| audience.promoted());
+    }
+
+    /// Whether the replica has applied entries that its group does not have.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.0.replica.has_diverged()
+    }
+
     /// Makes the proposer check whether this replica leads.
     pub(crate) fn wake_proposer(&self) {
         self.0.replica.leads.notify_one();

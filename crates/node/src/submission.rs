@@ -47,6 +47,8 @@ pub enum SubmitError {
     NeedsUpgrade(u16),
     /// Definite: no command ran, because the disk has no room.
     NoSpace,
+    /// Definite: no command ran, because a large one does not fit into the memory of the servers.
+    OutOfMemory,
 }
 
 impl std::fmt::Debug for SubmitError {
@@ -58,6 +60,7 @@ impl std::fmt::Debug for SubmitError {
             SubmitError::TooLarge => "TooLarge",
             SubmitError::NeedsUpgrade(_) => "NeedsUpgrade",
             SubmitError::NoSpace => "NoSpace",
+            SubmitError::OutOfMemory => "OutOfMemory",
         })
     }
 }
@@ -85,6 +88,10 @@ impl Submission {
 
     pub(crate) fn no_space(self) {
         let _ = self.reply.send(Err(SubmitError::NoSpace));
+    }
+
+    pub(crate) fn out_of_memory(self) {
+        let _ = self.reply.send(Err(SubmitError::OutOfMemory));
     }
 
     pub(crate) fn unknown(self) {

@@ -24,7 +24,7 @@ use std::time::Duration;
 const CHUNKS_IN_FLIGHT: usize = 2;
 
 /// Bytes of a chunk's entry besides the chunk, at most.
-const OVERHEAD_BYTES: usize = 64;
+const OVERHEAD_BYTES: usize = 96;
 
 /// Everything that an upload works with.
 #[derive(Clone)]

@@ -1,11 +1,11 @@
 //! The cluster as this server knows it, published as one immutable [`View`]: the topology from the meta group, and the
 //! leaders from its own replicas and from the announcements of other servers.
 
-use kvorum_cluster::{BASE_LEVEL, Leaders, Liveness, ReplicaId, ShardId, Topology, View};
+use kvorum_cluster::{BASE_LEVEL, Leaders, Liveness, MAX_MEMORY, ReplicaId, ShardId, Topology, View};
 use kvorum_proto::admin::TopologyNote;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use tokio::sync::watch;
 
 /// Owner of this server's [`View`].
@@ -14,6 +14,8 @@ pub(crate) struct Views {
     published: watch::Sender<Option<Arc<View>>>,
     /// Copy of the topology's level, which every entry needs.
     level: AtomicU16,
+    /// The same for `maxmemory`; `u64::MAX` for no limit.
+    max_memory: AtomicU64,
 }
 
 #[derive(Default)]
@@ -31,6 +33,7 @@ impl Views {
             state: Mutex::default(),
             published: watch::Sender::new(None),
             level: AtomicU16::new(BASE_LEVEL),
+            max_memory: AtomicU64::new(u64::MAX),
         })
     }
 
@@ -47,6 +50,11 @@ impl Views {
         self.level.load(Ordering::Relaxed)
     }
 
+    /// Bytes that the data of a shard may take; `u64::MAX` for no limit.
+    pub(crate) fn max_memory(&self) -> u64 {
+        self.max_memory.load(Ordering::Relaxed)
+    }
+
     /// Version and checksum of the topology.
     pub(crate) fn note(&self) -> Option<TopologyNote> {
         self.state.lock().note
@@ -60,6 +68,8 @@ impl Views {
             let text = serde_json::to_vec(&*topology).expect("a topology is plain data");
             state.note = Some(TopologyNote { version: topology.version, checksum: crc32c::crc32c(&text) });
             self.level.store(topology.level, Ordering::Relaxed);
+            let max_memory = u64::try_from(topology.setting(MAX_MEMORY)).ok().filter(|bytes| *bytes > 0);
+            self.max_memory.store(max_memory.unwrap_or(u64::MAX), Ordering::Relaxed);
             state.topology = Some(topology);
             self.publish(&state);
         }

@@ -334,6 +334,12 @@ impl Group {
         self.inner().shared.reports.since_gave_way(replica)
     }
 
+    /// Writes a snapshot of everything applied here into another directory of snapshots, where nothing removes it. This also works when
+    /// the replica has stopped.
+    pub fn copy_to(&self, dir: std::path::PathBuf) -> BoxFuture<'_, Result<(), SnapshotError>> {
+        Box::pin(self.shared.managed.copy_to(dir))
+    }
+
     /// Takes a snapshot of everything applied here, unless the newest one already contains it. Then purges the log before the
     /// snapshot, except for the tail that the settings keep. Returns the index of the last entry in the snapshot. Waits for its
     /// turn, because a server builds one snapshot at a time.

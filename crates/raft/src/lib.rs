@@ -59,9 +59,9 @@ pub use status::{GroupStats, Position, ProposeError, Role, Status};
 pub use threads::Threads;
 pub use timing::Timing;
 pub use transport::{
-    Acquaintance, Answer, Append, Connector, ENTRY_BYTES, FRAME_BYTES, Identity, Inbound, Link, LinkError,
-    LocalNetwork, LocalTransport, MeetError, NoteTaker, PeerIncoming, PeerService, TcpConfig, TcpTransport,
-    Transport, Weather,
+    Acquaintance, Answer, Append, Connector, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Identity, Inbound, Link,
+    LinkError, LocalNetwork, LocalTransport, MeetError, NoteTaker, PeerIncoming, PeerService, TcpConfig,
+    TcpTransport, Transport, Weather, peer_port_files,
 };
 pub use types::Member;
 pub use wal::{GroupId, Local, SyncMode};

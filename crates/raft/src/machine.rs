@@ -9,6 +9,7 @@ use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -56,9 +57,18 @@ pub trait Machine: Send + Sync + 'static {
     /// not the data.
     fn snapshot(&self) -> Box<dyn Image>;
 
-    /// Replaces the state with the content of a snapshot, which is all of `content`. Must check that the content is complete and
-    /// valid before it replaces anything: after an error, the state is unchanged. May take long; no entry is applied meanwhile.
+    /// Replaces the state with the content of a snapshot, which is all of `content`. After an error the replica stops, and the machine
+    /// must not serve a part of the content. May take long; no entry is applied meanwhile.
     fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal>;
+
+    /// Checks that [`restore`](Self::restore) would accept a snapshot that was just written, and changes nothing. Entries are applied
+    /// meanwhile.
+    fn check(&self, _content: &mut dyn io::Read) -> Result<(), Fatal> {
+        Ok(())
+    }
+
+    /// The group has another entry in the place of one that was committed here. The replica stops after this call.
+    fn contradicted(&self) {}
 
     /// Approximate size of a snapshot taken now, bytes. The data may grow only while the disk has this much room left. Called
     /// often.
@@ -85,6 +95,9 @@ const HEAVY_BYTES: u64 = 4 << 20;
 
 /// Bytes of entries read at a time.
 const APPLY_BYTES: usize = 1 << 20;
+
+/// A turn ends after the entry with which it has taken this long, so that a snapshot can begin.
+const TURN: Duration = Duration::from_millis(100);
 
 /// Feeds a replica's committed entries to its [`Machine`].
 pub(crate) struct Applier {
@@ -127,9 +140,9 @@ impl Applier {
         let replaying = blocking(&environment, move || {
             while self.next() < committed {
                 for record in read(&log, self.next(), committed)? {
-                    self.begin(&record)?;
+                    let began = self.begin(&record)?;
                     let outcome = run(&*self.machine, &record);
-                    self.settle(&record, outcome).map_err(io::Error::other)?;
+                    self.settle(&record, outcome, began).map_err(io::Error::other)?;
                 }
             }
             Ok(self)
@@ -139,17 +152,20 @@ impl Applier {
 
     /// Applies some of the entries before `committed`, at least one. Returns the last of them.
     pub(crate) async fn turn(&mut self, log: &GroupLog, committed: u64) -> Result<Position, String> {
-        let mut last = None;
+        let (mut last, mut worked) = (None, Duration::ZERO);
         for record in read(log, self.next(), committed).map_err(|error| error.to_string())? {
-            self.begin(&record).map_err(|error| error.to_string())?;
+            let began = self.begin(&record).map_err(|error| error.to_string())?;
             let outcome = if self.machine.passing_bytes() < HEAVY_BYTES {
                 run(&*self.machine, &record)
             } else {
                 let (machine, record) = (self.machine.clone(), record.clone());
                 blocking(self.store.environment(), move || run(&*machine, &record)).await
             };
-            self.settle(&record, outcome)?;
+            worked += self.settle(&record, outcome, began)?;
             last = Some(record.position());
+            if worked >= TURN {
+                break;
+            }
             // Lets other tasks of this thread run, because there may be many entries.
             tokio::task::consume_budget().await;
         }
@@ -165,23 +181,30 @@ impl Applier {
         let mut apply = || {
             let records = read(log, next, next + 1).map_err(|error| error.to_string())?;
             let record = records.first().ok_or_else(|| missing(next).to_string())?;
-            self.begin(record).map_err(|error| error.to_string())?;
+            let began = self.begin(record).map_err(|error| error.to_string())?;
             let outcome = run(&*self.machine, record);
-            self.settle(record, outcome)?;
+            self.settle(record, outcome, began)?;
             Ok(record.position())
         };
         Some(apply())
     }
 
-    fn begin(&self, record: &Record) -> io::Result<()> {
+    /// Returns the time.
+    fn begin(&self, record: &Record) -> io::Result<Duration> {
         if record.index != self.next() {
             return Err(missing(self.next()));
         }
         self.store.note_applying(record.index);
-        Ok(())
+        Ok(self.store.environment().now())
     }
 
-    fn settle(&mut self, record: &Record, outcome: Result<usize, String>) -> Result<(), String> {
+    /// Returns how long the entry took.
+    fn settle(
+        &mut self,
+        record: &Record,
+        outcome: Result<usize, String>,
+        began: Duration,
+    ) -> Result<Duration, String> {
         let bytes = outcome.map_err(|reason| format!("entry {}: {reason}", record.index))?;
         if is_membership(&record.payload)
             && let Ok(Payload::Members(membership)) = Payload::decode(&record.payload)
@@ -190,8 +213,9 @@ impl Applier {
                 StoredMembership { at: Some(record.position()), membership: Arc::new(membership) };
         }
         self.applied = Some(record.position());
-        self.store.note_applied(bytes, self.machine.passing_bytes());
-        Ok(())
+        let took = self.store.environment().now().saturating_sub(began);
+        self.store.note_applied(bytes, took, self.machine.passing_bytes());
+        Ok(took)
     }
 
     /// Freezes the state for a snapshot. `None` when nothing was applied yet.

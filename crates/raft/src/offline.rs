@@ -57,6 +57,8 @@ pub struct GroupCopy {
     entries: Range<u64>,
     /// The last entry of this copy.
     pub reached: Reached,
+    /// The last entry that its server knew to be committed.
+    pub committed: Option<Reached>,
     /// If a file is damaged: why this copy may lack data that its server had.
     pub damage: Option<String>,
 }
@@ -131,7 +133,20 @@ impl GroupCopy {
         let farther = goes_on.filter(|_| agrees && entry_at(next).is_some());
         let reached = farther.or(alone)?;
         let entries = next..farther.map_or(next, |farther| farther.index + 1);
-        Some(GroupCopy { group, log: log.clone(), snapshot, entries, reached, damage: None })
+        let saved = log.state().committed.and_then(|bytes| wire::LogId::decode(bytes).ok());
+        let in_log = saved.and_then(|saved| entry_at(saved.index.min(reached.index))).filter(|_| agrees);
+        let committed = alone.max(in_log.map(|at| Reached { term: at.term, index: at.index }));
+        Some(GroupCopy { group, log: log.clone(), snapshot, entries, reached, committed, damage: None })
+    }
+
+    /// Whether this copy has an entry; `None` when its log does not reach back so far.
+    pub fn has(&self, entry: Reached) -> Option<bool> {
+        if entry.index > self.reached.index {
+            return Some(false);
+        }
+        let snapshot = self.snapshot.as_deref().map(reached_by).filter(|last| last.index == entry.index);
+        let term = snapshot.map(|last| last.term).or_else(|| Some(self.log.position(entry.index)?.term));
+        term.map(|term| term == entry.term)
     }
 
     /// Puts a new machine into the state of this copy. Stops early when a record cannot be read, and the result shows the last
@@ -140,13 +155,21 @@ impl GroupCopy {
     /// # Errors
     /// When the machine refuses the data.
     pub fn replay(&self, machine: &dyn Machine) -> Result<Option<Replayed>, String> {
+        self.replay_before(machine, u64::MAX)
+    }
+
+    /// Like [`replay`](Self::replay), but applies no entry of the log from `end` on.
+    ///
+    /// # Errors
+    /// When the machine refuses the data.
+    pub fn replay_before(&self, machine: &dyn Machine, end: u64) -> Result<Option<Replayed>, String> {
         let (mut reached, mut voters) = (None, Vec::new());
         if let Some(file) = &self.snapshot {
             restore(file, machine)?;
             reached = Some(reached_by(file));
             voters = file.header.membership.membership.voters.clone();
         }
-        let mut entries = self.entries.clone();
+        let mut entries = self.entries.start..self.entries.end.min(end);
         while !entries.is_empty() {
             let records = match self.log.read(entries.clone(), READ_BYTES) {
                 Ok(records) if !records.is_empty() => records,
@@ -219,7 +242,7 @@ pub fn begin_with<'a>(
         let store = SnapshotStore::open(wal.disk(), snapshots, group.0, environment.clone(), wal.space())?;
         let store = Arc::new(store);
         let header = Header { group: group.0, id: store.draw_id(), last, membership };
-        store.build(store.begin_build(), (header, image)).await?;
+        store.build(store.begin_build(), (header, image), None).await?;
         let log = wal.group(group);
         finish(|done| log.purge_to(last, done)).await?;
         // The terms continue, too: the first leader gets the next one.

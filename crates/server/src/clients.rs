@@ -51,11 +51,15 @@ pub(crate) struct Client {
     pub(crate) tracked: Tracked,
     /// The names of its subscriptions on a data port.
     names: Mutex<[BTreeSet<Vec<u8>>; 3]>,
+    /// Their memory, here and in the channels of the server.
+    pub(crate) subscription_bytes: AtomicUsize,
     profile: Mutex<Profile>,
     /// Measured by the connection in each turn.
     pub(crate) meters: Meters,
     /// Lines that MONITOR still has to send to this client.
     pub(crate) feed: Feed,
+    /// It is disconnected because its feed was full.
+    pub(crate) is_flooded: Flag,
     /// Since when the waiting replies have exceeded the soft limit.
     unread_since: Mutex<Option<Instant>>,
     killed: AtomicBool,
@@ -99,6 +103,10 @@ pub(crate) struct Meters {
     pub(crate) input_free: AtomicUsize,
     /// Bytes of the arguments of running and held requests.
     pub(crate) argument_bytes: AtomicUsize,
+    /// One more than the number of commands that wait for EXEC; 0 outside of a transaction.
+    pub(crate) queued: AtomicUsize,
+    /// Memory of these commands, and of the watched keys.
+    pub(crate) transaction_bytes: AtomicUsize,
     /// Bytes of replies not written yet, in all buffers.
     pub(crate) output_bytes: AtomicUsize,
     /// Capacity of the buffer for replies, in bytes.
@@ -128,7 +136,7 @@ pub(crate) enum Unblock {
 
 impl Meters {
     /// Memory of the connection's buffers, in bytes.
-    pub(crate) fn buffer_bytes(&self) -> usize {
+    fn buffer_bytes(&self) -> usize {
         let bytes = |meter: &AtomicUsize| meter.load(Ordering::Relaxed);
         bytes(&self.input_bytes)
             + bytes(&self.input_free)
@@ -157,6 +165,8 @@ impl Clients {
             meters: Meters::default(),
             feed: Feed::default(),
             names: Mutex::default(),
+            subscription_bytes: AtomicUsize::new(0),
+            is_flooded: Flag::default(),
             tracked: Tracked::default(),
             unread_since: Mutex::default(),
             killed: AtomicBool::new(false),
@@ -177,9 +187,9 @@ impl Clients {
         self.live.lock().len()
     }
 
-    /// Memory of the buffers of all connections, in bytes.
-    pub(crate) fn buffer_bytes(&self) -> u64 {
-        let one = |client: &Arc<Client>| client.meters.buffer_bytes() as u64;
+    /// Memory of all connections, in bytes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let one = |client: &Arc<Client>| client.memory_bytes() as u64;
         self.live.lock().values().map(one).sum()
     }
 
@@ -209,6 +219,28 @@ impl Clients {
 }
 
 impl Client {
+    /// Memory that the client holds: buffers, a transaction, watched keys, subscriptions and unread messages.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let held = [&self.meters.transaction_bytes, &self.subscription_bytes]
+            .map(|bytes| bytes.load(Ordering::Relaxed));
+        self.meters.buffer_bytes() + held[0] + held[1] + self.feed.len()
+    }
+
+    /// Bytes of replies and messages that the client has not taken.
+    fn unread_bytes(&self) -> usize {
+        self.meters.output_bytes.load(Ordering::Relaxed) + self.feed.len()
+    }
+
+    /// Puts a message into the client's feed. Disconnects the client if more than `most` bytes would wait there.
+    pub(crate) fn send(&self, message: &[u8], most: usize) {
+        if self.feed.push(message, most) {
+            self.tell();
+        } else {
+            self.is_flooded.set(true);
+            self.kill();
+        }
+    }
+
     /// The selected database.
     pub(crate) fn db(&self) -> u16 {
         self.db.load(Ordering::Relaxed)
@@ -326,7 +358,7 @@ impl Client {
     /// Whether the waiting replies have exceeded the soft limit for too long. Must be called regularly.
     pub(crate) fn is_over_soft_limit(&self, limit: OutputLimit, now: Instant) -> bool {
         let mut since = self.unread_since.lock();
-        let unread = self.meters.output_bytes.load(Ordering::Relaxed) as u64;
+        let unread = self.unread_bytes() as u64;
         if unread <= limit.soft_bytes {
             *since = None;
             return false;
@@ -358,6 +390,7 @@ impl Client {
         for (set, flag) in [
             (self.monitors.is_on(), 'O'),
             (self.is_subscriber(), 'P'),
+            (get(&meters.queued) > 0, 'x'),
             (self.is_blocked(), 'b'),
             (wishes.is_some(), 't'),
             (wishes.as_ref().is_some_and(|wishes| wishes.is_broken), 'R'),
@@ -375,13 +408,13 @@ impl Client {
         }
         let (input, input_free, arguments) =
             (get(&meters.input_bytes), get(&meters.input_free), get(&meters.argument_bytes));
-        let (output, capacity) = (get(&meters.output_bytes), get(&meters.output_capacity));
+        let (output, capacity) = (self.unread_bytes(), get(&meters.output_capacity));
         let listed = output.saturating_sub(STATIC_REPLY_BYTES);
-        let total =
-            CONNECTION_BYTES + input + input_free + arguments + output.max(capacity) + self.feed.len();
+        let total = CONNECTION_BYTES + self.memory_bytes();
+        let (multi, multi_bytes) = (get(&meters.queued).cast_signed() - 1, get(&meters.transaction_bytes));
         format!(
             "id={} addr={} laddr={} fd={} name={} age={age} idle={idle} flags={flags} db={} sub={} psub={} ssub={} \
-             multi=-1 qbuf={input} qbuf-free={input_free} argv-mem={arguments} multi-mem=0 rbs={capacity} rbp={} \
+             multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} multi-mem={multi_bytes} rbs={capacity} rbp={} \
              obl={} oll={} omem={listed} tot-mem={total} events={} cmd={} user=default redir={redirect} resp={} lib-name={} \
              lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
             self.id,

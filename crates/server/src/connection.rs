@@ -7,7 +7,7 @@
 //!   (`deferred`) until all earlier requests are answered. It then routes the batch again until there is a leader or
 //!   the hold time is over. If a later batch has run meanwhile, the held one would run out of order, so it is answered
 //!   with an error instead.
-//! - A batch with an indefinite outcome is answered `-UNKNOWN` and never submitted again.
+//! - A batch with an indefinite outcome is answered `-UNKNOWN` and never submitted again. No later write overtakes it.
 //! - A command that the port's gate holds (CLIENT PAUSE) goes to `deferred`, too, until the gate opens.
 //! - Many clients write a whole pipeline before they read. So the connection keeps reading while replies wait for the
 //!   client. The requests wait in memory, where they take less room than their replies would, and run as the client
@@ -25,6 +25,7 @@ mod arrivals;
 mod batch;
 mod flow;
 mod hold;
+mod promotion;
 mod socket;
 mod wait;
 
@@ -32,9 +33,11 @@ mod wait;
 mod tests;
 
 use self::arrivals::Arrivals;
-use self::batch::{Commands, Dispatched, Open, Running, Terms, Work};
+use self::batch::{Commands, Dispatched, Open, Order, Running, Terms, Work};
 use self::hold::{Deferred, Hold};
+use self::promotion::Promotion;
 use self::socket::Socket;
+use crate::allowance::Charge;
 use crate::clients::Client;
 use crate::clock;
 use crate::command::{Later, Next};
@@ -89,6 +92,10 @@ const LEAVE_SPREAD_MS: u64 = 1000;
 const LED_LATELY: Duration = Duration::from_secs(1);
 /// The reply to a command that waits for EXEC behind more bytes than `client-query-buffer-limit` allows.
 const TOO_LARGE: &str = "ERR the transaction is larger than client-query-buffer-limit";
+/// A buffer of replies may exceed the hard limit by this much, which a socket can take at once.
+const SOCKET_BYTES: u64 = 4 << 20;
+/// How often a publisher looks whether the other servers have taken its messages.
+const PUBLISH_PAUSE: Duration = Duration::from_millis(1);
 /// Replies that the session writes share a sink until it holds this much.
 const SHARED_SINK_BYTES: usize = 16 * 1024;
 
@@ -139,7 +146,7 @@ impl<R> Shared<R> {
 impl<R: Replica> Occupant for Shared<R> {
     fn used_bytes(&self) -> u64 {
         let data = self.replica().map_or(0, |replica| replica.keyspace().used_bytes);
-        data + self.port.clients.buffer_bytes()
+        data + self.port.clients.memory_bytes()
     }
 }
 
@@ -207,6 +214,12 @@ struct Connection<R, S> {
     /// Recent size of a reply. Batches are made smaller when replies are large.
     reply_bytes: usize,
     last_command: &'static str,
+    /// Counts the requests that are not answered yet.
+    requests: Charge,
+    order: Order,
+    promotion: Promotion,
+    /// The client has published since it last waited for the other servers.
+    publishes: bool,
 }
 
 /// Removes a client from the port's lists, however its connection ended.
@@ -217,9 +230,7 @@ impl<R> Drop for Registration<R> {
         self.0.port.monitors.leave(&self.1);
         self.0.port.channels.leave(&self.1);
         self.0.port.tracking.stop(&self.1);
-        self.0.port.clients.leave(&self.1);
-        self.0.port.stats.connections_closed.fetch_add(1, Ordering::Relaxed);
-        self.0.port.limits.leave(self.1.peer.ip(), &self.1.name());
+        self.0.port.leave(&self.1);
     }
 }
 
@@ -262,7 +273,13 @@ pub(crate) async fn serve<R: Replica>(shared: Arc<Shared<R>>, stream: impl Socke
         tally: Tally::default(),
         reply_bytes: FIRST_REPLY_BYTES,
         last_command: "",
+        requests: Charge::default(),
+        order: Order::Settled,
+        promotion: Promotion::new(place(&shared, &shared.replica())),
+        publishes: false,
     };
+    connection.requests.against(&connection.shared.port.allowance);
+    connection.client.feed.limit(&connection.shared.port.allowance);
     if let Err(error) = connection.run().await {
         // Clients often disconnect without notice, so this is not worth a warning.
         debug!(client = %client.peer, %error, "connection lost");
@@ -282,11 +299,15 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             if self.is_over_hard_limit() {
                 // The written replies made room, so there may be more to do.
                 turn_is_over |= poll_fn(|cx| Poll::Ready(self.poll_write(cx))).await;
-                if self.is_over_hard_limit() {
-                    self.shared.port.stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
-                    warn!(client = %client.describe(clock::now()), "a client left too much unread and is disconnected");
-                    return Ok(());
-                }
+            }
+            if self.is_over_hard_limit() || client.is_flooded.is_on() {
+                let stats = &self.shared.port.stats;
+                let by_memory = self.out.is_cut() && self.reply_limit() == self.memory_limit();
+                if by_memory { &stats.evicted_clients } else { &stats.output_limit_disconnections }
+                    .fetch_add(1, Ordering::Relaxed);
+                let limit = if by_memory { "maxmemory-clients" } else { "client-output-buffer-limit" };
+                warn!(client = %client.describe(clock::now()), limit, "a client left too much unread and is disconnected");
+                return Ok(());
             }
             if client.is_killed() {
                 return Ok(());
@@ -367,12 +388,23 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             }
         }
         progress |= self.poll_read(cx)?;
+        // After the read, so that a request that has arrived is answered.
+        if self.is_dismissed() {
+            self.finishing = true;
+            progress = true;
+        }
         Ok(if progress { Poll::Ready(()) } else { Poll::Pending })
     }
 
     /// Handles all requests that may be handled now. Returns whether it stopped only because the turn was over.
     async fn turn(&mut self) -> bool {
         self.replica = self.shared.replica();
+        if std::mem::take(&mut self.publishes) {
+            while self.replica.as_deref().is_some_and(Replica::publishing_lags) {
+                tokio::time::sleep(PUBLISH_PAUSE).await;
+            }
+        }
+        self.out.limit(self.sent.saturating_add(self.reply_limit()), &self.shared.port.allowance);
         self.view = self.replica.as_deref().map(Replica::view);
         self.note_leader();
         self.advance();
@@ -480,6 +512,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     /// Whether the next request may be handled.
     fn may_look(&self) -> bool {
         !self.finishing
+            && !self.out.is_cut()
             && !self.awaits_last()
             && self.deferred.is_empty()
             && self.batches_in_flight < BATCHES_IN_FLIGHT
@@ -512,12 +545,32 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         usize::try_from(self.request_limit() / 2).unwrap_or(usize::MAX)
     }
 
-    /// Whether the waiting replies exceed the hard limit of `client-output-buffer-limit`.
-    fn is_over_hard_limit(&self) -> bool {
+    /// The hard limit of `client-output-buffer-limit`; 0 for none.
+    fn hard_limit(&self) -> u64 {
         let limits = &self.shared.port.settings.client_output_buffer_limit;
-        let limit = if self.client.is_subscriber() { limits.pubsub() } else { limits.normal() };
-        let hard_bytes = limit.hard_bytes;
-        hard_bytes > 0 && self.unsent() as u64 > hard_bytes
+        if self.client.is_subscriber() { limits.pubsub() } else { limits.normal() }.hard_bytes
+    }
+
+    /// The most that the replies of this client may take of the server's memory.
+    fn memory_limit(&self) -> usize {
+        usize::try_from(self.shared.port.allowance.reply_bytes(self.client.no_evict.is_on()))
+            .unwrap_or(usize::MAX)
+    }
+
+    /// The size at which a buffer of replies stops growing.
+    fn reply_limit(&self) -> usize {
+        match self.hard_limit() {
+            0 => self.memory_limit(),
+            hard => self
+                .memory_limit()
+                .min(usize::try_from(hard.saturating_add(SOCKET_BYTES)).unwrap_or(usize::MAX)),
+        }
+    }
+
+    /// Whether the waiting replies exceed the hard limit, or one of them did while it grew.
+    fn is_over_hard_limit(&self) -> bool {
+        let hard_bytes = self.hard_limit();
+        self.out.is_cut() || hard_bytes > 0 && self.unsent() as u64 > hard_bytes
     }
 
     /// Bytes of replies that the client has not taken, including those that wait for earlier replies.
@@ -560,8 +613,14 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         let meters = &self.client.meters;
         meters.commands.fetch_add(commands, Ordering::Relaxed);
         meters.argument_bytes.store(deferred + self.bytes_in_flight, Ordering::Relaxed);
+        let block = self.session.block.as_ref();
+        meters.queued.store(block.map_or(0, |block| block.commands.len() + 1), Ordering::Relaxed);
+        meters
+            .transaction_bytes
+            .store(block.map_or(0, |block| block.bytes) + self.session.watches.bytes(), Ordering::Relaxed);
         meters.waits.store(waits, Ordering::Release);
         meters.blocked.store(is_blocked, Ordering::Relaxed);
+        self.charge_requests();
         self.note_buffers();
     }
 
@@ -577,11 +636,19 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             self.last_command = command.name;
             return self.hold_request(args, until).await;
         }
+        let action = match action {
+            Action::Run(command) if command.name == "watch" => {
+                match self.session.watches.ask(self.client.db(), &args[1..]) {
+                    Ok(()) => action,
+                    Err(error) => Action::Refuse { command: Some(command), error },
+                }
+            }
+            action => action,
+        };
         match action {
             Action::Run(command) => {
                 let terms = self.terms();
                 self.last_command = command.name;
-                self.session.watches |= command.name == "watch";
                 if !self.shared.port.tracking.is_empty() {
                     self.shared.port.tracking.runs(&self.client, command, args);
                 }
@@ -701,11 +768,14 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                 }
             });
         };
-        let refusal = match dispatch::course(view, replica.id(), command, args, self.footing(terms)) {
+        let course = dispatch::course(view, replica.id(), command, args, self.footing(terms));
+        if !matches!(course, Course::Refused(_)) {
+            self.promotion.takes(command);
+        }
+        let refusal = match course {
             // The route may differ from an earlier attempt: a command that could not be forwarded may run here now, or the reverse.
-            // The leader could not tell this server which keys the client watches.
             // The reply of a command that waits would come too late for a call between servers.
-            Course::Run(Way::Forward) if command.name == "watch" || command.flags.has(Flags::BLOCKING) => {
+            Course::Run(Way::Forward) if command.flags.has(Flags::BLOCKING) => {
                 Some(dispatch::READ_ONLY.to_owned())
             }
             Course::Run(way) if command.flags.has(Flags::BLOCKING) => {
@@ -741,6 +811,8 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     /// Runs a command that the session answers. Returns the transaction that is to run for it, if there is one.
     fn serve_command(&mut self, command: &'static Command, args: Args<'_>) -> Option<Box<Transaction>> {
         let since = clock::now();
+        self.promotion.serves(command, place(&self.shared, &self.replica));
+        self.publishes |= matches!(command.name, "publish" | "spublish");
         let (next, failed) = self.reply(|session, place, out| {
             let mark = out.mark();
             out.reset_counts();

@@ -1,13 +1,11 @@
-//! The limit of the buffers of all clients, `maxmemory-clients`.
+//! The limit of the memory of all clients, `maxmemory-clients`.
 //!
 //! Contract: [`end_largest`] is called several times a second. When the buffers exceed the limit, the clients with the
 //! largest buffers are disconnected until the rest fits, as in Redis. Clients with CLIENT NO-EVICT stay. So a client
 //! that never reads its replies is disconnected before it harms others, and no client has to wait because of it.
 
 use crate::clients::Client;
-use crate::limits::ClientMemory;
 use crate::port::Port;
-use crate::process;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,15 +13,14 @@ use std::time::Instant;
 use tracing::warn;
 
 /// Disconnects the clients with the largest buffers until all buffers together are within the limit.
-pub(crate) fn end_largest<'a>(ports: impl Iterator<Item = &'a Port> + Clone, allowed: ClientMemory) {
-    let Some(allowed) = allowed.bytes(process::usable_memory_bytes) else { return };
-    let mut total: u64 = ports.clone().map(|port| port.clients.buffer_bytes()).sum();
+pub(crate) fn end_largest<'a>(ports: impl Iterator<Item = &'a Port> + Clone, allowed: u64) {
+    let mut total: u64 = ports.clone().map(|port| port.clients.memory_bytes()).sum();
     if total <= allowed {
         return;
     }
     let mut clients: Vec<(&Port, Arc<Client>)> =
         ports.flat_map(|port| port.clients.all().into_iter().map(move |client| (port, client))).collect();
-    clients.sort_by_cached_key(|(_, client)| Reverse(client.meters.buffer_bytes()));
+    clients.sort_by_cached_key(|(_, client)| Reverse(client.memory_bytes()));
     for (port, client) in clients {
         if total <= allowed {
             break;
@@ -31,7 +28,7 @@ pub(crate) fn end_largest<'a>(ports: impl Iterator<Item = &'a Port> + Clone, all
         if client.no_evict.is_on() {
             continue;
         }
-        total -= (client.meters.buffer_bytes() as u64).min(total);
+        total -= (client.memory_bytes() as u64).min(total);
         if !client.is_killed() {
             port.stats.evicted_clients.fetch_add(1, Ordering::Relaxed);
             warn!(
@@ -67,11 +64,11 @@ mod tests {
         ];
         clients[2].no_evict.set(true);
         let ended = || clients.iter().map(|client| client.is_killed()).collect::<Vec<_>>();
-        for allowed in ["0", "19100", "100%"] {
-            end_largest(ports.iter(), allowed.parse().unwrap());
+        for allowed in [u64::MAX, 19_100] {
+            end_largest(ports.iter(), allowed);
             assert_eq!(ended(), [false; 5], "{allowed}");
         }
-        end_largest(ports.iter(), "12000".parse().unwrap());
+        end_largest(ports.iter(), 12_000);
         assert_eq!(ended(), [false, true, false, false, true]);
         let evicted = |port: &Port| port.stats.evicted_clients.load(Ordering::Relaxed);
         assert_eq!((evicted(&ports[0]), evicted(&ports[1])), (0, 2));

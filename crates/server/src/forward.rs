@@ -1,5 +1,6 @@
 //! Runs commands that other servers forward for their clients (see [`Node::forward`]).
 
+use crate::allowance::Allowance;
 use crate::dispatch;
 use crate::replica::{self, Failure};
 use crate::resp::{Protocol, RespSink};
@@ -9,11 +10,11 @@ use kvorum_node::{Batch, ForwardError, ForwardedReplies, Node, ReadError, RunsFo
 use std::sync::Arc;
 
 /// Runs forwarded commands where this server's own clients are served.
-struct Host;
+struct Host(Arc<Allowance>);
 
 /// Lets the node run forwarded commands.
-pub(crate) fn run_forwarded(node: &Node) {
-    node.run_forwarded(Arc::new(Host));
+pub(crate) fn run_forwarded(node: &Node, allowance: &Arc<Allowance>) {
+    node.run_forwarded(Arc::new(Host(Arc::clone(allowance))));
 }
 
 impl RunsForwarded for Host {
@@ -25,14 +26,17 @@ impl RunsForwarded for Host {
     ) -> BoxFuture<'static, Result<ForwardedReplies, ForwardError>> {
         let protocol = if protocol == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
         let runtime = shard.runtime().clone();
-        let running = runtime.spawn(run(shard, batch, protocol));
+        let mut out = Box::new(RespSink::new(protocol));
+        // The replies are copied once more on their way.
+        out.limit(usize::try_from(self.0.reply_bytes(false) / 2).unwrap_or(usize::MAX), &self.0);
+        let running = runtime.spawn(run(shard, batch, out));
         running.map(|ran| ran.unwrap_or(Err(ForwardError::Unknown))).boxed()
     }
 }
 
-async fn run(shard: Shard, batch: Batch, protocol: Protocol) -> Result<ForwardedReplies, ForwardError> {
-    let mut out = Box::new(RespSink::new(protocol));
-    let ran = if batch.writes() > 0 {
+async fn run(shard: Shard, batch: Batch, mut out: Box<RespSink>) -> Result<ForwardedReplies, ForwardError> {
+    let writes = batch.writes() > 0;
+    let ran = if writes {
         replica::submit(shard, batch, out).await
     } else {
         match shard.read(&batch, &mut *out).await {
@@ -41,6 +45,10 @@ async fn run(shard: Shard, batch: Batch, protocol: Protocol) -> Result<Forwarded
         }
     };
     match ran {
+        Ok(out) if out.is_cut() && writes => Err(ForwardError::Unknown),
+        Ok(out) if out.is_cut() => {
+            Err(ForwardError::Refused("OOM the reply is larger than maxmemory-clients allows".to_owned()))
+        }
         Ok(mut out) => {
             // In a standalone cluster, the only shard has all slots.
             out.resolve_unserved(|_| dispatch::NOT_SERVED.to_owned());
@@ -84,6 +92,7 @@ mod tests {
             count: 1,
             errors: vec![(usize::MAX, usize::MAX), (0, 9)],
             publications: Vec::new(),
+            watched: Vec::new(),
         };
         let mut out = RespSink::new(Protocol::Resp2);
         out.replies_of_another(&replies);

@@ -6,6 +6,7 @@
 //!
 //! Left out: the command line, which the binary adds, and what commands do to data, which is in the keyspace.
 
+mod allowance;
 mod clients;
 mod clock;
 mod command;
@@ -49,16 +50,18 @@ mod stats;
 #[cfg(any(test, feature = "fuzzing", feature = "simulation"))]
 mod testing;
 mod tracking;
+mod watches;
 mod word;
 
 pub use control::Control;
-pub use limits::{ClientMemory, Networks, OutputLimit, OutputLimits, Quota};
+pub use limits::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
 pub use password::Password;
 pub use process::defer_huge_pages;
 pub use serve::{ServeError, serve};
 pub use settings::{
     Config, ConfigError, DebugCommand, EventClasses, HTTP_PORT_OFFSET, HttpBind, HttpPort, LogFormat,
-    MAX_SHARDS, PEER_PORT_OFFSET, PeerAddresses, Percentiles, ReadMode, SentinelPort, Source, log_filter,
+    MAX_SHARDS, PEER_PORT_OFFSET, PeerAddresses, Percentiles, ReadMode, SentinelPort, ServerMemory, Source,
+    log_filter,
 };
 pub use word::Bytes;
 

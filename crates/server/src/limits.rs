@@ -43,6 +43,13 @@ pub(crate) struct Rules {
     pub(crate) accept_rate_per_address: u64,
 }
 
+impl Rules {
+    /// How many of `most` connections this address may not use, because they are reserved.
+    pub(crate) fn reserved(&self, address: IpAddr, most: u64) -> u64 {
+        if self.trusted.contain(address) { 0 } else { self.reserve.min(most / LARGEST_RESERVE) }
+    }
+}
+
 impl Default for Rules {
     fn default() -> Rules {
         Rules {
@@ -254,57 +261,48 @@ impl FromStr for OutputLimits {
     }
 }
 
-/// `maxmemory-clients`: how much memory the buffers of all clients of a server may take together.
+/// A limit of memory.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Word")]
-pub enum ClientMemory {
+pub enum MemoryLimit {
     /// A number of bytes; 0 for no limit.
     Bytes(u64),
-    /// A percentage of the memory that the server can use. In Redis it is a percentage of `maxmemory`.
+    /// A percentage of the memory that the server can use.
     Percent(u8),
 }
 
-impl Default for ClientMemory {
-    /// Far more than clients need if they read their replies, and little enough that the server does not run out of memory.
-    fn default() -> ClientMemory {
-        ClientMemory::Percent(50)
-    }
-}
-
-impl ClientMemory {
+impl MemoryLimit {
     /// The limit; `None` when there is none.
     pub(crate) fn bytes(self, usable: impl FnOnce() -> u64) -> Option<u64> {
         match self {
-            ClientMemory::Bytes(0) => None,
-            ClientMemory::Bytes(bytes) => Some(bytes),
-            ClientMemory::Percent(percent) => Some(usable() / 100 * u64::from(percent)),
+            MemoryLimit::Bytes(0) | MemoryLimit::Percent(0) => None,
+            MemoryLimit::Bytes(bytes) => Some(bytes),
+            MemoryLimit::Percent(percent) => Some(usable() / 100 * u64::from(percent)),
         }
     }
 }
 
-impl fmt::Display for ClientMemory {
+impl fmt::Display for MemoryLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ClientMemory::Bytes(bytes) => write!(f, "{bytes}"),
-            ClientMemory::Percent(percent) => write!(f, "{percent}%"),
+            MemoryLimit::Bytes(bytes) => write!(f, "{bytes}"),
+            MemoryLimit::Percent(percent) => write!(f, "{percent}%"),
         }
     }
 }
 
-impl FromStr for ClientMemory {
+impl FromStr for MemoryLimit {
     type Err = String;
-    fn from_str(text: &str) -> Result<ClientMemory, String> {
+    fn from_str(text: &str) -> Result<MemoryLimit, String> {
         let memory = match text.strip_suffix('%') {
-            Some(percent) => {
-                percent.parse().ok().filter(|percent| *percent <= 100).map(ClientMemory::Percent)
-            }
-            None => parse_bytes(text).ok().map(ClientMemory::Bytes),
+            Some(percent) => percent.parse().ok().filter(|percent| *percent <= 100).map(MemoryLimit::Percent),
+            None => parse_bytes(text).ok().map(MemoryLimit::Bytes),
         };
         memory.ok_or_else(|| "argument must be a memory or percent value".to_owned())
     }
 }
 
-written_as_a_word!(Quota, Networks, OutputLimits, ClientMemory);
+written_as_a_word!(Quota, Networks, OutputLimits, MemoryLimit);
 
 /// Why a client is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -319,16 +317,19 @@ pub(crate) enum Refusal {
     Rate,
     /// Too many clients connected from the same address within a second.
     AddressRate,
+    /// The clients of all ports have all files that they may have.
+    Files,
 }
 
 impl Refusal {
-    pub(crate) const ALL: [Refusal; 5] =
-        [Refusal::Full, Refusal::Address, Refusal::Name, Refusal::Rate, Refusal::AddressRate];
+    pub(crate) const ALL: [Refusal; 6] =
+        [Refusal::Full, Refusal::Address, Refusal::Name, Refusal::Rate, Refusal::AddressRate, Refusal::Files];
 
     /// The error that the client gets.
     pub(crate) fn text(self) -> &'static str {
         match self {
             Refusal::Full => "ERR max number of clients reached",
+            Refusal::Files => "ERR max number of clients reached (the limit of open files)",
             Refusal::Address => "ERR max number of clients of this address reached (maxclients-per-address)",
             Refusal::Name => "ERR max number of clients of this name reached (maxclients-per-name)",
             Refusal::Rate => "ERR too many new connections, try again in a second (accept-rate)",
@@ -346,6 +347,7 @@ impl Refusal {
             Refusal::Name => "name",
             Refusal::Rate => "rate",
             Refusal::AddressRate => "address_rate",
+            Refusal::Files => "files",
         }
     }
 }
@@ -486,7 +488,8 @@ impl Limits {
         self.refused.iter().for_each(|count| count.store(0, Ordering::Relaxed));
     }
 
-    fn count(&self, refusal: Refusal) {
+    /// Counts a refused connection.
+    pub(crate) fn count(&self, refusal: Refusal) {
         self.refused[refusal as usize].fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -500,8 +503,7 @@ impl State {
         now: Instant,
     ) -> Result<(), Refusal> {
         let trusted = rules.trusted.contain(address);
-        let reserve = if trusted { 0 } else { rules.reserve.min(maxclients / LARGEST_RESERVE) };
-        if self.connections >= maxclients.saturating_sub(reserve) {
+        if self.connections >= maxclients.saturating_sub(rules.reserved(address, maxclients)) {
             return Err(Refusal::Full);
         }
         let (rate, own_rate) = match trusted {
@@ -680,11 +682,11 @@ mod tests {
             assert!(text.parse::<Quota>().is_err(), "{text}");
         }
         for text in ["0", "1048576", "5%", "100%"] {
-            assert_eq!(text.parse::<ClientMemory>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<MemoryLimit>().unwrap().to_string(), text);
         }
-        assert_eq!("1gb".parse(), Ok(ClientMemory::Bytes(1 << 30)));
+        assert_eq!("1gb".parse(), Ok(MemoryLimit::Bytes(1 << 30)));
         for text in ["", "-1", "101%", "x%", "1 gb"] {
-            assert!(text.parse::<ClientMemory>().is_err(), "{text}");
+            assert!(text.parse::<MemoryLimit>().is_err(), "{text}");
         }
         for text in ["", "127.0.0.1 ::1", "10.0.0.0/8 2001:db8::/32"] {
             assert_eq!(text.parse::<Networks>().unwrap().to_string(), text);

@@ -31,6 +31,8 @@ const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
 const BACKLOG: u32 = 4096;
 /// Connections accepted before other tasks run.
 const ACCEPT_TURN: usize = 16;
+/// Unanswered probes after which TCP gives a client up, as in Redis.
+const KEEPALIVE_PROBES: u32 = 3;
 /// How often a port without connections is sampled.
 const EMPTY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the log reports that clients are refused.
@@ -82,6 +84,7 @@ pub(crate) async fn accept_until<C>(
     C: Future<Output = ()> + Send + 'static,
 {
     let mut connections = JoinSet::new();
+    let mut warned = None;
     let mut sample = tokio::time::interval(SAMPLE_INTERVAL);
     sample.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -102,7 +105,10 @@ pub(crate) async fn accept_until<C>(
                 }
                 Err(error) => {
                     // The connection stays in the kernel's queue, so retrying at once would only use up the CPU.
-                    warn!(port = port.number, %error, "cannot accept a connection");
+                    if warned.is_none_or(|at: Instant| at.elapsed() >= REFUSAL_INTERVAL) {
+                        warned = Some(Instant::now());
+                        warn!(port = port.number, %error, "cannot accept a connection");
+                    }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -152,9 +158,7 @@ fn tell_refusals(port: &Port, told: &mut u64) {
 fn admit(port: &Port, stream: &TcpStream, peer: SocketAddr) -> Option<Arc<Client>> {
     // A client that has already disconnected has no address.
     let local = stream.local_addr().ok()?;
-    let most = port.settings.maxclients.get();
-    let admitted = port.limits.admit(&port.settings.rules(), most, peer.ip(), Instant::now());
-    if let Err(refusal) = admitted {
+    if let Err(refusal) = port.admit(peer.ip(), Instant::now()) {
         port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
         // As in Redis, one attempt is enough, because the empty buffer of a new connection takes the whole error.
         let _ = stream.try_write(format!("-{}\r\n", refusal.text()).as_bytes());
@@ -166,7 +170,10 @@ fn admit(port: &Port, stream: &TcpStream, peer: SocketAddr) -> Option<Arc<Client
     let keepalive_s = port.settings.tcp_keepalive.get();
     if keepalive_s > 0 {
         let time = Duration::from_secs(keepalive_s);
-        let keepalive = TcpKeepalive::new().with_time(time).with_interval(time / 3);
+        let keepalive = TcpKeepalive::new()
+            .with_time(time)
+            .with_interval((time / KEEPALIVE_PROBES).max(Duration::from_secs(1)))
+            .with_retries(KEEPALIVE_PROBES);
         let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
     }
     port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
@@ -222,7 +229,7 @@ mod tests {
         let listener = open(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = listener.local_addr().unwrap();
         let shared = Shared::<Scripted>::new(port());
-        for keepalive_s in [300, 60, 0] {
+        for keepalive_s in [300, 60, 2, 0] {
             let _client = TcpStream::connect(address).await.unwrap();
             let (stream, peer) = listener.accept().await.unwrap();
             // This changes while the connection waits to be accepted.
@@ -234,7 +241,11 @@ mod tests {
             assert_eq!(socket.keepalive().unwrap(), keepalive_s > 0);
             if keepalive_s > 0 {
                 assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(keepalive_s));
-                assert_eq!(socket.tcp_keepalive_interval().unwrap(), Duration::from_secs(keepalive_s / 3));
+                assert_eq!(
+                    socket.tcp_keepalive_interval().unwrap(),
+                    Duration::from_secs((keepalive_s / 3).max(1))
+                );
+                assert_eq!(socket.tcp_keepalive_retries().unwrap(), 3);
             }
         }
     }

@@ -6,6 +6,7 @@
 //!
 //! As in Redis, administrative and refused commands are not shown, and passwords are redacted.
 
+use crate::allowance::{Allowance, Charge};
 use crate::clients::Client;
 use crate::clock::wall_time;
 use crate::slowlog::{REDACTED, is_secret};
@@ -20,27 +21,36 @@ pub(crate) const FEED_BYTES: usize = 4 * 1024 * 1024;
 
 /// Lines that wait to be sent to one monitor, and messages for one subscriber.
 #[derive(Debug, Default)]
-pub(crate) struct Feed(Mutex<Vec<u8>>);
+pub(crate) struct Feed(Mutex<(Vec<u8>, Charge)>);
 
 impl Feed {
-    /// Adds a line or message; `false` when there would be more than `most` bytes.
+    /// Counts the feed against what all clients may take.
+    pub(crate) fn limit(&self, allowance: &Arc<Allowance>) {
+        self.0.lock().1.against(allowance);
+    }
+
+    /// Adds a line or message; `false` when there would be more than `most` bytes, or more than the server can spare.
     pub(crate) fn push(&self, line: &[u8], most: usize) -> bool {
-        let mut lines = self.0.lock();
-        let fits = lines.len() + line.len() <= most;
+        let (lines, charge) = &mut *self.0.lock();
+        let fits = lines.len() + line.len() <= most && charge.raise(lines.len() + line.len());
         if fits {
             lines.extend_from_slice(line);
+        } else {
+            charge.set(lines.len());
         }
         fits
     }
 
     /// Takes all lines.
     pub(crate) fn take(&self) -> Vec<u8> {
-        std::mem::take(&mut self.0.lock())
+        let (lines, charge) = &mut *self.0.lock();
+        charge.release();
+        std::mem::take(lines)
     }
 
     /// Bytes in the feed.
     pub(crate) fn len(&self) -> usize {
-        self.0.lock().len()
+        self.0.lock().0.len()
     }
 }
 

@@ -2,12 +2,13 @@
 //!
 //! To clients, one port is one node of a Redis Cluster, so each port has its own statistics and connections.
 
+use crate::allowance::Allowance;
 use crate::clients::{Client, Clients};
 use crate::control::Control;
 use crate::crowd::Crowd;
 use crate::gate::Gate;
 use crate::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
-use crate::limits::Limits;
+use crate::limits::{Limits, Refusal};
 use crate::memory::AllPorts;
 use crate::monitor::Monitors;
 use crate::pubsub::Channels;
@@ -18,10 +19,12 @@ use crate::slowlog::{SlowCommand, SlowLog};
 use crate::stats::PortStats;
 use crate::tracking::Tracking;
 use kvorum_cluster::{Mode, ShownRole};
-use kvorum_keyspace::{Effect, Flags};
+use kvorum_keyspace::{Effect, Flags, slot_of};
 use kvorum_node::{Audience, Publication};
 use std::hash::{BuildHasher, Hasher};
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 /// The Redis version whose commands and replies this server follows.
@@ -62,6 +65,10 @@ pub(crate) struct Port {
     pub(crate) control: Control,
     /// This port and the others of its server.
     pub(crate) all_ports: Arc<AllPorts>,
+    /// The files and the memory that the clients of all ports may take.
+    pub(crate) allowance: Arc<Allowance>,
+    /// Counts up when the replica wins an election, and when it begins to serve.
+    pub(crate) promotions: AtomicU64,
 }
 
 impl Port {
@@ -92,7 +99,28 @@ impl Port {
             saves: Arc::default(),
             control,
             all_ports: Arc::default(),
+            allowance: Arc::default(),
+            promotions: AtomicU64::new(0),
         }
+    }
+
+    /// Admits a connection, or says why not. An admitted one counts until [`Port::leave`].
+    pub(crate) fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
+        let rules = self.settings.rules();
+        if !self.allowance.take_file(rules.reserved(address, self.allowance.most_connections())) {
+            self.limits.count(Refusal::Files);
+            return Err(Refusal::Files);
+        }
+        let admitted = self.limits.admit(&rules, self.settings.maxclients.get(), address, now);
+        admitted.inspect_err(|_| self.allowance.return_file())
+    }
+
+    /// An admitted connection has ended.
+    pub(crate) fn leave(&self, client: &Client) {
+        self.clients.leave(client);
+        self.stats.connections_closed.fetch_add(1, Ordering::Relaxed);
+        self.limits.leave(client.peer.ip(), &client.name());
+        self.allowance.return_file();
     }
 
     /// Sends a message to the subscribers of this server; returns how many there are.
@@ -131,6 +159,11 @@ impl Audience for Port {
     fn lost(&self) {
         self.tracking.lost();
     }
+
+    fn promoted(&self) {
+        self.promotions.fetch_add(1, Ordering::AcqRel);
+        self.clients.all().iter().for_each(|client| client.tell());
+    }
 }
 
 /// A port and the replica behind it. There is no replica while the server belongs to no cluster.
@@ -154,6 +187,14 @@ impl Place<'_> {
     /// The value of a setting of the whole cluster.
     pub(crate) fn setting(&self, name: &str) -> i64 {
         self.replica.map_or(0, |replica| replica.view().topology.setting(name))
+    }
+
+    /// Whether a key belongs to the shard behind the port.
+    pub(crate) fn has_key(&self, key: &[u8]) -> bool {
+        let Some(replica) = self.replica else { return true };
+        let view = replica.view();
+        let shard = view.topology.replica(replica.id()).filter(|_| view.topology.mode == Mode::Cluster);
+        shard.is_none_or(|(shard, _)| shard.slots.contains(slot_of(key)))
     }
 
     /// Whether clients see this replica as the master of its shard.

@@ -1,20 +1,21 @@
 //! Facts about this process, from the kernel.
 
+mod cgroup;
+mod usable;
+
 use rustix::thread::disable_transparent_huge_pages;
 use std::fs;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
-/// Page size and clock tick of every supported Linux.
-const PAGE_BYTES: u64 = 4096;
+pub(crate) use usable::{MemoryLook, usable_memory_bytes};
+
+/// Clock tick of every supported Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Size of the data from which the process uses huge pages. Pipelines over 100,000 keys are already slower without them.
 const HUGE_PAGES_FROM_BYTES: u64 = 1 << 20;
-
-/// Bytes that all processes together write into new memory in a microsecond, at most.
-const FILLED_PER_MICROSECOND: u64 = 4_000;
 
 /// Huge pages are off, and will be turned on when the data are large.
 static HUGE_PAGES_WAIT: AtomicBool = AtomicBool::new(false);
@@ -34,7 +35,12 @@ fn number(text: &str, n: usize) -> u64 {
     text.split_ascii_whitespace().nth(n).and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-fn read(path: &str) -> String {
+/// The number behind a name that begins a line.
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find(|line| line.split(' ').next() == Some(name)).map(|line| number(line, 1))
+}
+
+fn read(path: impl AsRef<std::path::Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
@@ -46,66 +52,13 @@ pub(crate) fn start() -> Duration {
 /// Resident and virtual memory of the process, in bytes.
 pub(crate) fn memory_bytes() -> (u64, u64) {
     let pages = read("/proc/self/statm");
-    (number(&pages, 1) * PAGE_BYTES, number(&pages, 0) * PAGE_BYTES)
+    let page_bytes = rustix::param::page_size() as u64;
+    (number(&pages, 1) * page_bytes, number(&pages, 0) * page_bytes)
 }
 
 /// Memory of the machine, in bytes.
 pub(crate) fn total_memory_bytes() -> u64 {
-    let text = read("/proc/meminfo");
-    text.lines().find(|line| line.starts_with("MemTotal:")).map_or(0, |line| number(line, 1) * 1024)
-}
-
-/// Memory that the process may use, in bytes: that of the machine or of its container, whichever is less. Read once.
-pub(crate) fn usable_memory_bytes() -> u64 {
-    static USABLE: LazyLock<u64> = LazyLock::new(|| {
-        let limit = read("/sys/fs/cgroup/memory.max").trim().parse().unwrap_or(u64::MAX);
-        total_memory_bytes().min(limit)
-    });
-    *USABLE
-}
-
-/// Looks from time to time whether hardly any memory is left that this process could take: less than a thirty-second of what it may use.
-#[derive(Default)]
-pub(crate) struct MemoryLook {
-    is_short: bool,
-    due: Option<Instant>,
-}
-
-impl MemoryLook {
-    /// Whether memory was short at the last look. Looks again when it may have become short since then.
-    pub(crate) fn is_short(&mut self) -> bool {
-        let now = Instant::now();
-        if self.due.is_none_or(|due| now >= due) {
-            let (spare, least) = (spare_memory_bytes(), usable_memory_bytes() / 32);
-            self.is_short = spare < least;
-            self.due = Some(now + pause(spare.saturating_sub(least)));
-        }
-        self.is_short
-    }
-}
-
-/// The time in which other processes and this one cannot fill this many bytes; at most a second.
-fn pause(bytes: u64) -> Duration {
-    Duration::from_micros(bytes / FILLED_PER_MICROSECOND).min(Duration::from_secs(1))
-}
-
-/// Memory that this process could still take, in bytes.
-fn spare_memory_bytes() -> u64 {
-    let text = read("/proc/meminfo");
-    let of_machine = text
-        .lines()
-        .find(|line| line.starts_with("MemAvailable:"))
-        .map_or(u64::MAX, |line| number(line, 1) * 1024);
-    let in_container = || {
-        let limit: u64 = read("/sys/fs/cgroup/memory.max").trim().parse().ok()?;
-        let used: u64 = read("/sys/fs/cgroup/memory.current").trim().parse().ok()?;
-        // The kernel drops cached files when a process needs the memory.
-        let stat = read("/sys/fs/cgroup/memory.stat");
-        let cached =
-            stat.lines().find(|line| line.starts_with("inactive_file ")).map_or(0, |line| number(line, 1));
-        Some(limit.saturating_sub(used.saturating_sub(cached)))
-    };
-    of_machine.min(in_container().unwrap_or(u64::MAX))
+    field(&read("/proc/meminfo"), "MemTotal:").map_or(0, |kib| kib * 1024)
 }
 
 /// Turns huge pages off for this process while it holds few data. With them, a server without data takes 40 MB more.
@@ -172,7 +125,7 @@ pub(crate) fn files() -> (u64, Option<u64>) {
 
 /// Name, release and architecture of the operating system.
 pub(crate) fn operating_system() -> String {
-    let kernel = |name: &str| read(&format!("/proc/sys/kernel/{name}")).trim().to_owned();
+    let kernel = |name: &str| read(format!("/proc/sys/kernel/{name}")).trim().to_owned();
     format!("{} {} {}", kernel("ostype"), kernel("osrelease"), std::env::consts::ARCH)
 }
 
@@ -190,13 +143,6 @@ mod tests {
         assert!(threads() >= 1);
         assert!(cpu_time().user >= 0.0);
         assert!(operating_system().starts_with("Linux "));
-    }
-
-    #[test]
-    fn memory_is_looked_at_again_before_it_can_be_full() {
-        assert_eq!(pause(0), Duration::ZERO);
-        assert_eq!(pause(400_000_000), Duration::from_millis(100));
-        assert_eq!(pause(u64::MAX), Duration::from_secs(1));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use kvorum_node::Publication;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The kinds of subscriptions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +31,11 @@ pub(crate) struct Channels(RwLock<[Table; 3]>);
 /// The subscribers of each name. Clients are ordered by their addresses in memory, which do not change.
 type Table = BTreeMap<Vec<u8>, BTreeMap<usize, Arc<Client>>>;
 
+/// Memory of a subscription. The client and the channels both have its name.
+pub(crate) fn subscription_bytes(name: &[u8]) -> usize {
+    2 * name.len() + 256
+}
+
 fn place(client: &Arc<Client>) -> usize {
     Arc::as_ptr(client) as usize
 }
@@ -38,6 +44,7 @@ impl Channels {
     /// Subscribes a client.
     pub(crate) fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         if client.subscribed(kind, |names| names.insert(name.to_vec())) {
+            client.subscription_bytes.fetch_add(subscription_bytes(name), Ordering::Relaxed);
             let mut tables = self.0.write();
             tables[kind as usize].entry(name.to_vec()).or_default().insert(place(client), Arc::clone(client));
         }
@@ -46,6 +53,7 @@ impl Channels {
     /// Ends a subscription, if there is one.
     pub(crate) fn unsubscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         if client.subscribed(kind, |names| names.remove(name)) {
+            client.subscription_bytes.fetch_sub(subscription_bytes(name), Ordering::Relaxed);
             let mut tables = self.0.write();
             let table = &mut tables[kind as usize];
             if let Some(clients) = table.get_mut(name) {
@@ -131,11 +139,7 @@ fn send(clients: &BTreeMap<usize, Arc<Client>>, parts: &[&[u8]], most: usize, po
             parts.iter().for_each(|part| out.bulk(part));
             out.bytes().to_vec()
         });
-        if client.feed.push(message, most) {
-            client.tell();
-        } else {
-            client.kill();
-        }
+        client.send(message, most);
     }
     receivers
 }

@@ -54,6 +54,8 @@ pub(crate) struct Standing {
     pub(crate) failed: Option<String>,
     /// Whether the server's disk is full, so that commands that may grow the data are refused.
     pub(crate) disk_full: bool,
+    /// Published messages that may not have reached another server.
+    pub(crate) lost_publications: u64,
 }
 
 /// Sizes of a database.
@@ -168,6 +170,12 @@ pub(crate) trait Replica: Send + Sync + 'static {
     /// Sends a message to the subscribers of the other servers.
     fn publish(&self, publication: &Publication);
 
+    /// Whether publishers should wait, because the other servers have not taken their earlier messages yet.
+    fn publishing_lags(&self) -> bool;
+
+    /// Sets the bytes for the data of this server.
+    fn set_data_memory(&self, bytes: u64);
+
     /// Number of commands that waited for a key and were served here so far.
     fn served_waiters(&self) -> u64;
 
@@ -227,6 +235,7 @@ impl Replica for NodeReplica {
             matched: status.matched.clone(),
             failed: status.failed.clone(),
             disk_full: self.node.is_disk_full(),
+            lost_publications: self.node.lost_publications(),
         }
     }
 
@@ -310,6 +319,14 @@ impl Replica for NodeReplica {
         self.node.publish(publication);
     }
 
+    fn publishing_lags(&self) -> bool {
+        self.node.publishing_lags()
+    }
+
+    fn set_data_memory(&self, bytes: u64) {
+        self.node.set_data_memory(bytes);
+    }
+
     fn served_waiters(&self) -> u64 {
         self.shard.served_waiters()
     }
@@ -381,6 +398,9 @@ pub(crate) async fn submit(shard: Shard, batch: Batch, out: Box<RespSink>) -> Re
         Err(SubmitError::TooLarge) => refused("ERR the command is larger than 1 GiB"),
         Err(SubmitError::NeedsUpgrade(level)) => {
             Err(Failure::Refused(kvorum_cluster::needs_upgrade(level).into()))
+        }
+        Err(SubmitError::OutOfMemory) => {
+            refused("OOM command not allowed when used memory would be > 'server-memory'.")
         }
         Err(SubmitError::NoSpace) => {
             refused("MISCONF The disk is full, and so is the reserve for commands that free space.")

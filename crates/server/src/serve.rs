@@ -3,6 +3,7 @@
 //! While the server belongs to no cluster, its base port listens, too. It answers like an empty node of a Redis
 //! Cluster, so that `redis-cli` can connect.
 
+use crate::allowance::{Allowance, Resources};
 use crate::connection::Shared;
 use crate::console::{Console, OpenPorts};
 use crate::control::Control;
@@ -23,7 +24,7 @@ use crate::stats::SAMPLE_INTERVAL;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Mode, ShardId};
-use kvorum_node::{Audience, Node, Shard, next_turn};
+use kvorum_node::{Audience, Node, Shard, next_turn, peer_port_files};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -79,7 +80,16 @@ async fn serve_until(
     let open: OpenPorts = Arc::default();
     let http_port = settings.start.http().map_or(0, |http| http.port());
     let console = Console::new(&node, Arc::clone(&open), Arc::clone(&settings), http_port);
-    let sentinel = open_sentinel(&node, &settings, &control)?;
+    let allowance: Arc<Allowance> = Arc::default();
+    let shares = resources(&node, &settings).shares();
+    allowance.set(shares);
+    if shares.connections < settings.maxclients.get() {
+        warn!(
+            connections = shares.connections,
+            "the limit of open files allows fewer clients than maxclients; raise it (ulimit -n)"
+        );
+    }
+    let sentinel = open_sentinel(&node, &settings, &control, &allowance)?;
     let http = match settings.start.http() {
         Some(address) => {
             let subject = Figures {
@@ -98,7 +108,7 @@ async fn serve_until(
         None => None,
     };
     let watching = AbortOnDrop(tokio::spawn(Arc::clone(&console).run()));
-    forward::run_forwarded(&node);
+    forward::run_forwarded(&node, &allowance);
     let channels: Arc<Channels> = Arc::default();
     let (subscribers, limits) = (Arc::clone(&channels), Arc::clone(&settings));
     node.on_publication(move |publication| _ = subscribers.publish(&publication, feed_limit(&limits), None));
@@ -109,6 +119,7 @@ async fn serve_until(
         open: BTreeMap::new(),
         shown: open,
         all_ports: Arc::default(),
+        allowance,
         channels,
     };
     let mut memory = MemoryLook::default();
@@ -149,11 +160,28 @@ async fn serve_until(
     served
 }
 
+/// What the server has, and what it needs for itself.
+fn resources(node: &Node, settings: &Settings) -> Resources {
+    let shards = node.shards_here();
+    let peers = node.view().map_or(0, |view| view.topology.servers.len().saturating_sub(1));
+    // In each direction: a connection for each thread, one for control, and two for gRPC.
+    let peer_files = peer_port_files() + (peers * 2 * (node.config().threads + 3)) as u64;
+    Resources {
+        files: rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX),
+        peer_files,
+        replicas: shards.len() as u64,
+        memory: process::usable_memory_bytes(),
+        data_bytes: shards.iter().map(Shard::used_bytes).sum(),
+        client_bytes: settings.maxmemory_clients.get().bytes(process::usable_memory_bytes),
+    }
+}
+
 /// Opens the Sentinel port and announces it to the other servers.
 fn open_sentinel(
     node: &Node,
     settings: &Arc<Settings>,
     control: &Control,
+    allowance: &Arc<Allowance>,
 ) -> Result<Option<SentinelPort>, ServeError> {
     let Some(address) = settings.start.sentinel() else { return Ok(None) };
     let announced = settings.start.announced_sentinel_port();
@@ -169,7 +197,8 @@ fn open_sentinel(
     };
     let peer_port = node.config().base_port + PEER_PORT_OFFSET;
     let id = node.server().server_hex;
-    let port = Port::new(address.port(), peer_port, id, Arc::clone(settings), control.clone());
+    let mut port = Port::new(address.port(), peer_port, id, Arc::clone(settings), control.clone());
+    port.allowance = Arc::clone(allowance);
     node.announce_sentinel(announced.unwrap_or(address.port()));
     info!(%address, "serving clients of Sentinel");
     Ok(Some(sentinel::open(listener, port, announced, node.clone())))
@@ -252,6 +281,7 @@ struct Ports {
     open: BTreeMap<ShardId, OpenPort>,
     shown: OpenPorts,
     all_ports: Arc<AllPorts>,
+    allowance: Arc<Allowance>,
     channels: Arc<Channels>,
 }
 
@@ -342,6 +372,7 @@ impl Ports {
             self.control.clone(),
         );
         port.all_ports = Arc::clone(&self.all_ports);
+        port.allowance = Arc::clone(&self.allowance);
         port.channels = Arc::clone(&self.channels);
         let shared = Arc::new(Shared::new(port));
         let occupant: Weak<Shared<NodeReplica>> = Arc::downgrade(&shared);
@@ -353,11 +384,14 @@ impl Ports {
         Ok(())
     }
 
-    /// Disconnects clients whose buffers take too much memory, and turns on huge pages when the data are large.
+    /// Sets what clients may take, disconnects those that hold too much memory, and turns on huge pages when the data are large.
     fn look_at_memory(&self) {
         process::look_at_data(|| self.all_ports.used_bytes());
         let ports = self.open.values().map(|port| &*port.shared.port);
-        eviction::end_largest(ports, self.settings.maxmemory_clients.get());
+        let shares = resources(&self.node, &self.settings).shares();
+        self.allowance.set(shares);
+        eviction::end_largest(ports, shares.client_bytes);
+        self.node.set_data_memory(self.settings.server_memory.get().for_data());
     }
 
     /// Notes the longest recent sync of the log for LATENCY.

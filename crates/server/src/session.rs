@@ -15,7 +15,7 @@ use crate::command::{
 };
 use crate::port::{Place, Port};
 use crate::resp::{Protocol, RespSink};
-use kvorum_keyspace::Watched;
+use crate::watches::Watches;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Run, Sink, unknown_command};
 use std::sync::Arc;
 
@@ -40,9 +40,7 @@ pub(crate) struct Session {
     /// The commands since MULTI.
     pub(crate) block: Option<Block>,
     /// The keys that the next EXEC depends on.
-    pub(crate) watched: Vec<Watched>,
-    /// Whether the client has sent WATCH since the last EXEC. Its reply may still be to come.
-    pub(crate) watches: bool,
+    pub(crate) watches: Watches,
     pub(crate) client: Arc<Client>,
 }
 
@@ -50,7 +48,7 @@ pub(crate) struct Session {
 #[derive(Debug, Default)]
 pub(crate) struct Block {
     pub(crate) commands: Vec<(&'static Command, Vec<Vec<u8>>)>,
-    /// Bytes of their arguments.
+    /// Their memory.
     pub(crate) bytes: usize,
     /// One of them was refused, so that EXEC runs none.
     pub(crate) failed: bool,
@@ -99,8 +97,7 @@ impl Session {
             refused: false,
             muted: false,
             block: None,
-            watched: Vec::new(),
-            watches: false,
+            watches: Watches::default(),
             client,
         }
     }
@@ -181,7 +178,8 @@ impl Session {
             Run::Server(_) | Run::Container => {
                 // EXEC needs the results of WATCH, and may run commands that need their order.
                 let is_exec = command.name == "exec";
-                let in_order = is_in_order(command) || is_exec && (self.watches || self.queues_in_order());
+                let in_order =
+                    is_in_order(command) || is_exec && (!self.watches.is_empty() || self.queues_in_order());
                 Action::Serve { command, in_order }
             }
         }
@@ -202,7 +200,9 @@ impl Session {
     /// Keeps a command for EXEC.
     pub(crate) fn queue(&mut self, command: &'static Command, args: Args<'_>) {
         if let Some(block) = &mut self.block {
-            block.bytes += args.iter().map(|arg| arg.len()).sum::<usize>();
+            /// Memory of an argument beside its bytes, and of a command beside its arguments.
+            const OVERHEAD_BYTES: usize = 32;
+            block.bytes += OVERHEAD_BYTES + args.iter().map(|arg| OVERHEAD_BYTES + arg.len()).sum::<usize>();
             block.commands.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
         }
     }
@@ -218,13 +218,12 @@ impl Session {
         let is_harmless = command.is_some_and(|command| matches!(command.name, "multi" | "watch"));
         if let Some(block) = self.block.as_mut().filter(|_| !is_harmless) {
             block.failed = true;
-            block.commands.clear();
+            block.commands = Vec::new();
         }
     }
 
     pub(crate) fn forget_watched(&mut self) {
-        self.watched.clear();
-        self.watches = false;
+        self.watches = Watches::default();
     }
 
     /// Runs a command that the session answers. It writes one reply to `out`, unless the reply takes time (see

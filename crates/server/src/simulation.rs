@@ -44,9 +44,7 @@ impl ClientPorts {
         drop(self);
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let port = &shared.port;
-        let most = port.settings.maxclients.get();
-        let admitted = port.limits.admit(&port.settings.rules(), most, address.ip(), clock::now());
-        if admitted.is_ok() {
+        if port.admit(address.ip(), clock::now()).is_ok() {
             let client = port.clients.enter(address, address, 0);
             connection::serve(Arc::clone(&shared), stream, client).await;
         }

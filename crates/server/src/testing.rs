@@ -254,6 +254,12 @@ impl Replica for Scripted {
 
     fn publish(&self, _: &Publication) {}
 
+    fn publishing_lags(&self) -> bool {
+        false
+    }
+
+    fn set_data_memory(&self, _: u64) {}
+
     fn served_waiters(&self) -> u64 {
         0
     }

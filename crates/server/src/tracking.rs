@@ -83,6 +83,8 @@ pub(crate) struct Tracking {
 struct Table {
     /// The clients that have read each key.
     readers: BTreeMap<Vec<u8>, BTreeSet<u64>>,
+    /// Their memory.
+    bytes: usize,
     clients: BTreeMap<u64, Arc<Client>>,
     /// Those that want to be told of all keys with some prefixes.
     broadcast: BTreeSet<u64>,
@@ -92,6 +94,26 @@ struct Table {
 const FEED_BYTES: usize = 32 << 20;
 /// Most keys that are remembered. Redis's `tracking-table-max-keys`.
 const MOST_KEYS: usize = 1_000_000;
+/// Most memory of these keys and their readers.
+const MOST_BYTES: usize = 256 << 20;
+/// Most prefixes of a client, and most bytes of them together.
+const PREFIXES: usize = 10_000;
+const PREFIX_BYTES: usize = 1 << 20;
+/// Memory of a reader of a key.
+const READER_BYTES: usize = 16;
+
+fn entry_bytes(key: &[u8], readers: &BTreeSet<u64>) -> usize {
+    key.len() + READER_BYTES * readers.len()
+}
+
+/// Checks that a client may have these prefixes.
+pub(crate) fn check_prefixes<'a>(prefixes: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Error> {
+    let (count, bytes) = prefixes.fold((0, 0), |(count, bytes), prefix| (count + 1, bytes + prefix.len()));
+    if count > PREFIXES || bytes > PREFIX_BYTES {
+        return Err(Error::new("ERR a connection may track 10000 prefixes of 1 MiB together at most"));
+    }
+    Ok(())
+}
 
 impl Tracking {
     /// Whether no client wants to be told anything.
@@ -131,6 +153,7 @@ impl Tracking {
         table.broadcast.remove(&client.id);
         if table.clients.is_empty() {
             table.readers.clear();
+            table.bytes = 0;
         }
         self.count.store(table.clients.len(), Ordering::Release);
     }
@@ -150,13 +173,18 @@ impl Tracking {
         client.tracked.reads.fetch_add(1, Ordering::AcqRel);
         let mut table = self.table.lock();
         command.for_each_key(args, &mut |key| {
-            if table.readers.len() >= MOST_KEYS
-                && !table.readers.contains_key(key)
+            while (table.readers.len() >= MOST_KEYS && !table.readers.contains_key(key)
+                || table.bytes > MOST_BYTES)
                 && let Some((oldest, readers)) = table.readers.pop_first()
             {
+                table.bytes -= entry_bytes(&oldest, &readers);
                 table.tell(&readers, Some(&[&oldest]));
             }
-            table.readers.entry(key.to_vec()).or_default().insert(client.id);
+            let readers = table.readers.entry(key.to_vec()).or_default();
+            let name_bytes = if readers.is_empty() { key.len() } else { 0 };
+            if readers.insert(client.id) {
+                table.bytes += name_bytes + READER_BYTES;
+            }
         });
     }
 
@@ -172,11 +200,13 @@ impl Tracking {
         }
         for Effect { key, author, .. } in effects {
             let Some(mut readers) = table.readers.remove(key) else { continue };
+            table.bytes -= entry_bytes(key, &readers);
             let others = readers.iter().copied().filter(|id| id != author || !table.skips_own(*id)).collect();
             table.tell(&others, Some(&[key]));
             // A read that is on its way may return the new value, and the next change concerns it.
             readers.retain(|id| table.is_reading(*id));
             if !readers.is_empty() {
+                table.bytes += entry_bytes(key, &readers);
                 table.readers.insert(key.clone(), readers);
             }
         }
@@ -211,6 +241,7 @@ impl Table {
             readers.retain(|id| self.is_reading(*id));
             !readers.is_empty()
         });
+        self.bytes = readers.iter().map(|(key, readers)| entry_bytes(key, readers)).sum();
         self.readers = readers;
         self.clients.values().for_each(|client| self.send(client, None));
     }
@@ -283,11 +314,7 @@ fn broken(client: &Client, receiver: u64) {
 }
 
 fn push(receiver: &Client, message: &RespSink) {
-    if receiver.feed.push(message.bytes(), FEED_BYTES) {
-        receiver.tell();
-    } else {
-        receiver.kill();
-    }
+    receiver.send(message.bytes(), FEED_BYTES);
 }
 
 /// The wishes of a client that already has some.
@@ -302,6 +329,7 @@ fn joined(before: &Wishes, wishes: Wishes) -> Result<Wishes, Error> {
             "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.",
         ));
     }
+    check_prefixes(wishes.prefixes.iter().chain(&before.prefixes))?;
     if let Some((new, old)) = overlap(&wishes.prefixes, &before.prefixes) {
         return Err(overlapping(new, "an existing prefix", old));
     }

@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal};
 use crate::tools;
 
 /// The end-to-end lanes: test targets of `kvorum-tests`, in the order in which they run.
-pub(crate) const END_TO_END: [&str; 37] = [
+pub(crate) const END_TO_END: [&str; 38] = [
     "first_slice",
     "standalone",
     "queues",
@@ -53,6 +53,7 @@ pub(crate) const END_TO_END: [&str; 37] = [
     "released",
     "catch_up",
     "upgrade",
+    "survive",
     "interfaces",
     "partition",
     "namespaces",

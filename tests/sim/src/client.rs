@@ -579,6 +579,7 @@ async fn serve(node: Node, argv: Vec<Vec<u8>>, way: Way) -> Served {
                 SubmitError::TimedOut
                 | SubmitError::TooLarge
                 | SubmitError::NeedsUpgrade(_)
+                | SubmitError::OutOfMemory
                 | SubmitError::NoSpace,
             ) => {
                 return Served::Told(Told::Refused);

@@ -60,7 +60,12 @@ impl Assembly {
     }
 
     /// The whole packed command, if it has this length and all its chunks have arrived.
-    pub(super) fn complete(&self, total: u64) -> Option<Vec<u8>> {
-        (self.total == total && self.len == total).then(|| self.chunks.concat())
+    pub(super) fn complete(self, total: u64) -> Option<Vec<u8>> {
+        (self.total == total && self.len == total).then(|| {
+            // Each chunk is freed as soon as it is copied.
+            let mut whole = Vec::with_capacity(self.len as usize);
+            self.chunks.into_iter().for_each(|chunk| whole.extend_from_slice(&chunk));
+            whole
+        })
     }
 }

@@ -6,22 +6,28 @@
 //! take more memory than a small multiple of what was read (and of the number of databases). There is no checksum of
 //! the bytes here, because files and the transport have their own.
 
+use super::history::{History, TERMS};
 use super::{NOTES, Note, ShardMachine, assembly::Assembly};
 use crate::settings::{self, limits};
-use crate::{CHUNKED_BYTES_MAX, Configure, NewerLevel, UnknownSetting, VERSION};
-use kvorum_keyspace::{Keyspace, Settings, Snapshot, argv};
+use crate::{BASE_LEVEL, CHUNKED_BYTES_MAX, Configure, NewerLevel, UnknownSetting, VERSION};
+use kvorum_keyspace::{Keyspace, Purpose, Settings, Snapshot, argv};
 use std::{
     collections::VecDeque,
     io::{self, BufRead, BufReader, Read, Write},
 };
 
 const MAGIC: &[u8; 3] = b"KvS";
-const FORMAT: u8 = 1;
 const BUFFER_BYTES: usize = 64 * 1024;
 /// A large write is read in chunks of this size.
 const CHUNK_BYTES: u64 = 1 << 20;
+const BEFORE_FIRST: &str = "a state before the first entry";
 /// Far larger than any possible configuration.
 const MAX_CONFIGURATION_BYTES: u64 = 1 << 20;
+
+/// The format of the snapshots of a level. Format 2 has the history of terms, and the tombstones of each database.
+fn format_of(level: u16) -> u8 {
+    if level <= BASE_LEVEL { 1 } else { 2 }
+}
 
 /// The state of a replica at one moment. Taking it copies only a few pointers. While it exists, the replica copies the
 /// data that it changes, about 256 keys at a time.
@@ -36,6 +42,7 @@ pub struct ShardSnapshot {
     level: u16,
     clock_ms: u64,
     notes: VecDeque<Note>,
+    history: History,
     configuration: Option<Configure>,
     keyspace: Snapshot,
     assembly: Option<Assembly>,
@@ -73,6 +80,10 @@ impl From<kvorum_keyspace::RestoreError> for RestoreError {
         match error {
             kvorum_keyspace::RestoreError::Io(error) => RestoreError::Io(error),
             kvorum_keyspace::RestoreError::Malformed(what) => RestoreError::malformed(what),
+            kvorum_keyspace::RestoreError::Value(key) => RestoreError::Malformed(format!(
+                "a value that cannot be, under the key \"{}\"",
+                key.escape_ascii()
+            )),
         }
     }
 }
@@ -92,6 +103,7 @@ impl ShardMachine {
             level: self.level,
             clock_ms: self.clock_ms,
             notes: self.notes.clone(),
+            history: self.history.clone(),
             configuration: self.configuration.clone(),
             keyspace: self.keyspace.snapshot(),
             assembly: self.assembly.clone(),
@@ -101,13 +113,49 @@ impl ShardMachine {
 
     /// Restores a replica from its snapshot. `content` must contain the snapshot and nothing else.
     pub fn restore(content: &mut dyn Read) -> Result<ShardMachine, RestoreError> {
+        Loading::begin(content)?.finish(Purpose::Load)
+    }
+}
+
+/// A snapshot whose head has been read, and whose data have not.
+pub struct Loading<'a> {
+    from: BufReader<&'a mut dyn Read>,
+    machine: ShardMachine,
+}
+
+impl<'a> Loading<'a> {
+    /// Reads the head. `content` must contain the snapshot and nothing else.
+    pub fn begin(content: &'a mut dyn Read) -> Result<Loading<'a>, RestoreError> {
         let mut from = BufReader::with_capacity(BUFFER_BYTES, content);
-        let machine = read(&mut from)?;
-        #[cfg(feature = "bugs")]
-        let machine = ShardMachine { restored: true, ..machine };
+        Ok(Loading { machine: read_head(&mut from)?, from })
+    }
+
+    /// Whether the snapshot is known to have another entry than the last one that this replica has applied.
+    pub fn contradicts(&self, replica: &ShardMachine) -> bool {
+        let there = replica.applied.and_then(|index| self.machine.term_at(index));
+        there.is_some_and(|term| term != replica.term)
+    }
+
+    /// Reads the data.
+    pub fn finish(self, purpose: Purpose<'_>) -> Result<ShardMachine, RestoreError> {
+        let Loading { mut from, mut machine } = self;
+        if let Some(configuration) = read_configuration(&mut from)? {
+            let settings =
+                Settings { databases: configuration.databases, hash_seed: configuration.hash_seed };
+            machine.keyspace =
+                Keyspace::restore(settings, machine.level, machine.clock_ms, purpose, &mut from)?;
+            machine.keyspace.set_limits(limits(&configuration.settings));
+            machine.configuration = Some(configuration);
+        }
+        machine.assembly = read_assembly(&mut from)?;
+        if machine.applied.is_none() && (machine.configuration.is_some() || machine.assembly.is_some()) {
+            return Err(RestoreError::malformed(BEFORE_FIRST));
+        }
         if from.read(&mut [0])? != 0 {
             return Err(RestoreError::malformed("it does not end where it should"));
         }
+        #[cfg(feature = "bugs")]
+        let machine = ShardMachine { restored: true, ..machine };
         Ok(machine)
     }
 }
@@ -126,7 +174,7 @@ impl ShardSnapshot {
         }
         let mut head = Vec::new();
         head.extend_from_slice(MAGIC);
-        head.push(FORMAT);
+        head.push(format_of(self.level));
         head.extend_from_slice(&self.level.to_le_bytes());
         head.push(u8::from(self.applied.is_some()));
         head.extend_from_slice(&self.applied.unwrap_or(0).to_le_bytes());
@@ -136,6 +184,12 @@ impl ShardSnapshot {
         for note in &self.notes {
             head.extend_from_slice(&note.index.to_le_bytes());
             head.extend_from_slice(&note.checksum.to_le_bytes());
+        }
+        if self.level > BASE_LEVEL {
+            argv::put_varint(&mut head, self.history.0.len() as u64);
+            for number in self.history.0.iter().flat_map(|&(term, first)| [term, first]) {
+                argv::put_varint(&mut head, number);
+            }
         }
         let Some(configuration) = &self.configuration else {
             argv::put_varint(&mut head, 0);
@@ -174,18 +228,21 @@ impl ShardSnapshot {
     }
 }
 
-fn read<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
+fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     let [m0, m1, m2, format] = array(from)?;
     if [m0, m1, m2] != *MAGIC {
         return Err(RestoreError::malformed("it is none"));
     }
-    if format != FORMAT {
+    if !(1..=2).contains(&format) {
         return Err(RestoreError::UnknownFormat(u32::from(format)));
     }
     let level = u16::from_le_bytes(array(from)?);
     NewerLevel::check(level)?;
     if level == 0 {
         return Err(RestoreError::malformed("no level"));
+    }
+    if format != format_of(level) {
+        return Err(RestoreError::malformed("a format of another level"));
     }
     let has_applied = match array(from)? {
         [0] => false,
@@ -200,19 +257,23 @@ fn read<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
         notes: read_notes(from, index)?,
         ..ShardMachine::new()
     };
-    if let Some(configuration) = read_configuration(from)? {
-        let settings = Settings { databases: configuration.databases, hash_seed: configuration.hash_seed };
-        machine.keyspace = Keyspace::restore(settings, machine.clock_ms, from)?;
-        machine.keyspace.set_limits(limits(&configuration.settings));
-        machine.configuration = Some(configuration);
-    }
     machine.raise_level(level);
-    machine.assembly = read_assembly(from)?;
+    if level > BASE_LEVEL {
+        machine.history = read_history(from)?;
+    }
     let blank = (machine.term, machine.clock_ms, index) == (0, 0, 0) && machine.notes.is_empty();
-    if !has_applied && (!blank || machine.configuration.is_some() || machine.assembly.is_some()) {
-        return Err(RestoreError::malformed("a state before the first entry"));
+    if !has_applied && !blank {
+        return Err(RestoreError::malformed(BEFORE_FIRST));
     }
     Ok(machine)
+}
+
+fn read_history<R: BufRead>(from: &mut R) -> Result<History, RestoreError> {
+    let count = number(from)?;
+    if count > TERMS as u64 {
+        return Err(RestoreError::malformed("too many terms"));
+    }
+    (0..count).map(|_| Ok((number(from)?, number(from)?))).collect::<Result<_, _>>().map(History)
 }
 
 fn read_notes<R: BufRead>(from: &mut R, applied: u64) -> Result<VecDeque<Note>, RestoreError> {

@@ -300,7 +300,8 @@ impl Generator {
         let mut transaction = Transaction::default();
         for _ in 0..self.below(3) {
             let sequence = self.chance(2).then(|| self.below(2 * self.commands as u64));
-            transaction.watch(&Watched { db: self.db(), key: self.key(), sequence });
+            let seen = sequence.map_or(kvorum_keyspace::Seen::AbsentAtLevel1, kvorum_keyspace::Seen::Present);
+            transaction.watch(&Watched { db: self.db(), key: self.key(), seen });
         }
         loop {
             let command = self.command();
@@ -325,6 +326,7 @@ impl Generator {
             clock_ms: self.clock_ms,
             seed: self.seeds.draw(),
             out_of_memory: self.chance(20),
+            budget: Default::default(),
         };
         let mut entry = EntryBuilder::new(header);
         if self.version == 0 || self.chance(200) {

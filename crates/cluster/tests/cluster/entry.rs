@@ -5,7 +5,13 @@ use kvorum_cluster::{
 };
 use proptest::prelude::*;
 
-const HEADER: Header = Header { feature_level: 1, clock_ms: 0x0102_0304, seed: 0xa0b0, out_of_memory: false };
+const HEADER: Header = Header {
+    feature_level: 1,
+    clock_ms: 0x0102_0304,
+    seed: 0xa0b0,
+    out_of_memory: false,
+    budget: kvorum_keyspace::Budget::NONE,
+};
 
 fn configure() -> Configure {
     Configure {
@@ -112,11 +118,11 @@ fn out_of_memory_is_a_flag() {
 #[test]
 fn a_newer_version_is_named() {
     let mut bytes = sample();
-    bytes[0] = 2;
-    assert_eq!(parts(&bytes), Err(EntryError::UnknownFormat(2)));
+    bytes[0] = 3;
+    assert_eq!(parts(&bytes), Err(EntryError::UnknownFormat(3)));
     assert_eq!(
         parts(&bytes[..1]),
-        Err(EntryError::UnknownFormat(2)),
+        Err(EntryError::UnknownFormat(3)),
         "of another format the header is unknown too"
     );
     let mut bytes = sample();
@@ -215,7 +221,7 @@ proptest! {
         feature_level in 1..=FEATURE_LEVEL, clock_ms: u64, seed: u64, out_of_memory: bool,
         any in prop::collection::vec(any_part(), 0..8),
     ) {
-        let header = Header { feature_level, clock_ms, seed, out_of_memory };
+        let header = Header { feature_level, clock_ms, seed, out_of_memory, budget: Default::default() };
         let mut builder = EntryBuilder::new(header);
         for part in any.iter().map(part) {
             match &part {

@@ -15,7 +15,13 @@ fn meta(level: u16) -> MetaMachine {
 }
 
 fn entry(feature_level: u16) -> EntryBuilder {
-    EntryBuilder::new(Header { feature_level, clock_ms: 1, seed: 1, out_of_memory: false })
+    EntryBuilder::new(Header {
+        feature_level,
+        clock_ms: 1,
+        seed: 1,
+        out_of_memory: false,
+        budget: Default::default(),
+    })
 }
 
 fn configuration() -> Configure {

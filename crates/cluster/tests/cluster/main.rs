@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests, which the lint does not take for tests")]
 
 mod balance;
+mod budget;
 mod describe;
 mod determinism;
 mod entry;
@@ -15,3 +16,4 @@ mod shard;
 mod snapshot;
 mod support;
 mod topology;
+mod watch;

@@ -26,7 +26,13 @@ fn slot(number: u16) -> Slot {
 }
 
 fn at(clock_ms: u64) -> EntryBuilder {
-    EntryBuilder::new(Header { feature_level: 1, clock_ms, seed: 1, out_of_memory: false })
+    EntryBuilder::new(Header {
+        feature_level: 1,
+        clock_ms,
+        seed: 1,
+        out_of_memory: false,
+        budget: Default::default(),
+    })
 }
 
 fn packed(words: &[&[u8]]) -> Vec<u8> {
@@ -334,7 +340,13 @@ fn a_witness_reads_at_the_place_of_each_command() {
 fn out_of_memory_is_the_leaders_verdict() {
     let mut shard = Shard::new(&configure());
     shard.run(START_MS, &["SET k v"]);
-    let header = Header { feature_level: 1, clock_ms: START_MS, seed: 1, out_of_memory: true };
+    let header = Header {
+        feature_level: 1,
+        clock_ms: START_MS,
+        seed: 1,
+        out_of_memory: true,
+        budget: Default::default(),
+    };
     let mut entry = EntryBuilder::new(header);
     entry.command(0, &packed(&words("SET k w"))).command(0, &packed(&words("DEL k")));
     shard.apply(entry).unwrap();
@@ -472,7 +484,13 @@ fn log_of(steps: &[Step]) -> Vec<Option<Vec<u8>>> {
         Step::Blank => None,
         Step::Entry { later_ms, seed, full, commands, tick, slots } => {
             clock_ms += later_ms;
-            let header = Header { feature_level: 1, clock_ms, seed: *seed, out_of_memory: *full };
+            let header = Header {
+                feature_level: 1,
+                clock_ms,
+                seed: *seed,
+                out_of_memory: *full,
+                budget: Default::default(),
+            };
             let mut entry = EntryBuilder::new(header);
             for command in
                 commands.iter().filter(|command| lookup(&command[0]).is_some_and(|row| row.is_write()))

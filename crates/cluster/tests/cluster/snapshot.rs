@@ -21,7 +21,13 @@ fn configure() -> Configure {
 }
 
 fn entry(clock_ms: u64) -> EntryBuilder {
-    EntryBuilder::new(Header { feature_level: BASE_LEVEL, clock_ms, seed: 1, out_of_memory: false })
+    EntryBuilder::new(Header {
+        feature_level: BASE_LEVEL,
+        clock_ms,
+        seed: 1,
+        out_of_memory: false,
+        budget: Default::default(),
+    })
 }
 
 fn apply(machine: &mut ShardMachine, build: impl FnOnce(&mut EntryBuilder)) {
@@ -178,7 +184,8 @@ fn what_a_snapshot_cannot_say_is_refused() {
         restore(&bytes).unwrap_err().to_string()
     };
     assert_eq!(with(0, b'k'), "malformed snapshot: it is none");
-    assert_eq!(with(3, 2), format!("snapshot format 2 needs a version after Kvorum {VERSION}"));
+    assert_eq!(with(3, 2), "malformed snapshot: a format of another level");
+    assert_eq!(with(3, 3), format!("snapshot format 3 needs a version after Kvorum {VERSION}"));
     assert_eq!(
         with(4, 6),
         format!("the snapshot needs Kvorum 0.6 or later (level 6); this is Kvorum {VERSION}")

@@ -1,10 +1,11 @@
 //! Clusters for tests, and a sink that renders replies.
 
 use kvorum_cluster::{
-    Create, Durability, Leaders, MetaCommand, MetaMachine, Mode, NewServer, ReplicaId, ServerId, ShardId,
-    Topology, View,
+    Configure, Create, Durability, EntryBuilder, FEATURE_LEVEL, Header, Leaders, MetaCommand, MetaMachine,
+    Mode, NewServer, Refusal, ReplicaId, ServerId, ShardId, ShardMachine, Topology, View, Witness,
 };
-use kvorum_keyspace::{Sink, argv};
+use kvorum_keyspace::command::transaction::Transaction;
+use kvorum_keyspace::{Budget, Clients, Sink, argv};
 use std::sync::Arc;
 
 /// Servers 1 to `servers` on 127.0.0.1 from port 7100 on. Each shard has replicas on up to three servers.
@@ -123,5 +124,77 @@ impl Sink for Rendered {
     }
     fn verbatim(&mut self, _: &str, text: &[u8]) {
         self.line('=', text.escape_ascii());
+    }
+}
+
+impl Clients for Rendered {
+    fn reply_to(&mut self, _: u64) -> &mut dyn Sink {
+        self
+    }
+
+    fn served(&mut self, _: u64) {}
+}
+
+impl Witness for Rendered {
+    fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
+        self
+    }
+
+    fn refused(&mut self, _: usize, refusal: Refusal) {
+        self.line('-', format_args!("{refusal:?}"));
+    }
+}
+
+/// A replica of a standalone shard at the newest level.
+pub(crate) struct Standalone {
+    pub(crate) machine: ShardMachine,
+    /// The budget of the next entries.
+    pub(crate) budget: Budget,
+}
+
+impl Standalone {
+    pub(crate) fn new() -> Standalone {
+        let topology = topology(1, 1, Mode::Standalone);
+        let mut shard = Standalone { machine: ShardMachine::new(), budget: Budget::NONE };
+        shard.apply(|entry| _ = entry.configure(&Configure::of(&topology, &topology.shards[0])));
+        shard
+    }
+
+    /// Applies an entry with these parts. Returns the replies.
+    pub(crate) fn apply(&mut self, parts: impl FnOnce(&mut EntryBuilder)) -> Vec<String> {
+        let mut entry = EntryBuilder::new(Header {
+            feature_level: FEATURE_LEVEL,
+            clock_ms: 1_000_000,
+            seed: 1,
+            out_of_memory: false,
+            budget: self.budget,
+        });
+        parts(&mut entry);
+        let (index, mut replies) = (self.machine.applied().map_or(0, |last| last + 1), Rendered::default());
+        self.machine.apply(index, 1, &entry.finish(), &mut replies).unwrap();
+        replies.0
+    }
+
+    /// Applies commands as one entry.
+    pub(crate) fn run(&mut self, commands: &[impl AsRef<str>]) -> Vec<String> {
+        self.apply(|entry| commands.iter().for_each(|command| _ = entry.command(0, &pack(command.as_ref()))))
+    }
+
+    /// Applies a transaction with these commands.
+    pub(crate) fn exec(&mut self, mut transaction: Transaction, commands: &[&str]) -> Vec<String> {
+        for command in commands {
+            let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+            transaction.push(kvorum_keyspace::lookup(args[0]).unwrap(), 0, &args);
+        }
+        let mut packed = Vec::new();
+        argv::pack(&mut packed, transaction.command().1.iter().copied());
+        self.apply(|entry| _ = entry.command(0, &packed))
+    }
+
+    /// Goes on with the state that a snapshot gives.
+    pub(crate) fn reload(&mut self) {
+        let mut bytes = Vec::new();
+        self.machine.snapshot().write(&mut bytes).unwrap();
+        self.machine = ShardMachine::restore(&mut bytes.as_slice()).unwrap();
     }
 }

@@ -1,12 +1,13 @@
 //! Bitmaps: strings whose bits are used one by one, or as fields of some bits.
 
-use super::{Command, Work, key, keys, number, read, write};
+use super::{Command, Work, key, keys, number, read, work, write};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     error::until_zero,
     value::{
         Data, Form, MAX_STRING_BYTES,
         bits::{self, Field, Operation, Overflow},
+        extend_to,
     },
 };
 use std::ops::Range;
@@ -21,7 +22,9 @@ pub(super) static COMMANDS: &[Command] = &[
     write("setbit", 4, setbit)
         .flags("denyoom")
         .keys(&[key(1, "RW access update")])
-        .work(Work::Constant)
+        .work(Work::Other(|reader, args| {
+            work::of_extension(reader, args[1], work::magnitude(args[2]).map(|bit| bit / 8))
+        }))
         .usage("key offset value:integer")
         .about("bitmap", "2.2.0", "Sets or clears a bit, and returns the old one"),
     read("getbit", 3, getbit).flags("fast").keys(&[key(1, "RO access")]).usage("key offset").about(
@@ -47,8 +50,10 @@ pub(super) static COMMANDS: &[Command] = &[
         .flags("denyoom")
         .keys(&[key(1, "RW access update variable_flags")])
         .access_with(bitfield_access)
+        .work(Work::Other(|reader, args| {
+            work::of_extension(reader, args[1], Operations::parse(args).ok().map(|all| all.end_byte()))
+        }))
         .reads_as(|args| only_reads(args).then_some(&BITFIELD_RO))
-        .work(Work::Constant)
         .usage(
             "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] \
                 <SET encoding offset value:integer | INCRBY encoding offset increment>> \
@@ -83,18 +88,19 @@ fn setbit(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
         _ => return Err(Error::new("ERR bit is not an integer or out of range")),
     };
     let key = writer.key(args[1]);
-    let (old, is_kept) = match writer.get(key) {
+    let (len, old, is_kept) = match writer.get(key) {
         Some(record) => {
             let string = record.value.string()?;
             let old = bits::get(string, at);
-            (old, old == bit && at / 8 < string.len() && record.encoding() == RAW)
+            (string.len(), old, old == bit && at / 8 < string.len() && record.encoding() == RAW)
         }
-        None => (false, false),
+        None => (0, false, false),
     };
     if !is_kept {
+        writer.keyspace().admit_extension(len, at / 8 + 1)?;
         writer.change(key, "setbit", &args[2..], |data, _| {
             let string = data.flat_mut();
-            string.resize(string.len().max(at / 8 + 1), 0);
+            extend_to(string, at / 8 + 1);
             let mask = 0x80 >> (at % 8);
             string[at / 8] = if bit { string[at / 8] | mask } else { string[at / 8] & !mask };
             Form::Edited
@@ -201,7 +207,9 @@ fn bitop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
     let result = {
         let reader = writer.reader();
         let operands = args[3..].iter().map(|key| Ok(read_bits(&reader, key)?.unwrap_or_default()));
-        bits::combine(operation, &operands.collect::<Result<Vec<_>, Error>>()?)
+        let operands = operands.collect::<Result<Vec<_>, Error>>()?;
+        writer.admit_result(args[2], operands.iter().map(|operand| operand.len()).max().unwrap_or(0))?;
+        bits::combine(operation, &operands)
     };
     let len = result.len();
     let key = writer.key(args[2]);
@@ -367,10 +375,12 @@ fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outc
         operations.replies(string, out);
         return Ok(());
     }
+    let len = string.len();
+    writer.keyspace().admit_extension(len, end)?;
     out.array(operations.0.len());
     writer.named("setbit").change(key, "bitfield", &args[2..], |data, _| {
         let string = data.flat_mut();
-        string.resize(string.len().max(end), 0);
+        extend_to(string, end);
         for one in &operations.0 {
             let (shown, stored) = one.run(string);
             if let Some(new) = stored {

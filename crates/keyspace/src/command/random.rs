@@ -48,11 +48,16 @@ pub(super) fn elements<T>(
         return Ok(distinct(len, wanted, |below| draw(reader, below)).into_iter().filter_map(at).collect());
     }
     let mut room = REPEATED_BYTES.checked_sub(wanted.saturating_mul(ELEMENT_BYTES)).ok_or(OUT_OF_RANGE)?;
+    reader.keyspace().admit_scratch(wanted, size_of::<T>())?;
     let counted = |element: T| {
         room = room.checked_sub(bytes(&element)).ok_or(OUT_OF_RANGE)?;
-        Ok(element)
+        Ok::<T, Error>(element)
     };
-    (0..wanted).filter_map(|_| at(draw(reader, len))).map(counted).collect()
+    let mut chosen = Vec::with_capacity(wanted);
+    for element in (0..wanted).filter_map(|_| at(draw(reader, len))).map(counted) {
+        chosen.push(element?);
+    }
+    Ok(chosen)
 }
 
 /// `wanted` different numbers below `len`; all of them in order when there are no more. These are the first steps of a shuffle (Knuth, The Art of

@@ -269,12 +269,16 @@ fn combine<'a>(
     }
     let Some((first, others)) = sets.split_first() else { return Ok(Vec::new()) };
     let rules = &reader.keyspace().rules;
+    let hold = |members: usize| reader.keyspace().admit_scratch(members, size_of::<Member<'_>>());
+    hold(first.len().min(limit))?;
     Ok(match operation {
         Operation::Union => {
-            let mut all = Vec::with_capacity(sets.iter().map(|set| set.len()).max().unwrap_or(0));
+            let mut all = Vec::new();
             // Many sets with the same members need no more memory than a few.
             let mut different = first.len();
             for (n, set) in sets.iter().enumerate() {
+                hold(all.len() + set.len())?;
+                all.reserve(set.len());
                 all.extend(set.iter());
                 if all.len() > 4 * different || n == others.len() {
                     set::deduplicate(&mut all, rules);
@@ -309,6 +313,10 @@ fn store(writer: &mut Writer<'_>, args: Args<'_>, operation: Operation, out: &mu
     let (len, form, data): (usize, Form, Data) = {
         let reader = writer.reader();
         let members = combine(&reader, &args[2..], operation, usize::MAX)?;
+        writer.admit_result(
+            args[1],
+            crate::value::built_size(Form::Set, members.iter().map(|member| member.len())),
+        )?;
         let (form, data) = set::build(members.len(), members.iter(), writer.rules());
         (members.len(), form, data)
     };

@@ -5,14 +5,14 @@
 //! makes it from what they send between MULTI and EXEC.
 //!
 //! WATCH notes the change sequence of the keyspace for each key ([`Watched`]). The transaction runs only if none of the keys has changed since.
-//! Sequences are the same on every replica, so this holds across a change of leader, too. A key that was absent has not changed when it is
-//! absent, whatever happened between.
+//! Sequences are the same on every replica, so this holds across a change of leader, too. For a key that was absent, the database's tombstones
+//! tell whether it existed in between.
 //!
 //! Left out: which commands a client may queue, and commands that are not about data. The server has encoded their replies before.
 
 use super::{Command, Flags, Run};
 use crate::{
-    ArgVec, Args, Error, Outcome, Reader, Sink, Watched, Writer,
+    ArgVec, Args, Error, Outcome, Reader, Seen, Sink, Watched, Writer,
     argv::{self, Malformed},
 };
 
@@ -51,12 +51,8 @@ const MESSAGE: u8 = 2;
 
 impl Transaction {
     /// Lets the transaction fail if this key has changed.
-    pub fn watch(&mut self, Watched { db, key, sequence }: &Watched) {
-        let out = &mut self.watched;
-        argv::put_varint(out, u64::from(*db));
-        argv::put_varint(out, sequence.map_or(0, |sequence| sequence + 1));
-        argv::put_varint(out, key.len() as u64);
-        out.extend_from_slice(key);
+    pub fn watch(&mut self, watched: &Watched) {
+        watched.pack(&mut self.watched);
     }
 
     /// Adds a command on data, with its name. The caller has checked its arity.
@@ -161,20 +157,46 @@ pub(super) fn work(reader: &Reader<'_>, args: Args<'_>) -> usize {
     args[2..].iter().map(work).fold(0, usize::saturating_add)
 }
 
-/// Whether no watched key has changed. `sequence_of` tells the change sequence of a key, or `None` when it is absent.
-fn is_unchanged(
-    mut watched: &[u8],
-    mut sequence_of: impl FnMut(u16, &[u8]) -> Option<u64>,
-) -> Result<bool, Malformed> {
+/// Added to the number of the database for [`Seen::Absent`].
+const ABSENT: u64 = 1 << 16;
+
+impl Watched {
+    /// Appends the form that the key has in a transaction.
+    pub fn pack(&self, out: &mut Vec<u8>) {
+        let (kind, sequence) = match self.seen {
+            Seen::Present(sequence) => (0, sequence + 1),
+            Seen::Absent(sequence) => (ABSENT, sequence + 1),
+            Seen::AbsentAtLevel1 => (0, 0),
+        };
+        for number in [kind + u64::from(self.db), sequence, self.key.len() as u64] {
+            argv::put_varint(out, number);
+        }
+        out.extend_from_slice(&self.key);
+    }
+
+    /// Takes a [packed](Self::pack) key off the front.
+    pub fn unpack(packed: &mut &[u8]) -> Result<Watched, Malformed> {
+        let (db, sequence) = (argv::take_varint(packed)?, argv::take_varint(packed)?.checked_sub(1));
+        let seen = match (db & ABSENT, sequence) {
+            (0, None) => Seen::AbsentAtLevel1,
+            (0, Some(sequence)) => Seen::Present(sequence),
+            (_, sequence) => Seen::Absent(sequence.ok_or(Malformed)?),
+        };
+        let db = u16::try_from(db & !ABSENT).map_err(|_| Malformed)?;
+        let len = usize::try_from(argv::take_varint(packed)?).map_err(|_| Malformed)?;
+        let (key, rest) = packed.split_at_checked(len).ok_or(Malformed)?;
+        *packed = rest;
+        Ok(Watched { db, key: key.to_vec(), seen })
+    }
+}
+
+/// Whether no watched key has changed.
+fn is_unchanged(reader: &Reader<'_>, mut watched: &[u8]) -> Result<bool, Error> {
     while !watched.is_empty() {
-        let db = u16::try_from(argv::take_varint(&mut watched)?).map_err(|_| Malformed)?;
-        let then = argv::take_varint(&mut watched)?.checked_sub(1);
-        let len = usize::try_from(argv::take_varint(&mut watched)?).map_err(|_| Malformed)?;
-        let (key, rest) = watched.split_at_checked(len).ok_or(Malformed)?;
-        watched = rest;
-        let is_same = match (then, sequence_of(db, key)) {
-            (None, now) => now.is_none(),
-            (Some(then), now) => now.is_some_and(|now| now <= then),
+        let Watched { db, key, seen } = Watched::unpack(&mut watched).map_err(|_| Error::SYNTAX)?;
+        let is_same = match db < reader.keyspace().databases() {
+            true => reader.with_db(db, |reader| reader.is_unchanged(&key, seen)),
+            false => !matches!(seen, Seen::Present(_)),
         };
         if !is_same {
             return Ok(false);
@@ -185,8 +207,7 @@ fn is_unchanged(
 
 fn watch(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     for key in &args[1..] {
-        let sequence = reader.peek(key).map(|_| reader.keyspace().sequence());
-        out.watched(Watched { db: reader.db(), key: key.to_vec(), sequence });
+        out.watched(Watched { db: reader.db(), key: key.to_vec(), seen: reader.watch(key) });
     }
     out.ok();
     Ok(())
@@ -195,11 +216,7 @@ fn watch(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 fn run_reads(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let databases = reader.keyspace().databases();
     let parts = parts(args, databases)?;
-    let sequence_of = |db, key: &[u8]| {
-        let exists = db < databases;
-        exists.then(|| reader.with_db(db, |reader| reader.sequence_if_present(key)))?
-    };
-    if !is_unchanged(args[1], sequence_of).map_err(|_| Error::SYNTAX)? {
+    if !is_unchanged(reader, args[1])? {
         out.null_array();
         return Ok(());
     }
@@ -217,11 +234,7 @@ fn run_reads(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
 fn run(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let databases = writer.databases();
     let parts = parts(args, databases)?;
-    let sequence_of = |db, key: &[u8]| {
-        let exists = db < databases;
-        exists.then(|| writer.with_db(db, |writer| writer.reader().sequence_if_present(key)))?
-    };
-    if !is_unchanged(args[1], sequence_of).map_err(|_| Error::SYNTAX)? {
+    if !is_unchanged(&writer.reader(), args[1])? {
         out.null_array();
         return Ok(());
     }
@@ -233,7 +246,7 @@ fn run(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
             Part::Data(command, db, argv) => writer.with_db(db, |writer| match command.run {
                 Run::Write(run) => {
                     writer.begin_command();
-                    if let Err(error) = run(writer, &argv, out) {
+                    if let Err(error) = writer.admit_part(command).and_then(|()| run(writer, &argv, out)) {
                         out.error(error.text());
                     }
                 }

@@ -84,6 +84,14 @@ impl Work {
     pub(super) const COUNT_OR_ALL: Work = Work::Part(|_, args| count_option(args).filter(|count| *count > 0));
 }
 
+/// The work of extending the string under a key to `end` bytes.
+pub(super) fn of_extension(reader: &Reader<'_>, key: &[u8], end: Option<usize>) -> usize {
+    /// For a shorter string, the look-up would cost more than the work.
+    const SHORT_BYTES: usize = 64 << 10;
+    let end = end.filter(|end| *end > SHORT_BYTES);
+    end.map_or(0, |end| end.saturating_sub(reader.keyspace().size_of(reader.db(), key)) / BYTES)
+}
+
 /// The number behind the word COUNT.
 pub(super) fn count_option(args: Args<'_>) -> Option<usize> {
     args.windows(2)
@@ -92,6 +100,6 @@ pub(super) fn count_option(args: Args<'_>) -> Option<usize> {
         .max()
 }
 
-fn magnitude(text: &[u8]) -> Option<usize> {
+pub(super) fn magnitude(text: &[u8]) -> Option<usize> {
     usize::try_from(number::parse(text)?.unsigned_abs()).ok()
 }

@@ -144,6 +144,26 @@ pub(crate) enum Large {
 /// Accounted bytes of an element of a large collection, beside its content.
 const ELEMENT_CHARGE: usize = 12;
 
+/// About the accounted bytes of a collection of this form whose elements have these lengths; never less.
+pub(crate) fn built_size(form: Form, lens: impl Iterator<Item = usize>) -> usize {
+    let charge = if form == Form::SortedSet { 2 * ELEMENT_CHARGE + size_of::<f64>() } else { ELEMENT_CHARGE };
+    lens.fold(0, |bytes, len| bytes.saturating_add(len + charge))
+}
+
+/// Fills a string up to `end` bytes with zeros, if it is shorter.
+pub(crate) fn extend_to(string: &mut Vec<u8>, end: usize) {
+    reserve(string, end);
+    string.resize(string.len().max(end), 0);
+}
+
+/// Makes room for `end` bytes. A large string gets an eighth more than it needs, not twice as much.
+pub(crate) fn reserve(string: &mut Vec<u8>, end: usize) {
+    const LARGE: usize = 1 << 20;
+    if end > LARGE && end > string.capacity() {
+        string.reserve_exact(end.max(string.len() + string.len() / 8) - string.len());
+    }
+}
+
 /// Accounted bytes of a field's deadline.
 const DEADLINE_CHARGE: usize = 24;
 

@@ -4,6 +4,7 @@
 //! bytes, little-endian). Contract: dumps equal those of Redis 7.0. Any bytes give a value or an error, and the memory used
 //! is proportional to the data that the bytes can give.
 
+mod input;
 mod stream;
 
 use super::{
@@ -12,6 +13,7 @@ use super::{
     listpack::{self, Item, array, take_bytes},
     lzf, set, sorted_set, ziplist,
 };
+use input::Input;
 use std::borrow::Cow;
 
 /// The RDB version of Redis 7.0.
@@ -79,6 +81,8 @@ pub(crate) enum DumpError {
     Footer,
     /// The value is malformed, or has an unsupported type.
     Value,
+    /// Decoding would take more memory than it may.
+    TooLarge,
 }
 
 /// The dump of a value.
@@ -107,13 +111,12 @@ pub(crate) fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec
 }
 
 /// The sources in a dump of libraries.
-pub(crate) fn restore_libraries(dump: &[u8]) -> Result<Vec<Vec<u8>>, DumpError> {
-    let mut rest = body(dump)?;
+pub(crate) fn restore_libraries(dump: &[u8], most_bytes: u64) -> Result<Vec<Vec<u8>>, DumpError> {
+    let mut rest = Input::new(body(dump)?, most_bytes);
     let mut sources = Vec::new();
-    while let [kind, behind @ ..] = rest {
-        rest = behind;
-        let source = (*kind == LIBRARY).then(|| read(&mut rest)).flatten();
-        sources.push(source.ok_or(DumpError::Value)?.into_owned());
+    while let Some([kind]) = array(&mut rest) {
+        let source = (kind == LIBRARY).then(|| read(&mut rest)).flatten();
+        sources.push(source.ok_or_else(|| rest.error())?.into_owned());
     }
     Ok(sources)
 }
@@ -270,16 +273,16 @@ fn body(dump: &[u8]) -> Result<&[u8], DumpError> {
     Ok(body)
 }
 
-/// The value in a dump, with its form.
-pub(crate) fn restore(dump: &[u8], rules: &Rules) -> Result<(Form, Data), DumpError> {
+/// The value in a dump, with its form. Decoding takes about `most_bytes` of memory at most.
+pub(crate) fn restore(dump: &[u8], rules: &Rules, most_bytes: u64) -> Result<(Form, Data), DumpError> {
     body(dump)?;
     // As in Redis, the value may extend into the footer, and bytes after the value are ignored.
-    decode(dump, rules).ok_or(DumpError::Value)
+    let mut input = Input::new(dump, most_bytes);
+    decode(&mut input, rules).ok_or_else(|| input.error())
 }
 
-fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
-    let [kind] = array(&mut rest)?;
-    let rest = &mut rest;
+fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Form, Data)> {
+    let [kind] = array(rest)?;
     match kind {
         STRING => Some((Form::Whole, Data::Flat(read(rest)?.into_owned()))),
         LIST => {
@@ -287,7 +290,7 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
             of_list(len, read_texts(rest, len))
         }
         LIST_ZIPLIST => {
-            let texts = ziplist::decode(&read(rest)?, MOST)?;
+            let texts = ziplist::decode(&read_packed(rest)?, MOST)?;
             of_list(texts.len(), texts.iter())
         }
         LIST_ZIPLISTS | LIST_LISTPACKS => {
@@ -306,7 +309,10 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
                 bytes = add_bytes(bytes, node.len())?;
                 match kind {
                     _ if is_plain => list.push(&node),
-                    LIST_ZIPLISTS => ziplist::decode(&node, MOST)?.iter().for_each(|text| list.push(text)),
+                    LIST_ZIPLISTS => {
+                        rest.may_unpack(node.len())?;
+                        ziplist::decode(&node, MOST)?.iter().for_each(|text| list.push(text));
+                    }
                     _ => listpack::visit(&node, |item| {
                         match item {
                             Item::Text(text) => list.push(text),
@@ -324,8 +330,8 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
         }
         SET_INTEGERS | SET_LISTPACK => {
             let texts = match kind {
-                SET_INTEGERS => set::integers::restore(&read(rest)?)?,
-                _ => listpack::decode(&read(rest)?, MOST)?,
+                SET_INTEGERS => set::integers::restore(&read_packed(rest)?)?,
+                _ => listpack::decode(&read_packed(rest)?, MOST)?,
             };
             of_set(texts.len(), texts.iter(), rules)
         }
@@ -343,8 +349,8 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
         }
         SORTED_SET_ZIPLIST | SORTED_SET_LISTPACK => {
             let texts = match kind {
-                SORTED_SET_ZIPLIST => ziplist::decode(&read(rest)?, MOST)?,
-                _ => listpack::decode(&read(rest)?, MOST)?,
+                SORTED_SET_ZIPLIST => ziplist::decode(&read_packed(rest)?, MOST)?,
+                _ => listpack::decode(&read_packed(rest)?, MOST)?,
             };
             let (pairs, []) = texts.as_chunks::<2>() else { return None };
             let entry = |[member, score]: &[Vec<u8>; 2]| Some((member.clone(), double::parse(score)?));
@@ -370,7 +376,7 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
         }
         HASH_DEADLINES_LISTPACK => {
             array::<8>(rest)?;
-            let texts = listpack::decode(&read(rest)?, MOST)?;
+            let texts = listpack::decode(&read_packed(rest)?, MOST)?;
             let (triples, []) = texts.as_chunks::<3>() else { return None };
             let field = |[name, value, deadline]: &[Vec<u8>; 3]| {
                 Some((name.clone(), value.clone(), read_deadline(integer(deadline)?, 0)?))
@@ -387,9 +393,9 @@ fn decode(mut rest: &[u8], rules: &Rules) -> Option<(Form, Data)> {
         }
         HASH_ZIPMAP | HASH_ZIPLIST | HASH_LISTPACK => {
             let texts = match kind {
-                HASH_ZIPMAP => ziplist::decode_map(&read(rest)?, MOST)?,
-                HASH_ZIPLIST => ziplist::decode(&read(rest)?, MOST)?,
-                _ => listpack::decode(&read(rest)?, MOST)?,
+                HASH_ZIPMAP => ziplist::decode_map(&read_packed(rest)?, MOST)?,
+                HASH_ZIPLIST => ziplist::decode(&read_packed(rest)?, MOST)?,
+                _ => listpack::decode(&read_packed(rest)?, MOST)?,
             };
             hash::build(texts.len().div_ceil(2), texts.iter(), rules)
         }
@@ -413,7 +419,7 @@ fn read_count(rest: &mut &[u8]) -> Option<usize> {
 }
 
 /// `count` texts; fewer when one is malformed.
-fn read_texts<'a>(rest: &mut &'a [u8], count: usize) -> impl Iterator<Item = Cow<'a, [u8]>> {
+fn read_texts<'a>(rest: &mut Input<'a>, count: usize) -> impl Iterator<Item = Cow<'a, [u8]>> {
     let mut bytes = 0;
     let next = move |_| {
         let text = read(rest)?;
@@ -453,11 +459,22 @@ fn of_sorted_set(entries: &[(impl AsRef<[u8]>, f64)], rules: &Rules) -> Option<(
     (len > 0 && len == entries.len()).then_some((form, data))
 }
 
+/// Takes a text with packed elements off the front, which the caller unpacks.
+fn read_packed<'a>(rest: &mut Input<'a>) -> Option<Cow<'a, [u8]>> {
+    let text = read(rest)?;
+    rest.may_unpack(text.len())?;
+    Some(text)
+}
+
 /// Takes a text off the front.
-fn read<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
+fn read<'a>(rest: &mut Input<'a>) -> Option<Cow<'a, [u8]>> {
     let decimal = |number: i64| Some(Member::of(number).to_vec().into());
+    rest.spend(input::TEXT_BYTES)?;
     match read_len(rest)? {
-        Len::Plain(len) => take_bytes(rest, len).map(Cow::Borrowed),
+        Len::Plain(len) => {
+            let text = take_bytes(rest, len)?;
+            rest.spend(len).map(|()| Cow::Borrowed(text))
+        }
         Len::Encoded(INT_8) => decimal(i8::from_le_bytes(array(rest)?).into()),
         Len::Encoded(INT_16) => decimal(i16::from_le_bytes(array(rest)?).into()),
         Len::Encoded(INT_32) => decimal(i32::from_le_bytes(array(rest)?).into()),
@@ -471,7 +488,7 @@ fn read<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
                 0 => Some(Cow::default()),
                 // Without this limit, a few megabytes could give a string longer than any other command can make.
                 _ if len > MAX_STRING_BYTES as u64 => None,
-                _ => lzf::decompress(compressed, len).map(Cow::Owned),
+                _ => rest.spend(len).and_then(|()| lzf::decompress(compressed, len)).map(Cow::Owned),
             }
         }
         Len::Encoded(_) => None,
@@ -567,7 +584,7 @@ mod tests {
 
     /// The form and the texts of a restored value.
     fn restored(dump: &[u8]) -> Result<(Form, Vec<Vec<u8>>), DumpError> {
-        let (form, data) = restore(dump, &Rules::new([9; 16]))?;
+        let (form, data) = restore(dump, &Rules::new([9; 16]), u64::MAX)?;
         let mut texts = Vec::new();
         ValueRef::of(form, data.content()).visit(&mut |text| texts.push(text.to_vec()));
         Ok((form, texts))
@@ -759,7 +776,7 @@ mod tests {
         let valkey = b"\x16\x03\x01a\xc0\x01\xe0iL\xa6,\x1e\x00\x00\x01b\xc0\x16\xc8mL\xa6,\x1e\x00\x00\x01c\xc0\x03\xff\xff\xff\xff\xff\xff\xff\xffP\x00\x95\x8f\xbe\x8dO\xb9\x7f\x1f";
         let redis = b"\x18\xe0iL\xa6,\x1e\x00\x00\x03\x01\x01a\xc0\x01\x00\x01c\xc0\x03C\xe9\x01b\xc0\x16\x0c\x00\xe9\xb6&X\xca\xb5Z7";
         for dump in [&valkey[..], redis] {
-            let (form, data) = restore(dump, &rules).unwrap();
+            let (form, data) = restore(dump, &rules, u64::MAX).unwrap();
             let value = ValueRef::of(form, data.content());
             let fields = value.hash().unwrap();
             assert_eq!(fields.len(), 3);
@@ -771,7 +788,7 @@ mod tests {
         }
         // A small hash of Redis 8.2, with a deadline for `a` alone.
         let small = b"\x19\xe0iL\xa6,\x1e\x00\x00\x1d\x1d\x00\x00\x00\x06\x00\x81a\x02\x01\x01\xf4\xe0iL\xa6,\x1e\x00\x00\t\x81b\x02\x16\x01\x00\x01\xff\x0c\x00\x84\x08\xaf\xcbL\x02a\x8c";
-        let (form, data) = restore(small, &rules).unwrap();
+        let (form, data) = restore(small, &rules, u64::MAX).unwrap();
         let fields = ValueRef::of(form, data.content()).hash().unwrap();
         assert_eq!(fields.deadline_of(b"a"), Some(expected[0].1));
         assert_eq!((fields.get(b"b"), fields.deadline_of(b"b")), (Some(&b"22"[..]), Some(None)));
@@ -808,7 +825,7 @@ mod tests {
             }
             let crc = crc64(0, &dump);
             dump.extend_from_slice(&crc.to_le_bytes());
-            if let Ok((form, data)) = restore(&dump, &rules) {
+            if let Ok((form, data)) = restore(&dump, &rules, u64::MAX) {
                 let (value, mut texts) = (ValueRef::of(form, data.content()), 0);
                 value.visit(&mut |_| texts += 1);
                 assert_eq!(texts, value.texts());

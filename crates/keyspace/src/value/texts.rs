@@ -97,6 +97,19 @@ impl Builder {
         }
     }
 
+    /// Drops the elements of a large collection, for a caller that only checks the texts. It continues with `last`, the last two texts.
+    pub(crate) fn forget(&mut self, last: &[Vec<u8>; 2], rules: &Rules) -> bool {
+        match (&mut self.stream, self.form) {
+            (Some(stream), _) => stream.forget_entries(),
+            (None, Form::Hash | Form::Set | Form::SortedSet | Form::List) => {
+                *self = Builder::new(self.form, rules);
+                return last.iter().all(|text| self.push(text));
+            }
+            (None, _) => {}
+        }
+        true
+    }
+
     /// The collection; `None` when it is empty or a text is missing.
     pub(crate) fn finish(self) -> Option<Data> {
         if let Some(stream) = self.stream {

@@ -40,6 +40,34 @@ const FREE: [&str; 17] = [
 const TOKENS: [&str; 10] =
     ["*", "ACKED", "DELREF", "IFDEQ", "IFDNE", "IFEQ", "IFNE", "KEEPREF", "STOREDIST", "WITHSCORE"];
 
+/// Arguments at the edges of what commands accept.
+const ODD: [&str; 24] = [
+    "",
+    "0",
+    "1",
+    "-1",
+    "2",
+    "0-0",
+    "0-1",
+    "1-1",
+    "2-0",
+    "3-*",
+    "*",
+    "$",
+    "-",
+    "+",
+    "(1",
+    "inf",
+    "-inf",
+    "-0",
+    "1e308",
+    "4294967295",
+    "9223372036854775807",
+    "-9223372036854775808",
+    "18446744073709551615",
+    "18446744073709551615-18446744073709551615",
+];
+
 /// Creates the commands.
 pub struct Generator {
     random: Random,
@@ -51,6 +79,8 @@ pub struct Generator {
     keys: &'static [&'static [u8]],
     /// How often the arguments of the current command that may be repeated stand in it.
     times: u64,
+    /// It uses all tokens, and [`ODD`] arguments.
+    is_odd: bool,
 }
 
 type Words = Vec<Vec<u8>>;
@@ -58,16 +88,25 @@ type Words = Vec<Vec<u8>>;
 impl Generator {
     /// Creates commands of Redis 7.0 from a seed, on these keys.
     pub fn new(seed: u64, keys: &'static [&'static [u8]]) -> Generator {
-        let rows = data().rows().filter(|row| {
+        Generator::of(seed, keys, |row| {
             let (major, rest) = row.since.split_once('.').unwrap_or((row.since, ""));
             let is_newer = major > "7" || major == "7" && !rest.starts_with('0');
-            let is_called = row.is_read() || row.is_write();
-            let is_free = FREE.contains(&row.name) || row.flags.has(Flags::BLOCKING);
-            is_called
-                && !is_newer
-                && !is_free
-                && !row.internal
-                && !["scripting", "transactions"].contains(&row.group)
+            !is_newer && !FREE.contains(&row.name) && !row.flags.has(Flags::BLOCKING)
+        })
+    }
+
+    /// Creates all commands of these groups, or of all groups if none is named. Many arguments are odd.
+    pub fn odd(seed: u64, keys: &'static [&'static [u8]], groups: &[&str]) -> Generator {
+        Generator {
+            is_odd: true,
+            ..Generator::of(seed, keys, |row| groups.is_empty() || groups.contains(&row.group))
+        }
+    }
+
+    fn of(seed: u64, keys: &'static [&'static [u8]], is_wanted: impl Fn(&Command) -> bool) -> Generator {
+        let rows = data().rows().filter(|row| {
+            let is_called = (row.is_read() || row.is_write()) && !row.internal;
+            is_called && !["scripting", "transactions"].contains(&row.group) && is_wanted(row)
         });
         Generator {
             random: Random::new(seed),
@@ -76,6 +115,7 @@ impl Generator {
             rows: rows.map(|row| (row, arguments(row.usage))).collect(),
             keys,
             times: 1,
+            is_odd: false,
         }
     }
 
@@ -107,7 +147,8 @@ impl Generator {
     }
 
     fn add(&mut self, row: &Command, argument: &Argument, words: &mut Words) {
-        let is_left_out = |argument: &Argument| TOKENS.contains(&argument.token);
+        let is_odd = self.is_odd;
+        let is_left_out = |argument: &Argument| !is_odd && TOKENS.contains(&argument.token);
         if argument.optional && (is_left_out(argument) || self.random.chance(65)) {
             return;
         }
@@ -150,6 +191,10 @@ impl Generator {
     /// The value of an argument. Mostly it is valid for the command.
     fn value(&mut self, row: &Command, argument: &Argument) -> Vec<u8> {
         let is_stream = row.group == "stream";
+        let is_name = argument.kind == Kind::Key || ["group", "groupname"].contains(&argument.name.as_str());
+        if self.is_odd && !is_name && self.random.chance(25) {
+            return ODD[self.random.below(ODD.len() as u64) as usize].into();
+        }
         let kind = match (argument.name.as_str(), argument.kind) {
             ("numkeys" | "numfields" | "numids", _) => return self.times.to_string().into_bytes(),
             ("operation", _) => ["AND", "OR", "XOR", "NOT"][self.random.below(4) as usize],

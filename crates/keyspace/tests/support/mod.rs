@@ -96,18 +96,32 @@ pub struct Bare {
     pub keyspace: Keyspace,
     pub now_ms: u64,
     pub db: u16,
+    pub level: u16,
 }
+
+/// The newest feature level.
+pub const LEVEL: u16 = 2;
 
 const SETTINGS: Settings = Settings { databases: 16, hash_seed: *b"sixteen bytes ok" };
 
 impl Bare {
     pub fn new() -> Bare {
-        Bare { keyspace: Keyspace::new(SETTINGS), now_ms: 1_700_000_000_000, db: 0 }
+        Bare::at_level(LEVEL)
+    }
+
+    pub fn at_level(level: u16) -> Bare {
+        let mut keyspace = Keyspace::new(SETTINGS);
+        keyspace.set_level(level);
+        Bare { keyspace, now_ms: 1_700_000_000_000, db: 0, level }
     }
 
     /// Continues with a keyspace that was loaded from a snapshot of this one, as another replica would.
     pub fn reload(&mut self) {
-        let loaded = Keyspace::restore(SETTINGS, self.now_ms, &mut self.keyspace.dump().as_slice()).unwrap();
+        let dump = self.keyspace.dump();
+        let read =
+            |purpose| Keyspace::restore(SETTINGS, self.level, self.now_ms, purpose, &mut dump.as_slice());
+        read(kvorum_keyspace::Purpose::Check).unwrap();
+        let loaded = read(kvorum_keyspace::Purpose::Load).unwrap();
         assert_eq!(loaded.used_memory(), self.keyspace.used_memory());
         self.keyspace = loaded;
     }

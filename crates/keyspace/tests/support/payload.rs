@@ -60,7 +60,13 @@ pub fn check(body: &[u8]) {
         };
         if outcome.is_ok() {
             let snapshot = keyspace.dump();
-            let loaded = Keyspace::restore(settings(), NOW_MS, &mut snapshot.as_slice());
+            let loaded = Keyspace::restore(
+                settings(),
+                1,
+                NOW_MS,
+                kvorum_keyspace::Purpose::Load,
+                &mut snapshot.as_slice(),
+            );
             let loaded = loaded.unwrap_or_else(|error| panic!("after {}: {error}", command.name));
             assert!(loaded.dump() == snapshot && loaded.used_memory() == keyspace.used_memory());
         }

@@ -1,30 +1,34 @@
 //! Sends published messages to all servers.
 
-use super::{Lane, Publication};
+use super::{Lane, LaneState, Publication};
 use crate::contact::Call;
 use crate::node::Node;
 use kvorum_cluster::ServerId;
 use kvorum_proto::admin as rpc;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tracing::{debug, warn};
+use tracing::warn;
 
-/// Bytes of messages that may wait for one server.
+/// Bytes of messages that may wait for a server that does not answer.
 const LANE_BYTES: usize = 64 << 20;
 
-/// Most messages that wait for one server, and that travel together.
-const LANE_MESSAGES: usize = 10_000;
+/// Publishers wait while more than this waits for a server that answers.
+const LAG_BYTES: usize = 8 << 20;
+
+/// Memory of a message beside its texts.
+const MESSAGE_BYTES: usize = 128;
 
 /// Messages travel together up to this size.
 const TOGETHER_BYTES: usize = 1 << 20;
 
-/// A server that takes longer misses the messages.
+/// A server that takes longer misses the messages. It gets as long again for each [`LANE_BYTES`].
 const PATIENCE: Duration = Duration::from_secs(2);
 
 fn size(publication: &Publication) -> usize {
-    publication.channel.len() + publication.message.len()
+    MESSAGE_BYTES + publication.channel.len() + publication.message.len()
 }
 
 impl Node {
@@ -41,19 +45,40 @@ impl Node {
         lanes.retain(|id, _| view.topology.server(*id).is_some());
         for server in view.topology.servers.values().filter(|server| Some(server.id) != own) {
             let lane = lanes.entry(server.id).or_insert_with(|| self.open_lane(server.id));
-            let bytes = size(publication);
-            let waiting = lane.waiting.fetch_add(bytes, Ordering::Relaxed);
-            if waiting > LANE_BYTES || lane.queue.try_send(publication.clone()).is_err() {
-                lane.waiting.fetch_sub(bytes, Ordering::Relaxed);
-                debug!(server = server.id.0, "a message is lost, because the server does not keep up");
+            let LaneState { bytes, is_failing } = &*lane.state;
+            if is_failing.load(Ordering::Relaxed) && bytes.load(Ordering::Relaxed) > LANE_BYTES {
+                self.0.publisher.lost.fetch_add(1, Ordering::Relaxed);
+                continue;
             }
+            bytes.fetch_add(size(publication), Ordering::Relaxed);
+            // Fails only when the node has stopped.
+            let _ = lane.queue.send(publication.clone());
         }
+        self.note_lag(&lanes);
+    }
+
+    /// Whether publishers should wait, because the other servers have not taken their earlier messages yet.
+    pub fn publishing_lags(&self) -> bool {
+        self.0.publisher.lags.load(Ordering::Relaxed)
+    }
+
+    /// Number of messages that may not have reached another server, once for each server.
+    pub fn lost_publications(&self) -> u64 {
+        self.0.publisher.lost.load(Ordering::Relaxed)
+    }
+
+    fn note_lag(&self, lanes: &BTreeMap<ServerId, Lane>) {
+        let lags = |lane: &Lane| {
+            !lane.state.is_failing.load(Ordering::Relaxed)
+                && lane.state.bytes.load(Ordering::Relaxed) > LAG_BYTES
+        };
+        self.0.publisher.lags.store(lanes.values().any(lags), Ordering::Relaxed);
     }
 
     fn open_lane(&self, to: ServerId) -> Lane {
-        let (queue, mut messages) = mpsc::channel::<Publication>(LANE_MESSAGES);
-        let waiting = Arc::new(AtomicUsize::new(0));
-        let (left, node) = (Arc::clone(&waiting), Arc::downgrade(&self.0));
+        let (queue, mut messages) = mpsc::unbounded_channel::<Publication>();
+        let state = Arc::new(LaneState::default());
+        let (own, node) = (Arc::clone(&state), Arc::downgrade(&self.0));
         tokio::spawn(async move {
             let mut held = None;
             loop {
@@ -75,18 +100,34 @@ impl Node {
                     together.push(publication);
                     next = messages.try_recv().ok();
                 }
-                left.fetch_sub(together.iter().map(size).sum(), Ordering::Relaxed);
+                let (count, bytes) = (together.len(), together.iter().map(size).sum());
                 let Some(node) = node.upgrade().map(Node) else { break };
-                node.send_publications(to, together).await;
+                let sent = node.send_publications(to, together, bytes).await;
+                if let Err(error) = &sent {
+                    node.0.publisher.lost.fetch_add(count as u64, Ordering::Relaxed);
+                    if !own.is_failing.load(Ordering::Relaxed) {
+                        warn!(
+                            server = to.0,
+                            error, "messages to subscribers are lost until this server answers again"
+                        );
+                    }
+                }
+                own.is_failing.store(sent.is_err(), Ordering::Relaxed);
+                own.bytes.fetch_sub(bytes, Ordering::Relaxed);
+                node.note_lag(&node.0.publisher.lanes.lock());
             }
         });
-        Lane { queue, waiting }
+        Lane { queue, state }
     }
 
-    async fn send_publications(&self, to: ServerId, publications: Vec<Publication>) {
-        let Some(view) = self.view() else { return };
-        let Some(server) = view.topology.server(to) else { return };
-        let count = publications.len();
+    async fn send_publications(
+        &self,
+        to: ServerId,
+        publications: Vec<Publication>,
+        bytes: usize,
+    ) -> Result<(), String> {
+        let Some(view) = self.view() else { return Ok(()) };
+        let Some(server) = view.topology.server(to) else { return Ok(()) };
         let publications = publications.into_iter().map(Into::into);
         let request = rpc::PublishRequest {
             cluster_id: view.topology.cluster_id.clone(),
@@ -95,10 +136,9 @@ impl Node {
             life: self.0.running.greeting().life,
             number: self.0.publisher.sent.fetch_add(1, Ordering::Relaxed) + 1,
         };
-        let answer = self.contact().call(to, &server.peer_addr(), Call::Publish(request), PATIENCE).await;
-        if let Err(error) = answer {
-            warn!(server = to.0, %error, count, "messages to subscribers may be lost");
-        }
+        let patience = PATIENCE * (1 + bytes / LANE_BYTES) as u32;
+        self.contact().call(to, &server.peer_addr(), Call::Publish(request), patience).await?;
+        Ok(())
     }
 
     /// Passes messages of another server to the subscribers here. After a time-out the other server sends the next ones on a new connection, and

@@ -3,7 +3,7 @@
 use super::*;
 use crate::identity::Membership;
 use crate::running::Running;
-use kvorum_cluster::{Create, EntryBuilder, Header, MetaCommand};
+use kvorum_cluster::{Create, EntryBuilder, Header, MetaCommand, Shard};
 use kvorum_keyspace::argv;
 use kvorum_proto::raft as wire;
 use kvorum_raft::disk::StdDisk;
@@ -54,7 +54,13 @@ fn payload(topology: &Topology, shard: &Shard, index: u64) -> Vec<u8> {
         let membership = wire::Membership { voters: vec![wire::Voters { replica: replicas }], members };
         return [&membership.encode_to_vec()[..], &[2]].concat();
     }
-    let header = Header { feature_level: 1, clock_ms: 1000 + index, seed: 1, out_of_memory: false };
+    let header = Header {
+        feature_level: 1,
+        clock_ms: 1000 + index,
+        seed: 1,
+        out_of_memory: false,
+        budget: Default::default(),
+    };
     let mut entry = EntryBuilder::new(header);
     if index == 1 {
         entry.configure(&Configure::of(topology, shard));
@@ -68,6 +74,17 @@ fn payload(topology: &Topology, shard: &Shard, index: u64) -> Vec<u8> {
 
 /// Creates the data directory of a lost server, with the topology and with logs of some of the shards.
 async fn leave(dir: &Path, topology: &Topology, server: u64, logs: [Option<Terms<'_>>; 3]) {
+    leave_with(dir, topology, server, logs, false).await;
+}
+
+/// The server may have known that all entries are committed.
+async fn leave_with(
+    dir: &Path,
+    topology: &Topology,
+    server: u64,
+    logs: [Option<Terms<'_>>; 3],
+    are_committed: bool,
+) {
     let (environment, disk) = (Environment::real(), Arc::new(StdDisk));
     let identity = Identity::load(&*disk, dir, &dir.join("wal"), &environment).unwrap();
     let running = Running::load(disk.clone(), dir, "boot", 1, false).unwrap();
@@ -95,6 +112,12 @@ async fn leave(dir: &Path, topology: &Topology, server: u64, logs: [Option<Terms
         wal.group(GroupId(shard.group))
             .append(records.collect(), Box::new(move |result| done.send(result).unwrap()));
         finished.recv().unwrap().unwrap();
+        let log = wal.group(GroupId(shard.group));
+        if let Some(last) = log.last().filter(|_| are_committed) {
+            log.save_committed(
+                wire::LogId { term: last.term, index: last.index, election: 0 }.encode_to_vec().into(),
+            );
+        }
     }
     wal.close();
     running.stopped().unwrap();
@@ -126,7 +149,7 @@ async fn each_shard_is_taken_from_the_copy_that_reaches_farthest() {
     leave(one.path(), &old, 1, [Some(&[1, 1, 1]), Some(&[1, 1, 1, 1]), None]).await;
     leave(two.path(), &old, 2, [Some(&[1, 1, 1, 1, 1]), Some(&[2]), None]).await;
     let dirs = [one.path().to_owned(), two.path().to_owned()];
-    let found = recover(&dirs, None).await.unwrap();
+    let found = recover(&dirs, &[], None).await.unwrap();
     assert_eq!((found.old_cluster.as_str(), &found.new_cluster), ("old", &None));
     assert_eq!(found.absent, [(ServerId(3), Address::new("::1", 7300))]);
     assert_eq!(seen(&found.shards[0]), (Some(two.path()), Some((1, 6)), 5, 1006));
@@ -134,7 +157,7 @@ async fn each_shard_is_taken_from_the_copy_that_reaches_farthest() {
     assert_eq!(seen(&found.shards[2]), (None, None, 0, 0));
     assert_eq!(complete(&found), [true, true, false]);
 
-    let alone = recover(&dirs[..1], None).await.unwrap();
+    let alone = recover(&dirs[..1], &[], None).await.unwrap();
     assert_eq!(seen(&alone.shards[1]), (Some(one.path()), Some((1, 5)), 4, 1005));
     assert_eq!(complete(&alone), [false; 3]);
     assert_eq!(alone.shards[1].absent, [ServerId(2), ServerId(3)]);
@@ -147,9 +170,9 @@ async fn the_new_cluster_has_the_data_and_none_of_the_old_ids() {
     leave(one.path(), &old, 1, [Some(&[1, 4]), Some(&[1]), None]).await;
     let mut config = NodeConfig::new(new.path().join("data"), "10.0.0.9", 7100);
     config.wal.reserve_bytes = 0;
-    let made = recover(&[one.path().to_owned()], Some(&config)).await.unwrap();
+    let made = recover(&[one.path().to_owned()], &[], Some(&config)).await.unwrap();
     // The new cluster can be recovered like any other.
-    let again = recover(&[config.dir.clone()], None).await.unwrap();
+    let again = recover(&[config.dir.clone()], &[], None).await.unwrap();
     assert_eq!(Some(&again.old_cluster), made.new_cluster.as_ref());
     assert_eq!((again.mode, again.durability), (old.mode, old.durability));
     assert!(again.absent.is_empty());
@@ -176,8 +199,8 @@ async fn directories_that_do_not_belong_together_are_refused() {
     leave(dirs[0].path(), &topology("one", 1), 1, [None; 3]).await;
     leave(dirs[1].path(), &topology("two", 2), 1, [None; 3]).await;
     let dirs = dirs.each_ref().map(|dir| dir.path().to_owned());
-    assert!(matches!(recover(&dirs[..2], None).await, Err(RecoverError::TwoClusters { .. })));
-    assert!(matches!(recover(&dirs[2..], None).await, Err(RecoverError::NoData(_))));
+    assert!(matches!(recover(&dirs[..2], &[], None).await, Err(RecoverError::TwoClusters { .. })));
+    assert!(matches!(recover(&dirs[2..], &[], None).await, Err(RecoverError::NoData(_))));
 }
 
 #[tokio::test]
@@ -193,10 +216,49 @@ async fn a_damaged_log_counts_up_to_the_damage() {
     bytes[at] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
     let dirs = [one.path().to_owned(), two.path().to_owned()];
-    let found = recover(&dirs, None).await.unwrap();
+    let found = recover(&dirs, &[], None).await.unwrap();
     assert_eq!(seen(&found.shards[0]), (Some(one.path()), Some((1, 10)), 9, 1010));
     assert_eq!(seen(&found.shards[2]), (Some(two.path()), Some((1, 4)), 3, 1004));
     assert_eq!(complete(&found), [false; 3], "nobody knows what else the damaged log had");
     let remarks = &found.shards[0].remarks;
     assert!(remarks.iter().any(|remark| remark.contains("is damaged at offset")), "{remarks:?}");
+}
+
+#[tokio::test]
+async fn an_operator_can_stop_before_an_entry_or_leave_it_out() {
+    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let old = topology("old", 7);
+    leave(one.path(), &old, 1, [Some(&[1; 5]); 3]).await;
+    leave(two.path(), &old, 2, [Some(&[1; 5]); 3]).await;
+    let cut = |shard, is_end| Cut { shard: kvorum_cluster::ShardId(shard), index: 4, is_end };
+    let dirs = [one.path().to_owned(), two.path().to_owned()];
+    let found = recover(&dirs, &[cut(0, true), cut(1, false)], None).await.unwrap();
+    assert_eq!(found.shards.iter().map(|shard| shard.keys).collect::<Vec<_>>(), [2, 4, 5]);
+    assert_eq!(complete(&found), [false, false, true]);
+    assert_eq!(found.shards[0].remarks, ["entry 4 and all later ones are left out"]);
+    assert_eq!(found.shards[1].remarks, ["entry 4 is left out"]);
+}
+
+#[tokio::test]
+async fn a_shard_with_two_histories_is_never_complete() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let old = topology("old", 7);
+    // Two servers forgot entries that they had acknowledged, and went on in a later term.
+    leave_with(dirs[0].path(), &old, 1, [Some(&[1; 6]), Some(&[1; 2]), Some(&[1; 2])], true).await;
+    for server in [1, 2] {
+        leave_with(
+            dirs[server].path(),
+            &old,
+            server as u64 + 1,
+            [Some(&[1, 2]), Some(&[1, 2, 2]), Some(&[1, 1, 2])],
+            true,
+        )
+        .await;
+    }
+    let dirs = dirs.each_ref().map(|dir| dir.path().to_owned());
+    let found = recover(&dirs, &[], None).await.unwrap();
+    assert_eq!(complete(&found), [false, false, true]);
+    assert_eq!(seen(&found.shards[0]), (Some(&*dirs[0]), Some((1, 7)), 6, 1007), "the longer history");
+    assert_eq!(seen(&found.shards[1]).1, Some((2, 4)));
+    assert!(found.shards[1].remarks[0].contains("committed entries up to 1.3 that the chosen copy lacks"));
 }

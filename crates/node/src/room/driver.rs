@@ -20,7 +20,11 @@ impl Node {
 
     /// Tells the node whether hardly any memory is left for this process.
     pub fn set_memory_short(&self, is_short: bool) {
-        self.0.memory_short.store(is_short, Ordering::Relaxed);
+        if self.0.memory_short.swap(is_short, Ordering::Relaxed) != is_short
+            && let Some(me) = self.server().server_id
+        {
+            self.0.rooms.learn(me, self.room(), self.now());
+        }
     }
 
     /// Whether hardly any memory is left for this process, as it was told last.

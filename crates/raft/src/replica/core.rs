@@ -468,6 +468,7 @@ impl Core {
             reason,
             "this replica stops: its group has another history"
         );
+        self.shared.machine.contradicted();
         self.fail(reason.clone());
         reason
     }

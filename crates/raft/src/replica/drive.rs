@@ -64,15 +64,17 @@ impl Replica {
 
     /// Applies all entries that are committed.
     async fn apply(&self) -> Result<(), String> {
-        let is_done = |next: u64| next >= self.shared.committed.load(Ordering::Acquire);
-        let mut applier = self.applier.lock().await;
-        while !is_done(applier.next()) {
+        loop {
+            // Locked for each turn, so that a snapshot gets its turn while entries keep coming.
+            let mut applier = self.applier.lock().await;
             let committed = self.shared.committed.load(Ordering::Acquire);
+            if applier.next() >= committed {
+                return Ok(());
+            }
             let last = applier.turn(&self.shared.log, committed).await?;
             self.with(|core| core.applied(last));
             self.progress.notify_waiters();
         }
-        Ok(())
     }
 
     /// Applies the next committed entry in the caller's turn, unless the replica's task applies entries already or has to.

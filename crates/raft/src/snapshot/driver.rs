@@ -7,10 +7,11 @@
 
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     pin::pin,
     sync::{
         Arc, Weak,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -65,6 +66,8 @@ pub(crate) struct Managed {
     pub(crate) config: SnapshotConfig,
     /// The size of the last snapshot that was built here, over the size that the machine had expected. 1 before the first one.
     correction: Mutex<f64>,
+    /// The last purge left entries for a follower, so it is repeated.
+    is_purge_held: AtomicBool,
 }
 
 /// Snapshots of all groups of a server.
@@ -175,6 +178,9 @@ impl Snapshots {
         let groups = self.live();
         for managed in &groups {
             managed.replica.receiver.tidy().await;
+            if managed.is_purge_held.load(Ordering::Relaxed) {
+                managed.purge(false);
+            }
         }
         let figures = self.survey(&groups);
         let releasing = self.space.worthwhile_bytes().and_then(|worthwhile| {
@@ -216,6 +222,8 @@ impl Snapshots {
 struct Figures {
     /// Bytes applied since the newest snapshot.
     log_bytes: u64,
+    /// The bytes that the work of these entries counts for, beyond their size.
+    work_bytes: u64,
     /// Size of the newest snapshot.
     snapshot_bytes: u64,
     /// Approximate size of the next snapshot.
@@ -232,6 +240,8 @@ struct Figures {
     damaged: bool,
     /// The newest snapshot is on its way to another replica.
     sending: bool,
+    /// A follower needs entries from before the newest snapshot.
+    awaited: bool,
     /// The replica has stopped.
     failed: bool,
 }
@@ -239,12 +249,17 @@ struct Figures {
 impl Figures {
     /// Bytes of log after which the group takes another snapshot.
     fn log_max(&self, config: &SnapshotConfig) -> u64 {
-        config.log_bytes.max(self.snapshot_bytes / 2) + self.passing_bytes
+        config.log_max(self.snapshot_bytes) + self.passing_bytes
+    }
+
+    /// What the log since the newest snapshot counts for.
+    fn weight(&self) -> u64 {
+        self.log_bytes + self.work_bytes
     }
 
     /// Whether the group's snapshot should have begun by now: its log may exceed the limit by a quarter until then.
     fn is_overdue(&self, config: &SnapshotConfig) -> bool {
-        self.damaged || self.log_bytes > self.log_max(config) + self.log_max(config) / 4
+        self.damaged || self.weight() > self.log_max(config) + self.log_max(config) / 4
     }
 
     /// How soon a snapshot has to be complete that begins with these figures, when the server's other groups have `others`.
@@ -254,7 +269,7 @@ impl Figures {
             return Urgency::High;
         }
         // The log may exceed its limit by a half until the snapshot is complete.
-        let log_bytes = self.log_max(config) + self.log_max(config) / 2 - self.log_bytes;
+        let log_bytes = self.log_max(config) + self.log_max(config) / 2 - self.weight();
         Urgency::Low { expected_bytes: self.expected_bytes.max(1), log_bytes, has_queue: next.is_some() }
     }
 }
@@ -278,7 +293,8 @@ fn most_urgent(config: &SnapshotConfig, groups: &[Figures]) -> Option<(usize, Du
         let log_max = figures.log_max(config);
         // A newer snapshot would replace the one that is being sent, and the transfer would have to start again.
         let patience = if figures.sending { 2.0 } else { 1.0 };
-        let log = figures.log_bytes as f64 / log_max.max(1) as f64 / patience;
+        let log = figures.weight() as f64 / log_max.max(1) as f64 / patience;
+        let patience = if figures.awaited { 2.0 } else { patience };
         let pinned = figures.pinned_bytes as f64 / pinned_max.max(1) as f64 / patience;
         let (due, urgency) = match () {
             () if figures.damaged => (Due::Snapshot, f64::INFINITY),
@@ -309,7 +325,7 @@ fn most_freeing(groups: &[Figures], room: u64, worthwhile: u64) -> Option<usize>
 
 impl Managed {
     pub(crate) fn new(replica: Arc<Replica>, config: SnapshotConfig) -> Managed {
-        Managed { replica, config, correction: Mutex::new(1.0) }
+        Managed { replica, config, correction: Mutex::new(1.0), is_purge_held: AtomicBool::new(false) }
     }
 
     /// Allows no more snapshots, and waits until none is being built.
@@ -322,8 +338,11 @@ impl Managed {
     fn figures(&self) -> Figures {
         let Parts { log, machine, snapshots: store, .. } = &**self.replica.shared;
         let next_bytes = machine.snapshot_bytes();
+        let snapshot = store.current().map(|file| file.header.last.index);
         Figures {
             log_bytes: store.uncovered_bytes(),
+            work_bytes: store.uncovered_work_bytes(),
+            awaited: self.is_purgeable() && self.slowest().is_some_and(|has| Some(has) < snapshot),
             snapshot_bytes: store.current().map_or(0, |file| file.bytes),
             next_bytes,
             expected_bytes: (next_bytes as f64 * *self.correction.lock()) as u64,
@@ -377,8 +396,10 @@ impl Managed {
             (store.begin_build(), last.index, applier.freeze().ok_or(SnapshotError::Empty)?)
         };
         let estimate = self.replica.shared.machine.snapshot_bytes();
-        let built =
-            store.build(attempt, frozen).await.map_err(|error| SnapshotError::Write(error.to_string()))?;
+        let built = store
+            .build(attempt, frozen, Some(self.replica.shared.machine.clone()))
+            .await
+            .map_err(|error| SnapshotError::Write(error.to_string()))?;
         // In a small snapshot, the header would count for too much.
         *self.correction.lock() = (built.bytes as f64 / estimate.max(1) as f64).min(1.0);
         Ok(index)
@@ -389,17 +410,34 @@ impl Managed {
         self.replica.shared.snapshots.current().map(|file| file.header.last.index) > self.purged()
     }
 
-    /// Purges the log before the newest snapshot: all of it, or all but a tail for followers that lag a little.
+    /// The last entry of the slowest follower that can go on from this log: one that answers, or one that is receiving a snapshot.
+    fn slowest(&self) -> Option<u64> {
+        let Parts { lease, timing, snapshots: store, .. } = &**self.replica.shared;
+        let (status, purged) = (self.replica.status().borrow().clone(), self.purged());
+        let answering = lease.ages().into_iter().filter(|(_, age)| *age < timing.lease());
+        let matched = answering.filter_map(|(id, _)| status.matched.get(&id).copied());
+        matched.filter(|has| Some(*has) >= purged).chain(store.sending()).min()
+    }
+
+    /// Writes a snapshot of everything applied into another directory. This also works when the replica has stopped.
+    pub(crate) async fn copy_to(&self, dir: PathBuf) -> Result<(), SnapshotError> {
+        let failed = |error: std::io::Error| SnapshotError::Write(error.to_string());
+        let frozen = self.replica.applier.lock().await.freeze().ok_or(SnapshotError::Empty)?;
+        let store = Arc::new(self.replica.shared.snapshots.elsewhere(dir).map_err(failed)?);
+        store.build(store.begin_build(), frozen, None).await.map(drop).map_err(failed)
+    }
+
+    /// Purges the log before the newest snapshot: all of it, or all but a short tail and what followers still need.
     pub(crate) fn purge(&self, all: bool) {
         let Parts { log, snapshots: store, .. } = &**self.replica.shared;
         let Some(snapshot) = store.current().map(|file| file.header.last.index) else { return };
         let mut upto = Some(snapshot);
+        let needed = self.slowest().filter(|has| !all && *has < snapshot);
+        self.is_purge_held.store(needed.is_some(), Ordering::Relaxed);
         if !all {
             let kept = log.tail_begin(self.config.keep_entries, self.config.keep_bytes);
             upto = upto.min(kept.checked_sub(1));
-            // A replica that is receiving an older snapshot needs the entries behind that one.
-            let patient = store.uncovered_bytes() < 2 * self.config.log_bytes;
-            upto = upto.min(store.sending().filter(|_| patient).or(upto));
+            upto = upto.min(needed.or(upto));
         }
         if let Some(upto) = upto.filter(|upto| self.purged() < Some(*upto)) {
             self.replica.with(|core| core.purge(upto + 1));
@@ -424,6 +462,24 @@ mod tests {
         assert_eq!(most_urgent(&CONFIG(), &[busy, quiet, busier]), Some((2, Due::Snapshot)));
         let failed = Figures { failed: true, ..busier };
         assert_eq!(most_urgent(&CONFIG(), &[busy, failed]), Some((0, Due::Snapshot)));
+    }
+
+    #[test]
+    fn work_counts_like_bytes() {
+        let costly = Figures { log_bytes: 10, work_bytes: 89, ..Figures::default() };
+        assert_eq!(most_urgent(&CONFIG(), &[costly]), None);
+        assert_eq!(most_urgent(&CONFIG(), &[Figures { work_bytes: 90, ..costly }]), Some((0, Due::Snapshot)));
+        assert_eq!(Figures { work_bytes: 116, ..costly }.urgency(&CONFIG(), &[]), Urgency::High);
+    }
+
+    #[test]
+    fn a_follower_that_catches_up_holds_the_log_up_to_a_limit() {
+        let awaited = Figures { pinned_bytes: 2000, awaited: true, ..Figures::default() };
+        assert_eq!(most_urgent(&CONFIG(), &[awaited]), None);
+        assert_eq!(
+            most_urgent(&CONFIG(), &[Figures { pinned_bytes: 2001, ..awaited }]),
+            Some((0, Due::Release))
+        );
     }
 
     #[test]

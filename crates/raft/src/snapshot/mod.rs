@@ -8,12 +8,13 @@
 //! ```
 //!
 //! Contract:
-//! - a snapshot counts when it is durable under its final name, and the log is purged only after that;
+//! - a snapshot counts when the machine has read it back and it is durable under its final name, and the log is purged only after that;
 //! - a snapshot is checked to its last byte before it replaces the machine's state. Damage is an error that names file and
 //!   offset; a snapshot that was damaged on its way between servers is sent again;
 //! - reading and writing hold one block in memory (in a simulation the whole content), and no lock that entries need;
 //! - the disk holds one finished snapshot, one that is being built or received, and a log. The log's limit is half of the snapshot or
-//!   [`SnapshotConfig::log_bytes`], whichever is more. It may exceed that by a half while the next snapshot is written;
+//!   [`SnapshotConfig::log_bytes`], whichever is more. It may exceed that by a half while the next snapshot is written, and
+//!   up to twice [`SnapshotConfig::pinned_bytes`] while a follower catches up;
 //! - a failed build costs only the attempt. A replica whose snapshot cannot be installed, or is missing at the start, stops.
 //!
 //! The machine defines the content. Snapshots are not compressed, and followers do not send any.
@@ -48,6 +49,9 @@ pub struct SnapshotConfig {
     /// A group takes another snapshot after this many bytes of log, or after half of the last snapshot's size if that is more.
     /// Default 64 MiB.
     pub log_bytes: u64,
+    /// A group also takes one when applying its log has taken this long, or as long as a start takes to read the last snapshot if that
+    /// is more. Default 5 s.
+    pub log_work: Duration,
     /// Most entries before a snapshot that are kept for followers that lag a little. Default 16384.
     pub keep_entries: u64,
     /// Most bytes of these entries. Default 8 MiB.
@@ -64,11 +68,19 @@ pub struct SnapshotConfig {
     pub interval: Duration,
 }
 
+impl SnapshotConfig {
+    /// Bytes of log behind a snapshot of this size after which the next one is due.
+    fn log_max(&self, snapshot_bytes: u64) -> u64 {
+        self.log_bytes.max(snapshot_bytes / 2)
+    }
+}
+
 impl Default for SnapshotConfig {
     fn default() -> SnapshotConfig {
         SnapshotConfig {
             dir: PathBuf::from("snapshots"),
             log_bytes: 64 << 20,
+            log_work: Duration::from_secs(5),
             keep_entries: 16 << 10,
             keep_bytes: 8 << 20,
             pinned_bytes: 512 << 20,

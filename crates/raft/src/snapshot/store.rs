@@ -24,7 +24,7 @@ use super::{
 use crate::{
     clock::Environment,
     disk::{Disk, DiskFile, in_dir},
-    machine::{Image, panic_text},
+    machine::{Image, Machine, panic_text},
     types::lateness,
     wal::{Position, SpaceHandle},
 };
@@ -140,6 +140,16 @@ impl Building<'_> {
     }
 }
 
+/// Reads until the store is closed.
+struct WhileOpen<'a>(&'a SnapshotStore, BlockReader);
+
+impl io::Read for WhileOpen<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.check_open()?;
+        self.1.read(buffer)
+    }
+}
+
 /// Counts of the attempts to build a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Attempts {
@@ -154,6 +164,8 @@ pub(crate) struct Attempt {
     store: Option<Arc<SnapshotStore>>,
     /// Bytes of entries that were applied when the attempt began.
     applied_bytes: u64,
+    /// The same for their work.
+    work_bytes: u64,
 }
 
 impl Attempt {
@@ -206,6 +218,12 @@ pub(crate) struct SnapshotStore {
     /// The last result of [`Machine::passing_bytes`](crate::Machine::passing_bytes).
     passing_bytes: AtomicU64,
     covered_bytes: AtomicU64,
+    /// An entry that takes long counts like a larger one. These are the bytes that were added for that, and those of them that the newest
+    /// snapshot covers.
+    work_bytes: AtomicU64,
+    covered_work_bytes: AtomicU64,
+    /// The bytes that a second of work counts for.
+    bytes_per_work_second: AtomicU64,
     /// Index after the last entry that was applied or is being applied.
     applied_next: AtomicU64,
     /// Transfers to other replicas, by replica id: the index of the snapshot, and when the transfer last made progress.
@@ -216,6 +234,15 @@ pub(crate) struct SnapshotStore {
 
 /// How long after its last progress a transfer counts as under way.
 const SENDING_LINGERS: Duration = Duration::from_secs(10);
+
+/// About the speed at which a start reads a snapshot.
+const LOAD_BYTES_PER_SECOND: f64 = (64 << 20) as f64;
+
+/// The bytes of log that a second of applying counts for, behind a snapshot of this size.
+fn bytes_per_work_second(config: &SnapshotConfig, snapshot_bytes: u64) -> u64 {
+    let seconds = config.log_work.as_secs_f64().max(snapshot_bytes as f64 / LOAD_BYTES_PER_SECOND);
+    (config.log_max(snapshot_bytes) as f64 / seconds) as u64
+}
 
 impl SnapshotStore {
     pub(crate) fn open(
@@ -253,11 +280,26 @@ impl SnapshotStore {
             applied_bytes: AtomicU64::new(0),
             passing_bytes: AtomicU64::new(0),
             covered_bytes: AtomicU64::new(0),
+            work_bytes: AtomicU64::new(0),
+            covered_work_bytes: AtomicU64::new(0),
+            bytes_per_work_second: AtomicU64::new(bytes_per_work_second(config, 0)),
             applied_next: AtomicU64::new(0),
             sending: Mutex::default(),
             attempts: watch::Sender::default(),
             counters: Counters::default(),
         }
+    }
+
+    /// A store for the same group in another directory, whose snapshots are written at full speed.
+    pub(crate) fn elsewhere(&self, dir: PathBuf) -> io::Result<SnapshotStore> {
+        let config = SnapshotConfig { dir, bytes_per_second: 0, ..self.config.clone() };
+        SnapshotStore::open(
+            self.disk.clone(),
+            &config,
+            self.group,
+            self.environment.clone(),
+            self.space.clone(),
+        )
     }
 
     pub(crate) fn group(&self) -> u64 {
@@ -330,6 +372,7 @@ impl SnapshotStore {
             }
         }
         self.applied_next.store(reaches.map_or(0, |index| index + 1), Ordering::Relaxed);
+        self.price_work(current.as_ref().map_or(0, |file| file.bytes));
         *self.current.lock() = current;
         Ok(partial)
     }
@@ -436,6 +479,7 @@ impl SnapshotStore {
         let (header, bytes, file) = (received.header.clone(), received.bytes, received.file.clone());
         self.replace(Arc::new(SnapshotFile { header, path, bytes, file }));
         self.covered_bytes.store(self.applied_bytes.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.covered_work_bytes.store(self.work_bytes.load(Ordering::Relaxed), Ordering::Relaxed);
         self.applied_next.store(last.index + 1, Ordering::Relaxed);
         self.counters.installed.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -444,6 +488,7 @@ impl SnapshotStore {
     /// Makes a durable snapshot the current one, and removes the previous one.
     fn replace(&self, new: Arc<SnapshotFile>) {
         let old = self.current.lock().replace(new.clone());
+        self.price_work(new.bytes);
         self.damaged.store(false, Ordering::Relaxed);
         if let Some(old) = old.filter(|old| old.path != new.path)
             && let Err(error) = self.disk.remove(&old.path)
@@ -452,23 +497,29 @@ impl SnapshotStore {
         }
     }
 
+    fn price_work(&self, snapshot_bytes: u64) {
+        self.bytes_per_work_second
+            .store(bytes_per_work_second(&self.config, snapshot_bytes), Ordering::Relaxed);
+    }
+
     /// Builds a snapshot from a state. When this returns, the snapshot is durable and current. After an error, nothing has
-    /// changed.
+    /// changed. `reader` checks that the snapshot can be read.
     pub(crate) async fn build(
         self: &Arc<Self>,
         attempt: Attempt,
         (header, image): (Header, Box<dyn Image>),
+        reader: Option<Arc<dyn Machine>>,
     ) -> io::Result<Arc<SnapshotFile>> {
         let begun = self.environment.now();
         let (index, id) = (header.last.index, header.id);
         let result = if self.environment.is_simulated() {
             let written = self.write_simulated(&header, image).await;
-            written.and_then(|(file, bytes)| self.publish(header, file, bytes))
+            written.and_then(|(file, bytes)| self.publish(header, (file, bytes), reader))
         } else {
             let store = self.clone();
             let build = move || {
                 let (file, bytes) = store.write(&header, image)?;
-                store.publish(header, file, bytes)
+                store.publish(header, (file, bytes), reader)
             };
             let caught = move || {
                 catch_unwind(AssertUnwindSafe(build)).unwrap_or_else(|panic| {
@@ -480,6 +531,7 @@ impl SnapshotStore {
         match &result {
             Ok(file) => {
                 self.covered_bytes.store(attempt.applied_bytes, Ordering::Relaxed);
+                self.covered_work_bytes.store(attempt.work_bytes, Ordering::Relaxed);
                 self.counters.built.fetch_add(1, Ordering::Relaxed);
                 let ms = self.environment.now().saturating_sub(begun).as_millis();
                 tracing::info!(group = self.group, index, id, bytes = file.bytes, ms, "snapshot written");
@@ -504,13 +556,14 @@ impl SnapshotStore {
     fn write(&self, header: &Header, image: Box<dyn Image>) -> io::Result<(Arc<dyn DiskFile>, u64)> {
         let mut building = self.create_build()?;
         let file = building.file.clone();
-        let (begun, applied) = (self.environment.now(), self.applied_bytes.load(Ordering::Relaxed));
+        let weight = || self.applied_bytes.load(Ordering::Relaxed) + self.work_bytes.load(Ordering::Relaxed);
+        let (begun, applied) = (self.environment.now(), weight());
         let mut flow = Flow::default();
         let mut pace = Pace::new(self.config.bytes_per_second);
         let mut gate = |offset: u64| {
             building.make_room(offset)?;
             flow.reaches(&*file, offset)?;
-            let log_bytes = self.applied_bytes.load(Ordering::Relaxed) - applied;
+            let log_bytes = weight() - applied;
             let urgency = *self.urgency.lock();
             std::thread::sleep(pace.pause(
                 urgency,
@@ -553,8 +606,22 @@ impl SnapshotStore {
         Ok((file, bytes))
     }
 
-    fn publish(&self, header: Header, file: Arc<dyn DiskFile>, bytes: u64) -> io::Result<Arc<SnapshotFile>> {
+    fn publish(
+        &self,
+        header: Header,
+        (file, bytes): (Arc<dyn DiskFile>, u64),
+        reader: Option<Arc<dyn Machine>>,
+    ) -> io::Result<Arc<SnapshotFile>> {
         file.sync_data()?;
+        if let Some(reader) = reader {
+            let content = BlockReader::open(file.clone(), &in_dir(&self.dir, BUILD_NAME));
+            let mut content = WhileOpen(self, content.map_err(io::Error::other)?);
+            let checked = reader.check(&mut content);
+            self.check_open()?;
+            checked.map_err(|reason| {
+                io::Error::other(format!("it cannot be read again, so the log is kept: {reason}"))
+            })?;
+        }
         self.check_open()?;
         // A newer snapshot may have arrived from the leader meanwhile.
         if self
@@ -599,7 +666,11 @@ impl SnapshotStore {
     pub(crate) fn begin_build(self: &Arc<Self>) -> Attempt {
         self.attempts.send_modify(|attempts| attempts.begun += 1);
         let applied_bytes = self.applied_bytes.load(Ordering::Relaxed);
-        Attempt { store: Some(self.clone()), applied_bytes }
+        Attempt {
+            store: Some(self.clone()),
+            applied_bytes,
+            work_bytes: self.work_bytes.load(Ordering::Relaxed),
+        }
     }
 
     /// Waits until no attempt is under way. In a closed store, attempts end soon.
@@ -608,12 +679,15 @@ impl SnapshotStore {
         let _ = self.attempts.subscribe().wait_for(|attempts| attempts.begun == attempts.ended).await;
     }
 
-    /// Records the size of an applied entry, and the bytes that the state now holds only for a short time.
-    pub(crate) fn note_applied(&self, bytes: usize, passing_bytes: u64) {
+    /// Records the size of an applied entry, how long it took, and the bytes that the state now holds only for a short time.
+    pub(crate) fn note_applied(&self, bytes: usize, took: Duration, passing_bytes: u64) {
         self.passing_bytes.store(passing_bytes, Ordering::Relaxed);
         // Approximate size of an entry's record in the log, without its content.
         const RECORD_BYTES: u64 = 48;
-        self.applied_bytes.fetch_add(bytes as u64 + RECORD_BYTES, Ordering::Relaxed);
+        let bytes = bytes as u64 + RECORD_BYTES;
+        self.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let work = took.as_secs_f64() * self.bytes_per_work_second.load(Ordering::Relaxed) as f64;
+        self.work_bytes.fetch_add((work as u64).saturating_sub(bytes), Ordering::Relaxed);
     }
 
     /// Records that an entry is being applied. Called before any caller learns that it was applied: that caller may ask for a
@@ -636,6 +710,12 @@ impl SnapshotStore {
     pub(super) fn uncovered_bytes(&self) -> u64 {
         let covered = self.covered_bytes.load(Ordering::Relaxed);
         self.applied_bytes.load(Ordering::Relaxed).saturating_sub(covered)
+    }
+
+    /// The bytes that the work of these entries counts for, beyond their size.
+    pub(super) fn uncovered_work_bytes(&self) -> u64 {
+        let covered = self.covered_work_bytes.load(Ordering::Relaxed);
+        self.work_bytes.load(Ordering::Relaxed).saturating_sub(covered)
     }
 
     /// Records that the newest snapshot was read and is not intact.

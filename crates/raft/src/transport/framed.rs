@@ -84,13 +84,26 @@ pub(super) async fn open(mut stream: TcpStream, open: &Open) -> Result<(Connecti
     Connection::new(stream).greeted().await
 }
 
-/// Whether an accepted stream carries these messages. No byte of the stream is consumed. Fails if no byte arrives in
-/// time.
+/// Whether an accepted stream carries these messages, and not HTTP/2. No byte of the stream is consumed. Fails if it is
+/// neither, or does not show that in time.
 pub(super) async fn is_framed(stream: &TcpStream) -> io::Result<bool> {
-    let mut first = [0];
-    let looking = stream.peek(&mut first);
-    let bytes = tokio::time::timeout(GREETING_TIMEOUT, looking).await??;
-    Ok(bytes == 1 && first[0] == MAGIC[0])
+    const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+    let looking = async {
+        let mut first = [0; PREFACE.len()];
+        loop {
+            let bytes = stream.peek(&mut first).await?;
+            match &first[..bytes] {
+                [byte, ..] if *byte == MAGIC[0] => return Ok(true),
+                whole if whole == PREFACE => return Ok(false),
+                // A peek does not wait for more bytes.
+                part if bytes > 0 && PREFACE.starts_with(part) => {
+                    tokio::time::sleep(GREETING_TIMEOUT / 20).await
+                }
+                _ => return Err(io::ErrorKind::InvalidData.into()),
+            }
+        }
+    };
+    tokio::time::timeout(GREETING_TIMEOUT, looking).await?
 }
 
 /// Reads the greeting of a stream that [`is_framed`], and answers it with the result of `judge`, which may be a

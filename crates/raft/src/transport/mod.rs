@@ -19,6 +19,7 @@
 mod connect;
 mod framed;
 mod inbound;
+mod listener;
 mod local;
 mod replies;
 mod tcp;
@@ -30,8 +31,9 @@ use kvorum_proto::{peer, raft};
 
 pub use connect::Connector;
 pub use inbound::{Acquaintance, Identity, Inbound, MeetError, NoteTaker};
+pub use listener::{GrpcStream, PeerIncoming, peer_port_files};
 pub use local::{LocalNetwork, LocalTransport, Weather};
-pub use tcp::{PeerIncoming, PeerService, TcpConfig, TcpTransport};
+pub use tcp::{PeerService, TcpConfig, TcpTransport};
 
 pub(crate) use replies::{Asker, Replies};
 

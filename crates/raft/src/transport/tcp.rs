@@ -5,7 +5,7 @@
 //! breaks, all its requests in flight fail at once. The *snapshot* connection is a tonic channel that connects when it
 //! is used. There is one append connection for each thread of groups ([`Threads`](crate::Threads)).
 //!
-//! The receiving side is [`PeerIncoming`], which serves the byte streams and leaves all other connections to tonic, and
+//! The receiving side is [`PeerIncoming`](super::PeerIncoming), which serves the byte streams and leaves all other connections to tonic, and
 //! [`PeerService`], a tonic service. The owner of the peer port mounts both.
 
 use std::{
@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{FutureExt, Stream, future::BoxFuture};
+use futures::{FutureExt, future::BoxFuture};
 use kvorum_proto::{
     peer::{
         self, Frame, Question, frame::Content, open::Lane as LaneKind, peer_client::PeerClient,
@@ -29,7 +29,6 @@ use kvorum_proto::{
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::{
-    net::{TcpListener, TcpStream},
     runtime::Handle,
     sync::{oneshot, watch},
     task::{AbortHandle, JoinSet},
@@ -52,9 +51,6 @@ const CONNECTION_WINDOW: u32 = 8 << 20;
 /// Control requests of one peer that may be processed at the same time. Further ones get no answer: after a stall there
 /// are many, and all of them are late.
 const CONTROL_REQUESTS: usize = 1024;
-
-/// Pause after a connection could not be accepted, for example because no file descriptor was free.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 const CLUSTER_KEY: &str = "kvorum-cluster";
 const FROM_KEY: &str = "kvorum-from";
@@ -517,84 +513,33 @@ fn parts_of(request: &raft::AppendRequest) -> impl Iterator<Item = Content> + Se
     })
 }
 
-/// Accepts connections at the peer port. It serves the byte streams of peers itself and passes all other connections to
-/// tonic as a stream. Everything that it serves ends when it is dropped. Made by
-/// [`Host::peer_incoming`](crate::Host::peer_incoming).
-pub struct PeerIncoming {
-    listener: TcpListener,
+/// Serves a byte stream whose greeting was accepted, until it ends. `unknown` says that this server had no greeting of its own then.
+pub(super) async fn receive(
+    connection: framed::Connection,
+    open: peer::Open,
+    unknown: bool,
     inbound: Inbound,
-    connections: JoinSet<Option<TcpStream>>,
-}
-
-impl PeerIncoming {
-    pub(crate) fn new(listener: TcpListener, inbound: Inbound) -> PeerIncoming {
-        PeerIncoming { listener, inbound, connections: JoinSet::new() }
-    }
-
-    /// The stream of connections for tonic.
-    pub fn into_stream(self) -> impl Stream<Item = std::io::Result<TcpStream>> + Send {
-        futures::stream::unfold(self, |mut incoming| async move {
-            let stream = incoming.next().await;
-            Some((Ok(stream), incoming))
-        })
-    }
-
-    async fn next(&mut self) -> TcpStream {
-        loop {
-            tokio::select! {
-                accepted = self.listener.accept() => match accepted {
-                    Ok((stream, _)) => {
-                        self.connections.spawn(receive(stream, self.inbound.clone()));
-                    }
-                    Err(error) => {
-                        tracing::debug!(%error, "no connection of a peer was accepted");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
-                    }
-                },
-                Some(done) = self.connections.join_next() => {
-                    if let Ok(Some(stream)) = done {
-                        return stream;
-                    }
-                }
-            }
-        }
-    }
-}
-
-/// Serves a connection until it ends. Returns the connection if it is one for tonic.
-async fn receive(stream: TcpStream, inbound: Inbound) -> Option<TcpStream> {
-    // Fails if the connection is already gone.
-    let _ = stream.set_nodelay(true);
-    if !framed::is_framed(&stream).await.ok()? {
-        return Some(stream);
-    }
+) {
     let identity = inbound.identity();
-    let unknown = inbound.greeting().is_empty();
-    match framed::accept(stream, |open| inbound.judge(open)).await {
-        Ok((connection, open)) => {
-            let serving = async {
-                let runtime = runtime(&inbound, open.lane(), open.place);
-                match connection.on(runtime) {
-                    Ok(connection) if open.lane() == LaneKind::Append => {
-                        run_on(runtime, serve_appends(connection, inbound.clone())).await
-                    }
-                    Ok(connection) => run_on(runtime, serve_control(connection, inbound.clone())).await,
-                    Err(error) => error.to_string(),
-                }
-            };
-            let reason = tokio::select! {
-                reason = serving => reason,
-                reason = identity.refuses(open.to, &open.cluster) => reason,
-                // This server has a greeting now. The peer must see it before anything else counts, so the peer has to
-                // connect again.
-                () = inbound.introduces_itself(), if unknown => "belongs to a cluster now".to_owned(),
-                () = inbound.closed() => "closing".to_owned(),
-            };
-            tracing::debug!(reason, "a connection of a peer ended");
+    let serving = async {
+        let runtime = runtime(&inbound, open.lane(), open.place);
+        match connection.on(runtime) {
+            Ok(connection) if open.lane() == LaneKind::Append => {
+                run_on(runtime, serve_appends(connection, inbound.clone())).await
+            }
+            Ok(connection) => run_on(runtime, serve_control(connection, inbound.clone())).await,
+            Err(error) => error.to_string(),
         }
-        Err(reason) => tracing::debug!(reason, "a connection of a peer was refused"),
-    }
-    None
+    };
+    let reason = tokio::select! {
+        reason = serving => reason,
+        reason = identity.refuses(open.to, &open.cluster) => reason,
+        // This server has a greeting now. The peer must see it before anything else counts, so the peer has to
+        // connect again.
+        () = inbound.introduces_itself(), if unknown => "belongs to a cluster now".to_owned(),
+        () = inbound.closed() => "closing".to_owned(),
+    };
+    tracing::debug!(reason, "a connection of a peer ended");
 }
 
 async fn serve_appends(connection: framed::Connection, inbound: Inbound) -> String {
@@ -681,6 +626,8 @@ fn status_text(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::PeerIncoming;
+    use tokio::net::TcpListener;
 
     fn request(bytes: usize) -> raft::AppendRequest {
         let payload = Bytes::from(vec![7; bytes]);

@@ -7,7 +7,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -40,6 +40,8 @@ pub(crate) struct Recorder {
     pub(crate) restored: AtomicUsize,
     /// The highest term in which its replica has voted.
     pub(crate) voted: AtomicU64,
+    /// It cannot read its own snapshots.
+    pub(crate) misreads: AtomicBool,
     /// An entry with this content is refused (`fail`) or makes it panic (`panic`).
     poison: Option<&'static str>,
 }
@@ -64,6 +66,9 @@ impl Machine for Recorder {
             assert!(entry.data != "panic", "told to panic");
             return Err(Fatal("told to fail".to_owned()));
         }
+        if entry.data == "slow" {
+            std::thread::sleep(Duration::from_millis(50));
+        }
         let mut entries = self.entries.lock();
         if let Some((last, _)) = entries.last() {
             assert!(entry.index > *last, "entry {} after entry {last}", entry.index);
@@ -83,6 +88,10 @@ impl Machine for Recorder {
 
     fn snapshot(&self) -> Box<dyn Image> {
         Box::new(Copied(self.entries.lock().clone()))
+    }
+
+    fn check(&self, _: &mut dyn Read) -> Result<(), Fatal> {
+        if self.misreads.load(Ordering::Relaxed) { Err(Fatal("told to fail".to_owned())) } else { Ok(()) }
     }
 
     fn restore(&self, content: &mut dyn Read) -> Result<(), Fatal> {

@@ -418,6 +418,32 @@ async fn a_full_disk_stops_a_snapshot_and_not_the_replica() {
     cluster.agree_on(110).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_stays_behind_a_snapshot_that_cannot_be_read() {
+    let cluster = alone(snapshot_config(), &[GROUP]).await;
+    let server = cluster.server(1);
+    fill(&cluster, 1, 0..10, 50).await;
+    let readable = server.group().snapshot().await.unwrap();
+    let before = files(&cluster, 1);
+    fill(&cluster, 1, 10..20, 50).await;
+    server.machine().misreads.store(true, Ordering::Relaxed);
+    let error = server.group().snapshot().await.unwrap_err();
+    assert!(error.to_string().contains("the log is kept"), "{error}");
+    assert_eq!(files(&cluster, 1), before);
+    assert!(server.group().snapshot_stats().purged <= Some(readable));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_log_that_takes_long_makes_a_snapshot_due() {
+    let cluster =
+        alone(SnapshotConfig { log_work: Duration::from_millis(200), ..snapshot_config() }, &[GROUP]).await;
+    let group = cluster.server(1).group();
+    for _ in 0..5 {
+        put(group, "slow".into()).await;
+    }
+    eventually("a snapshot", || group.snapshot_stats().index).await;
+}
+
 /// Starts server 1 with the only replica of each group.
 async fn alone(snapshots: SnapshotConfig, groups: &[GroupId]) -> Cluster {
     let mut cluster = Cluster::new();

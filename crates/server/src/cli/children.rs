@@ -11,6 +11,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kvorum::{Config, ServerMemory, Source};
 use rustix::process::{Pid, Signal};
 use tokio::process::Command;
 use tokio::sync::mpsc;
@@ -61,7 +62,7 @@ impl Children {
         for server in servers {
             let log = File::options().create(true).append(true).open(server.log());
             let log = log.with_context(|| format!("opening {}", server.log().display()))?;
-            let child = command(&program, server, log)?
+            let child = command(&program, server, servers.len(), log)?
                 .spawn()
                 .with_context(|| format!("starting {} for server {}", program.display(), server.number));
             let mut child = match child {
@@ -136,12 +137,20 @@ impl Children {
     }
 }
 
-fn command(program: &Path, server: &PlannedServer, log: File) -> Result<Command> {
+/// The command that starts one of `count` servers.
+fn command(program: &Path, server: &PlannedServer, count: usize, log: File) -> Result<Command> {
     let mut command = Command::new(program);
     command.arg("server").arg("--config").arg(&server.config);
     command.arg("--exit-with-parent").arg(std::process::id().to_string());
     for name in PER_SERVER {
         command.env_remove(name);
+    }
+    // The servers share the machine, so each gets its part of the default.
+    let config = Config::load(Some(&server.config), &|name| std::env::var(name).ok(), Source::default());
+    if config.is_ok_and(|config| config.server_memory == ServerMemory::default())
+        && let Some(bytes) = ServerMemory::default().bytes()
+    {
+        command.env("KVORUM_SERVER_MEMORY", (bytes / count as u64).to_string());
     }
     let errors = log.try_clone().context("opening the log twice")?;
     command.stdin(Stdio::null()).stdout(log).stderr(errors).kill_on_drop(true);

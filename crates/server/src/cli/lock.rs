@@ -58,7 +58,11 @@ impl DirLock {
             Err(TryLockError::WouldBlock) => return Err(LockError::held(dir, what)),
             Err(TryLockError::Error(e)) => return Err(at(&lock_file)(e)),
         }
-        std::fs::write(&pid_file, format!("{}\n", std::process::id())).map_err(at(&pid_file))?;
+        match std::fs::write(&pid_file, format!("{}\n", std::process::id())) {
+            // A server must start on a full disk, so that keys can be deleted.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+            written => written.map_err(at(&pid_file))?,
+        }
         Ok(DirLock { _file: file, pid_file })
     }
 }

@@ -3,13 +3,14 @@
 //! Without `--accept-data-loss` it changes nothing.
 
 use std::fmt::Write as _;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use kvorum::{Config, Source};
-use kvorum_cluster::Address;
-use kvorum_node::{RecoveredShard, Recovery};
+use kvorum_cluster::{Address, ShardId};
+use kvorum_node::{Cut, Interrupted, RecoveredShard, Recovery};
 
 use super::cluster::columns;
 use super::events::utc;
@@ -28,14 +29,45 @@ pub(crate) struct Args {
     /// Configuration of the new cluster's first server. Its `dir` must name a new data directory
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Leave out this entry of a shard's log and all later ones. Without SHARD it is shard 0
+    #[arg(long, value_name = "[SHARD:]INDEX", value_parser = entry)]
+    until_index: Vec<(ShardId, u64)>,
+    /// Leave out this entry only, such as one that ends the servers at every start. All commands in it are lost
+    #[arg(long, value_name = "[SHARD:]INDEX", value_parser = entry)]
+    skip_entry: Vec<(ShardId, u64)>,
+}
+
+fn entry(text: &str) -> Result<(ShardId, u64), String> {
+    let (shard, index) = text.split_once(':').unwrap_or(("0", text));
+    match (shard.parse(), index.parse()) {
+        (Ok(shard), Ok(index @ 1..)) => Ok((ShardId(shard), index)),
+        _ => Err("expected the index of an entry, after the number of its shard and a colon".to_owned()),
+    }
+}
+
+impl Args {
+    fn cuts(&self) -> Vec<Cut> {
+        let cut = |is_end| move |&(shard, index): &(ShardId, u64)| Cut { shard, index, is_end };
+        self.until_index.iter().map(cut(true)).chain(self.skip_entry.iter().map(cut(false))).collect()
+    }
 }
 
 /// Returns what to print.
 pub(crate) async fn run(args: &Args) -> Result<String> {
     // Hold the locks until the end, because a log that a server writes to in the meantime would look damaged.
     let _locks = args.data.iter().map(|dir| lock::stopped(dir)).collect::<Result<Vec<_>, _>>()?;
+    let cuts = args.cuts();
+    for dir in &args.data {
+        // Said first, because the same entry may end this process, too.
+        let is_kept = |entry: &Interrupted| {
+            !cuts.iter().any(|cut| (cut.shard, cut.index) == (entry.shard, entry.index))
+        };
+        for entry in Interrupted::in_dir(dir).into_iter().filter(is_kept) {
+            let _ = writeln!(std::io::stderr(), "kvorum: {}: {entry}", dir.display());
+        }
+    }
     if !args.accept_data_loss {
-        let found = kvorum_node::recover(&args.data, None).await?;
+        let found = kvorum_node::recover(&args.data, &cuts, None).await?;
         return Ok(report(&found, now_ms()) + &next_step(&found, args));
     }
     let env = |name: &str| std::env::var(name).ok();
@@ -48,7 +80,7 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
          configuration. (What an interrupted `recover` left can be removed.)"
     );
     let _lock = DirLock::take(&config.dir, "server")?;
-    let made = kvorum_node::recover(&args.data, Some(&config.node())).await?;
+    let made = kvorum_node::recover(&args.data, &cuts, Some(&config.node())).await?;
     let peer = Address::new(config.peer_host(), config.peer_port());
     Ok(report(&made, now_ms()) + &what_now(&made, &config.dir, &peer))
 }
@@ -106,6 +138,9 @@ fn verdict(shard: &RecoveredShard) -> String {
     if shard.is_complete {
         return format!("Shard {id} is complete: a majority of its replicas is here.");
     }
+    if shard.loses_writes {
+        return format!("Shard {id} LOSES acknowledged writes:");
+    }
     let others = listed(shard.absent.iter().map(|server| format!("server {server}")));
     let others = if others.is_empty() { "a copy named below".to_owned() } else { others };
     format!("Shard {id} may lack the last acknowledged writes: {others} may have had newer ones.")
@@ -116,10 +151,16 @@ fn next_step(found: &Recovery, args: &Args) -> String {
         return "\nNothing was changed. These servers are a majority: start them, and the old cluster goes on without loss.\n"
             .to_owned();
     }
-    let data: String = args.data.iter().map(|dir| format!(" --data {}", dir.display())).collect();
+    let mut flags: String = args.data.iter().map(|dir| format!(" --data {}", dir.display())).collect();
+    for Cut { shard, index, is_end } in args.cuts() {
+        let _ = write!(flags, " --{} {shard}:{index}", if is_end { "until-index" } else { "skip-entry" });
+    }
+    let advice = match found.absent.is_empty() {
+        true => "To go on with these data",
+        false => "Look for the missing data directories first. To go on without them",
+    };
     format!(
-        "\nNothing was changed. Look for the missing data directories first. To go on without them, in a new cluster:\n  \
-         kvorum cluster recover{data} --config FILE --accept-data-loss\n"
+        "\nNothing was changed. {advice}, in a new cluster:\n  kvorum cluster recover{flags} --config FILE --accept-data-loss\n"
     )
 }
 
@@ -169,6 +210,7 @@ mod tests {
             keys: 12,
             absent: vec![ServerId(2), ServerId(3)],
             is_complete: false,
+            loses_writes: false,
             remarks: Vec::new(),
         }
     }

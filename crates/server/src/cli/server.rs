@@ -4,16 +4,18 @@
 //! or SIGINT it transfers its leaderships, stops and exits with 0. If it cannot start, it prints one line on standard
 //! error and exits with 1. A server that no longer trusts its data directory starts again by itself, in the same process.
 
+use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use kvorum::{Config, Control, ServeError, Source};
 use kvorum_cluster::BASE_LEVEL;
 use kvorum_node::{Failure, Node};
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use rustix::process::{Pid, Resource, Rlimit, Signal};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -43,6 +45,7 @@ pub(crate) struct Args {
 /// Runs the server until it is told to stop.
 pub(crate) fn run(args: Args) -> Result<()> {
     kvorum::defer_huge_pages();
+    kvorum_allocator::limit_system_arenas();
     if let Some(parent) = args.exit_with_parent {
         exit_with_parent(parent)?;
     }
@@ -67,14 +70,18 @@ enum Ended {
 /// Replaces this process by a new run of the program with the same arguments. The process id stays the same, so a service manager or a parent
 /// process does not notice. The kernel closes files and ports and releases locks.
 fn start_again() -> Result<()> {
-    let program = std::env::current_exe().context("finding this program's file")?;
+    // A package manager may have replaced the file meanwhile. The kernel still has this program.
+    let program =
+        std::env::current_exe().ok().filter(|file| file.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     info!("starting again");
-    let error = std::process::Command::new(&program).args(std::env::args_os().skip(1)).exec();
+    let mut args = std::env::args_os();
+    let error = std::process::Command::new(&program).arg0(args.next().unwrap_or_default()).args(args).exec();
     Err(error).with_context(|| format!("starting {} again", program.display()))
 }
 
 fn run_once(config: Config, file: Option<PathBuf>) -> Result<Ended> {
     super::migrate::refuse_old_directory(&config.dir)?;
+    overwrite_in_place(&config.dir);
     let _lock = DirLock::take(&config.dir, "server")?;
     ports::check_free(SocketAddr::new(config.bind, config.peer_port()))?;
     if let Some(http) = config.http() {
@@ -83,7 +90,7 @@ fn run_once(config: Config, file: Option<PathBuf>) -> Result<Ended> {
     if let (Some(sentinel), Some(_)) = (config.sentinel(), config.sentinel_port.0) {
         ports::check_free(sentinel)?;
     }
-    raise_file_limit(&config);
+    raise_file_limit();
     // This thread only waits for signals. The node has its own threads.
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
@@ -202,21 +209,33 @@ fn exit_with_parent(parent: i32) -> Result<()> {
     Ok(())
 }
 
-/// Raises the limit of open files: one per client connection, and some for logs, other servers and listeners.
-fn raise_file_limit(config: &Config) {
-    const OTHER_FILES: u64 = 1024;
-    let wanted = config.maxclients + OTHER_FILES;
+/// Raises the limit of open files as far as it is allowed. Each client connection takes one.
+fn raise_file_limit() {
+    /// The kernel's default for the highest limit.
+    const MOST: u64 = 1 << 20;
     let limit = rustix::process::getrlimit(Resource::Nofile);
-    if limit.current.is_none_or(|current| current >= wanted) {
+    let wanted = limit.maximum.map_or(MOST, |maximum| maximum.min(MOST));
+    if limit.current.is_some_and(|current| current < wanted) {
+        // If this fails, clients are refused earlier, and the log says so.
+        let _ = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit });
+    }
+}
+
+/// On btrfs, turns copy-on-write off for the files that are created in a data directory from now on. With it, a full disk refuses writes even
+/// into blocks that are allocated.
+fn overwrite_in_place(dir: &Path) {
+    const BTRFS: u32 = 0x9123_683e;
+    let _ = std::fs::create_dir_all(dir);
+    if !rustix::fs::statfs(dir).is_ok_and(|system| system.f_type as u32 == BTRFS) {
         return;
     }
-    let current = limit.maximum.map_or(wanted, |maximum| maximum.min(wanted));
-    let raised = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(current), ..limit });
-    if raised.is_err() || current < wanted {
-        warn!(
-            limit = current,
-            wanted,
-            "the limit of open files is too low for maxclients; raise it (ulimit -n) or lower maxclients"
-        );
+    let turn_off = |dir: &Path| -> io::Result<()> {
+        let dir = File::open(dir)?;
+        Ok(ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW)?)
+    };
+    for dir in [dir.to_owned(), dir.join("wal")].iter().filter(|dir| dir.exists()) {
+        if let Err(error) = turn_off(dir) {
+            warn!(%error, dir = %dir.display(), "copy-on-write cannot be turned off, so a full disk will stop the server");
+        }
     }
 }

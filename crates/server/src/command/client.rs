@@ -313,6 +313,7 @@ fn check_wishes(wishes: &Wishes) -> Outcome {
     if wishes.broadcast && (wishes.opt_in || wishes.opt_out) {
         return Err(Error::new("ERR OPTIN and OPTOUT are not compatible with BCAST"));
     }
+    tracking::check_prefixes(wishes.prefixes.iter())?;
     match tracking::overlap(&wishes.prefixes, &wishes.prefixes) {
         Some((one, other)) => Err(tracking::overlapping(one, "another provided prefix", other)),
         None => Ok(()),
@@ -514,6 +515,10 @@ fn on_or_off(text: &[u8]) -> Result<bool, Error> {
 
 /// Checks a name. CLIENT LIST shows names, so they must be printable and have no spaces.
 pub(crate) fn check_name(name: &[u8], what: &str) -> Outcome {
+    const NAME_BYTES: usize = 16 << 10;
+    if name.len() > NAME_BYTES {
+        return Err(Error::owned(format!("ERR {what} cannot be longer than {NAME_BYTES} bytes.")));
+    }
     if name.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
         return Ok(());
     }

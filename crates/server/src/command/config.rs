@@ -55,6 +55,9 @@ fn get(Call { args, place, out, .. }: Call<'_>) -> Answer {
 
 fn set(Call { args, place, out, .. }: Call<'_>) -> Answer {
     let of_cluster = settings::set(place, &args[2..])?;
+    place
+        .replica
+        .inspect(|replica| replica.set_data_memory(place.port.settings.server_memory.get().for_data()));
     if of_cluster.is_empty() {
         out.ok();
         return DONE;

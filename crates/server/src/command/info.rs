@@ -233,6 +233,7 @@ fn memory(facts: &Facts<'_>) -> String {
             ("maxmemory", &limit),
             ("maxmemory_human", &human(limit)),
             ("maxmemory_policy", &"noeviction"),
+            ("server_memory", &facts.place.port.settings.server_memory.get().bytes().unwrap_or(0)),
             ("allocator_frag_ratio", &fragmentation),
             ("allocator_frag_bytes", &beyond),
             ("allocator_rss_ratio", &"1.00"),
@@ -383,6 +384,7 @@ fn stats(facts: &Facts<'_>) -> String {
             ("client_output_buffer_limit_disconnections", &get(&stats.output_limit_disconnections)),
             ("clients_refused", &refused),
             ("failover_holds", &get(&stats.holds)),
+            ("pubsub_messages_lost", &facts.standing.lost_publications),
         ],
     )
 }

@@ -70,7 +70,7 @@ pub(super) struct Memory {
 impl Memory {
     pub(super) fn of(place: Place<'_>) -> Memory {
         let keyspace = place.replica.map(|replica| replica.keyspace()).unwrap_or_default();
-        let (dataset, clients) = (keyspace.used_bytes, place.port.clients.buffer_bytes());
+        let (dataset, clients) = (keyspace.used_bytes, place.port.clients.memory_bytes());
         let peak = place.port.stats.peak(dataset + clients);
         Memory {
             dataset,

@@ -177,6 +177,12 @@ fn confirm(word: &str, name: Option<&[u8]>, kind: Kind, client: &Client, out: &m
 
 fn enter(call: Call<'_>, kind: Kind) -> Answer {
     let Call { session, command, args, place, out } = call;
+    let more: usize = args[1..].iter().map(|name| crate::pubsub::subscription_bytes(name)).sum();
+    if session.client.subscription_bytes.load(std::sync::atomic::Ordering::Relaxed) + more
+        > crate::watches::NAMES_BYTES
+    {
+        return Err(Error::new("ERR the subscriptions of a connection may take 256 MiB at most"));
+    }
     for name in &args[1..] {
         place.port.channels.subscribe(kind, name, &session.client);
         confirm(command.name, Some(name), kind, &session.client, out);

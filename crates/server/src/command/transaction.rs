@@ -65,11 +65,15 @@ fn multi(Call { session, out, .. }: Call<'_>) -> Answer {
 
 fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
     let block = session.block.take().ok_or(Error::new("ERR EXEC without MULTI"))?;
-    session.watches = false;
-    let watched = std::mem::take(&mut session.watched);
+    let watches = std::mem::take(&mut session.watches);
     if block.failed {
         return Err(ABORTED);
     }
+    let Some(watched) = watches.into_guards(|key| place.has_key(key)) else {
+        out.null_array();
+        return DONE;
+    };
+    let mut reply_bytes = 0;
     let mut transaction = Transaction::default();
     watched.iter().for_each(|watched| transaction.watch(watched));
     let (mut replies, mut needs_data) = (Vec::new(), !watched.is_empty());
@@ -87,6 +91,11 @@ fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
         }
         let mut reply = RespSink::new(session.client.protocol());
         answer(session, command, &args, place, &mut reply);
+        // Each of these replies is held twice.
+        reply_bytes += 2 * reply.bytes().len();
+        if !out.admits(reply_bytes) {
+            return DONE;
+        }
         transaction.push_reply(reply.bytes());
         replies.push(reply);
     }

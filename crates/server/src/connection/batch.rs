@@ -25,6 +25,17 @@ pub(super) struct Terms {
     pub(super) way: Way,
 }
 
+/// Whether an earlier write of the connection may still run, although it was answered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Order {
+    /// None.
+    Settled,
+    /// One got `UNKNOWN`, and may be in the log. The next write has to stand behind it there.
+    InLog,
+    /// One got `UNKNOWN`, and may still be on its way to the leader. No later write can be kept behind it, so the connection closes.
+    Lost,
+}
+
 /// A batch that still takes commands.
 #[derive(Debug)]
 pub(super) struct Open {
@@ -159,7 +170,11 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             // Waits for its turn, because the leader could not tell in which order this server sent the batches.
             return self.defer_batch(batch, terms);
         }
-        if self.queue.is_empty() {
+        if self.order == Order::Lost && batch.writes() > 0 {
+            let out = self.refuse(&batch, dispatch::CLUSTER_DOWN, terms);
+            return self.queue.push_back(Dispatched::Done { out, ran: false });
+        }
+        if self.queue.is_empty() && self.order == Order::Settled {
             batch.comes_next();
         }
         let bytes = batch.size_bytes();
@@ -293,9 +308,22 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         self.batches_in_flight -= 1;
         self.bytes_in_flight -= bytes;
         let (mut out, ran) = match outcome {
-            Ok(out) => (out, true),
+            Ok(out) => {
+                // Only an entry that was proposed later proves that the earlier one is over.
+                let is_later = self.batches_in_flight == 0
+                    && self.queue.iter().all(|other| matches!(other, Dispatched::Settling));
+                if self.order == Order::InLog
+                    && is_later
+                    && commands.0.iter().any(|(command, _)| command.is_write())
+                {
+                    self.order = Order::Settled;
+                }
+                (out, true)
+            }
             Err(Failure::NotLeader(batch)) => return Dispatched::Returned { batch, terms, arrived },
             Err(Failure::Unknown) => {
+                self.order = if terms.way == Way::Forward { Order::Lost } else { Order::InLog };
+                self.finishing |= self.order == Order::Lost;
                 let unknown = &self.shared.port.stats.unknown_outcomes;
                 unknown.fetch_add(commands.len() as u64, Ordering::Relaxed);
                 (self.errors(commands.len(), dispatch::UNKNOWN, terms), true)
@@ -337,8 +365,9 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                 self.tally.latency(command, times as u64, latency);
             }
         }
-        self.session.watched.extend(out.take_watched());
+        out.take_watched().into_iter().for_each(|watched| self.session.watches.note(watched));
         for publication in out.take_publications() {
+            self.publishes = true;
             place(&self.shared, &self.replica).publish(&publication);
         }
         for slow in out.take_slow() {
@@ -428,6 +457,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     pub(super) fn sink(&mut self, protocol: Protocol) -> Box<RespSink> {
         let mut out = self.spare.pop().unwrap_or_default();
         out.set_protocol(protocol);
+        out.limit(self.reply_limit(), &self.shared.port.allowance);
         out.watch_for_slow(self.shared.port.settings.slow_after());
         out.belongs_to(self.client.id, &self.shared.port.channels);
         out

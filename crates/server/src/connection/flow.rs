@@ -14,6 +14,9 @@ pub(super) const GOODBYE_PATIENCE: Duration = Duration::from_secs(5);
 impl<R: Replica, S: Socket> Connection<R, S> {
     /// Writes as many replies as the client takes, and returns whether there were any. Drops replies that the client can no longer take.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.out.is_cut() {
+            return false;
+        }
         let mut progress = false;
         while self.sent < self.out.bytes().len() && !self.write_closed {
             let unsent = &self.out.bytes()[self.sent..];
@@ -87,7 +90,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         self.write_closed |= read.is_err();
         let read = read.unwrap_or(0);
         self.unread = self.decoder.pending_bytes();
-        self.refuse_large_request()?;
+        self.refuse_large_request(cx)?;
         self.read_closed = read == 0;
         if read > 0 {
             let stream = &self.stream;
@@ -108,22 +111,45 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         self.sent < self.out.bytes().len()
     }
 
-    /// `client-query-buffer-limit`: how many bytes the unhandled requests may take.
+    /// `client-query-buffer-limit`, or less on a small server: how many bytes the unhandled requests may take.
     pub(super) fn request_limit(&self) -> u64 {
         let port = &self.shared.port;
-        let limit = port.settings.client_query_buffer_limit.get().0;
+        let limit = port.settings.client_query_buffer_limit.get().0.min(port.allowance.request_bytes());
         if self.session.lacks_password(port) { limit.min(STRANGER_REQUEST_BYTES) } else { limit }
     }
 
-    /// Ends the connection without an error reply, as Redis does, when the requests exceed their limit.
-    fn refuse_large_request(&self) -> io::Result<()> {
-        let port = &self.shared.port;
-        if self.decoder.cost() as u64 <= self.request_limit() {
+    /// Counts the requests against what all clients may take. Returns whether they fit.
+    pub(super) fn charge_requests(&mut self) -> bool {
+        let queued = self.session.block.as_ref().map_or(0, |block| block.bytes);
+        // A buffer that grows leaves its old memory to the allocator for a while.
+        self.requests.set(2 * (self.decoder.cost() + self.bytes_in_flight + queued))
+    }
+
+    /// Ends the connection when the requests exceed their limit. Above `client-query-buffer-limit` there is no error reply, as in Redis.
+    fn refuse_large_request(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let limit = self.request_limit();
+        let is_too_large = self.decoder.cost() as u64 > limit;
+        if !is_too_large && self.charge_requests() {
             return Ok(());
         }
+        let error: Option<&[u8]> = match is_too_large {
+            true if limit < self.shared.port.allowance.request_bytes() => None,
+            true => Some(b"OOM the request is larger than an eighth of the server's memory"),
+            false => Some(b"OOM the clients of this server take all memory that its data leave"),
+        };
+        if let Some(error) = error.filter(|_| self.queue.is_empty() && self.deferred.is_empty()) {
+            self.out.error(error);
+            self.poll_write(cx);
+        }
+        if !is_too_large {
+            // Otherwise the other clients grow while the allocator still holds this memory.
+            self.decoder = RequestDecoder::default();
+            kvorum_allocator::release();
+        }
+        let port = &self.shared.port;
         port.stats.query_limit_disconnections.fetch_add(1, Ordering::Relaxed);
         let client = self.client.describe(clock::now());
-        warn!(%client, "a client sent more than a request may be and is disconnected");
+        warn!(%client, limit, "a client sent more than a request may be and is disconnected");
         Err(io::ErrorKind::InvalidData.into())
     }
 

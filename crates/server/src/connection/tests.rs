@@ -1,8 +1,11 @@
 //! Tests of connections over real sockets, with a scripted replica.
 
 mod flow;
+mod guards;
 mod hold;
+mod memory;
 mod order;
+mod promotion;
 
 use crate::connection::Shared;
 use crate::connection::flow::GOODBYE_PATIENCE;
@@ -489,7 +492,7 @@ async fn who_is_refused_is_told_why_and_operators_still_get_in() {
     let read = operator.0.read(&mut info).await.unwrap();
     let info = String::from_utf8_lossy(&info[..read]).into_owned();
     assert!(
-        info.contains("clients_refused:maxclients=1,address=1,name=2,rate=0,address_rate=1\r\n"),
+        info.contains("clients_refused:maxclients=1,address=1,name=2,rate=0,address_rate=1,files=0\r\n"),
         "{info}"
     );
 }

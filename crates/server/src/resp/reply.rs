@@ -1,5 +1,6 @@
 //! Encodes replies into bytes.
 
+use crate::allowance::{Allowance, Charge};
 use crate::pubsub::Channels;
 use crate::slowlog::SlowCommand;
 use bytes::Bytes;
@@ -34,9 +35,15 @@ impl Protocol {
 /// Encodes replies into one buffer and counts them.
 ///
 /// A reply is counted when its last part is written. An error inside an array is not counted as an error.
+///
+/// When the buffer would exceed its [limit](RespSink::limit), the sink is *cut*: it drops bytes, and its connection must close.
 #[derive(Debug, Default)]
 pub(crate) struct RespSink {
     bytes: Vec<u8>,
+    /// Most bytes of the buffer, if there is a limit.
+    most_bytes: Option<usize>,
+    charge: Charge,
+    is_cut: bool,
     protocol: Protocol,
     /// Parts that are still missing from the reply being written.
     missing: usize,
@@ -67,6 +74,8 @@ pub(crate) struct RespSink {
 const WAITING_BYTES: usize = 64;
 /// An empty buffer larger than this is freed.
 const KEEP_BYTES: usize = 64 * 1024;
+/// More than the bytes around a text, and than a number takes.
+const FRAME_BYTES: usize = 24;
 /// Replaced by the text of a redirect.
 const PLACEHOLDER: &[u8] = b"-\r\n";
 
@@ -89,6 +98,45 @@ impl RespSink {
     /// Makes the sink full after this many more bytes; `None` for never.
     pub(crate) fn take_at_most(&mut self, bytes: Option<usize>) {
         self.full_at = bytes.map_or(0, |bytes| self.bytes.len() + bytes);
+    }
+
+    /// Limits the buffer, and counts it against what all clients may take when it gets large.
+    pub(crate) fn limit(&mut self, most_bytes: usize, allowance: &Arc<Allowance>) {
+        self.most_bytes = Some(most_bytes);
+        self.charge.against(allowance);
+    }
+
+    /// Whether replies were dropped, because they were too large.
+    pub(crate) fn is_cut(&self) -> bool {
+        self.is_cut
+    }
+
+    /// Whether the limit allows this many more bytes. If not, the sink is cut.
+    pub(crate) fn admits(&mut self, bytes: usize) -> bool {
+        self.is_cut |= self.most_bytes.is_some_and(|most| self.bytes.len().saturating_add(bytes) > most);
+        !self.is_cut
+    }
+
+    /// Makes room for this many more bytes, unless the sink is cut by that.
+    #[inline]
+    fn reserve(&mut self, bytes: usize) -> bool {
+        self.bytes.capacity() - self.bytes.len() >= bytes || self.grow(bytes)
+    }
+
+    #[cold]
+    fn grow(&mut self, bytes: usize) -> bool {
+        let (len, capacity) = (self.bytes.len(), self.bytes.capacity());
+        if len + bytes <= KEEP_BYTES {
+            self.bytes.reserve(bytes);
+            return true;
+        }
+        // While the buffer grows, the old one exists, too.
+        let wanted = (len + bytes).max((capacity + capacity / 2).min(self.most_bytes.unwrap_or(usize::MAX)));
+        let fits = self.admits(bytes)
+            && self.charge.raise(wanted + len)
+            && self.bytes.try_reserve_exact(wanted - len).is_ok();
+        self.is_cut = !fits;
+        fits
     }
 
     /// Takes the slow commands noted so far.
@@ -142,7 +190,9 @@ impl RespSink {
     pub(crate) fn clear(&mut self) {
         if self.bytes.capacity() > KEEP_BYTES {
             self.bytes = Vec::new();
+            self.charge.release();
         }
+        self.is_cut = false;
         self.bytes.clear();
         self.missing = 0;
         self.unserved.clear();
@@ -156,9 +206,11 @@ impl RespSink {
     pub(crate) fn append(&mut self, other: &mut RespSink) {
         if self.bytes.is_empty() {
             std::mem::swap(&mut self.bytes, &mut other.bytes);
+            std::mem::swap(&mut self.charge, &mut other.charge);
         } else {
-            self.bytes.extend_from_slice(&other.bytes);
+            self.append_raw(&other.bytes);
         }
+        self.is_cut |= other.is_cut;
     }
 
     /// Removes the first bytes. Must be called between replies, after the replies so far are counted.
@@ -169,7 +221,9 @@ impl RespSink {
 
     /// Appends bytes that do not count as a reply.
     pub(crate) fn append_raw(&mut self, bytes: &[u8]) {
-        self.bytes.extend_from_slice(bytes);
+        if self.reserve(bytes.len()) {
+            self.bytes.extend_from_slice(bytes);
+        }
     }
 
     /// Bytes that the buffer can hold.
@@ -218,6 +272,7 @@ impl RespSink {
             count: std::mem::take(&mut self.replies),
             errors: std::mem::take(&mut self.errors),
             publications: std::mem::take(&mut self.publications),
+            watched: std::mem::take(&mut self.watched),
         }
     }
 
@@ -229,7 +284,8 @@ impl RespSink {
             .extend(places.map(|(reply, at)| (replies.saturating_add(*reply), start.saturating_add(*at))));
         self.replies += other.count;
         self.publications.extend(other.publications.iter().cloned());
-        self.bytes.extend_from_slice(&other.encoded);
+        self.watched.extend(other.watched.iter().cloned());
+        self.append_raw(&other.encoded);
     }
 
     fn part(&mut self) {
@@ -256,6 +312,9 @@ impl RespSink {
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) {
+        if !self.reserve(text.len() + FRAME_BYTES) {
+            return;
+        }
         self.bytes.push(kind);
         if text.iter().any(|byte| matches!(byte, b'\r' | b'\n')) {
             let blank = |&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte };
@@ -267,6 +326,9 @@ impl RespSink {
     }
 
     fn header(&mut self, kind: u8, number: usize) {
+        if !self.reserve(FRAME_BYTES) {
+            return;
+        }
         if let digit @ 0..10 = number as u64 {
             return self.bytes.extend_from_slice(&[kind, b'0' + digit as u8, b'\r', b'\n']);
         }
@@ -277,7 +339,9 @@ impl RespSink {
 
     fn write_bulk(&mut self, kind: u8, parts: [&[u8]; 2]) {
         let len = parts[0].len() + parts[1].len();
-        self.bytes.reserve(len + 24);
+        if !self.reserve(len + FRAME_BYTES) {
+            return;
+        }
         self.header(kind, len);
         parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
         self.bytes.extend_from_slice(b"\r\n");
@@ -286,7 +350,7 @@ impl RespSink {
     fn null_of(&mut self, resp2: &[u8]) {
         self.part();
         let text = if self.protocol == Protocol::Resp3 { b"_\r\n" } else { resp2 };
-        self.bytes.extend_from_slice(text);
+        self.append_raw(text);
     }
 }
 
@@ -313,6 +377,9 @@ impl Sink for RespSink {
 
     fn int(&mut self, value: i64) {
         self.part();
+        if !self.reserve(FRAME_BYTES) {
+            return;
+        }
         self.bytes.push(b':');
         self.bytes.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
         self.bytes.extend_from_slice(b"\r\n");
@@ -441,7 +508,7 @@ impl Sink for RespSink {
 
     fn encoded(&mut self, reply: &[u8]) {
         self.part();
-        self.bytes.extend_from_slice(reply);
+        self.append_raw(reply);
     }
 
     fn watched(&mut self, watched: Watched) {
@@ -486,7 +553,7 @@ impl ReplySink for RespSink {
     }
 
     fn is_full(&self) -> bool {
-        self.full_at > 0 && self.bytes.len() >= self.full_at
+        self.is_cut || self.full_at > 0 && self.bytes.len() >= self.full_at
     }
 
     fn slow_after(&self) -> Option<Duration> {

@@ -71,10 +71,7 @@ struct Registration(Arc<Shared>, Arc<Client>);
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let port = &self.0.port;
-        port.clients.leave(&self.1);
-        port.stats.connections_closed.fetch_add(1, Ordering::Relaxed);
-        port.limits.leave(self.1.peer.ip(), &self.1.name());
+        self.0.port.leave(&self.1);
     }
 }
 

@@ -62,7 +62,21 @@ impl Shown {
     /// Parses a new value, or returns Redis's error text.
     fn parse(self, text: &[u8], place: Place<'_>) -> Result<Effect, String> {
         let is_same = match self {
-            Shown::Own(Row { live: Some(live), range, .. }) => {
+            Shown::Own(Row { field, live: Some(live), range, .. }) => {
+                let most = place.port.allowance.most_connections();
+                let raises = |number: i64| {
+                    number.unsigned_abs()
+                        > most
+                            .max(place.port.settings.maxclients.get())
+                            .max(place.port.settings.start.maxclients)
+                };
+                let is_valid =
+                    |number: &i64| range.as_ref().is_some_and(|range| range.contains(&i128::from(*number)));
+                if *field == "maxclients" && parse_number(text).ok().filter(is_valid).is_some_and(raises) {
+                    return Err(format!(
+                        "The operating system is not able to handle the specified number of clients, try with {most}"
+                    ));
+                }
                 return (live.parse)(&place.port.settings, text, range.as_ref()).map(Effect::Own);
             }
             Shown::Cluster(setting) => {

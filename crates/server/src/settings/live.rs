@@ -3,7 +3,7 @@
 //! Connections read some settings with each command, so numbers are atomic and need no lock.
 
 use super::EventClasses;
-use crate::limits::{ClientMemory, Networks, OutputLimit, OutputLimits, Quota};
+use crate::limits::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
 use crate::password::{Password, RequirePass};
 use crate::word::{Bytes, parse_bytes};
 use parking_lot::RwLock;
@@ -15,6 +15,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 pub(crate) trait Value {
     /// The value as CONFIG GET shows it.
     fn shown(&self) -> Vec<u8>;
+
+    /// The value as an operator writes it.
+    fn written(&self) -> Vec<u8> {
+        self.shown()
+    }
 
     /// The value, if it is a number that has a range.
     fn number(&self) -> Option<i128> {
@@ -36,7 +41,7 @@ pub(crate) trait Changeable: Value + Sized {
 
     /// The value for the configuration file.
     fn in_file(&self) -> toml_edit::Value {
-        let text = String::from_utf8_lossy(&self.shown()).into_owned();
+        let text = String::from_utf8_lossy(&self.written()).into_owned();
         text.parse::<i64>().map_or_else(|_| text.into(), Into::into)
     }
 }
@@ -139,7 +144,7 @@ macro_rules! displayed {
     )*};
 }
 
-displayed!(String, std::net::IpAddr, Quota, Networks, OutputLimits, ClientMemory, EventClasses);
+displayed!(String, std::net::IpAddr, Quota, Networks, OutputLimits, MemoryLimit, EventClasses);
 
 /// Types that fit into an atomic number: how to get that number and the value from each other, and how to parse a text.
 macro_rules! atomic {
@@ -226,7 +231,7 @@ macro_rules! locked {
     )*};
 }
 
-locked!(Quota, Networks, ClientMemory, super::Percentiles);
+locked!(Quota, Networks, MemoryLimit, super::Percentiles, super::ServerMemory);
 
 impl Changeable for Password {
     type Cell = RequirePass;

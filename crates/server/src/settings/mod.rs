@@ -21,9 +21,10 @@ pub(crate) use live::{Live, Value};
 pub use source::{ConfigError, log_filter};
 pub use types::{
     DebugCommand, HttpBind, HttpPort, LogFormat, PeerAddresses, Percentiles, ReadMode, SentinelPort,
+    ServerMemory,
 };
 
-use crate::limits::{ClientMemory, Networks, OutputLimits, Quota, Rules};
+use crate::limits::{MemoryLimit, Networks, OutputLimits, Quota, Rules};
 use crate::password::Password;
 use crate::word::Bytes;
 use kvorum_node::{Build, LEADER_CALM, NodeConfig, SnapshotConfig, Timing, WalConfig};
@@ -230,7 +231,7 @@ settings! {
         /// Whether leaderships return to the preferred leaders when all has been well in the cluster for 15 seconds [default: true]
         leader_balance: bool = true;
         /// When a shard's log has grown by this many bytes, a snapshot of the shard's state is written, and the log before the snapshot is deleted. If
-        /// half the size of the last snapshot is larger, that counts instead. Smaller: faster restarts, less disk space, more writing [default:
+        /// half the size of the last snapshot is larger, that counts instead. Five seconds of applying make one due, too. Smaller: faster restarts, less disk space, more writing [default:
         /// 67108864]
         snapshot_log_bytes: Bytes = Bytes(64 << 20), 1 << 20..=1 << 40;
         /// How fast a snapshot is written at most, so that it does not slow down other writes; 0 for no limit. A snapshot that nobody waits for is
@@ -257,7 +258,7 @@ settings! {
         /// Password that clients must send (AUTH, HELLO); empty for none. Set it in the file or the environment, because all users of the machine can
         /// see the command line [default: ]
         requirepass: Password = Password::default();
-        /// Most client connections of one port [default: 10000]
+        /// Most client connections of one port. The limit of open files bounds those of all ports together [default: 10000]
         maxclients: u64 = 10_000, 1..=U32_MAX;
         /// How many of `maxclients` one address may have: a number, a percentage such as `20%`, or 0 for no limit [default: 0]
         maxclients_per_address: Quota = Quota::None;
@@ -278,9 +279,15 @@ settings! {
         /// How many bytes of replies may wait for a client before it is disconnected; as in Redis. Without a limit, the requests of a client that does
         /// not read its replies wait [default: normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60]
         client_output_buffer_limit: OutputLimits = OutputLimits::default();
-        /// How much memory the buffers of all clients may use together: bytes, or a percentage of the memory of the machine or container; 0 for no
-        /// limit. Above the limit, the clients with the largest buffers are disconnected, except those that sent CLIENT NO-EVICT [default: 50%]
-        maxmemory_clients: ClientMemory = ClientMemory::default();
+        /// How much memory all clients may use together: bytes, or a percentage of the server's memory; 0 for no limit. It is never more than the
+        /// data leave. Above the limit, the clients that hold most are disconnected, except those that sent CLIENT NO-EVICT [default: 50%]
+        maxmemory_clients: MemoryLimit = MemoryLimit::Percent(50);
+        /// How much memory the server may use for all its replicas: bytes, or a percentage of the machine, the control group or `ulimit -v`,
+        /// whichever is least; 0 for no limit. Above it, commands that may grow the data get `OOM` [default: 75%]
+        server_memory: ServerMemory = ServerMemory::default();
+        /// Whether a replica that begins to lead closes the connections that know it as a follower, so that their clients look at its role again
+        /// [default: true]
+        close_on_promotion: bool = true;
         /// Close a client connection that was idle for this many seconds; 0 for never [default: 0]
         timeout: u64 = 0, 0..=I32_MAX;
         /// Seconds of silence after which TCP checks whether a client is still there; 0 for never [default: 300]
@@ -376,6 +383,7 @@ impl Config {
                 threads => threads.into(),
             },
             build: Build::own(crate::COMMIT),
+            data_memory: self.server_memory.for_data(),
             announced_port: self.announced_port(),
             peer_host: self.peer_host().to_owned(),
             master_name: self.sentinel_master_name.clone(),

@@ -1,6 +1,8 @@
 //! Types of settings that only the configuration has.
 
 use super::{HTTP_PORT_OFFSET, Value};
+use crate::limits::MemoryLimit;
+use crate::process::usable_memory_bytes;
 use clap::ValueEnum;
 use kvorum_cluster::{Address, ParseAddressError};
 use serde::Deserialize;
@@ -75,6 +77,55 @@ impl FromStr for HttpBind {
     type Err = std::net::AddrParseError;
     fn from_str(text: &str) -> Result<HttpBind, Self::Err> {
         text.parse().map(|address| HttpBind(Some(address)))
+    }
+}
+
+/// `server-memory`.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(transparent)]
+pub struct ServerMemory(pub MemoryLimit);
+
+impl ServerMemory {
+    /// The default, in per cent of the memory that the process may use.
+    pub const USUAL_PERCENT: u8 = 75;
+
+    /// The limit in bytes; `None` when there is none.
+    pub fn bytes(self) -> Option<u64> {
+        self.0.bytes(usable_memory_bytes)
+    }
+
+    /// The accounted bytes that the data may take; `u64::MAX` for no limit. The rest is for the program and the end of the log.
+    pub(crate) fn for_data(self) -> u64 {
+        self.bytes().map_or(u64::MAX, |bytes| bytes - (bytes / 4).min(64 << 20))
+    }
+}
+
+impl Default for ServerMemory {
+    fn default() -> ServerMemory {
+        ServerMemory(MemoryLimit::Percent(ServerMemory::USUAL_PERCENT))
+    }
+}
+
+impl fmt::Debug for ServerMemory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
+
+impl FromStr for ServerMemory {
+    type Err = String;
+    fn from_str(text: &str) -> Result<ServerMemory, String> {
+        text.parse().map(ServerMemory)
+    }
+}
+
+impl Value for ServerMemory {
+    fn shown(&self) -> Vec<u8> {
+        self.bytes().unwrap_or(0).to_string().into_bytes()
+    }
+
+    fn written(&self) -> Vec<u8> {
+        self.0.shown()
     }
 }
 

@@ -23,12 +23,15 @@ pub(super) fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
     if ttl < 0 {
         return Err(Error::new("ERR Invalid TTL value, must be >= 0"));
     }
-    let decoded = writer.context().decoded.and_then(|decoded| decoded.take(writer.rules()));
-    let (form, value) =
-        decoded.unwrap_or_else(|| rdb::restore(args[3], writer.rules())).map_err(|error| match error {
+    let decoded = writer.context().decoded.and_then(|decoded| decoded.take(writer.keyspace()));
+    let (form, value) = decoded
+        .unwrap_or_else(|| rdb::restore(args[3], writer.rules(), writer.keyspace().scratch_bytes()))
+        .map_err(|error| match error {
             DumpError::Footer => Error::new("ERR DUMP payload version or checksum are wrong"),
             DumpError::Value => Error::new("ERR Bad data format"),
+            DumpError::TooLarge => Error::OVER_SERVER_MEMORY,
         })?;
+    writer.admit_result(args[1], value.content().size())?;
     let deadline = match ttl {
         0 => None,
         ttl if options.absolute => Some(ttl),

@@ -3,12 +3,15 @@
 use super::{COMMANDS, number};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
-    command::Command,
+    command::{Command, work::SHORT},
     error::until_zero,
     slot::{hash_tag, slot_of},
-    value::{Form, Member, ValueRef, big_endian, double, list, sorted_set::ordered},
+    value::{Form, Member, ValueRef, big_endian, built_size, double, list, sorted_set::ordered},
 };
 use std::ops::Range;
+
+/// Memory for each element while it is sorted: the element, its weight and its rank.
+const SORTED_BYTES: usize = 2 * size_of::<Member<'_>>() + size_of::<(u64, usize)>();
 
 /// The options of SORT.
 #[derive(Default)]
@@ -162,6 +165,9 @@ fn sorted<'a>(
     let wanted = start..start.saturating_add(usize::try_from(count).unwrap_or(usize::MAX));
     // A set has no order of its own that would be worth storing.
     let needs_order = record.value.set().is_ok() && options.destination.is_some();
+    if !options.keeps_order || needs_order || wanted.len() > SHORT {
+        reader.keyspace().admit_scratch(record.value.texts(), SORTED_BYTES)?;
+    }
     let elements = if options.keeps_order && !needs_order {
         elements(record.value, wanted, options.is_descending)?
     } else {
@@ -182,7 +188,11 @@ fn sorted<'a>(
         return Ok(elements.into_iter().map(Some).collect());
     }
     let get: Vec<Pattern<'_>> = options.get.iter().map(|pattern| Pattern::parse(pattern)).collect();
-    Ok(elements.iter().flat_map(|element| get.iter().map(move |get| get.value(reader, element))).collect())
+    let count = elements.len().saturating_mul(get.len());
+    reader.keyspace().admit_scratch(count, size_of::<Option<Member<'_>>>())?;
+    let mut values = Vec::with_capacity(count);
+    values.extend(elements.iter().flat_map(|element| get.iter().map(move |get| get.value(reader, element))));
+    Ok(values)
 }
 
 /// The elements with these ranks in the collection's own order. That of a set is never reversed.
@@ -254,7 +264,9 @@ pub(super) fn sort(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) 
     let (len, data) = {
         let reader = writer.reader();
         let found = sorted(&reader, args[1], &options)?;
-        (found.len(), list::build(found.iter().map(|value| value.as_deref().unwrap_or_default())))
+        let texts = || found.iter().map(|value| value.as_deref().unwrap_or_default());
+        writer.admit_result(destination, built_size(Form::List, texts().map(<[u8]>::len)))?;
+        (found.len(), list::build(texts()))
     };
     let key = writer.key(destination);
     writer.named("sortstore").put_result(key, Form::List, data);

@@ -42,6 +42,9 @@ pub(super) fn copy(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) 
     let copied = writer.read(from).is_some()
         && (!writer.with_db(to_db, |writer| writer.contains(to)) || options.replace);
     if copied {
+        // At its full size: after a restart, the keys do not share the value any more.
+        let (old, new) = (writer.size_of(to_db, args[2]), writer.size_of(writer.db(), args[1]));
+        writer.keyspace().admit_growth(new.saturating_sub(old))?;
         writer.copy(from, to_db, to);
     }
     out.int(i64::from(copied));

@@ -251,10 +251,12 @@ fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
     if !matches!(policy.as_slice(), b"append" | b"flush" | b"replace") {
         return Err(POLICY);
     }
-    let sources = rdb::restore_libraries(args[2]).map_err(|error| match error {
-        DumpError::Footer => Error::new("ERR DUMP payload version or checksum are wrong"),
-        DumpError::Value => Error::new("ERR given type is not a function"),
-    })?;
+    let sources =
+        rdb::restore_libraries(args[2], writer.keyspace().scratch_bytes()).map_err(|error| match error {
+            DumpError::Footer => Error::new("ERR DUMP payload version or checksum are wrong"),
+            DumpError::Value => Error::new("ERR given type is not a function"),
+            DumpError::TooLarge => Error::OVER_SERVER_MEMORY,
+        })?;
     // All of them must fit, otherwise nothing changes.
     let mut after = writer.scripts().clone();
     if policy == b"flush" {

@@ -54,7 +54,6 @@ const OF_ONE_SERVER: Error = Error::new(
     "ERR This command depends on the server that runs it, and is only allowed from read-only scripts (EVAL_RO)",
 );
 const READ_ONLY: Error = Error::new("ERR Write commands are not allowed from read-only scripts.");
-const OUT_OF_MEMORY: Error = Error::new("OOM command not allowed when used memory > 'maxmemory'.");
 const FOREIGN_KEY: Error = Error::new("ERR Script attempted to access a non local key in a cluster node");
 const OTHER_SLOT: Error = Error::new("ERR Script attempted to access keys that do not hash to the same slot");
 
@@ -165,7 +164,7 @@ impl<'d, 'k> Commands<'d, 'k> {
         }
         let grows = command.flags.has(Flags::DENYOOM) && !self.may_grow && !self.has_written;
         if self.context.out_of_memory && grows {
-            return Err(OUT_OF_MEMORY);
+            return Err(Error::OVER_MAX_MEMORY);
         }
         self.check_slots(command, args)?;
         self.has_written |= command.is_write();
@@ -189,6 +188,7 @@ impl<'d, 'k> Commands<'d, 'k> {
             }
             (Run::Write(run), Data::Writes(writer)) => writer.with_db(db, |writer| {
                 writer.begin_command();
+                writer.admit_part(command)?;
                 run(writer, args, &mut collector)
             }),
             _ => Err(NOT_ALLOWED),

@@ -230,6 +230,7 @@ fn load(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     let sha = sha_of(args[2]);
     let script = writer.scripts().compiled(&sha, args[2])?;
     if writer.scripts().is_new(&sha, true) {
+        writer.keyspace().admit_growth(args[2].len())?;
         writer.change_scripts("scriptload", &[&sha], |scripts| scripts.add(&sha, args[2], true));
     }
     out.bulk(script.sha().as_bytes());

@@ -74,6 +74,8 @@ fn object(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 const POPULATE_KEYS: u64 = 1_000_000;
 /// Most bytes of values of one DEBUG POPULATE.
 const POPULATE_BYTES: u64 = 512 << 20;
+/// About the accounted bytes of a key of DEBUG POPULATE, beside its prefix and the size of its value.
+const POPULATED_BYTES: u64 = 48;
 /// Longest name of a key; longer names are cut, as in Redis.
 const POPULATE_NAME_BYTES: usize = 127;
 
@@ -96,6 +98,8 @@ fn populate(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outc
             POPULATE_BYTES >> 20
         )));
     }
+    let each = POPULATED_BYTES + prefix.len().min(POPULATE_NAME_BYTES) as u64;
+    writer.keyspace().admit_growth((count * each + count * size) as usize)?;
     for number in 0..count {
         let name = populated(prefix, number);
         let key = writer.key(&name);

@@ -4,7 +4,7 @@ use super::reply;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
-    value::{Member, Members, Rules, Scored, ValueRef, double, set, sorted_set},
+    value::{Form, Member, Members, Rules, Scored, ValueRef, built_size, double, set, sorted_set},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -158,6 +158,14 @@ impl<'a> Combination<'a> {
                 _ => return Err(Error::SYNTAX),
             };
         }
+        let mut lens = parsed.sources.iter().map(|(source, _)| source.len());
+        let held = match operation {
+            Operation::Union => lens.fold(0, usize::saturating_add),
+            Operation::Intersection => lens.min().unwrap_or(0).min(parsed.limit),
+            Operation::Difference => lens.next().unwrap_or(0),
+        };
+        // Sorting takes half as much again.
+        reader.keyspace().admit_scratch(held, 3 * size_of::<(u32, (Member<'_>, f64))>() / 2)?;
         Ok(parsed)
     }
 
@@ -203,7 +211,9 @@ impl<'a> Combination<'a> {
                 let all = self.sources.iter().flat_map(|(source, weight)| {
                     source.iter().map(|(member, score)| (member, weighted(score, *weight)))
                 });
-                let mut all: Vec<_> = all.map(|entry| (self.rules.hash(&entry.0), entry)).collect();
+                let hashed = all.map(|entry| (self.rules.hash(&entry.0), entry));
+                let mut all = Vec::with_capacity(self.sources.iter().map(|(source, _)| source.len()).sum());
+                all.extend(hashed);
                 // In the order of hashes, the members of large sources only have to be merged.
                 all.sort_by(|(hash_a, (a, _)), (hash_b, (b, _))| hash_a.cmp(hash_b).then_with(|| a.cmp(b)));
                 all.dedup_by(|(_, (member, score)), (_, (kept, total))| {
@@ -242,6 +252,10 @@ fn store(
         let reader = writer.reader();
         let combination = Combination::parse(&reader, &args[2..], (name, operation, Use::Store))?;
         let members = combination.sorted(operation);
+        writer.admit_result(
+            args[1],
+            built_size(Form::SortedSet, members.iter().map(|(member, _)| member.len())),
+        )?;
         let entries = members.iter().map(|(member, score)| (&**member, *score));
         (members.len(), sorted_set::build(entries, writer.rules()))
     };

@@ -259,8 +259,10 @@ pub(super) fn zrangestore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn
         let reader = writer.reader();
         let members = read_sorted_set(&reader, args[2])?;
         let ranks = selection.ranks(members);
-        let entries = members.iter(ranks.start).take(ranks.len());
-        (ranks.len(), sorted_set::part(entries, ranks.len(), writer.rules()))
+        let entries = || members.iter(ranks.start).take(ranks.len());
+        let lens = entries().map(|(member, _)| member.len());
+        writer.admit_result(args[1], crate::value::built_size(crate::value::Form::SortedSet, lens))?;
+        (ranks.len(), sorted_set::part(entries(), ranks.len(), writer.rules()))
     };
     let key = writer.key(args[1]);
     writer.named("zrangestore").put_result(key, form, data);

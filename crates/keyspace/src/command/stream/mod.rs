@@ -476,6 +476,12 @@ fn xsetid(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
             ));
         }
     }
+    // A later entry would stand behind a deleted one with a higher id.
+    if stream.entries.last_stored() > Some(last) && writer.rules().level >= 2 {
+        return Err(Error::new(
+            "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+        ));
+    }
     change(writer, args[1], "xsetid", &args[2..], |stream| {
         stream.entries.last = last;
         stream.entries.added = added.unwrap_or(stream.entries.added);

@@ -5,6 +5,7 @@ use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
     error::until_zero,
+    value::stream::PENDING_CHARGE,
     value::stream::{Entries, Group, Id, Pending, Stream},
 };
 
@@ -183,6 +184,15 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         };
         wanted.push((name, after));
     }
+    let limit = if request.count == 0 { usize::MAX } else { request.count };
+    if !request.is_acknowledged {
+        admit_pending(
+            writer,
+            wanted.iter().filter(|(_, after)| *after == NEW).map(|(name, _)| **name),
+            group,
+            limit,
+        )?;
+    }
     let now_ms = writer.now_ms().cast_signed();
     let mut delivered = Vec::new();
     for (name, after) in wanted {
@@ -196,7 +206,6 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         let given = change(writer, name, "xreadgroup", &args[1..], |stream| {
             stream.edit_group(group, |group, entries| {
                 let consumer = group.see(consumer, now_ms);
-                let limit = if request.count == 0 { usize::MAX } else { request.count };
                 match after {
                     NEW => {
                         deliver(group, entries, (!request.is_acknowledged).then_some(consumer), limit, now_ms)
@@ -239,6 +248,28 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         }
     }
     Ok(())
+}
+
+/// Checks that up to `limit` new entries of each of these streams may become pending.
+fn admit_pending<'a>(
+    writer: &Writer<'_>,
+    names: impl Iterator<Item = &'a [u8]> + Clone,
+    group: &[u8],
+    limit: usize,
+) -> Outcome {
+    let reader = writer.reader();
+    let streams = names.filter_map(|name| reader.peek(name)?.value.stream().ok());
+    let admit = |entries: usize| match entries {
+        0 => Ok(()),
+        _ => writer.keyspace().admit_growth(entries.saturating_mul(PENDING_CHARGE)),
+    };
+    let new = |stream: &Stream| {
+        let from = stream.group(group).and_then(|group| group.last.next());
+        from.map_or(0, |from| stream.entries.range(from, Id::MAX).take(limit).count())
+    };
+    // The new entries are counted only when it matters.
+    admit(streams.clone().map(|stream| stream.entries.len().min(limit)).sum())
+        .or_else(|_| admit(streams.map(new).sum()))
 }
 
 /// Delivers new entries of a group. They become pending for a consumer, if there is one.

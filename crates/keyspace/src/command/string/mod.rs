@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
-    value::{Data, Form, LongDouble, MAX_STRING_BYTES},
+    value::{Data, Form, LongDouble, MAX_STRING_BYTES, reserve},
 };
 use compare::Comparison;
 
@@ -78,7 +78,8 @@ pub(super) static COMMANDS: &[Command] = &[
     ),
     write("setrange", 4, substring::setrange)
         .flags("denyoom")
-        .keys(&[key(1, "RW update")]).work(Work::Constant)
+        .keys(&[key(1, "RW update")])
+        .work(Work::Other(|reader, args| super::work::of_extension(reader, args[1], super::work::magnitude(args[2]))))
         .usage("key offset value")
         .about("string", "2.2.0", "Overwrites a string from an offset on"),
     read("getrange", 4, substring::getrange).keys(&[key(1, "RO access")]).work(Work::Constant).usage("key start end").about(
@@ -362,9 +363,11 @@ fn append(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
     if exists && len > MAX_STRING_BYTES {
         return Err(STRING_TOO_LONG);
     }
+    writer.keyspace().admit_extension(len - args[2].len(), len)?;
     // Redis keeps a string `raw` once it was changed in place.
     let form = if exists { Form::Edited } else { Form::Whole };
     writer.change(key, "append", &[args[2]], |value, _| {
+        reserve(value.flat_mut(), len);
         value.flat_mut().extend_from_slice(args[2]);
         form
     });

@@ -4,7 +4,7 @@ use super::{STRING_TOO_LONG, number};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     value::{
-        Form, MAX_STRING_BYTES,
+        Form, MAX_STRING_BYTES, extend_to,
         lcs::{Lcs, Match},
     },
 };
@@ -24,11 +24,11 @@ pub(super) fn setrange(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Si
     }
     let end = offset.checked_add(value.len() as u64).and_then(|end| usize::try_from(end).ok());
     let end = end.filter(|end| *end <= MAX_STRING_BYTES).ok_or(STRING_TOO_LONG)?;
+    writer.keyspace().admit_extension(len, end)?;
     let start = end - value.len();
     writer.change(key, "setrange", &[&start.to_le_bytes(), value], |old, _| {
         let old = old.flat_mut();
-        // Zeros fill a gap.
-        old.resize(old.len().max(end), 0);
+        extend_to(old, end);
         old[start..end].copy_from_slice(value);
         Form::Edited
     });
@@ -77,6 +77,8 @@ pub(super) fn lcs(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Ou
     };
     let (a, b) = (string(args[1])?, string(args[2])?);
     let options = LcsOptions::parse(&args[3..])?;
+    // It keeps two rows of numbers.
+    reader.keyspace().admit_scratch(b.len(), 2 * size_of::<u32>())?;
     let common = Lcs::of(a, b, !options.len)
         .ok_or(Error::new("ERR Insufficient memory, failed allocating transient memory for LCS"))?;
     if options.idx {

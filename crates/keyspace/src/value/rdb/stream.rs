@@ -3,8 +3,8 @@
 //! A dump has the blocks, each after its id, then counters, then each group with its pending entries and its consumers. Older versions of Redis
 //! have fewer counters.
 
-use super::{add_bytes, array, read, read_len, write, write_len};
-use crate::value::stream::{Entries, Group, Id, Pending, Stream};
+use super::{Input, add_bytes, array, read, read_len, write, write_len};
+use crate::value::stream::{Entries, Group, Id, Order, Pending, Stream};
 
 /// The type of Redis 5 and 6.
 pub(super) const OLDEST: u8 = 15;
@@ -56,13 +56,13 @@ fn read_id(rest: &mut &[u8]) -> Option<Id> {
     Some(Id { ms: read_len(rest)?.number(), seq: read_len(rest)?.number() })
 }
 
-pub(super) fn decode(kind: u8, rest: &mut &[u8]) -> Option<Stream> {
+pub(super) fn decode(kind: u8, rest: &mut Input<'_>) -> Option<Stream> {
     let mut stream = Stream::default();
     let (entries, mut bytes) = (&mut stream.entries, 0);
     for _ in 0..read_len(rest)?.number() {
         let (id, block) = (Id::of_bytes((*read(rest)?).try_into().ok()?), read(rest)?.into_owned());
         bytes = add_bytes(bytes, block.len())?;
-        if !entries.push_block(id, block) {
+        if !entries.push_block(id, block, Order::All) {
             return None;
         }
     }
@@ -88,7 +88,7 @@ pub(super) fn decode(kind: u8, rest: &mut &[u8]) -> Option<Stream> {
     Some(stream)
 }
 
-fn decode_group(kind: u8, rest: &mut &[u8], entries: &Entries) -> Option<Group> {
+fn decode_group(kind: u8, rest: &mut Input<'_>, entries: &Entries) -> Option<Group> {
     let last = read_id(rest)?;
     let read_entries = match kind {
         OLDEST => entries.count_up_to(last),

@@ -271,9 +271,18 @@ pub(super) fn delete(first: Id, block: &mut Vec<u8>, mut choose: impl FnMut(Id) 
     chosen.len()
 }
 
-/// The number of entries of a block that comes from elsewhere, and its last id, deleted or not. `None` when it is damaged, empty, or has an id up
-/// to `after`.
-pub(super) fn check(first: Id, block: &[u8], after: Id) -> Option<(usize, Id)> {
+/// The entries of a block whose ids have to ascend.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Order {
+    /// All of them.
+    All,
+    /// Those that are not deleted. At level 1, XSETID can set the last id back behind a deleted entry.
+    Living,
+}
+
+/// The number of entries of a block that comes from elsewhere, and the last of the ids that ascend. `None` when it is damaged, empty, or has such
+/// an id up to `after`.
+pub(super) fn check(first: Id, block: &[u8], after: Id, order: Order) -> Option<(usize, Id)> {
     listpack::check(block)?;
     let whole = Block::whole(first, block);
     let head = whole.head()?;
@@ -285,7 +294,8 @@ pub(super) fn check(first: Id, block: &[u8], after: Id) -> Option<(usize, Id)> {
     let (mut at, mut last, mut entries, mut deleted) = (head.end, after, 0, 0);
     while at + 1 < block.len() {
         let entry = Entry::read(whole, &head, at)?;
-        if entry.id <= last || entry.id < first {
+        let ascends = order == Order::All || !entry.is_deleted;
+        if ascends && entry.id <= last || entry.id < first {
             return None;
         }
         at = entry.end()?;
@@ -293,7 +303,9 @@ pub(super) fn check(first: Id, block: &[u8], after: Id) -> Option<(usize, Id)> {
         if whole.count(&mut { elements })? != entry.elements() {
             return None;
         }
-        last = entry.id;
+        if ascends {
+            last = entry.id;
+        }
         (entries, deleted) =
             (entries + usize::from(!entry.is_deleted), deleted + usize::from(entry.is_deleted));
     }

@@ -68,7 +68,7 @@ impl Pending {
 
 /// Accounted bytes of a consumer and of a pending entry, beside names.
 const CONSUMER_CHARGE: usize = 64;
-const PENDING_CHARGE: usize = 64;
+pub(crate) const PENDING_CHARGE: usize = 64;
 
 impl Group {
     pub(crate) fn new(last: Id, read: Option<u64>) -> Group {

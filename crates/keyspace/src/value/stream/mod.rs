@@ -11,9 +11,9 @@ mod texts;
 
 use super::{Content, Data, Large};
 use block::Block;
-pub(crate) use block::Entry;
+pub(crate) use block::{Entry, Order};
 use blocks::Blocks;
-pub(crate) use group::{Group, Pending};
+pub(crate) use group::{Group, PENDING_CHARGE, Pending};
 pub(crate) use id::Id;
 use std::{borrow::Cow, collections::BTreeMap, sync::LazyLock};
 pub(super) use texts::Builder;
@@ -99,6 +99,11 @@ impl Entries {
     /// The id of the last entry that is still there.
     pub(crate) fn newest(&self) -> Option<Id> {
         self.range_back(Id::MIN, Id::MAX).next().map(|entry| entry.id)
+    }
+
+    /// The id of the last entry that is stored, which may be a deleted one.
+    pub(crate) fn last_stored(&self) -> Option<Id> {
+        self.blocks.get(self.blocks.len().checked_sub(1)?)?.iter_back().next().map(|entry| entry.id)
     }
 
     /// Adds an entry with a higher id than all others. `fields` has each field, and its value after it.
@@ -241,8 +246,8 @@ impl Entries {
     }
 
     /// Appends a block that comes from elsewhere. Returns false when it is damaged or does not belong there.
-    pub(crate) fn push_block(&mut self, id: Id, block: Vec<u8>) -> bool {
-        let Some((entries, last)) = block::check(id, &block, self.last) else { return false };
+    pub(crate) fn push_block(&mut self, id: Id, block: Vec<u8>, order: Order) -> bool {
+        let Some((entries, last)) = block::check(id, &block, self.last, order) else { return false };
         self.blocks.push(id, block);
         (self.len, self.last) = (self.len + entries, last);
         if self.first == Id::MIN {
@@ -381,7 +386,7 @@ mod tests {
 
     /// The stream in a dump.
     fn restored(dump: &[u8]) -> Stream {
-        let (form, mut data) = rdb::restore(dump, &Rules::new([1; 16])).unwrap();
+        let (form, mut data) = rdb::restore(dump, &Rules::new([1; 16]), u64::MAX).unwrap();
         assert_eq!(form, Form::Stream);
         edit(&mut data).clone()
     }

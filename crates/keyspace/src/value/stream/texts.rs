@@ -3,7 +3,7 @@
 //! The first text has the counters of the entries. Each other one begins with its kind. A consumer belongs to the group before it, and a pending
 //! entry to the consumer before it.
 
-use super::{Group, Id, Pending, Stream};
+use super::{Blocks, Group, Id, Order, Pending, Stream};
 
 const BLOCK: u8 = 0;
 const GROUP: u8 = 1;
@@ -76,7 +76,7 @@ impl Builder {
         match take(text)? {
             [BLOCK] if self.group.is_none() => {
                 let id = Id::of_bytes(take(text)?);
-                self.stream.entries.push_block(id, text.to_vec()).then_some(())
+                self.stream.entries.push_block(id, text.to_vec(), Order::Living).then_some(())
             }
             [GROUP] => {
                 let (last, read) = (Id::of_bytes(take(text)?), u64::from_le_bytes(take(text)?));
@@ -106,6 +106,11 @@ impl Builder {
             }
             _ => None,
         }
+    }
+
+    /// Drops the entries so far. Later texts are checked as before.
+    pub(in crate::value) fn forget_entries(&mut self) {
+        self.stream.entries.blocks = Blocks::default();
     }
 
     fn end_group(&mut self) {

@@ -251,8 +251,8 @@ async fn who_came_to_the_leader_of_a_standalone_cluster_is_served_by_the_next_on
     replica.expect([Step::Unknown]);
     client.send("INCR bar\r\n").await;
     client.expect(&format!("-{}\r\n", crate::dispatch::UNKNOWN)).await;
-    client.send("GET bar\r\n").await;
-    client.expect("$1\r\n3\r\n").await;
+    // It may still be on its way, and no later one could be kept behind it.
+    client.expect_end().await;
 
     // To a client that connects a while after the change, this replica is a follower.
     tokio::time::sleep(Duration::from_millis(1100)).await;

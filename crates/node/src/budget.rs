@@ -1,0 +1,119 @@
+//! Divides `server-memory` among the shards. Each server announces its memory for data and the sizes of its replicas. A shard may grow as far
+//! as the smallest of its voters allows, also while that one is down, because it has to hold the data again.
+
+use crate::node::Node;
+use kvorum_cluster::{ServerId, ShardId};
+use kvorum_proto::admin as rpc;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Accounted bytes of each shard.
+type Sizes = BTreeMap<ShardId, u64>;
+
+/// The memory of this server and of the others.
+pub(crate) struct Budgets {
+    /// Bytes for the data of this server; `u64::MAX` for no limit.
+    own: AtomicU64,
+    /// The memory for data and the replicas of each other server that has a limit.
+    others: Mutex<BTreeMap<ServerId, (u64, Sizes)>>,
+}
+
+impl Budgets {
+    pub(crate) fn new(own: u64) -> Budgets {
+        Budgets { own: AtomicU64::new(own), others: Mutex::default() }
+    }
+
+    /// Records what a server announced.
+    pub(crate) fn learn(&self, server: ServerId, holdings: Option<&rpc::Holdings>) {
+        let mut others = self.others.lock();
+        let Some(rpc::Holdings { memory, shards }) = holdings else { return drop(others.remove(&server)) };
+        let sizes = shards.iter().filter_map(|(id, bytes)| Some((ShardId(u16::try_from(*id).ok()?), *bytes)));
+        others.insert(server, (*memory, sizes.collect()));
+    }
+}
+
+/// How large a shard of `used` bytes may be on a server with this much memory, whose replicas take `all` bytes together. When they take too
+/// much, each has to shrink by the same part.
+fn ceiling(memory: u64, all: u64, used: u64) -> u64 {
+    match memory.checked_sub(all) {
+        _ if memory == u64::MAX => u64::MAX,
+        Some(free) => used + free,
+        None => (u128::from(used) * u128::from(memory) / u128::from(all)) as u64,
+    }
+}
+
+/// The [room](kvorum_keyspace::Budget::room) of a shard below its ceiling. Half of the free memory is divided evenly among the replicas of the
+/// server, and half by their sizes.
+fn room(ceiling: u64, used: u64, all: u64, replicas: usize) -> u64 {
+    let Some(free) = ceiling.checked_sub(used).filter(|_| ceiling < u64::MAX) else { return ceiling };
+    let even = 1.0 / replicas as f64;
+    let by_size = if all == 0 { even } else { used as f64 / all as f64 };
+    used + (free as f64 * f64::midpoint(even, by_size)) as u64
+}
+
+impl Node {
+    /// Sets the bytes for the data of this server; `u64::MAX` for no limit.
+    pub fn set_data_memory(&self, bytes: u64) {
+        if self.0.budgets.own.swap(bytes, Ordering::Relaxed) != bytes {
+            self.divide_memory();
+        }
+    }
+
+    fn sizes(&self) -> Sizes {
+        self.0.shards.borrow().iter().map(|(id, shard)| (*id, shard.used_bytes())).collect()
+    }
+
+    /// The announcement of this server.
+    pub(crate) fn holdings(&self) -> Option<rpc::Holdings> {
+        let memory = Some(self.0.budgets.own.load(Ordering::Relaxed)).filter(|memory| *memory < u64::MAX)?;
+        let shards = self.sizes().into_iter().map(|(id, bytes)| (id.0.into(), bytes));
+        Some(rpc::Holdings { memory, shards: shards.collect() })
+    }
+
+    /// Gives each replica here the limits for the entries that it proposes.
+    pub(crate) fn divide_memory(&self) {
+        let (own, sizes) = (self.0.budgets.own.load(Ordering::Relaxed), self.sizes());
+        let all: u64 = sizes.values().sum();
+        // The sizes here are newer than those of a server that lags or is down.
+        let total = |there: &Sizes| {
+            there.iter().map(|(id, bytes)| *sizes.get(id).unwrap_or(bytes)).fold(0, u64::saturating_add)
+        };
+        let others: BTreeMap<u64, (u64, u64)> = {
+            let others = self.0.budgets.others.lock();
+            others.iter().map(|(server, (memory, there))| (server.0, (*memory, total(there)))).collect()
+        };
+        for shard in self.shards_here() {
+            let (status, used) = (shard.status(), sizes.get(&shard.id()).copied().unwrap_or(0));
+            let voters =
+                status.voters.iter().filter_map(|voter| others.get(&status.members.get(voter)?.server));
+            let ceilings = voters.map(|&(memory, all)| ceiling(memory, all.max(used), used));
+            let ceiling = ceilings.fold(ceiling(own, all, used), u64::min);
+            shard.limit_memory(ceiling, room(ceiling, used, all, sizes.len().max(1)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_may_take_what_the_others_leave() {
+        assert_eq!(ceiling(1000, 700, 100), 400);
+        assert_eq!(ceiling(1000, 2000, 500), 250, "all shrink by half");
+        assert_eq!(ceiling(u64::MAX, 700, 100), u64::MAX);
+    }
+
+    #[test]
+    fn the_rooms_of_all_shards_fit_together() {
+        for sizes in [&[0, 0, 0][..], &[600, 0, 0], &[100, 200, 300, 0], &[5]] {
+            let all = sizes.iter().sum();
+            let rooms = sizes.iter().map(|&used| room(ceiling(1200, all, used), used, all, sizes.len()));
+            let together: u64 = rooms.sum();
+            assert!((1195..=1200).contains(&together), "{sizes:?}: {together}");
+        }
+        assert_eq!(room(250, 500, 2000, 3), 250);
+        assert_eq!(room(u64::MAX, 500, 2000, 3), u64::MAX);
+    }
+}

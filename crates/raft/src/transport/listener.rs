@@ -1,0 +1,173 @@
+//! Accepts the connections of the peer port, and limits how many files strangers can take there.
+//!
+//! Contract: a connection that does not greet within seconds is closed. When too many have not greeted yet, the oldest one makes room, so
+//! that a peer always gets in. gRPC connections beyond their limit are closed at once.
+
+use std::{
+    collections::VecDeque,
+    io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures::Stream;
+use kvorum_proto::peer::Open;
+use rustix::process::{Resource, getrlimit};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::{TcpListener, TcpStream},
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::{AbortHandle, JoinSet},
+};
+use tonic::transport::server::{Connected, TcpConnectInfo};
+
+use super::{Inbound, framed, tcp::receive};
+
+/// Pause after a connection could not be accepted, for example because no file descriptor was free.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Most files that the peer port takes beside the byte streams of peers. Half of them are for connections that have not greeted yet, and half
+/// for gRPC.
+pub fn peer_port_files() -> u64 {
+    (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 8).clamp(64, 1024)
+}
+
+/// Accepts connections at the peer port. It serves the byte streams of peers itself and passes all other connections to
+/// tonic as a stream. Everything that it serves ends when it is dropped. Made by
+/// [`Host::peer_incoming`](crate::Host::peer_incoming).
+pub struct PeerIncoming {
+    listener: TcpListener,
+    inbound: Inbound,
+    /// The connections that have not greeted yet, and the same by age.
+    greeting: JoinSet<Option<Greeted>>,
+    oldest_first: VecDeque<AbortHandle>,
+    streams: JoinSet<()>,
+    /// Limit of the connections that have not greeted yet, and of those for gRPC.
+    most: usize,
+    grpc: Arc<Semaphore>,
+}
+
+enum Greeted {
+    Stream { connection: framed::Connection, open: Open, unknown: bool },
+    Grpc(TcpStream),
+}
+
+impl PeerIncoming {
+    pub(crate) fn new(listener: TcpListener, inbound: Inbound) -> PeerIncoming {
+        let most = peer_port_files() as usize / 2;
+        PeerIncoming {
+            listener,
+            inbound,
+            greeting: JoinSet::new(),
+            oldest_first: VecDeque::new(),
+            streams: JoinSet::new(),
+            most,
+            grpc: Arc::new(Semaphore::new(most)),
+        }
+    }
+
+    /// The stream of connections for tonic.
+    pub fn into_stream(self) -> impl Stream<Item = io::Result<GrpcStream>> + Send {
+        futures::stream::unfold(self, |mut incoming| async move {
+            let stream = incoming.next().await;
+            Some((Ok(stream), incoming))
+        })
+    }
+
+    async fn next(&mut self) -> GrpcStream {
+        loop {
+            tokio::select! {
+                biased;
+                Some(greeted) = self.greeting.join_next() => match greeted {
+                    Ok(Some(Greeted::Stream { connection, open, unknown })) => {
+                        self.streams.spawn(receive(connection, open, unknown, self.inbound.clone()));
+                    }
+                    Ok(Some(Greeted::Grpc(stream))) => match Arc::clone(&self.grpc).try_acquire_owned() {
+                        Ok(place) => return GrpcStream { stream, _place: place },
+                        Err(_) => tracing::debug!(most = self.most, "too many gRPC connections: one is closed"),
+                    },
+                    Ok(None) | Err(_) => {}
+                },
+                Some(_) = self.streams.join_next() => {}
+                accepted = self.listener.accept() => match accepted {
+                    Ok((stream, _)) => {
+                        self.await_greeting(stream);
+                        // Lets the new connection greet, and the one that made room for it close its file.
+                        tokio::task::yield_now().await;
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, "no connection of a peer was accepted");
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                    }
+                },
+            }
+        }
+    }
+
+    fn await_greeting(&mut self, stream: TcpStream) {
+        self.oldest_first.retain(|task| !task.is_finished());
+        if self.oldest_first.len() >= self.most
+            && let Some(oldest) = self.oldest_first.pop_front()
+        {
+            oldest.abort();
+        }
+        self.oldest_first.push_back(self.greeting.spawn(greet(stream, self.inbound.clone())));
+    }
+}
+
+/// Finds out what kind of connection this is. `None` when it is refused.
+async fn greet(stream: TcpStream, inbound: Inbound) -> Option<Greeted> {
+    // Fails if the connection is already gone.
+    let _ = stream.set_nodelay(true);
+    if !framed::is_framed(&stream).await.ok()? {
+        return Some(Greeted::Grpc(stream));
+    }
+    let unknown = inbound.greeting().is_empty();
+    match framed::accept(stream, |open| inbound.judge(open)).await {
+        Ok((connection, open)) => Some(Greeted::Stream { connection, open, unknown }),
+        Err(reason) => {
+            tracing::debug!(reason, "a connection of a peer was refused");
+            None
+        }
+    }
+}
+
+/// A connection for gRPC. It counts against their limit until it is dropped.
+pub struct GrpcStream {
+    stream: TcpStream,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Connected for GrpcStream {
+    type ConnectInfo = TcpConnectInfo;
+
+    fn connect_info(&self) -> TcpConnectInfo {
+        self.stream.connect_info()
+    }
+}
+
+impl AsyncRead for GrpcStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, into)
+    }
+}
+
+impl AsyncWrite for GrpcStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

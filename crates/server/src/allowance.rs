@@ -1,0 +1,226 @@
+//! What the clients of all ports of a server may take together: open files and memory. These belong to the process, and the log, snapshots
+//! and peers need their part.
+//!
+//! The limits are [set](Allowance::set) anew several times a second. Until then there are none.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+/// Files for the log, the HTTP port, the runtimes and the small files of the data directory.
+const OWN_FILES: u64 = 192;
+/// Files for each replica: its listener and its snapshots.
+const REPLICA_FILES: u64 = 4;
+
+/// A buffer up to this size is not counted at once.
+const SMALL_BYTES: usize = 64 << 10;
+/// Buffers up to this size have an eighth more together, so that they still grow when larger ones take all that is allowed.
+const MODEST_BYTES: usize = 2 << 20;
+
+/// The limits at one moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Shares {
+    /// Connections of all ports.
+    pub(crate) connections: u64,
+    /// Memory of all clients, by `maxmemory-clients`.
+    pub(crate) client_bytes: u64,
+    /// The same by what the data leave. It also holds for clients with CLIENT NO-EVICT, for each of their replies.
+    pub(crate) spare_bytes: u64,
+    /// The largest request.
+    pub(crate) request_bytes: u64,
+}
+
+/// The facts that the limits follow from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Resources {
+    /// The limit of open files.
+    pub(crate) files: u64,
+    /// Files for the connections of the peer port, and those to other servers.
+    pub(crate) peer_files: u64,
+    /// Number of replicas on this server.
+    pub(crate) replicas: u64,
+    /// Memory that the process may use.
+    pub(crate) memory: u64,
+    /// Accounted bytes of the data.
+    pub(crate) data_bytes: u64,
+    /// `maxmemory-clients`, if it sets a limit.
+    pub(crate) client_bytes: Option<u64>,
+}
+
+impl Resources {
+    pub(crate) fn shares(self) -> Shares {
+        let reserve = OWN_FILES + self.peer_files + REPLICA_FILES * self.replicas;
+        let spare_bytes =
+            (self.memory - self.memory / 4).saturating_sub(self.data_bytes).max(self.memory / 8);
+        Shares {
+            connections: self.files.saturating_sub(reserve).max(self.files / 8),
+            client_bytes: self.client_bytes.map_or(u64::MAX, |bytes| bytes.min(spare_bytes)),
+            spare_bytes,
+            // A write is held four times on its way into the data.
+            request_bytes: self.memory / 8,
+        }
+    }
+}
+
+/// The limits, and how much of them is taken.
+#[derive(Debug)]
+pub(crate) struct Allowance {
+    most_connections: AtomicU64,
+    client_bytes: AtomicU64,
+    spare_bytes: AtomicU64,
+    request_bytes: AtomicU64,
+    connections: AtomicU64,
+    /// Bytes of all large buffers.
+    charged_bytes: AtomicUsize,
+}
+
+impl Default for Allowance {
+    fn default() -> Allowance {
+        let none = || AtomicU64::new(u64::MAX);
+        Allowance {
+            most_connections: none(),
+            client_bytes: none(),
+            spare_bytes: none(),
+            request_bytes: none(),
+            connections: AtomicU64::new(0),
+            charged_bytes: AtomicUsize::new(0),
+        }
+    }
+}
+
+impl Allowance {
+    pub(crate) fn set(&self, shares: Shares) {
+        self.most_connections.store(shares.connections, Ordering::Relaxed);
+        self.client_bytes.store(shares.client_bytes, Ordering::Relaxed);
+        self.spare_bytes.store(shares.spare_bytes, Ordering::Relaxed);
+        self.request_bytes.store(shares.request_bytes, Ordering::Relaxed);
+    }
+
+    /// Most connections of all ports.
+    pub(crate) fn most_connections(&self) -> u64 {
+        self.most_connections.load(Ordering::Relaxed)
+    }
+
+    /// Takes a file for a connection, unless no more than `reserved` are left.
+    pub(crate) fn take_file(&self, reserved: u64) -> bool {
+        let most = self.most_connections().saturating_sub(reserved);
+        let more = |taken: u64| (taken < most).then_some(taken + 1);
+        self.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+    }
+
+    pub(crate) fn return_file(&self) {
+        let _ =
+            self.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| taken.checked_sub(1));
+    }
+
+    /// The largest request.
+    pub(crate) fn request_bytes(&self) -> u64 {
+        self.request_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The most that the replies of one client may take.
+    pub(crate) fn reply_bytes(&self, no_evict: bool) -> u64 {
+        let spare = self.spare_bytes.load(Ordering::Relaxed);
+        if no_evict { spare } else { spare.min(self.client_bytes.load(Ordering::Relaxed)) }
+    }
+}
+
+/// The part of the allowance that one buffer has taken. Requests, replies and messages grow faster than clients are evicted, so they count at once.
+#[derive(Debug, Default)]
+pub(crate) struct Charge {
+    allowance: Option<Arc<Allowance>>,
+    bytes: usize,
+}
+
+impl Charge {
+    /// Counts the buffer against this allowance from now on.
+    pub(crate) fn against(&mut self, allowance: &Arc<Allowance>) {
+        self.allowance.get_or_insert_with(|| Arc::clone(allowance));
+    }
+
+    /// The buffer is to grow to this size. Returns whether it may.
+    pub(crate) fn raise(&mut self, bytes: usize) -> bool {
+        let Some(allowance) = self.allowance.as_ref().filter(|_| bytes > SMALL_BYTES) else { return true };
+        let more = bytes.saturating_sub(self.bytes);
+        self.bytes += more;
+        let all = allowance.charged_bytes.fetch_add(more, Ordering::Relaxed) + more;
+        let spare = allowance.reply_bytes(true);
+        all as u64 <= spare.saturating_add(if bytes <= MODEST_BYTES { spare / 8 } else { 0 })
+    }
+
+    /// The buffer has this size now. Returns whether it may.
+    #[inline]
+    pub(crate) fn set(&mut self, bytes: usize) -> bool {
+        self.release();
+        self.raise(bytes)
+    }
+
+    /// The buffer was freed.
+    pub(crate) fn release(&mut self) {
+        if let Some(allowance) = self.allowance.as_ref().filter(|_| self.bytes > 0) {
+            allowance.charged_bytes.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1 << 20;
+    const SMALL: Resources = Resources {
+        files: 1024,
+        peer_files: 144,
+        replicas: 3,
+        memory: 800 * MB,
+        data_bytes: 0,
+        client_bytes: Some(400 * MB),
+    };
+
+    #[test]
+    fn clients_get_what_the_server_does_not_need() {
+        let shares = SMALL.shares();
+        assert_eq!(
+            (shares.connections, shares.client_bytes, shares.request_bytes),
+            (676, 400 * MB, 100 * MB)
+        );
+        assert_eq!(Resources { data_bytes: 450 * MB, ..SMALL }.shares().client_bytes, 150 * MB);
+        assert_eq!(Resources { data_bytes: 600 * MB, ..SMALL }.shares().client_bytes, 100 * MB);
+        assert_eq!(Resources { files: 256, ..SMALL }.shares().connections, 32);
+    }
+
+    #[test]
+    fn the_last_files_are_reserved() {
+        let allowance = Allowance::default();
+        allowance.set(Shares { connections: 3, ..SMALL.shares() });
+        assert_eq!(
+            [1, 1, 1, 0, 0].map(|reserved| allowance.take_file(reserved)),
+            [true, true, false, true, false]
+        );
+        allowance.return_file();
+        assert!(allowance.take_file(0));
+    }
+
+    #[test]
+    fn large_buffers_share_what_the_data_leave() {
+        let allowance = Arc::new(Allowance::default());
+        allowance.set(Shares { spare_bytes: 16 * MB, ..SMALL.shares() });
+        let raised = |mb: usize| {
+            let mut charge = Charge::default();
+            charge.against(&allowance);
+            charge.raise(mb << 20).then_some(charge)
+        };
+        let first = raised(15).unwrap();
+        assert!(raised(3).is_none());
+        let modest = raised(2).unwrap();
+        assert!(raised(2).is_none());
+        drop(modest);
+        drop(first);
+        assert!(raised(16).is_some());
+    }
+}

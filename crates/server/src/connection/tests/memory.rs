@@ -1,0 +1,79 @@
+//! The memory that a client holds.
+
+use super::*;
+use crate::allowance::Shares;
+
+#[tokio::test]
+async fn transactions_watched_keys_and_subscriptions_count() {
+    let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
+    for (id, (first, request)) in (1..).zip([
+        ("MULTI", "SET a #"),
+        ("PING", "WATCH #"),
+        ("PING", "SUBSCRIBE #"),
+        ("PING", "PSUBSCRIBE #"),
+    ]) {
+        let mut client = server.client().await;
+        // One at a time, so that the buffers stay small.
+        let mut replies = [0; 2048];
+        let requests = (0..500).map(|n| request.replace('#', &format!("{n:01000}")));
+        for request in std::iter::once(first.to_owned()).chain(requests) {
+            client.send(&format!("{request}\r\n")).await;
+            assert!(client.0.read(&mut replies).await.unwrap() > 0);
+        }
+        let held = || server.shared.port.clients.get(id).unwrap().memory_bytes();
+        until(request, || held() > 500_000).await;
+        client.send("RESET\r\n").await;
+        until("it is freed", || held() < 100_000).await;
+    }
+}
+
+#[tokio::test]
+async fn one_reply_stops_growing_at_the_limit() {
+    let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
+    let mut client = server.client().await;
+    client
+        .send("SETRANGE bar 999999 x\r\nCONFIG SET client-output-buffer-limit \"normal 1mb 0 0\"\r\n")
+        .await;
+    client.expect(":1000000\r\n+OK\r\n").await;
+    let known = server.shared.port.clients.get(1).unwrap();
+    client.send(&format!("MGET{}\r\n", " bar".repeat(200))).await;
+    client.expect_end().await;
+    assert_eq!(server.shared.port.stats.output_limit_disconnections.load(Ordering::Relaxed), 1);
+    let peak = known.meters.output_peak.load(Ordering::Relaxed);
+    assert!(peak < 8_000_000, "{peak} bytes");
+}
+
+#[tokio::test]
+async fn requests_and_messages_of_many_clients_count_at_once() {
+    let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
+    let port = &server.shared.port;
+    let shares =
+        Shares { connections: 99, client_bytes: u64::MAX, spare_bytes: 10 << 20, request_bytes: u64::MAX };
+    port.allowance.set(shares);
+    let mut clients = Vec::new();
+    let most = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2000001\r\n{}", "x".repeat(2_000_000));
+    for _ in 0..3 {
+        clients.push(server.client().await);
+        // The last one fails.
+        let _ = clients.last_mut().unwrap().0.write_all(most.as_bytes()).await;
+    }
+    until("one is refused", || port.stats.query_limit_disconnections.load(Ordering::Relaxed) == 1).await;
+    clients.clear();
+    until("all are gone", || port.clients.all().is_empty()).await;
+
+    for _ in 0..5 {
+        clients.push(server.client().await);
+    }
+    until("all are served", || port.clients.all().len() == 5).await;
+    tokio::time::sleep(SILENCE).await;
+    port.clients.all().iter().for_each(|client| client.send(&vec![0; 3 << 20], usize::MAX));
+    assert_eq!(port.clients.all().iter().filter(|client| client.is_killed()).count(), 2);
+}
+
+#[tokio::test]
+async fn names_have_a_limit() {
+    let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
+    let mut client = server.client().await;
+    client.send(&format!("CLIENT SETNAME {0}\r\nCLIENT SETNAME {0}x\r\n", "x".repeat(16_384))).await;
+    client.expect("+OK\r\n-ERR Client names cannot be longer than 16384 bytes.\r\n").await;
+}

@@ -1,0 +1,65 @@
+//! The keys that a client watches.
+//!
+//! Contract: a key counts from the moment at which the client asks for it. If WATCH then fails in any way, the next transaction does not run,
+//! because many clients do not look at the reply of WATCH.
+
+use kvorum_keyspace::{Args, Error, Outcome, Seen, Watched};
+use std::collections::BTreeMap;
+
+/// Most memory of the keys that one client watches, and of its subscriptions: about a million names.
+pub(crate) const NAMES_BYTES: usize = 256 << 20;
+
+/// Memory of a watched key beside its name.
+const KEY_BYTES: usize = 96;
+
+/// The keys that the next EXEC depends on.
+#[derive(Debug, Default)]
+pub(crate) struct Watches {
+    /// What WATCH has seen of each key; `None` until its reply is there.
+    keys: BTreeMap<(u16, Vec<u8>), Option<Seen>>,
+    bytes: usize,
+    /// Some keys were too many to be kept.
+    is_overfull: bool,
+}
+
+impl Watches {
+    /// The client asks to watch these keys.
+    pub(crate) fn ask(&mut self, db: u16, keys: Args<'_>) -> Outcome {
+        for key in keys {
+            if self.bytes + KEY_BYTES + key.len() > NAMES_BYTES {
+                self.is_overfull = true;
+                return Err(Error::new("ERR the watched keys of a connection may take 256 MiB at most"));
+            }
+            self.keys.entry((db, key.to_vec())).or_insert_with(|| {
+                self.bytes += KEY_BYTES + key.len();
+                None
+            });
+        }
+        Ok(())
+    }
+
+    /// WATCH has seen a key. The first time counts.
+    pub(crate) fn note(&mut self, Watched { db, key, seen }: Watched) {
+        if let Some(known) = self.keys.get_mut(&(db, key)) {
+            known.get_or_insert(seen);
+        }
+    }
+
+    /// Whether the client has sent no WATCH.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty() && !self.is_overfull
+    }
+
+    /// Memory of the keys.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The guards of a transaction; `None` when one of them could not be kept. A key that is not `of_shard` was redirected, and guards a
+    /// transaction elsewhere.
+    pub(crate) fn into_guards(self, of_shard: impl Fn(&[u8]) -> bool) -> Option<Vec<Watched>> {
+        let here = self.keys.into_iter().filter(|((_, key), seen)| seen.is_some() || of_shard(key));
+        let guards = here.map(|((db, key), seen)| Some(Watched { db, key, seen: seen? }));
+        guards.collect::<Option<_>>().filter(|_| !self.is_overfull)
+    }
+}

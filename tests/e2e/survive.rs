@@ -1,0 +1,143 @@
+//! Clients that ask for more than the servers have: memory, open files, and room for messages.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use kvorum_testkit::cluster::{info_fields, succeed};
+use kvorum_testkit::process::peak_resident_bytes;
+use kvorum_testkit::resp::{Connection, Value, words};
+use kvorum_testkit::{Cluster, Shape};
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+async fn leader(cluster: &Cluster) -> Result<Connection> {
+    Ok(Connection::open(&cluster.leader(0).await?).await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_smallest_server_bounds_the_data_and_holds_them_after_a_restart() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
+    let small = cluster.server_of(&cluster.leader(0).await?) % 3 + 1;
+    let config = cluster.server_dir(small).join("kvorum.toml");
+    std::fs::write(&config, format!("server-memory = \"128mb\"\n{}", std::fs::read_to_string(&config)?))?;
+    cluster.stop(small).await?;
+    cluster.spawn(small)?;
+    cluster.caught_up().await?;
+    let is_known = async |cluster: &mut Cluster| {
+        let replies =
+            leader(cluster).await?.pipeline(&["SETBIT probe 820000000 0", "DEL probe"].map(words)).await?;
+        ensure!(replies[0].error().is_some_and(|text| text.starts_with("OOM")), "{replies:?}");
+        Ok(())
+    };
+    cluster.wait("the leader knows the limit", is_known).await?;
+
+    // Together they ask for 20 GB.
+    let requests = (0..1000).flat_map(|n| [format!("SETBIT {n} 80000000 1"), format!("COPY 0 copy-{n}")]);
+    let requests: Vec<_> = requests.map(|line| words(&line)).collect();
+    let replies = leader(&cluster).await?.pipeline_within(PATIENCE, &requests).await?;
+    let admitted = replies.iter().filter(|reply| reply.integer().is_some()).count();
+    assert_eq!(admitted, 10, "96 MiB are for data");
+    assert!(
+        replies[admitted..].iter().all(|reply| reply.error().is_some_and(|text| text.starts_with("OOM")))
+    );
+
+    cluster.client().call(&["SAVE"]).await.expect_ok();
+    cluster.kill_together(&[1, 2, 3])?;
+    (1..=3).try_for_each(|number| cluster.spawn(number))?;
+    cluster.caught_up().await?;
+    for number in cluster.numbers() {
+        let keys = cluster.connect(number, 0).await?.call(&["DBSIZE"]).await?;
+        assert_eq!(keys, Value::Integer(10), "server {number}");
+        let peak = peak_resident_bytes(cluster.pid(number).expect("it runs"))?;
+        assert!(peak < 400 << 20, "server {number} took {peak} bytes");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_connections_leave_the_files_that_the_server_needs() -> Result<()> {
+    let mut cluster = Cluster::start(Shape { servers: 1, ..Shape::default() }).await?;
+    let pid = cluster.pid(1).expect("it runs").to_string();
+    succeed(Command::new("prlimit").args(["--nofile=600:600", "--pid", &pid]))?;
+    let mut first = cluster.connect(1, 0).await?;
+    let is_known = async |_: &mut Cluster| {
+        let reply = first.call(&["CONFIG", "SET", "maxclients", "4000000"]).await?;
+        let most = reply.error().and_then(|text| text.rsplit(' ').next()?.parse::<u32>().ok());
+        ensure!(most.is_some_and(|most| most < 600), "{reply:?}");
+        Ok(())
+    };
+    cluster.wait("the server knows the limit", is_known).await?;
+    let (mut idle, mut refused) = (Vec::new(), 0);
+    for shard in (0..3).cycle().take(750) {
+        let mut connection = cluster.connect(1, shard).await?;
+        match connection.call(&["PING"]).await?.error() {
+            Some(text) => {
+                assert_eq!(text, "ERR max number of clients reached (the limit of open files)");
+                refused += 1;
+            }
+            None => idle.push(connection),
+        }
+    }
+    assert!(idle.len() > 200 && refused > 200, "{} and {refused}", idle.len());
+    assert_eq!(first.call(&["SET", "bar", "1"]).await?, Value::ok());
+    assert_eq!(first.call_within(PATIENCE, &["SAVE"]).await?, Value::ok());
+    cluster.status()?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_burst_of_messages_reaches_the_subscribers_of_another_server() -> Result<()> {
+    const MESSAGES: usize = 30_000;
+    let cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
+    let (mut publisher, mut subscriber) = (cluster.connect(1, 0).await?, cluster.connect(2, 0).await?);
+    subscriber.call(&["SUBSCRIBE", "news"]).await?;
+    // Until the other server has learned of the subscriber.
+    for _ in 0..20 {
+        publisher.call(&["PUBLISH", "news", "first"]).await?;
+        if subscriber.receive_within(Duration::from_millis(500)).await?.is_some() {
+            break;
+        }
+    }
+    let reading = tokio::spawn(async move {
+        let mut next = 0;
+        while next < MESSAGES {
+            let message = subscriber.receive_within(PATIENCE).await?;
+            let text = message.and_then(|message| message.items()?[2].text());
+            if text.as_deref() != Some("first") {
+                ensure!(text == Some(format!("{next:0500}")), "message {next} is missing");
+                next += 1;
+            }
+        }
+        Ok(())
+    });
+    let burst: Vec<_> = (0..MESSAGES).map(|n| words(&format!("PUBLISH news {n:0500}"))).collect();
+    publisher.pipeline_within(PATIENCE, &burst).await?;
+    reading.await??;
+    assert_eq!(info_fields(&publisher.call(&["INFO", "stats"]).await?)["pubsub_messages_lost"], "0");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_closes_old_connections_and_keeps_the_guards_of_the_former_one() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
+    let before = cluster.leader(0).await?;
+    let mut connections = Vec::new();
+    for number in cluster.numbers() {
+        let mut connection = cluster.connect(number, 0).await?;
+        connection.call(&["ROLE"]).await?;
+        connections.push(connection);
+    }
+    cluster.handover(0)?;
+    cluster.ready().await?;
+    let at = |addr: &str| usize::from(cluster.server_of(addr)) - 1;
+    let (old, new) = (at(&before), at(&cluster.leader(0).await?));
+    assert!(connections[new].receive_within(PATIENCE).await.is_err(), "it is closed");
+    assert!(connections[3 - old - new].call(&["PING"]).await.is_ok());
+
+    assert_eq!(connections[old].call(&["WATCH", "absent"]).await?, Value::ok());
+    leader(&cluster).await?.pipeline(&["SET absent 1", "DEL absent"].map(words)).await?;
+    let replies = connections[old].pipeline(&["MULTI", "SET absent 2", "EXEC"].map(words)).await?;
+    assert_eq!(replies[2], Value::Null);
+    Ok(())
+}
