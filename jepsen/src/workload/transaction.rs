@@ -136,6 +136,7 @@ impl Txn {
 pub(super) fn watched<O>(outcome: Outcome, results: impl FnOnce(&Value) -> Option<O>) -> Ending<O> {
     match outcome {
         Outcome::Ok(Value::Null) => Ending::Fail("a watched key was changed".to_owned()),
+        Outcome::Ok(Value::Error(refusal)) => Ending::Fail(refusal),
         outcome => Ending::of(outcome, results),
     }
 }

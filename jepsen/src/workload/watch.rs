@@ -110,7 +110,7 @@ impl Workload for Watch {
                 let before = vec![words(&format!("WATCH {name}")), words(&format!("GET {name}"))];
                 let outcome = client.transact(&name, &Transaction { before, commands: &commands }).await;
                 let old = old.into_inner();
-                watched(outcome, |_| Some(Op::Update { key, old: number(&old?)?, new }))
+                watched(outcome, |reply| update(key, old.as_ref(), new, reply))
             }
         }
     }
@@ -129,10 +129,23 @@ impl Workload for Watch {
     }
 }
 
+/// The update that took place, if `reply` to EXEC says so.
+fn update(key: u64, old: Option<&Value>, new: u64, reply: &Value) -> Option<Op> {
+    let old = number(old?)?;
+    (reply.items()? == [Value::ok()]).then_some(Op::Update { key, old, new })
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::tests::{done, names};
     use super::*;
+
+    #[test]
+    fn an_error_is_no_update() {
+        let after = |reply| update(1, Some(&Value::Null), 2, &reply);
+        assert_eq!(after(Value::Array(vec![Value::ok()])), Some(Op::Update { key: 1, old: None, new: 2 }));
+        assert_eq!(after(Value::Error("MISCONF The disk is full".to_owned())), None);
+    }
 
     #[test]
     fn lost_updates_are_caught() {
