@@ -464,12 +464,16 @@ async fn subscribers_hear_of_a_new_leader_as_soon_as_it_serves() -> Result<()> {
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = Vec::new();
     for number in cluster.numbers() {
-        let mut connection = cluster.connect(number, 0).await?;
+        let (mut connection, addr) = (cluster.connect(number, 0).await?, cluster.addr(number, 0));
         let (wrote, stop) = (wrote.clone(), Arc::clone(&stop));
         writers.push(tokio::spawn(async move {
             let mut succeeded = false;
             while !stop.load(Ordering::Relaxed) {
-                let Ok(role) = connection.call(&["ROLE"]).await else { return };
+                let Ok(role) = connection.call(&["ROLE"]).await else {
+                    // A replica that begins to lead closes this connection.
+                    connection = Connection::open(&addr).await.expect("the server runs");
+                    continue;
+                };
                 let leads =
                     role.items().and_then(|items| items.first()?.text()).is_some_and(|role| role == "master");
                 let succeeds = leads

@@ -16,6 +16,10 @@ use tracing::{info, warn};
 /// Time-out of the request to the leader's server.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A new leader is named a moment after its election, when it serves. A transfer waits for that so many times, with this pause.
+const LOOKS: u32 = 100;
+const LOOK: Duration = Duration::from_millis(2);
+
 impl Node {
     /// Transfers the leadership of a shard to replica `to`. Without `to`, it goes to the follower that lags least among
     /// those that were heard lately. Any server accepts this call. Returns the new leader.
@@ -30,9 +34,33 @@ impl Node {
         Box::pin(async move {
             let node = self.clone();
             // The transfer runs in its own task, so it continues when the caller stops waiting.
-            let transfer = self.0.handle.spawn(async move { node.transfer_by_leader(shard, to).await });
+            let transfer = self.0.handle.spawn(async move { node.transfer_when_named(shard, to).await });
             transfer.await.unwrap_or_else(|error| Err(HandoverError::Failed(error.to_string())))
         })
+    }
+
+    /// One transfer may follow another at once: it waits for the last leader to be named, and returns when the next one is.
+    async fn transfer_when_named(
+        &self,
+        id: ShardId,
+        to: Option<ReplicaId>,
+    ) -> Result<ReplicaId, HandoverError> {
+        let mut looks = 0;
+        let leader = loop {
+            match self.transfer_by_leader(id, to).await {
+                Err(HandoverError::NoLeader) if to.is_some() && looks < LOOKS => looks += 1,
+                outcome => break outcome?,
+            }
+            tokio::time::sleep(LOOK).await;
+        };
+        let named = || self.view().and_then(|view| Some(view.leader(view.topology.shard(id)?)?.id));
+        for _ in 0..LOOKS {
+            if named() == Some(leader) {
+                break;
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(leader)
     }
 
     async fn transfer_by_leader(

@@ -67,7 +67,11 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         }
         let listens = self.client.monitors.is_on()
             || self.client.is_subscriber() && self.client.protocol() == Protocol::Resp2;
-        if listens || !port.settings.close_on_promotion.get() {
+        // This library follows MOVED whatever the role was, but fails when it asks for the slots on a connection that was closed.
+        let is_harmed = self.promotion.belief == Belief::Follows
+            && place(&self.shared, &self.replica).mode() == Mode::Cluster
+            && self.client.profile().lib_name == b"redis-rs";
+        if listens || is_harmed || !port.settings.close_on_promotion.get() {
             self.promotion.since = port.promotions.load(Ordering::Acquire);
             return false;
         }

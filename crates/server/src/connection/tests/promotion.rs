@@ -55,6 +55,16 @@ async fn a_connection_whose_write_is_held_stays() {
 }
 
 #[tokio::test]
+async fn the_cluster_client_of_redis_rs_keeps_its_connections() {
+    let (server, promote) = follower(Mode::Cluster).await;
+    let mut spared = client_after(&server, "CLIENT SETINFO LIB-NAME redis-rs\r\n", "+OK\r\n").await;
+    let mut other = client_after(&server, "CLIENT SETINFO LIB-NAME SE.Redis\r\n", "+OK\r\n").await;
+    promote(&server);
+    other.expect_end().await;
+    spared.expect_silence().await;
+}
+
+#[tokio::test]
 async fn a_setting_keeps_the_connections() {
     let (server, promote) = follower(Mode::Cluster).await;
     let mut client = client_after(&server, "CONFIG SET close-on-promotion no\r\n", "+OK\r\n").await;
