@@ -224,7 +224,7 @@ impl Proposer {
             }
             // Clients that were answered together send their next requests together. Their connections are ready to run, and
             // submit before this task runs again.
-            let has_company = waiting.iter().any(|submission| submission.ticket.has_company);
+            let has_company = waiting.iter().any(|submission| submission.has_company);
             let mut before = 0;
             while in_flight.is_empty() && has_company && waiting.len() > before {
                 before = waiting.len();
@@ -344,21 +344,6 @@ impl Proposer {
     fn note_clients(&self, batches: usize) {
         let unshared = if batches > 1 { 0 } else { self.unshared.load(Ordering::Relaxed).saturating_add(1) };
         self.unshared.store(unshared, Ordering::Relaxed);
-    }
-
-    /// Proposes a batch of writes in the caller's turn. On one server without durability, the batch has its replies when this returns.
-    pub(crate) fn propose_at_once(&self, submission: Submission) {
-        let Some((entry, pending)) = self.entry(vec![submission]) else { return };
-        match self.group.propose_at_once(entry, Some(local(&pending))) {
-            Ok(_) if pending.is_taken() => {}
-            Ok(proposal) => {
-                self.environment.spawn(async move {
-                    let outcome = proposal.await.map(|_| ());
-                    settle(Some(pending), outcome);
-                });
-            }
-            Err(error) => settle(Some(pending), Err(error)),
-        }
     }
 
     /// Makes an entry of these batches. Answers those that cannot go into the log.

@@ -61,11 +61,6 @@ impl Pending {
     pub(crate) fn take(&self) -> Option<Vec<Submission>> {
         self.0.lock().take()
     }
-
-    /// Whether the batches were taken.
-    pub(crate) fn is_taken(&self) -> bool {
-        self.0.lock().is_none()
-    }
 }
 
 /// Those who want to know of changes of data.

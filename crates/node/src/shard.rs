@@ -2,9 +2,9 @@
 
 use crate::batch::{Batch, ReplySink};
 use crate::cancellation::Cancellation;
+use crate::company::Company;
 use crate::config::{NodeConfig, ReadMode};
 use crate::replica::{Audience, Replica, Waiting};
-use crate::short_way::ShortWay;
 use crate::{
     proposer::{COMMAND_BYTES, Proposer},
     submission::{Submission, SubmitError, Upload},
@@ -30,7 +30,7 @@ struct Inner {
     group: Group,
     replica: Arc<Replica>,
     proposer: mpsc::Sender<Submission>,
-    short_way: ShortWay,
+    company: Company,
     environment: Environment,
     read_mode: ReadMode,
     write_timeout: Duration,
@@ -117,7 +117,7 @@ impl Shard {
             group,
             replica,
             proposer: proposer.clone().spawn(),
-            short_way: ShortWay::new(proposer),
+            company: Company::new(proposer),
             environment,
             read_mode: config.read_mode,
             write_timeout: config.write_timeout,
@@ -399,15 +399,12 @@ impl Shard {
             (Upload::NotNeeded, None)
         };
         let cancellation = Cancellation::default();
-        let ticket = self.0.short_way.ticket();
-        let submission = Submission { batch, out, reply, upload, cancellation: cancellation.clone(), ticket };
+        let has_company = self.0.company.is_likely();
+        let submission =
+            Submission { batch, out, reply, upload, cancellation: cancellation.clone(), has_company };
         // Do not wait for room in the queue: this keeps batches in the order in which they are submitted. When the
         // queue is full, the caller gets the batch back and can submit it again.
-        let queued = match self.0.short_way.take(submission) {
-            Some(submission) => self.0.proposer.try_send(submission),
-            None => Ok(()),
-        };
-        match queued {
+        match self.0.proposer.try_send(submission) {
             Ok(()) => {}
             // The batch was not queued: the proposer has ended, or its queue is full.
             Err(TrySendError::Closed(submission) | TrySendError::Full(submission)) => {

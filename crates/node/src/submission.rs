@@ -3,8 +3,6 @@
 use crate::batch::{Batch, BatchItem, ReplySink};
 use crate::cancellation::Cancellation;
 use kvorum_keyspace::Decoded;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::oneshot;
 
 /// Receives the outcome of a batch.
@@ -18,7 +16,8 @@ pub(crate) struct Submission {
     pub(crate) upload: Upload,
     /// Started when the batch goes into an entry; cancelled when the batch reaches its time-out before that.
     pub(crate) cancellation: Cancellation,
-    pub(crate) ticket: Ticket,
+    /// Whether other clients probably submit batches at the same time.
+    pub(crate) has_company: bool,
 }
 
 /// The state of a submission's large write.
@@ -98,11 +97,6 @@ impl Submission {
         let _ = self.reply.send(Err(SubmitError::Unknown));
     }
 
-    /// Whether this is a batch with writes, none of which has to be uploaded.
-    pub(crate) fn goes_into_one_entry(&self) -> bool {
-        self.batch.is_logged() && matches!(self.upload, Upload::NotNeeded)
-    }
-
     /// Whether the submitter has stopped waiting for the outcome.
     pub(crate) fn is_unwanted(&self) -> bool {
         self.reply.is_closed()
@@ -154,25 +148,5 @@ impl Submission {
     pub(crate) fn take_decoded(&mut self) -> Option<Decoded> {
         let Upload::Done(decoded) = &mut self.upload else { return None };
         decoded.take().map(|decoded| *decoded)
-    }
-}
-
-/// Counts a batch from its submission until its outcome.
-pub(crate) struct Ticket {
-    pub(crate) under_way: Arc<AtomicUsize>,
-    /// Whether other clients probably submit batches at the same time.
-    pub(crate) has_company: bool,
-}
-
-impl Ticket {
-    /// Whether no other batch is under way.
-    pub(crate) fn is_only(&self) -> bool {
-        self.under_way.load(Ordering::Acquire) == 1
-    }
-}
-
-impl Drop for Ticket {
-    fn drop(&mut self) {
-        self.under_way.fetch_sub(1, Ordering::AcqRel);
     }
 }

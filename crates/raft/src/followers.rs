@@ -53,6 +53,12 @@ impl Followers {
         }
     }
 
+    /// The last entry that `replica` has acknowledged to the leader of `term`.
+    pub(crate) fn has(&self, term: u64, replica: u64) -> Option<u64> {
+        let known = self.known.lock();
+        known.matched.get(&replica).filter(|_| known.term == term).map(|(index, _)| *index)
+    }
+
     /// Records that `replica` lacks the entry at `index`, according to its answer to a request sent at `sent`. If `replica` had
     /// acknowledged that entry before the request, it lost data: returns a description of the loss.
     pub(crate) fn lacks(&self, term: u64, replica: u64, index: u64, sent: Moment) -> Option<String> {

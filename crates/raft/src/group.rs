@@ -13,18 +13,16 @@ use std::{
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::{
-    sync::{oneshot, watch},
-    task::AbortHandle,
-};
+use tokio::{sync::watch, task::AbortHandle};
 
 use crate::{
+    engine::types::Data,
     heartbeats,
     lease::NotLeased,
-    replica::Replica,
+    replica::{Outcome, Replica, State, outcome},
     snapshot::{Managed, SnapshotError, SnapshotStats, Snapshots},
     transport::{ENTRY_BYTES, Inbound},
-    types::{Member, Membership, data_payload},
+    types::{Member, data_payload},
     wal::{GroupId, Local, SyncMode},
 };
 
@@ -32,13 +30,16 @@ use crate::{
 /// may take as long as the group has no majority.
 #[derive(Debug)]
 #[must_use = "the outcome comes when this is awaited"]
-pub struct Proposal(oneshot::Receiver<Result<Position, ProposeError>>);
+pub struct Proposal(Result<Outcome, ProposeError>);
 
 impl Future for Proposal {
     type Output = Result<Position, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(cx).map(|outcome| outcome.unwrap_or(Err(ProposeError::Lost)))
+        match &mut self.0 {
+            Ok(waiting) => Pin::new(waiting).poll(cx).map(|result| outcome(result.ok())),
+            Err(refused) => Poll::Ready(Err(refused.clone())),
+        }
     }
 }
 
@@ -109,8 +110,8 @@ pub enum InitializeError {
 const TRANSFER_LAG: u64 = 128;
 
 /// A handle to a replica on this server. Clones share the replica, which runs until [`Group::shutdown`] or
-/// [`Host::shutdown`](crate::Host::shutdown). Keep a handle until then: dropping the last one ends the tasks that apply the
-/// replica's entries and start its elections.
+/// [`Host::shutdown`](crate::Host::shutdown). Keep a handle until then: dropping the last one ends the tasks that answer
+/// leaders and start elections.
 #[derive(Clone)]
 pub struct Group {
     shared: Arc<Shared>,
@@ -155,29 +156,16 @@ impl Group {
     /// entry is durable: after a restart, call it again while [`Group::is_initialized`] returns `false`.
     pub fn initialize(&self, members: BTreeMap<u64, Member>) -> BoxFuture<'_, Result<(), InitializeError>> {
         Box::pin(async move {
-            let replica = &self.shared.replica;
             if !members.contains_key(&self.replica()) {
                 return Err(InitializeError::NotMember);
             }
-            let begins = replica.with(|core| match &core.failed {
-                Some(reason) => Err(InitializeError::Failed(reason.clone())),
-                None if core.is_initialized() => Ok(false),
-                None => {
-                    core.initialize(&Membership::of_voters(members));
-                    Ok(true)
-                }
-            });
-            if begins? {
-                let replica = replica.clone();
-                replica.shared.environment.clone().spawn(async move { replica.stand(false).await });
-            }
-            Ok(())
+            self.inner().initialize(members).await
         })
     }
 
     /// Whether the group was initialised, as far as this replica knows. `false` on a stopped replica.
     pub fn is_initialized(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async move { self.inner().with(|core| core.is_initialized()) })
+        Box::pin(async move { self.inner().shared.read(State::is_initialized) })
     }
 
     /// Sets when appended entries count as durable on this replica, from the next entry on. Votes are always synced.
@@ -189,23 +177,10 @@ impl Group {
     /// [`Machine::apply`](crate::Machine::apply) gets `local` together with the entry. `data` is not copied if it has a spare
     /// byte of capacity and no other owner.
     pub async fn propose(&self, data: Bytes, local: Option<Local>) -> Result<Proposal, ProposeError> {
-        self.inner().room().await;
-        self.propose_at_once(data, local)
-    }
-
-    /// Whether an entry is applied as it is proposed: this replica is the only one, and its log waits for no disk.
-    pub fn applies_at_once(&self) -> bool {
-        let log = &self.inner().shared.log;
-        let is_alone = self.inner().status().borrow().members.len() == 1;
-        is_alone && log.sync() == SyncMode::Never && log.has_room()
-    }
-
-    /// Like [`Group::propose`] while [`Group::applies_at_once`] is true: does not wait for room.
-    pub fn propose_at_once(&self, data: Bytes, local: Option<Local>) -> Result<Proposal, ProposeError> {
         if data.len() >= ENTRY_BYTES {
             return Err(ProposeError::TooLarge { bytes: data.len() });
         }
-        Ok(Proposal(self.inner().propose(data_payload(data), local)))
+        Ok(Proposal(self.inner().propose(Data { payload: data_payload(data), local }).await))
     }
 
     /// Whether a read of the machine's state is linearizable right now: this replica leads, has applied the first entry of its
@@ -245,7 +220,7 @@ impl Group {
                 }
             }
             loop {
-                let mut applied = std::pin::pin!(replica.progress.notified());
+                let mut applied = std::pin::pin!(replica.shared.progress.notified());
                 applied.as_mut().enable();
                 let status = replica.status().borrow().clone();
                 match status.failed {
@@ -289,7 +264,7 @@ impl Group {
                 }
                 status.term
             };
-            replica.with(|core| core.transfer(to));
+            replica.transfer(term, to).await;
             let taken_over = status.wait_for(|status| {
                 status.failed.is_some() || (status.term > term && status.leader.is_some())
             });
@@ -372,7 +347,7 @@ impl Group {
             let replica = &self.shared.replica;
             self.shared.inbound.remove(replica.shared.group.0, replica.shared.me);
             self.shared.snapshots.remove(replica.shared.group);
-            replica.stop();
+            replica.stop().await;
             self.shared.managed.close().await;
             for task in self.shared.tasks.lock().drain(..) {
                 task.abort();

@@ -198,8 +198,8 @@ impl Sent {
         }
         if !answer.follows {
             shared.reports.lost(to);
-            if let Some(vote) = answer.vote.filter(|vote| vote.term >= term) {
-                shared.mailbox.tell(Event::Outvoted(vote));
+            if answer.vote.is_some_and(|theirs| shared.outvoted(&self.vote, theirs).is_ok()) {
+                shared.mailbox.tell(Event::Outvoted);
             }
             return;
         }
@@ -208,7 +208,7 @@ impl Sent {
         if shared.followers.lacks(term, to, first_lacking, self.moment).is_some()
             || shared.followers.forgot(term, to).is_some()
         {
-            return shared.mailbox.tell(Event::Forgot(to));
+            return shared.mailbox.tell(Event::Forgot);
         }
         shared.lease.acknowledged(term, to, self.at);
         shared.reports.heard(to, self.at, LogReport { received, writing: answer.writing });

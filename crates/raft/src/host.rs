@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_proto::peer::{self, peer_server::PeerServer};
 use parking_lot::Mutex;
-use prost::Message;
 
 use crate::{
     clock::Environment,
@@ -24,8 +23,8 @@ use crate::{
     snapshot::{self, Managed, SnapshotConfig, SnapshotStore, Snapshots},
     threads::Threads,
     transport::{Acquaintance, Inbound, NoteTaker, PeerIncoming, PeerService, Transport},
-    types::{Payload, Vote, is_membership},
-    wal::{GroupId, GroupLog, GroupState, SyncMode, Wal},
+    types::{Payload, is_membership, saved_committed, saved_vote},
+    wal::{GroupId, GroupLog, SyncMode, Wal},
 };
 
 impl Timing {
@@ -274,10 +273,12 @@ impl Host {
         let receiver = Arc::new(receiver?);
         let state = log.state();
         let broken = |error: io::Error| refused(error.to_string());
-        let vote = state.vote.as_ref().map(read_vote).transpose().map_err(broken)?.flatten();
+        let vote = saved_vote(&state).map_err(|error| broken(error.into()))?;
         let promised = state.vote.is_some() || state.last.is_some();
-        let promise = Arc::new(Promise::new(environment.clone(), timing.lease(), vote, promised));
-        let committed = committed(&state).map_err(broken)?;
+        let promise = Promise::new(environment.clone(), timing.lease(), vote, promised);
+        vote.filter(|vote| vote.replica != me).inspect(|vote| promise.follow(vote));
+        let committed =
+            saved_committed(&state).map_err(|error| broken(error.into()))?.map_or(0, |last| last.index + 1);
         let applier = Applier::new(machine.clone(), snapshots.clone()).replay(log.clone(), committed);
         let applier = applier.await.map_err(broken)?;
         let memberships = memberships(&applier, &log).map_err(broken)?;
@@ -302,17 +303,13 @@ impl Host {
             hearing: Hearing::new(environment.clone(), timing),
             followers: Followers::default(),
             reports: Reports::new(environment.clone()),
+            mailbox: Default::default(),
+            committed: Default::default(),
         };
-        let replica = Replica::new(parts, begin, applier, receiver);
+        let (replica, tasks) = Replica::start(parts, begin, applier, receiver).await.map_err(refused)?;
         let managed = Arc::new(Managed::new(replica.clone(), snapshot_config.clone()));
         self.shared.snapshots.insert(&managed);
-        let tasks = [
-            environment.spawn(replica.clone().drive()),
-            environment.spawn(replica.clone().campaign()),
-            environment.spawn(replica.clone().watch_stall()),
-        ];
         inbound.insert(replica.clone());
-        let tasks = tasks.map(|task| task.abort_handle()).to_vec();
         Ok(Group::new(replica, managed, self.shared.snapshots.clone(), inbound.clone(), tasks))
     }
 
@@ -350,33 +347,13 @@ impl Host {
     /// would wait for those. The owner of the log closes it afterwards.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.shared.inbound.drain().iter().for_each(|replica| replica.stop());
+            futures::future::join_all(self.shared.inbound.drain().iter().map(|replica| replica.stop())).await;
             self.shared.inbound.close();
             self.shared.transport.stop();
             // A snapshot written after this would collide with the files of the next start.
             self.shared.snapshots.close().await;
         })
     }
-}
-
-/// The vote that was saved last.
-fn read_vote(bytes: &Bytes) -> io::Result<Option<Vote>> {
-    #[cfg(feature = "bugs")]
-    if kvorum_bugs::has(kvorum_bugs::Bug::VoteForgotten) {
-        return Ok(None);
-    }
-    Vote::decode(bytes.clone()).map(Some).map_err(|error| undecodable("vote", &error))
-}
-
-/// The number of entries that are known to be committed.
-fn committed(state: &GroupState) -> io::Result<u64> {
-    let Some(bytes) = &state.committed else { return Ok(0) };
-    let last = kvorum_proto::raft::LogId::decode(bytes.clone());
-    last.map(|last| last.index + 1).map_err(|error| undecodable("committed position", &error))
-}
-
-fn undecodable(what: &str, error: &prost::DecodeError) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("malformed {what} in the log: {error}"))
 }
 
 /// The members as of the last applied entry, and the changes of the members in the entries after it.

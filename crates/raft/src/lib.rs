@@ -1,4 +1,4 @@
-//! Raft groups of a server over opaque bytes: consensus, log, transport.
+//! Raft groups of a server over opaque bytes: consensus by openraft, log, transport.
 //!
 //! A [`Host`] runs the groups of one server. It owns a write-ahead log ([`wal`]) that all groups share, a [`Transport`] to the
 //! other servers, and an [`Environment`] that provides time and randomness. [`Host::open`] starts one replica of a group on the
@@ -6,7 +6,7 @@
 //! the [`Status`], and to transfer the leadership.
 //!
 //! ```text
-//! Group::propose ─ replica ─┬─ wal ─ disk                        Machine::apply
+//! Group::propose ─ openraft ┬─ wal ─ disk                        Machine::apply
 //!                           ├─ Transport ─ peers                       ▲
 //!                           ├─ committed ──────────────────────────────┤
 //!                           └─ snapshot ─ disk, peers ─────────────────┘
@@ -26,6 +26,7 @@ pub mod metrics;
 pub mod wal;
 
 mod clock;
+mod engine;
 mod followers;
 mod group;
 mod heartbeats;

@@ -94,10 +94,7 @@ pub trait Image: Send + 'static {
 const HEAVY_BYTES: u64 = 4 << 20;
 
 /// Bytes of entries read at a time.
-const APPLY_BYTES: usize = 1 << 20;
-
-/// A turn ends after the entry with which it has taken this long, so that a snapshot can begin.
-const TURN: Duration = Duration::from_millis(100);
+pub(crate) const APPLY_BYTES: usize = 1 << 20;
 
 /// Feeds a replica's committed entries to its [`Machine`].
 pub(crate) struct Applier {
@@ -150,43 +147,19 @@ impl Applier {
         replaying.await
     }
 
-    /// Applies some of the entries before `committed`, at least one. Returns the last of them.
-    pub(crate) async fn turn(&mut self, log: &GroupLog, committed: u64) -> Result<Position, String> {
-        let (mut last, mut worked) = (None, Duration::ZERO);
-        for record in read(log, self.next(), committed).map_err(|error| error.to_string())? {
-            let began = self.begin(&record).map_err(|error| error.to_string())?;
-            let outcome = if self.machine.passing_bytes() < HEAVY_BYTES {
-                run(&*self.machine, &record)
-            } else {
-                let (machine, record) = (self.machine.clone(), record.clone());
-                blocking(self.store.environment(), move || run(&*machine, &record)).await
-            };
-            worked += self.settle(&record, outcome, began)?;
-            last = Some(record.position());
-            if worked >= TURN {
-                break;
-            }
-            // Lets other tasks of this thread run, because there may be many entries.
-            tokio::task::consume_budget().await;
-        }
-        last.ok_or_else(|| format!("entry {} is not in the log", self.next()))
-    }
-
-    /// Applies the next entry, which is committed. Returns its position, or `None` if that might take long.
-    pub(crate) fn apply_one(&mut self, log: &GroupLog) -> Option<Result<Position, String>> {
-        if self.machine.passing_bytes() >= HEAVY_BYTES {
-            return None;
-        }
-        let next = self.next();
-        let mut apply = || {
-            let records = read(log, next, next + 1).map_err(|error| error.to_string())?;
-            let record = records.first().ok_or_else(|| missing(next).to_string())?;
-            let began = self.begin(record).map_err(|error| error.to_string())?;
-            let outcome = run(&*self.machine, record);
-            self.settle(record, outcome, began)?;
-            Ok(record.position())
+    /// Applies the next entry.
+    ///
+    /// # Errors
+    /// Why the group has to stop on this server.
+    pub(crate) async fn apply(&mut self, record: &Record) -> Result<(), String> {
+        let began = self.begin(record).map_err(|error| error.to_string())?;
+        let outcome = if self.machine.passing_bytes() < HEAVY_BYTES {
+            run(&*self.machine, record)
+        } else {
+            let (machine, record) = (self.machine.clone(), record.clone());
+            blocking(self.store.environment(), move || run(&*machine, &record)).await
         };
-        Some(apply())
+        self.settle(record, outcome, began)
     }
 
     /// Returns the time.
@@ -198,13 +171,12 @@ impl Applier {
         Ok(self.store.environment().now())
     }
 
-    /// Returns how long the entry took.
     fn settle(
         &mut self,
         record: &Record,
         outcome: Result<usize, String>,
         began: Duration,
-    ) -> Result<Duration, String> {
+    ) -> Result<(), String> {
         let bytes = outcome.map_err(|reason| format!("entry {}: {reason}", record.index))?;
         if is_membership(&record.payload)
             && let Ok(Payload::Members(membership)) = Payload::decode(&record.payload)
@@ -215,7 +187,7 @@ impl Applier {
         self.applied = Some(record.position());
         let took = self.store.environment().now().saturating_sub(began);
         self.store.note_applied(bytes, took, self.machine.passing_bytes());
-        Ok(took)
+        Ok(())
     }
 
     /// Freezes the state for a snapshot. `None` when nothing was applied yet.
@@ -253,7 +225,7 @@ fn read(log: &GroupLog, next: u64, end: u64) -> io::Result<Vec<Record>> {
     if records.first().is_none_or(|record| record.index != next) { Err(missing(next)) } else { Ok(records) }
 }
 
-fn missing(index: u64) -> io::Error {
+pub(crate) fn missing(index: u64) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("entry {index} is not in the log"))
 }
 

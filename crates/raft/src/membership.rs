@@ -20,7 +20,8 @@ use futures::future::BoxFuture;
 
 use crate::{
     group::Group,
-    status::{ProposeError, Role},
+    replica::State,
+    status::Role,
     types::{Member, Membership, StoredMembership},
 };
 
@@ -141,7 +142,7 @@ impl Group {
             let leader = status.leader.filter(|leader| *leader != self.replica());
             return Err(MembershipError::NotLeader { leader });
         }
-        self.inner().with(|core| core.settled_members()).ok_or(MembershipError::InProgress)
+        self.inner().shared.read(State::settled_members).ok_or(MembershipError::InProgress)
     }
 
     /// Checks that a learner has the log and answers.
@@ -166,13 +167,7 @@ impl Group {
         current: &StoredMembership,
         patience: Duration,
     ) -> Result<(), MembershipError> {
-        let begun = self.inner().with(|core| core.change_members(&next, current.at));
-        let Some(outcome) = begun else { return Err(MembershipError::InProgress) };
-        match tokio::time::timeout(patience, outcome).await {
-            Err(_) => Err(MembershipError::TimedOut),
-            Ok(Ok(Ok(_))) => Ok(()),
-            Ok(Ok(Err(ProposeError::NotLeader { leader }))) => Err(MembershipError::NotLeader { leader }),
-            Ok(Ok(Err(_)) | Err(_)) => Err(MembershipError::Lost),
-        }
+        let changing = self.inner().change_members(&next, current.at);
+        tokio::time::timeout(patience, changing).await.unwrap_or(Err(MembershipError::TimedOut))
     }
 }

@@ -4,8 +4,8 @@
 //! Heartbeats are acknowledged on a thread of their own ([`heartbeats`](crate::heartbeats)), which must not wait for the lock of
 //! the replica. So the promise has a small lock, under which a vote and an acknowledgement exclude each other:
 //!
-//! - While the promise holds, this replica votes for no other one, nor for itself. Once it has voted, it acknowledges the old leader
-//!   no more ([`Promise::vote_for`]).
+//! - While the promise holds, this replica saves no vote for another one, nor for itself. From the moment that it wants to, it
+//!   acknowledges the old leader no more ([`Promise::change`]).
 //! - A restarted replica does not know which leader it acknowledged, so it votes for no replica during one lease.
 //! - A leader that asks another replica to lead first ends its lease, and with it the promises.
 
@@ -35,6 +35,8 @@ struct State {
     until: Duration,
     /// This replica starts no election before this time, unless another leader falls silent.
     abstains_until: Duration,
+    /// The term of an election that the leader before it has asked for.
+    transfer: Option<u64>,
     /// The replica has stopped.
     ended: bool,
 }
@@ -51,7 +53,15 @@ impl Promise {
         #[cfg(feature = "bugs")]
         let promised = promised && !kvorum_bugs::has(kvorum_bugs::Bug::LeaseWithoutRestartRule);
         let until = if promised { now + lease } else { now };
-        let state = State { vote, voted: None, follows: false, until, abstains_until: now, ended: false };
+        let state = State {
+            vote,
+            voted: None,
+            follows: false,
+            until,
+            abstains_until: now,
+            transfer: None,
+            ended: false,
+        };
         Promise { environment, lease, state: Mutex::new(state) }
     }
 
@@ -83,29 +93,31 @@ impl Promise {
         state.follows |= vote.committed && !state.ended && state.vote.as_ref() == Some(vote);
     }
 
-    /// Votes for a candidate. From now on, no other leader is acknowledged. In a `transfer`, the leader of the term before has ended
-    /// its lease, and so the promises to it are over.
-    ///
-    /// # Errors
-    /// How long the promise to another leader still holds.
-    pub(crate) fn vote_for(&self, vote: &Vote, transfer: bool) -> Result<(), Duration> {
-        let now = self.environment.now();
+    /// The leader of the term before `term` has ended its lease and asked for an election, so the promises to it are over. Returns
+    /// `false` if this replica has voted in `term` already, and may have promised since.
+    pub(crate) fn release_for(&self, term: u64) -> bool {
         let mut state = self.state.lock();
-        let is_over = transfer && state.vote.is_none_or(|own| own.term < vote.term);
-        let left = state.until.saturating_sub(now);
-        if !left.is_zero() && !is_over {
-            return Err(left);
+        let is_over = state.vote.is_none_or(|own| own.term < term);
+        if is_over {
+            state.transfer = Some(term);
         }
-        (state.vote, state.voted, state.follows) = (Some(*vote), Some(now), false);
-        Ok(())
+        is_over
     }
 
-    /// Records the vote of an elected leader, or one that this replica has only heard of. From now on, no other leader is
-    /// acknowledged.
-    pub(crate) fn change(&self, vote: &Vote) {
+    /// Records the next vote. From now on, no other leader is acknowledged. Returns how long a vote for a candidate has to wait.
+    pub(crate) fn change(&self, vote: &Vote) -> Duration {
         let now = self.environment.now();
         let mut state = self.state.lock();
+        let is_over = state.transfer == Some(vote.term) && state.vote.is_none_or(|own| own.term < vote.term);
         (state.vote, state.voted, state.follows) = (Some(*vote), Some(now), false);
+        if is_over { Duration::ZERO } else { state.until.saturating_sub(now) }
+    }
+
+    /// Waits until this replica may vote. The timer and the environment's clock may run apart.
+    pub(crate) async fn is_over(&self) {
+        while !self.closed_for().is_zero() {
+            tokio::time::sleep(self.closed_for()).await;
+        }
     }
 
     /// The vote by which `me` leads, and when it was saved.
@@ -197,12 +209,9 @@ mod tests {
         clock.0.store(100, Ordering::Relaxed);
         assert_eq!((promise.acknowledge(&leader), promise.closed_for()), (Ok(()), LEASE));
         let other = vote(4, 2, false);
-        assert_eq!(promise.vote_for(&other, false), Err(LEASE));
+        clock.0.store(200, Ordering::Relaxed);
         promise.accept(&other);
-        assert_eq!(promise.closed_for(), LEASE, "it leads nobody here");
-        assert_eq!(promise.acknowledge(&leader), Ok(()), "it has not voted");
-        clock.0.store(100 + 600, Ordering::Relaxed);
-        assert_eq!(promise.vote_for(&other, false), Ok(()));
+        assert_eq!(promise.change(&other), LEASE - Duration::from_millis(100), "it leads nobody here");
         assert_eq!(promise.acknowledge(&leader), Err(Some(other)));
         promise.follow(&leader);
         assert_eq!(promise.acknowledge(&leader), Err(Some(other)), "late news of the disk");
@@ -215,7 +224,7 @@ mod tests {
         promise.change(&leader);
         clock.0.store(100, Ordering::Relaxed);
         promise.accept(&leader);
-        assert_eq!(promise.vote_for(&vote(4, 2, false), false), Err(LEASE));
+        assert_eq!(promise.closed_for(), LEASE);
         assert_eq!(
             promise.acknowledge(&leader),
             Err(Some(leader)),
@@ -230,12 +239,10 @@ mod tests {
         promise.change(&leader);
         promise.follow(&leader);
         promise.acknowledge(&leader).unwrap();
-        assert_eq!(
-            promise.vote_for(&vote(3, 2, false), true),
-            Err(LEASE),
-            "that was a leader before this one"
-        );
-        assert_eq!(promise.vote_for(&vote(4, 2, false), true), Ok(()));
+        assert!(!promise.release_for(3), "that was a leader before this one");
+        assert!(promise.release_for(4));
+        assert_eq!(promise.change(&vote(4, 2, false)), Duration::ZERO);
+        assert_eq!(promise.closed_for(), LEASE, "for any other election");
         assert_eq!(promise.acknowledge(&leader), Err(Some(vote(4, 2, false))));
     }
 

@@ -1,6 +1,6 @@
 //! Timers that end together, and work that gives way to other tasks.
 
-use std::{sync::LazyLock, time::Duration};
+use std::{pin::Pin, sync::LazyLock, time::Duration};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -89,6 +89,29 @@ pub(crate) async fn sleep_until(environment: &Environment, deadline: Duration) {
     };
     if !left.is_zero() {
         tokio::time::sleep(left).await;
+    }
+}
+
+/// A timer that is set anew only when it is needed earlier, because each change costs the runtime a wake-up.
+#[derive(Default)]
+pub(crate) struct Alarm {
+    set: Option<(Duration, Pin<Box<tokio::time::Sleep>>)>,
+}
+
+impl Alarm {
+    pub(crate) fn set(&mut self, now: Duration, due: Option<Duration>) {
+        if let Some(due) = due.filter(|due| self.set.as_ref().is_none_or(|(set, _)| due < set)) {
+            self.set = Some((due, Box::pin(tokio::time::sleep(due.saturating_sub(now)))));
+        }
+    }
+
+    /// May end before the time that was set last.
+    pub(crate) async fn rings(&mut self) {
+        match &mut self.set {
+            Some((_, sleep)) => sleep.as_mut().await,
+            None => std::future::pending().await,
+        }
+        self.set = None;
     }
 }
 

@@ -51,10 +51,14 @@ impl Replica {
         let patience = Duration::from_millis(timing.stall_ms).max(2 * timing.lease());
         let mut standstill = Standstill::default();
         let mut pauses = Pauses::default();
+        let mut entries_wait = false;
         loop {
-            self.entries_wait.notified().await;
+            if !entries_wait {
+                shared.entries_wait.notified().await;
+            }
             tokio::time::sleep(LOOK).await;
             let status = self.status().borrow().clone();
+            entries_wait = status.role == Role::Leader && status.last > status.committed;
             if status.role != Role::Leader {
                 standstill = Standstill::default();
                 continue;

@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_proto::raft as wire;
 use prost::Message;
 
-use crate::wal::{Position, Record};
+use crate::wal::{GroupState, Position, Record};
 
 /// A vote for a candidate, or, if it is `committed`, for the leader that a majority elected. `election` is a random number of this
 /// election. A term has one leader, unless voters lose their votes. Then a second leader may be elected in the term, or the same
@@ -60,11 +60,6 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// Members that all vote.
-    pub(crate) fn of_voters(members: BTreeMap<u64, Member>) -> Membership {
-        Membership { voters: vec![members.keys().copied().collect()], members: Arc::new(members) }
-    }
-
     /// The voters of all sets.
     pub(crate) fn all_voters(&self) -> BTreeSet<u64> {
         self.voters.iter().flatten().copied().collect()
@@ -208,6 +203,25 @@ pub(crate) fn to_log_id(Position { index, term, leader }: Position) -> wire::Log
 
 pub(crate) fn from_log_id(wire::LogId { term, index, election }: wire::LogId) -> Position {
     Position { index, term, leader: election }
+}
+
+/// The vote that a log has saved last.
+pub(crate) fn saved_vote(state: &GroupState) -> Result<Option<Vote>, Malformed> {
+    #[cfg(feature = "bugs")]
+    if kvorum_bugs::has(kvorum_bugs::Bug::VoteForgotten) {
+        return Ok(None);
+    }
+    state.vote.clone().map(Vote::decode).transpose().map_err(|_| malformed("vote in the log"))
+}
+
+/// The last entry that a log knows to be committed.
+pub(crate) fn saved_committed(state: &GroupState) -> Result<Option<wire::LogId>, Malformed> {
+    state
+        .committed
+        .clone()
+        .map(wire::LogId::decode)
+        .transpose()
+        .map_err(|_| malformed("committed position in the log"))
 }
 
 /// No log gets this long. Greater indexes from a peer are refused, so that sums do not overflow.

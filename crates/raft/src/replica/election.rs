@@ -1,4 +1,4 @@
-//! Elections: when a follower starts one, how it asks for votes, and how a replica answers others that do.
+//! Elections: when a follower has openraft start one, and which requests for votes reach openraft.
 //!
 //! When a leader falls silent, its followers start elections in an order that all of them know ([`turn`]), and each follower
 //! measures how long it has to wait. [`Hearing`] keeps the longest pause between two messages of the leader. A follower starts an
@@ -12,25 +12,21 @@
 //! while the lease that it gave lasts. (After Ongaro's dissertation, 9.6, and the suspicion of accrual failure detectors, Hayashibara
 //! et al. 2004, with the maximum in place of a distribution.)
 
-use std::{collections::BTreeSet, future::ready, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::FuturesUnordered};
-use kvorum_proto::{
-    peer::{self, control_reply::Reply, control_request::Request},
-    raft as wire,
-};
+use kvorum_proto::raft as wire;
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 use tracing::info;
 
-use super::{Parts, Replica, core::promised};
+use super::{Parts, Replica};
 use crate::{
     clock::Environment,
+    engine::types::{Types, from_engine, log_id, position, to_engine},
     runtime::sleep_until,
     status::Role,
     timing::Timing,
-    types::{Membership, Vote, from_log_id, lateness, to_log_id},
-    wal::Position,
+    types::{from_log_id, lateness, to_log_id},
 };
 
 /// A pause is remembered for at least this long, and for at most twice as long.
@@ -107,39 +103,63 @@ impl Hearing {
     }
 }
 
-/// Longest wait for the votes of an election. A voter has to write its vote to the disk first, so this is more than a round trip.
-fn vote_timeout(timing: &Timing) -> Duration {
-    2 * timing.election_max()
-}
-
 /// A request for a vote waits if the promise ends sooner than this. Other voters ask for votes as soon as their own promises are
 /// over, which is at about the same time.
 const NEARLY_OVER: Duration = Duration::from_millis(40);
 
-/// A candidate's questions to the other voters.
-struct Candidacy {
-    last: Option<Position>,
-    membership: Arc<Membership>,
+/// The requests for votes that this replica has sent, and the votes that it is saving. No election starts while one is under way.
+#[derive(Debug)]
+pub(crate) struct Ballots {
+    environment: Environment,
+    /// How many are under way, and when the last one ended.
+    open: Mutex<(usize, Duration)>,
+}
+
+/// Ends when it is dropped.
+pub(crate) struct Ballot<'a>(&'a Ballots);
+
+impl Ballots {
+    pub(super) fn new(environment: Environment) -> Ballots {
+        Ballots { environment, open: Mutex::default() }
+    }
+
+    pub(crate) fn begin(&self) -> Ballot<'_> {
+        self.open.lock().0 += 1;
+        Ballot(self)
+    }
+
+    /// The last moment at which one was under way.
+    fn last(&self) -> Duration {
+        let (open, ended) = *self.open.lock();
+        if open > 0 { self.environment.now() } else { ended }
+    }
+}
+
+impl Drop for Ballot<'_> {
+    fn drop(&mut self) {
+        let mut open = self.0.open.lock();
+        *open = (open.0 - 1, self.0.environment.now());
+    }
 }
 
 impl Replica {
     /// Starts elections in time, until the replica has stopped.
-    pub(crate) async fn campaign(self: Arc<Self>) {
+    pub(super) async fn campaign(self: Arc<Self>) {
         let shared = &self.shared;
         let mut statuses = self.status();
         // By how much the last sleep overran the time at which an election was due.
         let mut late = Duration::ZERO;
         // When to start an election while there is no leader to wait for, and the term for which this was decided.
         let mut random: Option<(u64, Duration)> = None;
-        // Until when the other voters get their turn after a failed election.
-        let mut rests = Duration::ZERO;
+        // When this replica last started an election, and how long the other voters get their turn if it fails.
+        let mut stood: Option<(Duration, Duration)> = None;
         loop {
             let status = statuses.borrow_and_update().clone();
             if status.failed.is_some() {
                 return;
             }
             if status.role == Role::Leader || !status.voters.contains(&shared.me) {
-                (random, late) = (None, Duration::ZERO);
+                (random, late, stood) = (None, Duration::ZERO, None);
                 if statuses.changed().await.is_err() {
                     return;
                 }
@@ -148,6 +168,9 @@ impl Replica {
             let now = shared.environment.now();
             let due = match self.time_to_stand(&status) {
                 Some(due) => {
+                    if due > now {
+                        stood = None;
+                    }
                     random = None;
                     due
                 }
@@ -161,6 +184,7 @@ impl Replica {
                     due
                 }
             };
+            let rests = stood.map_or(Duration::ZERO, |(at, rest)| at.max(shared.ballots.last()) + rest);
             let due = due.max(shared.promise.until()).max(rests);
             if due > now {
                 // Until shortly before an election is due, this task wakes up together with others; then its timer is exact.
@@ -173,6 +197,7 @@ impl Replica {
                     }
                 };
                 tokio::select! {
+                    biased;
                     () = sleep => late = shared.environment.now().saturating_sub(due),
                     changed = statuses.changed() => if changed.is_err() { return },
                 }
@@ -183,9 +208,10 @@ impl Replica {
                 late = Duration::ZERO;
             } else {
                 self.tell_why();
-                self.stand(false).await;
-                let shortest = Duration::from_millis(shared.timing.election_min_ms);
-                rests = shared.environment.now() + shortest + self.jitter();
+                shared.scope.end_leases();
+                // An error means that openraft has ended, which the status will show.
+                let _ = self.raft.trigger().elect(true).await;
+                stood = Some((now, Duration::from_millis(shared.timing.election_min_ms) + self.jitter()));
                 random = None;
             }
         }
@@ -222,76 +248,6 @@ impl Replica {
         );
     }
 
-    /// Asks for the votes of the next term, and leads if a majority grants them. In a `transfer`, the leader has asked for that: it
-    /// has ended its lease, so the voters may break their promises, and there is no need for pre-votes.
-    pub(crate) async fn stand(&self, transfer: bool) {
-        let Some((term, last, membership)) = self.with(|core| core.candidacy(transfer)) else { return };
-        let candidacy = Candidacy { last, membership };
-        let me = self.shared.me;
-        let vote = Vote { term, replica: me, committed: false, election: self.shared.environment.draw() };
-        if !transfer && !self.ask_voters(&candidacy, vote, Request::PreVote, false, ready(true)).await {
-            return;
-        }
-        let (saved, on_disk) = oneshot::channel();
-        let done = move |result: std::io::Result<()>| _ = saved.send(result.is_ok());
-        if !self.with(|core| core.stand(&vote, transfer, Box::new(done))) {
-            return;
-        }
-        let own = async { on_disk.await.unwrap_or(false) };
-        if self.ask_voters(&candidacy, vote, Request::Vote, transfer, own).await {
-            self.with(|core| core.lead(&vote));
-        }
-    }
-
-    /// Asks all other voters at once. Returns whether a majority grants the vote. This replica's `own` vote counts when it is on
-    /// disk.
-    async fn ask_voters(
-        &self,
-        candidacy: &Candidacy,
-        vote: Vote,
-        request: fn(wire::VoteRequest) -> Request,
-        transfer: bool,
-        own: impl Future<Output = bool> + Send,
-    ) -> bool {
-        let Candidacy { last, membership, .. } = candidacy;
-        let shared = &self.shared;
-        let question = wire::VoteRequest { vote: Some(vote), last: last.map(to_log_id), transfer };
-        let timeout = vote_timeout(&shared.timing);
-        let voters = membership.all_voters();
-        let ask = |to: u64| {
-            let member = membership.members.get(&to)?;
-            let link = shared.transport.link(member.server, &member.addr);
-            let request =
-                peer::ControlRequest { group: shared.group.0, to, request: Some(request(question)) };
-            let asking = link.control(request, timeout);
-            Some(Box::pin(async move {
-                let granted = match asking.await.map(|reply| reply.reply) {
-                    Ok(Some(Reply::Vote(reply) | Reply::PreVote(reply))) => {
-                        if let Some(theirs) = reply.vote.filter(|_| !reply.granted) {
-                            self.with(|core| core.see(&theirs));
-                        }
-                        reply.granted
-                    }
-                    _ => false,
-                };
-                (to, granted)
-            }) as futures::future::BoxFuture<'_, (u64, bool)>)
-        };
-        let mut answers: FuturesUnordered<_> =
-            voters.iter().filter(|id| **id != shared.me).filter_map(|id| ask(*id)).collect();
-        answers.push(Box::pin(async move { (shared.me, own.await) }));
-        let mut granted = BTreeSet::new();
-        while let Some((id, grants)) = answers.next().await {
-            if grants {
-                granted.insert(id);
-            }
-            if membership.majority(|id| granted.contains(&id).then_some(())).is_some() {
-                return true;
-            }
-        }
-        false
-    }
-
     // The voter's side
 
     /// Answers a request for a vote.
@@ -300,17 +256,13 @@ impl Replica {
     /// Why there is no answer.
     pub(crate) async fn vote(&self, request: wire::VoteRequest) -> Result<wire::VoteReply, String> {
         // Rule 1 of the lease. An election that the leader itself asked for does not break the promise to that leader.
-        if !request.transfer {
+        let is_transfer =
+            request.transfer && request.vote.is_some_and(|vote| self.shared.promise.release_for(vote.term));
+        if !is_transfer {
             self.may_vote().await?;
         }
-        let (saved, on_disk) = oneshot::channel();
-        let reply =
-            self.with(|core| core.judge(&request, Some(Box::new(move |result| _ = saved.send(result)))))?;
-        match on_disk.await {
-            Ok(Ok(())) => Ok(reply),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("the log was closed".to_owned()),
-        }
+        let request = VoteRequest { leadership_transfer: is_transfer, ..self.question(&request)? };
+        self.raft.vote(request).await.map(reply).map_err(|error| self.failure(error))
     }
 
     /// Says whether a candidate would get this replica's vote.
@@ -319,7 +271,18 @@ impl Replica {
     /// Why there is no answer.
     pub(crate) async fn pre_vote(&self, request: wire::VoteRequest) -> Result<wire::VoteReply, String> {
         self.may_vote().await?;
-        self.with(|core| core.judge(&request, None))
+        self.raft.pre_vote(self.question(&request)?).await.map(reply).map_err(|error| self.failure(error))
+    }
+
+    fn question(&self, request: &wire::VoteRequest) -> Result<VoteRequest<Types>, String> {
+        let vote = request.vote.filter(|vote| !vote.committed && vote.replica != self.shared.me);
+        let last = request.last.map(from_log_id);
+        #[cfg(feature = "bugs")]
+        let last = match kvorum_bugs::has(kvorum_bugs::Bug::VoteForAnyLog) {
+            true => Some(crate::wal::Position { index: 0, term: u64::MAX, leader: 0 }),
+            false => last,
+        };
+        Ok(VoteRequest::new(to_engine(vote.ok_or("malformed vote request")?), last.map(log_id)))
     }
 
     /// Waits until this replica may vote, or returns the reason why it may not.
@@ -332,9 +295,10 @@ impl Replica {
             tokio::time::sleep(promise.closed_for()).await;
         }
         match promise.closed_for() {
-            Duration::ZERO => Ok(()),
-            left => Err(promised(left)),
+            Duration::ZERO => self.shared.scope.end_leases(),
+            left => return Err(format!("promised: no vote for another one for {} ms", left.as_millis())),
         }
+        Ok(())
     }
 
     /// Handles a leader's request to lead in its place. Starts the election and does not wait for it.
@@ -348,17 +312,28 @@ impl Replica {
         if request.stalled {
             self.shared.reports.gave_way(from.replica);
         }
-        let (own, last) = self.with(|core| (core.vote, core.last));
-        if own != Some(from) {
+        let shared = &self.shared;
+        if request.to != shared.me || !shared.read(super::State::is_voter) {
+            return Err("another replica is to lead".to_owned());
+        }
+        if shared.read(super::State::last_vote) != Some(from) {
             return Err("this replica follows another leader".to_owned());
         }
-        if !request.stalled && lateness(last) < lateness(request.last.map(from_log_id)) {
+        let last = request.last.map(from_log_id).filter(|_| !request.stalled);
+        if lateness(shared.log.last()) < lateness(last) {
             return Err("this replica does not have all entries".to_owned());
         }
-        let replica = self.clone();
-        self.shared.environment.spawn(async move { replica.stand(true).await });
+        shared.promise.release_for(from.term.saturating_add(1));
+        let (raft, request) =
+            (self.raft.clone(), TransferLeaderRequest::new(to_engine(from), shared.me, last.map(log_id)));
+        shared.environment.spawn(async move { _ = raft.handle_transfer_leader(request).await });
         Ok(())
     }
+}
+
+fn reply(answer: VoteResponse<Types>) -> wire::VoteReply {
+    let last = answer.last_log_id.map(position).map(to_log_id);
+    wire::VoteReply { vote: Some(from_engine(&answer.vote)), last, granted: answer.vote_granted }
 }
 
 /// After how much silence a leader counts as lost, given its longest pause so far.

@@ -1,46 +1,37 @@
-//! One replica of a group: Raft's state under one lock, the events that change it, and the task that applies what is committed.
+//! One replica of a group: openraft, and the guards around it.
 //!
 //! ```text
-//! propose ─┐                          ┌─ the log's queue ─▶ disk ─┐
-//! append ──┼─▶ Core, under its lock ──┼─ requests to followers    │ Written
-//! votes ───┘        ▲                 └─ answers to leaders       │
-//!                   └───────────── mailbox ◀── answers ◀──────────┘
-//! driver: applies committed entries, sends late requests, starts tasks for what takes long
+//! propose ─ lead ──┐              ┌─ guard ─ log store ─ disk
+//! append ─ follow ─┼─▶ openraft ──┼─ network ─ peers
+//! votes ─ election ┘      ▲       └─ state machine
+//! heartbeats ─ mailbox ─ drive            │
+//!                                       state ─▶ status, lease
 //! ```
 //!
-//! The thread that brings an event handles it: no task has to be woken for it, and an entry goes through the whole path on the thread that
-//! proposed it. An event that arrives while the lock is taken is left in the mailbox, and the thread that has the lock handles it,
-//! too. So events may come from anywhere, even from a function that [`Core`] itself has called.
-//!
-//! Contract: the lock is held for short work in memory and for a write without a sync, never across an await. Threads that must not
-//! wait, such as the log's writer and that of the heartbeats, only leave events ([`Mailbox::tell`]).
+//! Contract: the lock of the [`State`] is held for short work in memory, never across an await or a call to the log. The thread of the
+//! heartbeats does not take it, and only leaves events ([`Mailbox::tell`]).
 
-mod core;
 mod drive;
 pub(crate) mod election;
-mod install;
-mod leading;
+mod follow;
+mod lead;
+mod state;
 
 use std::{
-    collections::VecDeque,
     io,
     ops::Deref,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::AtomicU64},
 };
 
-use bytes::Bytes;
-use kvorum_proto::raft as wire;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-pub(crate) use self::core::{Begin, Core, Judged, Memberships};
-pub(crate) use self::leading::Errand;
-use self::leading::Sent;
+pub(crate) use self::follow::Judged;
+pub(crate) use self::lead::{Outcome, outcome};
+pub(crate) use self::state::{Begin, Memberships, State};
 use crate::{
     clock::Environment,
+    engine::{self, Raft, Scope},
     followers::Followers,
     lease::Lease,
     machine::{Applier, Machine},
@@ -49,11 +40,11 @@ use crate::{
     snapshot::{Receiver, SnapshotStore},
     status::{GroupStats, Role, Status},
     timing::Timing,
-    transport::{LinkError, Transport},
+    transport::{Asker, Transport},
     types::{Append, Vote},
-    wal::{Done, GroupId, GroupLog, Position, Record},
+    wal::{GroupId, GroupLog},
 };
-use election::Hearing;
+use election::{Ballots, Hearing};
 
 /// What a replica works with. Other threads use these parts without its lock.
 pub(crate) struct Parts {
@@ -66,21 +57,29 @@ pub(crate) struct Parts {
     pub(crate) machine: Arc<dyn Machine>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) lease: Lease,
-    pub(crate) promise: Arc<Promise>,
+    pub(crate) promise: Promise,
     pub(crate) hearing: Hearing,
     pub(crate) followers: Followers,
     pub(crate) reports: Reports,
-}
-
-/// The parts of a replica, and the facts that it publishes.
-pub(crate) struct Shared {
-    parts: Parts,
-    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) mailbox: Mailbox,
     /// Entries before this one are committed.
     pub(crate) committed: AtomicU64,
+}
+
+/// The parts of a replica, and the facts that it publishes. openraft's storage and network have this, and not the [`Replica`].
+pub(crate) struct Shared {
+    parts: Arc<Parts>,
+    pub(crate) scope: Arc<Scope>,
+    pub(crate) applier: tokio::sync::Mutex<Applier>,
+    pub(crate) ballots: Ballots,
     /// Appends that are on their way to the disk.
     pub(crate) writing: AtomicU64,
-    errands: Mutex<Vec<Errand>>,
+    /// Notified while this replica leads and has entries that are not committed.
+    pub(crate) entries_wait: Notify,
+    /// Notified when entries were applied, or acknowledged by a follower.
+    pub(crate) progress: Notify,
+    state: Mutex<State>,
+    status: watch::Sender<Arc<Status>>,
 }
 
 impl Deref for Shared {
@@ -92,190 +91,54 @@ impl Deref for Shared {
 }
 
 impl Shared {
-    /// Leaves work for a task of its own.
-    fn errand(&self, errand: Errand) {
-        self.errands.lock().push(errand);
-        self.mailbox.work.notify_one();
-    }
-}
-
-/// Something that happened to a replica.
-pub(crate) enum Event {
-    /// The log has written the entries before `next`, or has failed.
-    Written { epoch: u64, next: u64, result: io::Result<()> },
-    /// A follower has answered an append, or will not.
-    Answered { to: u64, sent: Sent, result: Result<wire::AppendReply, LinkError> },
-    /// A leader that this replica does not follow yet has sent a heartbeat.
-    Led(Vote),
-    /// A member answers heartbeats and does not know what is committed.
-    Behind(u64),
-    /// A member has this vote, which is not for this leader.
-    Outvoted(Vote),
-    /// A follower has lost entries that it had acknowledged.
-    Forgot(u64),
-    /// Old entries for a follower were read.
-    Read { to: u64, stream: u64, from: u64, read: io::Result<Vec<Record>> },
-    /// The transfer of a snapshot has ended; see [`Core::snapshot_sent`].
-    SnapshotSent { to: u64, stream: u64, has: Option<Position> },
-    /// The replica cannot go on.
-    Failed(String),
-}
-
-/// Events that nobody has handled yet.
-#[derive(Default)]
-pub(crate) struct Mailbox {
-    events: Mutex<VecDeque<Event>>,
-    /// A thread has the lock, and will look here before and after it gives the lock back.
-    is_watched: AtomicBool,
-    /// Wakes the driver.
-    pub(crate) work: Notify,
-}
-
-impl Mailbox {
-    /// Leaves an event. Never waits.
-    pub(crate) fn tell(&self, event: Event) {
-        self.events.lock().push_back(event);
-        if !self.is_watched.load(Ordering::SeqCst) {
-            self.work.notify_one();
-        }
+    /// Looks at the state.
+    pub(crate) fn read<R>(&self, look: impl FnOnce(&State) -> R) -> R {
+        look(&self.state.lock())
     }
 
-    /// A callback that stops the replica when the log has failed.
-    pub(crate) fn on_failure(self: &Arc<Self>) -> Done {
-        let mailbox = self.clone();
-        Box::new(move |written: io::Result<()>| {
-            if let Err(error) = written {
-                mailbox.tell(Event::Failed(error.to_string()));
-            }
-        })
-    }
-
-    fn next(&self) -> Option<Event> {
-        self.events.lock().pop_front()
-    }
-}
-
-/// A replica on this server.
-pub(crate) struct Replica {
-    pub(crate) shared: Arc<Shared>,
-    core: Mutex<Core>,
-    pub(crate) applier: tokio::sync::Mutex<Applier>,
-    pub(crate) receiver: Arc<Receiver>,
-    status: watch::Sender<Arc<Status>>,
-    counts: Mutex<Counts>,
-    /// Entries before this one were known to be committed when the last heartbeats were sent.
-    pub(crate) told: AtomicU64,
-    /// Notified while this replica leads and has entries that are not committed.
-    pub(crate) entries_wait: Notify,
-    /// Notified when entries were applied.
-    pub(crate) progress: Notify,
-}
-
-impl Replica {
-    /// A replica that has applied what `applier` has applied. It does nothing before [`Replica::drive`] runs.
-    pub(crate) fn new(parts: Parts, begin: Begin, applier: Applier, receiver: Arc<Receiver>) -> Arc<Replica> {
-        let shared = Arc::new(Shared {
-            parts,
-            mailbox: Arc::default(),
-            committed: AtomicU64::new(0),
-            writing: AtomicU64::new(0),
-            errands: Mutex::default(),
-        });
-        let replica = Arc::new_cyclic(|this| Replica {
-            core: Mutex::new(Core::new(shared.clone(), this.clone(), begin)),
-            shared,
-            applier: tokio::sync::Mutex::new(applier),
-            receiver,
-            status: watch::Sender::new(Arc::default()),
-            counts: Mutex::default(),
-            told: AtomicU64::new(0),
-            entries_wait: Notify::new(),
-            progress: Notify::new(),
-        });
-        replica.with(|_| ());
-        replica
-    }
-
-    /// Changes the state, then handles the events that this has caused.
-    pub(crate) fn with<R>(&self, change: impl FnOnce(&mut Core) -> R) -> R {
-        let mut core = self.core.lock();
-        self.shared.mailbox.is_watched.store(true, Ordering::SeqCst);
-        let result = change(&mut core);
-        self.finish(core);
-        self.tidy();
-        result
-    }
-
-    /// Handles an event now, or leaves it to the thread that has the lock.
-    pub(crate) fn handle(&self, event: Event) {
-        self.shared.mailbox.events.lock().push_back(event);
-        self.tidy();
-    }
-
-    /// Handles the events that wait, unless another thread does that.
-    fn tidy(&self) {
-        while !self.shared.mailbox.events.lock().is_empty()
-            && let Some(core) = self.core.try_lock()
-        {
-            self.shared.mailbox.is_watched.store(true, Ordering::SeqCst);
-            self.finish(core);
-        }
-    }
-
-    /// Handles the events that wait, publishes the new status, and gives the lock back.
-    fn finish(&self, mut core: parking_lot::MutexGuard<'_, Core>) {
-        while let Some(event) = self.shared.mailbox.next() {
-            core.take(event);
-        }
-        self.publish(&core);
-        self.shared.mailbox.is_watched.store(false, Ordering::SeqCst);
-        drop(core);
-    }
-
-    fn publish(&self, core: &Core) {
+    /// Changes the state, and publishes the new status.
+    pub(crate) fn update<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
+        let mut state = self.state.lock();
+        let result = change(&mut state);
         let mut waits = false;
         self.status.send_if_modified(|current| {
-            let before = (current.role, current.term);
             let status = Arc::make_mut(current);
-            let is_news = core.describe(status);
-            if is_news {
-                self.counts.lock().count(before, status);
-            }
+            let is_news = state.describe(status);
             waits = status.role == Role::Leader && status.last > status.committed;
             is_news
         });
+        drop(state);
         if waits {
             self.entries_wait.notify_one();
         }
+        result
     }
 
-    /// The replica's status. The receiver is not notified when only the positions of the log have changed.
-    pub(crate) fn status(&self) -> watch::Receiver<Arc<Status>> {
-        self.status.subscribe()
+    /// Like [`Shared::update`], unless the replica has stopped. It stops if the change fails.
+    pub(crate) fn checked<R>(&self, change: impl FnOnce(&mut State) -> Result<R, String>) -> io::Result<R> {
+        let result = self.update(|state| match state.failed().cloned() {
+            Some(reason) => Err(reason),
+            None => change(state).inspect_err(|reason| state.fail(reason.clone())),
+        });
+        result.map_err(io::Error::other)
     }
 
-    /// Counts of elections and leader changes since the replica was opened.
-    pub(crate) fn stats(&self) -> GroupStats {
-        self.counts.lock().stats
+    /// Waits for a future, or fails when the replica stops.
+    pub(crate) async fn until_stopped<R>(&self, future: impl Future<Output = R>) -> io::Result<R> {
+        let mut status = self.status.subscribe();
+        tokio::select! {
+            biased;
+            _ = status.wait_for(|status| status.failed.is_some()) => Err(io::Error::other("the replica has stopped")),
+            result = future => Ok(result),
+        }
     }
 
-    /// Handles a leader's request to append entries. The answer goes to `to`.
-    pub(crate) fn append(&self, request: Append, to: crate::transport::Asker) {
-        self.shared.hearing.sign(request.vote.term);
-        self.with(|core| core.append(request, to));
-    }
-
-    /// Stops the replica and keeps its log. Proposals in flight end as lost.
-    pub(crate) fn stop(&self) {
-        self.with(|core| core.fail("stopped".to_owned()));
-    }
-
-    /// Waits until the log's queue has room, so that a proposal does not block the runtime's thread.
+    /// Waits until the log's queue has room, so that an append does not block the runtime's thread.
     pub(crate) async fn room(&self) {
-        while !self.shared.log.has_room() {
+        while !self.log.has_room() {
             let (sender, woken) = oneshot::channel();
             let wake = Box::new(move || _ = sender.send(()));
-            if self.shared.log.when_room(wake) {
+            if self.log.when_room(wake) {
                 return;
             }
             // An error means that the queue is gone, so there is nothing to wait for.
@@ -283,60 +146,133 @@ impl Replica {
         }
     }
 
-    /// Proposes an entry. The receiver gets the outcome.
-    pub(crate) fn propose(
-        &self,
-        payload: Bytes,
-        local: Option<crate::wal::Local>,
-    ) -> oneshot::Receiver<Result<crate::status::Position, crate::status::ProposeError>> {
-        let (outcome, next) = self.with(|core| (core.propose(payload, local), core.next()));
-        if self.shared.committed.load(Ordering::Acquire) >= next {
-            // This replica is the only one, and its log did not wait for the disk.
-            self.apply_next();
+    /// A follower has the log of the leader of `term` up to `index`.
+    pub(crate) fn acknowledged(&self, term: u64, follower: u64, index: u64) {
+        self.followers.matched(term, follower, index);
+        self.update(|state| state.matched(term, follower, index));
+        self.progress.notify_waiters();
+    }
+
+    /// A member has refused the leader with the vote `own`, because it has voted `theirs`. Returns that vote if it ends the leadership.
+    ///
+    /// # Errors
+    /// The member follows another leader of the same term.
+    pub(crate) fn outvoted(&self, own: &Vote, theirs: Vote) -> Result<Vote, &'static str> {
+        if theirs.term > own.term {
+            return Ok(theirs);
         }
-        outcome
+        if theirs.term == own.term && theirs.committed && theirs != *own {
+            self.followers.follows_another(own.term);
+            self.mailbox.work.notify_one();
+        }
+        Err("it follows another leader")
     }
 }
 
-impl Core {
-    fn take(&mut self, event: Event) {
-        if self.failed.is_some() {
-            return;
-        }
-        match event {
-            Event::Written { epoch, next, result } => self.written(epoch, next, result),
-            Event::Answered { to, sent, result } => self.answered(to, sent, result),
-            Event::Led(vote) => self.led(&vote),
-            Event::Behind(to) => self.remind(to),
-            Event::Outvoted(vote) => self.outvoted(&vote),
-            Event::Forgot(to) => self.exclude(to),
-            Event::Read { to, stream, from, read } => self.send_read(to, stream, from, read),
-            Event::SnapshotSent { to, stream, has } => self.snapshot_sent(to, stream, has),
-            Event::Failed(reason) => self.fail(reason),
-        }
-    }
+/// Something that the replica's task has to do.
+#[derive(PartialEq)]
+pub(crate) enum Event {
+    /// A leader that this replica does not follow yet has sent a heartbeat.
+    Led(Vote),
+    /// A member answers heartbeats and does not know what is committed.
+    Behind(u64),
+    /// A member has voted in a later term.
+    Outvoted,
+    /// A follower has lost entries that it had acknowledged.
+    Forgot,
+    /// The leader of this term has asked another replica to lead.
+    Asked(u64),
+    /// The entries up to this one are in a durable snapshot, and not needed any more.
+    Purge(u64),
+    /// The replica cannot go on.
+    Failed(String),
 }
 
+/// Events that nobody has handled yet.
 #[derive(Default)]
-struct Counts {
-    stats: GroupStats,
-    /// The last known leader.
-    leader: Option<u64>,
+pub(crate) struct Mailbox {
+    events: Mutex<Vec<Event>>,
+    /// Wakes the replica's task.
+    pub(crate) work: Notify,
 }
 
-impl Counts {
-    /// Counts the elections and leader changes that a new status shows.
-    fn count(&mut self, (role, term): (Role, u64), status: &Status) {
-        let new_term = status.term > term;
-        if status.role == Role::Candidate && (role != Role::Candidate || new_term) {
-            self.stats.elections += 1;
+impl Mailbox {
+    /// Leaves an event, unless the same one waits. Never waits.
+    pub(crate) fn tell(&self, event: Event) {
+        let mut events = self.events.lock();
+        if !events.contains(&event) {
+            events.push(event);
         }
-        if status.role == Role::Leader && (role != Role::Leader || new_term) {
-            self.stats.won += 1;
-        }
-        if status.leader.is_some() && status.leader != self.leader {
-            self.stats.leader_changes += u64::from(self.leader.is_some());
-            self.leader = status.leader;
-        }
+        drop(events);
+        self.work.notify_one();
+    }
+}
+
+/// A replica on this server.
+pub(crate) struct Replica {
+    pub(crate) shared: Arc<Shared>,
+    raft: Raft,
+    pub(crate) receiver: Arc<Receiver>,
+    appends: mpsc::UnboundedSender<(Append, Asker)>,
+    /// Entries before this one were known to be committed when the last heartbeats were sent.
+    pub(crate) told: AtomicU64,
+}
+
+impl Replica {
+    /// Starts a replica that has applied what `applier` has applied. Returns it with the tasks that it needs.
+    ///
+    /// # Errors
+    /// Why openraft refuses the log.
+    pub(crate) async fn start(
+        parts: Parts,
+        begin: Begin,
+        applier: Applier,
+        receiver: Arc<Receiver>,
+    ) -> Result<(Arc<Replica>, Vec<tokio::task::AbortHandle>), String> {
+        let (environment, parts) = (parts.environment.clone(), Arc::new(parts));
+        let shared = Arc::new(Shared {
+            scope: Scope::new(environment.clone()),
+            applier: tokio::sync::Mutex::new(applier),
+            ballots: Ballots::new(environment.clone()),
+            writing: AtomicU64::new(0),
+            entries_wait: Notify::new(),
+            progress: Notify::new(),
+            state: Mutex::new(State::new(parts.clone(), begin)),
+            status: watch::Sender::new(Arc::default()),
+            parts,
+        });
+        shared.update(|_| ());
+        let raft = engine::start(&shared).await?;
+        let (appends, arrived) = mpsc::unbounded_channel();
+        let replica = Arc::new(Replica { shared, raft, receiver, appends, told: AtomicU64::new(0) });
+        let tasks = [
+            environment.spawn(replica.clone().drive()),
+            environment.spawn(replica.clone().answer_appends(arrived)),
+            environment.spawn(replica.clone().campaign()),
+            environment.spawn(replica.clone().watch_stall()),
+        ];
+        Ok((replica, tasks.map(|task| task.abort_handle()).to_vec()))
+    }
+
+    /// The replica's status. The receiver is not notified when only the positions of the log have changed.
+    pub(crate) fn status(&self) -> watch::Receiver<Arc<Status>> {
+        self.shared.status.subscribe()
+    }
+
+    /// Counts of elections and leader changes since the replica was opened.
+    pub(crate) fn stats(&self) -> GroupStats {
+        self.shared.read(State::stats)
+    }
+
+    /// Stops the replica and keeps its log, which it does not change after this. Proposals in flight end as lost.
+    pub(crate) async fn stop(&self) {
+        self.shared.update(|state| state.fail("stopped".to_owned()));
+        // The error is that of a task that has ended already.
+        let _ = self.raft.shutdown().await;
+    }
+
+    /// Why openraft does not answer.
+    fn failure(&self, error: impl ToString) -> String {
+        self.shared.read(|state| state.failed().cloned()).unwrap_or_else(|| error.to_string())
     }
 }

@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 
 use super::{SnapshotConfig, pace::Urgency};
 use crate::{
-    replica::{Parts, Replica},
+    replica::{Event, Parts, Replica},
     wal::{GroupId, SpaceHandle},
 };
 
@@ -384,7 +384,7 @@ impl Managed {
         let store = &self.replica.shared.snapshots;
         let (attempt, index, frozen) = {
             // Nothing is applied meanwhile.
-            let applier = self.replica.applier.lock().await;
+            let applier = self.replica.shared.applier.lock().await;
             if self.has_failed() {
                 return Err(SnapshotError::Failed);
             }
@@ -422,7 +422,7 @@ impl Managed {
     /// Writes a snapshot of everything applied into another directory. This also works when the replica has stopped.
     pub(crate) async fn copy_to(&self, dir: PathBuf) -> Result<(), SnapshotError> {
         let failed = |error: std::io::Error| SnapshotError::Write(error.to_string());
-        let frozen = self.replica.applier.lock().await.freeze().ok_or(SnapshotError::Empty)?;
+        let frozen = self.replica.shared.applier.lock().await.freeze().ok_or(SnapshotError::Empty)?;
         let store = Arc::new(self.replica.shared.snapshots.elsewhere(dir).map_err(failed)?);
         store.build(store.begin_build(), frozen, None).await.map(drop).map_err(failed)
     }
@@ -440,7 +440,7 @@ impl Managed {
             upto = upto.min(needed.or(upto));
         }
         if let Some(upto) = upto.filter(|upto| self.purged() < Some(*upto)) {
-            self.replica.with(|core| core.purge(upto + 1));
+            self.replica.shared.mailbox.tell(Event::Purge(upto));
         }
     }
 }

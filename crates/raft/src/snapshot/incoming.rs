@@ -89,7 +89,7 @@ impl Receiver {
         };
         let last = from_log_id(last);
         let mut state = self.state.lock().await;
-        if let Some(reply) = judge(replica, &vote, last)? {
+        if let Some(reply) = judge(replica, &vote, last).await? {
             return Ok(reply);
         }
         if !SnapshotStore::is_plausible(length) {
@@ -218,8 +218,8 @@ async fn append(store: &SnapshotStore, mut partial: Partial, content: Bytes) -> 
 }
 
 /// Checks an offered snapshot before any of it is here. Returns a reply when the snapshot is not needed, and `None` when it is.
-fn judge(replica: &Replica, vote: &Vote, last: Position) -> Result<Option<Reply>, String> {
-    let judged = replica.with(|core| core.judge_snapshot(vote, last))?;
+async fn judge(replica: &Replica, vote: &Vote, last: Position) -> Result<Option<Reply>, String> {
+    let judged = replica.judge_snapshot(vote, last).await?;
     Ok(judged.map(|judged| match judged {
         Judged::Contained(own) => Reply::Installed(own),
         Judged::HigherVote(own) => Reply::HigherVote(own),

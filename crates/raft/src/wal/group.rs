@@ -665,6 +665,12 @@ impl GroupLog {
         self.group.inner.lock().last()
     }
 
+    /// The indexes of the entries that the log has.
+    pub fn range(&self) -> Range<u64> {
+        let inner = self.group.inner.lock();
+        inner.first..inner.first + inner.slots.len() as u64
+    }
+
     /// Purge point, last entry, vote and committed position as saved last, whether or not they are on disk yet.
     pub fn state(&self) -> GroupState {
         self.group.state()

@@ -138,7 +138,8 @@ fn check_host(host: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Makes a filter from `log-level`. A plain level applies to Kvorum's own lines. Libraries log only warnings.
+/// Makes a filter from `log-level`. A plain level applies to Kvorum's own lines. Libraries log only warnings. openraft logs
+/// nothing unless the filter names it: it takes every server that does not answer for an error, and Kvorum reports what stops a replica.
 ///
 /// # Errors
 /// When `level` is neither a level nor a filter.
@@ -150,7 +151,8 @@ pub fn log_filter(level: &str) -> Result<tracing_subscriber::EnvFilter, String> 
         filter if filter.trim().is_empty() => return Err(format!("expected one of {}", LEVELS.join(", "))),
         filter => filter.to_owned(),
     };
-    tracing_subscriber::EnvFilter::try_new(directives)
+    let quiet = if directives.contains("openraft") { "" } else { "openraft=off," };
+    tracing_subscriber::EnvFilter::try_new(format!("{quiet}{directives}"))
         .map_err(|e| format!("{level:?}: {e}; expected one of {}, or a filter", LEVELS.join(", ")))
 }
 

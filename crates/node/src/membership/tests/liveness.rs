@@ -244,7 +244,7 @@ async fn messages_that_were_held_up_do_not_arrive_after_later_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_server_without_durability_answers_a_write_in_the_turn_of_its_connection() {
+async fn one_server_without_durability_answers_writes_in_their_order() {
     let town = Town::without_cluster().await;
     town.create(Durability::None, 1, 1).await;
     let leader = town.leader(&[1]).await;
@@ -255,8 +255,7 @@ async fn one_server_without_durability_answers_a_write_in_the_turn_of_its_connec
     };
     for n in 1..=3 {
         sleep(Duration::from_millis(1)).await;
-        let written = submit().now_or_never().expect("no other task takes part");
-        assert_eq!(text(written), n.to_string());
+        assert_eq!(text(submit().await), n.to_string());
     }
     // Writes that come together share an entry, in their order.
     let (first, second, third) = tokio::join!(submit(), submit(), submit());

@@ -1,0 +1,72 @@
+//! The adapter between openraft and this crate's log, transport and machine.
+//!
+//! openraft decides terms and votes, log matching and truncation, commit, membership, transfers, and which follower needs a snapshot.
+//! The adapter may delay or refuse a request. It never grants a vote, commits or truncates by itself.
+//!
+//! openraft has no timers here. Heartbeats, leases and the time of an election are this crate's; see [`runtime`] for the clock that
+//! openraft gets.
+
+mod guard;
+mod log_store;
+mod network;
+mod replication;
+mod runtime;
+mod state_machine;
+pub(crate) mod types;
+
+use std::{sync::Arc, time::Duration};
+
+use openraft::{Config, SnapshotPolicy, StepDownPolicy};
+
+pub(crate) use self::runtime::Scope;
+use self::{guard::GuardedLog, network::Network, state_machine::StateMachine, types::Types};
+use crate::{replica::Shared, timing::Timing};
+
+/// openraft's handle of one replica.
+pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+
+/// Most entries in one request to a follower. The bytes of a request are limited, too.
+const REQUEST_ENTRIES: u64 = 1024;
+
+/// Ranges of committed entries that may wait for a slow machine. Beyond that, the replica answers no votes and appends.
+const APPLY_QUEUE: u64 = 1 << 20;
+
+/// Starts openraft for a replica whose machine has applied all entries that are known to be committed.
+///
+/// # Errors
+/// Why openraft refuses the log.
+pub(crate) async fn start(shared: &Arc<Shared>) -> Result<Raft, String> {
+    let config = Arc::new(config(&shared.timing).validate().map_err(|error| error.to_string())?);
+    let (log, machine) = (GuardedLog::new(shared.clone()), StateMachine(shared.clone()));
+    let starting = Raft::new(shared.me, config, Network::new(shared.clone()), log, machine);
+    shared.scope.run(starting).await.map_err(|fatal| fatal.to_string())
+}
+
+fn config(timing: &Timing) -> Config {
+    let patience = u64::try_from(answer_timeout(timing).as_millis()).unwrap_or(u64::MAX / 2);
+    Config {
+        cluster_name: "kvorum".to_owned(),
+        enable_tick: false,
+        enable_heartbeat: false,
+        enable_elect: false,
+        // Without ticks, these only say how long openraft waits for the answer to a heartbeat or a vote.
+        heartbeat_interval: patience,
+        election_timeout_min: patience + 1,
+        election_timeout_max: patience + 2,
+        // Rule 7 of the lease.
+        enable_leader_restore: Some(false),
+        // `replica/lead.rs` asks for that, also when the leader stays as a learner.
+        removed_leader_step_down: StepDownPolicy::Never,
+        // `snapshot/driver.rs` decides both, by bytes and over all groups.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        max_payload_entries: REQUEST_ENTRIES,
+        state_machine_channel_size: Some(APPLY_QUEUE),
+        ..Config::default()
+    }
+}
+
+/// Longest wait for a vote. A voter has to write it to the disk first, so this is more than a round trip.
+fn answer_timeout(timing: &Timing) -> Duration {
+    2 * timing.election_max()
+}

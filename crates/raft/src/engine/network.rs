@@ -1,0 +1,242 @@
+//! openraft's network: one client for each member of a group, over the links of the [`Transport`](crate::Transport).
+
+use std::{
+    future::Future,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{FutureExt, Stream, StreamExt};
+use kvorum_proto::{
+    peer::{self, control_reply::Reply, control_request::Request},
+    raft as wire,
+};
+use openraft::{
+    RaftNetworkFactory, RaftNetworkV2,
+    alias::{SnapshotOf, VoteOf},
+    base::{BoxFuture, BoxStream},
+    errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
+    network::{Backoff, RPCOption},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    },
+};
+
+use super::{
+    replication::Pipeline,
+    types::{SnapshotData, Types, from_engine, hearsay, log_id, position, to_engine},
+};
+use crate::{
+    replica::{Event, Shared},
+    snapshot::{SendError, send},
+    transport::Link,
+    types::{Member, from_log_id, is_same_election, to_log_id},
+};
+
+/// Pauses after failed requests: the first one, and the longest. The pause doubles each time.
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
+
+/// Makes the clients of one replica.
+pub(super) struct Network {
+    shared: Arc<Shared>,
+    /// Numbers the streams of appends.
+    streams: Arc<AtomicU64>,
+}
+
+impl Network {
+    pub(super) fn new(shared: Arc<Shared>) -> Network {
+        Network { shared, streams: Arc::default() }
+    }
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Client;
+
+    async fn new_client(&mut self, to: u64, member: &Member) -> Client {
+        let link = self.shared.transport.link(member.server, &member.addr);
+        Client { shared: self.shared.clone(), to, link, streams: self.streams.clone() }
+    }
+}
+
+/// Sends openraft's requests to one member.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) shared: Arc<Shared>,
+    pub(super) to: u64,
+    pub(super) link: Arc<dyn Link>,
+    streams: Arc<AtomicU64>,
+}
+
+/// Every failure is this one, after which openraft pauses and tries again.
+pub(super) fn unreachable(reason: impl ToString) -> RPCError<Types> {
+    RPCError::Unreachable(Unreachable::from_string(reason))
+}
+
+impl Client {
+    async fn control(&self, request: Request, option: &RPCOption) -> Result<Reply, RPCError<Types>> {
+        let request =
+            peer::ControlRequest { group: self.shared.group.0, to: self.to, request: Some(request) };
+        let reply = self.link.control(request, option.hard_ttl()).await.map_err(unreachable)?;
+        reply.reply.ok_or_else(|| unreachable("malformed control reply"))
+    }
+
+    async fn ask(
+        &self,
+        kind: fn(wire::VoteRequest) -> Request,
+        request: VoteRequest<Types>,
+        option: &RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let _asking = self.shared.ballots.begin();
+        let question = wire::VoteRequest {
+            vote: Some(from_engine(&request.vote)),
+            last: request.last_log_id.map(position).map(to_log_id),
+            transfer: request.leadership_transfer,
+        };
+        let (Reply::Vote(reply) | Reply::PreVote(reply)) = self.control(kind(question), option).await? else {
+            return Err(unreachable("no answer to a request for a vote"));
+        };
+        // A replica that has never voted sends no vote.
+        let theirs = reply.vote.unwrap_or_default();
+        let theirs = if reply.granted { to_engine(theirs) } else { hearsay(theirs, self.shared.me) };
+        Ok(VoteResponse::new(theirs, reply.last.map(from_log_id).map(log_id), reply.granted))
+    }
+
+    fn pipeline<S>(&self, requests: S) -> Pipeline<S> {
+        Pipeline::new(self.clone(), self.streams.fetch_add(1, Ordering::Relaxed) + 1, requests)
+    }
+}
+
+impl RaftNetworkV2<Types> for Client {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let answer = self.pipeline(futures::stream::iter([request])).next_answer().await;
+        answer.unwrap_or_else(|| Err(unreachable("no answer"))).map(Into::into)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        _: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        let answers = futures::stream::unfold(Box::new(self.pipeline(requests)), |mut pipeline| async {
+            Some((pipeline.next_answer().await?, pipeline))
+        });
+        std::future::ready(Ok(answers.boxed())).boxed()
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.ask(Request::Vote, request, &option).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let answer = self.ask(Request::PreVote, request, &option).await?;
+        if self.shared.promise.closed_for().is_zero() {
+            Ok(answer)
+        } else {
+            Err(unreachable("the leader is back"))
+        }
+    }
+
+    /// After an error, openraft starts again with the newest snapshot. The replica then says how much of it it has.
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Types>,
+        snapshot: SnapshotOf<Types, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let failed =
+            |reason: &dyn ToString| StreamingError::Unreachable(Unreachable::from_string(reason.to_string()));
+        let (shared, to, own) = (&self.shared, self.to, from_engine(&vote));
+        let file = snapshot.snapshot.ok_or_else(|| failed(&"there is no snapshot to send"))?;
+        if let Some(loss) = shared.followers.forgot(own.term, to) {
+            return Err(failed(&loss));
+        }
+        let sent = tokio::select! {
+            biased;
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            sent = send(&shared.snapshots, &*self.link, to, &own, &file) => sent,
+        };
+        match sent {
+            Ok(theirs) if is_same_election(&theirs, &own) => {
+                shared.acknowledged(own.term, to, file.header.last.index);
+                Ok(SnapshotResponse::new(vote))
+            }
+            Ok(theirs) => shared
+                .outvoted(&own, theirs)
+                .map(|theirs| SnapshotResponse::new(hearsay(theirs, shared.me)))
+                .map_err(|reason| failed(&reason)),
+            Err(error) => {
+                if let SendError::Refused(_) | SendError::Read(_) = error {
+                    tracing::warn!(group = shared.group.0, to, %error, "a snapshot was not installed");
+                }
+                Err(failed(&error))
+            }
+        }
+    }
+
+    /// openraft tells all voters. Only the one that is to lead gets the request, and only when it has the log: a server of Kvorum 0.1
+    /// takes every such request for its own, and does not wait for entries.
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        let (shared, to, from) = (&self.shared, self.to, from_engine(request.from_leader()));
+        if *request.to_node_id() != to {
+            return Ok(Ok(()));
+        }
+        // Rule 2 of the lease.
+        shared.lease.give_up(from.term);
+        shared.mailbox.work.notify_one();
+        let last = request.last_log_id().copied().map(position);
+        loop {
+            let progress = shared.progress.notified();
+            if shared.followers.has(from.term, to) >= last.map(|last| last.index) {
+                break;
+            }
+            progress.await;
+        }
+        let request =
+            wire::TransferRequest { from: Some(from), to, last: last.map(to_log_id), stalled: false };
+        match self.control(Request::Transfer(request), &option).await {
+            Ok(Reply::Transfer(reply)) if reply.refused.is_empty() => {}
+            reply => tracing::info!(
+                group = shared.group.0,
+                to,
+                ?reply,
+                "the replica that is to lead does not want to"
+            ),
+        }
+        shared.mailbox.tell(Event::Asked(from.term));
+        Ok(Ok(()))
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        let (first, longest) = RETRY_PAUSES;
+        Some(Backoff::new(std::iter::successors(Some(first), move |pause| Some((2 * *pause).min(longest)))))
+    }
+}

@@ -1,0 +1,209 @@
+//! Carries one stream of openraft's appends to a follower, and its answers back.
+//!
+//! A stream begins with one request. When the follower has accepted it, many may wait for their answers. A request that only reports what is
+//! committed waits for a moment, and is dropped when entries follow that carry the report: under load, a follower gets half as many.
+
+use std::{collections::VecDeque, time::Duration};
+
+use futures::{Stream, StreamExt};
+use kvorum_proto::raft::{self as wire, append_reply::Outcome};
+use openraft::{
+    errors::RPCError,
+    raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult},
+};
+use tokio::sync::oneshot;
+
+use super::{
+    log_store::REQUEST_BYTES,
+    network::{Client, unreachable},
+    types::{Types, from_engine, hearsay, log_id, position, record},
+};
+use crate::{
+    followers::Moment,
+    replica::Event,
+    runtime::Alarm,
+    transport::{self, Answer, LinkError},
+    types::{Append, Vote, from_log_id},
+    wal::Position,
+};
+
+/// Most requests in flight.
+const WINDOW: usize = 64;
+
+/// Longest wait for an answer, so that a follower whose disk stalls is not given up too early. The transport notices a dead
+/// connection much sooner.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a request that only reports what is committed waits for entries to travel with.
+const COMMIT_HOLD: Duration = Duration::from_millis(5);
+
+/// Answers renew the lease at most this often. The heartbeats renew it, too.
+const RENEWAL: Duration = Duration::from_millis(50);
+
+type Answered = Result<StreamAppendResult<Types>, RPCError<Types>>;
+
+/// One stream.
+pub(super) struct Pipeline<S> {
+    client: Client,
+    stream: u64,
+    /// `None` when openraft has no more.
+    requests: Option<S>,
+    /// A request without entries, and when it has to leave.
+    held: Option<(AppendEntriesRequest<Types>, Duration)>,
+    in_flight: VecDeque<Sent>,
+    /// The follower has accepted a request of this stream.
+    is_steady: bool,
+    /// When the follower last answered, or the first request after that was sent.
+    heard: Duration,
+    /// When the request was sent whose answer last renewed the lease.
+    renewed: Option<Duration>,
+    alarm: Alarm,
+}
+
+/// A request that waits for its answer.
+struct Sent {
+    vote: Vote,
+    previous: Option<Position>,
+    last: Option<Position>,
+    /// It is larger than a frame, so other requests could overtake it.
+    is_large: bool,
+    at: Duration,
+    moment: Moment,
+    answer: oneshot::Receiver<Result<wire::AppendReply, LinkError>>,
+}
+
+impl<S> Pipeline<S> {
+    pub(super) fn new(client: Client, stream: u64, requests: S) -> Pipeline<S> {
+        Pipeline {
+            client,
+            stream,
+            requests: Some(requests),
+            held: None,
+            in_flight: VecDeque::new(),
+            is_steady: false,
+            heard: Duration::ZERO,
+            renewed: None,
+            alarm: Alarm::default(),
+        }
+    }
+}
+
+impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
+    /// Sends requests until the oldest one is answered. `None` when all are.
+    pub(super) async fn next_answer(&mut self) -> Option<Answered> {
+        loop {
+            let now = self.client.shared.environment.now();
+            let window = if self.is_steady { WINDOW } else { 1 };
+            let may_send =
+                self.in_flight.len() < window && self.in_flight.back().is_none_or(|sent| !sent.is_large);
+            let is_last = self.requests.is_none();
+            if let Some((request, _)) = self.held.take_if(|(_, due)| may_send && (is_last || now >= *due)) {
+                match self.send(request) {
+                    Ok(()) => continue,
+                    Err(error) => return Some(Err(error)),
+                }
+            }
+            let given_up = self.in_flight.front().map(|_| self.heard + ANSWER_TIMEOUT);
+            match given_up {
+                None if is_last => return None,
+                Some(due) if now >= due => {
+                    return Some(Err(unreachable(LinkError::TimedOut(ANSWER_TIMEOUT))));
+                }
+                _ => {}
+            }
+            let held = self.held.as_ref().filter(|_| may_send).map(|(_, due)| *due);
+            self.alarm.set(now, given_up.into_iter().chain(held).min());
+            let (requests, oldest) =
+                (self.requests.as_mut().filter(|_| may_send), self.in_flight.front_mut());
+            tokio::select! {
+                biased;
+                Some(request) = async { Some(requests?.next().await) } => match request {
+                    None => self.requests = None,
+                    Some(request) if request.entries.is_empty() => {
+                        let due = held.unwrap_or_else(|| self.client.shared.environment.now() + COMMIT_HOLD);
+                        self.held = Some((request, due));
+                    }
+                    Some(request) => {
+                        self.held = None;
+                        if let Err(error) = self.send(request) {
+                            return Some(Err(error));
+                        }
+                    }
+                },
+                Some(answer) = async { Some((&mut oldest?.answer).await) } => {
+                    let (sent, reply) = (self.in_flight.pop_front()?, answer.ok()?);
+                    return Some(reply.map_err(unreachable).and_then(|reply| self.answered(&sent, reply)));
+                }
+                () = self.alarm.rings() => {}
+            }
+        }
+    }
+
+    fn send(&mut self, request: AppendEntriesRequest<Types>) -> Result<(), RPCError<Types>> {
+        let Client { shared, to, link, .. } = &self.client;
+        let append = Append {
+            vote: from_engine(&request.vote),
+            previous: request.prev_log_id.map(position),
+            entries: request.entries.into_iter().map(record).collect(),
+            committed: request.leader_commit.map(position),
+        };
+        if let Some(loss) = shared.followers.forgot(append.vote.term, *to) {
+            return Err(unreachable(loss));
+        }
+        let (tell, answer) = oneshot::channel();
+        let sent = Sent {
+            vote: append.vote,
+            previous: append.previous,
+            last: append.last(),
+            is_large: append.entries.iter().map(|entry| entry.payload.len()).sum::<usize>() > REQUEST_BYTES,
+            at: shared.environment.now(),
+            moment: shared.followers.now(),
+            answer,
+        };
+        let request = transport::Append {
+            group: shared.group.0,
+            to: *to,
+            stream: self.stream,
+            request: append.to_wire(),
+        };
+        link.append(request, Answer::new(move |result| _ = tell.send(result))).map_err(unreachable)?;
+        if self.in_flight.is_empty() {
+            self.heard = sent.at;
+        }
+        self.in_flight.push_back(sent);
+        Ok(())
+    }
+
+    /// openraft is not told of a follower that lost entries which it had acknowledged, because it takes that for impossible.
+    fn answered(&mut self, sent: &Sent, reply: wire::AppendReply) -> Answered {
+        let (shared, to, term) = (&self.client.shared, self.client.to, sent.vote.term);
+        match (reply.outcome, sent.previous) {
+            (Some(Outcome::Matched(wire::Matched { log_id: last })), _)
+                if last.map(from_log_id) == sent.last =>
+            {
+                (self.is_steady, self.heard) = (true, shared.environment.now());
+                if self.renewed.is_none_or(|renewed| sent.at >= renewed + RENEWAL) {
+                    self.renewed = Some(sent.at);
+                    shared.lease.acknowledged(term, to, sent.at);
+                }
+                sent.last.inspect(|last| shared.acknowledged(term, to, last.index));
+                Ok(Ok(sent.last.map(log_id)))
+            }
+            (Some(Outcome::Conflict(_)), Some(previous)) => {
+                if shared.followers.lacks(term, to, previous.index, sent.moment).is_some() {
+                    shared.mailbox.tell(Event::Forgot);
+                }
+                if shared.followers.has(term, to) >= Some(previous.index) {
+                    return Err(unreachable("it lacks an entry that it has acknowledged"));
+                }
+                Ok(Err(StreamAppendError::Conflict(log_id(previous))))
+            }
+            (Some(Outcome::HigherVote(theirs)), _) => {
+                let theirs = shared.outvoted(&sent.vote, theirs).map_err(unreachable)?;
+                Ok(Err(StreamAppendError::HigherVote(hearsay(theirs, shared.me))))
+            }
+            (Some(Outcome::Refused(reason)), _) => Err(unreachable(reason)),
+            _ => Err(unreachable("an answer to another append")),
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! A replica's [`Applier`](crate::machine::Applier) as openraft's state machine.
+//!
+//! `snapshot/driver.rs` builds the snapshots. When openraft asks for one, it gets the newest that is there.
+
+use std::{io, sync::Arc};
+
+use futures::{Stream, StreamExt};
+use openraft::{
+    RaftSnapshotBuilder,
+    alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf},
+    storage::{EntryResponder, RaftStateMachine},
+};
+
+use super::types::{SnapshotData, Types, log_id, record, snapshot, stored_membership};
+use crate::replica::Shared;
+
+/// The machine of a replica.
+pub(crate) struct StateMachine(pub(super) Arc<Shared>);
+
+/// The snapshot that was the newest one when openraft asked.
+pub(crate) struct Newest(SnapshotData);
+
+impl RaftSnapshotBuilder<Types> for Newest {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, SnapshotData>> {
+        let none = SnapshotOf::<Types, SnapshotData> { meta: Default::default(), snapshot: None };
+        Ok(self.0.take().map_or(Ok(none), snapshot)?)
+    }
+}
+
+impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Newest;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
+        let applier = self.0.applier.lock().await;
+        Ok((applier.last().map(log_id), stored_membership(applier.membership())?))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        let shared = &self.0;
+        while let Some((entry, responder)) = entries.next().await.transpose()? {
+            let record = record(entry);
+            // Locked for each entry, so that a snapshot can begin while entries keep coming. That also lets other tasks run.
+            let mut applier = shared.applier.lock().await;
+            if shared.promise.has_ended() {
+                return Err(io::Error::other("the replica has stopped"));
+            }
+            let applied = applier.apply(&record).await;
+            shared.checked(|state| applied.map(|()| state.applied(record.position())))?;
+            shared.progress.notify_waiters();
+            if let Some(responder) = responder {
+                responder.send(());
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Newest {
+        Newest(self.0.snapshots.current())
+    }
+
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, file: SnapshotData) -> io::Result<()> {
+        let (shared, file) =
+            (&self.0, file.ok_or_else(|| io::Error::other("there is no snapshot to install"))?);
+        let header = file.header.clone();
+        let mut applier = shared.applier.lock().await;
+        let installed = applier.install(file).await;
+        shared.checked(|state| installed.map(|()| state.installed(header.last, header.membership)))?;
+        shared.progress.notify_waiters();
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, SnapshotData>>> {
+        Ok(self.0.snapshots.current().map(snapshot).transpose()?)
+    }
+}
