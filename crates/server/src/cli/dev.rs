@@ -14,8 +14,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kvorum_cluster::{Durability, Mode, VersionOf};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::children::{Children, Ended};
@@ -24,6 +22,7 @@ use super::lock::DirLock;
 use super::migrate;
 use super::plan::{Plan, PlannedServer, Wishes};
 use super::ports::{self, PortError};
+use super::resp::RespClient;
 use super::signals::StopSignals;
 use super::upgrade;
 
@@ -258,17 +257,9 @@ async fn ready(servers: &[PlannedServer], peers: &[String]) -> Result<Overview> 
 
 /// Checks that a port answers clients. A request for a password counts as an answer.
 async fn answers(addr: &str) -> Result<()> {
-    let ping = async {
-        let mut stream = TcpStream::connect(addr).await?;
-        stream.write_all(b"PING\r\n").await?;
-        let mut reply = [0; 7];
-        stream.read_exact(&mut reply).await?;
-        Ok::<_, std::io::Error>([b"+PONG\r\n", b"-NOAUTH"].contains(&&reply))
-    };
-    match timeout(Duration::from_secs(1), ping).await {
-        Ok(Ok(true)) => Ok(()),
-        Ok(Ok(false)) => bail!("does not answer PING with PONG"),
-        Ok(Err(e)) => bail!("does not answer clients yet: {e}"),
+    match timeout(Duration::from_secs(1), RespClient::ping(addr)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(e)) => bail!("does not answer clients yet: {e:#}"),
         Err(_) => bail!("does not answer clients yet"),
     }
 }

@@ -11,11 +11,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use kvorum::{Config, PEER_PORT_OFFSET, Source};
 use kvorum_node::{AdminClient, Description};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+
+use super::resp::RespClient;
 
 /// Arguments of `kvorum healthcheck`.
 #[derive(Debug, clap::Args)]
@@ -78,26 +78,14 @@ fn ports(server: &Description, base_port: u16) -> Result<Vec<u16>> {
 }
 
 async fn ping(host: IpAddr, port: u16) -> Result<()> {
-    const PONG: &[u8] = b"+PONG\r\n";
-    const NO_AUTH: &[u8] = b"-NOAUTH Authentication required.\r\n";
-    let mut stream = TcpStream::connect((host, port)).await.context("connecting")?;
-    stream.write_all(b"PING\r\n").await.context("sending")?;
-    let mut reply = Vec::new();
-    while !reply.ends_with(b"\n") && reply.len() < 1024 {
-        ensure!(stream.read_buf(&mut reply).await.context("reading")? > 0, "closed without an answer");
-    }
-    ensure!(
-        [PONG, NO_AUTH].contains(&reply.as_slice()),
-        "PING is answered with {:?}",
-        String::from_utf8_lossy(&reply).trim_end()
-    );
-    Ok(())
+    RespClient::ping(&std::net::SocketAddr::new(host, port).to_string()).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use kvorum_node::ReplicaStatus;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     fn description(cluster: bool, failed: Option<&str>) -> Description {
@@ -140,7 +128,7 @@ mod tests {
         let port = listener.local_addr()?.port();
         let server = async {
             let (mut stream, _) = listener.accept().await?;
-            let mut ping = [0; 6];
+            let mut ping = [0; 14];
             stream.read_exact(&mut ping).await?;
             stream.write_all(reply).await
         };
