@@ -160,3 +160,40 @@ async fn names_that_are_html_are_shown_as_text() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_chart_an_event_and_a_slow_command_survive_a_restart_of_all_servers() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::default()).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    client.call(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]).await?;
+    client.call(&["GET", "bar"]).await?;
+    let mut held = Vec::new();
+    for _ in 0..77 {
+        held.push(cluster.connect(1, 0).await?);
+    }
+    cluster.handover(1)?;
+    // The hour needs two steps of 20 s.
+    tokio::time::sleep(Duration::from_secs(24)).await;
+    for number in cluster.numbers() {
+        cluster.stop(number).await?;
+        std::fs::remove_file(cluster.server_dir(number).join("events.json"))?;
+    }
+    cluster.numbers().try_for_each(|number| cluster.spawn(number))?;
+    cluster.ready().await?;
+    let mut page = open(&cluster, 1)?;
+    for (span, texts) in [("minutes", &["at most 78"][..]), ("hour", &["at most 78", "Shard 1", "GET bar"])] {
+        let began = Instant::now();
+        loop {
+            page.text(&format!("String(document.querySelector('button[value={span}]')?.click())"))?;
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            let parts =
+                "['figures', 'events', 'details'].map(id => document.getElementById(id)?.innerHTML).join()";
+            let text = page.text(parts)?;
+            if texts.iter().all(|wanted| text.contains(wanted)) {
+                break;
+            }
+            ensure!(began.elapsed() < 2 * DROPPED_WITHIN, "no {texts:?} in the {span}: {text}");
+        }
+    }
+    Ok(())
+}

@@ -1,13 +1,16 @@
 "use strict"
 /* The page of the web console. It asks its server for /console/overview every second while it is visible, and for /console/details every ten
-   seconds once the password is known. It changes nothing. Clients choose their names and keys, so every text becomes a text node, never HTML. */
+   seconds once the password is known. Longer spans come from /console/history. It changes nothing. Clients choose their names and keys, so every text becomes a text node, never HTML. */
 
 const MINUTES = 10
 const LEVEL_ENTRIES = 1024
 const SIGNS = { well: "✓", risk: "▲", bad: "✕" }
 
-/** The last overview, and all rows of figures so far. */
-let now = null, rows = []
+/** The last overview, the rows of figures of the last minutes, and those that are shown. */
+let now = null, recent = [], rows = []
+/** The chosen span, and the history's last answer for it: null for the last minutes, and while there is none. */
+let chosen_span = "minutes", past = null
+const events = () => (past ?? now).events
 /** How far the server's clock is ahead of this one, and the part of each second in which this page asks. */
 let ahead_ms = 0, phase_ms = 100
 /** The row that is pointed at, or null for the newest. */
@@ -105,7 +108,7 @@ function showShards() {
 /** Events of the time that the charts show have numbers, from the oldest on. Snapshots are too frequent for the charts. */
 function numbered() {
   const from = rows.length ? rows[0][0] : Infinity
-  const marked = now.events.filter(event => event.at_ms >= from && event.kind !== "snapshot").reverse()
+  const marked = events().slice(0, 100).filter(event => event.at_ms >= from && event.kind !== "snapshot").reverse()
   return new Map(marked.map((event, index) => [event, index + 1]))
 }
 
@@ -114,7 +117,7 @@ function showEvents() {
   const line = event => h("li", null, h("i", null, numbers.get(event)), h("time", { datetime: new Date(event.at_ms).toISOString() }, clock(event.at_ms)),
     h("div", null, event.title, event.until_ms === null && h("span.risk", null, " ▲ still so"), event.details.map(text => h("div.soft", null, text))))
   show("events", h("h2", null, "Events ", h("small", null, "UTC; the numbers are in the charts")),
-    now.events.length ? h("ol", null, now.events.slice(0, 100).map(line)) : h("p.soft", null, "Nothing yet."))
+    events().length ? h("ol", null, events().slice(0, 100).map(line)) : h("p.soft", null, "Nothing yet."))
 }
 
 const CHARTS = [
@@ -167,23 +170,28 @@ function chart({ title, columns, format, log }, width) {
     const middle = Math.min(width - wide / 2, (left + right) / 2)
     return [h("rect.tag", { x: middle - wide / 2, y: -16, width: wide, height: 14, rx: 7 }), h("text.on-tag", { x: middle, y: -5 }, text)]
   }
-  const value = index => format(chosen[index])
+  const value = index => chosen[index] === null ? "–" : format(chosen[index])
   return h("div", null, h("h2", null, title),
     h("p", null, h("strong", null, value(indexes[0])), columns.length > 1 ? h("span.soft", null, ` p99 · ${value(indexes[1])} p50`) : log && h("span.soft", null, " p99")),
     h("svg", { viewBox: `0 -17 ${width} 132`, role: "img", "aria-label": `${title}: ${value(indexes[0])}, at most ${format(highest)} in ${span(length)}` },
       rules.map(rule => [h("line.rule", { x1: LEFT, x2: width, y1: y(rule), y2: y(rule) }), h("text", { x: 0, y: y(rule) + 4 }, format(rule))]),
       h("line.rule", { x1: LEFT, x2: width, y1: HEIGHT, y2: HEIGHT }),
-      !log && h("path.area", { d: `M${x(rows[0][0])} ${HEIGHT}L${path(lines[0]).slice(1).replace("M", "L")}L${x(rows.at(-1)[0])} ${HEIGHT}Z` }),
+      !log && h("path.area", { d: `M${x(rows[0][0])} ${HEIGHT}L${path(lines[0]).slice(1).replaceAll("M", "L")}L${x(rows.at(-1)[0])} ${HEIGHT}Z` }),
       lines.map((line, index) => h(index ? "path.line.second" : "path.line", { d: path(line) })),
       [...numbered().keys()].map(event => upright("mark", event.at_ms)), tags.map(tag),
       cursor !== null && upright("cursor", chosen[0]),
-      h("text", { x: LEFT, y: HEIGHT + 13 }, clock(from).slice(-8, -3)),
-      h("text", { x: width, y: HEIGHT + 13, "text-anchor": "end" }, cursor === null ? "now" : clock(chosen[0]).slice(-8))))
+      h("text", { x: LEFT, y: HEIGHT + 13 }, clock(from).slice(past ? 0 : -8, -3)),
+      h("text", { x: width, y: HEIGHT + 13, "text-anchor": "end" }, cursor === null ? "now" : clock(chosen[0]).slice(past ? 0 : -8))))
 }
 
 const chartWidth = () => Math.max(120, parseFloat(getComputedStyle($("figures")).gridTemplateColumns) || 200)
 function showFigures() {
-  if (rows.length < 2) return show("figures", now.cluster && h("p.soft", null, "The first figures come in a few seconds."))
+  const step = past?.step_ms ?? 2000, all = chosen_span === "minutes" ? recent : past?.rows ?? []
+  // A row without figures breaks the lines where no server ran.
+  rows = all.flatMap((row, index) => index && row[0] - all[index - 1][0] > 3 * step ? [row.map((_, column) => column ? null : row[0] - step), row] : [row])
+  if (cursor !== null) cursor = Math.min(cursor, rows.length - 1)
+  const none = chosen_span === "minutes" ? "The first figures come in a few seconds." : "This server has too little history for this span."
+  if (rows.length < 2) return show("figures", now.cluster && h("p.soft", null, none))
   const width = chartWidth()
   show("figures", CHARTS.map(kind => chart(kind, width)))
 }
@@ -216,7 +224,7 @@ document.addEventListener("focusin", ({ target }) => { if (target.tagName === "C
 /** Slow commands, clients and keys: names that only those may read who know the password. */
 async function askDetails() {
   const headers = password === null ? {} : { "X-Kvorum-Password": encodeURIComponent(password) }
-  const answer = await fetch("/console/details", { headers, signal: AbortSignal.timeout(5000) })
+  const answer = await fetch(`/console/details?span=${chosen_span}`, { headers, signal: AbortSignal.timeout(5000) })
   if (answer.status === 401) return $("details").querySelector("form") || askPassword()
   if (!answer.ok) return
   const { slow, clients, keys } = await answer.json()
@@ -226,7 +234,7 @@ async function askDetails() {
   const named = ({ key, db }) => [key || "(empty name)", db > 0 && h("span.soft", null, ` database ${db}`)]
   const who = (name, address) => [name || "(no name)", " ", h("span.soft", null, address)]
   show("details",
-    h("h2", null, "Slow commands ", h("small", null, "from SLOWLOG; keys that differ only in numbers are one line")),
+    h("h2", null, "Slow commands ", h("small", null, "of the chosen time; keys that differ only in numbers are one line")),
     slow.length ? table([["command"], ["client"], ["times", "number"], ["worst", "number"]], slow.slice(0, 10).map(entry => [
       h("td", null, `${entry.command} ${entry.key}`), h("td", null, who(entry.client, entry.address)),
       h("td.number", null, count(entry.count)), h("td.number", null, millis(entry.worst_ms))])) : h("p.soft", null, "None."),
@@ -267,13 +275,12 @@ function showSilence() {
 }
 
 async function askOverview() {
-  const answer = await fetch(`/console/overview?after=${rows.at(-1)?.[0] ?? 0}`, { signal: AbortSignal.timeout(4000) })
+  const answer = await fetch(`/console/overview?after=${recent.at(-1)?.[0] ?? 0}`, { signal: AbortSignal.timeout(4000) })
   if (answer.status === 503) phase_ms = Math.floor(Math.random() * 1000)
   if (!answer.ok) throw new Error(answer.statusText)
   now = await answer.json()
   ahead_ms = now.now_ms - Date.now()
-  rows = [...rows, ...now.rows].filter(row => row[0] > now.now_ms - MINUTES * 60000)
-  if (cursor !== null) cursor = Math.min(cursor, rows.length - 1)
+  recent = [...recent, ...now.rows].filter(row => row[0] > now.now_ms - MINUTES * 60000)
   $("cluster").textContent = now.cluster ? `${now.cluster.mode} mode · ${now.cluster.durability} · ${now.cluster.id.slice(0, 8)}` : ""
   $("clock").textContent = `${clock(now.now_ms)} UTC` + (now.server ? `, as server ${now.server} sees it` : "")
   showHealth()
@@ -281,6 +288,23 @@ async function askOverview() {
   showFigures()
   showEvents()
 }
+
+async function askHistory() {
+  const asked = chosen_span
+  const answer = asked === "minutes" ? null : await fetch(`/console/history?span=${asked}`, { signal: AbortSignal.timeout(5000) })
+  const found = answer?.ok ? await answer.json() : null
+  if (asked !== chosen_span || !now) return
+  past = found
+  showFigures()
+  showEvents()
+}
+$("spans").addEventListener("click", ({ target }) => {
+  if (!target.value) return
+  for (const button of $("spans").children) button.setAttribute("aria-pressed", button === target)
+  chosen_span = target.value
+  cursor = null
+  Promise.allSettled([askHistory(), askDetails()])
+})
 
 /** All pages ask at the same moment by the server's clock. So they share an answer, and disturb the server once a second. */
 function untilTurn() {
@@ -304,3 +328,4 @@ function repeat(ask, pause, failed) {
 }
 repeat(askOverview, untilTurn, showSilence)
 repeat(askDetails, () => 10000, () => {})
+repeat(askHistory, () => 20000, () => {})

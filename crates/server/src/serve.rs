@@ -5,7 +5,7 @@
 
 use crate::allowance::{Allowance, Resources};
 use crate::connection::Shared;
-use crate::console::{Console, OpenPorts};
+use crate::console::{Console, OpenPorts, Span};
 use crate::control::Control;
 use crate::eviction;
 use crate::forward;
@@ -235,8 +235,12 @@ impl http::Subject for Figures {
         Box::pin(self.console.overview(after_ms))
     }
 
-    fn details(&self) -> BoxFuture<'_, String> {
-        Box::pin(self.console.details())
+    fn history(&self, span: Span) -> BoxFuture<'_, Option<String>> {
+        Box::pin(self.console.past(span))
+    }
+
+    fn details(&self, span: Option<Span>) -> BoxFuture<'_, String> {
+        Box::pin(self.console.details(span))
     }
 
     fn metrics(&self) -> String {

@@ -111,11 +111,15 @@ fn pattern(key: &str) -> String {
     pattern
 }
 
-/// Clients and slow commands of these ports.
-pub(super) fn of_ports<'a>(ports: impl Iterator<Item = &'a Port>) -> Details {
+/// Clients of these ports, and their slow commands after a time.
+pub(super) fn of_ports<'a>(ports: impl Iterator<Item = &'a Port>, after_ms: u64) -> Details {
     let mut details = Details::default();
     for port in ports {
-        details.add(Details { slow: slow_commands(port), clients: groups(port), ..Details::default() });
+        details.add(Details {
+            slow: slow_commands(port, after_ms),
+            clients: groups(port),
+            ..Details::default()
+        });
     }
     details
 }
@@ -164,8 +168,9 @@ impl Slow {
     }
 }
 
-fn slow_commands(port: &Port) -> Vec<Slow> {
-    let entries = port.slowlog.newest(usize::MAX).into_iter();
+/// The slow commands of a port after a time, each by itself.
+pub(super) fn slow_commands(port: &Port, after_ms: u64) -> Vec<Slow> {
+    let entries = port.slowlog.newest(usize::MAX).into_iter().filter(|entry| entry.at_s * 1000 > after_ms);
     let slow = entries.filter_map(|entry| {
         let (command, key) = name_and_key(&entry.args);
         (!command.is_empty()).then(|| Slow {

@@ -1,322 +1,265 @@
-//! The figures of the last twelve minutes: one sample of this server every two seconds, and rows that add up the samples of all servers.
+//! The history of the console: figures, events and slow commands of the last days, in sled. [`store`] has the layout.
 //!
-//! A sample is made of counters that exist for INFO and `/metrics`, so commands do nothing for it. Samples begin at multiples of two seconds of
-//! the wall clock, so that those of different servers belong together. Times of commands are kept as a distribution, because percentiles of
-//! different servers cannot be added.
+//! Contract: the history is worth less than anything else that a server does. A thread of its own does all the work, behind a short queue,
+//! and nobody waits for it without a time-out. A store that is damaged, too large or too slow is moved aside, and a new one begins.
 
-use crate::command::lookup;
-use crate::port::Port;
-use crate::process;
-use kvorum_keyspace::Flags;
-use kvorum_node::{Buckets, Metrics, Node};
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::Ordering;
-use std::time::Instant;
+mod store;
 
-/// Time between two samples, in milliseconds.
-pub(super) const STEP_MS: u64 = 2_000;
+use super::details::Slow;
+use super::incidents::Incident;
+use super::journal::Notes;
+use super::samples::{Row, Sample};
+use parking_lot::Mutex;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+use store::Store;
+use tokio::sync::oneshot;
+use tracing::warn;
 
-/// Number of samples that are kept.
-pub(super) const SAMPLES: usize = 360;
+/// Jobs that may wait. Others are dropped: what they would have written is offered again.
+const QUEUE: usize = 8;
 
-/// Number of buckets of a distribution. Bucket `n` ends at 2^(n/4) microseconds, so the last one ends at a second.
-const BUCKETS: u8 = 81;
+/// A store that needs longer for one job is given up.
+const SLOW: Duration = Duration::from_secs(60);
 
-/// Errors that are part of the normal work of a cluster client.
-const REDIRECTIONS: [&str; 2] = ["MOVED", "ASK"];
+/// Longest wait for an answer.
+const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Numbers of times by bucket. Empty buckets are missing.
-type Distribution = Vec<(u8, u64)>;
+/// After so many failures of a store, a server keeps no history until it starts again.
+const FAILURES: u32 = 3;
 
-/// The figures of one server for one step.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Sample {
-    /// End of the step by the wall clock, a multiple of [`STEP_MS`], in milliseconds since the Unix epoch.
-    pub(super) at_ms: u64,
-    /// Length of the step. It is longer after the server stood still.
+/// Most bytes on the disk.
+const MOST_BYTES: u64 = 128 << 20;
+
+/// A time that the console can show.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Span {
+    Minutes,
+    Hour,
+    Day,
+    Week,
+}
+
+impl Span {
+    const ALL: [Span; 4] = [Span::Minutes, Span::Hour, Span::Day, Span::Week];
+
+    /// Its name in an address.
+    pub(super) fn name(self) -> &'static str {
+        ["minutes", "hour", "day", "week"][self as usize]
+    }
+
+    pub(crate) fn named(name: &str) -> Option<Span> {
+        Span::ALL.into_iter().find(|span| span.name() == name)
+    }
+}
+
+/// What the console has seen since the [marks](Summary).
+#[derive(Clone, Default)]
+pub(super) struct News {
+    pub(super) samples: BTreeMap<u64, Vec<Sample>>,
+    pub(super) notes: Notes,
+    /// Slow commands of this server, each by itself.
+    pub(super) slow: Vec<Slow>,
+}
+
+/// What the history has, as of its last write.
+#[derive(Clone, Default)]
+pub(super) struct Summary {
+    /// The time of the newest sample of each server.
+    pub(super) samples: BTreeMap<u64, u64>,
+    /// The id of the newest note of each server.
+    pub(super) notes: BTreeMap<u64, u64>,
+    /// The time of the newest slow command.
+    pub(super) slow_ms: u64,
+    pub(super) slow: BTreeMap<Span, Vec<Slow>>,
+}
+
+/// The answer of `/console/history`.
+#[derive(Debug, Serialize)]
+pub(super) struct Past {
+    /// The time between two rows.
     pub(super) step_ms: u64,
-    /// Commands that ran.
-    pub(super) commands: u64,
-    /// Error replies, redirections apart, and refused connections.
-    pub(super) errors: u64,
-    /// Client connections.
-    pub(super) clients: u64,
-    /// Resident memory of the process.
-    pub(super) memory_bytes: u64,
-    /// CPU time of the process.
-    pub(super) cpu_ms: u64,
-    /// Times of the commands, those of blocking commands apart.
-    pub(super) times: Distribution,
-    /// Times of the syncs of the log.
-    pub(super) syncs: Distribution,
+    pub(super) columns: [&'static str; 9],
+    pub(super) rows: Vec<Row>,
+    pub(super) events: Vec<Incident>,
 }
 
-/// The end of a bucket, in milliseconds.
-fn bound_ms(bucket: u8) -> f64 {
-    2_f64.powf(f64::from(bucket) / 4.0) / 1_000.0
+type Job = Box<dyn FnOnce(&mut Store) -> store::Result<()> + Send>;
+
+/// The history of a server.
+pub(super) struct History {
+    place: Place,
+    worker: Mutex<Option<Worker>>,
 }
 
-/// Takes samples of this server.
+/// Where a store lies, and what it is for.
+#[derive(Clone)]
+struct Place {
+    dir: PathBuf,
+    cluster_id: String,
+    days: u64,
+    most_bytes: u64,
+}
+
+/// The thread of one store.
+struct Worker {
+    jobs: SyncSender<Job>,
+    state: Arc<Mutex<State>>,
+}
+
 #[derive(Default)]
-pub(super) struct Sampler {
-    last: Option<(Instant, u64)>,
-    ports: BTreeMap<u16, PortTotals>,
-    syncs: Distribution,
-    cpu_ms: u64,
-    /// Commands per second on each shard's port during the last step.
-    pub(super) rates: BTreeMap<u16, f64>,
+struct State {
+    summary: Summary,
+    /// When the current job began.
+    busy_since: Option<Instant>,
+    failures: u32,
 }
 
-/// The counters of a port at the last sample.
-#[derive(Default)]
-struct PortTotals {
-    commands: u64,
-    errors: u64,
-    times: Distribution,
-}
+impl History {
+    /// Opens the history in a data directory, in the background. With 0 `days` there is none.
+    pub(super) fn open(data_dir: &Path, cluster_id: &str, days: u64) -> History {
+        History::at(Place {
+            dir: data_dir.join("history"),
+            cluster_id: cluster_id.to_owned(),
+            days,
+            most_bytes: MOST_BYTES,
+        })
+    }
 
-/// The growth of a counter. A counter that was reset has grown from zero.
-fn growth(now: u64, before: u64) -> u64 {
-    now.checked_sub(before).unwrap_or(now)
-}
+    fn at(place: Place) -> History {
+        History { worker: Mutex::new(Worker::start(&place, 0)), place }
+    }
 
-fn growth_of_all(now: &Distribution, before: &Distribution) -> Distribution {
-    let before_in = |bucket| before.iter().find(|(other, _)| *other == bucket).map_or(0, |(_, count)| *count);
-    let grown = now.iter().map(|(bucket, count)| (*bucket, growth(*count, before_in(*bucket))));
-    grown.filter(|(_, count)| *count > 0).collect()
-}
+    pub(super) fn summary(&self) -> Summary {
+        self.worker.lock().as_ref().map(|worker| worker.state.lock().summary.clone()).unwrap_or_default()
+    }
 
-fn add(to: &mut Distribution, more: &Distribution) {
-    for (bucket, count) in more {
-        match to.binary_search_by_key(bucket, |(bucket, _)| *bucket) {
-            Ok(at) => to[at].1 += count,
-            Err(at) => to.insert(at, (*bucket, *count)),
+    /// Adds news, and removes what is too old. Returns whether that was done in time.
+    pub(super) async fn write(&self, news: News, now_ms: u64) -> bool {
+        self.ask(move |store| store.write(news, now_ms)).await.is_some()
+    }
+
+    /// The figures of all servers in their finest steps, for the last minutes.
+    pub(super) async fn recent(&self, now_ms: u64) -> Option<BTreeMap<u64, Vec<Sample>>> {
+        self.ask(move |store| store.samples(Span::Minutes, now_ms)).await
+    }
+
+    /// Figures and events of a span. `notes` are those of the journal.
+    pub(super) async fn past(&self, span: Span, notes: Notes, now_ms: u64) -> Option<Past> {
+        self.ask(move |store| store.past(span, notes, now_ms)).await
+    }
+
+    async fn ask<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Store) -> store::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        self.replace_slow_worker(Instant::now());
+        let (tell, answer) = oneshot::channel();
+        let job: Job = Box::new(move |store| job(store).map(|result| _ = tell.send(result)));
+        self.worker.lock().as_ref()?.jobs.try_send(job).ok()?;
+        tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()
+    }
+
+    /// A thread that hangs cannot be ended. It is left to itself, and another one moves its store aside.
+    fn replace_slow_worker(&self, now: Instant) {
+        let mut worker = self.worker.lock();
+        let Some(state) = worker.as_ref().map(|worker| worker.state.clone()) else { return };
+        let mut state = state.lock();
+        if state.busy_since.is_some_and(|since| now >= since + SLOW) {
+            warn!(dir = %self.place.dir.display(), "the console's history does not answer; it is moved aside");
+            *worker = Worker::start(&self.place, std::mem::replace(&mut state.failures, FAILURES) + 1);
         }
     }
 }
 
-impl Sampler {
-    /// Takes the sample of the step that ends now. Returns `None` when that step has a sample already.
-    pub(super) fn sample<'a>(
-        &mut self,
-        wall_ms: u64,
-        ports: impl Iterator<Item = (u16, &'a Port)>,
-        node: &Node,
-    ) -> Option<Sample> {
-        let (now, at_ms) = (Instant::now(), wall_ms / STEP_MS * STEP_MS);
-        let began = self.last.replace((now, at_ms));
-        if began.is_some_and(|(_, last)| last == at_ms) {
-            self.last = began;
+impl Worker {
+    /// After a failure, it begins with a new store.
+    fn start(place: &Place, failures: u32) -> Option<Worker> {
+        if place.days == 0 || failures >= FAILURES {
             return None;
         }
-        let step_ms = began.map_or(STEP_MS, |(at, _)| (now - at).as_millis() as u64).max(1);
-        let mut sample = Sample { at_ms, step_ms, ..Sample::default() };
-        let mut seen = BTreeMap::new();
-        self.rates.clear();
-        for (shard, port) in ports {
-            let totals = PortTotals::of(port);
-            let before = self.ports.remove(&shard).unwrap_or_default();
-            let commands = growth(totals.commands, before.commands);
-            sample.commands += commands;
-            sample.errors += growth(totals.errors, before.errors);
-            sample.clients += port.clients.len() as u64;
-            add(&mut sample.times, &growth_of_all(&totals.times, &before.times));
-            self.rates.insert(shard, commands as f64 * 1000.0 / step_ms as f64);
-            seen.insert(shard, totals);
-        }
-        self.ports = seen;
-        let mut syncs = Syncs::default();
-        node.metrics(&mut syncs);
-        sample.syncs = growth_of_all(&syncs.0, &self.syncs);
-        self.syncs = syncs.0;
-        let cpu = process::cpu_time();
-        let cpu_ms = ((cpu.user + cpu.system) * 1000.0) as u64;
-        sample.cpu_ms = growth(cpu_ms, self.cpu_ms);
-        self.cpu_ms = cpu_ms;
-        sample.memory_bytes = process::memory_bytes().0;
-        // The first sample holds everything since the start, so it is no sample of a step.
-        began.map(|_| sample)
+        let (jobs, waiting) = sync_channel(QUEUE);
+        let state = Arc::new(Mutex::new(State { failures, ..State::default() }));
+        let (place, own) = (place.clone(), state.clone());
+        let started = std::thread::Builder::new().name("kvorum-history".to_owned()).spawn(move || {
+            // sled's threads inherit this.
+            let _ = rustix::process::setpriority_process(None, 10);
+            if failures > 0 {
+                place.move_aside();
+            }
+            place.work(&waiting, &own);
+        });
+        started.inspect_err(|error| warn!(%error, "the console keeps no history")).ok()?;
+        Some(Worker { jobs, state })
     }
 }
 
-impl PortTotals {
-    fn of(port: &Port) -> PortTotals {
-        let mut times = Distribution::new();
-        let is_blocking =
-            |name: &str| lookup(name.as_bytes()).is_some_and(|command| command.flags.has(Flags::BLOCKING));
-        for (_, latency) in port.stats.latencies().filter(|(name, _)| !is_blocking(name)) {
-            let bounds = (0..BUCKETS).map(|bucket| (bound_ms(bucket) * 1e6) as u64);
-            let (mut before, mut these) = (0, Distribution::new());
-            for (bucket, count) in (0..).zip(latency.cumulative(bounds)) {
-                if count > before {
-                    these.push((bucket, count - before));
+impl Place {
+    fn work(&self, jobs: &Receiver<Job>, state: &Mutex<State>) {
+        let mut open = None;
+        for job in jobs {
+            state.lock().busy_since = Some(Instant::now());
+            let done = catch_unwind(AssertUnwindSafe(|| {
+                let mut store = open.take().map_or_else(|| self.open(), Ok)?;
+                job(&mut store)?;
+                if store.bytes()? > self.most_bytes {
+                    return Err("it has grown too large".into());
                 }
-                before = count;
+                Ok::<_, store::Error>(open.insert(store).summary())
+            }));
+            let done = done.unwrap_or_else(|_| Err("it is damaged".into()));
+            let mut state_now = state.lock();
+            if state_now.failures >= FAILURES {
+                // Another thread has the directory now.
+                return;
             }
-            add(&mut times, &these);
-        }
-        let errors =
-            port.stats.errors().into_iter().filter(|(code, _)| !REDIRECTIONS.contains(&code.as_str()));
-        let refused: u64 = port.limits.refused().map(|(_, count)| count).sum();
-        PortTotals {
-            commands: port.stats.commands_processed.load(Ordering::Relaxed),
-            errors: errors.map(|(_, count)| count).sum::<u64>() + refused,
-            times,
-        }
-    }
-}
-
-/// Picks the times of syncs out of the node's metrics.
-#[derive(Default)]
-struct Syncs(Distribution);
-
-impl Metrics for Syncs {
-    fn counter(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: f64) {}
-
-    fn gauge(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: f64) {}
-
-    fn histogram(
-        &mut self,
-        name: &'static str,
-        _: &'static str,
-        _: &[(&'static str, &str)],
-        distribution: &Buckets<'_>,
-    ) {
-        if name != "kvorum_wal_sync_duration_seconds" {
-            return;
-        }
-        let mut before = 0;
-        let bounds = distribution.bounds.iter().copied().chain([1.0]);
-        for (bound, count) in bounds.zip(distribution.counts.iter().copied().chain([distribution.count])) {
-            let bucket =
-                (0..BUCKETS).find(|bucket| bound_ms(*bucket) >= bound * 1000.0).unwrap_or(BUCKETS - 1);
-            add(&mut self.0, &vec![(bucket, count - before)]);
-            before = count;
-        }
-    }
-}
-
-/// The figures of all servers for one step. The names of the columns are in [`COLUMNS`].
-#[derive(Clone, PartialEq, Debug, Serialize)]
-pub(super) struct Row(u64, f32, f32, Option<f32>, Option<f32>, Option<f32>, u64, u64, f32);
-
-/// The columns of a [`Row`].
-pub(super) const COLUMNS: [&str; 9] = [
-    "at_ms",
-    "commands_per_second",
-    "errors_per_second",
-    "p50_ms",
-    "p99_ms",
-    "sync_p99_ms",
-    "connections",
-    "memory_bytes",
-    "cpu_cores",
-];
-
-/// Adds up the samples of all servers, for the steps that ended after `after_ms` and not after `until_ms`.
-pub(super) fn rows<'a>(
-    servers: impl Iterator<Item = &'a VecDeque<Sample>>,
-    after_ms: u64,
-    until_ms: u64,
-) -> Vec<Row> {
-    let mut steps: BTreeMap<u64, Vec<&Sample>> = BTreeMap::new();
-    for samples in servers {
-        for sample in samples.iter().rev().take_while(|sample| sample.at_ms > after_ms) {
-            if sample.at_ms <= until_ms {
-                steps.entry(sample.at_ms).or_default().push(sample);
+            state_now.busy_since = None;
+            let reason = match done {
+                Ok(summary) => {
+                    state_now.summary = summary;
+                    continue;
+                }
+                Err(reason) => reason,
+            };
+            state_now.summary = Summary::default();
+            state_now.failures += 1;
+            let is_last = state_now.failures >= FAILURES;
+            drop(state_now);
+            warn!(%reason, dir = %self.dir.display(), is_last, "the console's history is moved aside");
+            self.move_aside();
+            if is_last {
+                return;
             }
         }
     }
-    steps.into_iter().map(|(at_ms, samples)| row(at_ms, &samples)).collect()
-}
 
-fn row(at_ms: u64, samples: &[&Sample]) -> Row {
-    let rate = |figure: fn(&Sample) -> u64| {
-        let rates =
-            samples.iter().map(|sample| figure(sample) as f64 * 1000.0 / sample.step_ms.max(1) as f64);
-        short(rates.sum())
-    };
-    let sum = |figure: fn(&Sample) -> u64| samples.iter().map(|sample| figure(sample)).sum();
-    let mut times = Distribution::new();
-    samples.iter().for_each(|sample| add(&mut times, &sample.times));
-    // Syncs of different disks are not mixed: the slowest disk counts.
-    let sync = samples.iter().filter_map(|sample| percentile_ms(&sample.syncs, 0.99)).reduce(f32::max);
-    Row(
-        at_ms,
-        rate(|sample| sample.commands),
-        rate(|sample| sample.errors),
-        percentile_ms(&times, 0.5),
-        percentile_ms(&times, 0.99),
-        sync,
-        sum(|sample| sample.clients),
-        sum(|sample| sample.memory_bytes),
-        rate(|sample| sample.cpu_ms) / 1000.0,
-    )
-}
-
-/// Three significant digits, which keeps the JSON small.
-fn short(value: f64) -> f32 {
-    if value == 0.0 {
-        return 0.0;
-    }
-    let scale = 10_f64.powf(2.0 - value.abs().log10().floor());
-    if scale < 1.0 { value.round() as f32 } else { ((value * scale).round() / scale) as f32 }
-}
-
-/// The time that this part of all times did not exceed, in milliseconds; `None` without any times.
-fn percentile_ms(times: &Distribution, part: f64) -> Option<f32> {
-    let total: u64 = times.iter().map(|(_, count)| count).sum();
-    let wanted = total as f64 * part;
-    let mut seen = 0.0;
-    for (bucket, count) in times {
-        let count = *count as f64;
-        if seen + count >= wanted && count > 0.0 {
-            // Inside a bucket, times are taken to be spread evenly.
-            let low = if *bucket == 0 { 0.0 } else { bound_ms(bucket - 1) };
-            return Some(short(low + (bound_ms(*bucket) - low) * (wanted - seen) / count));
+    /// A damaged store could end the process while it is opened. A file says that an attempt has begun, so that this happens only once.
+    fn open(&self) -> store::Result<Store> {
+        let attempt = self.dir.join("opening");
+        if attempt.exists() {
+            return Err("the last attempt to open it did not end".into());
         }
-        seen += count;
+        std::fs::create_dir_all(&self.dir)?;
+        std::fs::write(&attempt, "")?;
+        let store = Store::open(&self.dir, &self.cluster_id, self.days)?;
+        std::fs::remove_file(attempt)?;
+        Ok(store)
     }
-    None
+
+    /// Only the last store is kept.
+    fn move_aside(&self) {
+        let aside = self.dir.with_extension("aside");
+        let _ = std::fs::remove_dir_all(&aside);
+        if std::fs::rename(&self.dir, aside).is_err() {
+            let _ = std::fs::remove_dir_all(&self.dir);
+        }
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn sample(at_ms: u64, commands: u64, times: &[(u8, u64)]) -> Sample {
-        let times = times.to_vec();
-        Sample { at_ms, step_ms: 2_000, commands, clients: 3, memory_bytes: 10, times, ..Sample::default() }
-    }
-
-    #[test]
-    fn rows_add_up_the_samples_of_all_servers() {
-        let one = VecDeque::from([sample(2_000, 10, &[(40, 99)]), sample(4_000, 20, &[(40, 98)])]);
-        let other = VecDeque::from([sample(4_000, 30, &[(60, 2)]), sample(6_000, 40, &[])]);
-        let rows = rows([&one, &other].into_iter(), 2_000, 4_000);
-        assert_eq!(rows.len(), 1);
-        let Row(at_ms, commands, _, p50, p99, sync, connections, memory, _) = rows[0].clone();
-        assert_eq!((at_ms, commands, connections, memory), (4_000, 25.0, 6, 20));
-        assert!((0.8..=1.03).contains(&p50.unwrap()), "{p50:?}");
-        assert!((27.0..=33.0).contains(&p99.unwrap()), "the slow server counts: {p99:?}");
-        assert_eq!(sync, None);
-    }
-
-    #[test]
-    fn a_counter_that_was_reset_has_grown_from_zero() {
-        assert_eq!(growth(7, 5), 2);
-        assert_eq!(growth(3, 500), 3);
-        let grown = growth_of_all(&vec![(1, 5), (2, 3)], &vec![(1, 5), (2, 1), (3, 9)]);
-        assert_eq!(grown, [(2, 2)]);
-    }
-
-    #[test]
-    fn figures_are_short() {
-        let shown = |value| serde_json::to_string(&short(value)).unwrap();
-        assert_eq!(
-            [0.0, 0.012345, 1.0 / 3.0, 16.249, 1234.4].map(shown),
-            ["0.0", "0.0123", "0.333", "16.2", "1234.0"]
-        );
-    }
-}
+mod tests;

@@ -1,8 +1,9 @@
 //! The web console: a page on the HTTP port of every server, and the JSON behind it.
 //!
 //! Any server answers for the whole cluster. It asks the others over the peer port, at most once a second however many pages are open, and joins
-//! their reports with its own view ([`overview`]). Every ten seconds servers exchange their latest figures ([`history`]) and notes ([`journal`]),
-//! also when no page is open, so that a page that is opened after an outage has the figures and events of a server that is gone.
+//! their reports with its own view ([`overview`]). Every ten seconds servers exchange their latest figures ([`samples`]) and notes ([`journal`]),
+//! also when no page is open, so that a page that is opened after an outage has the figures and events of a server that is gone. Each
+//! server also keeps them for some days ([`history`]).
 //!
 //! Contract: the console changes nothing in the cluster, and no command waits for it. It reads counters that exist for INFO and `/metrics`.
 //! Names of clients and keys are only in [`details`], which `http` gives to nobody without the password. Values are nowhere.
@@ -14,6 +15,7 @@ mod journal;
 mod keys;
 mod overview;
 mod problems;
+mod samples;
 mod watch;
 
 use crate::connection::Shared;
@@ -23,7 +25,8 @@ use crate::settings::Settings;
 use crate::{clock::wall_time, port::Port};
 use bytes::Bytes;
 use details::Details;
-use history::{SAMPLES, STEP_MS, Sample, Sampler};
+pub(crate) use history::Span;
+use history::{History, News};
 use incidents::{Kind, incidents};
 use journal::{Fact, Journal, Note, Notes};
 use keys::Keys;
@@ -32,9 +35,10 @@ use kvorum_node::{AnswersConsole, Node, next_turn};
 use overview::{ClusterRow, Overview, PortReport, ReplicaReport, Report};
 use parking_lot::{Mutex, RwLock};
 use problems::{FirstSeen, Scene};
+use samples::{SAMPLES, STEP_MS, Sample, Sampler};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tracing::debug;
 
@@ -80,6 +84,8 @@ pub(crate) struct Console {
     port: u16,
     own: Mutex<Own>,
     journal: Journal,
+    /// Opened when the cluster is known.
+    history: OnceLock<History>,
     others: Mutex<BTreeMap<u64, Other>>,
     /// When the others were asked last. Held while they are asked, so that one question serves all pages.
     asked: tokio::sync::Mutex<Option<Instant>>,
@@ -130,6 +136,8 @@ struct Question {
     lost_before_ms: u64,
     /// It wants slow commands, clients and keys instead. This needs no password, because on the same port all data can be read.
     details: bool,
+    /// The name of the span whose slow commands it wants; without one, those in SLOWLOG.
+    span: String,
     /// Last notes of a server that stops.
     farewell: Vec<Note>,
 }
@@ -193,6 +201,7 @@ impl Console {
             port,
             own: Mutex::default(),
             journal: Journal::new(&node.config().dir),
+            history: OnceLock::new(),
             others: Mutex::default(),
             asked: tokio::sync::Mutex::default(),
             shown: Mutex::default(),
@@ -220,6 +229,12 @@ impl Console {
         }
         let Some(view) = self.node.view() else { return };
         let cluster_id = view.topology.cluster_id.clone();
+        let _ = self.history.set(History::open(
+            &self.node.config().dir,
+            &cluster_id,
+            self.settings.start.history_days,
+        ));
+        tokio::spawn(Arc::clone(&self).recall());
         self.in_background(move |console| console.journal.load(&cluster_id)).await;
         let mut watch = watch::Watch::begin(&self.node, &view, self.me(), &self.journal);
         // A server that is killed soon finds this note at its next start.
@@ -257,9 +272,57 @@ impl Console {
                     console.ask_others(EXCHANGE / 2).await;
                     console.look_for_problems();
                     console.in_background(|console| console.journal.save()).await;
+                    console.write_history().await;
                 });
             }
         }
+    }
+
+    /// Puts the figures from before this start in front of the new ones.
+    async fn recall(self: Arc<Console>) {
+        let Some(history) = self.history.get() else { return };
+        for (server, old) in history.recent(wall_ms()).await.unwrap_or_default() {
+            let (mut own, mut others) = (self.own.lock(), self.others.lock());
+            let samples = if server == self.me() {
+                &mut own.samples
+            } else {
+                &mut others.entry(server).or_default().samples
+            };
+            let new = std::mem::take(samples);
+            keep(samples, old.into_iter().chain(new));
+        }
+    }
+
+    /// Gives the history what it lacks. On a full disk, that waits in memory for some minutes.
+    async fn write_history(&self) {
+        let Some(history) = self.history.get().filter(|_| !self.node.is_disk_full()) else { return };
+        let (has, now_ms) = (history.summary(), wall_ms());
+        let mut news = News { notes: self.journal.notes(), ..News::default() };
+        news.notes
+            .iter_mut()
+            .for_each(|(server, notes)| notes.retain(|note| Some(&note.id) > has.notes.get(server)));
+        {
+            let (own, others) = (self.own.lock(), self.others.lock());
+            for (server, samples) in
+                others.iter().map(|(id, other)| (*id, &other.samples)).chain([(self.me(), &own.samples)])
+            {
+                let is_new = |sample: &&Sample| {
+                    has.samples.get(&server).is_none_or(|known| sample.at_ms > *known || *known > now_ms)
+                };
+                news.samples.insert(server, samples.iter().filter(is_new).cloned().collect());
+            }
+        }
+        // SLOWLOG has whole seconds, and this one is not over.
+        let slow =
+            self.open_ports().into_iter().flat_map(|(_, port)| details::slow_commands(&port, has.slow_ms));
+        news.slow = slow.filter(|command| command.last_ms + 1000 <= now_ms).collect();
+        history.write(news, now_ms).await;
+    }
+
+    /// The answer of `/console/history`, as JSON; `None` when there is no history now.
+    pub(crate) async fn past(&self, span: Span) -> Option<String> {
+        let past = self.history.get()?.past(span, self.journal.notes(), wall_ms()).await?;
+        serde_json::to_string(&past).ok()
     }
 
     /// Runs work that waits for the disk.
@@ -293,7 +356,8 @@ impl Console {
             .other_servers()
             .into_iter()
             .map(|id| self.node.ask_console(id, question.clone(), FAREWELL_TIMEOUT));
-        futures::future::join_all(telling).await;
+        let writing = tokio::time::timeout(FAREWELL_TIMEOUT, self.write_history());
+        let _ = futures::future::join(futures::future::join_all(telling), writing).await;
         self.in_background(|console| console.journal.save()).await;
     }
 
@@ -451,7 +515,7 @@ impl Console {
             moves: moves.collect(),
             upgrade: self.node.upgrade_notice(),
             events: Vec::new(),
-            columns: history::COLUMNS,
+            columns: samples::COLUMNS,
             rows: Vec::new(),
         }
     }
@@ -483,10 +547,10 @@ impl Console {
         shown.text.clone()
     }
 
-    fn rows(&self, after_ms: u64, until_ms: u64) -> Vec<history::Row> {
+    fn rows(&self, after_ms: u64, until_ms: u64) -> Vec<samples::Row> {
         let (own, others) = (self.own.lock(), self.others.lock());
         let all = others.values().map(|other| &other.samples).chain([&own.samples]);
-        history::rows(all, after_ms, until_ms)
+        samples::rows(all, after_ms, until_ms)
     }
 
     /// When the last trouble was over, or when the first server started.
@@ -540,17 +604,18 @@ impl Console {
             moves: Vec::new(),
             upgrade: None,
             events: Vec::new(),
-            columns: history::COLUMNS,
+            columns: samples::COLUMNS,
             rows: Vec::new(),
         }
     }
 
     /// The answer of `/console/details`, as JSON: slow commands, clients and keys of all servers. Only for those who know the password.
-    pub(crate) async fn details(&self) -> String {
-        let question = Question { from: self.me(), details: true, ..Question::default() };
+    pub(crate) async fn details(&self, span: Option<Span>) -> String {
+        let name = span.map_or("", Span::name).to_owned();
+        let question = Question { from: self.me(), details: true, span: name, ..Question::default() };
         let servers = self.other_servers();
         let asking = servers.iter().map(|id| self.ask(*id, &question));
-        let mut details = self.own_details();
+        let mut details = self.own_details(span);
         for other in
             futures::future::join_all(asking).await.into_iter().flatten().filter_map(|answer| answer.details)
         {
@@ -559,9 +624,13 @@ impl Console {
         serde_json::to_string(&details).expect("numbers and texts have a JSON form")
     }
 
-    fn own_details(&self) -> Details {
+    fn own_details(&self, span: Option<Span>) -> Details {
         let ports = self.open_ports();
-        let mut details = details::of_ports(ports.iter().map(|(_, port)| &**port));
+        let mut has = self.history.get().map(History::summary).unwrap_or_default();
+        let (older, after_ms) =
+            span.and_then(|span| has.slow.remove(&span)).map(|slow| (slow, has.slow_ms)).unwrap_or_default();
+        let mut details = details::of_ports(ports.iter().map(|(_, port)| &**port), after_ms);
+        details.add(Details { slow: older, ..Details::default() });
         for (id, _) in &ports {
             if let Some(shard) = self.node.shard(ShardId(*id))
                 && shard.serves_for_sure()
@@ -578,7 +647,10 @@ impl Console {
             return Answer::default();
         }
         if question.details {
-            return Answer { details: Some(self.own_details()), ..Answer::default() };
+            return Answer {
+                details: Some(self.own_details(Span::named(&question.span))),
+                ..Answer::default()
+            };
         }
         let samples = self
             .own

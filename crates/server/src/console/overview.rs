@@ -2,9 +2,9 @@
 //!
 //! Pure, apart from reading the view. Without the password, this is all that anybody learns: counts, sizes, times, and addresses of servers.
 
-use super::history::Row;
 use super::incidents::Incident;
 use super::problems::Problem;
+use super::samples::Row;
 use kvorum_cluster::{ServerId, View};
 use kvorum_node::ReplicaStatus;
 use serde::{Deserialize, Serialize};

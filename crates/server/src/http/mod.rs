@@ -10,6 +10,7 @@
 
 mod guard;
 
+use crate::console::Span;
 use crate::listener;
 use futures::future::BoxFuture;
 use http_body_util::Full;
@@ -90,8 +91,10 @@ pub(crate) trait Subject: Send + Sync + 'static {
     fn admits(&self, password: &[u8]) -> bool;
     /// The state of the cluster in JSON, with figures that are newer than `after_ms`.
     fn overview(&self, after_ms: u64) -> BoxFuture<'_, Bytes>;
+    /// Figures and events of a span in JSON, if there is a history.
+    fn history(&self, span: Span) -> BoxFuture<'_, Option<String>>;
     /// Clients and slow commands in JSON.
-    fn details(&self) -> BoxFuture<'_, String>;
+    fn details(&self, span: Option<Span>) -> BoxFuture<'_, String>;
 }
 
 /// A connection, and whether its request has arrived.
@@ -188,7 +191,7 @@ async fn respond(
     let (path, headers) = (request.uri().path(), request.headers());
     let page = PAGE.iter().find(|(of_file, ..)| *of_file == path);
     let is_probe = ["/healthz", "/readyz"].contains(&path);
-    let is_console = ["/console/overview", "/console/details"].contains(&path);
+    let is_console = ["/console/overview", "/console/history", "/console/details"].contains(&path);
     let is_monitoring = ["/metrics", "/events"].contains(&path);
     if !is_probe && !is_console && !is_monitoring && page.is_none() {
         return text(StatusCode::NOT_FOUND, PLAIN, "not found\n");
@@ -241,6 +244,20 @@ async fn console(
             ),
         };
     }
+    let span = match query.and_then(|query| query.strip_prefix("span=")).map(Span::named) {
+        Some(None) => return text(StatusCode::BAD_REQUEST, PLAIN, "`span` is minutes, hour, day or week\n"),
+        span => span.flatten(),
+    };
+    if path == "/console/history" {
+        return match subject.history(span.unwrap_or(Span::Hour)).await {
+            Some(past) => text(StatusCode::OK, JSON, past + "\n"),
+            None => text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                PLAIN,
+                "this server has no history now; see `history-days` and its log\n",
+            ),
+        };
+    }
     let password = headers.get(PASSWORD).map(|value| decoded(value.as_bytes()));
     if !subject.admits(password.as_deref().unwrap_or_default()) {
         if password.is_some() {
@@ -253,7 +270,7 @@ async fn console(
             "the header X-Kvorum-Password must have the password of the database\n",
         );
     }
-    text(StatusCode::OK, JSON, subject.details().await + "\n")
+    text(StatusCode::OK, JSON, subject.details(span).await + "\n")
 }
 
 /// Replaces `%41` by the byte that it stands for.

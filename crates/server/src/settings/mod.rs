@@ -240,6 +240,8 @@ settings! {
         /// How much disk space is allocated at the first start, for the operations that continue when the disk is full; at least 128 MiB [default:
         /// 268435456]
         disk_reserve_bytes: Bytes = Bytes(256 << 20), 128 << 20..=1 << 40;
+        /// For how many days the web console keeps figures, events and slow commands; 0 for no history on the disk [default: 7]
+        history_days: u64 = 7, 0..=31;
         /// Which clients may use DEBUG: `no` for none, `local` for clients on this machine, `yes` for all [default: local]
         enable_debug_command: DebugCommand = DebugCommand::Local;
         /// Threads that serve clients and replicate; 0 for one per two CPUs. Each shard uses one of them, so a server with many CPUs needs several
