@@ -12,6 +12,7 @@ use crate::{
     Answer, Call, CallError, Contact, HandoverError, Node, NodeConfig, Platform, Role, Shard, TimeSource,
     WalConfig,
 };
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Create, Durability, MetaCommand, Mode, NewServer, ReplicaId, ServerId, ShardId, Stage};
 use kvorum_proto::admin as rpc;
