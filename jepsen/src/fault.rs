@@ -5,10 +5,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use kvorum_testkit::binary::target_dir;
+use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::os::binary::target_dir;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::slots::key_in;
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Outcome};
 
 use crate::target::{Feature, System, Target};
@@ -131,7 +131,7 @@ pub const ALL: &[Kind] = &[
 pub fn any(target: &Target, random: &mut Random) -> Vec<&'static Kind> {
     let has = |feature: &Feature| {
         let needs_root = matches!(feature, Feature::Losses | Feature::Disks);
-        target.has(*feature) && (!needs_root || kvorum_testkit::process::is_root())
+        target.has(*feature) && (!needs_root || kvorum_testkit::os::process::is_root())
     };
     let mut possible: Vec<&Kind> = ALL.iter().filter(|kind| kind.needs.iter().all(has)).collect();
     let count = possible.len().min(3);

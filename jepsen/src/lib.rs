@@ -67,10 +67,10 @@ impl Need {
     fn missing(self) -> Option<String> {
         let programs: &[&str] = match self {
             Need::Root => {
-                let root = kvorum_testkit::process::is_root();
+                let root = kvorum_testkit::os::process::is_root();
                 return (!root).then(|| "root: run the program by `sudo -E`".to_owned());
             }
-            Need::Iptables => &kvorum_testkit::namespaces::PROGRAMS,
+            Need::Iptables => &kvorum_testkit::fault::namespaces::PROGRAMS,
             Need::Mount => &["mount", "umount"],
             Need::Loop => &["losetup", "mkfs.ext4", "fsck.ext4"],
         };

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Parser, Subcommand};
 use kvorum_jepsen::{Plan, Scenario, Target, Verdict, all, fault, play, workload};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::{binary, image};
+use kvorum_testkit::{cluster::image, os::binary};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Loads clusters, causes faults in them, and reports whether they kept their promises.

@@ -10,7 +10,7 @@ use kvorum_testkit::client::Patience;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::workload::{Writers, Written, read_back};
-use kvorum_testkit::{Client, Cluster, Connection, Fault, Nemesis, Outcome, Shape, Value, binary};
+use kvorum_testkit::{Client, Cluster, Connection, Fault, Nemesis, Outcome, Shape, Value, os::binary};
 
 use crate::verdict::Verdict;
 

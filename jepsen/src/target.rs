@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::client::{SlotRange, cluster_slots};
-use kvorum_testkit::compose::Compose;
-use kvorum_testkit::redises::Redises;
+use kvorum_testkit::cluster::compose::Compose;
+use kvorum_testkit::redis::replicated::Redises;
 use kvorum_testkit::{Client, Cluster, Connection, Disks, Nemesis, Network, Shape, Value};
 
 /// Size of the disk of a server that has its own. The disk is in memory.

@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use kvorum_testkit::binary::{self, workspace};
+use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::slots::key_in;
+use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Network, Shape, Value};
 use redis::sentinel::{SentinelClient, SentinelServerType};
 

@@ -4,10 +4,10 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::connection::encode;
+use kvorum_testkit::client::slots::{key_in, slot_of};
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::resp::encode;
-use kvorum_testkit::slots::{key_in, slot_of};
-use kvorum_testkit::{Cluster, Connection, Shape, Value, binary};
+use kvorum_testkit::{Cluster, Connection, Shape, Value, os::binary};
 
 fn port_of(addr: &str) -> &str {
     addr.rsplit_once(':').map_or(addr, |(_, port)| port)

@@ -5,8 +5,8 @@
 
 use anyhow::{Result, ensure};
 use kvorum_testkit::differential::{self, Pair};
-use kvorum_testkit::oracle::Redis;
 use kvorum_testkit::random::Random;
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 const COMMANDS: u64 = 20_000;

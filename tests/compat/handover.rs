@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary::{self, workspace};
+use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::{Cluster, Shape};
 
 const THREADS: usize = 3;

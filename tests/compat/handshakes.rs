@@ -6,11 +6,11 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary::{self, workspace};
+use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::oracle::Redis;
-use kvorum_testkit::script::play_on_both;
-use kvorum_testkit::slots::key_in;
+use kvorum_testkit::golden::play_on_both;
+use kvorum_testkit::os::binary::{self, workspace};
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 fn port_of(addr: &str) -> &str {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use kvorum_testkit::binary::{self, workspace};
+use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::{Cluster, Shape};
 use rustix::process::{Pid, Signal};
 

@@ -11,8 +11,8 @@
 //! for replies that are marked as different.
 
 use anyhow::Result;
-use kvorum_testkit::oracle::Redis;
-use kvorum_testkit::script::play_on_both;
+use kvorum_testkit::golden::play_on_both;
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

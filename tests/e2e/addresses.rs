@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::{Cluster, Shape, binary};
+use kvorum_testkit::{Cluster, Shape, os::binary};
 
 /// More data than a leader keeps in its log after a snapshot.
 const VALUES: usize = 300;

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use kvorum_testkit::browser::Page;
+use kvorum_testkit::client::browser::Page;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::{Cluster, Disks, Fault, Nemesis, Network, Shape};
 
@@ -115,7 +115,7 @@ async fn the_page_names_each_fault_until_it_is_over() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_shows_nine_servers_with_64_shards() -> Result<()> {
     let shape = Shape { servers: 9, shards: 64, ..Shape::default() };
-    let mut cluster = Cluster::prepare(kvorum_testkit::binary::kvorum(), shape)?;
+    let mut cluster = Cluster::prepare(kvorum_testkit::os::binary::kvorum(), shape)?;
     cluster.spawn_founders().await?;
     let servers: Vec<String> = cluster.numbers().map(|number| cluster.peer_addr(number)).collect();
     succeed(&mut cluster.kvorum(&["cluster", "create", "--shards", "64", "--servers", &servers.join(",")]))?;

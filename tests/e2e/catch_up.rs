@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::flood::Flood;
-use kvorum_testkit::map::wait;
+use kvorum_testkit::client::addresses::wait;
+use kvorum_testkit::workload::flood::Flood;
 use kvorum_testkit::{Cluster, Shape};
 
 const WRITES: u64 = 1_000_000;

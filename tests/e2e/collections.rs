@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::SlotRange;
-use kvorum_testkit::resp::{Value, words};
-use kvorum_testkit::slots::key_in;
+use kvorum_testkit::client::connection::{Value, words};
+use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::{Cluster, Connection, Shape};
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_jepsen::{Plan, Target, Verdict, fault, test, workload};
+use kvorum_testkit::client::addresses::wait;
+use kvorum_testkit::cluster::compose::Compose;
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::compose::Compose;
-use kvorum_testkit::map::wait;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::trial::{Promises, cut_off};
-use kvorum_testkit::{Connection, Fault, Nemesis, Value, binary, image};
+use kvorum_testkit::workload::trial::{Promises, cut_off};
+use kvorum_testkit::{Connection, Fault, Nemesis, Value, cluster::image, os::binary};
 
 /// The default settings hold commands for five seconds.
 const PROMISES: Promises = Promises {

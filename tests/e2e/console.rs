@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use kvorum_testkit::http::{self, Exposition, Response};
-use kvorum_testkit::resp::words;
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::client::http::{self, Exposition, Response};
 use kvorum_testkit::{Cluster, Connection, Shape};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::net::TcpListener;
 
 use anyhow::{Context, Result};
-use kvorum_testkit::playground::{Playground, kvorum};
-use kvorum_testkit::ports::PortBlock;
+use kvorum_testkit::cluster::dev::{Playground, kvorum};
+use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::{Client, Outcome, Value};
 
 struct Place {

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::client::slots::{key_in, slot_of};
 use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::resp::words;
-use kvorum_testkit::slots::{key_in, slot_of};
 use kvorum_testkit::{Cluster, Connection, Outcome, Shape, Value};
 
 /// A cluster, with the leader of its first shard and that shard's slots.

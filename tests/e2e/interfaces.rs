@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary::{self, workspace};
 use kvorum_testkit::cluster::{info_fields, succeed};
-use kvorum_testkit::{Cluster, Connection, Shape, Value, http};
+use kvorum_testkit::os::binary::{self, workspace};
+use kvorum_testkit::{Cluster, Connection, Shape, Value, client::http};
 
 /// Paths that are tried. A list has those that answer.
 const ROUTES: [&str; 9] = [

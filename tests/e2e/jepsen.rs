@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kvorum_jepsen::{Plan, Target, Verdict, all, fault, play, test, workload};
-use kvorum_testkit::binary;
+use kvorum_testkit::os::binary;
 use kvorum_testkit::random::Random;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use kvorum_testkit::client::Outcome;
-use kvorum_testkit::process::peak_resident_bytes;
+use kvorum_testkit::client::connection::{Connection, Value};
+use kvorum_testkit::client::slots::key_in;
+use kvorum_testkit::os::process::peak_resident_bytes;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::resp::{Connection, Value};
-use kvorum_testkit::slots::key_in;
 use kvorum_testkit::workload::{Writers, read_back};
 use kvorum_testkit::{Cluster, Shape};
 

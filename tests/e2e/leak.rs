@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::cluster::{info_fields, succeed};
-use kvorum_testkit::storm::{Established, leak, many_files};
-use kvorum_testkit::{Cluster, Connection, Shape, Value, binary};
+use kvorum_testkit::workload::storm::{Established, leak, many_files};
+use kvorum_testkit::{Cluster, Connection, Shape, Value, os::binary};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -67,8 +67,8 @@ fn findings(addr: &str) -> Result<Vec<serde_json::Value>> {
 async fn refused(addr: &str, reason: &str) -> Result<f64> {
     let (host, port) = addr.rsplit_once(':').context("an address")?;
     let http = format!("{host}:{}", port.parse::<u16>()? + 99);
-    let body = kvorum_testkit::http::get(&http, "/metrics").await?.body;
-    let scrape = kvorum_testkit::http::Exposition::parse(&body)?;
+    let body = kvorum_testkit::client::http::get(&http, "/metrics").await?.body;
+    let scrape = kvorum_testkit::client::http::Exposition::parse(&body)?;
     Ok(scrape.value("kvorum_client_connections_refused_total", &[("reason", reason)]))
 }
 

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::client::http::{self, Exposition};
 use kvorum_testkit::cluster::info_fields;
-use kvorum_testkit::http::{self, Exposition};
-use kvorum_testkit::resp::words;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -331,7 +331,7 @@ async fn shards_are_shown_as_they_are() -> Result<()> {
         Ok::<_, anyhow::Error>(scrape.value("kvorum_raft_follower_lag_entries", &[shard]))
     };
     let slots = cluster.slots_of(0).await?;
-    let key = kvorum_testkit::slots::key_in("lag", 0, |slot| {
+    let key = kvorum_testkit::client::slots::key_in("lag", 0, |slot| {
         slots.iter().any(|(first, last)| (*first..=*last).contains(&slot))
     });
     cluster.freeze(frozen)?;

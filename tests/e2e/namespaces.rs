@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::trial::{Promises, cut_off, harm};
+use kvorum_testkit::workload::trial::{Promises, cut_off, harm};
 use kvorum_testkit::{Cluster, Fault, Network, Shape};
 
 const PROMISES: Promises = Promises {

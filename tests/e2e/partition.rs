@@ -1,14 +1,14 @@
 //! A leader and half of the clients are cut off from the other servers. The servers are processes with proxies between them, so no
 //! privileges are needed.
 //!
-//! `kvorum_testkit::trial` describes the conditions that must hold. During a one-way cut some data still flow, so the other servers notice
+//! `kvorum_testkit::workload::trial` describes the conditions that must hold. During a one-way cut some data still flow, so the other servers notice
 //! the broken leader only when a keep-alive fails.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::trial::{Promises, cut_off, harm};
+use kvorum_testkit::workload::trial::{Promises, cut_off, harm};
 use kvorum_testkit::{Cluster, Fault, Network, Shape};
 
 const PROMISES: Promises = Promises {

@@ -11,7 +11,7 @@ use kvorum_testkit::check::ledger::Ledger;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::workload::{Writers, read_back};
-use kvorum_testkit::{Cluster, Shape, binary};
+use kvorum_testkit::{Cluster, Shape, os::binary};
 use serde_json::Value;
 
 /// Address, id and role of every replica of the cluster.

@@ -77,7 +77,7 @@ async fn a_waiting_client_hears_that_its_leader_is_gone() -> Result<()> {
 
     let mut cluster = Cluster::start(Shape::default()).await?;
     let first = cluster.leader(0).await?;
-    let key = kvorum_testkit::slots::key_in("q", 0, |slot| slot < 100);
+    let key = kvorum_testkit::client::slots::key_in("q", 0, |slot| slot < 100);
     let (mut waiting, _) = wait_for(&first, &["BLPOP", &key, "0"]).await?;
     cluster.handover(0)?;
     cluster.ready().await?;

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary;
-use kvorum_testkit::playground::Playground;
-use kvorum_testkit::ports::PortBlock;
+use kvorum_testkit::cluster::dev::Playground;
+use kvorum_testkit::os::binary;
+use kvorum_testkit::os::ports::PortBlock;
 
 const DEFAULT_BASE: u16 = 7100;
 const SERVERS: u16 = 3;

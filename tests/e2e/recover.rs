@@ -10,7 +10,7 @@ use kvorum_testkit::check::ledger::Ledger;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::workload::{Writers, read_back};
-use kvorum_testkit::{Cluster, Shape, binary};
+use kvorum_testkit::{Cluster, Shape, os::binary};
 use serde_json::Value;
 
 fn cluster_command(arguments: &[&str]) -> Command {

@@ -11,12 +11,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use kvorum_testkit::binary;
+use kvorum_testkit::client::blocking::Plain;
+use kvorum_testkit::client::reply::Reply;
+use kvorum_testkit::cluster::dev::{Playground, kvorum};
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::disk::Disk;
-use kvorum_testkit::plain::Plain;
-use kvorum_testkit::playground::{Playground, kvorum};
-use kvorum_testkit::reply::Reply;
+use kvorum_testkit::fault::disk::Disk;
+use kvorum_testkit::os::binary;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

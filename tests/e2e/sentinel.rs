@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use kvorum_testkit::binary::{self, workspace};
+use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::oracle::{Redis, Sentinel};
-use kvorum_testkit::script::play_on_both;
-use kvorum_testkit::slots::key_in;
-use kvorum_testkit::{Cluster, Connection, Shape, Value, http};
+use kvorum_testkit::golden::play_on_both;
+use kvorum_testkit::os::binary::{self, workspace};
+use kvorum_testkit::redis::oracle::{Redis, Sentinel};
+use kvorum_testkit::{Cluster, Connection, Shape, Value, client::http};
 
 /// A subscribed client must be notified of a new leader within this time after that leader's first acknowledged write.
 const TOLD_WITHIN: Duration = Duration::from_millis(100);

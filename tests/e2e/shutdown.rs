@@ -134,7 +134,7 @@ async fn pipeline_through_a_stop(
     commands: usize,
 ) -> Result<Vec<Value>> {
     let mut connection = Connection::open(addr).await?;
-    let request = kvorum_testkit::resp::encode(&["INCR", "counter"]);
+    let request = kvorum_testkit::client::connection::encode(&["INCR", "counter"]);
     connection.send_raw(&request.repeat(commands)).await?;
     let mut replies = vec![connection.receive().await?];
     let stopping = cluster.stop(number);

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::info_fields;
-use kvorum_testkit::process::thread_cpu_times;
-use kvorum_testkit::slots::key_in;
+use kvorum_testkit::os::process::thread_cpu_times;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 async fn looks_like_one_redis(addr: &str) -> Result<()> {

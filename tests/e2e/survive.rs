@@ -4,9 +4,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use kvorum_testkit::client::connection::{Connection, Value, words};
 use kvorum_testkit::cluster::{info_fields, succeed};
-use kvorum_testkit::process::peak_resident_bytes;
-use kvorum_testkit::resp::{Connection, Value, words};
+use kvorum_testkit::os::process::peak_resident_bytes;
 use kvorum_testkit::{Cluster, Shape};
 
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -3,8 +3,8 @@
 
 use anyhow::{Context, Result};
 use kvorum_testkit::check::ledger::Ledger;
+use kvorum_testkit::fault::wal;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::wal;
 use kvorum_testkit::workload::{Writers, read_back};
 use kvorum_testkit::{Cluster, Shape};
 use std::time::Duration;

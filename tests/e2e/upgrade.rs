@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kvorum_jepsen::{Plan, Target, Verdict, test, workload};
+use kvorum_testkit::cluster::dev::Playground;
 use kvorum_testkit::cluster::{info_fields, succeed};
-use kvorum_testkit::playground::Playground;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::{Cluster, Outcome, Shape, Value, binary, http};
+use kvorum_testkit::{Cluster, Outcome, Shape, Value, client::http, os::binary};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_write_is_lost_and_no_replica_is_replaced() -> Result<()> {

@@ -1,7 +1,7 @@
 //! The cluster as pure data and functions: its servers and shards ([`Topology`]), their leaders ([`Leaders`]), the
 //! routing of commands ([`route()`]), the replies that describe a cluster to its clients ([`describe`]), and the two
 //! state machines that Raft drives. [`MetaMachine`] decides the topology, and [`ShardMachine`] holds the data of one
-//! shard. [`checks`] finds the replica of a shard whose data is wrong, and [`FailoverWatch`] reports what happens to
+//! shard. [`shard::checks`] finds the replica of a shard whose data is wrong, and [`FailoverWatch`] reports what happens to
 //! the leaders.
 //!
 //! Contract: no clock, no entropy, no task, no I/O. The same state and the same entry give the same bytes on every
@@ -10,50 +10,47 @@
 //! A shard's own log is the only authority on the slots that the shard owns. [`ShardMachine`] checks the ownership
 //! beside the data. The topology is for routing and may lag behind the log.
 //!
-//! [`spread`] computes the next steps that bring the replicas to the right servers.
+//! [`topology::spread`] computes the next steps that bring the replicas to the right servers.
 //!
 //! Out of scope: moving slots, and zones. Both come with the migration of slots.
 
 mod address;
-mod balance;
-pub mod checks;
 pub mod describe;
-pub mod entry;
-mod failover;
 mod hex;
 mod ids;
 mod leaders;
 pub mod level;
-mod liveness;
-mod meta;
-mod place;
-mod recovered;
 mod route;
 mod settings;
 mod shard;
 mod slots;
-pub mod spread;
 mod topology;
 
 pub use address::{Address, ParseAddressError, is_host};
-pub use entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
-pub use failover::{FailoverEvent, FailoverWatch, MasterNames, Picture, SentinelId, quorum};
 pub use ids::{NodeId, ParseNodeIdError, ReplicaId, ServerId, ShardId};
 pub use kvorum_keyspace::SplitMix64;
+pub use leaders::failover::{FailoverEvent, FailoverWatch, MasterNames, Picture, SentinelId, quorum};
+pub use leaders::liveness::{Evidence, Heartbeat, Liveness, Outage, ServingLeaders};
 pub use leaders::{Leader, Leaders, ShownRole, View};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, NewerLevel, VERSION, VersionOf};
-pub use liveness::{Evidence, Heartbeat, Liveness, Outage, ServingLeaders};
-pub use meta::{Create, MetaCommand, MetaError, MetaFault, MetaMachine, MetaRefusal, NewServer};
-pub use place::{MAX_SHARDS, place, slots_of_shard};
-pub use recovered::Successor;
 pub use route::{Footing, Intent, Route, route};
 pub use settings::{ClusterSetting, MAX_MEMORY, SETTINGS, Unit, UnknownSetting};
+pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
 pub use shard::{
     Loading, Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Unwitnessed, Witness,
     level_of, needs_upgrade,
 };
 pub use slots::{ParseSlotsError, SlotSet};
+pub use topology::meta::{Create, MetaCommand, MetaError, MetaFault, MetaMachine, MetaRefusal, NewServer};
+pub use topology::place::{MAX_SHARDS, place, slots_of_shard};
+pub use topology::recovered::Successor;
 pub use topology::{
     Durability, Layout, Mode, ParseDurabilityError, ParseModeError, Replica, Server, Shard, Stage, Tenure,
     Topology, TopologyError,
 };
+
+pub use shard::checks;
+
+pub use shard::entry;
+
+pub use topology::spread;

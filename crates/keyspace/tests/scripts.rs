@@ -1,4 +1,4 @@
-//! Runs the golden scripts of `scripts/` on the bare keyspace and on a real Redis. [`kvorum_testkit::script`] describes
+//! Runs the golden scripts of `scripts/` on the bare keyspace and on a real Redis. [`kvorum_testkit::golden`] describes
 //! their format. The lane `scripts` of the workspace runs the same scripts over TCP on a cluster.
 //!
 //! `UPDATE_SCRIPTS=1` writes the replies of the bare keyspace into the scripts.
@@ -7,7 +7,7 @@
 
 mod support;
 
-use kvorum_testkit::script::{Script, Subject};
+use kvorum_testkit::golden::{Script, Subject};
 use std::{fs, path::Path, time::Duration};
 use support::{Bare, Reply, redis::Redis};
 

@@ -1,6 +1,6 @@
 //! Settings of one server, as the node needs them. The caller reads them from files and flags.
 
-use crate::versions::Build;
+use crate::peer::versions::Build;
 use kvorum_cluster::Address;
 use kvorum_raft::{SnapshotConfig, wal::WalConfig};
 use std::collections::BTreeMap;

@@ -1,33 +1,33 @@
 //! One server of the cluster. It opens the data directory, joins its Raft groups, follows the topology, and tells the
 //! other servers which shards it leads.
 
+use crate::admin::recover::DIVERGED;
 use crate::admin::{self, AdminService};
-use crate::applying::Applying;
-use crate::budget::Budgets;
-use crate::checks::{CHECK_TURNS, Checks};
-use crate::clock::{LogClock, WallClocks};
 use crate::config::{DOWN_AFTER, NodeConfig, PEER_PORT_OFFSET};
-use crate::console::{ConsoleHooks, TransferReason};
-use crate::contact::{Call, Contact};
-use crate::failure::{Failure, StartError};
-use crate::forward::RunsForwarded;
-use crate::handover::Handovers;
-use crate::identity::{Identity, IdentityError, Membership};
-use crate::liveness::Heard;
+use crate::data_dir::applying::Applying;
+use crate::data_dir::identity::{Identity, IdentityError, Membership};
+use crate::data_dir::running::Running;
+use crate::data_dir::set_aside::{self, FormerPlace, Opened, Renewal};
+use crate::data_dir::topology::TopologyFile;
+use crate::error::{Failure, StartError};
+use crate::health::budget::Budgets;
+use crate::health::capacity::Rooms;
+use crate::health::divergence::{CHECK_TURNS, Checks};
+use crate::leadership::timeline::{Introductions, Timeline};
+use crate::leadership::transfer::Handovers;
+use crate::membership::meta::{self, META_GROUP, MetaReplica};
 use crate::membership::{Requests, members};
-use crate::meta::{self, META_GROUP, MetaReplica};
+use crate::peer::console::{ConsoleHooks, TransferReason};
+use crate::peer::forward::RunsForwarded;
+use crate::peer::liveness::Heard;
+use crate::peer::publish::Publisher;
+use crate::peer::rpc::{Call, Contact};
+use crate::peer::versions::Builds;
 use crate::platform::Platform;
-use crate::proposer::Proposer;
-use crate::publish::Publisher;
-use crate::recovery::DIVERGED;
-use crate::renewal::{self, FormerPlace, Opened, Renewal};
-use crate::replica::Replica;
-use crate::room::Rooms;
-use crate::running::Running;
 use crate::shard::Shard;
-use crate::timeline::{Introductions, Timeline};
-use crate::topology_file::TopologyFile;
-use crate::versions::Builds;
+use crate::shard::clock::{LogClock, WallClocks};
+use crate::shard::proposer::Proposer;
+use crate::shard::state::Replica;
 use crate::views::Views;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -261,7 +261,7 @@ impl Node {
 
     /// Opens the data directory. Has to be called on the runtime that will run the node.
     fn open(config: NodeConfig, platform: Platform) -> Result<Node, StartError> {
-        let Opened { identity, running, wal, recovery, renewal } = renewal::open(&config, &platform)?;
+        let Opened { identity, running, wal, recovery, renewal } = set_aside::open(&config, &platform)?;
         if identity.level > config.build.level {
             let (path, newer) = (config.dir.clone(), NewerLevel(identity.level));
             return Err(IdentityError::TooNew { path, newer }.into());
@@ -421,7 +421,7 @@ impl Node {
     /// Why the server keeps its data directory.
     pub(crate) fn distrust(&self, why: &str) -> Result<(), String> {
         let membership = self.membership().ok_or("this server belongs to no cluster")?;
-        if !renewal::has_others(&self.0.platform, &self.0.config.dir, &membership) {
+        if !set_aside::has_others(&self.0.platform, &self.0.config.dir, &membership) {
             return Err("no other server could take this one in again".to_owned());
         }
         // Several connections may report the same loss at once.
@@ -610,7 +610,7 @@ impl Node {
             }
         }
         if self.0.renewal.lock().take().is_some() {
-            renewal::finish(&*self.0.platform.disk, &self.0.config.dir);
+            set_aside::finish(&*self.0.platform.disk, &self.0.config.dir);
         }
         self.join(membership).await.map_err(AdoptError::Host)
     }

@@ -1,10 +1,10 @@
 //! The surroundings of a node: disk, network, clocks and random numbers. They are injected, so a simulation can run
 //! whole clusters in one process, on simulated time, from one seed.
 
-use crate::clock::{SystemTimeSource, TimeSource};
 use crate::config::NodeConfig;
-use crate::contact::{Contact, GrpcContact};
-use crate::failure::StartError;
+use crate::error::StartError;
+use crate::peer::rpc::{Contact, GrpcContact};
+use crate::shard::clock::{SystemTimeSource, TimeSource};
 use kvorum_cluster::{ReplicaId, ShardId, ShardMachine};
 use kvorum_raft::disk::{Disk, StdDisk};
 use kvorum_raft::{Connector, Environment, TcpConfig, TcpTransport, Threads, Transport};

@@ -21,48 +21,39 @@
 //!
 //! The caller decides what entries mean and which replicas are members.
 
-pub mod disk;
-pub mod metrics;
 pub mod wal;
 
-mod clock;
 mod engine;
-mod followers;
+mod env;
 mod group;
-mod heartbeats;
 mod host;
 mod lease;
-mod machine;
-mod membership;
-mod offline;
-mod promise;
 mod replica;
-mod reports;
-mod runtime;
 mod snapshot;
-mod stall;
-mod status;
-mod threads;
-mod timing;
+mod state_machine;
 mod transport;
 mod types;
 
-pub use clock::{BootClock, Clock, Environment, TokioClock};
+pub use env::clock::{BootClock, Clock, Environment, TokioClock};
+pub use env::runtime::{blocking, copying, give_way, next_turn};
+pub use env::threads::Threads;
+pub use group::membership::MembershipError;
 pub use group::{Group, InitializeError, Proposal, ReadError, TransferError};
+pub use host::offline::{Beginning, GroupCopy, OfflineGroups, Reached, Replayed, begin_with};
 pub use host::{Host, HostConfig, HostError};
 pub use lease::{LEASE_MARGIN_PERCENT, NotLeased};
-pub use machine::{Committed, Fatal, Image, Machine};
-pub use membership::MembershipError;
-pub use offline::{Beginning, GroupCopy, OfflineGroups, Reached, Replayed, begin_with};
-pub use runtime::{blocking, copying, give_way, next_turn};
 pub use snapshot::{SnapshotConfig, SnapshotError, SnapshotStats};
-pub use status::{GroupStats, Position, ProposeError, Role, Status};
-pub use threads::Threads;
-pub use timing::Timing;
+pub use state_machine::{Committed, Fatal, Image, Machine};
 pub use transport::{
     Acquaintance, Answer, Append, Connector, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Identity, Inbound, Link,
     LinkError, LocalNetwork, LocalTransport, MeetError, NoteTaker, PeerIncoming, PeerService, TcpConfig,
     TcpTransport, Transport, Weather, peer_port_files,
 };
 pub use types::Member;
+pub use types::status::{GroupStats, Position, ProposeError, Role, Status};
+pub use types::timing::Timing;
 pub use wal::{GroupId, Local, SyncMode};
+
+pub use env::disk;
+
+pub use host::metrics;

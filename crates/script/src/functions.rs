@@ -6,9 +6,9 @@
 use crate::compile::Failure;
 use crate::header::{self, Flags};
 use crate::host::Host;
+use crate::machine::meter::Fault;
+use crate::machine::op::Function;
 use crate::machine::{Machine, Registration};
-use crate::meter::Fault;
-use crate::op::Function;
 use crate::script::{Budget, CompileError, End, Outcome, Program, error_message};
 use crate::value::Value;
 

@@ -52,24 +52,16 @@
     reason = "lengths are bounded by the memory of a call, and Lua's conversions between integers wrap on purpose"
 )]
 
-mod chunks;
 mod compile;
 mod functions;
 mod header;
-mod heap;
 mod host;
-mod image;
 mod library;
 mod machine;
-mod meter;
-mod number;
-mod op;
 #[cfg(test)]
 #[path = "../tests/support/programs.rs"]
 mod programs;
 mod script;
-mod table;
-mod text;
 mod value;
 
 pub use functions::{FunctionInfo, Library};

@@ -1,15 +1,15 @@
 //! Scripts of EVAL and EVALSHA, and how a call begins and ends.
 
-use crate::chunks::Chunks;
 use crate::compile::{self, Failure, Store};
 use crate::header::{self, Flags};
 use crate::host::{Host, Reply};
 use crate::library;
+use crate::library::chunks::Chunks;
 use crate::library::redis::{one_line, sha1_hex, to_reply};
 use crate::machine::Machine;
-use crate::meter::{Fault, Meter};
-use crate::op::Function;
-use crate::text::{TEXT_BYTES, Text};
+use crate::machine::meter::{Fault, Meter};
+use crate::machine::op::Function;
+use crate::value::text::{TEXT_BYTES, Text};
 use crate::value::{StringId, TableId, Value};
 
 /// The limits of a call. Both are counted, not measured, so they end a script at the same place on every replica.

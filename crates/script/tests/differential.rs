@@ -6,7 +6,10 @@
 mod programs;
 
 use kvorum_script::{Answer, Budget, CompileError, End, Host, Level, Library, Protocol, Reply, Script};
-use kvorum_testkit::{oracle, plain::Plain, reply::Reply as Wire};
+use kvorum_testkit::{
+    client::{blocking::Plain, reply::Reply as Wire},
+    redis::oracle,
+};
 use programs::Programs;
 
 const BUDGET: Budget = Budget { work: 5_000_000, memory: 64 << 20 };

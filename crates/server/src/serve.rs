@@ -3,24 +3,24 @@
 //! While the server belongs to no cluster, its base port listens, too. It answers like an empty node of a Redis
 //! Cluster, so that `redis-cli` can connect.
 
-use crate::allowance::{Allowance, Resources};
+use crate::client::pubsub::Channels;
 use crate::connection::Shared;
-use crate::console::{Console, OpenPorts, Span};
-use crate::control::Control;
-use crate::eviction;
-use crate::forward;
-use crate::http;
-use crate::latency::WAL_SYNC;
-use crate::listener::{self, listen};
-use crate::memory::AllPorts;
-use crate::metrics::{self, Exposition};
+use crate::connection::listener::{self, listen};
+use crate::monitoring::console::{Console, OpenPorts, Span};
+use crate::monitoring::http;
+use crate::monitoring::metrics::{self, Exposition};
+use crate::port::allowance::{Allowance, Resources};
+use crate::port::backend::{NodeReplica, Replica};
+use crate::port::client_memory;
+use crate::port::forwarded;
+use crate::port::memory::AllPorts;
+use crate::port::shutdown::Control;
 use crate::port::{Port, feed_limit};
-use crate::process::{self, MemoryLook};
-use crate::pubsub::Channels;
-use crate::replica::{NodeReplica, Replica};
 use crate::sentinel::{self, SentinelPort};
 use crate::settings::{Config, PEER_PORT_OFFSET, Settings};
 use crate::stats::SAMPLE_INTERVAL;
+use crate::stats::latency::WAL_SYNC;
+use crate::stats::process::{self, MemoryLook};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Mode, ShardId};
@@ -108,7 +108,7 @@ async fn serve_until(
         None => None,
     };
     let watching = AbortOnDrop(tokio::spawn(Arc::clone(&console).run()));
-    forward::run_forwarded(&node, &allowance);
+    forwarded::run_forwarded(&node, &allowance);
     let channels: Arc<Channels> = Arc::default();
     let (subscribers, limits) = (Arc::clone(&channels), Arc::clone(&settings));
     node.on_publication(move |publication| _ = subscribers.publish(&publication, feed_limit(&limits), None));
@@ -394,7 +394,7 @@ impl Ports {
         let ports = self.open.values().map(|port| &*port.shared.port);
         let shares = resources(&self.node, &self.settings).shares();
         self.allowance.set(shares);
-        eviction::end_largest(ports, shares.client_bytes);
+        client_memory::end_largest(ports, shares.client_bytes);
         self.node.set_data_memory(self.settings.server_memory.get().for_data());
     }
 

@@ -6,9 +6,9 @@ mod support;
 
 use kvorum::HttpPort;
 use kvorum_cluster::Mode;
-use kvorum_testkit::http::{self, Exposition, Response};
-use kvorum_testkit::ports::PortBlock;
-use kvorum_testkit::resp::{Connection, words};
+use kvorum_testkit::client::connection::{Connection, words};
+use kvorum_testkit::client::http::{self, Exposition, Response};
+use kvorum_testkit::os::ports::PortBlock;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 use support::{PATIENCE, Server, create};

@@ -5,8 +5,8 @@
 mod support;
 
 use kvorum_cluster::Mode;
-use kvorum_testkit::ports::PortBlock;
-use kvorum_testkit::resp::{Connection, Value};
+use kvorum_testkit::client::connection::{Connection, Value};
+use kvorum_testkit::os::ports::PortBlock;
 use std::time::{Duration, Instant};
 use support::{PATIENCE, Server, create};
 
@@ -52,7 +52,10 @@ async fn slow_commands_are_noted_with_their_arguments() {
     // A batch of its own each, then writes and reads in one.
     client.call(&["SET", "k", "1"]).await.unwrap();
     client.call(&["GET", "k"]).await.unwrap();
-    client.pipeline(&["APPEND k 2", "STRLEN k", "INCR k"].map(kvorum_testkit::resp::words)).await.unwrap();
+    client
+        .pipeline(&["APPEND k 2", "STRLEN k", "INCR k"].map(kvorum_testkit::client::connection::words))
+        .await
+        .unwrap();
     let log = client.call(&["SLOWLOG", "GET", "6"]).await.unwrap();
     let noted: Vec<Vec<String>> =
         log.items().unwrap().iter().map(|entry| texts(&entry.items().unwrap()[3])).collect();

@@ -5,7 +5,7 @@
 mod support;
 
 use kvorum_cluster::Mode;
-use kvorum_testkit::ports::PortBlock;
+use kvorum_testkit::os::ports::PortBlock;
 use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary::workspace;
+use kvorum_testkit::os::binary::workspace;
 
 use crate::tools;
 

@@ -3,10 +3,10 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary::{target_dir, workspace};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::differential::{self, Pair};
-use kvorum_testkit::oracle::Redis;
+use kvorum_testkit::os::binary::{target_dir, workspace};
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 use crate::tools::Program;

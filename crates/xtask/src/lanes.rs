@@ -13,8 +13,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use kvorum_testkit::binary::{self, workspace};
-use kvorum_testkit::image;
+use kvorum_testkit::cluster::image;
+use kvorum_testkit::os::binary::{self, workspace};
 use rustix::process::{Pid, Signal};
 
 use crate::tools;

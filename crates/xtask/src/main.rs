@@ -42,7 +42,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use clap::{Parser, Subcommand};
-use kvorum_testkit::image;
+use kvorum_testkit::cluster::image;
 use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Debug, Parser)]

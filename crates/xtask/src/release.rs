@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary::{target_dir, workspace};
+use kvorum_testkit::os::binary::{target_dir, workspace};
 
 /// The last release that can run in one cluster with this version.
 pub(crate) const PREVIOUS: &str = "b194e70";

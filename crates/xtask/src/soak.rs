@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary::{target_dir, workspace};
+use kvorum_testkit::os::binary::{target_dir, workspace};
 use serde_json::{Value, json};
 
 use crate::lanes::{Excerpt, watch};

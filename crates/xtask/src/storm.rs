@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::process::resident_bytes;
-use kvorum_testkit::storm::{Established, arrivals, burst, leak, many_files, p99};
+use kvorum_testkit::os::process::resident_bytes;
+use kvorum_testkit::workload::storm::{Established, arrivals, burst, leak, many_files, p99};
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 use crate::tools::Program;

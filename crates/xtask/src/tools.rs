@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary::{build, target_dir, workspace};
-use kvorum_testkit::{browser, compose, namespaces};
+use kvorum_testkit::os::binary::{build, target_dir, workspace};
+use kvorum_testkit::{client::browser, cluster::compose, fault::namespaces};
 
 /// The program to measure.
 #[derive(Debug, clap::Args)]

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use kvorum_testkit::history::{Entry, entries_to_edn};
+use kvorum_testkit::check::history::{Entry, entries_to_edn};
 
 use crate::run::{Plan, Record};
 use crate::verdict::Verdict;

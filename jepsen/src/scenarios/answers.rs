@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::http::{self, Exposition};
 use kvorum_testkit::cluster::info_fields;
-use kvorum_testkit::flood::Flood;
-use kvorum_testkit::http::{self, Exposition};
-use kvorum_testkit::{Shape, process};
+use kvorum_testkit::workload::flood::Flood;
+use kvorum_testkit::{Shape, os::process};
 
 use crate::Scenario;
 use crate::stage::{PATIENCE, Stage};
@@ -74,7 +74,7 @@ async fn info(stage: &mut Stage) -> Result<()> {
     let slots = stage.cluster().slots_of(0).await?;
     let mine = |slot| slots.iter().any(|&(first, last)| (first..=last).contains(&slot));
     for n in 0..1000 {
-        let key = kvorum_testkit::slots::key_in("session", n, mine);
+        let key = kvorum_testkit::client::slots::key_in("session", n, mine);
         connection.call(&["SET", &key, "v", "EX", "1000"]).await?;
     }
     stage.say("1,000 keys are written that live for 1,000 s.");
@@ -138,7 +138,7 @@ async fn last_one_left(stage: &mut Stage) -> Result<()> {
 
 fn http_addr(stage: &mut Stage, server: u16) -> String {
     let map = stage.cluster().map();
-    kvorum_testkit::map::join(map.host(server), map.base_port(server) + 99)
+    kvorum_testkit::client::addresses::join(map.host(server), map.base_port(server) + 99)
 }
 
 async fn waits_show(stage: &mut Stage) -> Result<()> {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::{Disks, Shape, wal};
+use kvorum_testkit::{Disks, Shape, fault::wal};
 
 use crate::stage::{PATIENCE, Stage};
 use crate::{Need, Scenario, promise};

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::resp::encode;
+use kvorum_testkit::client::connection::encode;
 use kvorum_testkit::{Outcome, Shape, Value};
 
 use crate::Scenario;

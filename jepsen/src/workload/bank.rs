@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use kvorum_testkit::Value;
+use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::{Client, Outcome, Transaction};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::resp::words;
 
 use super::transaction::watched;
 use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load, reads};

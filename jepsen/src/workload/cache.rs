@@ -9,9 +9,9 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
+use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::{Client, Outcome};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::resp::words;
 use kvorum_testkit::{Connection, Value};
 
 use super::register::number;

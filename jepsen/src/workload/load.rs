@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kvorum_testkit::check::history::Entry;
 use kvorum_testkit::client::Client;
-use kvorum_testkit::history::Entry;
 use kvorum_testkit::random::Random;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;

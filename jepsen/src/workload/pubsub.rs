@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::{Client, Outcome};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::resp::words;
 use kvorum_testkit::{Connection, Value};
 
 use super::{Anomaly, Ending, Judgement, Kind, Operation, Workload, load, spaced};

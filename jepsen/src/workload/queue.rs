@@ -5,9 +5,9 @@ use std::fmt;
 use std::time::Duration;
 
 use kvorum_testkit::Value;
+use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::{Client, Transaction};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::resp::words;
 
 use super::jobs::{self, Job};
 use super::register::number;

@@ -6,9 +6,9 @@ use std::fmt;
 
 use kvorum_testkit::Value;
 use kvorum_testkit::check::transactions::{self, Access, Fate};
+use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::{Client, Outcome, Transaction};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::resp::words;
 
 use super::register::number;
 use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load, nil_or, reads};

@@ -4,9 +4,9 @@ use std::fmt;
 
 use kvorum_testkit::Value;
 use kvorum_testkit::check::search::Finds;
+use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::{Client, Transaction};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::resp::words;
 use parking_lot::Mutex;
 
 use super::register::number;

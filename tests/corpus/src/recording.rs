@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
-use kvorum_testkit::{reply::Reply, resp::encode};
+use kvorum_testkit::client::{connection::encode, reply::Reply};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::Path;

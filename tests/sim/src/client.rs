@@ -12,7 +12,7 @@ use kvorum_cluster::{Footing, Intent, Route, route};
 use kvorum_keyspace::{Sink, Slot, lookup, slot_of};
 use kvorum_node::{Batch, Node, ReplySink, SubmitError};
 use kvorum_testkit::check::counter::Increment;
-use kvorum_testkit::history::{Action, Ending, Operation};
+use kvorum_testkit::check::history::{Action, Ending, Operation};
 use kvorum_testkit::random::Random;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

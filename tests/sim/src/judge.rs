@@ -7,8 +7,8 @@
 use kvorum_cluster::{Durability, Entry, ReplicaId, ShardId, ShardMachine, SlotSet};
 use kvorum_node::{Observer, Role, Status};
 use kvorum_testkit::check::counter::{self, Increment};
+use kvorum_testkit::check::history::{Action, Ending, Operation};
 use kvorum_testkit::check::register::{self, Verdict};
-use kvorum_testkit::history::{Action, Ending, Operation};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::client::{Reply, Served, Told};
 use crate::server::{Process, base_port, machine_at};
 use kvorum_keyspace::slot_of;
-use kvorum_testkit::reply;
+use kvorum_testkit::client::reply;
 use std::collections::BTreeMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 

@@ -23,7 +23,7 @@ mod trace;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use kvorum_testkit::process::cpu_time;
+use kvorum_testkit::os::process::cpu_time;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::process::{Command, ExitCode, Output, Stdio};

@@ -2,7 +2,7 @@
 //! describes the bytes, which are persisted and frozen.
 //!
 //! Contract: a replica restored from a snapshot continues exactly like the original one. Equal states give equal bytes.
-//! Reading is strict and total, like that of [entries](crate::entry): any bytes give a replica or an error, and never
+//! Reading is strict and total, like that of [entries](crate::shard::entry): any bytes give a replica or an error, and never
 //! take more memory than a small multiple of what was read (and of the number of databases). There is no checksum of
 //! the bytes here, because files and the transport have their own.
 

@@ -3,7 +3,7 @@
 use super::{Command, Run, key, keys, read, write};
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
-    database::Key,
+    keyspace::database::Key,
     value::{
         Data, Form,
         hyperloglog::{self, Corrupt, Mark, Registers},

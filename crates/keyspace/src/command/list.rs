@@ -3,7 +3,7 @@
 use super::{Command, Work, blocking, counted, key, keys, number, read, write};
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
-    database::Key,
+    keyspace::database::Key,
     value::{Data, Elements, Form, ValueRef, list},
 };
 use std::ops::Range;

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
-    database::Key,
+    keyspace::database::Key,
     value::{Data, Form, Member, Members, ValueRef, set},
 };
 

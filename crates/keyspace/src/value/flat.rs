@@ -4,14 +4,14 @@ use crate::argv::{put_varint, take_varint};
 use std::ops::Range;
 
 /// The texts of a run that [`push`] has written.
-pub(super) fn texts(run: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
+pub(crate) fn texts(run: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     let mut rest = run;
     std::iter::from_fn(move || take(&mut rest))
 }
 
 /// Takes a text off the front; `None` at the end.
 #[inline]
-pub(super) fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(crate) fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = usize::try_from(take_varint(rest).ok()?).ok()?;
     let (text, more) = rest.split_at_checked(len)?;
     *rest = more;
@@ -19,18 +19,18 @@ pub(super) fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// Appends a text.
-pub(super) fn push(run: &mut Vec<u8>, text: &[u8]) {
+pub(crate) fn push(run: &mut Vec<u8>, text: &[u8]) {
     put_varint(run, text.len() as u64);
     run.extend_from_slice(text);
 }
 
 /// Bytes that a text takes.
-pub(super) fn size(text: &[u8]) -> usize {
+pub(crate) fn size(text: &[u8]) -> usize {
     text.len() + (usize::BITS - (text.len() | 1).leading_zeros()).div_ceil(7) as usize
 }
 
 /// Replaces the bytes between two offsets by these texts.
-pub(super) fn splice(run: &mut Vec<u8>, from: usize, to: usize, texts: &[&[u8]]) {
+pub(crate) fn splice(run: &mut Vec<u8>, from: usize, to: usize, texts: &[&[u8]]) {
     let (end, len) = (from + texts.iter().map(|text| size(text)).sum::<usize>(), run.len());
     if end != to {
         run.resize(len.max(end + len - to), 0);
@@ -50,7 +50,7 @@ pub(super) fn splice(run: &mut Vec<u8>, from: usize, to: usize, texts: &[&[u8]])
 }
 
 /// Removes the texts with these indexes, which exist and ascend.
-pub(super) fn remove(run: &mut Vec<u8>, indexes: &[usize]) {
+pub(crate) fn remove(run: &mut Vec<u8>, indexes: &[usize]) {
     let (mut at, mut next) = (0, 0);
     for &index in indexes {
         let place = place(&run[at..], index - next);
@@ -61,7 +61,7 @@ pub(super) fn remove(run: &mut Vec<u8>, indexes: &[usize]) {
 
 /// In a run of names and values in turn: the bytes of the pair with this name, and its value.
 #[inline]
-pub(super) fn find_pair<'a>(run: &'a [u8], name: &[u8]) -> Option<(Range<usize>, &'a [u8])> {
+pub(crate) fn find_pair<'a>(run: &'a [u8], name: &[u8]) -> Option<(Range<usize>, &'a [u8])> {
     let mut rest = run;
     loop {
         let start = run.len() - rest.len();
@@ -73,7 +73,7 @@ pub(super) fn find_pair<'a>(run: &'a [u8], name: &[u8]) -> Option<(Range<usize>,
 }
 
 /// Removes the [pair](find_pair) with this name. Returns whether there was one.
-pub(super) fn remove_pair(run: &mut Vec<u8>, name: &[u8]) -> bool {
+pub(crate) fn remove_pair(run: &mut Vec<u8>, name: &[u8]) -> bool {
     find_pair(run, name).map(|(place, _)| place).map(|place| run.drain(place)).is_some()
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn is_same(a: &[u8], b: &[u8]) -> bool {
 }
 
 /// The bytes of the text with this index; none at the end.
-pub(super) fn place(run: &[u8], index: usize) -> Range<usize> {
+pub(crate) fn place(run: &[u8], index: usize) -> Range<usize> {
     let mut rest = run;
     (0..index).for_each(|_| _ = take(&mut rest));
     let start = run.len() - rest.len();

@@ -26,7 +26,7 @@ impl Default for Fields<'_> {
 }
 
 impl<'a> Fields<'a> {
-    pub(super) fn of(content: Content<'a>) -> Fields<'a> {
+    pub(crate) fn of(content: Content<'a>) -> Fields<'a> {
         Fields(match content {
             Content::Large(Large::Hash(hash)) => Kind::Large(hash, Moment::default()),
             other => Kind::Small(other.flat()),
@@ -34,7 +34,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Without the fields whose deadline has passed at this time.
-    pub(super) fn as_of<'b>(self, at: Moment<'b>) -> Fields<'b>
+    pub(crate) fn as_of<'b>(self, at: Moment<'b>) -> Fields<'b>
     where
         'a: 'b,
     {
@@ -42,7 +42,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Whether the deadlines of all fields have passed.
-    pub(super) fn is_gone(self) -> bool {
+    pub(crate) fn is_gone(self) -> bool {
         matches!(self.0, Kind::Large(hash, at) if hash.is_gone(at))
     }
 
@@ -57,7 +57,7 @@ impl<'a> Fields<'a> {
     }
 
     /// All fields with their deadlines; `None` when none has one.
-    pub(super) fn with_deadlines(self) -> Option<impl Iterator<Item = (&'a [u8], Field<'a>)>> {
+    pub(crate) fn with_deadlines(self) -> Option<impl Iterator<Item = (&'a [u8], Field<'a>)>> {
         match self.0 {
             Kind::Large(hash, at) if hash.expiring() > hash.passed(at) => {
                 Some(hash.iter().filter(move |(_, field)| field.lives(at)))
@@ -67,7 +67,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Calls `visit` with each field, and with its value as it is stored.
-    pub(super) fn visit(self, visit: &mut dyn FnMut(&[u8])) {
+    pub(crate) fn visit(self, visit: &mut dyn FnMut(&[u8])) {
         match self.0 {
             Kind::Large(hash, _) => hash.visit(visit),
             _ => self.iter().for_each(|(field, value)| {
@@ -257,7 +257,7 @@ pub(crate) fn remove(data: &mut Data, fields: &[&[u8]], at: Moment<'_>) -> usize
 }
 
 /// Builds a hash from its fields with their deadlines. Fails if there is no field, or if two are equal.
-pub(super) fn build_expiring<T: AsRef<[u8]>>(
+pub(crate) fn build_expiring<T: AsRef<[u8]>>(
     fields: Vec<(T, T, Option<u64>)>,
     rules: &Rules,
 ) -> Option<(Form, Data)> {
@@ -270,7 +270,7 @@ pub(super) fn build_expiring<T: AsRef<[u8]>>(
 }
 
 /// Builds a hash of the smallest form from fields and values in turn. Fails unless there are `len` different fields, and at least one.
-pub(super) fn build(
+pub(crate) fn build(
     len: usize,
     texts: impl Iterator<Item = impl AsRef<[u8]>>,
     rules: &Rules,

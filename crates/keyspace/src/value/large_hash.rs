@@ -89,7 +89,7 @@ impl LargeHash {
     }
 
     /// A hash of about `len` fields: names, values and deadlines. Of those with equal names, the first one counts.
-    pub(super) fn of<T: AsRef<[u8]>>(
+    pub(crate) fn of<T: AsRef<[u8]>>(
         seed: [u8; 16],
         len: usize,
         fields: impl Iterator<Item = (T, T, Option<u64>)>,
@@ -109,7 +109,7 @@ impl LargeHash {
         LargeHash { due: due.into_iter().collect(), fields }
     }
 
-    pub(super) fn names(&self) -> &Map {
+    pub(crate) fn names(&self) -> &Map {
         &self.fields
     }
 
@@ -127,7 +127,7 @@ impl LargeHash {
     }
 
     /// Whether the deadlines of all fields have passed.
-    pub(super) fn is_gone(&self, at: Moment<'_>) -> bool {
+    pub(crate) fn is_gone(&self, at: Moment<'_>) -> bool {
         self.due.len() == self.len()
             && self.passed(Moment { log: None, ..at }) == self.len()
             && self.passed(at) > 0
@@ -139,7 +139,7 @@ impl LargeHash {
     }
 
     /// Bytes of all names and values, with the deadlines.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.fields.bytes()
     }
 
@@ -153,7 +153,7 @@ impl LargeHash {
     }
 
     /// The value of a field that is there at this time, to be changed in place.
-    pub(super) fn value_mut(&mut self, name: &[u8], at: Moment<'_>) -> Option<&mut [u8]> {
+    pub(crate) fn value_mut(&mut self, name: &[u8], at: Moment<'_>) -> Option<&mut [u8]> {
         let packed = self.fields.get_mut(name)?;
         let field = Field::unpack(packed);
         let start = field.lives(at).then_some(packed.len() - field.value.len())?;
@@ -166,7 +166,7 @@ impl LargeHash {
     }
 
     /// Finds fields by their rank among those whose deadline has not passed.
-    pub(super) fn by_rank<'a>(
+    pub(crate) fn by_rank<'a>(
         &'a self,
         at: Moment<'_>,
     ) -> impl Fn(usize) -> Option<(&'a [u8], Field<'a>)> + use<'a> {
@@ -230,7 +230,7 @@ impl LargeHash {
     }
 
     /// Calls `visit` with each name, and with its value and deadline as they are stored.
-    pub(super) fn visit(&self, visit: &mut dyn FnMut(&[u8])) {
+    pub(crate) fn visit(&self, visit: &mut dyn FnMut(&[u8])) {
         self.fields.iter().for_each(|(name, packed)| {
             visit(name);
             visit(packed);
@@ -238,7 +238,7 @@ impl LargeHash {
     }
 
     /// Appends what [`visit`](Self::visit) has shown. Returns false when it does not belong there.
-    pub(super) fn push(&mut self, name: &[u8], packed: &[u8]) -> bool {
+    pub(crate) fn push(&mut self, name: &[u8], packed: &[u8]) -> bool {
         let (field, mut again) = (Field::unpack(packed), Element::new());
         field.pack(&mut again);
         let is_added = *again == *packed && self.fields.push(name, packed);

@@ -49,7 +49,7 @@ impl Default for Elements<'_> {
 }
 
 impl<'a> Elements<'a> {
-    pub(super) fn of(content: Content<'a>) -> Elements<'a> {
+    pub(crate) fn of(content: Content<'a>) -> Elements<'a> {
         Elements(match content {
             Content::Large(Large::List(row)) => Kind::Large(row),
             other => Kind::Small(other.flat()),
@@ -145,7 +145,7 @@ fn decode(encoded: &[u8]) -> Member<'_> {
 
 impl Row {
     /// Bytes of the elements, and one for the length of each.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes + self.len()
     }
 
@@ -156,7 +156,7 @@ impl Row {
         self.bytes() <= SMALL_BYTES && exact() <= SMALL_BYTES
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.tree.len()
     }
 
@@ -287,19 +287,19 @@ pub(crate) fn build(elements: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Dat
 
 /// Builds a list from its elements.
 #[derive(Default)]
-pub(super) struct Builder {
+pub(crate) struct Builder {
     loader: Loader<0>,
     bytes: usize,
 }
 
 impl Builder {
     #[inline]
-    pub(super) fn push(&mut self, element: &[u8]) {
+    pub(crate) fn push(&mut self, element: &[u8]) {
         encode(element, |element| self.push_encoded(element));
     }
 
     #[inline]
-    pub(super) fn push_integer(&mut self, number: i64) {
+    pub(crate) fn push_integer(&mut self, number: i64) {
         encode_integer(number, |element| self.push_encoded(element));
     }
 
@@ -309,7 +309,7 @@ impl Builder {
         self.loader.push(0, element);
     }
 
-    pub(super) fn finish(self) -> Data {
+    pub(crate) fn finish(self) -> Data {
         let mut data = Data::Large(Large::List(Row { tree: self.loader.finish(), bytes: self.bytes }));
         settle(&mut data);
         data

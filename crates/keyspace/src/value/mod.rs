@@ -9,17 +9,13 @@ pub(crate) mod hyperloglog;
 mod large_hash;
 pub(crate) mod lcs;
 pub(crate) mod list;
-mod listpack;
 mod long_double;
-mod lzf;
 mod map;
-pub(crate) mod rdb;
 pub(crate) mod set;
 pub(crate) mod sorted_set;
 pub(crate) mod stream;
 mod texts;
 mod tree;
-mod ziplist;
 
 use crate::Error;
 pub(crate) use flat::is_same;

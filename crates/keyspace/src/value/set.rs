@@ -48,7 +48,7 @@ impl AsRef<[u8]> for Member<'_> {
 }
 
 impl Member<'_> {
-    pub(super) fn of(number: i64) -> Self {
+    pub(crate) fn of(number: i64) -> Self {
         Member::Integer(SmallVec::from_slice(itoa::Buffer::new().format(number).as_bytes()))
     }
 }
@@ -240,12 +240,12 @@ pub(crate) fn merged<'a>(
 }
 
 /// Sorted integers in one run of bytes, all with the width that the largest one needs.
-pub(super) mod integers {
-    pub(in crate::value) fn len(run: &[u8]) -> usize {
+pub(crate) mod integers {
+    pub(crate) fn len(run: &[u8]) -> usize {
         run.split_first().map_or(0, |(width, rest)| rest.len() / usize::from(*width).max(1))
     }
 
-    pub(in crate::value) fn get(run: &[u8], index: usize) -> i64 {
+    pub(crate) fn get(run: &[u8], index: usize) -> i64 {
         let width = usize::from(run[0]);
         let bytes = &run[1 + index * width..][..width];
         let mut number = [if bytes[width - 1] & 0x80 == 0 { 0 } else { 0xff }; 8];
@@ -253,7 +253,7 @@ pub(super) mod integers {
         i64::from_le_bytes(number)
     }
 
-    pub(super) fn search(run: &[u8], number: i64) -> Result<usize, usize> {
+    pub(crate) fn search(run: &[u8], number: i64) -> Result<usize, usize> {
         let (mut low, mut high) = (0, len(run));
         while low < high {
             let middle = low.midpoint(high);
@@ -267,7 +267,7 @@ pub(super) mod integers {
     }
 
     /// The width that Redis gives an integer, in bytes.
-    pub(in crate::value) fn width(number: i64) -> u8 {
+    pub(crate) fn width(number: i64) -> u8 {
         match number {
             -0x8000..=0x7fff => 2,
             -0x8000_0000..=0x7fff_ffff => 4,
@@ -281,7 +281,7 @@ pub(super) mod integers {
         *run = std::iter::once(width).chain(integers).collect();
     }
 
-    pub(in crate::value) fn insert(run: &mut Vec<u8>, number: i64) -> bool {
+    pub(crate) fn insert(run: &mut Vec<u8>, number: i64) -> bool {
         let Err(index) = search(run, number) else { return false };
         let old = run.first().copied().unwrap_or(0);
         let wide = old.max(width(number));
@@ -294,14 +294,14 @@ pub(super) mod integers {
     }
 
     /// The set as Redis keeps it: the width of an integer and their number, both in four bytes, and the integers.
-    pub(in crate::value) fn dump(members: super::Members<'_>) -> Vec<u8> {
+    pub(crate) fn dump(members: super::Members<'_>) -> Vec<u8> {
         let super::Kind::Integers(run) = members.0 else { return Vec::new() };
         let (width, integers) = run.split_first().map_or((2, &[][..]), |(width, rest)| (*width, rest));
         [&u32::from(width).to_le_bytes()[..], &(len(run) as u32).to_le_bytes(), integers].concat()
     }
 
     /// The integers of a [`dump`] as texts. They must ascend.
-    pub(in crate::value) fn restore(dump: &[u8]) -> Option<Vec<Vec<u8>>> {
+    pub(crate) fn restore(dump: &[u8]) -> Option<Vec<Vec<u8>>> {
         let (width, rest) = dump.split_first_chunk()?;
         let (count, integers) = rest.split_first_chunk()?;
         let width =
@@ -313,7 +313,7 @@ pub(super) mod integers {
         is_whole.then(|| (0..count).map(|n| get(&run, n).to_string().into_bytes()).collect())
     }
 
-    pub(super) fn remove(run: &mut Vec<u8>, number: i64) -> bool {
+    pub(crate) fn remove(run: &mut Vec<u8>, number: i64) -> bool {
         let Ok(index) = search(run, number) else { return false };
         let width = usize::from(run[0]);
         run.drain(1 + index * width..1 + (index + 1) * width);

@@ -225,16 +225,16 @@ impl Ranking {
         Ranking { scores, order, has_signed_zero }
     }
 
-    pub(super) fn names(&self) -> &Map {
+    pub(crate) fn names(&self) -> &Map {
         &self.scores
     }
 
     /// Bytes of the members and scores.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         2 * self.scores.bytes()
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.order.len()
     }
 
@@ -377,7 +377,7 @@ fn put_all<'a>(entries: impl IntoIterator<Item = Entry<'a>>, is_large: bool, rul
 }
 
 /// Appends a member to a sorted set that is read back. Returns false when it does not belong there.
-pub(super) fn push(data: &mut Data, member: &[u8], score: &[u8]) -> bool {
+pub(crate) fn push(data: &mut Data, member: &[u8], score: &[u8]) -> bool {
     let value = unpack(score);
     if value.is_nan() || pack(value).bytes() != score {
         return false;
@@ -397,12 +397,12 @@ pub(super) fn push(data: &mut Data, member: &[u8], score: &[u8]) -> bool {
 }
 
 /// An empty large sorted set.
-pub(super) fn large(rules: &Rules) -> Data {
+pub(crate) fn large(rules: &Rules) -> Data {
     Data::Large(Large::SortedSet(Ranking::new(rules)))
 }
 
 /// The score as texts of a snapshot have it.
-pub(super) fn visit(scored: Scored<'_>, visit: &mut dyn FnMut(&[u8])) {
+pub(crate) fn visit(scored: Scored<'_>, visit: &mut dyn FnMut(&[u8])) {
     for (member, score) in scored.iter(0) {
         visit(member);
         visit(pack(score).bytes());

@@ -7,7 +7,7 @@ pub mod hostile;
 pub mod payload;
 pub mod redis;
 
-pub use kvorum_testkit::reply::Reply;
+pub use kvorum_testkit::client::reply::Reply;
 
 use kvorum_keyspace::{
     Command, Error, Keyspace, Outcome, Run, Settings, Sink, format_double, lookup, unknown_command,

@@ -1,7 +1,7 @@
 //! A real redis-server to compare with, and one connection to it.
 
 use super::Reply;
-use kvorum_testkit::{oracle, plain::Plain};
+use kvorum_testkit::{client::blocking::Plain, redis::oracle};
 
 /// A redis-server for one test; it stops when this is dropped.
 pub struct Redis {

@@ -13,7 +13,7 @@
 //! of a shard, move at a time.
 
 use super::{STEP_PATIENCE, TURN, named};
-use crate::contact::{Answer, Call};
+use crate::peer::rpc::{Answer, Call};
 use crate::{config::DOWN_AFTER, node::Node};
 use futures::future::BoxFuture;
 use kvorum_cluster::spread::{self, Step};

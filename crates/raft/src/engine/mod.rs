@@ -20,7 +20,7 @@ use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
 pub(crate) use self::runtime::Scope;
 use self::{guard::GuardedLog, network::Network, state_machine::StateMachine, types::Types};
-use crate::{replica::Shared, timing::Timing};
+use crate::{replica::Shared, types::timing::Timing};
 
 /// openraft's handle of one replica.
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;

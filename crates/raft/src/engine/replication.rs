@@ -19,9 +19,8 @@ use super::{
     types::{Types, from_engine, hearsay, log_id, position, record},
 };
 use crate::{
-    followers::Moment,
-    replica::Event,
-    runtime::Alarm,
+    env::runtime::Alarm,
+    replica::{Event, progress::Moment},
     transport::{self, Answer, LinkError},
     types::{Append, Vote, from_log_id},
     wal::Position,

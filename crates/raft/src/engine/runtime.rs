@@ -2,7 +2,7 @@
 //!
 //! openraft keeps leases of its own: a follower refuses votes for a while after an append, and a leader refuses proposals when no
 //! majority has answered for as long. It does not see this crate's heartbeats, so by a real clock an idle leader would have to be fed all
-//! the time. Instead each replica has a clock that moves only when its [promise](crate::promise) is over ([`Scope::end_leases`]).
+//! the time. Instead each replica has a clock that moves only when its [promise](crate::lease::follower) is over ([`Scope::end_leases`]).
 
 use std::{
     future::{Future, Pending, Ready, pending, ready},
@@ -18,7 +18,7 @@ use futures::future::Either;
 use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
 
-use crate::clock::Environment;
+use crate::env::clock::Environment;
 
 /// A step of the clock: longer than any lease.
 const STEP_SECONDS: u64 = 1 << 24;

@@ -1,4 +1,4 @@
-//! A replica's [`Applier`](crate::machine::Applier) as openraft's state machine.
+//! A replica's [`Applier`](crate::state_machine::Applier) as openraft's state machine.
 //!
 //! `snapshot/driver.rs` builds the snapshots. When openraft asks for one, it gets the newest that is there.
 

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use openraft_rt::WatchReceiver;
 
-use super::{Event, Replica, lead::Resignation};
-use crate::runtime::Alarm;
+use super::{Event, Replica, leader::Resignation};
+use crate::env::runtime::Alarm;
 
 /// openraft ignores a wish for a snapshot while it handles an earlier one. So the wish is repeated after this time.
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(1);

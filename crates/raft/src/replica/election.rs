@@ -21,12 +21,9 @@ use tracing::info;
 
 use super::{Parts, Replica};
 use crate::{
-    clock::Environment,
     engine::types::{Types, from_engine, log_id, position, to_engine},
-    runtime::sleep_until,
-    status::Role,
-    timing::Timing,
-    types::{from_log_id, lateness, to_log_id},
+    env::{clock::Environment, runtime::sleep_until},
+    types::{from_log_id, lateness, status::Role, timing::Timing, to_log_id},
 };
 
 /// A pause is remembered for at least this long, and for at most twice as long.
@@ -219,7 +216,7 @@ impl Replica {
 
     /// When this replica should start an election because its leader is silent. `None` when it has heard no leader of this term,
     /// or leaves the election to others.
-    fn time_to_stand(&self, status: &crate::status::Status) -> Option<Duration> {
+    fn time_to_stand(&self, status: &crate::types::status::Status) -> Option<Duration> {
         let shared = &self.shared;
         let leader = status.leader.filter(|leader| *leader != shared.me)?;
         let turn = turn(shared.group.0, shared.me, leader, status.voters.iter().copied())?;
@@ -360,7 +357,7 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use super::*;
-    use crate::clock::Hand;
+    use crate::env::clock::Hand;
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)

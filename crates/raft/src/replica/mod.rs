@@ -13,8 +13,12 @@
 
 mod drive;
 pub(crate) mod election;
-mod follow;
-mod lead;
+mod follower;
+pub(crate) mod heartbeats;
+mod leader;
+pub(crate) mod progress;
+pub(crate) mod reports;
+mod stall;
 mod state;
 
 use std::{
@@ -26,22 +30,22 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-pub(crate) use self::follow::Judged;
-pub(crate) use self::lead::{Outcome, outcome};
+pub(crate) use self::follower::Judged;
+pub(crate) use self::leader::{Outcome, outcome};
 pub(crate) use self::state::{Begin, Memberships, State};
 use crate::{
-    clock::Environment,
     engine::{self, Raft, Scope},
-    followers::Followers,
-    lease::Lease,
-    machine::{Applier, Machine},
-    promise::Promise,
-    reports::Reports,
+    env::clock::Environment,
+    lease::{Lease, follower::Promise},
+    replica::{progress::Followers, reports::Reports},
     snapshot::{Receiver, SnapshotStore},
-    status::{GroupStats, Role, Status},
-    timing::Timing,
+    state_machine::{Applier, Machine},
     transport::{Asker, Transport},
-    types::{Append, Vote},
+    types::{
+        Append, Vote,
+        status::{GroupStats, Role, Status},
+        timing::Timing,
+    },
     wal::{GroupId, GroupLog},
 };
 use election::{Ballots, Hearing};

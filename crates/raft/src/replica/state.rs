@@ -15,8 +15,10 @@ use std::{
 use super::Parts;
 use crate::{
     lease::Standing,
-    status::{GroupStats, ProposeError, Role, Status},
-    types::{Membership, Payload, StoredMembership, Vote, admits, is_membership},
+    types::{
+        Membership, Payload, StoredMembership, Vote, admits, is_membership,
+        status::{GroupStats, ProposeError, Role, Status},
+    },
     wal::{Position, Record},
 };
 

@@ -15,7 +15,7 @@ use kvorum_proto::raft as wire;
 use prost::Message;
 
 use crate::{
-    disk::{DiskFile, read_exact_at},
+    env::disk::{DiskFile, read_exact_at},
     types::{Membership, StoredMembership, lateness},
     wal::Position,
 };

@@ -20,9 +20,11 @@ use super::{
     store::Partial,
 };
 use crate::{
-    disk::is_full,
+    env::{
+        disk::is_full,
+        runtime::{blocking, give_way},
+    },
     replica::{Judged, Replica},
-    runtime::{blocking, give_way},
     types::{Vote, from_log_id},
     wal::{Position, finish},
 };

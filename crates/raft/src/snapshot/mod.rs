@@ -31,7 +31,7 @@ use std::{io, path::PathBuf, thread, time::Duration};
 
 use tokio::sync::oneshot;
 
-use crate::disk::DiskFile;
+use crate::env::disk::DiskFile;
 
 pub(crate) use driver::{Managed, Snapshots};
 pub use driver::{SnapshotError, SnapshotStats};

@@ -13,7 +13,7 @@ use kvorum_proto::peer::{self, snapshot_reply::Reply, snapshot_request::Request}
 
 use super::{CHUNK_BYTES, SnapshotFile, SnapshotStore, format::salted_crc};
 use crate::{
-    runtime::blocking,
+    env::runtime::blocking,
     transport::{Link, LinkError},
     types::{Vote, to_log_id},
 };

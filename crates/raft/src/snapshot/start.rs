@@ -11,9 +11,8 @@ use super::{
     store::Partial,
 };
 use crate::{
-    machine::Machine,
-    machine::restore,
-    runtime::blocking,
+    env::runtime::blocking,
+    state_machine::{Machine, restore},
     wal::{GroupLog, GroupState, finish},
 };
 

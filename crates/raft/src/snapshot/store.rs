@@ -22,9 +22,11 @@ use super::{
     pace::{Pace, Urgency},
 };
 use crate::{
-    clock::Environment,
-    disk::{Disk, DiskFile, in_dir},
-    machine::{Image, Machine, panic_text},
+    env::{
+        clock::Environment,
+        disk::{Disk, DiskFile, in_dir},
+    },
+    state_machine::{Image, Machine, panic_text},
     types::lateness,
     wal::{Position, SpaceHandle},
 };
@@ -96,7 +98,7 @@ impl SnapshotFile {
 
     /// Bytes of the file, without a check.
     pub(super) fn piece(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
-        crate::disk::read_exact_at(&*self.file, bytes, offset)
+        crate::env::disk::read_exact_at(&*self.file, bytes, offset)
     }
 }
 

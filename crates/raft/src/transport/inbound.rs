@@ -13,8 +13,8 @@ use tokio::sync::watch;
 
 use super::replies::Replies;
 use crate::{
+    env::threads::Threads,
     replica::Replica,
-    threads::Threads,
     transport::{APPEND_BYTES, Asker},
     types::{Append, refused},
 };

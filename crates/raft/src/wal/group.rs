@@ -29,8 +29,10 @@ use super::{
     writer::Writer,
 };
 use crate::{
-    clock::Environment,
-    disk::{Disk, DiskFile, read_exact_at},
+    env::{
+        clock::Environment,
+        disk::{Disk, DiskFile, read_exact_at},
+    },
     wal::SyncTimes,
 };
 

@@ -4,7 +4,7 @@ use super::group::Shared;
 use super::writer::{self, Writer};
 use super::{GroupId, GroupLog, Purpose, Recovery, Reserve, WalConfig, WalError, WalStats};
 use super::{frame, recovery};
-use crate::{clock::Environment, disk::Disk};
+use crate::env::{clock::Environment, disk::Disk};
 use parking_lot::Mutex;
 use std::{
     fmt, io,

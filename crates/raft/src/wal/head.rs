@@ -19,7 +19,7 @@ use super::{
     WalError,
     frame::{BLOCK_BYTES, Salt},
 };
-use crate::disk::{Disk, DiskFile, in_dir};
+use crate::env::disk::{Disk, DiskFile, in_dir};
 
 /// File name in the log's directory.
 const FILE: &str = "head";

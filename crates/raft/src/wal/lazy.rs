@@ -15,7 +15,7 @@ use std::{
 };
 
 use super::group::Shared;
-use crate::{clock::Environment, disk::DiskFile};
+use crate::env::{clock::Environment, disk::DiskFile};
 
 /// A successful sync: the last frame that it covered, and its duration.
 pub(super) struct Synced {

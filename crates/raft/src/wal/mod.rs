@@ -262,7 +262,7 @@ pub struct WalStats {
     pub sync_us: u64,
     /// The longest one, microseconds.
     pub sync_max_us: u64,
-    /// Number of syncs by duration; see [`crate::metrics::wal`].
+    /// Number of syncs by duration; see [`crate::host::metrics::wal`].
     pub sync_times: [u64; 15],
     /// Number of the last frame written.
     pub written_frame: u64,

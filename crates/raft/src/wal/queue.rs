@@ -16,7 +16,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
 use super::{Done, GroupId, Position, Record, SyncMode, group::Group};
-use crate::clock::Environment;
+use crate::env::clock::Environment;
 
 /// Number of turns, of one group each, that a full frame has room for.
 const TURNS_PER_FRAME: usize = 8;

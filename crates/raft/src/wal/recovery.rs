@@ -19,8 +19,8 @@ use super::{
     names::{FileKind, file_kind, file_name},
     segments::{Segment, Segments},
 };
-use crate::clock::Environment;
-use crate::disk::{Disk, DiskFile, MemoryDisk, in_dir, read_exact_at};
+use crate::env::clock::Environment;
+use crate::env::disk::{Disk, DiskFile, MemoryDisk, in_dir, read_exact_at};
 
 /// The result of a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -20,7 +20,7 @@ use super::{
     WalConfig,
     names::{FileKind, file_kind, spare_name},
 };
-use crate::disk::{Disk, DiskFile, disk_full, in_dir, is_full};
+use crate::env::disk::{Disk, DiskFile, disk_full, in_dir, is_full};
 
 /// The spare files of a log.
 pub(crate) struct Reserve {

@@ -6,7 +6,7 @@ use super::names::file_name;
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use super::{group::Shared, reserve::allocate};
-use crate::disk::{DiskFile, in_dir};
+use crate::env::disk::{DiskFile, in_dir};
 
 /// A segment file of the log.
 pub(super) struct Segment {

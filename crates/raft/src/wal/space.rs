@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::{group::Shared, reserve::Reserve};
-use crate::disk::disk_full;
+use crate::env::disk::disk_full;
 
 /// The purpose of an entry that is about to be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -28,7 +28,7 @@ use super::{
     queue::{Change, Next, Request},
     segments::Segments,
 };
-use crate::disk::{DiskFile, disk_full};
+use crate::env::disk::{DiskFile, disk_full};
 
 /// This many sealed segments are left alone, however few of their entries are live, unless the disk is full.
 const SEALED_SEGMENTS_UNTOUCHED: usize = 4;

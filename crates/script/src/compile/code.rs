@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::meter::Meter;
-use crate::op::{Arithmetic, Capture, Count, Function, Local, Op};
+use crate::machine::meter::Meter;
+use crate::machine::op::{Arithmetic, Capture, Count, Function, Local, Op};
 use crate::value::{StringId, Value};
 
 /// The end of a list of jumps.

@@ -1,9 +1,9 @@
 //! Splits a script into tokens. Texts of errors show the source of a token as Lua 5.1 does.
 
 use super::{Failure, Pool};
-use crate::meter::Meter;
-use crate::number;
+use crate::machine::meter::Meter;
 use crate::value::StringId;
+use crate::value::number;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum Token {

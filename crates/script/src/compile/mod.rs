@@ -10,10 +10,10 @@ mod parser;
 
 use std::collections::BTreeMap;
 
-use crate::image::Image;
-use crate::meter::{Fault, Meter};
-use crate::op::Function;
-use crate::text::Text;
+use crate::machine::image::Image;
+use crate::machine::meter::{Fault, Meter};
+use crate::machine::op::Function;
+use crate::value::text::Text;
 use crate::value::{StringId, TableId};
 
 /// The reason why a source was not compiled.

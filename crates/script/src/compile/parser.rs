@@ -3,8 +3,8 @@
 use super::code::{Binary, Block, Code, Expression, Kind, NONE, Unary};
 use super::lexer::{Lexer, Token, Word};
 use super::{Failure, Pool, short_name};
-use crate::meter::Meter;
-use crate::op::{Arithmetic, Capture, Count, Function, Op, size_byte};
+use crate::machine::meter::Meter;
+use crate::machine::op::{Arithmetic, Capture, Count, Function, Op, size_byte};
 use crate::value::{StringId, TableId, Value};
 
 /// Nested blocks, functions and expressions.

@@ -1,11 +1,11 @@
 //! Functions without a library, such as `pairs` and `pcall`.
 
 use crate::compile::{self, Failure, Store};
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
-use crate::number;
-use crate::text::{TEXT_BYTES, Text};
+use crate::value::number;
+use crate::value::text::{TEXT_BYTES, Text};
 use crate::value::{StringId, Value};
 
 pub(crate) const FIELDS: Fields = &[
@@ -366,7 +366,11 @@ fn compile_chunk(
     source: &[u8],
     name: &[u8],
 ) -> Result<usize, Fault> {
-    struct Constants<'a, 's>(&'a mut crate::text::Texts<'s>, &'a mut Vec<StringId>, &'a crate::meter::Meter);
+    struct Constants<'a, 's>(
+        &'a mut crate::value::text::Texts<'s>,
+        &'a mut Vec<StringId>,
+        &'a crate::machine::meter::Meter,
+    );
     impl Store for Constants<'_, '_> {
         fn add(&mut self, text: Text) -> StringId {
             self.2.take(text.bytes().len() + TEXT_BYTES);

@@ -1,8 +1,8 @@
 //! The library `bit`: operations on integers of 32 bits. Results are signed.
 
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
 use crate::value::Value;
 
 pub(crate) const FIELDS: Fields = &[

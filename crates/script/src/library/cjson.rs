@@ -1,10 +1,10 @@
 //! The library `cjson`: JSON as lua-cjson 2.1 reads and writes it. Strings are bytes and need not be UTF-8.
 
 use super::json_settings::{Invalid, MAX_DEPTH};
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
-use crate::number;
+use crate::value::number;
 use crate::value::{TableId, Value};
 
 pub(crate) const FIELDS: Fields = &[

@@ -1,8 +1,8 @@
 //! The library `cmsgpack`: MessagePack as lua-cmsgpack 0.4 reads and writes it.
 
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
 use crate::value::{TableId, Value};
 
 pub(crate) const FIELDS: Fields = &[

@@ -1,9 +1,9 @@
 //! The library `coroutine`.
 
-use crate::heap::Callable;
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
+use crate::value::heap::Callable;
 use crate::value::{ThreadId, Value};
 
 pub(crate) const FIELDS: Fields = &[

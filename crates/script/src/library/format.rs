@@ -1,8 +1,8 @@
 //! `string.format`
 
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
-use crate::number::{Style, whole_digits};
+use crate::value::number::{Style, whole_digits};
 
 pub(super) fn format(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     let template = machine.check_string(arguments, 0)?;
@@ -33,7 +33,7 @@ pub(super) fn format(machine: &mut Machine, arguments: Values) -> Result<usize, 
         match conversion {
             b'c' => {
                 let code = machine.check_number(arguments, argument)?;
-                style.write_text(&mut out, &[crate::number::truncate(code) as u8]);
+                style.write_text(&mut out, &[crate::value::number::truncate(code) as u8]);
                 // The result is a C string.
                 let end = out[length..].iter().position(|&b| b == 0).map_or(out.len(), |end| length + end);
                 out.truncate(end);

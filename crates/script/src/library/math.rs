@@ -1,9 +1,9 @@
 //! The library `math`. Functions whose last bit depends on the platform come from `libm`, which calculates the same everywhere.
 
 use super::random::Random;
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
 use crate::value::Value;
 
 pub(crate) const FIELDS: Fields = &[

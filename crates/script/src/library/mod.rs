@@ -2,6 +2,7 @@
 
 mod base;
 mod bit;
+pub(crate) mod chunks;
 mod cjson;
 mod cmsgpack;
 mod coroutine;
@@ -18,10 +19,10 @@ mod table;
 
 use std::sync::LazyLock;
 
-use crate::image::{Image, Libraries};
+use crate::machine::image::{Image, Libraries};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
-use crate::number::truncate;
+use crate::value::number::truncate;
 use crate::value::{StringId, TableId, Value};
 
 /// The image of all libraries.

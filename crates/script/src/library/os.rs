@@ -1,8 +1,8 @@
 //! The library `os`, which only has `clock`. Redis has it since version 7.4.
 
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
 use crate::value::Value;
 
 pub(crate) const FIELDS: Fields = &[("clock", Field::Function(clock))];

@@ -5,9 +5,9 @@
 
 use std::ops::Range;
 
-use crate::heap::Callable;
+use crate::machine::meter::{Fault, Meter};
 use crate::machine::{Machine, Values};
-use crate::meter::{Fault, Meter};
+use crate::value::heap::Callable;
 use crate::value::{FunctionId, StringId, Value};
 
 const MAX_CAPTURES: usize = 32;
@@ -327,7 +327,7 @@ fn is_in_class(byte: u8, class: u8) -> bool {
         b'd' => byte.is_ascii_digit(),
         b'l' => byte.is_ascii_lowercase(),
         b'p' => byte.is_ascii_punctuation(),
-        b's' => crate::number::is_space(byte),
+        b's' => crate::value::number::is_space(byte),
         b'u' => byte.is_ascii_uppercase(),
         b'w' => byte.is_ascii_alphanumeric(),
         b'x' => byte.is_ascii_hexdigit(),

@@ -4,10 +4,10 @@ use sha1::{Digest, Sha1};
 
 use crate::header::Flags;
 use crate::host::{Answer, Level, Protocol, Reply};
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Registration, Values};
-use crate::meter::Fault;
-use crate::number;
+use crate::value::number;
 use crate::value::{TableId, Value};
 
 /// Available everywhere, also while a library is loaded.

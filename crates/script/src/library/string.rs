@@ -1,9 +1,9 @@
 //! The library `string`, without patterns and `format`.
 
 use super::{format, pattern};
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
 use crate::value::Value;
 
 pub(crate) const FIELDS: Fields = &[

@@ -1,10 +1,10 @@
 //! The library `struct`: values as bytes in a layout that a format describes.
 
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
-use crate::number::{truncate, truncate_unsigned};
 use crate::value::Value;
+use crate::value::number::{truncate, truncate_unsigned};
 
 pub(crate) const FIELDS: Fields =
     &[("pack", Field::Function(pack)), ("size", Field::Function(size)), ("unpack", Field::Function(unpack))];

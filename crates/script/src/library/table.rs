@@ -1,8 +1,8 @@
 //! The library `table`. Its functions see tables as they are, without metamethods.
 
-use crate::image::{Field, Fields};
+use crate::machine::image::{Field, Fields};
+use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
-use crate::meter::Fault;
 use crate::value::{TableId, Value};
 
 pub(crate) const FIELDS: Fields = &[

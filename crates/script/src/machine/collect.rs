@@ -6,12 +6,12 @@
 
 use super::coroutine::{Contents, Thread};
 use super::{Machine, Running};
-use crate::heap::{CALLABLE_BYTES, Callable, FREED_UPVALUE_BYTES, Slots, Upvalue};
 use crate::host::Demand;
-use crate::meter::Fault;
-use crate::table::Table;
-use crate::text::{TEXT_BYTES, Text};
+use crate::machine::meter::Fault;
 use crate::value::Value;
+use crate::value::heap::{CALLABLE_BYTES, Callable, FREED_UPVALUE_BYTES, Slots, Upvalue};
+use crate::value::table::Table;
+use crate::value::text::{TEXT_BYTES, Text};
 
 const KILLED: &[u8] = b"Script killed by user with SCRIPT KILL...";
 

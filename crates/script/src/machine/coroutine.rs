@@ -1,9 +1,9 @@
 //! Coroutines. One that waits keeps its part of the stack; when it goes on, the part is put back at the end of the common stack.
 
 use super::{Frame, MAX_DEPTH, Machine, Running, Values};
-use crate::heap::Upvalue;
-use crate::meter::Fault;
-use crate::op::{Count, Op};
+use crate::machine::meter::Fault;
+use crate::machine::op::{Count, Op};
+use crate::value::heap::Upvalue;
 use crate::value::{ThreadId, Value};
 
 #[derive(Default)]

@@ -1,11 +1,11 @@
 //! The loop over the instructions.
 
 use super::{Frame, Machine, Values, WINDOW};
-use crate::heap::{Callable, Upvalue};
-use crate::meter::Fault;
-use crate::op::{Capture, Count, Op, byte_size};
-use crate::table::identical;
+use crate::machine::meter::Fault;
+use crate::machine::op::{Capture, Count, Op, byte_size};
 use crate::value::Value;
+use crate::value::heap::{Callable, Upvalue};
+use crate::value::table::identical;
 
 /// The registers of the function whose first one is at `base`.
 #[inline]

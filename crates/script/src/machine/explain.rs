@@ -2,8 +2,8 @@
 
 use super::{Machine, Running};
 use crate::compile::short_name;
-use crate::meter::Fault;
-use crate::op::{Function, Op};
+use crate::machine::meter::Fault;
+use crate::machine::op::{Function, Op};
 use crate::value::Value;
 
 impl<'s> Machine<'s, '_> {
@@ -162,7 +162,8 @@ impl<'s> Machine<'s, '_> {
     ) -> Option<(&'static str, String)> {
         let name = |id| String::from_utf8_lossy(self.heap.bytes(id)).into_owned();
         self.heap.meter.spend(pc / 4 + function.locals.len() / 4);
-        let visible = |local: &&crate::op::Local| (local.from as usize..local.to as usize).contains(&pc);
+        let visible =
+            |local: &&crate::machine::op::Local| (local.from as usize..local.to as usize).contains(&pc);
         if let Some(local) = function.locals.iter().filter(visible).nth(register) {
             return Some(("local", name(local.name)));
         }

@@ -13,19 +13,22 @@ mod collect;
 pub(crate) mod coroutine;
 mod execute;
 mod explain;
+pub(crate) mod image;
+pub(crate) mod meter;
+pub(crate) mod op;
 mod operate;
 
-use crate::chunks::{Chunks, End};
 use crate::header::Flags;
-use crate::heap::{Callable, Heap, Slots, Upvalue};
 use crate::host::{Host, Protocol};
-use crate::image::Image;
+use crate::library::chunks::{Chunks, End};
 use crate::library::json_settings::JsonSettings;
 use crate::library::random::Random;
-use crate::meter::{Fault, Meter};
-use crate::number;
-use crate::op::{Count, Function};
-use crate::text::Text;
+use crate::machine::image::Image;
+use crate::machine::meter::{Fault, Meter};
+use crate::machine::op::{Count, Function};
+use crate::value::heap::{Callable, Heap, Slots, Upvalue};
+use crate::value::number;
+use crate::value::text::Text;
 use crate::value::{FunctionId, TableId, ThreadId, Value};
 
 /// Registers that a function can name.

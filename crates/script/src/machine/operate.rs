@@ -2,10 +2,10 @@
 
 use super::Machine;
 use super::execute::READ_ONLY;
-use crate::meter::Fault;
-use crate::number;
-use crate::op::Arithmetic;
-use crate::table::identical;
+use crate::machine::meter::Fault;
+use crate::machine::op::Arithmetic;
+use crate::value::number;
+use crate::value::table::identical;
 use crate::value::{StringId, TableId, Value};
 
 /// Longest chain of `__index` or `__newindex`, as in Lua 5.1.

@@ -14,9 +14,9 @@ use kvorum_migrate::{MigrateError, OLD_FILES, Outcome, Report, WAY_BACK};
 use kvorum_node::OldData;
 
 use super::cluster::columns;
+use super::dev::plan::PlannedServer;
 use super::dev::{program, quoted};
-use super::lock;
-use super::plan::PlannedServer;
+use super::server::lock;
 
 /// Arguments of `kvorum migrate`.
 #[derive(Debug, clap::Args)]

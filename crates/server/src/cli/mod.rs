@@ -5,23 +5,14 @@
 //! error is one line on standard error that starts with `kvorum: `. The exit code is 0 when the command succeeded, 1 when it
 //! failed, and 2 when its arguments are wrong.
 
-mod children;
 mod clients;
 mod cluster;
 mod dev;
-mod events;
 mod healthcheck;
-mod lock;
-mod logging;
 mod migrate;
-mod plan;
-mod ports;
-mod recover;
 mod resp;
 mod server;
-mod signals;
 mod top;
-mod upgrade;
 
 use std::process::ExitCode;
 

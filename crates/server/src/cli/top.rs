@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::cluster::columns;
-use super::events::utc;
+use super::cluster::events::utc;
 
 /// Most events shown.
 const EVENTS: usize = 8;

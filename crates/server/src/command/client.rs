@@ -1,12 +1,12 @@
 //! CLIENT: settings of the client's own connection, and information about the connections of the port.
 
 use super::{Answer, Call, DONE, Next, at_once, help, in_order, integer, serve};
-use crate::clients::{Client, Unblock};
-use crate::clock;
-use crate::clock::wall_time;
-use crate::gate::{Held, Holder};
-use crate::session::Replies;
-use crate::tracking::{self, Wishes};
+use crate::client::session::Replies;
+use crate::client::tracking::{self, Wishes};
+use crate::client::{Client, Unblock};
+use crate::port::pause::{Held, Holder};
+use crate::stats::clock;
+use crate::stats::clock::wall_time;
 use kvorum_keyspace::{Command, Error, Outcome, Run, Sink};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //! command to use instead, because a Kvorum cluster manages its slots and members itself.
 
 use super::{Answer, Call, DONE, failover, help, in_order, integer, serve};
-use crate::clock::wall_time;
+use crate::stats::clock::wall_time;
 use kvorum_cluster::describe;
 use kvorum_keyspace::{Command, Error, Run, Sink, Slot, slot_of};
 

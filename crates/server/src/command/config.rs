@@ -1,7 +1,7 @@
 //! CONFIG: the settings of the server.
 
 use super::{Answer, Call, DONE, Later, help, in_order, reply, serve};
-use crate::replica::KeyspaceCounts;
+use crate::port::backend::KeyspaceCounts;
 use crate::settings::{self, Extent};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 

@@ -1,9 +1,9 @@
 //! Commands about the client's own connection.
 
 use super::{Answer, Call, DONE, Next, at_once, check_name, integer, serve};
+use crate::client::session::Session;
 use crate::port::Port;
 use crate::resp::{Protocol, RespSink};
-use crate::session::Session;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
 

@@ -1,10 +1,10 @@
 //! DEBUG: subcommands for test suites. COMMAND does not show them. `enable-debug-command` decides which clients may use them.
 
 use super::{Answer, Call, DONE, Later, Service, help, in_order, integer, persistence, reply};
-use crate::gate::{Held, Holder};
+use crate::port::pause::{Held, Holder};
 use crate::resp::Protocol;
+use crate::settings::units::parse_bytes;
 use crate::settings::{self, Extent};
-use crate::word::parse_bytes;
 use kvorum_keyspace::command::debug;
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use std::time::Duration;

@@ -6,7 +6,7 @@
 
 use super::replication::others;
 use super::{Answer, Call, Later, in_order, integer, reply, serve};
-use crate::replica::Replica;
+use crate::port::backend::Replica;
 use kvorum_cluster::{Mode, ReplicaId};
 use kvorum_keyspace::{Command, Error, Sink};
 use kvorum_node::HandoverError;

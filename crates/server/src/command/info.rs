@@ -7,12 +7,14 @@
 use super::memory::{Memory, ratio};
 use super::replication::others;
 use super::{Answer, Call, DONE, in_order, serve};
-use crate::process;
-use crate::pubsub::Kind;
+use crate::client::pubsub::Kind;
+use crate::stats::process;
 use crate::{
-    clock::wall_time,
-    port::{Place, Port, REDIS_VERSION},
-    replica::{KeyspaceCounts, KeyspaceFacts, Standing},
+    port::{
+        Place, Port, REDIS_VERSION,
+        backend::{KeyspaceCounts, KeyspaceFacts, Standing},
+    },
+    stats::clock::wall_time,
 };
 use kvorum_cluster::{Durability, MAX_MEMORY, Mode, ShownRole};
 use kvorum_keyspace::{Args, Command, Sink};

@@ -2,8 +2,8 @@
 
 use super::{Answer, Call, DONE, help, in_order, serve};
 use crate::port::Place;
-use crate::process;
-use crate::replica::DatabaseFacts;
+use crate::port::backend::DatabaseFacts;
+use crate::stats::process;
 use kvorum_keyspace::{Command, Run, Sink, command::memory::USAGE};
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Container)

@@ -31,9 +31,9 @@ pub(crate) use later::{Later, Reply, UNBLOCKED, reply};
 pub(crate) use pubsub::{not_for_subscribers, runs_for_subscribers};
 pub(crate) use transaction::{refused_in_block, runs_in_block};
 
+use crate::client::session::Session;
 use crate::port::Place;
 use crate::resp::RespSink;
-use crate::session::Session;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::command::{Table, data};

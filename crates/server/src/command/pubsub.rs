@@ -1,10 +1,10 @@
 //! SUBSCRIBE, PUBLISH and their relatives.
 
 use super::{Answer, Call, DONE, at_once, in_order, serve};
-use crate::clients::Client;
-use crate::dispatch;
+use crate::client::Client;
+use crate::client::pubsub::Kind;
 use crate::port::Place;
-use crate::pubsub::Kind;
+use crate::port::route;
 use crate::resp::RespSink;
 use bytes::Bytes;
 use kvorum_cluster::Mode;
@@ -160,7 +160,7 @@ fn check_shard(place: Place<'_>, channels: Args<'_>) -> Result<(), Error> {
     let shard = view.topology.shard_of_slot(slot);
     match shard.is_some_and(|shard| shard.replicas.iter().any(|member| member.id == replica.id())) {
         true => Ok(()),
-        false => Err(Error::owned(dispatch::redirection(&view, replica.id(), slot))),
+        false => Err(Error::owned(route::redirection(&view, replica.id(), slot))),
     }
 }
 
@@ -177,9 +177,9 @@ fn confirm(word: &str, name: Option<&[u8]>, kind: Kind, client: &Client, out: &m
 
 fn enter(call: Call<'_>, kind: Kind) -> Answer {
     let Call { session, command, args, place, out } = call;
-    let more: usize = args[1..].iter().map(|name| crate::pubsub::subscription_bytes(name)).sum();
+    let more: usize = args[1..].iter().map(|name| crate::client::pubsub::subscription_bytes(name)).sum();
     if session.client.subscription_bytes.load(std::sync::atomic::Ordering::Relaxed) + more
-        > crate::watches::NAMES_BYTES
+        > crate::client::watches::NAMES_BYTES
     {
         return Err(Error::new("ERR the subscriptions of a connection may take 256 MiB at most"));
     }

@@ -1,7 +1,7 @@
 //! Commands about the process: TIME, SHUTDOWN, MODULE and LOLWUT.
 
 use super::{Answer, Call, DONE, Later, at_once, help, in_order, integer, reply, serve};
-use crate::{clock::wall_time, port::REDIS_VERSION};
+use crate::{port::REDIS_VERSION, stats::clock::wall_time};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use tracing::info;
 

@@ -4,8 +4,8 @@
 //! replies take their places.
 
 use super::{Answer, Call, DONE, Next, at_once, in_order, serve};
+use crate::client::session::{Block, Session};
 use crate::resp::RespSink;
-use crate::session::{Block, Session};
 use futures::FutureExt;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Args, Command, Error, Run, Sink};

@@ -1,7 +1,7 @@
 //! Collects keyspace commands into batches, dispatches them, and counts them when their replies are there.
 
 use super::*;
-use crate::clients::Unblock;
+use crate::client::Unblock;
 
 /// Most commands in one batch. It bounds latency and memory; how long the shard's lock is held has a limit of its own.
 pub(super) const BATCH_COMMANDS: usize = 256;

@@ -1,8 +1,8 @@
 //! Encodes replies into bytes.
 
-use crate::allowance::{Allowance, Charge};
-use crate::pubsub::Channels;
-use crate::slowlog::SlowCommand;
+use crate::client::pubsub::Channels;
+use crate::port::allowance::{Allowance, Charge};
+use crate::stats::slowlog::SlowCommand;
 use bytes::Bytes;
 use kvorum_keyspace::Watched;
 use kvorum_keyspace::format_double;

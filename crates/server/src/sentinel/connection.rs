@@ -2,7 +2,7 @@
 
 use super::scene::{Scene, Tunables};
 use super::session::{Session, Step, Surroundings};
-use crate::clients::Client;
+use crate::client::Client;
 use crate::port::Port;
 use crate::resp::RespSink;
 use crate::stats::count_error;

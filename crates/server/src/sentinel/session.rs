@@ -1,16 +1,16 @@
 //! One client of the Sentinel port, without IO: bytes of requests in, replies and events out.
 //!
-//! The data port's [`crate::session::Session`] handles commands about the connection (AUTH, HELLO, CLIENT …), and keeps
+//! The data port's [`crate::client::session::Session`] handles commands about the connection (AUTH, HELLO, CLIENT …), and keeps
 //! the protocol and the name. This module handles subscriptions and SENTINEL.
 
 use super::replies;
 use super::scene::{Master, Scene, Tunables};
 use super::table::table;
-use crate::clients::Client;
+use crate::client::Client;
+use crate::client::session::{self, NO_AUTH};
 use crate::command::{Next, info, integer};
 use crate::port::{Place, Port};
 use crate::resp::{Limits, Protocol, RequestDecoder, RespSink};
-use crate::session::{self, NO_AUTH};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::introspect;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Sink, glob, unknown_command};

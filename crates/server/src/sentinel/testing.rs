@@ -2,9 +2,9 @@
 
 use super::scene::{Scene, Tunables};
 use super::session::{Session, Step, Surroundings};
-use crate::password::Password;
-use crate::replica::Replica;
+use crate::port::backend::Replica;
 use crate::resp::RespSink;
+use crate::settings::password::Password;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{MasterNames, Mode, ReplicaId, SentinelId, ServerId, ShardId};
 use kvorum_node::{HandoverError, Peer, TimelineEvent};

@@ -4,9 +4,9 @@
 use super::scene::{Scene, Tunables};
 use super::session::{Session, Step, Surroundings};
 use super::testing::scene;
-use crate::password::Password;
 use crate::port::Port;
 use crate::resp::RespSink;
+use crate::settings::password::Password;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{Mode, ServerId, ShardId, View};
 use kvorum_node::HandoverError;

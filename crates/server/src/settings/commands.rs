@@ -7,7 +7,7 @@ use super::file::{self, Line};
 use super::live::{out_of_range, parse_number};
 use super::{Change, Config, ROWS, Row, Settings, redis};
 use crate::port::Place;
-use crate::word::parse_bytes;
+use crate::settings::units::parse_bytes;
 use kvorum_cluster::{ClusterSetting, SETTINGS, Unit};
 use kvorum_keyspace::{Args, Error, Outcome, Sink, glob};
 use std::collections::{BTreeMap, BTreeSet};

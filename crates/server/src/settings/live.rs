@@ -3,9 +3,9 @@
 //! Connections read some settings with each command, so numbers are atomic and need no lock.
 
 use super::EventClasses;
-use crate::limits::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
-use crate::password::{Password, RequirePass};
-use crate::word::{Bytes, parse_bytes};
+use crate::port::admission::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
+use crate::settings::password::{Password, RequirePass};
+use crate::settings::units::{Bytes, parse_bytes};
 use parking_lot::RwLock;
 use std::fmt;
 use std::ops::{Deref, RangeInclusive};

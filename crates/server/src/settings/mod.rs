@@ -11,9 +11,11 @@ mod commands;
 pub(crate) mod event_classes;
 mod file;
 mod live;
+pub(crate) mod password;
 mod redis;
 mod source;
 mod types;
+pub(crate) mod units;
 
 pub(crate) use commands::{Extent, get, rewrite, set};
 pub use event_classes::EventClasses;
@@ -24,9 +26,9 @@ pub use types::{
     ServerMemory,
 };
 
-use crate::limits::{MemoryLimit, Networks, OutputLimits, Quota, Rules};
-use crate::password::Password;
-use crate::word::Bytes;
+use crate::port::admission::{MemoryLimit, Networks, OutputLimits, Quota, Rules};
+use crate::settings::password::Password;
+use crate::settings::units::Bytes;
 use kvorum_node::{Build, LEADER_CALM, NodeConfig, SnapshotConfig, Timing, WalConfig};
 use live::Changeable;
 use serde::Deserialize;

@@ -1,8 +1,8 @@
 //! Types of settings that only the configuration has.
 
 use super::{HTTP_PORT_OFFSET, Value};
-use crate::limits::MemoryLimit;
-use crate::process::usable_memory_bytes;
+use crate::port::admission::MemoryLimit;
+use crate::stats::process::usable_memory_bytes;
 use clap::ValueEnum;
 use kvorum_cluster::{Address, ParseAddressError};
 use serde::Deserialize;

@@ -3,7 +3,7 @@
 use kvorum::{Config, Control, HttpPort, SentinelPort, serve};
 use kvorum_cluster::{Durability, Mode};
 use kvorum_node::{AdminClient, CreateCluster, Node};
-use kvorum_testkit::ports::PortBlock;
+use kvorum_testkit::os::ports::PortBlock;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::oneshot;

@@ -146,7 +146,7 @@ impl fmt::Display for Audit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Value;
+    use crate::client::connection::Value;
 
     fn ok() -> Outcome {
         Outcome::Ok(Value::ok())

@@ -5,6 +5,7 @@
 
 pub mod counter;
 pub mod cycles;
+pub mod history;
 pub mod ledger;
 pub mod register;
 pub mod search;

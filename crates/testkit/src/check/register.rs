@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::check::history::{Action, Ending, Operation};
 use crate::check::search::{Answer, Finds, Step, search};
-use crate::history::{Action, Ending, Operation};
 
 /// Steps that the search may take for one key.
 pub const BUDGET_PER_KEY: u64 = 5_000_000;

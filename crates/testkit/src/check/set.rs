@@ -142,7 +142,7 @@ impl fmt::Display for Judgement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Value;
+    use crate::client::connection::Value;
 
     /// Additions: `kept`, `gone`, `maybe-gone` and `still` are acknowledged, `perhaps` ended with an indefinite error, `never` was refused.
     /// Removals: `gone` is acknowledged, `maybe-gone` ended with an indefinite error, `still` was refused.

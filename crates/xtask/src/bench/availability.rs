@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use kvorum_testkit::binary::target_dir;
+use kvorum_testkit::os::binary::target_dir;
 use plotters::prelude::*;
 
 use super::plot::{COLOURS, FONT};

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::resp::encode;
-use kvorum_testkit::slots::slot_of;
+use kvorum_testkit::client::connection::encode;
+use kvorum_testkit::client::slots::slot_of;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 use parking_lot::Mutex;
 
@@ -143,7 +143,7 @@ async fn bulk_load(addr: &str, load: &Path) -> Result<()> {
 
 async fn probe(addr: String, slot: u16, note: impl Fn(usize, Duration)) -> Result<()> {
     let mut client = Connection::open(&addr).await?;
-    let key = kvorum_testkit::slots::key_in("probe", 0, |other| other == slot);
+    let key = kvorum_testkit::client::slots::key_in("probe", 0, |other| other == slot);
     loop {
         let began = Instant::now();
         let reply = client.call(&["SET", &key, "1"]).await?;

@@ -4,8 +4,8 @@
 //! The keys of a cluster are spread over all slots of each leader. One thread of the generator serves all of them.
 
 use anyhow::{Result, ensure};
-use kvorum_testkit::generator::template::Template;
-use kvorum_testkit::oracle::Redis;
+use kvorum_testkit::loadgen::template::Template;
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 use super::figures::{Rounds, digits, thousands};

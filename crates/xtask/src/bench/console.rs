@@ -6,9 +6,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use kvorum_testkit::generator::Pace;
-use kvorum_testkit::generator::template::Template;
-use kvorum_testkit::{Cluster, Shape, http};
+use kvorum_testkit::loadgen::Pace;
+use kvorum_testkit::loadgen::template::Template;
+use kvorum_testkit::{Cluster, Shape, client::http};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 

@@ -4,8 +4,8 @@
 
 use anyhow::{Context, Result};
 use kvorum_testkit::Cluster;
-use kvorum_testkit::generator::template::{MOST_KEYS, Template};
-use kvorum_testkit::oracle::Redis;
+use kvorum_testkit::loadgen::template::{MOST_KEYS, Template};
+use kvorum_testkit::redis::oracle::Redis;
 
 use super::Run;
 use super::figures::{Rounds, Spread};

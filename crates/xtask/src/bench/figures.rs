@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use kvorum_testkit::process::cpu_time;
+use kvorum_testkit::os::process::cpu_time;
 
 /// Lowest number, median and highest number.
 pub(crate) fn median(numbers: &mut [f64]) -> (f64, f64, f64) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::oracle::Redis;
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 use super::figures::Busy;

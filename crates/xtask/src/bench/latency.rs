@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use kvorum_testkit::generator::Pace;
-use kvorum_testkit::generator::histogram::Histogram;
-use kvorum_testkit::generator::template::Template;
-use kvorum_testkit::oracle::Redis;
+use kvorum_testkit::loadgen::Pace;
+use kvorum_testkit::loadgen::histogram::Histogram;
+use kvorum_testkit::loadgen::template::Template;
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 use super::figures::{Rounds, digits};

@@ -5,9 +5,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::generator::template::MOST_KEYS;
-use kvorum_testkit::oracle::Redis;
-use kvorum_testkit::process::resident_bytes;
+use kvorum_testkit::loadgen::template::MOST_KEYS;
+use kvorum_testkit::os::process::resident_bytes;
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 use super::Run;

@@ -8,8 +8,8 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use kvorum_testkit::binary::{target_dir, workspace};
 use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::os::binary::{target_dir, workspace};
 
 use super::Run;
 use super::figures::Spread;

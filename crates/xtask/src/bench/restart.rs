@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use kvorum_testkit::generator::template::{MOST_KEYS, key};
-use kvorum_testkit::oracle::Redis;
-use kvorum_testkit::plain::Plain;
-use kvorum_testkit::reply::Reply;
+use kvorum_testkit::client::blocking::Plain;
+use kvorum_testkit::client::reply::Reply;
+use kvorum_testkit::loadgen::template::{MOST_KEYS, key};
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 use super::Run;

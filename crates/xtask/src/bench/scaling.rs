@@ -2,8 +2,8 @@
 //! with one redis-server without persistence and an asynchronous Redis Cluster of three masters and three replicas.
 
 use anyhow::Result;
-use kvorum_testkit::generator::template::Template;
-use kvorum_testkit::oracle::Redis;
+use kvorum_testkit::loadgen::template::Template;
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 use super::figures::{Rounds, thousands};

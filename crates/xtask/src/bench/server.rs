@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use kvorum_testkit::Shape;
-use kvorum_testkit::generator::template::{Arg, Template};
+use kvorum_testkit::loadgen::template::{Arg, Template};
 
 use super::figures::{Rounds, Spread, geometric_mean, thousands};
 use super::plot::Bars;

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary::workspace;
-use kvorum_testkit::oracle::Redis;
-use kvorum_testkit::process::cpu_time;
+use kvorum_testkit::os::binary::workspace;
+use kvorum_testkit::os::process::cpu_time;
+use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
 
 use super::figures::{Rounds, digits};

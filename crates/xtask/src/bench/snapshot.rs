@@ -8,9 +8,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use kvorum_testkit::generator::Pace;
-use kvorum_testkit::generator::histogram::Histogram;
-use kvorum_testkit::generator::template::{MOST_KEYS, Template};
+use kvorum_testkit::loadgen::Pace;
+use kvorum_testkit::loadgen::histogram::Histogram;
+use kvorum_testkit::loadgen::template::{MOST_KEYS, Template};
 use kvorum_testkit::{Cluster, Connection, Shape};
 
 use super::figures::{Busy, Rounds, digits};

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::cluster_slots;
-use kvorum_testkit::generator::template::Template;
-use kvorum_testkit::generator::{Measured, Pace, Plan, Target, spread};
+use kvorum_testkit::loadgen::template::Template;
+use kvorum_testkit::loadgen::{Measured, Pace, Plan, Target, spread};
 use kvorum_testkit::{Cluster, Connection, Shape};
 
 use super::workload::{CONNECTIONS, KEYS, Subject, VALUES, generate};

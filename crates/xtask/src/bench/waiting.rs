@@ -5,13 +5,13 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::generator::histogram::Histogram;
-use kvorum_testkit::oracle::Redis;
-use kvorum_testkit::plain::{PATIENCE, Plain};
-use kvorum_testkit::process::resident_bytes;
+use kvorum_testkit::client::blocking::{PATIENCE, Plain};
+use kvorum_testkit::client::connection::encode;
+use kvorum_testkit::loadgen::histogram::Histogram;
+use kvorum_testkit::os::process::resident_bytes;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::resp::encode;
-use kvorum_testkit::storm::many_files;
+use kvorum_testkit::redis::oracle::Redis;
+use kvorum_testkit::workload::storm::many_files;
 use kvorum_testkit::{Cluster, Shape};
 
 use super::Run;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::cluster_slots;
-use kvorum_testkit::generator::template::Template;
-use kvorum_testkit::generator::{self, Measured, Pace, Plan, Target, single, spread};
-use kvorum_testkit::oracle::Redis;
-use kvorum_testkit::process::{children_cpu_time, cpu_time};
-use kvorum_testkit::resp::words;
-use kvorum_testkit::{Cluster, Connection, Shape, binary};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::loadgen::template::Template;
+use kvorum_testkit::loadgen::{self, Measured, Pace, Plan, Target, single, spread};
+use kvorum_testkit::os::process::{children_cpu_time, cpu_time};
+use kvorum_testkit::redis::oracle::Redis;
+use kvorum_testkit::{Cluster, Connection, Shape, os::binary};
 
 /// Number of keys of each size that are loaded before the measurement.
 pub(super) const KEYS: u32 = 100_000;
@@ -203,7 +203,7 @@ pub(super) fn without_snapshots() -> Shape {
 
 /// Runs the generator on a blocking thread, so that the task still notices an interrupt.
 pub(super) async fn generate(plan: Plan) -> Result<Measured> {
-    tokio::task::spawn_blocking(move || generator::run(&plan)).await.context("the generator panicked")?
+    tokio::task::spawn_blocking(move || loadgen::run(&plan)).await.context("the generator panicked")?
 }
 
 /// Sends as fast as replies come, for this many seconds.

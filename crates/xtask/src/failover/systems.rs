@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use kvorum_testkit::client::Client;
-use kvorum_testkit::redises::{MASTERS, Redises};
-use kvorum_testkit::slots::SLOTS;
+use kvorum_testkit::client::slots::SLOTS;
+use kvorum_testkit::redis::replicated::{MASTERS, Redises};
 use kvorum_testkit::{Cluster, Fault, Nemesis, Network, Shape};
 
 /// Ranges of slots, both ends included.

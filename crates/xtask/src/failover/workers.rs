@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use kvorum_testkit::client::connection::Value;
+use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::client::{Client, Outcome, Patience};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::resp::Value;
-use kvorum_testkit::slots::key_in;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 

@@ -1,7 +1,10 @@
 //! The clients of a recorded shard. They keep all replies, so that the recorded outcomes can be checked against them.
 
 use anyhow::{Result, bail, ensure};
-use kvorum_testkit::{plain::Plain, reply::Reply, resp::encode, script::Subject};
+use kvorum_testkit::{
+    client::{blocking::Plain, connection::encode, reply::Reply},
+    golden::Subject,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -3,11 +3,11 @@
 use super::Run;
 use super::client::{Argv, words};
 use anyhow::{Result, ensure};
-use kvorum_testkit::binary::workspace;
+use kvorum_testkit::client::reply::Reply;
 use kvorum_testkit::differential::Commands;
+use kvorum_testkit::golden::{Script, Subject};
+use kvorum_testkit::os::binary::workspace;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::reply::Reply;
-use kvorum_testkit::script::{Script, Subject};
 
 const KEYS: &[&[u8]] = &[b"a", b"b", b"c", b"d", b"e", b"f"];
 

@@ -3,9 +3,9 @@
 use super::client::{Argv, Clients, words};
 use super::{Run, commands::play_golden};
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::binary::workspace;
-use kvorum_testkit::reply::Reply;
-use kvorum_testkit::script::Subject;
+use kvorum_testkit::client::reply::Reply;
+use kvorum_testkit::golden::Subject;
+use kvorum_testkit::os::binary::workspace;
 use std::fs;
 
 /// Small limits, so that the replay of a stopped script is short.

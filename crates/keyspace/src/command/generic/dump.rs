@@ -3,7 +3,7 @@
 use super::number;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
-    value::rdb::{self, DumpError},
+    rdb::{self, DumpError},
 };
 
 pub(super) fn dump(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {

@@ -7,7 +7,7 @@ use crate::{
         expiry::{Conditions, Expiry},
         number,
     },
-    database::Key,
+    keyspace::database::Key,
     value::{
         Fields,
         hash::{self, Life},

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
-    database::Key,
+    keyspace::database::Key,
     value::{
         Data, Fields, Form, LongDouble, Moment, ValueRef,
         hash::{self, Life},

@@ -5,8 +5,8 @@ use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::{Command, Run, counted},
     glob,
-    scripts::{Scripts, StoredLibrary},
-    value::rdb::{self, DumpError},
+    keyspace::scripts::{Scripts, StoredLibrary},
+    rdb::{self, DumpError},
 };
 use kvorum_script::Library;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ mod reply;
 use super::{Command, Run, counted, number};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
-    scripts::{parse_sha, sha_of},
+    keyspace::scripts::{parse_sha, sha_of},
 };
 use host::{Commands, Data};
 use kvorum_script::{Budget, End, Flags as Permissions, Host, Script};
@@ -248,7 +248,7 @@ fn exists(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 
 fn flush(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     check_mode(args, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")?;
-    writer.change_scripts("scriptflush", &[], crate::scripts::Scripts::flush);
+    writer.change_scripts("scriptflush", &[], crate::keyspace::scripts::Scripts::flush);
     out.ok();
     Ok(())
 }

@@ -5,11 +5,8 @@
 
 use super::{Command, Run, Work, key, number};
 use crate::{
-    Args, Error, Outcome, Reader, Record, Sink, Writer,
-    error::until_zero,
-    format_double,
-    slot::hash_tag,
-    value::{ValueRef, rdb},
+    Args, Error, Outcome, Reader, Record, Sink, Writer, error::until_zero, format_double, rdb,
+    slot::hash_tag, value::ValueRef,
 };
 use sha1::{Digest, Sha1};
 

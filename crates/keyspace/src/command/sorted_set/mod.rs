@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
-    database::Key,
+    keyspace::database::Key,
     value::{Data, Form, Scored, ValueRef, double, sorted_set},
 };
 use range::By;

@@ -17,9 +17,9 @@
 //! Contract: [`check`] accepts only blocks that these functions could have made. All other functions need such a block.
 
 use super::Id;
-use crate::value::{
-    Member,
-    listpack::{self, Item},
+use crate::{
+    rdb::listpack::{self, Item},
+    value::Member,
 };
 use std::borrow::Cow;
 

@@ -2,7 +2,7 @@
 
 use super::Id;
 use super::block::Block;
-use crate::value::listpack;
+use crate::rdb::listpack;
 use crate::value::tree::{At, Edit, Tree};
 
 /// The last block stands alone, because nearly every change is at its end.

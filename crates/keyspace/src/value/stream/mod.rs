@@ -341,7 +341,10 @@ impl Stream {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::value::{Form, Rules, ValueRef, rdb};
+    use crate::{
+        rdb,
+        value::{Form, Rules, ValueRef},
+    };
     use proptest::{collection::vec, prelude::*};
 
     type Fields = Vec<Vec<u8>>;

@@ -14,10 +14,10 @@ use triomphe::{Arc, UniqueArc};
 
 /// Clones share the bytes. A change of a shared pack copies it first.
 #[derive(Clone, Debug)]
-pub(super) struct Pack<const W: usize>(Arc<[u8]>);
+pub(crate) struct Pack<const W: usize>(Arc<[u8]>);
 
 /// Bytes of an allocation beside the pack: the reference count.
-pub(super) const SPARE: usize = 8;
+pub(crate) const SPARE: usize = 8;
 
 const START: usize = 2;
 
@@ -112,7 +112,7 @@ impl<'a, const W: usize> Parts<'a, W> {
 
 /// Elements that are collected for a pack.
 #[derive(Default)]
-pub(super) struct Draft<const W: usize> {
+pub(crate) struct Draft<const W: usize> {
     /// `None` without elements.
     frame: Option<Frame>,
     /// The key and the start of each element.
@@ -123,24 +123,24 @@ pub(super) struct Draft<const W: usize> {
 impl<const W: usize> Draft<W> {
     /// Like [`Pack::load_with`].
     #[inline]
-    pub(super) fn load_with(&self, key: u64, bytes: usize) -> usize {
+    pub(crate) fn load_with(&self, key: u64, bytes: usize) -> usize {
         let frame = Pack::<W>::widened(self.frame, key);
         Pack::<W>::load_of(frame, self.slots.len() + 1, self.elements.len() + bytes)
     }
 
     #[inline]
-    pub(super) fn push(&mut self, key: u64, element: &[u8]) {
+    pub(crate) fn push(&mut self, key: u64, element: &[u8]) {
         self.frame = Some(Pack::<W>::widened(self.frame, key));
         self.slots.push((key, self.elements.len()));
         self.elements.extend_from_slice(element);
     }
 
-    pub(super) fn last(&self) -> Option<(u64, &[u8])> {
+    pub(crate) fn last(&self) -> Option<(u64, &[u8])> {
         self.slots.last().map(|(key, start)| (*key, &self.elements[*start..]))
     }
 
     /// Moves the elements into a pack.
-    pub(super) fn take(&mut self) -> Pack<W> {
+    pub(crate) fn take(&mut self) -> Pack<W> {
         let frame = self.frame.take().unwrap_or(Frame::whole(W));
         let pack = Pack::made(frame, self.slots.drain(..), [&self.elements[..]].into_iter());
         self.elements.clear();
@@ -179,31 +179,31 @@ impl<const W: usize> Pack<W> {
 
     /// Number of elements.
     #[inline]
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         usize::from(u16::from_le_bytes([self.0[4], self.0[5]]))
     }
 
     /// The index behind the element that was inserted last; it may be outdated, and 0 means that there is none.
-    pub(super) fn after_last_insertion(&self) -> usize {
+    pub(crate) fn after_last_insertion(&self) -> usize {
         usize::from(u16::from_le_bytes([self.0[6], self.0[7]]))
     }
 
     /// Bytes of all elements.
     #[inline]
-    pub(super) fn element_bytes(&self) -> usize {
+    pub(crate) fn element_bytes(&self) -> usize {
         u32::from_le_bytes([self.0[0], self.0[1], self.0[2], self.0[3]]) as usize
     }
 
     /// Bytes in use.
     #[inline]
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         Self::size_of(self.frame(), self.len(), self.element_bytes())
     }
 
     /// Bytes that count against the limit of a leaf. In hash order, each insertion moves half of a leaf that is not in the processor's cache.
     /// So an element counts at least as a cache line there, which keeps leaves of short elements small.
     #[inline]
-    pub(super) fn load(&self) -> usize {
+    pub(crate) fn load(&self) -> usize {
         Self::load_of(self.frame(), self.len(), self.element_bytes())
     }
 
@@ -213,7 +213,7 @@ impl<const W: usize> Pack<W> {
     }
 
     /// The load after another element of so many bytes was added.
-    pub(super) fn load_with(&self, key: u64, bytes: usize) -> usize {
+    pub(crate) fn load_with(&self, key: u64, bytes: usize) -> usize {
         Self::load_of(self.frame_with(key), self.len() + 1, self.element_bytes() + bytes)
     }
 
@@ -248,20 +248,20 @@ impl<const W: usize> Pack<W> {
 
     /// An element with its key.
     #[inline(always)]
-    pub(super) fn get(&self, index: usize) -> Option<(u64, &[u8])> {
+    pub(crate) fn get(&self, index: usize) -> Option<(u64, &[u8])> {
         let parts = self.parts();
         (index < self.len()).then(|| (parts.key(index), parts.get(index)))
     }
 
     /// Some elements with their keys.
-    pub(super) fn iter(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
+    pub(crate) fn iter(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
         let parts = self.parts();
         range.map(move |index| (parts.key(index), parts.get(index)))
     }
 
     /// Number of elements below (key, bytes). The search begins at a guess.
     #[inline(always)]
-    pub(super) fn search(&self, key: u64, bytes: &[u8], guess: usize) -> usize {
+    pub(crate) fn search(&self, key: u64, bytes: &[u8], guess: usize) -> usize {
         let (parts, len) = (self.parts(), self.len());
         let low = if W == 4 {
             // As an array, the slots of hashes need no check of each place.
@@ -280,7 +280,7 @@ impl<const W: usize> Pack<W> {
 
     /// Prefetches the head, and the slots around an index. It reads nothing, so it does not wait.
     #[inline]
-    pub(super) fn fetch_slots(&self, index: usize) {
+    pub(crate) fn fetch_slots(&self, index: usize) {
         let at = self.0.len().saturating_sub(index * (START + W));
         for at in [0, at.saturating_sub(CACHE_LINE / 2), at + CACHE_LINE / 2] {
             prefetch_index(&self.0[..], at);
@@ -289,7 +289,7 @@ impl<const W: usize> Pack<W> {
 
     /// Prefetches the beginning of the element with a key. Without one, `may_insert` prefetches what an insertion will move.
     #[inline]
-    pub(super) fn fetch_element(&self, key: u64, guess: usize, may_insert: bool) {
+    pub(crate) fn fetch_element(&self, key: u64, guess: usize, may_insert: bool) {
         let (parts, index) = (self.parts(), self.search(key, &[], guess));
         let at = Self::HEAD + parts.start(index);
         if index < parts.len && parts.key(index) == key {
@@ -302,7 +302,7 @@ impl<const W: usize> Pack<W> {
         }
     }
 
-    pub(super) fn insert(&mut self, index: usize, key: u64, element: &[u8]) {
+    pub(crate) fn insert(&mut self, index: usize, key: u64, element: &[u8]) {
         let frame = self.frame_with(key);
         if frame != self.frame() {
             let parts = self.parts();
@@ -314,7 +314,7 @@ impl<const W: usize> Pack<W> {
     }
 
     /// Removes elements. Returns their bytes.
-    pub(super) fn remove(&mut self, indexes: Range<usize>) -> usize {
+    pub(crate) fn remove(&mut self, indexes: Range<usize>) -> usize {
         let before = self.element_bytes();
         self.splice(indexes, None);
         self.trim();
@@ -323,14 +323,14 @@ impl<const W: usize> Pack<W> {
 
     /// The bytes of an element, to be changed.
     #[inline]
-    pub(super) fn get_mut(&mut self, index: usize) -> &mut [u8] {
+    pub(crate) fn get_mut(&mut self, index: usize) -> &mut [u8] {
         let parts = self.parts();
         let place = Self::HEAD + parts.start(index)..Self::HEAD + parts.start(index + 1);
         &mut self.open(0)[place]
     }
 
     /// Replaces an element. Its key stays.
-    pub(super) fn replace(&mut self, index: usize, element: &[u8]) {
+    pub(crate) fn replace(&mut self, index: usize, element: &[u8]) {
         self.splice(index..index + 1, Some((self.parts().key(index), element)));
         self.trim();
     }
@@ -376,7 +376,7 @@ impl<const W: usize> Pack<W> {
     }
 
     /// A pack of these elements.
-    pub(super) fn of(all: &[(u64, &[u8])]) -> Pack<W> {
+    pub(crate) fn of(all: &[(u64, &[u8])]) -> Pack<W> {
         let frame = all.iter().fold(None, |frame, (key, _)| Some(Self::widened(frame, *key)));
         let mut end = 0;
         let slots = all.iter().map(|(key, element)| {
@@ -461,7 +461,7 @@ impl<const W: usize> Pack<W> {
 ///
 /// It takes single steps near the guess, because the processor then mispredicts only the last one.
 #[inline(always)]
-pub(super) fn seek(len: usize, guess: usize, is_before: impl Fn(usize) -> bool) -> usize {
+pub(crate) fn seek(len: usize, guess: usize, is_before: impl Fn(usize) -> bool) -> usize {
     const NEAR: usize = 12;
     let guess = guess.min(len);
     if guess < len && is_before(guess) {

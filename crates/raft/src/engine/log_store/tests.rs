@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::{
-    disk::MemoryDisk,
+    env::disk::MemoryDisk,
     wal::{GroupId, Wal, WalConfig},
 };
 

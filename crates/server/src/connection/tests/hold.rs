@@ -250,7 +250,7 @@ async fn who_came_to_the_leader_of_a_standalone_cluster_is_served_by_the_next_on
     // This command has an indefinite outcome.
     replica.expect([Step::Unknown]);
     client.send("INCR bar\r\n").await;
-    client.expect(&format!("-{}\r\n", crate::dispatch::UNKNOWN)).await;
+    client.expect(&format!("-{}\r\n", crate::port::route::UNKNOWN)).await;
     // It may still be on its way, and no later one could be kept behind it.
     client.expect_end().await;
 

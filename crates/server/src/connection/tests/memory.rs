@@ -1,7 +1,7 @@
 //! The memory that a client holds.
 
 use super::*;
-use crate::allowance::Shares;
+use crate::port::allowance::Shares;
 
 #[tokio::test]
 async fn transactions_watched_keys_and_subscriptions_count() {

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use kvorum_testkit::generator::template::Template;
+use kvorum_testkit::loadgen::template::Template;
 
 use super::{Args, DEPTH, Findings, TURN_COMMANDS, shown, turn, verdict};
 use crate::bench::figures::{Rounds, digits, geometric_mean};

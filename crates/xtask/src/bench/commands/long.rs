@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::generator::PATIENCE;
-use kvorum_testkit::generator::frames::Frames;
-use kvorum_testkit::generator::template::MOST_KEYS;
-use kvorum_testkit::resp::{Value, encode, words};
+use kvorum_testkit::client::connection::{Value, encode, words};
+use kvorum_testkit::loadgen::PATIENCE;
+use kvorum_testkit::loadgen::frames::Frames;
+use kvorum_testkit::loadgen::template::MOST_KEYS;
 use kvorum_testkit::{Connection, Shape};
 
 use super::{Args, Findings, verdict};

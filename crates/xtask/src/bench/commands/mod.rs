@@ -15,8 +15,8 @@ mod sizes;
 use std::path::Path;
 
 use anyhow::Result;
-use kvorum_testkit::generator::Pace;
-use kvorum_testkit::generator::template::Template;
+use kvorum_testkit::loadgen::Pace;
+use kvorum_testkit::loadgen::template::Template;
 
 use super::Run;
 use super::figures::Spread;

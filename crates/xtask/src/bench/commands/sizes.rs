@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use kvorum_testkit::generator::template::{MOST_KEYS, Template};
+use kvorum_testkit::loadgen::template::{MOST_KEYS, Template};
 
 use super::{Args, DEPTH, Findings, shown, turn, verdict};
 use crate::bench::figures::Rounds;

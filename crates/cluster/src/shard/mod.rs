@@ -1,0 +1,785 @@
+//! One replica of a shard: its data, and the shard's configuration from its log.
+//!
+//! Contract: state and replies depend on the log alone. The ownership of slots is checked here, beside the data, for
+//! every command applied and for every read. The caller holds one lock around each call, so the ownership cannot change
+//! between the check and the read.
+//!
+//! Out of scope: which replica leads, when to tick, how replies reach a client.
+
+mod assembly;
+pub mod checks;
+pub mod entry;
+mod history;
+mod snapshot;
+
+use crate::settings::{self, limits};
+use crate::{BASE_LEVEL, Configure, Entry, EntryError, Header, Mode, Part, SplitMix64, VersionOf};
+use assembly::Assembly;
+use history::History;
+use kvorum_keyspace::command::{
+    transaction::{self, refused},
+    work,
+};
+use kvorum_keyspace::{
+    ArgVec, Args, Clients, Command, Context, Decoded, Demand, Effect, Error, Flags, Garbage, Key, Keys,
+    Keyspace, Run, Settings, Sink, Slot, argv, lookup, slot_of,
+};
+pub use snapshot::{Loading, RestoreError, ShardSnapshot};
+use std::cell::Cell;
+use std::collections::VecDeque;
+
+/// The state machine of one replica.
+#[derive(Debug)]
+pub struct ShardMachine {
+    applied: Option<u64>,
+    term: u64,
+    /// The highest feature level of the entries so far.
+    level: u16,
+    clock_ms: u64,
+    configuration: Option<Configure>,
+    keyspace: Keyspace,
+    /// The last few checksum notes, ascending by index.
+    notes: VecDeque<Note>,
+    history: History,
+    /// A large write of this term that is still incomplete.
+    assembly: Option<Assembly>,
+    stopped: bool,
+    /// The replica was restored and has applied nothing since.
+    #[cfg(feature = "bugs")]
+    restored: bool,
+}
+
+/// A checksum note: a replica's checksum at one place of the log. If replicas differ in it, at least one of them is
+/// wrong.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Note {
+    /// Index of the entry with the [`Part::Check`].
+    pub index: u64,
+    /// The checksum after all changes before that part.
+    pub checksum: u64,
+}
+
+/// Number of checksum notes that a replica keeps.
+const NOTES: usize = 16;
+
+/// Observes the commands of an entry. The leader needs this for the replies; followers pass [`Unwitnessed`].
+///
+/// For each command of an entry, in order, [`sink`](Witness::sink) is called. Then either the command's one reply goes
+/// to that sink, or [`refused`](Witness::refused) or [`waits`](Witness::waits) is called and the sink gets nothing.
+/// Behind a command come the replies to those that have waited for it ([`Clients`]).
+pub trait Witness: Clients {
+    /// The sink for the reply of the entry's `n`-th command, counted from 0. The command has not run yet: `before` is
+    /// the shard at this place of the log, for reads that precede the command.
+    fn sink(&mut self, n: usize, before: &ShardMachine) -> &mut dyn Sink;
+
+    /// This command is the next one. `is_long` is the result of [`ShardMachine::is_long`].
+    fn begins(&mut self, _command: &'static Command, _is_long: bool) {}
+
+    /// The `n`-th command was not run and has no reply.
+    fn refused(&mut self, n: usize, refusal: Refusal);
+
+    /// The `n`-th command waits for a key. Its reply comes with this number.
+    fn waits(&mut self, _n: usize, _waiter: u64) {}
+
+    /// The payload of the entry's [assembled](Part::Assembled) command, if the witness has decoded it before.
+    fn decoded(&mut self) -> Option<Decoded> {
+        None
+    }
+
+    /// The function that runs a [long](ShardMachine::is_long) command. It must call its argument exactly once.
+    fn runner(&self) -> fn(&mut dyn FnMut()) {
+        |work| work()
+    }
+}
+
+/// Discards all replies. Followers apply entries with it.
+pub use kvorum_keyspace::NullSink as Unwitnessed;
+
+impl Witness for Unwitnessed {
+    fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
+        self
+    }
+
+    fn refused(&mut self, _: usize, _: Refusal) {}
+}
+
+/// Why a command was not run. This is a definite error: nothing was changed, and no reply was written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    /// The shard does not own this slot.
+    NotOwner(Slot),
+    /// The read met a key that has expired by the reader's clock and not yet by the log's clock. The caller reads again
+    /// when the log's clock has reached this time, in milliseconds since the epoch.
+    WaitForClock(u64),
+    /// The shard's log has no configuration yet, or the replica has stopped.
+    NotConfigured,
+    /// Not all chunks of the command arrived in the term in which it was to run, because the leader changed.
+    Incomplete,
+    /// The caller has [stopped](Demand::Stop) the script.
+    Stopped,
+}
+
+/// How a read runs.
+#[derive(Clone, Copy)]
+pub struct ReadTerms<'a> {
+    /// The leader's own clock, or the log's clock on a follower, in milliseconds since the epoch.
+    pub now_ms: u64,
+    /// Whether some key has expired by this clock, but not by the log's.
+    pub in_doubt: bool,
+    /// Whether it counts as a use of its keys.
+    pub touches: bool,
+    /// Decides how a script goes on that has worked for some milliseconds, and again after each few more. The command must be one that runs a
+    /// script, not a transaction.
+    pub demand: Option<&'a dyn Fn() -> Demand>,
+    /// A key of the command, if it was hashed before.
+    pub key: Option<Key<'a>>,
+}
+
+/// Number of parts of an entry whose data is prefetched from memory together.
+const FETCHED: usize = 16;
+
+impl Default for ShardMachine {
+    fn default() -> ShardMachine {
+        ShardMachine::new()
+    }
+}
+
+impl ShardMachine {
+    /// A replica at the beginning of its log: it owns nothing until the log configures it.
+    pub fn new() -> ShardMachine {
+        ShardMachine {
+            applied: None,
+            term: 0,
+            level: BASE_LEVEL,
+            clock_ms: 0,
+            configuration: None,
+            keyspace: Keyspace::new(Settings { databases: 1, hash_seed: [0; 16] }),
+            notes: VecDeque::new(),
+            history: History::default(),
+            assembly: None,
+            stopped: false,
+            #[cfg(feature = "bugs")]
+            restored: false,
+        }
+    }
+
+    /// Continues with the same data under the log of another Raft group, which begins where this log ends; see
+    /// [`Successor`](crate::Successor). `configuration` is the configuration of the shard, with a new version and
+    /// group. A replica that was never configured has no data.
+    pub fn succeeded_by(self, configuration: Configure) -> ShardMachine {
+        let mut keyspace = match &self.configuration {
+            Some(old) => {
+                let constant = |is: &Configure| (is.shard, is.mode, is.databases, is.hash_seed);
+                assert_eq!(constant(old), constant(&configuration), "a shard stays what it is");
+                self.keyspace
+            }
+            None => {
+                let Configure { databases, hash_seed, .. } = configuration;
+                Keyspace::new(Settings { databases, hash_seed })
+            }
+        };
+        keyspace.set_limits(limits(&configuration.settings));
+        let mut successor = ShardMachine {
+            applied: self.applied.or(Some(0)),
+            term: self.term.max(1),
+            clock_ms: self.clock_ms,
+            configuration: Some(configuration),
+            keyspace,
+            // Checksum notes, history and chunks belong to the old log.
+            ..ShardMachine::new()
+        };
+        successor.raise_level(self.level);
+        successor
+    }
+
+    /// Takes data that were removed and take long to free: see [`Keyspace::take_garbage`]. The next entry frees what is still there.
+    pub fn take_garbage(&mut self) -> Option<Garbage> {
+        self.keyspace.take_garbage()
+    }
+
+    /// Applies the entry at `index`, which must follow [`applied`](Self::applied) (0 is the first). After an error the
+    /// replica has stopped: it may have applied a part of the entry, so it refuses everything from then on.
+    pub fn apply(
+        &mut self,
+        index: u64,
+        term: u64,
+        entry: &[u8],
+        witness: &mut dyn Witness,
+    ) -> Result<(), EntryError> {
+        #[cfg(feature = "bugs")]
+        if std::mem::take(&mut self.restored) && kvorum_bugs::has(kvorum_bugs::Bug::AppliedTwice) {
+            self.apply_parts(index, entry, &mut Unwitnessed)?;
+        }
+        // Usually there is nothing, because the caller has taken it.
+        drop(self.take_garbage());
+        let result = self.enter(index, term).and_then(|()| self.apply_parts(index, entry, witness));
+        self.settle(index, term, result)
+    }
+
+    /// Sets whether the changes of data are kept for [`take_effects`](Self::take_effects).
+    pub fn keep_effects(&mut self, keep: bool) {
+        self.keyspace.keep_effects(keep);
+    }
+
+    /// Takes the changes of data since the last call, in order.
+    pub fn take_effects(&mut self) -> Vec<Effect> {
+        self.keyspace.take_effects()
+    }
+
+    /// A copy for long [reads](ShardMachine::read), while this replica continues.
+    pub fn frozen(&self) -> ShardMachine {
+        ShardMachine {
+            applied: self.applied,
+            term: self.term,
+            level: self.level,
+            clock_ms: self.clock_ms,
+            configuration: self.configuration.clone(),
+            keyspace: self.keyspace.frozen(),
+            notes: VecDeque::new(),
+            history: History::default(),
+            assembly: None,
+            stopped: self.stopped,
+            #[cfg(feature = "bugs")]
+            restored: false,
+        }
+    }
+
+    /// Skips an entry of Raft itself: the no-op of a new leader, or a change of members.
+    pub fn advance(&mut self, index: u64, term: u64) -> Result<(), EntryError> {
+        let result = self.enter(index, term);
+        self.settle(index, term, result)
+    }
+
+    /// Stops the replica, because its state does not match its log. It refuses everything from then on.
+    pub fn stop(&mut self) {
+        self.stopped = true;
+    }
+
+    /// Runs a read on the current state. `now_ms` is the leader's own clock, or the log's clock on a follower. The
+    /// reply goes to `out`, even if it is an error of the command. After a refusal `out` is untouched.
+    ///
+    /// `command` must be a read, and `args` must fit its arity.
+    pub fn read(
+        &self,
+        db: u16,
+        now_ms: u64,
+        command: &Command,
+        args: Args<'_>,
+        out: &mut dyn Sink,
+    ) -> Result<(), Refusal> {
+        self.read_on(self.terms(now_ms), db, command, args, out)
+    }
+
+    /// The usual terms of reads at this time. They hold until the state changes.
+    pub fn terms(&self, now_ms: u64) -> ReadTerms<'static> {
+        let in_doubt =
+            now_ms > self.clock_ms && self.next_deadline().is_some_and(|deadline| deadline <= now_ms);
+        ReadTerms { now_ms, in_doubt, touches: true, demand: None, key: None }
+    }
+
+    /// Like [`read`](Self::read), on other terms.
+    pub fn read_on(
+        &self,
+        terms: ReadTerms<'_>,
+        db: u16,
+        command: &Command,
+        args: Args<'_>,
+        out: &mut dyn Sink,
+    ) -> Result<(), Refusal> {
+        let Run::Read(run) = command.run else { panic!("'{}' is no read", command.name) };
+        let now_ms = terms.now_ms;
+        self.check_ownership(command, args)?;
+        if db >= self.keyspace.databases() {
+            out.error(b"ERR DB index is out of range");
+            return Ok(());
+        }
+        if command.level > self.level {
+            out.error(needs_upgrade(command.level).as_bytes());
+            return Ok(());
+        }
+        // A reply cannot be taken back from `out`. If some key may have expired by only one of the two clocks, a first
+        // run without a reply finds out whether this command meets such a key. This is rare, and only then the command
+        // runs twice.
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::LocalExpiry) {
+            if let Err(error) = run(&self.keyspace.reader(db, now_ms, now_ms), args, out) {
+                out.error(error.text());
+            }
+            return Ok(());
+        }
+        let owns = owned_slots(self.configuration.as_ref());
+        let stopped = Cell::new(false);
+        let demand = || {
+            let demand = terms.demand.map_or(Demand::Continue, |demand| demand());
+            stopped.set(demand == Demand::Stop);
+            demand
+        };
+        let context = Context {
+            owns: owns.as_ref().map(|owns| owns as _),
+            demand: Some(&demand),
+            key: terms.key,
+            ..Context::default()
+        };
+        if terms.in_doubt {
+            let reader = self.keyspace.reader(db, self.clock_ms, now_ms).within(context).untouching();
+            // An error of the command occurs again below.
+            let _ = run(&reader, args, &mut Unwitnessed);
+            if let Some(clock_ms) = reader.waits_for() {
+                return Err(Refusal::WaitForClock(clock_ms));
+            }
+            if stopped.get() {
+                return Err(Refusal::Stopped);
+            }
+        }
+        let reader = self.keyspace.reader(db, self.clock_ms, now_ms).within(context);
+        let reader = if terms.touches { reader } else { reader.untouching() };
+        match run(&reader, args, out) {
+            _ if stopped.get() => return Err(Refusal::Stopped),
+            Ok(()) => {}
+            Err(error) => out.error(error.text()),
+        }
+        Ok(())
+    }
+
+    /// Answers writes that have nothing to change, because none of their keys exists: as an empty keyspace answers them, and without an entry in
+    /// the log. Returns false when one of them has to go through the log; `out` may then have replies.
+    pub fn answer_idle<'a>(
+        &self,
+        writes: impl Iterator<Item = (u16, &'static Command, ArgVec<'a>)>,
+        out: &mut dyn Sink,
+    ) -> bool {
+        let mut nothing = Keyspace::new(Settings { databases: 1, hash_seed: [0; 16] });
+        for (db, command, args) in writes {
+            let (mut keys, mut records) = (0, 0);
+            command.for_each_key(&args, &mut |key| {
+                keys += 1;
+                records += usize::from(self.keyspace.has_record(db, key));
+            });
+            let lacks_keys = command.needs_keys() && keys > 0 && records == 0;
+            let is_here = db < self.keyspace.databases() && self.check_ownership(command, &args).is_ok();
+            let Run::Write(run) = command.run else { return false };
+            if !lacks_keys || !is_here {
+                return false;
+            }
+            if let Err(error) = run(&mut nothing.writer(0, self.clock_ms, 0), &args, out) {
+                out.error(error.text());
+            }
+        }
+        nothing.sequence() == 0
+    }
+
+    /// The log's clock: the largest clock of the entries so far, in milliseconds since the epoch; 0 before the first.
+    pub fn clock_ms(&self) -> u64 {
+        self.clock_ms
+    }
+
+    /// Index of the last entry applied; `None` before the first.
+    pub fn applied(&self) -> Option<u64> {
+        self.applied
+    }
+
+    /// Term of the last entry applied; 0 before the first.
+    pub fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// The term of an entry that was applied, if it is one of the last terms and the shard was above level 1 then.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        self.history.term_at(index).filter(|_| Some(index) <= self.applied)
+    }
+
+    /// The shard's feature level: the highest one of the entries so far.
+    pub fn level(&self) -> u16 {
+        self.level
+    }
+
+    /// The configuration of the shard; `None` until its log has one.
+    pub fn configured(&self) -> Option<&Configure> {
+        self.configuration.as_ref()
+    }
+
+    /// The data.
+    pub fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
+    }
+
+    /// Checksum over all changes to the data. Two replicas that have applied the same log have the same checksum, and
+    /// replicas whose changes differ have different ones.
+    pub fn checksum(&self) -> u64 {
+        self.keyspace.checksum()
+    }
+
+    /// The checksum notes of the last few [`Part::Check`]s, ascending by index.
+    pub fn notes(&self) -> impl DoubleEndedIterator<Item = Note> + '_ {
+        self.notes.iter().copied()
+    }
+
+    /// The last of the [`notes`](Self::notes).
+    pub fn noted(&self) -> Option<Note> {
+        self.notes.back().copied()
+    }
+
+    /// Whether the shard owns a slot.
+    pub fn owns(&self, slot: Slot) -> bool {
+        !self.stopped
+            && self
+                .configuration
+                .as_ref()
+                .is_some_and(|is| is.mode == Mode::Standalone || is.slots.contains(slot))
+    }
+
+    /// The earliest deadline of any key, in milliseconds since the epoch.
+    pub fn next_deadline(&self) -> Option<u64> {
+        self.keyspace.next_deadline()
+    }
+
+    fn raise_level(&mut self, level: u16) {
+        self.level = self.level.max(level);
+        self.keyspace.set_level(self.level);
+    }
+
+    fn enter(&mut self, index: u64, term: u64) -> Result<(), EntryError> {
+        self.check_position(index, term)?;
+        if term > self.term {
+            // The leader that began to send the write no longer leads. It also had the clients that wait.
+            self.assembly = None;
+            #[cfg(feature = "bugs")]
+            if kvorum_bugs::has(kvorum_bugs::Bug::OldWaitersServed) {
+                return Ok(());
+            }
+            self.keyspace.forget_waiters();
+        }
+        Ok(())
+    }
+
+    fn check_position(&self, index: u64, term: u64) -> Result<(), EntryError> {
+        let expected = self.applied.map_or(0, |applied| applied + 1);
+        if self.stopped {
+            Err(EntryError::Stopped)
+        } else if index != expected {
+            Err(EntryError::IndexGap { expected, got: index })
+        } else if term < self.term {
+            Err(EntryError::TermWentBack { term: self.term, got: term })
+        } else {
+            Ok(())
+        }
+    }
+
+    fn settle(&mut self, index: u64, term: u64, result: Result<(), EntryError>) -> Result<(), EntryError> {
+        match result {
+            Ok(()) => {
+                self.applied = Some(index);
+                self.term = term;
+                if self.level > BASE_LEVEL {
+                    self.history.note(index, term);
+                }
+            }
+            Err(_) => self.stopped = true,
+        }
+        result
+    }
+
+    fn apply_parts(&mut self, index: u64, bytes: &[u8], witness: &mut dyn Witness) -> Result<(), EntryError> {
+        let entry = Entry::decode(bytes)?;
+        let header = entry.header;
+        // A former leader that was elected again may propose before it has applied the entries in between, so its clock
+        // may be behind theirs. Such an entry takes the time of the entry before it.
+        self.clock_ms = self.clock_ms.max(header.clock_ms);
+        self.raise_level(header.feature_level);
+        self.keyspace.set_budget(header.budget);
+        let mut seeds = SplitMix64::new(header.seed);
+        let (mut n, mut work) = (0, 0);
+        let mut parts = entry.parts();
+        let mut group = Vec::with_capacity(FETCHED);
+        loop {
+            group.extend(parts.by_ref().take(FETCHED));
+            if group.is_empty() {
+                return Ok(());
+            }
+            let mut keys = self.fetch(&group);
+            for (at, part) in group.drain(..).enumerate() {
+                match part? {
+                    Part::Command { db, argv } => {
+                        let key = keys.get(at).copied().flatten();
+                        self.apply_command(
+                            (n, &mut work),
+                            db,
+                            (&argv, key, None),
+                            header,
+                            seeds.draw(),
+                            witness,
+                        )?;
+                        n += 1;
+                    }
+                    Part::Configure(configure) => {
+                        self.configure(*configure)?;
+                        self.keyspace.set_budget(header.budget);
+                        // The first configuration brings the secret seed of the hash.
+                        keys.clear();
+                    }
+                    Part::Tick { limit } => {
+                        #[cfg(feature = "bugs")]
+                        let limit = match kvorum_bugs::has(kvorum_bugs::Bug::ExpiryTooSlow) {
+                            true => limit.min(20),
+                            false => limit,
+                        };
+                        self.keyspace.set_author(0);
+                        self.keyspace.expire_due(self.clock_ms, usize::try_from(limit).unwrap_or(usize::MAX));
+                        self.serve_waiters(header.seed, witness);
+                    }
+                    Part::Check => self.note(index),
+                    Part::Chunk { offset, total, bytes } => {
+                        let so_far = self.assembly.take();
+                        self.assembly = Assembly::follow(so_far, offset, total, bytes);
+                    }
+                    Part::Assembled { db, total } => {
+                        // Copying its megabytes takes long, whatever the command is.
+                        let (seed, mut outcome) = (seeds.draw(), Ok(()));
+                        witness.runner()(&mut || {
+                            outcome = self.apply_assembled(n, (db, total), header, seed, witness);
+                        });
+                        outcome?;
+                        n += 1;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Runs the `n`-th command of an entry, whose `total` bytes have come in chunks.
+    fn apply_assembled(
+        &mut self,
+        n: usize,
+        (db, total): (u16, u64),
+        header: Header,
+        seed: u64,
+        witness: &mut dyn Witness,
+    ) -> Result<(), EntryError> {
+        let decoded = witness.decoded();
+        let Some(command) = self.assembly.take().and_then(|assembly| assembly.complete(total)) else {
+            witness.sink(n, self);
+            witness.refused(n, Refusal::Incomplete);
+            return Ok(());
+        };
+        let mut packed = command.as_slice();
+        let argv =
+            argv::unpack(&mut packed).ok().filter(|_| packed.is_empty()).ok_or(EntryError::NoCommand)?;
+        lookup(argv[0]).inspect(|command| witness.begins(command, true));
+        self.apply_command((n, &mut 0), db, (&argv, None, decoded.as_ref()), header, seed, witness)
+    }
+
+    /// Prefetches the data that these parts need from memory, and returns their keys. A single part needs neither.
+    fn fetch<'a>(&self, parts: &[Result<Part<'a>, EntryError>]) -> Keys<'a> {
+        if parts.len() < 2 {
+            return Keys::new();
+        }
+        let command = |n: usize| match &parts[n] {
+            Ok(Part::Command { db, argv }) => Some((*db, argv)),
+            _ => None,
+        };
+        let keys = (0..parts.len()).map(|n| command(n).and_then(|(db, argv)| Some((db, *argv.get(1)?))));
+        self.keyspace
+            .fetch(keys, true, |n, index| command(n).map_or(&[], |(_, argv)| argv[index.min(argv.len() - 1)]))
+    }
+
+    fn note(&mut self, index: u64) {
+        let note = Note { index, checksum: self.checksum() };
+        match self.notes.back_mut() {
+            // A second check in the same entry replaces the note of the first.
+            Some(last) if last.index == index => *last = note,
+            _ => self.notes.push_back(note),
+        }
+        if self.notes.len() > NOTES {
+            self.notes.pop_front();
+        }
+    }
+
+    fn apply_command(
+        &mut self,
+        (n, work): (usize, &mut usize),
+        db: u16,
+        (args, key, decoded): (Args<'_>, Option<Key<'_>>, Option<&Decoded>),
+        header: Header,
+        seed: u64,
+        witness: &mut dyn Witness,
+    ) -> Result<(), EntryError> {
+        let name = || String::from_utf8_lossy(args[0]).into_owned();
+        let command = lookup(args[0])
+            .and_then(|command| command.resolve(args).ok())
+            .ok_or_else(|| EntryError::UnknownCommand(name()))?;
+        let Run::Write(run) = command.run else { return Err(EntryError::NotAWrite(name())) };
+        command.check_arity(args).map_err(|_| EntryError::WrongArity(name()))?;
+        if level_of(command, args)? > self.level {
+            return Err(EntryError::AboveLevel(name()));
+        }
+
+        #[cfg(feature = "bugs")]
+        let unguarded = (command.transaction && kvorum_bugs::has(kvorum_bugs::Bug::WatchIgnored))
+            .then(|| [&args[..1], &[&b""[..]], &args[2..]].concat());
+        #[cfg(feature = "bugs")]
+        let args = unguarded.as_deref().unwrap_or(args);
+
+        let is_long = self.is_long(command, db, (args, key), work);
+        let aside = witness.runner();
+        let runner = is_long.then_some(aside);
+        witness.begins(command, is_long);
+        let sink = witness.sink(n, self);
+        if let Err(refusal) = self.check_ownership(command, args) {
+            witness.refused(n, refusal);
+            return Ok(());
+        }
+        if db >= self.keyspace.databases() {
+            return Err(EntryError::UnknownDatabase(db));
+        }
+        // From level 2 on, the leader's verdict is about the servers.
+        let verdict =
+            || if self.level > BASE_LEVEL { Error::OVER_SERVER_MEMORY } else { Error::OVER_MAX_MEMORY };
+        let full = self.keyspace.out_of_memory().or_else(|| header.out_of_memory.then(verdict));
+        let outcome = if let Some(error) = full.as_ref().filter(|_| command.flags.has(Flags::DENYOOM)) {
+            Err(Error::owned(refused(command, error.text())))
+        } else {
+            self.keyspace.set_author(sink.author());
+            let owns = owned_slots(self.configuration.as_ref());
+            let context = Context {
+                owns: owns.as_ref().map(|owns| owns as _),
+                out_of_memory: full.is_some(),
+                may_wait: command.flags.has(Flags::BLOCKING),
+                demand: None,
+                key,
+                decoded,
+                runner: aside,
+            };
+            let clock_ms = self.clock_ms;
+            #[cfg(feature = "bugs")]
+            let clock_ms = match kvorum_bugs::has(kvorum_bugs::Bug::LocalClockInScripts) {
+                true if command.group == "scripting" => kvorum_bugs::local_clock_ms(),
+                _ => clock_ms,
+            };
+            let mut writer = self.keyspace.writer(db, clock_ms, seed).within(context);
+            let outcome = match runner {
+                None => run(&mut writer, args, sink),
+                Some(runner) => {
+                    let mut outcome = Ok(());
+                    runner(&mut || outcome = run(&mut writer, args, sink));
+                    outcome
+                }
+            };
+            if let Some(rewritten) = writer.take_wait() {
+                let args = rewritten.unwrap_or_else(|| args.iter().map(|arg| arg.to_vec()).collect());
+                let waiter = self.keyspace.wait(db, command, args);
+                witness.waits(n, waiter);
+                return Ok(());
+            }
+            outcome
+        };
+        if let Err(error) = outcome {
+            sink.error(error.text());
+        }
+        self.serve_waiters(seed, witness);
+        Ok(())
+    }
+
+    /// Serves the clients that waited for keys that have just changed.
+    fn serve_waiters(&mut self, seed: u64, witness: &mut dyn Witness) {
+        if self.keyspace.has_ready() {
+            let owns = owned_slots(self.configuration.as_ref());
+            let owns = owns.as_ref().map(|owns| owns as _);
+            let context = Context { owns, runner: witness.runner(), ..Context::default() };
+            self.keyspace.serve(self.clock_ms, seed, context, witness);
+        }
+    }
+
+    /// Whether other tasks should run beside a command, because it takes long alone or together with those before it. `work` is the
+    /// [estimate](Command::estimate) for the commands since the last long one; it begins with 0. `key` is like that of [`ReadTerms`].
+    #[inline]
+    pub fn is_long(
+        &self,
+        command: &Command,
+        db: u16,
+        (args, key): (Args<'_>, Option<Key<'_>>),
+        work: &mut usize,
+    ) -> bool {
+        if db >= self.keyspace.databases() {
+            return false;
+        }
+        let reader = || {
+            self.keyspace
+                .reader(db, self.clock_ms, self.clock_ms)
+                .within(Context { key, ..Context::default() })
+        };
+        let all = work.saturating_add(command.estimate(args, reader));
+        *work = if all > work::SHORT { 0 } else { all };
+        all > work::SHORT
+    }
+
+    fn configure(&mut self, new: Configure) -> Result<(), EntryError> {
+        settings::check(&new.settings)?;
+        let Some(old) = &self.configuration else {
+            self.keyspace = Keyspace::new(Settings { databases: new.databases, hash_seed: new.hash_seed });
+            self.keyspace.set_level(self.level);
+            self.keyspace.set_limits(limits(&new.settings));
+            self.configuration = Some(new);
+            return Ok(());
+        };
+        if new.version <= old.version {
+            return Ok(());
+        }
+        let constant = |is: &Configure| (is.shard, is.group, is.mode, is.databases, is.hash_seed);
+        if constant(&new) != constant(old) {
+            return Err(EntryError::Reconfigured { version: new.version });
+        }
+        self.keyspace.set_limits(limits(&new.settings));
+        self.configuration = Some(new);
+        Ok(())
+    }
+
+    fn check_ownership(&self, command: &Command, args: Args<'_>) -> Result<(), Refusal> {
+        if self.stopped || self.configuration.is_none() {
+            return Err(Refusal::NotConfigured);
+        }
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::OwnershipAtRoutingOnly) {
+            return Ok(());
+        }
+        if owned_slots(self.configuration.as_ref()).is_none() {
+            return Ok(());
+        }
+        let mut foreign = None;
+        command.for_each_key(args, &mut |key| {
+            let slot = slot_of(key);
+            if foreign.is_none() && !self.owns(slot) {
+                foreign = Some(slot);
+            }
+        });
+        foreign.map_or(Ok(()), |slot| Err(Refusal::NotOwner(slot)))
+    }
+
+    /// Bytes that have arrived of an incomplete large write.
+    pub fn assembling_bytes(&self) -> u64 {
+        self.assembly.as_ref().map_or(0, Assembly::len)
+    }
+}
+
+/// The feature level that a command needs; for a transaction, the highest one of its commands.
+///
+/// # Errors
+/// When a transaction has a command that this version does not know.
+#[inline]
+pub fn level_of(command: &Command, args: Args<'_>) -> Result<u16, EntryError> {
+    if !command.transaction {
+        return Ok(command.level);
+    }
+    transaction::level(args)
+        .map_err(|name| EntryError::UnknownCommand(String::from_utf8_lossy(&name).into_owned()))
+}
+
+/// The error for a client that asks for something of a level that is not active yet.
+pub fn needs_upgrade(level: u16) -> String {
+    format!("ERR this needs {} on all servers, and then `kvorum cluster upgrade --finish`", VersionOf(level))
+}
+
+/// In cluster mode: whether a shard with this configuration owns a slot. `None` for a standalone shard, which owns them all.
+fn owned_slots(configuration: Option<&Configure>) -> Option<impl Fn(Slot) -> bool> {
+    let configuration = configuration.filter(|is| is.mode == Mode::Cluster)?;
+    Some(|slot| configuration.slots.contains(slot))
+}

@@ -1,0 +1,704 @@
+//! The state machine of the meta group, which alone makes new versions of the topology. `docs/data-on-disk.md`, "Meta
+//! log entries", describes the persisted form.
+//!
+//! Contract: deterministic. An impossible command is refused in the same way on every server and changes nothing. An
+//! entry that this version cannot read stops the server. Each change increases the version of the topology; a command
+//! that changes nothing keeps it.
+
+use crate::level::{base_level, is_base_level};
+use crate::{
+    Address, BASE_LEVEL, Durability, Layout, MAX_SHARDS, Mode, NewerLevel, Replica, ReplicaId, RestoreError,
+    Server, ServerId, Shard, ShardId, SplitMix64, Stage, Tenure, Topology, TopologyError, UnknownSetting,
+    VERSION, hex, settings,
+    topology::{
+        place::{self, node_id},
+        spread,
+    },
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The format of entries and snapshots of a level: 1 for level 1, and above it 2, which names the level.
+fn format_of(level: u16) -> u32 {
+    if level == BASE_LEVEL { 1 } else { 2 }
+}
+
+/// The commands in the meta log.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum MetaCommand {
+    /// Creates the cluster.
+    Create(Create),
+    /// Records whether the meta group hears from a server.
+    ServerUp {
+        /// The server.
+        server: ServerId,
+        /// Whether it is up.
+        up: bool,
+    },
+    /// Records the new address of a server.
+    ServerAddress {
+        /// The server.
+        server: ServerId,
+        /// Its host.
+        host: String,
+        /// Its base port.
+        base_port: u16,
+        /// Its peer address, if it is not `host` with the port 98 above `base_port`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        peer: Option<Address>,
+    },
+    /// Replaces a replica whose data or log cannot be trusted any more. The new replica gets the next id that was never
+    /// given, and joins.
+    ReplaceReplica {
+        /// The shard.
+        shard: ShardId,
+        /// The replica that is replaced.
+        old: ReplicaId,
+        /// Server of the new replica. It must not have another replica of the shard.
+        server: ServerId,
+        /// Seed of the new replica's node id.
+        id_seed: u64,
+    },
+    /// Records that a joining replica has all data and votes.
+    ReplicaJoined {
+        /// The shard.
+        shard: ShardId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// Adds a server, under the next id that was never given. Changes nothing if the server is already in the cluster.
+    /// The server counts as down until the meta group hears from it.
+    AddServer {
+        /// Identity of its data directory.
+        hex: String,
+        /// Its host.
+        host: String,
+        /// Its base port.
+        base_port: u16,
+        /// Its peer address, if it is not `host` with the port 98 above `base_port`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        peer: Option<Address>,
+        /// Whether the server stays as it is, or gets its share of replicas and preferred leaders.
+        tenure: Tenure,
+    },
+    /// Sets whether a server joins, stays or leaves.
+    SetTenure {
+        /// The server.
+        server: ServerId,
+        /// Its new tenure.
+        tenure: Tenure,
+    },
+    /// Removes a leaving server that has no replica any more.
+    RemoveServer {
+        /// The server.
+        server: ServerId,
+    },
+    /// Replaces a server that lost its data directory, or does not trust it any more, by the new server at its address.
+    /// The new server gets the next id that was never given, and new replicas in place of the old ones. It counts as
+    /// down until the meta group hears from it.
+    RenewServer {
+        /// The server that is replaced.
+        old: ServerId,
+        /// The identity of the new one's data directory, in hex digits.
+        hex: String,
+        /// The seed of its replicas' node ids.
+        id_seed: u64,
+    },
+    /// Moves a replica: a new one joins, and the old one stays until the new one has all data.
+    MoveReplica {
+        /// The shard.
+        shard: ShardId,
+        /// The replica that leaves.
+        old: ReplicaId,
+        /// Server of the new replica. It must not have another replica of the shard.
+        server: ServerId,
+        /// Seed of the new replica's node id.
+        id_seed: u64,
+    },
+    /// Adds a replica to a shard.
+    AddReplica {
+        /// The shard.
+        shard: ShardId,
+        /// Server of the new replica. It must not have another replica of the shard.
+        server: ServerId,
+        /// Seed of the new replica's node id.
+        id_seed: u64,
+    },
+    /// Lets a replica leave its shard, without a replacement.
+    RetireReplica {
+        /// The shard.
+        shard: ShardId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// Removes a lost replica, without a replacement.
+    DropReplica {
+        /// The shard.
+        shard: ShardId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// Removes a leaving replica that no longer votes.
+    ReplicaLeft {
+        /// The shard.
+        shard: ShardId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// Makes a replica the preferred leader of its shard.
+    Prefer {
+        /// The shard.
+        shard: ShardId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// Sets the wanted number of replicas per shard.
+    WantReplicas {
+        /// The number, as far as there are servers; 0 for the number that each shard has.
+        replicas: u16,
+    },
+    /// Changes settings of the whole cluster: all of them, or none.
+    Set {
+        /// Their new values by name; see [`SETTINGS`](crate::SETTINGS).
+        settings: BTreeMap<String, i64>,
+    },
+    /// Raises the active level of the cluster. Changes nothing if it has that level already, or a higher one.
+    RaiseLevel {
+        /// The new level.
+        level: u16,
+        /// The servers that have reported this level. The cluster must have no other one.
+        servers: Vec<ServerId>,
+    },
+}
+
+/// A new cluster. The proposer has drawn all random values in it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Create {
+    /// Name of the cluster.
+    pub cluster_id: String,
+    /// How the cluster looks to clients.
+    pub mode: Mode,
+    /// The guarantee of an acknowledged write.
+    pub durability: Durability,
+    /// Number of databases.
+    pub databases: u16,
+    /// Number of shards, 1 to 98.
+    pub shards: u16,
+    /// Replicas of each shard, from 1 to the number of servers.
+    pub replicas: u16,
+    /// Secret key of the hash that orders keys.
+    #[serde(with = "hex")]
+    pub hash_seed: [u8; 16],
+    /// Seed of the node ids.
+    pub id_seed: u64,
+    /// The servers.
+    pub servers: Vec<NewServer>,
+    /// The first active level: the highest one that all servers know.
+    #[serde(default = "base_level", skip_serializing_if = "is_base_level")]
+    pub level: u16,
+}
+
+/// A server of a new cluster; it counts as up.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewServer {
+    /// Its id.
+    pub id: ServerId,
+    /// Its host.
+    pub host: String,
+    /// Its base port.
+    pub base_port: u16,
+    /// Its peer address, if it is not `host` with the port 98 above `base_port`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer: Option<Address>,
+}
+
+/// The envelope of a command in the log.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Envelope {
+    format: u32,
+    #[serde(default = "base_level", skip_serializing_if = "is_base_level")]
+    level: u16,
+    command: MetaCommand,
+}
+
+/// The part of an envelope, or of a snapshot, that can be read in every format.
+#[derive(Deserialize)]
+struct AnyEnvelope {
+    format: u32,
+    #[serde(default = "base_level")]
+    level: u16,
+}
+
+impl MetaCommand {
+    /// The log entry.
+    pub fn encode(&self) -> Vec<u8> {
+        let level = self.feature_level();
+        let envelope = Envelope { format: format_of(level), level, command: self.clone() };
+        serde_json::to_vec(&envelope).expect("numbers and texts have a JSON form")
+    }
+
+    /// Reads a log entry.
+    pub fn decode(entry: &[u8]) -> Result<MetaCommand, MetaFault> {
+        let malformed = |error: serde_json::Error| MetaFault::Malformed(error.to_string());
+        let AnyEnvelope { format, level } = serde_json::from_slice(entry).map_err(malformed)?;
+        NewerLevel::check(level)?;
+        if format != format_of(level) {
+            return Err(MetaFault::UnknownFormat(format));
+        }
+        let envelope: Envelope = serde_json::from_slice(entry).map_err(malformed)?;
+        // A refusal would leave this server behind others that know the setting.
+        if let MetaCommand::Set { settings } = &envelope.command {
+            settings::check(settings)?;
+        }
+        Ok(envelope.command)
+    }
+
+    /// The feature level of the servers that know the command. A server below that level stops at its entry.
+    fn feature_level(&self) -> u16 {
+        match self {
+            MetaCommand::Create(Create { level, .. }) | MetaCommand::RaiseLevel { level, .. } => *level,
+            _ => BASE_LEVEL,
+        }
+    }
+
+    /// The result of the command for a topology: the next version, or `None` if it changes nothing. A leader asks this
+    /// before it proposes the command, but only the log decides.
+    pub fn applied_to(&self, topology: &Topology) -> Result<Option<Topology>, MetaRefusal> {
+        match self {
+            MetaCommand::Create(_) => Err(MetaRefusal::AlreadyCreated(topology.cluster_id.clone())),
+            MetaCommand::ServerUp { server, up } => changed(topology, |layout| {
+                server_in(layout, *server)?.up = *up;
+                Ok(())
+            }),
+            MetaCommand::ServerAddress { server, host, base_port, peer } => changed(topology, |layout| {
+                let server = server_in(layout, *server)?;
+                server.host.clone_from(host);
+                server.base_port = *base_port;
+                server.peer.clone_from(peer);
+                Ok(())
+            }),
+            MetaCommand::ReplaceReplica { shard, old, server, id_seed } => changed(topology, |layout| {
+                let new = new_replica(topology, layout, *server, *id_seed);
+                let place = replica_in(layout, *shard, *old)?;
+                match place.stage {
+                    // The replica was leaving, and is lost now.
+                    Stage::Outgoing => remove_replica(layout, *shard, *old)?,
+                    Stage::Incoming => *place = Replica { stage: Stage::Incoming, ..new },
+                    Stage::Founder | Stage::Joining | Stage::Member => {
+                        *place = Replica { stage: Stage::Joining, ..new };
+                    }
+                }
+                Ok(())
+            }),
+            MetaCommand::ReplicaJoined { shard, replica } => changed(topology, |layout| {
+                let replica = replica_in(layout, *shard, *replica)?;
+                if !replica.stage.has_arrived() {
+                    replica.stage = Stage::Member;
+                }
+                Ok(())
+            }),
+            MetaCommand::AddServer { hex, host, base_port, peer, tenure } => changed(topology, |layout| {
+                if layout.servers.values().any(|server| server.hex.as_ref() == Some(hex)) {
+                    return Ok(());
+                }
+                let id = ServerId(topology.last_server().0 + 1);
+                let (host, peer, hex) = (host.clone(), peer.clone(), Some(hex.clone()));
+                let server =
+                    Server { id, host, base_port: *base_port, peer, up: false, hex, tenure: *tenure };
+                layout.servers.insert(id, server);
+                layout.last_server = id.0;
+                Ok(())
+            }),
+            MetaCommand::SetTenure { server, tenure } => changed(topology, |layout| {
+                let leaves = matches!(tenure, Tenure::Leaving | Tenure::LeavingWithFewer);
+                // Decided here and not by the server that proposes it, because another server may begin to leave meanwhile.
+                if leaves
+                    && let Some(why) =
+                        spread::cannot_leave(topology, *server, *tenure == Tenure::LeavingWithFewer)
+                {
+                    return Err(MetaRefusal::CannotLeave(*server, why));
+                }
+                server_in(layout, *server)?.tenure = *tenure;
+                Ok(())
+            }),
+            MetaCommand::RemoveServer { server } => changed(topology, |layout| {
+                if !server_in(layout, *server)?.tenure.is_parting() {
+                    return Err(MetaRefusal::Stays(*server));
+                }
+                if topology.replicas_on(*server).next().is_some() {
+                    return Err(MetaRefusal::HasReplicas(*server));
+                }
+                layout.servers.remove(server);
+                layout.last_server = topology.last_server().0;
+                Ok(())
+            }),
+            MetaCommand::RenewServer { old, hex, id_seed } => changed(topology, |layout| {
+                // The new server is already in the cluster, and the old one no longer is.
+                if layout.servers.values().any(|server| server.hex.as_ref() == Some(hex)) {
+                    return Ok(());
+                }
+                let server = layout.servers.remove(old).ok_or(MetaRefusal::UnknownServer(*old))?;
+                if server.tenure.is_parting() {
+                    return Err(MetaRefusal::Parts(*old));
+                }
+                let id = ServerId(topology.last_server().0 + 1);
+                // A server that was away is back.
+                let tenure = if server.tenure == Tenure::Away { Tenure::Settled } else { server.tenure };
+                layout.servers.insert(id, Server { id, hex: Some(hex.clone()), up: false, tenure, ..server });
+                layout.last_server = id.0;
+                renew_replicas(topology, layout, (*old, id), &mut SplitMix64::new(*id_seed));
+                Ok(())
+            }),
+            MetaCommand::MoveReplica { shard, old, server, id_seed } => changed(topology, |layout| {
+                let new = new_replica(topology, layout, *server, *id_seed);
+                let replicas = &mut shard_in(layout, *shard)?.replicas;
+                let at = place_of(replicas, *shard, *old)?;
+                if !replicas[at].stage.is_settled() {
+                    return Err(MetaRefusal::Unsettled(*shard, *old));
+                }
+                let old = std::mem::replace(&mut replicas[at], Replica { stage: Stage::Incoming, ..new });
+                replicas.push(Replica { stage: Stage::Outgoing, ..old });
+                Ok(())
+            }),
+            MetaCommand::AddReplica { shard, server, id_seed } => changed(topology, |layout| {
+                let new = new_replica(topology, layout, *server, *id_seed);
+                shard_in(layout, *shard)?.replicas.push(Replica { stage: Stage::Incoming, ..new });
+                Ok(())
+            }),
+            MetaCommand::RetireReplica { shard, replica } => changed(topology, |layout| {
+                let replicas = &mut shard_in(layout, *shard)?.replicas;
+                let at = place_of(replicas, *shard, *replica)?;
+                if !replicas[at].stage.is_settled() {
+                    return Err(MetaRefusal::Unsettled(*shard, *replica));
+                }
+                let old = replicas.remove(at);
+                if !replicas.iter().any(|left| left.stage.is_settled()) {
+                    return Err(TopologyError::NobodyArrived(*shard).into());
+                }
+                replicas.push(Replica { stage: Stage::Outgoing, ..old });
+                Ok(())
+            }),
+            MetaCommand::DropReplica { shard, replica } => changed(topology, |layout| {
+                replica_in(layout, *shard, *replica)?;
+                remove_replica(layout, *shard, *replica)
+            }),
+            MetaCommand::ReplicaLeft { shard, replica } => changed(topology, |layout| {
+                if replica_in(layout, *shard, *replica)?.stage != Stage::Outgoing {
+                    return Err(MetaRefusal::NotOutgoing(*shard, *replica));
+                }
+                remove_replica(layout, *shard, *replica)
+            }),
+            MetaCommand::Prefer { shard, replica } => changed(topology, |layout| {
+                let replicas = &mut shard_in(layout, *shard)?.replicas;
+                let at = place_of(replicas, *shard, *replica)?;
+                if replicas[at].stage == Stage::Outgoing {
+                    return Err(MetaRefusal::Unsettled(*shard, *replica));
+                }
+                // The other replicas keep their order.
+                replicas[..=at].rotate_right(1);
+                Ok(())
+            }),
+            MetaCommand::WantReplicas { replicas } => changed(topology, |layout| {
+                layout.wanted_replicas = *replicas;
+                Ok(())
+            }),
+            MetaCommand::Set { settings } => changed(topology, |layout| {
+                settings::check(settings)
+                    .map_err(|UnknownSetting { name, value }| MetaRefusal::Setting(name, value))?;
+                layout.settings.extend(settings.clone());
+                Ok(())
+            }),
+            MetaCommand::RaiseLevel { level, servers } => changed(topology, |layout| {
+                if *level > layout.level
+                    && let Some(server) = layout.servers.keys().find(|server| !servers.contains(server))
+                {
+                    return Err(MetaRefusal::LevelNotReported(*server));
+                }
+                layout.level = layout.level.max(*level);
+                Ok(())
+            }),
+        }
+    }
+}
+
+/// Why an entry was not executed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum MetaError {
+    /// Every server refuses the command. The entry counts as applied, and the state is unchanged. This is the answer to
+    /// the proposer.
+    #[error(transparent)]
+    Refused(#[from] MetaRefusal),
+    /// This server must stop, because others may understand an entry that it does not.
+    #[error(transparent)]
+    Fault(#[from] MetaFault),
+}
+
+/// Why a command cannot be done.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says it")]
+pub enum MetaRefusal {
+    #[error("the cluster exists already: '{0}'")]
+    AlreadyCreated(String),
+    #[error("no cluster has been created")]
+    NotCreated,
+    #[error("'{0}' is no name of a cluster: 1 to 64 letters, digits, '-', '_' and '.'")]
+    ClusterId(String),
+    #[error("a cluster has 1 to {MAX_SHARDS} shards, not {0}")]
+    Shards(u16),
+    #[error("a shard has 1 to {servers} replicas on {servers} servers, not {replicas}")]
+    Replicas { replicas: u16, servers: usize },
+    #[error("server {0} stands twice")]
+    ServerTwice(ServerId),
+    #[error("there is no server {0}")]
+    UnknownServer(ServerId),
+    #[error("there is no shard {0}")]
+    UnknownShard(ShardId),
+    #[error("shard {0} has no replica {1}")]
+    UnknownReplica(ShardId, ReplicaId),
+    #[error("server {0} cannot leave: {1}")]
+    CannotLeave(ServerId, String),
+    #[error("server {0} is not on its way out")]
+    Stays(ServerId),
+    #[error("server {0} is on its way out")]
+    Parts(ServerId),
+    #[error("server {0} still has replicas")]
+    HasReplicas(ServerId),
+    #[error("replica {1} of shard {0} is on its way in or out")]
+    Unsettled(ShardId, ReplicaId),
+    #[error("replica {1} of shard {0} is not on its way out")]
+    NotOutgoing(ShardId, ReplicaId),
+    #[error("{0} cannot be {1}")]
+    Setting(String, i64),
+    #[error("server {0} has joined meanwhile, and its version is not known")]
+    LevelNotReported(ServerId),
+    #[error(transparent)]
+    Topology(#[from] TopologyError),
+}
+
+/// Why a server cannot apply an entry of the meta log.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says it")]
+pub enum MetaFault {
+    #[error("meta entry {got} came when {expected} was due")]
+    IndexGap { expected: u64, got: u64 },
+    #[error("meta entry format {0} needs a version after Kvorum {VERSION}")]
+    UnknownFormat(u32),
+    #[error("the meta entry {0}")]
+    NewerLevel(#[from] NewerLevel),
+    #[error(transparent)]
+    Setting(#[from] UnknownSetting),
+    #[error("meta entry is not understood by Kvorum {VERSION}: {0}")]
+    Malformed(String),
+}
+
+/// The state of the meta group.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct MetaMachine {
+    applied: Option<u64>,
+    topology: Option<Arc<Topology>>,
+}
+
+/// The persisted form of the state.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct State {
+    format: u32,
+    #[serde(default = "base_level", skip_serializing_if = "is_base_level")]
+    level: u16,
+    applied: Option<u64>,
+    topology: Option<Topology>,
+}
+
+impl MetaMachine {
+    /// The state at the beginning of the log: there is no cluster.
+    pub fn new() -> MetaMachine {
+        MetaMachine::default()
+    }
+
+    /// The state of a group that begins with a topology, as if its first entry had created it.
+    pub fn starting_with(topology: Topology) -> MetaMachine {
+        MetaMachine { applied: Some(0), topology: Some(Arc::new(topology)) }
+    }
+
+    /// Applies the entry at `index`, which must follow the last one applied (0 is the first). A refused entry counts as
+    /// applied.
+    pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<(), MetaError> {
+        self.check_index(index)?;
+        let command = MetaCommand::decode(entry)?;
+        self.applied = Some(index);
+        let Some(next) = self.after(command)? else { return Ok(()) };
+        self.topology = Some(Arc::new(next));
+        Ok(())
+    }
+
+    /// Skips an entry of Raft itself: the no-op of a new leader, or a change of members.
+    pub fn advance(&mut self, index: u64) -> Result<(), MetaError> {
+        self.check_index(index)?;
+        self.applied = Some(index);
+        Ok(())
+    }
+
+    /// The newest topology; `None` until a cluster was created.
+    pub fn topology(&self) -> Option<Arc<Topology>> {
+        self.topology.clone()
+    }
+
+    /// Index of the last entry applied; `None` before the first.
+    pub fn applied(&self) -> Option<u64> {
+        self.applied
+    }
+
+    /// The current state as JSON. `docs/data-on-disk.md`, "Snapshot content", describes its fields.
+    pub fn snapshot(&self) -> Vec<u8> {
+        let topology = self.topology.as_deref().cloned();
+        let level = topology.as_ref().map_or(BASE_LEVEL, |topology| topology.level);
+        let state = State { format: format_of(level), level, applied: self.applied, topology };
+        serde_json::to_vec(&state).expect("numbers and texts have a JSON form")
+    }
+
+    /// Restores the state from a snapshot. Content that this version does not know is an error; it is not skipped.
+    pub fn restore(snapshot: &[u8]) -> Result<MetaMachine, RestoreError> {
+        let malformed = |error: serde_json::Error| RestoreError::Malformed(error.to_string());
+        let AnyEnvelope { format, level } = serde_json::from_slice(snapshot).map_err(malformed)?;
+        NewerLevel::check(level)?;
+        if format != format_of(level) {
+            return Err(RestoreError::UnknownFormat(format));
+        }
+        let State { applied, topology, .. } = serde_json::from_slice(snapshot).map_err(malformed)?;
+        if applied.is_none() && topology.is_some() {
+            return Err(RestoreError::Malformed("a cluster before the first entry".into()));
+        }
+        Ok(MetaMachine { applied, topology: topology.map(Arc::new) })
+    }
+
+    fn check_index(&self, index: u64) -> Result<(), MetaFault> {
+        let expected = self.applied.map_or(0, |applied| applied + 1);
+        if index == expected { Ok(()) } else { Err(MetaFault::IndexGap { expected, got: index }) }
+    }
+
+    /// The topology after a command; `None` if the command changes nothing.
+    fn after(&self, command: MetaCommand) -> Result<Option<Topology>, MetaRefusal> {
+        match (&self.topology, command) {
+            (Some(topology), command) => command.applied_to(topology),
+            (None, MetaCommand::Create(create)) => created(create).map(Some),
+            (None, _) => Err(MetaRefusal::NotCreated),
+        }
+    }
+}
+
+/// The next version of a topology; `None` if the change has no effect.
+fn changed(
+    topology: &Topology,
+    change: impl FnOnce(&mut Layout) -> Result<(), MetaRefusal>,
+) -> Result<Option<Topology>, MetaRefusal> {
+    let mut layout = topology.layout().clone();
+    change(&mut layout)?;
+    if &layout == topology.layout() {
+        return Ok(None);
+    }
+    layout.version += 1;
+    Ok(Some(Topology::new(layout)?))
+}
+
+fn server_in(layout: &mut Layout, id: ServerId) -> Result<&mut Server, MetaRefusal> {
+    layout.servers.get_mut(&id).ok_or(MetaRefusal::UnknownServer(id))
+}
+
+fn shard_in(layout: &mut Layout, id: ShardId) -> Result<&mut Shard, MetaRefusal> {
+    layout.shards.iter_mut().find(|shard| shard.id == id).ok_or(MetaRefusal::UnknownShard(id))
+}
+
+fn replica_in(layout: &mut Layout, shard: ShardId, id: ReplicaId) -> Result<&mut Replica, MetaRefusal> {
+    let replicas = &mut shard_in(layout, shard)?.replicas;
+    let at = place_of(replicas, shard, id)?;
+    Ok(&mut replicas[at])
+}
+
+fn place_of(replicas: &[Replica], shard: ShardId, id: ReplicaId) -> Result<usize, MetaRefusal> {
+    replicas.iter().position(|replica| replica.id == id).ok_or(MetaRefusal::UnknownReplica(shard, id))
+}
+
+/// A new replica with the next id, which then counts as given. The caller sets its stage.
+fn new_replica(topology: &Topology, layout: &mut Layout, server: ServerId, id_seed: u64) -> Replica {
+    let id = topology.last_replica().0 + 1;
+    layout.last_replica = id;
+    let node_id = node_id(&mut SplitMix64::new(id_seed));
+    Replica { id: ReplicaId(id), server, node_id, stage: Stage::Incoming }
+}
+
+/// Replaces the replicas on the old server by new ones on the new server. A replica that was leaving is removed.
+fn renew_replicas(
+    topology: &Topology,
+    layout: &mut Layout,
+    (old, new): (ServerId, ServerId),
+    ids: &mut SplitMix64,
+) {
+    let mut last = topology.last_replica().0;
+    for shard in &mut layout.shards {
+        let before = shard.replicas.len();
+        shard.replicas.retain(|replica| replica.server != old || replica.stage != Stage::Outgoing);
+        shard.changed |= shard.replicas.len() < before;
+        for replica in shard.replicas.iter_mut().filter(|replica| replica.server == old) {
+            last += 1;
+            let stage = if replica.stage == Stage::Incoming { Stage::Incoming } else { Stage::Joining };
+            *replica = Replica { id: ReplicaId(last), server: new, node_id: node_id(ids), stage };
+        }
+    }
+    layout.last_replica = last;
+}
+
+/// Removes a replica from its shard.
+fn remove_replica(layout: &mut Layout, shard: ShardId, id: ReplicaId) -> Result<(), MetaRefusal> {
+    let highest = layout.shards.iter().flat_map(|shard| &shard.replicas).map(|replica| replica.id.0).max();
+    layout.last_replica = layout.last_replica.max(highest.unwrap_or(0));
+    let shard = shard_in(layout, shard)?;
+    shard.replicas.retain(|replica| replica.id != id);
+    shard.changed = true;
+    Ok(())
+}
+
+fn created(create: Create) -> Result<Topology, MetaRefusal> {
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if !(1..=64).contains(&create.cluster_id.len()) || !create.cluster_id.chars().all(plain) {
+        return Err(MetaRefusal::ClusterId(create.cluster_id));
+    }
+    if !(1..=MAX_SHARDS).contains(&create.shards) {
+        return Err(MetaRefusal::Shards(create.shards));
+    }
+    let mut servers = BTreeMap::new();
+    for NewServer { id, host, base_port, peer } in create.servers {
+        if servers
+            .insert(id, Server { id, host, base_port, peer, up: true, hex: None, tenure: Tenure::Settled })
+            .is_some()
+        {
+            return Err(MetaRefusal::ServerTwice(id));
+        }
+    }
+    if servers.is_empty() {
+        return Err(TopologyError::NoServer.into());
+    }
+    if !(1..=servers.len()).contains(&usize::from(create.replicas)) {
+        return Err(MetaRefusal::Replicas { replicas: create.replicas, servers: servers.len() });
+    }
+    let ids: Vec<ServerId> = servers.keys().copied().collect();
+    let layout = Layout {
+        version: 1,
+        cluster_id: create.cluster_id,
+        mode: create.mode,
+        durability: create.durability,
+        databases: create.databases,
+        hash_seed: create.hash_seed,
+        shards: place(&ids, create.shards, create.replicas, create.id_seed),
+        last_replica: 0,
+        last_server: 0,
+        wanted_replicas: 0,
+        settings: BTreeMap::new(),
+        level: create.level,
+        servers,
+    };
+    Ok(Topology::new(layout)?)
+}

@@ -1,0 +1,71 @@
+//! The first topology of a cluster that continues with the data of another cluster, whose majority is lost for good.
+//!
+//! Contract: shards, slots, mode, durability, databases, settings and hash seed stay. The level is the newest. All identities are new: the cluster's id,
+//! and the ids of servers, replicas and groups, which are higher than any id of the old cluster. So no message, vote or
+//! log of the old cluster is valid in the new one. Out of scope: where the data comes from.
+
+use crate::{
+    Durability, FEATURE_LEVEL, Layout, NewServer, Replica, ReplicaId, Server, ServerId, Shard, SplitMix64,
+    Stage, Tenure, Topology, TopologyError, topology::place::node_id,
+};
+use std::collections::BTreeMap;
+
+/// The parts of the new cluster that are not taken from the old one.
+#[derive(Clone, Debug)]
+pub struct Successor {
+    /// Its id.
+    pub cluster_id: String,
+    /// The seed of the node ids.
+    pub id_seed: u64,
+    /// Its first server, which has a replica of each shard. The topology gives it another id.
+    pub server: NewServer,
+    /// The identity of that server's data directory, in hex digits.
+    pub server_hex: String,
+}
+
+impl Topology {
+    /// The first topology of the new cluster. Each shard wants as many replicas as it had, and gets them when servers
+    /// join.
+    ///
+    /// # Errors
+    /// The server's address is invalid.
+    pub fn succeeded_by(&self, new: Successor) -> Result<Topology, TopologyError> {
+        let Successor { cluster_id, id_seed, server, server_hex } = new;
+        let server = Server {
+            id: ServerId(self.last_server().0 + 1),
+            host: server.host,
+            base_port: server.base_port,
+            peer: server.peer,
+            up: true,
+            hex: Some(server_hex),
+            tenure: Tenure::Settled,
+        };
+        let mut random = SplitMix64::new(id_seed);
+        let last_group = self.shards.iter().map(|shard| shard.group).max().unwrap_or(0);
+        let shards = (1..).zip(&self.shards).map(|(n, shard)| {
+            let replica = Replica {
+                id: ReplicaId(self.last_replica().0 + n),
+                server: server.id,
+                node_id: node_id(&mut random),
+                stage: Stage::Member,
+            };
+            let slots = shard.slots.clone();
+            Shard { id: shard.id, group: last_group + n, slots, replicas: vec![replica], changed: true }
+        });
+        let shards: Vec<Shard> = shards.collect();
+        let replicas = self.shards.iter().map(|shard| shard.members().count()).max().unwrap_or(1);
+        let replicas = u16::try_from(replicas).unwrap_or(u16::MAX);
+        let alone = self.durability == Durability::None;
+        Topology::new(Layout {
+            version: self.version + 1,
+            cluster_id,
+            servers: BTreeMap::from([(server.id, server)]),
+            shards,
+            last_replica: 0,
+            last_server: 0,
+            level: FEATURE_LEVEL,
+            wanted_replicas: if alone { 0 } else { self.wanted_replicas.max(replicas) },
+            ..self.layout().clone()
+        })
+    }
+}

@@ -1,0 +1,8 @@
+//! What a running command works with: its view of the keyspace, its context, and its budget of memory.
+
+pub(crate) mod budget;
+pub(crate) mod context;
+pub(crate) mod random;
+pub(crate) mod reader;
+mod undo;
+pub(crate) mod writer;

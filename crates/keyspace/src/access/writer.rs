@@ -1,0 +1,604 @@
+//! The changes that a command makes to the keyspace.
+
+use crate::{
+    Command, Context, Error, Flags, Key, Keyspace, Outcome, Reader, Sink,
+    access::{random::SplitMix64, undo::Undo},
+    keyspace::{
+        checksum::Change,
+        database::Database,
+        scripts::{Scripts, Sha},
+        table::{NewRecord, Record},
+    },
+    value::{Content, Data, Form, Moment, NewValue, Rules, ValueRef},
+};
+use std::sync::atomic::Ordering;
+
+/// Applies the changes of one command to one database.
+///
+/// All changes of the command have one change sequence, which the first change takes: a command that changes
+/// nothing does not advance it. A key whose deadline the clock has reached is absent; the writer removes it when
+/// the command accesses it.
+#[derive(Debug)]
+pub struct Writer<'a> {
+    keyspace: &'a mut Keyspace,
+    db: u16,
+    now_ms: u64,
+    seed: u64,
+    sequence: Option<u64>,
+    context: Context<'a>,
+    /// Set while changes may have to be taken back.
+    undo: Option<Box<Undo>>,
+    /// The only key that a command gets elements from, because it has waited and this key has changed.
+    serving: Option<&'a [u8]>,
+    /// The name of the next change for those who want to know, if it differs from that in the checksum.
+    event: Option<&'static str>,
+    /// Set when the command has found nothing and waits: its arguments, if they differ from those that it got.
+    wait: Option<Option<Vec<Vec<u8>>>>,
+}
+
+impl Keyspace {
+    /// A writer for one command of an entry whose clock is `now_ms` and whose random seed is `seed`.
+    pub fn writer(&mut self, db: u16, now_ms: u64, seed: u64) -> Writer<'_> {
+        Writer::new(self, db, now_ms, seed)
+    }
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(keyspace: &'a mut Keyspace, db: u16, now_ms: u64, seed: u64) -> Writer<'a> {
+        assert!(db < keyspace.databases(), "database {db} does not exist");
+        keyspace.touch(db);
+        Writer {
+            keyspace,
+            db,
+            now_ms,
+            seed,
+            sequence: None,
+            context: Context::default(),
+            undo: None,
+            serving: None,
+            event: None,
+            wait: None,
+        }
+    }
+
+    /// Sets the conditions under which the command runs.
+    #[must_use]
+    pub fn within(self, context: Context<'a>) -> Writer<'a> {
+        Writer { context, ..self }
+    }
+
+    /// Lets a command that has waited see only the key that has changed.
+    pub(crate) fn serving(self, key: &'a [u8]) -> Writer<'a> {
+        Writer { serving: Some(key), ..self }
+    }
+
+    /// Whether a command that may wait looks at this key.
+    pub(crate) fn serves(&self, key: &[u8]) -> bool {
+        self.serving.is_none_or(|serving| serving == key)
+    }
+
+    /// The command has found nothing. It waits if it may, and otherwise its reply is null. `args` are its arguments from now on, if they differ.
+    pub(crate) fn wait(&mut self, args: Option<Vec<Vec<u8>>>, out: &mut dyn Sink) {
+        if self.context.may_wait {
+            self.wait = Some(args);
+        } else {
+            out.null_array();
+        }
+    }
+
+    /// Whether the command waits. Then it has written no reply; its arguments are in here if they differ from those that it got.
+    pub fn take_wait(&mut self) -> Option<Option<Vec<Vec<u8>>>> {
+        self.wait.take()
+    }
+
+    /// Ends the wait of a command; returns false when it is over already.
+    pub(crate) fn stop_waiting(&mut self, waiter: u64) -> bool {
+        self.keyspace.waiters.remove(waiter)
+    }
+
+    /// Gives the next change Redis's name of the event, if several commands make the same change.
+    pub(crate) fn named(&mut self, event: &'static str) -> &mut Writer<'a> {
+        self.event = Some(event);
+        self
+    }
+
+    /// Tells that a key is new, if it is.
+    fn announce(&mut self, db: u16, key: Key<'_>) {
+        if self.keyspace.effects.is_some() && self.keyspace.tables(db).get(key.bytes, key.at).is_none() {
+            self.keyspace.tell(db, "new", key.bytes);
+        }
+    }
+
+    /// The conditions under which the command runs.
+    pub fn context(&self) -> Context<'a> {
+        self.context
+    }
+
+    /// Runs `f`. If it returns false, takes back its changes of data.
+    pub(crate) fn attempt(&mut self, f: impl FnOnce(&mut Writer<'a>) -> bool) {
+        self.undo = Some(Box::default());
+        let is_done = f(self);
+        #[cfg(feature = "bugs")]
+        let is_done = is_done || kvorum_bugs::has(kvorum_bugs::Bug::HalfScriptKept);
+        match self.undo.take() {
+            Some(undo) if is_done => {
+                for (db, removed) in undo.removed() {
+                    self.keyspace.databases[usize::from(db)].discard(removed);
+                }
+            }
+            Some(undo) => {
+                self.begin_command();
+                undo.run(self);
+            }
+            None => {}
+        }
+    }
+
+    /// Begins the next command of a transaction. It gets a change sequence and a random seed of its own.
+    pub(crate) fn begin_command(&mut self) {
+        self.event = None;
+        self.sequence = None;
+        self.seed = SplitMix64::new(self.seed).draw();
+    }
+
+    /// The entry's clock, milliseconds since the epoch.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The entry's random seed.
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// The number of the database.
+    pub fn db(&self) -> u16 {
+        self.db
+    }
+
+    /// Number of databases.
+    pub fn databases(&self) -> u16 {
+        self.keyspace.databases()
+    }
+
+    /// Calls `f` with the writer on another database, which must exist.
+    pub fn with_db<T>(&mut self, db: u16, f: impl FnOnce(&mut Writer<'a>) -> T) -> T {
+        assert!(db < self.keyspace.databases(), "database {db} does not exist");
+        self.keyspace.touch(db);
+        let before = std::mem::replace(&mut self.db, db);
+        let result = f(self);
+        self.db = before;
+        result
+    }
+
+    /// Hashes a key, for the other methods.
+    pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        self.keyspace.key(&self.context, bytes)
+    }
+
+    /// The record of a key. Counts as a use of the key.
+    pub fn get(&mut self, key: Key<'_>) -> Option<Record<'_>> {
+        self.expire(key);
+        self.look(key)
+    }
+
+    /// The record of a key that has not expired. Counts as a use of the key.
+    fn look(&self, key: Key<'_>) -> Option<Record<'_>> {
+        let record = self.keyspace.tables(self.db).get(key.bytes, key.at)?;
+        record.used.touch(self.now_ms);
+        Some(record.as_of(Moment::of_entry(self.now_ms)))
+    }
+
+    /// The record of a key, counted as a hit or a miss: for commands that also reply with the value.
+    pub fn read(&mut self, key: Key<'_>) -> Option<Record<'_>> {
+        self.expire(key);
+        let record = self.look(key);
+        let reads = &self.keyspace.reads;
+        if record.is_some() { &reads.hits } else { &reads.misses }.fetch_add(1, Ordering::Relaxed);
+        record
+    }
+
+    /// Whether a key exists.
+    pub fn contains(&mut self, key: Key<'_>) -> bool {
+        self.get(key).is_some()
+    }
+
+    /// Stores a string with this deadline under a key, whether the key exists or not. When the clock has reached
+    /// the deadline, removes the key instead.
+    pub fn put(&mut self, key: Key<'_>, text: &[u8], deadline_ms: Option<u64>) {
+        self.store(key, NewValue::Bytes(text), Form::Whole, deadline_ms);
+    }
+
+    /// Like [`put`](Self::put), for a value of any form. A big one is not copied.
+    pub(crate) fn put_as(&mut self, key: Key<'_>, form: Form, mut data: Data, deadline_ms: Option<u64>) {
+        self.store(key, NewValue::of(&mut data), form, deadline_ms);
+    }
+
+    /// Like [`put_as`](Self::put_as), for the value of a dump. The checksum takes the dump, which is much faster than taking each element.
+    pub(crate) fn put_restored(
+        &mut self,
+        key: Key<'_>,
+        (form, mut data): (Form, Data),
+        dump: &[u8],
+        deadline_ms: Option<u64>,
+    ) {
+        self.store_from(key, (NewValue::of(&mut data), form), Some(dump), deadline_ms);
+    }
+
+    /// Stores a collection that was made from others, without a deadline. An empty one removes the key.
+    pub(crate) fn put_result(&mut self, key: Key<'_>, form: Form, data: Data) {
+        match data.is_empty() {
+            true => {
+                self.event = None;
+                self.remove(key);
+            }
+            false => self.put_as(key, form, data, None),
+        }
+    }
+
+    pub(crate) fn store(&mut self, key: Key<'_>, value: NewValue<'_>, form: Form, deadline_ms: Option<u64>) {
+        self.store_from(key, (value, form), None, deadline_ms);
+    }
+
+    #[inline]
+    fn store_from(
+        &mut self,
+        key: Key<'_>,
+        (value, form): (NewValue<'_>, Form),
+        dump: Option<&[u8]>,
+        deadline_ms: Option<u64>,
+    ) {
+        if deadline_ms.is_some_and(|deadline| deadline <= self.now_ms) {
+            self.remove(key);
+            return;
+        }
+        self.announce(self.db, key);
+        let expires = deadline_ms.is_some() && self.event.is_none();
+        let content = value.content();
+        let change = Change {
+            number: deadline_ms,
+            after: Some((form, content.size())),
+            ..Change::of("set", key.bytes)
+        };
+        match (dump, content) {
+            (Some(bytes), _) | (None, Content::Flat(bytes)) => {
+                self.note(&Change { detail: &[bytes], ..change })
+            }
+            (None, Content::Large(_)) => {
+                self.note(&change);
+                let checksum = &mut self.keyspace.checksum;
+                ValueRef::of(form, content).visit(&mut |text| checksum.take(text));
+            }
+        }
+        if expires {
+            self.keyspace.tell(self.db, "expire", key.bytes);
+        }
+        self.store_noted(key, value, form, deadline_ms);
+    }
+
+    fn store_noted(&mut self, key: Key<'_>, value: NewValue<'_>, form: Form, deadline_ms: Option<u64>) {
+        self.save(key);
+        let record = NewRecord { value, form, sequence: self.advance(), deadline_ms, now_ms: self.now_ms };
+        let old_deadline = self.database().put(key.bytes, key.at, record);
+        self.tell_waiters(key, Some(form));
+        if old_deadline.is_some_and(|deadline| deadline <= self.now_ms) {
+            self.keyspace.expired_keys += 1;
+        }
+    }
+
+    /// Changes a value in place: the way for all commands that change a part of a value. The caller has
+    /// checked the type. An absent key begins with no bytes; the deadline of an existing one stays. `edit` returns the
+    /// form that the value has from now on. A collection without elements is removed.
+    ///
+    /// `event` is the name of the change, and `detail` has all arguments that it depends on: both are in the checksum.
+    pub(crate) fn change(
+        &mut self,
+        key: Key<'_>,
+        event: &'static str,
+        detail: &[&[u8]],
+        edit: impl FnOnce(&mut Data, &Rules) -> Form,
+    ) {
+        let changed = self.try_change(key, event, detail, |_, data, rules| Ok(Some(edit(data, rules))));
+        debug_assert_eq!(changed, Ok(true));
+    }
+
+    /// Like [`change`](Self::change), for callers that have not looked at the value yet, so that the key is looked up only once. `edit` also
+    /// gets the form that the value has, `None` for an absent key. When it returns `None` or an error, it has left the elements as they were,
+    /// and nothing has changed. Returns whether something has.
+    pub(crate) fn try_change(
+        &mut self,
+        key: Key<'_>,
+        event: &'static str,
+        detail: &[&[u8]],
+        edit: impl FnOnce(Option<Form>, &mut Data, &Rules) -> Result<Option<Form>, Error>,
+    ) -> Result<bool, Error> {
+        self.expire(key);
+        self.save(key);
+        let sequence = self.sequence.unwrap_or(self.keyspace.sequence + 1);
+        let at = (sequence, self.now_ms);
+        let Keyspace { databases, rules, .. } = &mut *self.keyspace;
+        let database = &mut databases[usize::from(self.db)];
+        let (mut is_new, mut is_empty, mut outcome) = (false, false, Ok(false));
+        let after = database.edit(key.bytes, key.at, at, |before, data| {
+            is_new = before.is_none();
+            let form = edit(before, data, rules).unwrap_or_else(|error| {
+                outcome = Err(error);
+                None
+            })?;
+            is_empty = form.is_collection() && data.is_empty();
+            Some(form)
+        });
+        let Some(after) = after else { return outcome };
+        if is_empty {
+            database.remove(key.bytes, key.at, sequence);
+        }
+        if is_new {
+            self.keyspace.tell(self.db, "new", key.bytes);
+        }
+        // Other changes of a stream give nobody an entry.
+        if after.0 != Form::Stream || matches!(event, "xadd" | "xgroup-destroy") {
+            self.tell_waiters(key, (!is_empty).then_some(after.0));
+        }
+        self.note(&Change { detail, after: Some(after), ..Change::of(event, key.bytes) });
+        if is_empty {
+            self.keyspace.tell(self.db, "del", key.bytes);
+        }
+        Ok(true)
+    }
+
+    /// A view of the database for the reads of the same command. It decides by the entry's clock and seed.
+    pub(crate) fn reader(&self) -> Reader<'_> {
+        Reader::new(self.keyspace, self.db, self.now_ms, self.now_ms)
+            .within(self.context)
+            .in_entry(self.random())
+    }
+
+    /// The keyspace as a whole.
+    pub(crate) fn keyspace(&self) -> &Keyspace {
+        self.keyspace
+    }
+
+    /// Checks that a command may run within a transaction or a script, which were admitted as a whole.
+    pub(crate) fn admit_part(&self, command: &Command) -> Outcome {
+        if command.flags.has(Flags::DENYOOM) { self.keyspace.admit_growth(0) } else { Ok(()) }
+    }
+
+    /// Checks that a value of this size may be built and stored under a key.
+    pub(crate) fn admit_result(&self, key: &[u8], bytes: usize) -> Outcome {
+        self.keyspace.admit_value(self.size_of(self.db, key), bytes)
+    }
+
+    /// How collections are stored.
+    pub(crate) fn rules(&self) -> &Rules {
+        &self.keyspace.rules
+    }
+
+    /// Random numbers that are the same on every replica.
+    pub(crate) fn random(&self) -> SplitMix64 {
+        SplitMix64::new(self.seed)
+    }
+
+    /// Gives another key, of this database or another, the value and the deadline of an existing key.
+    pub fn copy(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>) {
+        self.announce(to_db, to);
+        self.note_copy("copy_to", key, to_db, to);
+        self.keyspace.tell(to_db, "copy_to", to.bytes);
+        self.copy_noted(key, to_db, to, |record| record.form.copied(record.value));
+    }
+
+    /// Like [`copy`](Self::copy), then removes the key, which must not be `to`.
+    pub fn rename(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>) {
+        self.announce(to_db, to);
+        self.note_copy("rename_to", key, to_db, to);
+        let (from_event, to_event) =
+            if to_db == self.db { ("rename_from", "rename_to") } else { ("move_from", "move_to") };
+        self.keyspace.tell(self.db, from_event, key.bytes);
+        self.keyspace.tell(to_db, to_event, to.bytes);
+        self.copy_noted(key, to_db, to, |record| record.form);
+        self.save(key);
+        let sequence = self.advance();
+        self.database().remove(key.bytes, key.at, sequence);
+        self.tell_waiters(key, None);
+    }
+
+    fn note_copy(&mut self, event: &'static str, key: Key<'_>, to_db: u16, to: Key<'_>) {
+        let sequence = self.advance();
+        let change =
+            Change { number: Some(to_db.into()), detail: &[to.bytes], ..Change::of(event, key.bytes) };
+        self.keyspace.checksum.note(self.db, sequence, &change);
+    }
+
+    fn copy_noted(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>, form: fn(&Record<'_>) -> Form) {
+        let record = self.get(key).expect("the caller has seen the key");
+        let (form, deadline_ms) = (form(&record), record.deadline_ms);
+        let mut packed = Vec::new();
+        let value = self.database().copy_value(key.bytes, key.at, |value| match value {
+            NewValue::Bytes(bytes) => {
+                packed.extend_from_slice(bytes);
+                None
+            }
+            NewValue::Big(big) => Some(big),
+        });
+        let value = value.map_or_else(|| NewValue::Bytes(&packed), NewValue::Big);
+        self.with_db(to_db, |writer| writer.store_noted(to, value, form, deadline_ms));
+    }
+
+    /// Swaps two databases, which must exist.
+    pub fn swap(&mut self, db: u16, with: u16) {
+        if db == with {
+            return;
+        }
+        let sequence = self.advance();
+        if let Some(undo) = &mut self.undo {
+            undo.swap(db, with);
+        }
+        self.keyspace.touch(db.max(with));
+        let databases = &mut self.keyspace.databases;
+        databases.swap(usize::from(db), usize::from(with));
+        databases[usize::from(db)].swapped(sequence);
+        databases[usize::from(with)].swapped(sequence);
+        self.keyspace.waiters.changed_all(db);
+        self.keyspace.waiters.changed_all(with);
+        let change = Change { number: Some(with.into()), ..Change::of("swapdb", b"") };
+        self.keyspace.note(db, sequence, &change);
+    }
+
+    /// Makes an existing key look as if it was last used this many seconds ago. The time of the last use is not
+    /// part of the replicated state, so this is no change of the key.
+    pub fn set_idle(&mut self, key: Key<'_>, seconds: u64) {
+        let used_ms = self.now_ms.saturating_sub(seconds.saturating_mul(1000));
+        if let Some(record) = self.get(key) {
+            record.used.touch(used_ms);
+        }
+    }
+
+    /// Sets or removes the deadline of an existing key; returns false when the key does not exist. When the clock
+    /// has reached the deadline, removes the key instead.
+    pub fn set_deadline(&mut self, key: Key<'_>, deadline_ms: Option<u64>) -> bool {
+        if !self.contains(key) {
+            return false;
+        }
+        if deadline_ms.is_some_and(|deadline| deadline <= self.now_ms) {
+            return self.remove(key);
+        }
+        self.save(key);
+        let sequence = self.advance();
+        if deadline_ms.is_none() {
+            self.event = Some("persist");
+        }
+        self.note(&Change { number: deadline_ms, ..Change::of("expire", key.bytes) });
+        self.database().set_deadline(key.bytes, key.at, sequence, deadline_ms)
+    }
+
+    /// Removes a key; returns false when it did not exist or had expired.
+    pub fn remove(&mut self, key: Key<'_>) -> bool {
+        let Some(record) = self.keyspace.tables(self.db).get(key.bytes, key.at) else { return false };
+        let due = record.deadline_ms.is_some_and(|deadline| deadline <= self.now_ms);
+        self.save(key);
+        let sequence = self.advance();
+        self.database().remove(key.bytes, key.at, sequence);
+        self.keyspace.expired_keys += u64::from(due);
+        self.tell_waiters(key, None);
+        if let Some(event) = self.event.take() {
+            self.keyspace.tell(self.db, event, key.bytes);
+        }
+        self.note(&Change::of("del", key.bytes));
+        !due
+    }
+
+    /// Removes all keys of the database.
+    pub fn flush(&mut self) {
+        self.flush_database(self.db);
+    }
+
+    /// Removes all keys of all databases.
+    pub fn flush_all(&mut self) {
+        (0..self.keyspace.databases()).for_each(|db| self.flush_database(db));
+    }
+
+    fn flush_database(&mut self, db: u16) {
+        if self.keyspace.len(db) == 0 {
+            return;
+        }
+        let sequence = self.advance();
+        let before = self.keyspace.databases[usize::from(db)].flush(sequence);
+        match &mut self.undo {
+            Some(undo) => undo.save_all(db, before),
+            None => self.keyspace.databases[usize::from(db)].discard(before),
+        }
+        self.keyspace.waiters.changed_all(db);
+        self.keyspace.note(db, sequence, &Change::of("flushdb", b""));
+    }
+
+    /// Gives a database the keys back that a flush has removed.
+    pub(crate) fn unflush(&mut self, db: u16, mut before: Database) {
+        let sequence = self.advance();
+        before.swapped(sequence);
+        let database = &mut self.keyspace.databases[usize::from(db)];
+        let emptied = std::mem::replace(database, before);
+        database.discard(emptied);
+        self.keyspace.note(db, sequence, &Change::of("unflushdb", b""));
+    }
+
+    /// Notes that commands which wait for this key may go on.
+    fn tell_waiters(&mut self, key: Key<'_>, form: Option<Form>) {
+        if !self.keyspace.waiters.is_empty() {
+            self.keyspace.waiters.changed(self.db, key.bytes, form);
+        }
+    }
+
+    /// Keeps the value of a key that is about to change, if changes may have to be taken back.
+    fn save(&mut self, key: Key<'_>) {
+        if let Some(undo) = &mut self.undo {
+            undo.save(&self.keyspace.databases[usize::from(self.db)], self.db, key);
+        }
+    }
+
+    /// Approximate bytes of old values that are kept in case that the script is stopped.
+    pub(crate) fn kept_bytes(&self) -> u64 {
+        self.undo.as_ref().map_or(0, |undo| undo.bytes())
+    }
+
+    /// Accounted bytes of a value; 0 for an absent key.
+    pub(crate) fn size_of(&self, db: u16, key: &[u8]) -> usize {
+        self.keyspace.size_of(db, key)
+    }
+
+    /// The scripts and libraries of the shard.
+    pub(crate) fn scripts(&self) -> &Scripts {
+        &self.keyspace.scripts
+    }
+
+    /// Changes the scripts or libraries of the shard. `event` and `detail` describe the change for the checksum.
+    pub(crate) fn change_scripts<T>(
+        &mut self,
+        event: &'static str,
+        detail: &[&[u8]],
+        change: impl FnOnce(&mut Scripts) -> T,
+    ) -> T {
+        self.note(&Change { detail, ..Change::of(event, b"") });
+        change(&mut self.keyspace.scripts)
+    }
+
+    /// Notes that a script of the shard runs. Neither reads nor the checksum depend on it.
+    pub(crate) fn use_script(&mut self, sha: &Sha) {
+        self.keyspace.scripts.touch(sha);
+    }
+
+    /// Removes a key that has expired.
+    fn expire(&mut self, key: Key<'_>) {
+        // In most databases nothing is due, and the key need not be looked up.
+        if self.database().next_due().is_none_or(|(deadline_ms, _)| deadline_ms > self.now_ms) {
+            return;
+        }
+        let Some(record) = self.keyspace.tables(self.db).get(key.bytes, key.at) else { return };
+        let is_due = record.deadline_ms.is_some_and(|deadline| deadline <= self.now_ms);
+        if is_due || record.value.as_of(Moment::of_entry(self.now_ms)).is_gone() {
+            let sequence = self.advance();
+            self.database().remove(key.bytes, key.at, sequence);
+            self.keyspace.expired_keys += 1;
+            self.tell_waiters(key, None);
+            self.note(&Change::of("expired", key.bytes));
+        }
+    }
+
+    fn database(&mut self) -> &mut Database {
+        &mut self.keyspace.databases[usize::from(self.db)]
+    }
+
+    /// Adds a change to the checksum, under the change sequence of the command.
+    #[inline]
+    fn note(&mut self, change: &Change<'_>) {
+        let sequence = self.advance();
+        self.keyspace.count_use(sequence, self.db, change.key, self.now_ms);
+        self.keyspace.checksum.note(self.db, sequence, change);
+        self.keyspace.tell(self.db, self.event.take().unwrap_or(change.event), change.key);
+    }
+
+    fn advance(&mut self) -> u64 {
+        *self.sequence.get_or_insert_with(|| {
+            self.keyspace.sequence += 1;
+            self.keyspace.sequence
+        })
+    }
+}

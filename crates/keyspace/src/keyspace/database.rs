@@ -1,0 +1,620 @@
+//! One database: a table for each slot, and the index of its deadlines.
+//!
+//! Slots are grouped in pages of 256; a page is created when one of its slots gets its first key. Pages, tables and
+//! segments are reference-counted: cloning [`Tables`] clones 64 pointers, and a write to one of two clones copies only
+//! the page and the segments that it changes. The index of deadlines is not shared this way; it can be rebuilt from
+//! the tables.
+
+use crate::{
+    SLOTS, Slot,
+    keyspace::{
+        big_keys::BigKeys,
+        table::{Hash, NewRecord, Record, Table, Timing, ValueMut},
+        tombstones::Tombstones,
+    },
+    slot_of,
+    value::{Big, Content, Data, Form, MAX_PACKED, Moment, NewValue},
+};
+use std::{collections::BTreeSet, mem};
+use triomphe::Arc;
+
+/// The position of a key: its slot and its hash.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Locator {
+    pub(crate) slot: Slot,
+    pub(crate) hash: u64,
+}
+
+/// A key and its position, so that it is hashed only once.
+#[derive(Clone, Copy, Debug)]
+pub struct Key<'a> {
+    pub(crate) bytes: &'a [u8],
+    pub(crate) at: Locator,
+}
+
+/// A database with the index of its deadlines.
+#[derive(Debug)]
+pub(crate) struct Database {
+    tables: Tables,
+    /// One (deadline, slot, hash) for each key that expires, or a part of whose value does, in the order of expiry.
+    deadlines: Deadlines,
+    /// The sum of the deadlines of all keys.
+    deadlines_sum_ms: u128,
+    garbage: Vec<Remains>,
+    big_keys: BigKeys,
+}
+
+type Deadlines = BTreeSet<(u64, Locator)>;
+
+/// The keys of a database.
+#[derive(Clone, Debug)]
+pub(crate) struct Tables {
+    pages: Vec<Option<Arc<Page>>>,
+    hash: Hash,
+    totals: Totals,
+    /// Change sequence of the last FLUSHDB or SWAPDB. Each key of the database, present or absent, changed then or
+    /// later.
+    flushed: u64,
+    /// `None` at level 1.
+    tombstones: Option<Arc<Tombstones>>,
+}
+
+/// Counts over a slot or a database.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+struct Totals {
+    keys: usize,
+    expiring: usize,
+    bytes: u64,
+}
+
+const PAGE_SLOTS: usize = 256;
+const PAGES: usize = SLOTS as usize / PAGE_SLOTS;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Page {
+    slots: [SlotTable; PAGE_SLOTS],
+    /// Number of keys in all slots of the page.
+    keys: usize,
+}
+
+#[derive(Clone, Default, Debug)]
+struct SlotTable {
+    table: Table,
+    totals: Totals,
+    /// Change sequence of the last deletion in this slot. An absent key has no change sequence of its own and uses
+    /// this one.
+    deleted: u64,
+}
+
+/// Removed data that take long to free. They are never read, only held to be dropped.
+#[derive(Debug)]
+#[expect(dead_code, reason = "held only to be dropped")]
+pub(crate) enum Remains {
+    Page(Arc<Page>),
+    Deadlines(Deadlines),
+    Value(Big),
+}
+
+/// A removed collection with more elements than this is freed elsewhere.
+const FREED_AT_ONCE: usize = 1_000;
+
+/// Bytes that each key adds to the accounted memory, beside key and value.
+const KEY_CHARGE: u64 = 24;
+/// Bytes that a deadline adds: eight in the record, the rest in the index.
+const DEADLINE_CHARGE: u64 = 40;
+
+impl Totals {
+    fn of(key: &[u8], record: &Record<'_>) -> Totals {
+        Totals::of_parts(key, record.content.size(), record.deadline_ms)
+    }
+
+    fn of_parts(key: &[u8], value_len: usize, deadline_ms: Option<u64>) -> Totals {
+        let expiring = deadline_ms.is_some();
+        let deadline = if expiring { DEADLINE_CHARGE } else { 0 };
+        #[cfg(feature = "bugs")]
+        let deadline = deadline + u64::from(expiring && kvorum_bugs::has(kvorum_bugs::Bug::SizeChanged));
+        let bytes = KEY_CHARGE + (key.len() + value_len) as u64 + deadline;
+        Totals { keys: 1, expiring: usize::from(expiring), bytes }
+    }
+
+    fn change(&mut self, old: Totals, new: Totals) {
+        self.keys = self.keys + new.keys - old.keys;
+        self.expiring = self.expiring + new.expiring - old.expiring;
+        self.bytes = self.bytes + new.bytes - old.bytes;
+    }
+}
+
+#[inline]
+fn earliest(deadline_ms: Option<u64>, content: Content<'_>) -> Option<u64> {
+    content.next_deadline().map(|of_part| deadline_ms.map_or(of_part, |own| own.min(of_part))).or(deadline_ms)
+}
+
+/// The value of a record that is about to be removed, if it takes long to free.
+fn remains(record: &Record<'_>) -> Option<Remains> {
+    let big = record.big?;
+    let is_long = matches!(big.content(), Content::Large(large) if large.len() > FREED_AT_ONCE);
+    is_long.then(|| Remains::Value(big.clone()))
+}
+
+impl<'a> Record<'a> {
+    /// The first time at which the key or a part of its value expires.
+    pub(crate) fn next_due(&self) -> Option<u64> {
+        earliest(self.deadline_ms, self.content)
+    }
+
+    /// The record at this time: without the fields of a hash whose deadline has passed.
+    pub(crate) fn as_of<'b>(self, at: Moment<'b>) -> Record<'b>
+    where
+        'a: 'b,
+    {
+        Record { value: self.value.as_of(at), ..self }
+    }
+
+    /// Bytes that the key with this record adds to the accounted memory.
+    pub fn used_memory(&self, key: &[u8]) -> u64 {
+        Totals::of(key, self).bytes
+    }
+}
+
+impl Database {
+    pub(crate) fn new(hash: Hash) -> Database {
+        let tables = Tables {
+            pages: vec![None; PAGES],
+            hash,
+            totals: Totals::default(),
+            flushed: 0,
+            tombstones: None,
+        };
+        Database {
+            tables,
+            deadlines: Deadlines::new(),
+            deadlines_sum_ms: 0,
+            garbage: Vec::new(),
+            big_keys: BigKeys::default(),
+        }
+    }
+
+    /// Remembers removed keys from now on.
+    pub(crate) fn keep_tombstones(&mut self) {
+        self.tables.tombstones.get_or_insert_default();
+    }
+
+    /// A copy for reads. Its index of deadlines holds only the earliest one.
+    pub(crate) fn frozen(&self) -> Database {
+        Database {
+            tables: self.tables.clone(),
+            deadlines: self.deadlines.first().copied().into_iter().collect(),
+            deadlines_sum_ms: self.deadlines_sum_ms,
+            garbage: Vec::new(),
+            big_keys: BigKeys::default(),
+        }
+    }
+
+    pub(crate) fn tables(&self) -> &Tables {
+        &self.tables
+    }
+
+    /// The earliest deadline and the position of its key.
+    pub(crate) fn next_due(&self) -> Option<(u64, Locator)> {
+        self.deadlines.first().copied()
+    }
+
+    /// The mean of all deadlines; 0 without any.
+    pub(crate) fn mean_deadline(&self) -> u64 {
+        let mean = self.deadlines_sum_ms.checked_div(self.tables.expiring() as u128);
+        u64::try_from(mean.unwrap_or(0)).unwrap_or(u64::MAX)
+    }
+
+    /// Stores a key, whether it exists or not. Returns the deadline that it had.
+    pub(crate) fn put(&mut self, key: &[u8], at: Locator, record: NewRecord<'_>) -> Option<u64> {
+        let deadline_ms = record.deadline_ms;
+        let new = Totals::of_parts(key, record.value.content().size(), deadline_ms);
+        let new_due = earliest(deadline_ms, record.value.content());
+        let hash = self.tables.hash;
+        let slot = self.tables.slot_mut(at.slot);
+        let garbage = &mut self.garbage;
+        let (old, old_deadline, old_due) =
+            slot.table.put(&hash, key, at.hash, record, |before| match before {
+                Some(before) => {
+                    garbage.extend(remains(&before));
+                    (Totals::of(key, &before), before.deadline_ms, before.next_due())
+                }
+                None => (Totals::default(), None, None),
+            });
+        self.account(at.slot, old, new);
+        self.resized(key, old.bytes, new.bytes);
+        self.sum_deadline(old_deadline, deadline_ms);
+        self.move_due(at, old_due, new_due);
+        old_deadline
+    }
+
+    /// Gives a key another deadline; returns false when the key does not exist.
+    pub(crate) fn set_deadline(
+        &mut self,
+        key: &[u8],
+        at: Locator,
+        sequence: u64,
+        deadline_ms: Option<u64>,
+    ) -> bool {
+        let Some(before) = self.tables.get(key, at) else { return false };
+        let (old_deadline, old_due) = (before.deadline_ms, before.next_due());
+        let new_due = earliest(deadline_ms, before.content);
+        let old = Totals::of(key, &before);
+        let new = Totals::of(key, &Record { deadline_ms, ..before });
+        let hash = self.tables.hash;
+        let timing = Timing { sequence, deadline_ms };
+        self.tables.slot_mut(at.slot).table.retime(&hash, key, at.hash, timing);
+        self.account(at.slot, old, new);
+        self.sum_deadline(old_deadline, deadline_ms);
+        self.move_due(at, old_due, new_due);
+        true
+    }
+
+    /// Changes a value, in place when it is a big one. Counts as a use of the key. The deadline stays. An absent key begins with no bytes.
+    /// `edit` gets the form of the value, `None` for an absent key, and returns the form that it has from now on; or `None` when it has left
+    /// the elements as they were. Returns the new form and the accounted bytes. A small collection that has become empty is not stored, because
+    /// the caller removes it.
+    pub(crate) fn edit(
+        &mut self,
+        key: &[u8],
+        at: Locator,
+        (sequence, now_ms): (u64, u64),
+        edit: impl FnOnce(Option<Form>, &mut Data) -> Option<Form>,
+    ) -> Option<(Form, usize)> {
+        let hash = self.tables.hash;
+        let slot = self.tables.known_slot_mut(at.slot);
+        let found = slot.and_then(|slot| Some((slot.table.entry(&hash, key, at.hash)?, &mut slot.totals)));
+        let Some((mut entry, totals)) = found else {
+            let mut data = Data::default();
+            let form = edit(None, &mut data)?;
+            let size = data.content().size();
+            if !(form.is_collection() && data.is_empty()) {
+                let value = NewValue::of(&mut data);
+                self.put(key, at, NewRecord { value, form, sequence, deadline_ms: None, now_ms });
+            }
+            return Some((form, size));
+        };
+        let (form_before, deadline_ms, value) = entry.open(now_ms);
+        let state = |content: Content<'_>| (content.size(), earliest(deadline_ms, content));
+        let content = match &value {
+            ValueMut::Packed(bytes) => Content::Flat(bytes),
+            ValueMut::Big(big) => big.content(),
+        };
+        let (old_size, old_due) = state(content);
+        let (form, size, new_due);
+        if matches!(content, Content::Flat(_)) && old_size <= MAX_PACKED {
+            // With room, so that most changes need no second allocation.
+            let mut data = Data::Flat(Vec::with_capacity(MAX_PACKED));
+            data.flat_mut().extend_from_slice(content.flat());
+            form = edit(Some(form_before), &mut data)?;
+            (size, new_due) = state(data.content());
+            if form.is_collection() && data.is_empty() {
+                return Some((form, size));
+            }
+            entry.replace(NewRecord { value: NewValue::of(&mut data), form, sequence, deadline_ms, now_ms });
+        } else {
+            let ValueMut::Big(big) = value else { unreachable!("a packed value is short") };
+            form = big.edit(|data| edit(Some(form_before), data))?;
+            (size, new_due) = state(big.content());
+            entry.stamp(form, sequence);
+        }
+        if size != old_size {
+            // The page counts keys only, and their number stays.
+            let [old, new] = [old_size, size].map(|size| Totals::of_parts(key, size, deadline_ms));
+            totals.change(old, new);
+            self.tables.totals.change(old, new);
+            self.resized(key, old.bytes, new.bytes);
+        }
+        if new_due != old_due {
+            self.move_due(at, old_due, new_due);
+        }
+        Some((form, size))
+    }
+
+    /// Calls `f` with the value of an existing key, to be stored again. A big value is shared, not copied.
+    pub(crate) fn copy_value<T>(&self, key: &[u8], at: Locator, f: impl FnOnce(NewValue<'_>) -> T) -> T {
+        let record = self.tables.get(key, at).expect("the caller has seen the key");
+        match self.tables.slot(at.slot).and_then(|slot| slot.table.big(key, at.hash)) {
+            Some(big) => f(NewValue::Big(big)),
+            None => f(NewValue::Bytes(record.content.flat())),
+        }
+    }
+
+    /// Notes that SWAPDB put this database in another's place: for the clients there, each key has changed.
+    pub(crate) fn swapped(&mut self, sequence: u64) {
+        self.tables.flushed = sequence;
+    }
+
+    /// Removes a key; returns false when it does not exist.
+    pub(crate) fn remove(&mut self, key: &[u8], at: Locator, sequence: u64) -> bool {
+        let Some(before) = self.tables.get(key, at) else { return false };
+        let (old_deadline, old_due) = (before.deadline_ms, before.next_due());
+        let old = Totals::of(key, &before);
+        self.garbage.extend(remains(&before));
+        let changed = before.sequence;
+        if let Some(tombstones) = &mut self.tables.tombstones {
+            Arc::make_mut(tombstones).push(at.hash, changed);
+        }
+        let hash = self.tables.hash;
+        let slot = self.tables.slot_mut(at.slot);
+        slot.table.remove(&hash, key, at.hash);
+        slot.deleted = sequence;
+        self.account(at.slot, old, Totals::default());
+        self.resized(key, old.bytes, 0);
+        self.sum_deadline(old_deadline, None);
+        self.move_due(at, old_due, None);
+        true
+    }
+
+    /// Whether there are removed data that take long to free.
+    pub(crate) fn has_garbage(&self) -> bool {
+        !self.garbage.is_empty()
+    }
+
+    /// Takes the removed data that take long to free.
+    pub(crate) fn take_garbage(&mut self) -> Vec<Remains> {
+        mem::take(&mut self.garbage)
+    }
+
+    /// Removes all keys, and returns them.
+    pub(crate) fn flush(&mut self, sequence: u64) -> Database {
+        let mut empty = Database::new(self.tables.hash);
+        empty.tables.flushed = sequence;
+        empty.tables.tombstones = self.tables.tombstones.as_ref().map(|_| Arc::default());
+        empty.garbage = mem::take(&mut self.garbage);
+        mem::replace(self, empty)
+    }
+
+    /// Leaves the data of a database that nobody needs any more to those who free it.
+    pub(crate) fn discard(&mut self, mut other: Database) {
+        self.garbage.append(&mut other.garbage);
+        self.garbage.extend(other.tables.pages.into_iter().flatten().map(Remains::Page));
+        self.garbage.push(Remains::Deadlines(other.deadlines));
+    }
+
+    fn account(&mut self, slot: Slot, old: Totals, new: Totals) {
+        self.tables.account(slot, old, new);
+    }
+
+    /// The largest keys that are known, with their accounted bytes, the largest first.
+    pub(crate) fn largest(&self) -> Vec<(u64, &[u8])> {
+        self.big_keys.largest(|key| self.tables.size_of(key))
+    }
+
+    #[inline]
+    fn resized(&mut self, key: &[u8], before: u64, after: u64) {
+        if self.big_keys.resized(key, before, after) {
+            self.big_keys.clean_up(|key| self.tables.size_of(key));
+        }
+    }
+
+    fn sum_deadline(&mut self, from: Option<u64>, to: Option<u64>) {
+        self.deadlines_sum_ms += u128::from(to.unwrap_or(0));
+        self.deadlines_sum_ms -= u128::from(from.unwrap_or(0));
+    }
+
+    fn move_due(&mut self, at: Locator, from: Option<u64>, to: Option<u64>) {
+        if from == to {
+            return;
+        }
+        // Two keys of a slot can have the same hash and deadline. The index keeps the element while one of them needs
+        // it.
+        if let Some(from) = from
+            && self.tables.key_due(at, from).is_none()
+        {
+            self.deadlines.remove(&(from, at));
+        }
+        if let Some(to) = to {
+            self.deadlines.insert((to, at));
+        }
+    }
+}
+
+/// Builds a database from its keys. Slots come in ascending order, the keys of a slot in hash order, each key once.
+#[derive(Debug)]
+pub(crate) struct Loader {
+    database: Database,
+    deadlines: Vec<(u64, Locator)>,
+}
+
+impl Loader {
+    pub(crate) fn new(hash: Hash, flushed: u64, tombstones: Option<Tombstones>) -> Loader {
+        let mut database = Database::new(hash);
+        database.tables.flushed = flushed;
+        database.tables.tombstones = tombstones.map(Arc::new);
+        Loader { database, deadlines: Vec::new() }
+    }
+
+    /// Begins a slot.
+    pub(crate) fn slot(&mut self, slot: Slot, deleted: u64) {
+        self.database.tables.slot_mut(slot).deleted = deleted;
+    }
+
+    /// Adds a key.
+    pub(crate) fn add(&mut self, key: &[u8], at: Locator, record: NewRecord<'_>) {
+        let deadline_ms = record.deadline_ms;
+        let totals = Totals::of_parts(key, record.value.content().size(), deadline_ms);
+        let due = earliest(deadline_ms, record.value.content());
+        let hash = self.database.tables.hash;
+        let slot = self.database.tables.slot_mut(at.slot);
+        slot.table.put(&hash, key, at.hash, record, |_| ());
+        self.database.tables.account(at.slot, Totals::default(), totals);
+        self.database.resized(key, 0, totals.bytes);
+        self.database.sum_deadline(None, deadline_ms);
+        if let Some(due) = due {
+            self.deadlines.push((due, at));
+        }
+    }
+
+    /// Returns the database. Building the index of deadlines in one step is cheaper than adding key by key.
+    pub(crate) fn finish(mut self) -> Database {
+        self.database.deadlines = self.deadlines.into_iter().collect();
+        self.database
+    }
+}
+
+impl Tables {
+    pub(crate) fn len(&self) -> usize {
+        self.totals.keys
+    }
+
+    pub(crate) fn expiring(&self) -> usize {
+        self.totals.expiring
+    }
+
+    pub(crate) fn used_memory(&self) -> u64 {
+        self.totals.bytes
+    }
+
+    /// Accounted bytes of a key; 0 when it is absent.
+    fn size_of(&self, key: &[u8]) -> u64 {
+        let at = Locator { slot: slot_of(key), hash: self.hash.of(key) };
+        self.get(key, at).map_or(0, |record| record.used_memory(key))
+    }
+
+    pub(crate) fn flushed(&self) -> u64 {
+        self.flushed
+    }
+
+    pub(crate) fn tombstones(&self) -> Option<&Tombstones> {
+        self.tombstones.as_deref()
+    }
+
+    /// Whether a key that is absent now, and was at a change sequence, may have existed in between. It errs only if the database was flushed or
+    /// swapped behind other changes, or if thousands of newer keys were removed, one of them in the same slot.
+    pub(crate) fn may_have_existed(&self, at: Locator, since: u64) -> bool {
+        let was_removed = || self.tombstones().is_none_or(|tombstones| tombstones.may_have(at.hash, since));
+        self.flushed > since.saturating_add(1) || self.slot_deleted(at.slot) > since && was_removed()
+    }
+
+    /// Change sequence of the slot's last deletion.
+    pub(crate) fn slot_deleted(&self, slot: Slot) -> u64 {
+        self.slot(slot).map_or(0, |slot| slot.deleted)
+    }
+
+    pub(crate) fn count_in_slot(&self, slot: Slot) -> usize {
+        self.slot(slot).map_or(0, |slot| slot.totals.keys)
+    }
+
+    /// The table of a key's slot, if there is one, and the hash of the key.
+    pub(crate) fn table(&self, at: Locator) -> Option<(&Table, u64)> {
+        Some((&self.slot(at.slot)?.table, at.hash))
+    }
+
+    pub(crate) fn get(&self, key: &[u8], at: Locator) -> Option<Record<'_>> {
+        self.slot(at.slot)?.table.get(key, at.hash)
+    }
+
+    /// A key of this slot and hash that is due then.
+    pub(crate) fn key_due(&self, at: Locator, deadline_ms: u64) -> Option<&[u8]> {
+        self.slot(at.slot)?.table.key_due(&self.hash, at.hash, deadline_ms)
+    }
+
+    /// Calls `visit` with the hash, key and record of each key of a slot, in hash order from hash `from` on, until it
+    /// returns false.
+    pub(crate) fn visit_slot(
+        &self,
+        slot: Slot,
+        from: u64,
+        visit: &mut dyn FnMut(u64, &[u8], Record<'_>) -> bool,
+    ) {
+        if let Some(slot) = self.slot(slot) {
+            slot.table.visit(&self.hash, from, visit);
+        }
+    }
+
+    /// All slots that have or had a key, and others of the same pages.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> {
+        let pages = self.pages.iter().enumerate().filter(|(_, page)| page.is_some());
+        pages
+            .flat_map(|(page, _)| page * PAGE_SLOTS..(page + 1) * PAGE_SLOTS)
+            .filter_map(|number| Slot::new(u16::try_from(number).ok()?))
+    }
+
+    /// The first slot with number `from` or higher that has a key.
+    pub(crate) fn next_slot(&self, from: u16) -> Option<Slot> {
+        let mut number = from;
+        while let Some(slot) = Slot::new(number) {
+            match &self.pages[slot.index() / PAGE_SLOTS] {
+                None => number = (number / PAGE_SLOTS as u16 + 1) * PAGE_SLOTS as u16,
+                Some(page) if page.slots[slot.index() % PAGE_SLOTS].totals.keys == 0 => number += 1,
+                Some(_) => return Some(slot),
+            }
+        }
+        None
+    }
+
+    /// A random key and its record, chosen by two random numbers. A slot is chosen in proportion to its number of
+    /// keys, so nearly all keys of the database have the same chance. `None` when the numbers select no key, as in an
+    /// empty database. The result depends on the layout in memory.
+    pub(crate) fn random(&self, first: u64, second: u64) -> Option<(&[u8], Record<'_>)> {
+        self.slot_by_rank(first)?.0.table.random(second)
+    }
+
+    /// Like [`random`](Self::random), with the same result on every replica: it chooses by the order of hashes.
+    pub(crate) fn random_in_order(&self, first: u64, second: u64) -> Option<Vec<u8>> {
+        /// In a larger slot, counting starts at a random hash, and ends after fewer keys than this.
+        const COUNTED: usize = 64;
+        let (slot, rank) = self.slot_by_rank(first)?;
+        let (mut left, mut found) = (rank % COUNTED, None);
+        let mut count = |_, key: &[u8], _: Record<'_>| {
+            match left.checked_sub(1) {
+                Some(less) => left = less,
+                None => found = Some(key.to_vec()),
+            }
+            found.is_none()
+        };
+        let from = if slot.totals.keys > COUNTED { second } else { 0 };
+        if slot.table.visit(&self.hash, from, &mut count) {
+            slot.table.visit(&self.hash, 0, &mut count);
+        }
+        found
+    }
+
+    /// The slot of the key that a number selects among all keys, and the rank of that key in the slot.
+    fn slot_by_rank(&self, number: u64) -> Option<(&SlotTable, usize)> {
+        let mut left = usize::try_from(number.checked_rem(self.totals.keys as u64)?).ok()?;
+        for page in self.pages.iter().flatten() {
+            if left >= page.keys {
+                left -= page.keys;
+                continue;
+            }
+            for slot in &page.slots {
+                if left < slot.totals.keys {
+                    return Some((slot, left));
+                }
+                left -= slot.totals.keys;
+            }
+        }
+        None
+    }
+
+    fn slot(&self, slot: Slot) -> Option<&SlotTable> {
+        Some(&self.pages[slot.index() / PAGE_SLOTS].as_deref()?.slots[slot.index() % PAGE_SLOTS])
+    }
+
+    fn account(&mut self, slot: Slot, old: Totals, new: Totals) {
+        let page = self.page_mut(slot);
+        page.keys += new.keys;
+        page.keys -= old.keys;
+        page.slots[slot.index() % PAGE_SLOTS].totals.change(old, new);
+        self.totals.change(old, new);
+    }
+
+    /// Like [`slot_mut`](Self::slot_mut), for a slot that has or had a key. `None` for some others.
+    fn known_slot_mut(&mut self, slot: Slot) -> Option<&mut SlotTable> {
+        let page = self.pages[slot.index() / PAGE_SLOTS].as_mut()?;
+        Some(&mut Arc::make_mut(page).slots[slot.index() % PAGE_SLOTS])
+    }
+
+    fn slot_mut(&mut self, slot: Slot) -> &mut SlotTable {
+        &mut self.page_mut(slot).slots[slot.index() % PAGE_SLOTS]
+    }
+
+    fn page_mut(&mut self, slot: Slot) -> &mut Page {
+        let page = self.pages[slot.index() / PAGE_SLOTS].get_or_insert_with(|| {
+            Arc::new(Page { slots: std::array::from_fn(|_| SlotTable::default()), keys: 0 })
+        });
+        Arc::make_mut(page)
+    }
+}

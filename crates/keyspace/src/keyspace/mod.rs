@@ -1,0 +1,454 @@
+//! The whole state of a shard's data: databases, their slots, the change sequence, the deadlines.
+//!
+//! Contract: every method that changes something is deterministic in the state and its arguments. The hash that orders keys uses one
+//! secret seed per cluster. So SCAN cursors are valid on every replica, and no client can choose keys that fall into one bucket. Left
+//! out: the ownership of slots, the clock, and when to expire keys. The caller knows them.
+
+mod big_keys;
+pub(crate) mod checksum;
+pub(crate) mod database;
+pub(crate) mod hot_keys;
+pub(crate) mod scripts;
+pub(crate) mod table;
+pub(crate) mod tombstones;
+pub(crate) mod waiters;
+
+use crate::{
+    Budget, Context, Key, Slot,
+    keyspace::{
+        checksum::{Change, Checksum, Effect},
+        database::{Database, Locator, Remains, Tables},
+        hot_keys::{HotKey, HotKeys},
+        scripts::Scripts,
+        table::{Hash, Table},
+        waiters::Waiters,
+    },
+    slot_of,
+    value::{Content, Form, Limits, Prefetch, Rules, hash, is_same},
+};
+use smallvec::SmallVec;
+use std::{
+    cmp::Reverse,
+    sync::atomic::{AtomicU64, Ordering},
+};
+use triomphe::Arc;
+
+/// Values of fewer bytes are probably in the processor's cache, as far as they are used often.
+const CACHED_BYTES: usize = 512 << 10;
+
+/// The keys of some commands; `None` for one without a key.
+pub type Keys<'a> = SmallVec<[Option<Key<'a>>; 16]>;
+
+/// Settings that a keyspace needs before its first command; the same on every replica of the cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Settings {
+    /// Number of databases, at least one.
+    pub databases: u16,
+    /// Secret key of the hash that orders keys.
+    pub hash_seed: [u8; 16],
+}
+
+/// Databases of keys and values, with their deadlines and change sequences.
+#[derive(Debug)]
+pub struct Keyspace {
+    pub(crate) databases: Vec<Database>,
+    /// No command has written to the databases from this number on. Usually there is one before it, and what is done for each entry of the log
+    /// need not look at all.
+    pub(crate) touched: usize,
+    pub(crate) sequence: u64,
+    pub(crate) expired_keys: u64,
+    pub(crate) checksum: Checksum,
+    /// Shared with [frozen](Self::frozen) copies, like the hot keys, so that reads there count and draw new random numbers.
+    pub(crate) reads: Arc<ReadCounters>,
+    pub(crate) hot_keys: Arc<HotKeys>,
+    pub(crate) hash: Hash,
+    pub(crate) rules: Rules,
+    /// That of the last entry.
+    pub(crate) budget: Budget,
+    pub(crate) scripts: Scripts,
+    pub(crate) waiters: Waiters,
+    /// The changes since the last call of [`take_effects`](Self::take_effects), if somebody wants them.
+    pub(crate) effects: Option<Vec<Effect>>,
+    /// The client whose command runs, for the effects.
+    pub(crate) author: u64,
+}
+
+/// Counters since the keyspace was created.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Stats {
+    /// Keys removed because their deadline passed; the same on every replica.
+    pub expired_keys: u64,
+    /// Reads on this server that found their key; not replicated.
+    pub keyspace_hits: u64,
+    /// Reads on this server that did not find their key; not replicated.
+    pub keyspace_misses: u64,
+}
+
+/// A large key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BigKey {
+    /// Number of its database.
+    pub db: u16,
+    /// Its name.
+    pub key: Vec<u8>,
+    /// The type of its value, as TYPE shows it.
+    pub kind: &'static str,
+    /// Its accounted memory.
+    pub bytes: u64,
+}
+
+/// Counters of reads. They are not part of the replicated state: the effect of a command never depends on them.
+#[derive(Debug, Default)]
+pub(crate) struct ReadCounters {
+    pub(crate) hits: AtomicU64,
+    pub(crate) misses: AtomicU64,
+    /// Random numbers drawn for reads.
+    draws: AtomicU64,
+}
+
+impl Keyspace {
+    /// An empty keyspace.
+    pub fn new(settings: Settings) -> Keyspace {
+        assert!(settings.databases > 0, "a keyspace has at least one database");
+        let hash = Hash::new(&settings.hash_seed);
+        Keyspace {
+            databases: (0..settings.databases).map(|_| Database::new(hash)).collect(),
+            touched: 0,
+            sequence: 0,
+            expired_keys: 0,
+            checksum: Checksum::default(),
+            reads: Arc::default(),
+            hot_keys: Arc::default(),
+            hash,
+            rules: Rules::new(settings.hash_seed),
+            budget: Budget::default(),
+            scripts: Scripts::default(),
+            waiters: Waiters::default(),
+            effects: None,
+            author: 0,
+        }
+    }
+
+    /// Sets whether changes are kept for [`take_effects`](Self::take_effects). They are not part of the replicated state.
+    pub fn keep_effects(&mut self, keep: bool) {
+        self.effects = keep.then(Vec::new);
+    }
+
+    /// Sets the client whose command runs next, for the effects; 0 when unknown.
+    pub fn set_author(&mut self, client: u64) {
+        self.author = client;
+    }
+
+    /// Takes the changes since the last call, in order.
+    pub fn take_effects(&mut self) -> Vec<Effect> {
+        self.effects.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Adds a change to the checksum, and to the effects.
+    pub(crate) fn note(&mut self, db: u16, sequence: u64, change: &Change<'_>) {
+        self.checksum.note(db, sequence, change);
+        self.tell(db, change.event, change.key);
+    }
+
+    /// Adds an effect, if somebody wants them.
+    pub(crate) fn tell(&mut self, db: u16, event: &'static str, key: &[u8]) {
+        if let Some(effects) = &mut self.effects {
+            effects.push(Effect { db, event, key: key.to_vec(), author: self.author });
+        }
+    }
+
+    /// Sets the limits for the commands from now on. Existing collections stay as they are.
+    pub fn set_limits(&mut self, limits: Limits) {
+        self.rules.limits = limits;
+    }
+
+    /// Sets the feature level for the commands from now on. A new keyspace has level 1.
+    pub fn set_level(&mut self, level: u16) {
+        if level >= 2 && self.rules.level < 2 {
+            self.databases.iter_mut().for_each(Database::keep_tombstones);
+        }
+        self.rules.level = level;
+    }
+
+    /// Removes keys and fields of hashes whose deadline is `now_ms` or earlier, earliest first, at most `limit` of them. Returns how many were
+    /// removed. All removals of one call have the same change sequence.
+    pub fn expire_due(&mut self, now_ms: u64, limit: usize) -> usize {
+        let (mut removed, mut keys) = (0, 0);
+        let sequence = self.sequence + 1;
+        while removed < limit {
+            let Some((deadline_ms, db, at)) = self.next_due().filter(|due| due.0 <= now_ms) else { break };
+            let database = &mut self.databases[usize::from(db)];
+            let key = database.tables().key_due(at, deadline_ms).map(<[u8]>::to_vec);
+            let key = key.expect("the index of deadlines holds no key that is gone");
+            let record = database.tables().get(&key, at);
+            if record.is_some_and(|record| record.deadline_ms.is_none_or(|deadline| deadline > now_ms)) {
+                let (mut names, mut is_empty) = (Vec::new(), false);
+                let after = database.edit(&key, at, (sequence, now_ms), |_, data| {
+                    names = hash::remove_due(data, now_ms, limit - removed);
+                    is_empty = data.is_empty();
+                    Some(Form::Hash)
+                });
+                if is_empty {
+                    database.remove(&key, at, sequence);
+                }
+                let detail: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
+                let change = Change { detail: &detail, after, ..Change::of("hexpired", &key) };
+                self.note(db, sequence, &change);
+                removed += names.len();
+                continue;
+            }
+            database.remove(&key, at, sequence);
+            self.waiters.changed(db, &key, None);
+            self.note(db, sequence, &Change::of("expired", &key));
+            (removed, keys) = (removed + 1, keys + 1);
+        }
+        if removed > 0 {
+            self.sequence = sequence;
+            self.expired_keys += keys;
+        }
+        removed
+    }
+
+    /// The earliest deadline of any key, in milliseconds since the epoch.
+    pub fn next_deadline(&self) -> Option<u64> {
+        self.next_due().map(|(deadline_ms, ..)| deadline_ms)
+    }
+
+    fn next_due(&self) -> Option<(u64, u16, Locator)> {
+        let due = (0..).zip(self.touched());
+        due.filter_map(|(db, database)| database.next_due().map(|(deadline_ms, at)| (deadline_ms, db, at)))
+            .min()
+    }
+
+    fn touched(&self) -> &[Database] {
+        &self.databases[..self.touched]
+    }
+
+    /// A command may write to this database.
+    pub(crate) fn touch(&mut self, db: u16) {
+        self.touched = self.touched.max(usize::from(db) + 1);
+    }
+
+    fn database(&self, db: u16) -> &Database {
+        &self.databases[usize::from(db)]
+    }
+
+    pub(crate) fn tables(&self, db: u16) -> &Tables {
+        self.database(db).tables()
+    }
+
+    /// Number of databases.
+    pub fn databases(&self) -> u16 {
+        u16::try_from(self.databases.len()).expect("made from a u16")
+    }
+
+    /// Number of keys in a database, including expired keys that are not removed yet.
+    pub fn len(&self, db: u16) -> usize {
+        self.tables(db).len()
+    }
+
+    /// Whether no database holds a key.
+    pub fn is_empty(&self) -> bool {
+        self.databases.iter().all(|database| database.tables().len() == 0)
+    }
+
+    /// Number of keys with a deadline in a database.
+    pub fn expiring(&self, db: u16) -> usize {
+        self.tables(db).expiring()
+    }
+
+    /// The mean of the deadlines in a database, in milliseconds since the epoch; 0 without any.
+    pub fn mean_deadline(&self, db: u16) -> u64 {
+        self.database(db).mean_deadline()
+    }
+
+    /// Number of keys in one slot of a database.
+    pub fn count_in_slot(&self, db: u16, slot: Slot) -> usize {
+        self.tables(db).count_in_slot(slot)
+    }
+
+    /// At most `limit` keys of one slot, in hash order.
+    pub fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        self.tables(db).visit_slot(slot, 0, &mut |_, key, _| {
+            if keys.len() < limit {
+                keys.push(key.to_vec());
+            }
+            keys.len() < limit
+        });
+        keys
+    }
+
+    /// The shard's change sequence: the number of commands so far that changed something.
+    pub fn sequence(&self) -> u64 {
+        self.sequence
+    }
+
+    /// Accounted memory in bytes: scripts, keys, values and a fixed charge per key. It does not depend on the allocator, so it is equal on all
+    /// replicas.
+    pub fn used_memory(&self) -> u64 {
+        let data: u64 = self.touched().iter().map(|database| database.tables().used_memory()).sum();
+        data + self.scripts.used_memory()
+    }
+
+    /// Counters.
+    pub fn stats(&self) -> Stats {
+        Stats {
+            expired_keys: self.expired_keys,
+            keyspace_hits: self.reads.hits.load(Ordering::Relaxed),
+            keyspace_misses: self.reads.misses.load(Ordering::Relaxed),
+        }
+    }
+
+    /// The largest keys, the largest first. A key is known from 16 KiB on, once it has been stored, has doubled, or was loaded.
+    pub fn big_keys(&self, count: usize) -> Vec<BigKey> {
+        let mut found: Vec<BigKey> = Vec::new();
+        for (db, database) in (0..).zip(&self.databases) {
+            for (bytes, key) in database.largest().into_iter().take(count) {
+                let record = database.tables().get(key, self.locate(key));
+                let kind = record.map_or("none", |record| record.value.type_name());
+                found.push(BigKey { db, key: key.to_vec(), kind, bytes });
+            }
+        }
+        found.sort_by_key(|big| Reverse(big.bytes));
+        found.truncate(count);
+        found
+    }
+
+    /// The keys that this replica uses most, for clients' reads and for all writes; the most used first.
+    pub fn hot_keys(&self, now_ms: u64) -> Vec<HotKey> {
+        self.hot_keys.hottest(now_ms)
+    }
+
+    /// The whole state in canonical bytes: two keyspaces are equal exactly when their dumps are. Tests use it; it is the content of
+    /// [`snapshot`](Self::snapshot).
+    pub fn dump(&self) -> Vec<u8> {
+        self.snapshot().dump()
+    }
+
+    /// Hash over all changes since the keyspace was created, and over the counts of its keys. Replicas that applied the same log have
+    /// the same checksum. Persisted and frozen: `docs/data-on-disk.md`, "Checksum".
+    pub fn checksum(&self) -> u64 {
+        let mut counts = vec![self.sequence, self.expired_keys];
+        for database in &self.databases {
+            let tables = database.tables();
+            counts.extend([tables.len() as u64, tables.expiring() as u64, tables.flushed()]);
+        }
+        self.checksum.with(&counts)
+    }
+
+    /// Takes removed data that take long to free, if there are any: large values, and what FLUSHALL removed. Call this regularly, and drop them
+    /// in a thread that no client waits for.
+    pub fn take_garbage(&mut self) -> Option<Garbage> {
+        let is_there = self.touched().iter().any(Database::has_garbage);
+        is_there.then(|| Garbage {
+            _remains: self.databases.iter_mut().flat_map(Database::take_garbage).collect(),
+        })
+    }
+
+    /// Whether there is a record of a key. The key may have expired.
+    pub fn has_record(&self, db: u16, key: &[u8]) -> bool {
+        let database = self.databases.get(usize::from(db));
+        database.is_some_and(|database| database.tables().get(key, self.locate(key)).is_some())
+    }
+
+    /// Accounted bytes of a value; 0 for an absent key.
+    pub fn size_of(&self, db: u16, key: &[u8]) -> usize {
+        let record =
+            self.databases.get(usize::from(db)).and_then(|db| db.tables().get(key, self.locate(key)));
+        record.map_or(0, |record| record.content.size())
+    }
+
+    /// A random number for a read: the hash, under the secret seed, of the number of earlier draws. This crate has no source of
+    /// entropy, and a random reply needs none. A client cannot predict the next number.
+    pub(crate) fn draw(&self) -> u64 {
+        let draws = self.reads.draws.fetch_add(1, Ordering::Relaxed);
+        self.hash.of(&draws.to_le_bytes())
+    }
+
+    /// Hashes a key, unless the context has it.
+    pub(crate) fn key<'a>(&self, context: &Context<'_>, bytes: &'a [u8]) -> Key<'a> {
+        match context.key {
+            // The same bytes in the same place.
+            Some(known) if std::ptr::eq(known.bytes, bytes) => Key { bytes, at: known.at },
+            _ => Key { bytes, at: self.locate(bytes) },
+        }
+    }
+
+    /// Prefetches the data of these keys, each with the number of its database, for the commands that follow. Fetching them together
+    /// takes little longer than fetching one of them. Changes nothing; about 16 keys at a time are best. The caller may take the first
+    /// argument of a command for its key, because that is right for nearly all commands, and a wrong key does no harm.
+    ///
+    /// `argument` returns an argument of the n-th command by its index, or the last one if there are fewer. The element that a command probably
+    /// names is prefetched too when the value is so large that it will not be in the processor's cache.
+    ///
+    /// Returns the keys for [`Context::key`], in the same order.
+    pub fn fetch<'a>(
+        &self,
+        keys: impl Iterator<Item = Option<(u16, &'a [u8])>>,
+        are_writes: bool,
+        argument: impl Fn(usize, usize) -> &'a [u8],
+    ) -> Keys<'a> {
+        let (mut all, mut large) = (Keys::new(), SmallVec::<[_; 16]>::new());
+        let mut last = None;
+        let located = keys.enumerate().filter_map(|(n, key)| {
+            // Often many commands in a row use the same key, as with a queue.
+            if let (Some((db, bytes)), Some((last_db, Key { bytes: last_bytes, at }))) = (key, last)
+                && (db, bytes) == (last_db, last_bytes)
+            {
+                all.push(Some(Key { bytes, at }));
+                return None;
+            }
+            last = key.map(|(db, bytes)| (db, Key { bytes, at: self.locate(bytes) }));
+            all.push(last.map(|(_, key)| key));
+            let (db, key) = last?;
+            let (table, hash) = self.databases.get(usize::from(db))?.tables().table(key.at)?;
+            Some((n, table, hash))
+        });
+        Table::fetch(located, |n, big| {
+            if let Content::Large(value) = big.content()
+                && let Some((names, is_last)) = value.names()
+                && names.bytes() > CACHED_BYTES
+            {
+                large.push((n, names, is_last));
+            }
+        });
+        let mut elements = Prefetch::default();
+        for (n, map, is_last) in large {
+            let place = |key: &Option<Key<'_>>| key.map(|key| key.at);
+            let mut last = None;
+            for n in (n..all.len()).take_while(|next| place(&all[*next]) == place(&all[n])) {
+                let name = argument(n, if is_last { usize::MAX } else { 2 });
+                if last.replace(name).is_none_or(|last| !is_same(last, name)) {
+                    map.fetch(name, &mut elements);
+                }
+            }
+        }
+        elements.finish(are_writes);
+        all
+    }
+
+    /// Counts a use of a key, if `number`, that of the use, belongs to the sample.
+    #[inline]
+    pub(crate) fn count_use(&self, number: u64, db: u16, key: &[u8], now_ms: u64) {
+        if HotKeys::counts(number) {
+            self.count_sampled_use(db, key, now_ms);
+        }
+    }
+
+    #[cold]
+    fn count_sampled_use(&self, db: u16, key: &[u8], now_ms: u64) {
+        self.hot_keys.used(db, (key, self.locate(key).hash), now_ms);
+    }
+
+    /// The position of a key.
+    pub(crate) fn locate(&self, key: &[u8]) -> Locator {
+        Locator { slot: slot_of(key), hash: self.hash.of(key) }
+    }
+}
+
+/// Removed data. The time to drop them grows with the number of keys and elements.
+#[derive(Debug)]
+pub struct Garbage {
+    _remains: Vec<Remains>,
+}

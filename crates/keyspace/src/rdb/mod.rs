@@ -1,0 +1,841 @@
+//! Values in the format of Redis's RDB files, as DUMP returns and RESTORE accepts them.
+//!
+//! A dump is the type (one byte), the value, the RDB version (two bytes, little-endian) and a CRC-64 of all that (eight
+//! bytes, little-endian). Contract: dumps equal those of Redis 7.0. Any bytes give a value or an error, and the memory used
+//! is proportional to the data that the bytes can give.
+
+pub(crate) mod decoded;
+mod input;
+pub(crate) mod listpack;
+mod lzf;
+mod stream;
+mod ziplist;
+
+use self::listpack::{Item, array, take_bytes};
+use crate::value::{
+    Data, Elements, Form, Large, Limits, MAX_STRING_BYTES, Member, Members, Rules, ValueRef, double, hash,
+    integer, list, set, sorted_set,
+};
+use input::Input;
+use std::borrow::Cow;
+
+/// The RDB version of Redis 7.0.
+const VERSION: u16 = 10;
+/// The RDB version of Valkey 9, for what older ones do not have.
+const VERSION_DEADLINES: u16 = 80;
+/// The RDB version of Redis 8.8, the last one whose dumps are read.
+const VERSION_READ: u16 = 14;
+const FOOTER_BYTES: usize = 10;
+
+const STRING: u8 = 0;
+const LIST: u8 = 1;
+const SET: u8 = 2;
+/// Scores as texts.
+const SORTED_SET_TEXT: u8 = 3;
+const HASH: u8 = 4;
+const SORTED_SET: u8 = 5;
+const HASH_ZIPMAP: u8 = 9;
+const LIST_ZIPLIST: u8 = 10;
+const SET_INTEGERS: u8 = 11;
+const SORTED_SET_ZIPLIST: u8 = 12;
+const HASH_ZIPLIST: u8 = 13;
+/// Several ziplists.
+const LIST_ZIPLISTS: u8 = 14;
+const HASH_LISTPACK: u8 = 16;
+const SORTED_SET_LISTPACK: u8 = 17;
+/// Several listpacks, or elements by themselves.
+const LIST_LISTPACKS: u8 = 18;
+
+/// Fields with deadlines: a form of Valkey 9.
+const HASH_DEADLINES: u8 = 22;
+/// Sets and hashes of Redis 7.2 to 8.
+const SET_LISTPACK: u8 = 20;
+const HASH_DEADLINES_REDIS: u8 = 24;
+const HASH_DEADLINES_LISTPACK: u8 = 25;
+
+/// The two kinds of nodes of a [`LIST_LISTPACKS`].
+const PLAIN_NODE: u64 = 1;
+const PACKED_NODE: u64 = 2;
+
+/// Redis begins another node when an element would make the last one longer than this, unless its setting names a size.
+const NODE_BYTES: usize = 8192;
+/// Redis's estimate of what an element takes beside its bytes.
+const ELEMENT_BYTES: usize = 8;
+
+/// Most elements in a dump. Each takes at least a byte, so this is no limit for dumps that fit into a command.
+const MOST: usize = MAX_STRING_BYTES;
+
+/// A library of functions.
+const LIBRARY: u8 = 245;
+
+const LEN_14: u8 = 0x40;
+const LEN_32: u8 = 0x80;
+const LEN_64: u8 = 0x81;
+const ENCODED: u8 = 0xc0;
+const INT_8: u64 = 0;
+const INT_16: u64 = 1;
+const INT_32: u64 = 2;
+const LZF: u64 = 3;
+
+/// The reason why bytes are not a dump of a value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum DumpError {
+    /// The dump is too short, has a newer version, or has a wrong CRC.
+    Footer,
+    /// The value is malformed, or has an unsupported type.
+    Value,
+    /// Decoding would take more memory than it may.
+    TooLarge,
+}
+
+/// The dump of a value.
+pub(crate) fn dump(value: ValueRef<'_>, form: Form, limits: &Limits) -> Vec<u8> {
+    let (kind, value) = encode(value, form, limits);
+    let version = if kind == HASH_DEADLINES { VERSION_DEADLINES } else { VERSION };
+    signed([&[kind], value.as_slice()].concat(), version)
+}
+
+/// Adds the footer of a dump.
+fn signed(mut body: Vec<u8>, version: u16) -> Vec<u8> {
+    body.extend_from_slice(&version.to_le_bytes());
+    let crc = crc64(0, &body);
+    body.extend_from_slice(&crc.to_le_bytes());
+    body
+}
+
+/// The dump of these libraries of functions.
+pub(crate) fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut body = Vec::new();
+    for source in sources {
+        body.push(LIBRARY);
+        write(source, &mut body);
+    }
+    signed(body, VERSION)
+}
+
+/// The sources in a dump of libraries.
+pub(crate) fn restore_libraries(dump: &[u8], most_bytes: u64) -> Result<Vec<Vec<u8>>, DumpError> {
+    let mut rest = Input::new(body(dump)?, most_bytes);
+    let mut sources = Vec::new();
+    while let Some([kind]) = array(&mut rest) {
+        let source = (kind == LIBRARY).then(|| read(&mut rest)).flatten();
+        sources.push(source.ok_or_else(|| rest.error())?.into_owned());
+    }
+    Ok(sources)
+}
+
+/// Length of the value in a dump, without type, version and CRC.
+pub(crate) fn dumped_len(value: ValueRef<'_>, form: Form, limits: &Limits) -> usize {
+    encode(value, form, limits).1.len()
+}
+
+/// The type and the bytes of a value.
+fn encode(value: ValueRef<'_>, form: Form, limits: &Limits) -> (u8, Vec<u8>) {
+    let mut out = Vec::new();
+    let kind = match value {
+        ValueRef::String(text) => {
+            write(text, &mut out);
+            STRING
+        }
+        ValueRef::Hash(fields) if form == Form::SmallHash => {
+            let texts = fields.iter().flat_map(|(field, value)| [field, value]);
+            write(&listpack::encode(texts), &mut out);
+            HASH_LISTPACK
+        }
+        ValueRef::Hash(fields) if let Some(with_deadlines) = fields.with_deadlines() => {
+            write_len(fields.len(), &mut out);
+            for (name, field) in with_deadlines {
+                write(name, &mut out);
+                write(field.value, &mut out);
+                let deadline = field.deadline_ms.map_or(-1, u64::cast_signed);
+                out.extend_from_slice(&deadline.to_le_bytes());
+            }
+            HASH_DEADLINES
+        }
+        ValueRef::Hash(fields) => {
+            write_len(fields.len(), &mut out);
+            fields.iter().flat_map(|(field, value)| [field, value]).for_each(|text| write(text, &mut out));
+            HASH
+        }
+        ValueRef::List(elements) => {
+            let nodes = list_nodes(elements, limits.list_node);
+            write_len(nodes.len(), &mut out);
+            for node in nodes {
+                write_len(PACKED_NODE as usize, &mut out);
+                write(&node, &mut out);
+            }
+            LIST_LISTPACKS
+        }
+        ValueRef::Set(members) if form == Form::IntegerSet => {
+            write(&set::integers::dump(members), &mut out);
+            SET_INTEGERS
+        }
+        ValueRef::Set(members) => {
+            write_len(members.len(), &mut out);
+            members.iter().for_each(|member| write(&member, &mut out));
+            SET
+        }
+        ValueRef::SortedSet(scored) if form == Form::SmallSortedSet => {
+            let texts: Vec<Vec<u8>> =
+                scored.iter(0).flat_map(|(member, score)| [member.to_vec(), double::packed(score)]).collect();
+            write(&listpack::encode(texts.iter().map(Vec::as_slice)), &mut out);
+            SORTED_SET_LISTPACK
+        }
+        ValueRef::SortedSet(scored) => {
+            write_len(scored.len(), &mut out);
+            for (member, score) in scored.iter_back(scored.len()) {
+                write(member, &mut out);
+                out.extend_from_slice(&score.to_le_bytes());
+            }
+            SORTED_SET
+        }
+        ValueRef::Stream(value) => {
+            stream::encode(value, &mut out);
+            stream::KIND
+        }
+    };
+    (kind, out)
+}
+
+/// The listpacks in which Redis would have a list that was appended to. `setting` is [`Limits::list_node`].
+fn list_nodes(elements: Elements<'_>, setting: i64) -> Vec<Vec<u8>> {
+    let (most_bytes, most_elements) = match setting {
+        ..0 => (2048 << setting.unsigned_abs().min(5), i64::MAX),
+        _ => (NODE_BYTES, setting),
+    };
+    let empty = || (listpack::encode(std::iter::empty()), 0);
+    let (mut nodes, (mut node, mut len)) = (Vec::new(), empty());
+    for element in elements.iter(0) {
+        if len > 0 && (len >= most_elements || node.len() + element.len() + ELEMENT_BYTES > most_bytes) {
+            nodes.push(node);
+            (node, len) = empty();
+        }
+        listpack::append(&mut node, |end| end.text(&element));
+        len += 1;
+    }
+    nodes.push(node);
+    nodes
+}
+
+fn write(text: &[u8], out: &mut Vec<u8>) {
+    const LONGEST_INT: usize = 11;
+    const SHORTEST_COMPRESSED: usize = 21;
+    let small = (text.len() <= LONGEST_INT).then(|| integer(text)).flatten();
+    if let Some(number) = small.and_then(|number| i32::try_from(number).ok()) {
+        if let Ok(number) = i8::try_from(number) {
+            out.push(ENCODED | INT_8 as u8);
+            out.extend_from_slice(&number.to_le_bytes());
+        } else if let Ok(number) = i16::try_from(number) {
+            out.push(ENCODED | INT_16 as u8);
+            out.extend_from_slice(&number.to_le_bytes());
+        } else {
+            out.push(ENCODED | INT_32 as u8);
+            out.extend_from_slice(&number.to_le_bytes());
+        }
+        return;
+    }
+    if text.len() >= SHORTEST_COMPRESSED
+        && let Some(compressed) = lzf::compress(text, text.len() - 4)
+    {
+        out.push(ENCODED | LZF as u8);
+        write_len(compressed.len(), out);
+        write_len(text.len(), out);
+        out.extend_from_slice(&compressed);
+        return;
+    }
+    write_len(text.len(), out);
+    out.extend_from_slice(text);
+}
+
+fn write_len(len: usize, out: &mut Vec<u8>) {
+    match len {
+        0..=0x3f => out.push(len as u8),
+        0x40..=0x3fff => out.extend([LEN_14 | (len >> 8) as u8, len as u8]),
+        _ => match u32::try_from(len) {
+            Ok(len) => {
+                out.push(LEN_32);
+                out.extend_from_slice(&len.to_be_bytes());
+            }
+            Err(_) => {
+                out.push(LEN_64);
+                out.extend_from_slice(&(len as u64).to_be_bytes());
+            }
+        },
+    }
+}
+
+/// The bytes of a dump before its footer, which must be right.
+fn body(dump: &[u8]) -> Result<&[u8], DumpError> {
+    let (body, footer) = dump.split_last_chunk::<FOOTER_BYTES>().ok_or(DumpError::Footer)?;
+    let (version, crc) = footer.split_first_chunk::<2>().ok_or(DumpError::Footer)?;
+    let crc = u64::from_le_bytes(crc.try_into().map_err(|_| DumpError::Footer)?);
+    let version = u16::from_le_bytes(*version);
+    if version > VERSION_READ && version != VERSION_DEADLINES || crc64(0, &dump[..body.len() + 2]) != crc {
+        return Err(DumpError::Footer);
+    }
+    Ok(body)
+}
+
+/// The value in a dump, with its form. Decoding takes about `most_bytes` of memory at most.
+pub(crate) fn restore(dump: &[u8], rules: &Rules, most_bytes: u64) -> Result<(Form, Data), DumpError> {
+    body(dump)?;
+    // As in Redis, the value may extend into the footer, and bytes after the value are ignored.
+    let mut input = Input::new(dump, most_bytes);
+    decode(&mut input, rules).ok_or_else(|| input.error())
+}
+
+fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Form, Data)> {
+    let [kind] = array(rest)?;
+    match kind {
+        STRING => Some((Form::Whole, Data::Flat(read(rest)?.into_owned()))),
+        LIST => {
+            let len = read_count(rest)?;
+            of_list(len, read_texts(rest, len))
+        }
+        LIST_ZIPLIST => {
+            let texts = ziplist::decode(&read_packed(rest)?, MOST)?;
+            of_list(texts.len(), texts.iter())
+        }
+        LIST_ZIPLISTS | LIST_LISTPACKS => {
+            let nodes = read_len(rest)?.number();
+            let (mut list, mut bytes) = (list::Builder::default(), 0);
+            for _ in 0..nodes {
+                let is_plain = match kind {
+                    LIST_ZIPLISTS => false,
+                    _ => match read_len(rest)?.number() {
+                        PLAIN_NODE => true,
+                        PACKED_NODE => false,
+                        _ => return None,
+                    },
+                };
+                let node = read(rest)?;
+                bytes = add_bytes(bytes, node.len())?;
+                match kind {
+                    _ if is_plain => list.push(&node),
+                    LIST_ZIPLISTS => {
+                        rest.may_unpack(node.len())?;
+                        ziplist::decode(&node, MOST)?.iter().for_each(|text| list.push(text));
+                    }
+                    _ => listpack::visit(&node, |item| {
+                        match item {
+                            Item::Text(text) => list.push(text),
+                            Item::Number(number) => list.push_integer(number),
+                        }
+                        Some(())
+                    })?,
+                }
+            }
+            Some((Form::List, list.finish())).filter(|(_, list)| !list.is_empty())
+        }
+        SET => {
+            let len = read_count(rest)?;
+            of_set(len, read_texts(rest, len), rules)
+        }
+        SET_INTEGERS | SET_LISTPACK => {
+            let texts = match kind {
+                SET_INTEGERS => set::integers::restore(&read_packed(rest)?)?,
+                _ => listpack::decode(&read_packed(rest)?, MOST)?,
+            };
+            of_set(texts.len(), texts.iter(), rules)
+        }
+        SORTED_SET | SORTED_SET_TEXT => {
+            let count = read_len(rest)?.number();
+            let (mut entries, mut bytes) = (Vec::new(), 0);
+            for _ in 0..count {
+                let member = read(rest)?;
+                bytes = add_bytes(bytes, member.len())?;
+                let score =
+                    if kind == SORTED_SET { f64::from_le_bytes(array(rest)?) } else { read_score(rest)? };
+                entries.push((member, score));
+            }
+            of_sorted_set(&entries, rules)
+        }
+        SORTED_SET_ZIPLIST | SORTED_SET_LISTPACK => {
+            let texts = match kind {
+                SORTED_SET_ZIPLIST => ziplist::decode(&read_packed(rest)?, MOST)?,
+                _ => listpack::decode(&read_packed(rest)?, MOST)?,
+            };
+            let (pairs, []) = texts.as_chunks::<2>() else { return None };
+            let entry = |[member, score]: &[Vec<u8>; 2]| Some((member.clone(), double::parse(score)?));
+            of_sorted_set(&pairs.iter().map(entry).collect::<Option<Vec<_>>>()?, rules)
+        }
+        HASH_DEADLINES | HASH_DEADLINES_REDIS => {
+            let first = if kind == HASH_DEADLINES { 0 } else { u64::from_le_bytes(array(rest)?) };
+            let count = read_len(rest)?.number();
+            let (mut fields, mut bytes) = (Vec::new(), 0);
+            for _ in 0..count {
+                // Redis has the distance to the earliest deadline in front, and 0 for none.
+                let distance = if kind == HASH_DEADLINES { 0 } else { read_len(rest)?.number() };
+                let (name, value) = (read(rest)?, read(rest)?);
+                bytes = add_bytes(bytes, name.len() + value.len())?;
+                let deadline = match kind {
+                    HASH_DEADLINES => i64::from_le_bytes(array(rest)?),
+                    _ if distance == 0 => -1,
+                    _ => i64::try_from(first.checked_add(distance - 1)?).ok()?,
+                };
+                fields.push((name, value, read_deadline(deadline, -1)?));
+            }
+            hash::build_expiring(fields, rules)
+        }
+        HASH_DEADLINES_LISTPACK => {
+            array::<8>(rest)?;
+            let texts = listpack::decode(&read_packed(rest)?, MOST)?;
+            let (triples, []) = texts.as_chunks::<3>() else { return None };
+            let field = |[name, value, deadline]: &[Vec<u8>; 3]| {
+                Some((name.clone(), value.clone(), read_deadline(integer(deadline)?, 0)?))
+            };
+            hash::build_expiring(triples.iter().map(field).collect::<Option<Vec<_>>>()?, rules)
+        }
+        stream::OLDEST | stream::KIND | stream::NEWEST => {
+            let value = stream::decode(kind, rest)?;
+            Some((Form::Stream, Data::Large(Large::Stream(Box::new(value)))))
+        }
+        HASH => {
+            let len = read_count(rest)?;
+            hash::build(len, read_texts(rest, 2 * len), rules)
+        }
+        HASH_ZIPMAP | HASH_ZIPLIST | HASH_LISTPACK => {
+            let texts = match kind {
+                HASH_ZIPMAP => ziplist::decode_map(&read_packed(rest)?, MOST)?,
+                HASH_ZIPLIST => ziplist::decode(&read_packed(rest)?, MOST)?,
+                _ => listpack::decode(&read_packed(rest)?, MOST)?,
+            };
+            hash::build(texts.len().div_ceil(2), texts.iter(), rules)
+        }
+        _ => None,
+    }
+}
+
+/// A deadline, or the number that stands for none.
+fn read_deadline(deadline: i64, none: i64) -> Option<Option<u64>> {
+    if deadline == none { Some(None) } else { u64::try_from(deadline).ok().filter(|at| *at > 0).map(Some) }
+}
+
+/// A few compressed megabytes could give more texts than a collection may have.
+fn add_bytes(bytes: usize, more: usize) -> Option<usize> {
+    Some(bytes + more).filter(|bytes| *bytes <= MAX_STRING_BYTES)
+}
+
+/// A number of elements, each of which takes at least a byte.
+fn read_count(rest: &mut &[u8]) -> Option<usize> {
+    usize::try_from(read_len(rest)?.number()).ok().filter(|count| *count <= rest.len())
+}
+
+/// `count` texts; fewer when one is malformed.
+fn read_texts<'a>(rest: &mut Input<'a>, count: usize) -> impl Iterator<Item = Cow<'a, [u8]>> {
+    let mut bytes = 0;
+    let next = move |_| {
+        let text = read(rest)?;
+        bytes = add_bytes(bytes, text.len())?;
+        Some(text)
+    };
+    (0..count).map_while(next).fuse()
+}
+
+/// A score as a text after its length; some lengths stand for special numbers.
+fn read_score(rest: &mut &[u8]) -> Option<f64> {
+    match array(rest)? {
+        [255] => Some(f64::NEG_INFINITY),
+        [254] => Some(f64::INFINITY),
+        [253] => None,
+        [len] => double::parse(take_bytes(rest, len.into())?),
+    }
+}
+
+fn of_list(len: usize, texts: impl Iterator<Item = impl AsRef<[u8]>>) -> Option<(Form, Data)> {
+    let list = list::build(texts);
+    (len > 0 && Elements::of(list.content()).len() == len).then_some((Form::List, list))
+}
+
+fn of_set(len: usize, texts: impl Iterator<Item = impl AsRef<[u8]>>, rules: &Rules) -> Option<(Form, Data)> {
+    let (form, data) = set::build(len, texts, rules);
+    (len > 0 && Members::of(form, data.content()).len() == len).then_some((form, data))
+}
+
+fn of_sorted_set(entries: &[(impl AsRef<[u8]>, f64)], rules: &Rules) -> Option<(Form, Data)> {
+    if entries.iter().any(|(_, score)| score.is_nan()) {
+        return None;
+    }
+    let (form, data) =
+        sorted_set::build(entries.iter().map(|(member, score)| (member.as_ref(), *score)), rules);
+    let len = ValueRef::of(form, data.content()).sorted_set().ok()?.len();
+    (len > 0 && len == entries.len()).then_some((form, data))
+}
+
+/// Takes a text with packed elements off the front, which the caller unpacks.
+fn read_packed<'a>(rest: &mut Input<'a>) -> Option<Cow<'a, [u8]>> {
+    let text = read(rest)?;
+    rest.may_unpack(text.len())?;
+    Some(text)
+}
+
+/// Takes a text off the front.
+fn read<'a>(rest: &mut Input<'a>) -> Option<Cow<'a, [u8]>> {
+    let decimal = |number: i64| Some(Member::of(number).to_vec().into());
+    rest.spend(input::TEXT_BYTES)?;
+    match read_len(rest)? {
+        Len::Plain(len) => {
+            let text = take_bytes(rest, len)?;
+            rest.spend(len).map(|()| Cow::Borrowed(text))
+        }
+        Len::Encoded(INT_8) => decimal(i8::from_le_bytes(array(rest)?).into()),
+        Len::Encoded(INT_16) => decimal(i16::from_le_bytes(array(rest)?).into()),
+        Len::Encoded(INT_32) => decimal(i32::from_le_bytes(array(rest)?).into()),
+        Len::Encoded(LZF) => {
+            // Redis does not check whether these two are plain lengths.
+            let compressed = read_len(rest)?.number();
+            let len = read_len(rest)?.number();
+            let compressed = take_bytes(rest, compressed)?;
+            match len {
+                // Redis treats a failed decompression as an empty result, which matches an announced length of 0.
+                0 => Some(Cow::default()),
+                // Without this limit, a few megabytes could give a string longer than any other command can make.
+                _ if len > MAX_STRING_BYTES as u64 => None,
+                _ => rest.spend(len).and_then(|()| lzf::decompress(compressed, len)).map(Cow::Owned),
+            }
+        }
+        Len::Encoded(_) => None,
+    }
+}
+
+/// A length, or the encoding of the value in its place.
+enum Len {
+    Plain(u64),
+    Encoded(u64),
+}
+
+impl Len {
+    fn number(self) -> u64 {
+        let (Len::Plain(number) | Len::Encoded(number)) = self;
+        number
+    }
+}
+
+fn read_len(rest: &mut &[u8]) -> Option<Len> {
+    let [first] = array(rest)?;
+    let low = u64::from(first & 0x3f);
+    Some(match first & 0xc0 {
+        0 => Len::Plain(low),
+        LEN_14 => {
+            let [second] = array(rest)?;
+            Len::Plain(low << 8 | u64::from(second))
+        }
+        ENCODED => Len::Encoded(low),
+        _ => match first {
+            LEN_32 => Len::Plain(u32::from_be_bytes(array(rest)?).into()),
+            LEN_64 => Len::Plain(u64::from_be_bytes(array(rest)?)),
+            _ => return None,
+        },
+    })
+}
+
+/// CRC-64 with the polynomial of Jones, reflected, as in RDB files.
+fn crc64(mut crc: u64, bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks::<8>();
+    for word in words {
+        let word = crc ^ u64::from_le_bytes(*word);
+        crc = (0..8).fold(0, |crc, n| crc ^ CRC_TABLES[7 - n][(word >> (8 * n)) as usize & 0xff]);
+    }
+    rest.iter().fold(crc, |crc, byte| CRC_TABLES[0][(crc as u8 ^ byte) as usize] ^ crc >> 8)
+}
+
+/// `CRC_TABLES[n][byte]` is the CRC of a byte that is followed by `n` zero bytes.
+static CRC_TABLES: [[u64; 256]; 8] = {
+    const POLYNOMIAL: u64 = 0xad93_d235_94c9_35a9_u64.reverse_bits();
+    let mut tables = [[0; 256]; 8];
+    let mut byte = 0;
+    while byte < 256 {
+        let mut crc = byte as u64;
+        let mut bit = 0;
+        while bit < 8 {
+            crc = if crc & 1 == 1 { crc >> 1 ^ POLYNOMIAL } else { crc >> 1 };
+            bit += 1;
+        }
+        tables[0][byte] = crc;
+        byte += 1;
+    }
+    let mut n = 1;
+    while n < 8 {
+        let mut byte = 0;
+        while byte < 256 {
+            let before = tables[n - 1][byte];
+            tables[n][byte] = before >> 8 ^ tables[0][(before & 0xff) as usize];
+            byte += 1;
+        }
+        n += 1;
+    }
+    tables
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::{collection::vec, prelude::*};
+
+    #[test]
+    fn the_crc_is_that_of_redis() {
+        assert_eq!(crc64(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
+        let long: Vec<u8> = (0..=255).collect();
+        for cut in 0..long.len() {
+            assert_eq!(crc64(crc64(0, &long[..cut]), &long[cut..]), crc64(0, &long));
+        }
+    }
+
+    fn dumped(text: &[u8]) -> Vec<u8> {
+        dump(ValueRef::String(text), Form::Whole, &Limits::default())
+    }
+
+    /// The form and the texts of a restored value.
+    fn restored(dump: &[u8]) -> Result<(Form, Vec<Vec<u8>>), DumpError> {
+        let (form, data) = restore(dump, &Rules::new([9; 16]), u64::MAX)?;
+        let mut texts = Vec::new();
+        ValueRef::of(form, data.content()).visit(&mut |text| texts.push(text.to_vec()));
+        Ok((form, texts))
+    }
+
+    fn signed(body: &[u8]) -> Vec<u8> {
+        let mut dump = body.to_vec();
+        dump.extend_from_slice(&VERSION.to_le_bytes());
+        let crc = crc64(0, &dump);
+        dump.extend_from_slice(&crc.to_le_bytes());
+        dump
+    }
+
+    #[test]
+    fn integers_and_lengths_of_all_sizes() {
+        for number in
+            [0i64, -1, 127, 128, -128, -129, 32767, 32768, -32769, 2147483647, 2147483648, -2147483649]
+        {
+            let text = number.to_string().into_bytes();
+            assert_eq!(restored(&dumped(&text)), Ok((Form::Whole, vec![text])));
+        }
+        for len in [0, 63, 64, 16383, 16384, 100_000] {
+            let text: Vec<u8> = (0..len).map(|n: u64| (n * n % 251) as u8).collect();
+            assert_eq!(restored(&dumped(&text)), Ok((Form::Whole, vec![text])));
+        }
+        assert_eq!(restored(&signed(b"\0\x80\0\0\0\x02ab")).unwrap().1, [b"ab"]);
+        assert_eq!(restored(&signed(b"\0\x81\0\0\0\0\0\0\0\x02ab")).unwrap().1, [b"ab"]);
+    }
+
+    /// `a`, then references that repeat it 264 times each: 88 bytes of output for each byte of input.
+    fn bomb(references: usize) -> Vec<u8> {
+        let mut compressed = vec![0, b'a'];
+        (0..references).for_each(|_| compressed.extend([0xe0, 0xff, 0]));
+        let mut body = vec![STRING, ENCODED | LZF as u8];
+        write_len(compressed.len(), &mut body);
+        write_len(1 + 264 * references, &mut body);
+        body.extend(compressed);
+        signed(&body)
+    }
+
+    #[test]
+    fn no_string_is_longer_than_others_may_be() {
+        assert_eq!(restored(&bomb(1000)).unwrap().1, [vec![b'a'; 264_001]]);
+        assert_eq!(restored(&bomb(MAX_STRING_BYTES / 264 + 1)), Err(DumpError::Value));
+    }
+
+    #[test]
+    fn what_is_no_dump() {
+        assert_eq!(restored(b""), Err(DumpError::Footer));
+        assert_eq!(restored(&[0; 9]), Err(DumpError::Footer));
+        let mut newer = dumped(b"a");
+        newer[3] = 11;
+        assert_eq!(restored(&newer), Err(DumpError::Footer));
+        for body in [
+            &b""[..],
+            b"\x01\x01a",
+            b"\0\xc4",
+            b"\0\x82",
+            b"\0\x7f\xffa",
+            b"\0\x81\xff\xff\xff\xff\xff\xff\xff\xff",
+            b"\0\xc3\x01\x81\xff\xff\xff\xff\xff\xff\xff\xffa",
+        ] {
+            assert_eq!(restored(&signed(body)), Err(DumpError::Value), "{body:?}");
+        }
+    }
+
+    #[test]
+    fn collections_come_back_in_their_forms() {
+        let (long, rules) = ([b'x'; 65], Rules::new([9; 16]));
+        let list: Vec<Vec<u8>> = (0..3_000u32).map(|n| n.to_string().into_bytes()).collect();
+        let list: Vec<&[u8]> = list.iter().map(Vec::as_slice).collect();
+        for ((form, data), expected, kind) in [
+            (
+                hash::build(2, ["field", "1000", "", "text"].iter(), &rules).unwrap(),
+                Form::SmallHash,
+                HASH_LISTPACK,
+            ),
+            (hash::build(1, [&b"field"[..], &long].iter(), &rules).unwrap(), Form::Hash, HASH),
+            ((Form::List, list::build(list.iter().copied())), Form::List, LIST_LISTPACKS),
+            (set::build(3, ["70000", "-3", "5"].iter(), &rules), Form::IntegerSet, SET_INTEGERS),
+            (set::build(2, ["a", "1"].iter(), &rules), Form::SmallSet, SET),
+            (
+                sorted_set::build([(&b"a"[..], 1.5), (b"b", -0.0)], &rules),
+                Form::SmallSortedSet,
+                SORTED_SET_LISTPACK,
+            ),
+            (
+                sorted_set::build([(&long[..], 1.5), (b"b", -0.0), (b"c", f64::INFINITY)], &rules),
+                Form::SortedSet,
+                SORTED_SET,
+            ),
+        ] {
+            let value = ValueRef::of(form, data.content());
+            let mut texts = Vec::new();
+            value.visit(&mut |text| texts.push(text.to_vec()));
+            let dumped = dump(value, form, &rules.limits);
+            assert_eq!((form, dumped[0]), (expected, kind));
+            assert_eq!(restored(&dumped), Ok((form, texts)));
+        }
+    }
+
+    /// Payloads that older versions of Redis wrote.
+    #[test]
+    fn old_forms_are_read() {
+        let texts = |texts: &[&[u8]]| texts.iter().map(|text| text.to_vec()).collect::<Vec<_>>();
+        assert_eq!(restored(&signed(b"\x01\x02\x01a\x01b")), Ok((Form::List, texts(&[b"a", b"b"]))));
+        let ziplist: &[u8] = b"\x10\0\0\0\x0d\0\0\0\x02\0\0\x01a\x03\xf2\xff";
+        let blob = |kind: u8| [&[kind, ziplist.len() as u8], ziplist].concat();
+        assert_eq!(restored(&signed(&blob(LIST_ZIPLIST))), Ok((Form::List, texts(&[b"a", b"1"]))));
+        assert_eq!(restored(&signed(&blob(HASH_ZIPLIST))), Ok((Form::SmallHash, texts(&[b"a", b"1"]))));
+        assert_eq!(restored(&signed(&blob(SORTED_SET_ZIPLIST))).unwrap().0, Form::SmallSortedSet);
+        let zipmap = b"\x09\x07\x01\x01a\x01\x00b\xff";
+        assert_eq!(restored(&signed(zipmap)), Ok((Form::SmallHash, texts(&[b"a", b"b"]))));
+        assert_eq!(restored(&signed(b"\x03\x01\x01a\x031.5")).unwrap().0, Form::SmallSortedSet);
+    }
+
+    /// A stream with two entries, a group and a consumer with one of them, in the forms of Redis 5, 7.0 and 7.2.
+    #[test]
+    fn streams_of_all_versions_are_read() {
+        let id = b"\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01";
+        let block =
+            b"\x27\x27\0\0\0\x0f\0\x02\x01\0\x01\x01\x01\x81a\x02\0\x01\x02\x01\0\x01\0\x01\x01\x01\x04\x01\
+                      \x02\x01\x01\x01\xdf\xff\x02\x02\x01\x04\x01\xff";
+        let entries = [b"\x01\x10", &id[..], block, b"\x02\x02\0"].concat();
+        let time = b"\x40\xbf\xe0\xa3\xa2\x01\0\0";
+        let pending = [b"\x01", &id[..], time, b"\x01\x01\x01c", time].concat();
+        let owned = [b"\x01", &id[..]].concat();
+        let forms = [
+            [&[stream::OLDEST], &entries[..], b"\x01\x01g\x01\x01", &pending, b"", &owned].concat(),
+            [&[stream::KIND], &entries[..], b"\x01\x01\0\0\x02\x01\x01g\x01\x01\x01", &pending, b"", &owned]
+                .concat(),
+            [
+                &[stream::NEWEST],
+                &entries[..],
+                b"\x01\x01\0\0\x02\x01\x01g\x01\x01\x01",
+                &pending,
+                time,
+                &owned,
+            ]
+            .concat(),
+        ];
+        let all = forms.map(|form| restored(&signed(&form)).unwrap());
+        assert_eq!(all[0].0, Form::Stream);
+        // The counters, a block, the group, its consumer, and the pending entry.
+        assert_eq!(all[0].1.len(), 5);
+        assert!(all[1] == all[0] && all[2] == all[0]);
+    }
+
+    #[test]
+    fn impossible_collections_are_refused() {
+        for body in [
+            &b"\x04\0"[..],
+            b"\x04\x01\x01a",
+            b"\x04\x02\x01a\x01b\x01a\x01c",
+            b"\x10\x07\x07\0\0\0\0\0\xff",
+            b"\x01\0",
+            b"\x02\0",
+            b"\x02\x02\x01a\x01a",
+            b"\x03\x01\x01a\xfd",
+            b"\x05\x01\x01a\0\0\0\0\0\0\xf8\x7f",
+            b"\x0b\x0a\x02\0\0\0\x02\0\0\0\x01\0",
+            b"\x12\x01\x03\x01a",
+        ] {
+            assert_eq!(restored(&signed(body)), Err(DumpError::Value), "{body:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn dumps_come_back(text in vec(any::<u8>(), 0..300)) {
+            prop_assert_eq!(restored(&dumped(&text)), Ok((Form::Whole, vec![text])));
+        }
+
+        #[test]
+        fn any_signed_bytes_are_a_value_or_not(body in vec(any::<u8>(), 0..40), kind in prop::sample::select(vec![0u8, 0x3f, 0x40, 0x80, 0x81, 0xc0, 0xc1, 0xc2, 0xc3])) {
+            for of in 0..20 {
+                let _ = restored(&signed(&[&[of, kind], body.as_slice()].concat()));
+            }
+            let _ = restored(&body);
+        }
+    }
+
+    /// Dumps of a hash whose field `a` expires at 33177117420000, `b` a second later, and `c` never.
+    #[test]
+    fn deadlines_come_from_other_servers() {
+        let rules = Rules::new([1; 16]);
+        let expected =
+            [(&b"a"[..], Some(33_177_117_420_000)), (b"b", Some(33_177_117_421_000)), (b"c", None)];
+        let valkey = b"\x16\x03\x01a\xc0\x01\xe0iL\xa6,\x1e\x00\x00\x01b\xc0\x16\xc8mL\xa6,\x1e\x00\x00\x01c\xc0\x03\xff\xff\xff\xff\xff\xff\xff\xffP\x00\x95\x8f\xbe\x8dO\xb9\x7f\x1f";
+        let redis = b"\x18\xe0iL\xa6,\x1e\x00\x00\x03\x01\x01a\xc0\x01\x00\x01c\xc0\x03C\xe9\x01b\xc0\x16\x0c\x00\xe9\xb6&X\xca\xb5Z7";
+        for dump in [&valkey[..], redis] {
+            let (form, data) = restore(dump, &rules, u64::MAX).unwrap();
+            let value = ValueRef::of(form, data.content());
+            let fields = value.hash().unwrap();
+            assert_eq!(fields.len(), 3);
+            for (name, deadline) in expected {
+                assert_eq!(fields.deadline_of(name), Some(deadline));
+            }
+            let again = super::dump(value, form, &rules.limits);
+            assert_eq!((again[0], again.len()), (HASH_DEADLINES, valkey.len()));
+        }
+        // A small hash of Redis 8.2, with a deadline for `a` alone.
+        let small = b"\x19\xe0iL\xa6,\x1e\x00\x00\x1d\x1d\x00\x00\x00\x06\x00\x81a\x02\x01\x01\xf4\xe0iL\xa6,\x1e\x00\x00\t\x81b\x02\x16\x01\x00\x01\xff\x0c\x00\x84\x08\xaf\xcbL\x02a\x8c";
+        let (form, data) = restore(small, &rules, u64::MAX).unwrap();
+        let fields = ValueRef::of(form, data.content()).hash().unwrap();
+        assert_eq!(fields.deadline_of(b"a"), Some(expected[0].1));
+        assert_eq!((fields.get(b"b"), fields.deadline_of(b"b")), (Some(&b"22"[..]), Some(None)));
+    }
+
+    /// Changed bytes with a right checksum give a value that can be read, or an error.
+    #[test]
+    fn damaged_dumps_are_not_believed() {
+        let rules = Rules::new([1; 16]);
+        let long = [b'l'; 100];
+        let texts: Vec<&[u8]> = vec![b"a", b"1", b"field", b"-70000", b"x", &long];
+        let entries = || texts.iter().copied().zip([1.0, 2.5, f64::INFINITY, -3.0, 0.1, 7.0]);
+        let mut hash = hash::build(3, texts.iter(), &rules).unwrap();
+        hash.0 = hash::set_deadline(&mut hash.1, &[b"a"], Some(1 << 45), &rules);
+        let values = [
+            hash,
+            hash::build(2, texts[..4].iter(), &rules).unwrap(),
+            (Form::List, list::build(texts.iter().copied())),
+            set::build(3, ["70000", "-3", "5"].iter(), &rules),
+            set::build(6, texts.iter(), &rules),
+            sorted_set::build(entries(), &rules),
+            sorted_set::build(entries().take(4), &rules),
+        ];
+        let mut random = crate::SplitMix64::new(7);
+        let mut draw = |below: usize| (random.draw() % below as u64) as usize;
+        let mut accepted = 0;
+        for n in 0..70_000 {
+            let (form, data) = &values[n % values.len()];
+            let mut dump = dump(ValueRef::of(*form, data.content()), *form, &rules.limits);
+            dump.truncate(dump.len() - 8);
+            for _ in 0..1 + draw(3) {
+                let at = draw(dump.len() - 2);
+                dump[at] = if draw(2) == 0 { draw(256) as u8 } else { dump[at] ^ 1 << draw(8) };
+            }
+            let crc = crc64(0, &dump);
+            dump.extend_from_slice(&crc.to_le_bytes());
+            if let Ok((form, data)) = restore(&dump, &rules, u64::MAX) {
+                let (value, mut texts) = (ValueRef::of(form, data.content()), 0);
+                value.visit(&mut |_| texts += 1);
+                assert_eq!(texts, value.texts());
+                super::dump(value, form, &rules.limits);
+                accepted += 1;
+            }
+        }
+        assert!((1_000..60_000).contains(&accepted), "{accepted}");
+    }
+}

@@ -1,0 +1,10 @@
+//! The small files of a data directory. `docs/data-on-disk.md` has their formats; the log and the snapshots belong to the crate `raft`.
+
+pub(crate) mod applying;
+mod atomic_file;
+pub(crate) mod create;
+pub(crate) mod identity;
+pub(crate) mod old_formats;
+pub(crate) mod running;
+pub(crate) mod set_aside;
+pub(crate) mod topology;

@@ -1,0 +1,147 @@
+//! Transfers leaderships to balance them. While servers are missing, a server that leads too many shards transfers some
+//! of them. Once the cluster has been healthy for a while, leaderships return to the preferred leaders, one after the
+//! other.
+//!
+//! Every server checks its own view of the cluster. The leader of a shard that should move ([`View::surplus`],
+//! [`View::out_of_place`]) transfers the leadership, as an operator would.
+//!
+//! Each change of a leader restarts the waiting time before the next return to a preferred leader. So there is about
+//! one such transfer at a time in the cluster. Two servers with different views may each transfer one at the same time,
+//! which does no harm.
+//!
+//! No leadership moves while a shard elects a leader. No leadership moves to a replica that lags, whose server has only
+//! just returned, whose disk is full, or that could not replicate when it led last. This module does not choose the
+//! preferred leaders.
+
+use crate::peer::console::TransferReason;
+use crate::shard::Shard;
+use crate::{config::DOWN_AFTER, node::Node};
+use kvorum_cluster::{Replica, ReplicaId, ServerId, ShardId, View};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::{info, warn};
+
+/// Interval of the checks.
+const TURN: Duration = Duration::from_millis(500);
+
+/// A member that lacks more entries than this lags. Under load, some entries are always in flight.
+const LAG_ENTRIES: u64 = 128;
+
+/// While servers are missing, leaderships move only when all leaders have led for this long.
+const STABLE: Duration = Duration::from_secs(1);
+
+/// A replica that could not replicate as leader is given no leadership for this long.
+const STALLED: Duration = Duration::from_secs(600);
+
+impl Node {
+    pub(crate) async fn balance_leaders(self, me: ServerId) {
+        let Some(calm) = self.config().leader_balance else { return };
+        let mut turn = tokio::time::interval(TURN);
+        turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut seen: Option<Arc<View>> = None;
+        let mut since = self.now();
+        // When each server was last found missing.
+        let mut missing: BTreeMap<ServerId, Duration> = BTreeMap::new();
+        loop {
+            turn.tick().await;
+            let Some(view) = self.view() else { continue };
+            let now = self.now();
+            let others = view.topology.servers.values().filter(|server| server.id != me);
+            let gone = others.filter(|server| !server.up || !self.heard_within(server.id, DOWN_AFTER));
+            missing.extend(gone.map(|server| (server.id, now)));
+            missing.retain(|_, last| now.saturating_sub(*last) < calm);
+            self.share_leaderships(me, &missing.keys().copied().collect()).await;
+            let news = seen.as_ref().is_none_or(|seen| **seen != *view);
+            if news || !self.all_are_well(&view) {
+                (seen, since) = (Some(view), self.now());
+                continue;
+            }
+            if self.now().saturating_sub(since) < calm {
+                continue;
+            }
+            let Some((placed, preferred)) = view.out_of_place() else { continue };
+            let Some(shard) = self.shard(placed.id).filter(Shard::serves_for_sure) else { continue };
+            if shard.lags_behind() || !shard.is_fit(preferred) {
+                continue;
+            }
+            if self.move_leadership(&shard, preferred.id).await {
+                info!(
+                    shard = shard.id().0,
+                    to = preferred.id.0,
+                    "leadership returned to the preferred leader"
+                );
+            }
+            since = self.now();
+        }
+    }
+
+    /// Transfers the surplus leaderships of this server while other servers are missing, one after the other.
+    async fn share_leaderships(&self, me: ServerId, missing: &BTreeSet<ServerId>) {
+        let Some(view) = self.view() else { return };
+        let is_stable = |shard: ShardId| view.is_leaderless(shard) || self.led_for(shard) >= STABLE;
+        if !view.topology.shards.iter().all(|shard| is_stable(shard.id)) {
+            return;
+        }
+        let is_fit = |placed: &kvorum_cluster::Shard, to: &Replica| {
+            let shard = self.shard(placed.id).filter(Shard::serves_for_sure);
+            shard.is_some_and(|shard| shard.is_fit(to)) && !self.has_full_disk(to.server)
+        };
+        while let Some(view) = self.view() {
+            let Some((placed, to)) = view.surplus(me, missing, is_fit) else { return };
+            let Some(shard) = self.shard(placed.id) else { return };
+            if !self.move_leadership(&shard, to.id).await {
+                return;
+            }
+            info!(shard = placed.id.0, to = to.id.0, "leadership handed to a server that leads fewer shards");
+            let is_known = |view: &Option<Arc<View>>| {
+                let leader =
+                    view.as_ref().and_then(|view| view.leader_of(shard.replica()).map(|leader| leader.id));
+                leader.is_some_and(|leader| leader != shard.replica())
+            };
+            let mut views = self.views();
+            if tokio::time::timeout(TURN, views.wait_for(is_known)).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Whether every server with replicas was heard lately and has room on its disk.
+    fn all_are_well(&self, view: &View) -> bool {
+        let me = self.server().server_id;
+        let bound = self.silence();
+        let is_heard = |server| Some(server) == me || self.heard_within(server, bound);
+        let mut replicas = view.topology.all_replicas();
+        replicas.all(|(_, replica)| is_heard(replica.server) && !self.has_full_disk(replica.server))
+    }
+
+    async fn move_leadership(&self, shard: &Shard, to: ReplicaId) -> bool {
+        self.note_transfer(shard.id(), TransferReason::Balance);
+        let moved = shard.transfer_leader(to.0).await;
+        if let Err(error) = &moved {
+            warn!(shard = shard.id().0, to = to.0, %error, "cannot move the leadership");
+        }
+        moved.is_ok()
+    }
+}
+
+impl Shard {
+    /// On the leader: whether a member lacks more entries than are usually in flight.
+    fn lags_behind(&self) -> bool {
+        let status = self.status();
+        let mut others = status.members.keys().filter(|replica| **replica != self.replica().0);
+        others.any(|replica| self.lag_of(*replica) > LAG_ENTRIES)
+    }
+
+    /// On the leader: whether another replica is fit to lead.
+    fn is_fit(&self, replica: &Replica) -> bool {
+        let stalled = self.group().since_gave_way(replica.id.0).is_some_and(|ago| ago < STALLED);
+        !stalled && self.lag_of(replica.id.0) <= LAG_ENTRIES
+    }
+
+    /// On the leader: how many entries a member lacks.
+    fn lag_of(&self, replica: u64) -> u64 {
+        let status = self.status();
+        status.last.saturating_sub(status.matched.get(&replica).copied().unwrap_or(0))
+    }
+}

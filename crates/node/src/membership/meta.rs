@@ -1,0 +1,173 @@
+//! The meta group on this server. Its replica applies the log of the topology. Its leader also proposes the creation of
+//! the cluster and which servers are up.
+
+use crate::data_dir::topology::TopologyFile;
+use crate::views::Views;
+use kvorum_cluster::{Address, MetaCommand, MetaError, MetaMachine, ServerId, Topology};
+use kvorum_raft::{Committed, Fatal, Group, Image, Machine, ProposeError};
+use parking_lot::Mutex;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tracing::{info, warn};
+
+/// The meta group's number. The groups of shards are numbered from 1.
+pub(crate) const META_GROUP: u64 = 0;
+
+/// Size limit of a snapshot, far above the size of the largest topology.
+const SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
+
+/// Applies the meta group's log to the topology.
+pub(crate) struct MetaReplica {
+    machine: Mutex<MetaMachine>,
+    views: Arc<Views>,
+    file: TopologyFile,
+    /// The replica stopped at an entry or a snapshot that this version does not accept.
+    refused: AtomicBool,
+}
+
+impl MetaReplica {
+    pub(crate) fn new(views: Arc<Views>, file: TopologyFile) -> Arc<MetaReplica> {
+        let (machine, refused) = (Mutex::new(MetaMachine::new()), AtomicBool::new(false));
+        Arc::new(MetaReplica { machine, views, file, refused })
+    }
+
+    /// Whether the replica stopped at an entry or a snapshot that this version does not accept.
+    pub(crate) fn has_refused(&self) -> bool {
+        self.refused.load(Ordering::Relaxed)
+    }
+
+    fn refuse(&self, reason: impl ToString) -> Fatal {
+        self.refused.store(true, Ordering::Relaxed);
+        Fatal(reason.to_string())
+    }
+
+    fn publish(&self, topology: Arc<Topology>) {
+        self.file.save(&topology);
+        self.views.learn_topology(topology);
+    }
+}
+
+impl Machine for MetaReplica {
+    fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
+        let mut machine = self.machine.lock();
+        let before = machine.topology().map(|topology| topology.version);
+        match machine.apply(entry.index, entry.data) {
+            Ok(()) => {}
+            // Every server refuses the command in the same way. The proposer sees in the topology that nothing changed.
+            Err(MetaError::Refused(refusal)) => {
+                warn!(%refusal, index = entry.index, "meta command refused");
+                return Ok(());
+            }
+            Err(MetaError::Fault(fault)) => return Err(self.refuse(fault)),
+        }
+        let Some(topology) = machine.topology() else { return Ok(()) };
+        drop(machine);
+        if before != Some(topology.version) {
+            self.publish(topology);
+        }
+        Ok(())
+    }
+
+    fn blank(&self, index: u64, _: u64) {
+        self.machine.lock().advance(index).expect("Raft hands entries over in order");
+    }
+
+    fn snapshot(&self) -> Box<dyn Image> {
+        Box::new(Frozen(self.machine.lock().clone()))
+    }
+
+    fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
+        let mut bytes = Vec::new();
+        content.take(SNAPSHOT_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| Fatal(error.to_string()))?;
+        let restored = MetaMachine::restore(&bytes).map_err(|error| self.refuse(error))?;
+        let topology = restored.topology();
+        *self.machine.lock() = restored;
+        if let Some(topology) = topology {
+            self.publish(topology);
+        }
+        Ok(())
+    }
+}
+
+/// The meta group's state at one position of its log.
+pub(crate) struct Frozen(pub(crate) MetaMachine);
+
+impl Image for Frozen {
+    fn write(self: Box<Self>, out: &mut dyn io::Write) -> io::Result<()> {
+        out.write_all(&self.0.snapshot())
+    }
+}
+
+/// Proposes one command. Returns `Ok` once it is applied on this server.
+pub(crate) async fn propose(group: &Group, command: &MetaCommand) -> Result<(), ProposeError> {
+    group.propose(command.encode().into(), None).await?.await.map(|_| ())
+}
+
+/// One turn of the meta group's leader: proposes the creation of the cluster, or the servers that went down or came up.
+pub(crate) async fn lead(
+    group: &Group,
+    views: &Views,
+    create: &serde_json::Value,
+    is_heard: impl Fn(ServerId) -> bool,
+) {
+    let commands = match views.current() {
+        None => match serde_json::from_value::<MetaCommand>(create.clone()) {
+            Ok(command) => vec![command],
+            Err(error) => {
+                warn!(%error, "the identity's creation command cannot be read");
+                return;
+            }
+        },
+        Some(view) => view
+            .topology
+            .servers
+            .values()
+            .filter(|server| server.up != is_heard(server.id))
+            .map(|server| MetaCommand::ServerUp { server: server.id, up: !server.up })
+            .collect(),
+    };
+    for command in commands {
+        match propose(group, &command).await {
+            Ok(()) => info!(command = name(&command), "meta command applied"),
+            Err(error) => {
+                warn!(%error, command = name(&command), "meta command not applied");
+                return;
+            }
+        }
+    }
+}
+
+/// The description of a command for log lines. It omits the content, because a creation contains the cluster's secret hash seed.
+pub(crate) fn name(command: &MetaCommand) -> String {
+    match command {
+        MetaCommand::Create(create) => format!("create cluster {}", create.cluster_id),
+        MetaCommand::ServerUp { server, up } => {
+            format!("server {server} is {}", if *up { "up" } else { "down" })
+        }
+        MetaCommand::ServerAddress { server, .. } => format!("server {server} moved"),
+        MetaCommand::ReplaceReplica { shard, old, .. } => format!("replica {old} of shard {shard} replaced"),
+        MetaCommand::ReplicaJoined { shard, replica } => format!("replica {replica} of shard {shard} joined"),
+        MetaCommand::AddServer { host, base_port, .. } => {
+            format!("server at {} added", Address::new(host, *base_port))
+        }
+        MetaCommand::SetTenure { server, tenure } => format!("server {server} is {tenure:?}"),
+        MetaCommand::RemoveServer { server } => format!("server {server} removed"),
+        MetaCommand::RenewServer { old, .. } => format!("server {old} is another server now"),
+        MetaCommand::MoveReplica { shard, old, server, .. } => {
+            format!("replica {old} of shard {shard} moves to server {server}")
+        }
+        MetaCommand::AddReplica { shard, server, .. } => {
+            format!("shard {shard} gets a replica on server {server}")
+        }
+        MetaCommand::RetireReplica { shard, replica } => {
+            format!("replica {replica} of shard {shard} retires")
+        }
+        MetaCommand::DropReplica { shard, replica } => format!("replica {replica} of shard {shard} given up"),
+        MetaCommand::ReplicaLeft { shard, replica } => format!("replica {replica} of shard {shard} left"),
+        MetaCommand::Prefer { shard, replica } => format!("replica {replica} of shard {shard} preferred"),
+        MetaCommand::WantReplicas { replicas } => format!("{replicas} replicas wanted"),
+        MetaCommand::Set { settings } => format!("settings {settings:?}"),
+        MetaCommand::RaiseLevel { level, .. } => format!("level {level}"),
+    }
+}

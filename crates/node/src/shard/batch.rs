@@ -1,0 +1,240 @@
+//! The commands from one client read that travel together to one shard, and the sink for their replies.
+
+use crate::shard::blocked::Waiter;
+use kvorum_cluster::{BASE_LEVEL, level_of};
+use kvorum_keyspace::argv::{self, Malformed};
+use kvorum_keyspace::{ArgVec, Args, Command, Flags, NullSink, Sink, Slot, lookup};
+use kvorum_raft::copying;
+use std::any::Any;
+use std::time::Duration;
+
+/// Receives the replies of a [`Batch`], one per command and in order.
+pub trait ReplySink: Sink + Any + Send {
+    /// The shard no longer owns the slot of this command. The sink answers it with a redirect.
+    fn not_served(&mut self, slot: Slot);
+    /// The position at which the next reply starts.
+    fn mark(&self) -> usize;
+    /// Removes every reply since `mark`, because the batch has to be served in another way.
+    fn rewind(&mut self, mark: usize);
+    /// An empty sink for a reply of the same form, which comes later.
+    fn another(&self) -> Box<dyn ReplySink> {
+        Box::new(NullSink)
+    }
+    /// The command waits for a key. Its reply comes through this channel; without the channel, it is lost.
+    fn waits(&mut self, _: Waiter) {}
+    /// Whether the sink accepts no more replies for now. A batch of reads then ends early, after at least one command.
+    /// The number of replies tells the caller how many commands ran.
+    fn is_full(&self) -> bool {
+        false
+    }
+    /// Commands that run for at least this long are reported to [`slow`](ReplySink::slow). `None` turns the reports off.
+    fn slow_after(&self) -> Option<Duration> {
+        None
+    }
+    /// Reports a slow command. `took` is its running time alone, without the log and the majority.
+    fn slow(&mut self, _command: &'static Command, _args: Args<'_>, _took: Duration) {}
+}
+
+/// Discards replies.
+impl ReplySink for NullSink {
+    fn not_served(&mut self, _: Slot) {}
+
+    fn mark(&self) -> usize {
+        0
+    }
+
+    fn rewind(&mut self, _: usize) {}
+}
+
+/// Commands of one connection for one shard, in order. Only the last command can be a write so large that it goes
+/// through the log in chunks (see [`NodeConfig::chunk_bytes`](crate::NodeConfig::chunk_bytes)).
+///
+/// The arguments of all commands are packed in one buffer, in the format of the log.
+#[derive(Default, Debug)]
+pub struct Batch {
+    packed: Vec<u8>,
+    items: Vec<Item>,
+    writes: usize,
+    /// Writes that may grow the data.
+    growing: usize,
+    /// The highest feature level that a write needs.
+    level: u16,
+    refuses_growth: bool,
+    untouching: bool,
+    /// Whether all earlier batches of the client have been answered.
+    is_next: bool,
+    /// Writes that change nothing without their keys.
+    needing_keys: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Item {
+    command: &'static Command,
+    db: u16,
+    end: usize,
+}
+
+/// One command of a [`Batch`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchItem<'a> {
+    pub(crate) command: &'static Command,
+    pub(crate) db: u16,
+    /// The command and its arguments in the format of the log.
+    pub(crate) packed: &'a [u8],
+    /// The disk has no room for the command: its reply is an error.
+    pub(crate) refused: bool,
+}
+
+impl<'a> BatchItem<'a> {
+    pub(crate) fn argv(&self) -> Result<ArgVec<'a>, Malformed> {
+        argv::unpack(&mut { self.packed })
+    }
+}
+
+/// Whether Redis refuses the command when memory is full (flag `DENYOOM`).
+fn may_grow(command: &Command) -> bool {
+    command.is_write() && command.flags.has(Flags::DENYOOM)
+}
+
+impl Batch {
+    /// An empty batch.
+    pub fn new() -> Batch {
+        Batch::default()
+    }
+
+    /// Sets CLIENT NO-TOUCH: the reads of this batch do not count as uses of their keys.
+    pub fn leave_untouched(&mut self, untouching: bool) {
+        self.untouching = untouching;
+    }
+
+    /// Notes that all earlier batches of the same client have been answered. Then writes that have nothing to change need no place in the log.
+    pub fn comes_next(&mut self) {
+        self.is_next = true;
+    }
+
+    /// Makes room for commands that take so many bytes in a request.
+    pub fn reserve(&mut self, bytes: usize) {
+        const SHORT: usize = 24;
+        self.packed.reserve(bytes);
+        self.items.reserve(1 + bytes / SHORT);
+    }
+
+    /// Whether the batch may be answered without an entry in the log, if none of its keys exists.
+    pub(crate) fn may_be_idle(&self) -> bool {
+        self.is_next && self.needing_keys == self.items.len()
+    }
+
+    /// Whether a command may wait for a key.
+    pub(crate) fn may_wait(&self) -> bool {
+        self.items.iter().any(|item| item.command.flags.has(Flags::BLOCKING))
+    }
+
+    pub(crate) fn touches(&self) -> bool {
+        !self.untouching
+    }
+
+    /// Appends a command; `argv[0]` is its name. The command must be a read or a write of the keyspace.
+    pub fn push(&mut self, command: &'static Command, db: u16, argv: Args<'_>) {
+        let bytes = argv.iter().map(|arg| arg.len()).sum();
+        copying(bytes, || argv::pack(&mut self.packed, argv.iter().copied()));
+        if command.is_write() {
+            self.writes += 1;
+            self.level = self.level.max(level_of(command, argv).unwrap_or(u16::MAX));
+            self.needing_keys += usize::from(command.needs_keys());
+        }
+        self.growing += usize::from(may_grow(command));
+        self.items.push(Item { command, db, end: self.packed.len() });
+    }
+
+    /// All commands in the format of the log, one after the other.
+    pub(crate) fn packed(&self) -> &[u8] {
+        &self.packed
+    }
+
+    /// Rebuilds a batch from [`Batch::packed`]. All its commands are for one database.
+    pub(crate) fn unpack(packed: &[u8], db: u16) -> Result<Batch, Malformed> {
+        let mut batch = Batch::new();
+        let mut rest = packed;
+        while !rest.is_empty() {
+            let argv = argv::unpack(&mut rest)?;
+            let command = argv.first().and_then(|name| lookup(name)?.resolve(&argv).ok()).ok_or(Malformed)?;
+            if !command.is_read() && !command.is_write() || command.check_arity(&argv).is_err() {
+                return Err(Malformed);
+            }
+            batch.push(command, db, &argv);
+        }
+        Ok(batch)
+    }
+
+    /// Whether a command goes through the log.
+    pub(crate) fn logs(&self, n: usize) -> bool {
+        let command = self.items[n].command;
+        command.is_write() && !(self.refuses_growth && may_grow(command))
+    }
+
+    /// Number of commands.
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// Whether the batch has no commands.
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// Number of commands that may change the keyspace.
+    pub fn writes(&self) -> usize {
+        self.writes
+    }
+
+    /// Sets whether the writes that may grow the data are refused. The other commands run in any case.
+    pub(crate) fn refuse_growth(&mut self, refuse: bool) {
+        self.refuses_growth = refuse;
+    }
+
+    /// Whether any command has to go through the log.
+    pub(crate) fn is_logged(&self) -> bool {
+        self.writes > if self.refuses_growth { self.growing } else { 0 }
+    }
+
+    /// Size of all commands together, in bytes.
+    pub fn size_bytes(&self) -> usize {
+        self.packed.len()
+    }
+
+    /// The lowest feature level of an entry that can hold the writes of the batch.
+    pub(crate) fn level(&self) -> u16 {
+        self.level.max(BASE_LEVEL)
+    }
+
+    /// Whether the last command may grow the data.
+    pub(crate) fn ends_in_growth(&self) -> bool {
+        self.items.last().is_some_and(|item| may_grow(item.command))
+    }
+
+    /// The last command, if it is a write of more than `chunk_bytes`.
+    pub(crate) fn large(&self, chunk_bytes: usize) -> Option<BatchItem<'_>> {
+        let last = self.item(self.len().checked_sub(1)?);
+        (last.command.is_write() && last.packed.len() > chunk_bytes).then_some(last)
+    }
+
+    pub(crate) fn command(&self, n: usize) -> &'static Command {
+        self.items[n].command
+    }
+
+    pub(crate) fn item(&self, n: usize) -> BatchItem<'_> {
+        let start = if n == 0 { 0 } else { self.items[n - 1].end };
+        let Item { command, db, end } = self.items[n];
+        let refused = self.refuses_growth && may_grow(command);
+        BatchItem { command, db, packed: &self.packed[start..end], refused }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = BatchItem<'_>> {
+        (0..self.len()).map(|n| self.item(n))
+    }
+
+    /// The commands in the order of [`push`](Batch::push). The server routes them again when a shard returns the batch.
+    pub fn commands(&self) -> impl Iterator<Item = (&'static Command, ArgVec<'_>)> {
+        self.iter().map(|item| (item.command, item.argv().expect("a batch holds what it packed itself")))
+    }
+}

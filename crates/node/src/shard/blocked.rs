@@ -1,0 +1,146 @@
+//! Replies to commands that wait for a key (BLPOP, XREAD with BLOCK).
+//!
+//! Such a command is answered long after its entry was applied. When it begins to wait, the client's connection gets a [`Waiter`], and the leader
+//! keeps the other end here. A later entry then serves the command, and its reply goes through that channel. If another leader begins instead, the
+//! command was certainly not served, because every entry of the old leader that is in the log was applied before.
+
+use crate::shard::batch::ReplySink;
+use kvorum_keyspace::{Clients, NullSink, Sink, Slot};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// A command that waits.
+#[derive(Debug)]
+pub struct Waiter {
+    /// Its number in the shard.
+    pub id: u64,
+    /// How long it wants to wait; `None` for ever.
+    pub patience: Option<Duration>,
+    /// The slot of its first key.
+    pub slot: Slot,
+    /// The outcome. An error means that it is unknown.
+    pub served: oneshot::Receiver<Served>,
+}
+
+/// How a wait ended.
+pub enum Served {
+    /// The command has run, and this sink has its reply.
+    Reply(Box<dyn ReplySink>),
+    /// Definite: another leader began before anything came for the command.
+    Not,
+}
+
+impl std::fmt::Debug for Served {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Served::Reply(_) => "Reply",
+            Served::Not => "Not",
+        })
+    }
+}
+
+/// The leader's end of a wait.
+struct Letter {
+    out: Box<dyn ReplySink>,
+    served: oneshot::Sender<Served>,
+}
+
+/// The waits of the clients of this leader.
+#[derive(Default)]
+pub(crate) struct Mail {
+    /// By number.
+    letters: Mutex<BTreeMap<u64, Letter>>,
+    /// Number of replies sent so far.
+    sent: AtomicU64,
+}
+
+impl Mail {
+    /// A command begins to wait. `out` has the form of its reply.
+    pub(crate) fn open(&self, id: u64, out: Box<dyn ReplySink>) -> oneshot::Receiver<Served> {
+        let (served, outcome) = oneshot::channel();
+        self.letters.lock().insert(id, Letter { out, served });
+        outcome
+    }
+
+    /// Number of commands that waited and were served so far.
+    pub(crate) fn served(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
+    }
+
+    /// The waits whose clients have gone without ending them.
+    pub(crate) fn abandoned(&self) -> Vec<u64> {
+        let letters = self.letters.lock();
+        letters.iter().filter(|(_, letter)| letter.served.is_closed()).map(|(id, _)| *id).collect()
+    }
+
+    /// Forgets a wait that its client has ended. Returns false if the command was served before.
+    pub(crate) fn close(&self, id: u64) -> bool {
+        self.letters.lock().remove(&id).is_some()
+    }
+
+    /// Another leader begins: nobody who waits is served any more.
+    pub(crate) fn return_all(&self) {
+        let letters = std::mem::take(&mut *self.letters.lock());
+        for letter in letters.into_values() {
+            let _ = letter.served.send(Served::Not);
+        }
+    }
+
+    /// The state comes from another server, so nobody knows who was served.
+    pub(crate) fn lose_all(&self) {
+        self.letters.lock().clear();
+    }
+}
+
+/// Collects the replies of one entry.
+pub(crate) struct Post<'a> {
+    mail: &'a Mail,
+    /// The wait whose reply may be written now.
+    open: Option<(u64, Letter)>,
+    done: Vec<Letter>,
+    null: NullSink,
+}
+
+impl<'a> Post<'a> {
+    pub(crate) fn new(mail: &'a Mail) -> Post<'a> {
+        Post { mail, open: None, done: Vec::new(), null: NullSink }
+    }
+
+    pub(crate) fn mail(&self) -> &'a Mail {
+        self.mail
+    }
+
+    /// The command whose reply could have been written goes on waiting.
+    fn put_back(&mut self) {
+        if let Some((id, letter)) = self.open.take() {
+            self.mail.letters.lock().insert(id, letter);
+        }
+    }
+
+    /// Sends the replies. The clients may have disconnected; that is no error.
+    pub(crate) fn send(mut self) {
+        self.put_back();
+        self.mail.sent.fetch_add(self.done.len() as u64, Ordering::Relaxed);
+        for letter in self.done {
+            let _ = letter.served.send(Served::Reply(letter.out));
+        }
+    }
+}
+
+impl Clients for Post<'_> {
+    fn reply_to(&mut self, waiter: u64) -> &mut dyn Sink {
+        self.put_back();
+        self.open = self.mail.letters.lock().remove(&waiter).map(|letter| (waiter, letter));
+        match &mut self.open {
+            Some((_, letter)) => &mut *letter.out,
+            None => &mut self.null,
+        }
+    }
+
+    fn served(&mut self, _: u64) {
+        self.done.extend(self.open.take().map(|(_, letter)| letter));
+    }
+}

@@ -1,0 +1,594 @@
+//! The handle of a shard's replica on this server. Connections read from it and submit writes to it.
+
+pub(crate) mod batch;
+pub(crate) mod blocked;
+pub(crate) mod clock;
+mod lock;
+mod long_scripts;
+pub(crate) mod proposer;
+pub(crate) mod state;
+mod stopwatch;
+#[cfg(test)]
+pub(crate) mod testing;
+
+use crate::config::{NodeConfig, ReadMode};
+use crate::shard::batch::{Batch, ReplySink};
+use crate::shard::proposer::cancellation::Cancellation;
+use crate::shard::proposer::concurrency::Company;
+use crate::shard::proposer::{
+    COMMAND_BYTES, Proposer,
+    submission::{Submission, SubmitError, Upload},
+};
+use crate::shard::state::{Audience, Replica, Waiting};
+use kvorum_cluster::{Note, ReplicaId, ServerId, ShardId, Topology};
+use kvorum_keyspace::{NullSink, Slot, command::blocking};
+use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot, watch};
+
+/// A replica on this server. Clones are cheap and refer to the same replica.
+#[derive(Clone)]
+pub struct Shard(Arc<Inner>);
+
+struct Inner {
+    id: ShardId,
+    replica_id: ReplicaId,
+    group: Group,
+    replica: Arc<Replica>,
+    proposer: mpsc::Sender<Submission>,
+    company: Company,
+    environment: Environment,
+    read_mode: ReadMode,
+    write_timeout: Duration,
+    chunk_bytes: usize,
+    stale_bound: Duration,
+    freshness: Mutex<Freshness>,
+    /// Whether this replica held its lease when [`Shard::note_lease`] last looked.
+    led: AtomicBool,
+    runtime: Handle,
+}
+
+/// Tracks how old a follower's state can be at most. The follower asks its leader which entry it has applied. Once the
+/// follower has applied that entry, too, it has everything that the leader had when the question was sent. Times are of
+/// the environment's clock.
+#[derive(Default)]
+struct Freshness {
+    /// This replica has everything that the leader had at this time.
+    had: Option<Duration>,
+    /// A later question: when it was sent, and the index that the leader had applied. This replica has not applied that entry yet.
+    awaited: Option<(Duration, u64)>,
+}
+
+impl Freshness {
+    fn learn(&mut self, asked: Duration, index: u64, applied: u64) {
+        self.settle(applied);
+        if applied >= index {
+            self.had = self.had.max(Some(asked));
+        } else if self.awaited.is_none() {
+            self.awaited = Some((asked, index));
+        }
+    }
+
+    fn settle(&mut self, applied: u64) {
+        if let Some((asked, _)) = self.awaited.take_if(|&mut (_, index)| applied >= index) {
+            self.had = self.had.max(Some(asked));
+        }
+    }
+
+    fn age(&mut self, applied: u64, now: Duration) -> Option<Duration> {
+        self.settle(applied);
+        self.had.map(|had| now.saturating_sub(had))
+    }
+}
+
+/// Why reads were not served. Definite: no read ran, and the sink holds no reply of this batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ReadError {
+    /// This replica cannot prove that it is the leader.
+    #[error("this replica does not lead")]
+    NotLeader,
+    /// The data of this follower may be older than the configured bound.
+    #[error("this replica is too far behind its leader")]
+    TooStale,
+}
+
+/// A read that waits for the log's clock checks this often whether the replica still leads.
+const CLOCK_PATIENCE: Duration = Duration::from_millis(100);
+
+/// Time-out of a round to the majority.
+const ROUND_PATIENCE: Duration = Duration::from_secs(1);
+
+/// A replica that has not heard from its leader since it was opened holds stale reads for at most this long.
+const FIRST_ANSWER_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Interval at which such a read checks again.
+const FIRST_ANSWER_PAUSE: Duration = Duration::from_millis(10);
+
+/// Interval at which WAIT checks what the followers have.
+const WAIT_INTERVAL: Duration = Duration::from_millis(2);
+
+impl Shard {
+    /// Must be called on the runtime on which the replica lives.
+    pub(crate) fn new(
+        (id, replica_id): (ShardId, ReplicaId),
+        group: Group,
+        replica: Arc<Replica>,
+        proposer: Arc<Proposer>,
+        environment: Environment,
+        config: &NodeConfig,
+    ) -> Shard {
+        Shard(Arc::new(Inner {
+            id,
+            replica_id,
+            group,
+            replica,
+            proposer: proposer.clone().spawn(),
+            company: Company::new(proposer),
+            environment,
+            read_mode: config.read_mode,
+            write_timeout: config.write_timeout,
+            chunk_bytes: config.chunk_bytes,
+            stale_bound: config.stale_bound,
+            freshness: Mutex::default(),
+            led: AtomicBool::new(false),
+            runtime: Handle::current(),
+        }))
+    }
+
+    /// The runtime on which this replica lives. Its clients' connections should run on it, too: then a command waits for no other
+    /// thread except the log's writer.
+    pub fn runtime(&self) -> &Handle {
+        &self.0.runtime
+    }
+
+    /// The shard's number.
+    pub fn id(&self) -> ShardId {
+        self.0.id
+    }
+
+    /// The id of this replica.
+    pub fn replica(&self) -> ReplicaId {
+        self.0.replica_id
+    }
+
+    /// Raft's view of this replica.
+    pub fn status(&self) -> Arc<Status> {
+        self.0.group.status().borrow().clone()
+    }
+
+    /// The same, as a channel that reports changes.
+    pub fn statuses(&self) -> watch::Receiver<Arc<Status>> {
+        self.0.group.status()
+    }
+
+    /// Whether this replica may answer linearizable reads by its lease right now.
+    pub fn holds_lease(&self) -> bool {
+        self.0.group.lease().is_ok()
+    }
+
+    /// A leader answered that it leads and had applied `index`. The question was sent at `asked`.
+    pub(crate) fn leader_had(&self, asked: Duration, index: u64) {
+        let applied = self.0.group.status().borrow().applied;
+        self.0.freshness.lock().learn(asked, index, applied);
+    }
+
+    /// Records whether this replica still leads, so that its data do not seem old as soon as it follows another leader. From the end of its lease
+    /// on, it may miss changes that another leader makes, and its clients are told so.
+    pub(crate) fn note_lease(&self) {
+        let leads = self.serves_for_sure();
+        if leads {
+            self.leader_had(self.0.environment.now(), 0);
+        }
+        if self.0.led.swap(leads, Ordering::Relaxed) && !leads {
+            self.0.replica.tell_of_loss();
+        }
+    }
+
+    pub(crate) fn group(&self) -> &Group {
+        &self.0.group
+    }
+
+    /// Whether this replica serves and a majority has confirmed lately that it leads. Only then is it announced as the leader that serves.
+    pub fn serves_for_sure(&self) -> bool {
+        self.serves() && self.holds_lease()
+    }
+
+    /// Whether this replica leads, has applied its term's first entry and knows the shard's configuration.
+    pub fn serves(&self) -> bool {
+        let replica = &self.0.replica;
+        replica.is_configured() && self.0.group.status().borrow().ready && replica.clock.is_set()
+    }
+
+    /// Waits until this replica has applied the settings of the whole cluster that this topology has.
+    pub(crate) async fn takes_settings_of(&self, topology: &Topology) {
+        let replica = &self.0.replica;
+        while !replica.has_settings_of(topology) {
+            replica.tick_wanted.notify_one();
+            tokio::time::sleep(WAIT_INTERVAL).await;
+        }
+    }
+
+    /// The feature level of the replica's data.
+    pub fn level(&self) -> u16 {
+        self.0.replica.level()
+    }
+
+    /// Accounted bytes of the replica's data.
+    pub fn used_bytes(&self) -> u64 {
+        self.0.replica.used_bytes()
+    }
+
+    /// Sets what `server-memory` allows the shard.
+    pub(crate) fn limit_memory(&self, ceiling: u64, room: u64) {
+        self.0.replica.limit_memory(ceiling, room);
+    }
+
+    /// The size above which the data do not grow, by `maxmemory` or `server-memory`.
+    pub fn memory_limit(&self) -> Option<u64> {
+        let budget = self.0.replica.budget();
+        Some(budget.max_memory.min(budget.ceiling)).filter(|limit| *limit < u64::MAX)
+    }
+
+    /// Whether this replica has applied an entry of this term.
+    pub(crate) fn has_entered(&self, term: u64) -> bool {
+        self.0.replica.term() >= term
+    }
+
+    /// Tells the replica's clients that it has won an election, or begins to serve.
+    pub(crate) fn tell_of_promotion(&self) {
+        self.0.replica.audience.get().into_iter().for_each(|audience| audience.promoted());
+    }
+
+    /// Whether the replica has applied entries that its group does not have.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.0.replica.has_diverged()
+    }
+
+    /// Makes the proposer check whether this replica leads.
+    pub(crate) fn wake_proposer(&self) {
+        self.0.replica.leads.notify_one();
+    }
+
+    /// Tells the log's clock which servers' wall clocks count: those of the voters.
+    pub(crate) fn follow_clocks(&self, status: &Status) {
+        let members = status.voters.iter().filter_map(|voter| status.members.get(voter));
+        self.0.replica.clock.follow(members.map(|member| ServerId(member.server)));
+    }
+
+    /// Writes the current time of the log's clock into the log, if this replica leads and a majority answers soon. The
+    /// next leader continues from there, whatever the wall clocks show.
+    pub(crate) async fn write_clock(&self) {
+        if self.serves_for_sure() {
+            let replica = &self.0.replica;
+            let written = replica.clock_reaches(replica.clock.now_ms());
+            let _ = tokio::time::timeout(CLOCK_PATIENCE, written).await;
+        }
+    }
+
+    /// Transfers the leadership to another replica. The log's clock is written first, so that the new leader continues from it.
+    pub(crate) async fn transfer_leader(&self, to: u64) -> Result<(), TransferError> {
+        self.write_clock().await;
+        self.0.group.transfer_leader(to).await
+    }
+
+    /// Runs a batch of reads, linearizably, on the leader.
+    ///
+    /// # Errors
+    /// [`ReadError::NotLeader`] when the lease has run out and a majority does not confirm the leadership.
+    ///
+    /// # Panics
+    /// When the batch holds a write.
+    pub async fn read(&self, batch: &Batch, out: &mut dyn ReplySink) -> Result<(), ReadError> {
+        assert_eq!(batch.writes(), 0, "reads only");
+        let start = out.mark();
+        let replica = &self.0.replica;
+        if !replica.is_configured() || !replica.clock.is_set() {
+            return Err(ReadError::NotLeader);
+        }
+        let mut from = 0;
+        loop {
+            if let Err(error) = self.confirm_leadership().await {
+                out.rewind(start);
+                return Err(error);
+            }
+            match replica.read(batch, from, |_| replica.clock.now_ms(), out).await {
+                Ok(()) => return Ok(()),
+                Err(Waiting { command, clock_ms }) => {
+                    from = command;
+                    // The replica may lose the leadership meanwhile, and then it cannot advance the clock: check again.
+                    let _ = tokio::time::timeout(CLOCK_PATIENCE, replica.clock_reaches(clock_ms)).await;
+                }
+            }
+        }
+    }
+
+    async fn confirm_leadership(&self) -> Result<(), ReadError> {
+        if self.0.read_mode == ReadMode::Lease {
+            match self.0.group.lease() {
+                Ok(()) => return Ok(()),
+                Err(NotLeased::NotLeader) => return Err(ReadError::NotLeader),
+                // The lease has run out, or was given up for this term: ask a majority.
+                Err(_) => {}
+            }
+        }
+        match tokio::time::timeout(ROUND_PATIENCE, self.0.group.read_index()).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(ReadError::NotLeader),
+        }
+    }
+
+    /// Runs a batch of reads on the entries that this replica has applied. The log's clock decides which keys have expired.
+    ///
+    /// # Errors
+    /// [`ReadError::TooStale`] when the data here may be older than the configured bound.
+    ///
+    /// # Panics
+    /// When the batch holds a write.
+    pub async fn read_stale(&self, batch: &Batch, out: &mut dyn ReplySink) -> Result<(), ReadError> {
+        assert_eq!(batch.writes(), 0, "reads only");
+        self.confirm_freshness().await?;
+        let read = self.0.replica.read(batch, 0, |machine| machine.clock_ms(), out).await;
+        debug_assert!(read.is_ok(), "a read at the log's own clock waits for nothing");
+        Ok(())
+    }
+
+    /// How old the data here can be: this replica has everything that the leader had this long ago. `None` while that
+    /// is not known. Zero on a leader with a lease. On a leader without a lease: the time since a majority answered it.
+    pub fn data_age(&self) -> Option<Duration> {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::AgeUnchecked) {
+            return Some(Duration::ZERO);
+        }
+        if self.holds_lease() {
+            return Some(Duration::ZERO);
+        }
+        let status = self.status();
+        // A leader that is not ready may lack entries that its predecessor has acknowledged.
+        if let Some(age) = self.0.group.quorum_age().filter(|_| status.ready) {
+            return Some(age);
+        }
+        self.0.freshness.lock().age(status.applied, self.0.environment.now())
+    }
+
+    /// Whether a stale read would be refused.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.data_age().is_none_or(|age| age > self.0.stale_bound)
+    }
+
+    /// Whether this replica has applied the shard's configuration and may serve.
+    pub(crate) fn is_configured(&self) -> bool {
+        self.0.replica.is_configured()
+    }
+
+    /// Waits a moment for a replica that has just started: it has not heard from its leader yet.
+    async fn confirm_freshness(&self) -> Result<(), ReadError> {
+        let deadline = self.0.environment.now() + FIRST_ANSWER_PATIENCE;
+        loop {
+            let age = self.data_age();
+            if age.is_some_and(|age| age <= self.0.stale_bound) && self.0.replica.is_configured() {
+                return Ok(());
+            }
+            if age.is_some() || self.0.environment.now() >= deadline {
+                return Err(ReadError::TooStale);
+            }
+            tokio::time::sleep(FIRST_ANSWER_PAUSE).await;
+        }
+    }
+
+    /// Takes a batch through the log. The writes are acknowledged by their replies once a majority has them; the reads
+    /// run between them. The batch takes its place in the shard's order when the future is polled for the first time.
+    ///
+    /// A batch whose last write is so large that it goes through the log in chunks can be overtaken by batches that are
+    /// submitted later. A caller that needs the order waits for the outcome of such a batch.
+    ///
+    /// # Errors
+    /// See [`SubmitError`]. Only [`SubmitError::Unknown`] is indefinite.
+    pub async fn submit(
+        &self,
+        batch: Batch,
+        mut out: Box<dyn ReplySink>,
+    ) -> Result<Box<dyn ReplySink>, SubmitError> {
+        // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
+        let reads_at_once = || self.0.read_mode == ReadMode::Lease && self.serves_for_sure();
+        if batch.may_be_idle() && reads_at_once() && self.0.replica.answer_idle(&batch, &mut *out) {
+            return Ok(out);
+        }
+        let large = batch.large(self.0.chunk_bytes).map_or(0, |item| item.packed.len());
+        if batch.size_bytes() - large > COMMAND_BYTES {
+            return Err(SubmitError::TooLarge);
+        }
+        let (reply, replied) = oneshot::channel();
+        let (upload, uploaded) = if large > 0 {
+            let (heard, uploaded) = oneshot::channel();
+            (Upload::Wanted(heard), Some(uploaded))
+        } else {
+            (Upload::NotNeeded, None)
+        };
+        let cancellation = Cancellation::default();
+        let has_company = self.0.company.is_likely();
+        let submission =
+            Submission { batch, out, reply, upload, cancellation: cancellation.clone(), has_company };
+        // Do not wait for room in the queue: this keeps batches in the order in which they are submitted. When the
+        // queue is full, the caller gets the batch back and can submit it again.
+        match self.0.proposer.try_send(submission) {
+            Ok(()) => {}
+            // The batch was not queued: the proposer has ended, or its queue is full.
+            Err(TrySendError::Closed(submission) | TrySendError::Full(submission)) => {
+                return Err(SubmitError::NotLeader(submission.batch, submission.out));
+            }
+        }
+        if let Some(uploaded) = uploaded {
+            // Until the upload ends, the proposer applies its own time-outs, and nothing can be indefinite. An error
+            // here means that the batch already has an outcome.
+            let _ = uploaded.await;
+        }
+        match tokio::time::timeout(self.0.write_timeout, replied).await {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(_)) | Err(_) if cancellation.cancel() => Err(SubmitError::TimedOut),
+            Ok(Err(_)) | Err(_) => Err(SubmitError::Unknown),
+        }
+    }
+
+    /// Sets those who want to know of changes of data. Only the first call has an effect.
+    pub fn set_audience(&self, audience: Arc<dyn Audience>) {
+        let _ = self.0.replica.audience.set(audience);
+    }
+
+    /// Number of commands that waited for a key and were served here so far.
+    pub fn served_waiters(&self) -> u64 {
+        self.0.replica.mail.served()
+    }
+
+    /// Ends the wait of a command for a key. Returns whether it was still waiting, and now certainly gets nothing. Otherwise
+    /// [`Waiter::served`](crate::Waiter::served) has the outcome.
+    pub async fn stop_waiting(&self, waiter: u64) -> bool {
+        let (command, args) = blocking::stop(waiter);
+        let mut batch = Batch::new();
+        batch.push(command, 0, &args.each_ref().map(Vec::as_slice));
+        self.submit(batch, Box::new(NullSink)).await.is_ok() && self.0.replica.mail.close(waiter)
+    }
+
+    /// Why this replica stopped serving although its server works: its state was found to be wrong.
+    pub fn wrong(&self) -> Option<String> {
+        self.0.replica.wrong().map(str::to_owned)
+    }
+
+    /// Whether the replica stopped at an entry or a snapshot that this version does not accept.
+    pub(crate) fn has_refused(&self) -> bool {
+        self.0.replica.has_refused()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn replica_state(&self) -> &Replica {
+        &self.0.replica
+    }
+
+    /// Stops serving for good, for this reason.
+    pub(crate) fn condemn(&self, reason: String) {
+        self.0.replica.condemn(reason);
+    }
+
+    /// The checksum notes of the replica, ascending by index.
+    pub(crate) fn notes(&self) -> Vec<Note> {
+        self.0.replica.with(|machine| machine.notes().collect())
+    }
+
+    /// Waits until `n` followers have everything that this replica has applied by now, or until the time-out `patience`
+    /// (`None`: no time-out). Returns the number of followers that have it.
+    pub async fn wait_replicas(&self, n: usize, patience: Option<Duration>) -> usize {
+        let deadline = patience.map(|patience| self.0.environment.now() + patience);
+        let wanted = self.status().applied;
+        loop {
+            let status = self.status();
+            let others = status.matched.iter().filter(|&(&replica, _)| replica != self.0.replica_id.0);
+            let have = others.filter(|&(_, &index)| index >= wanted).count();
+            let late = deadline.is_some_and(|deadline| self.0.environment.now() >= deadline);
+            if have >= n || late || !status.ready {
+                return have;
+            }
+            tokio::time::sleep(WAIT_INTERVAL).await;
+        }
+    }
+
+    /// Waits until everything that this replica has applied by now is on the disks of `n` followers and, if `local`, on
+    /// its own disk, or until the time-out `patience` (`None`: no time-out). Returns whether it is on the own disk, and
+    /// on how many others.
+    ///
+    /// `synced` says that replicas acknowledge only entries that are on their disks. Without it, this server cannot
+    /// know what is on the other disks, and their number is 0.
+    pub async fn wait_on_disk(
+        &self,
+        (local, n): (bool, usize),
+        synced: bool,
+        patience: Option<Duration>,
+    ) -> (bool, usize) {
+        let me = self.0.replica_id.0;
+        let deadline = patience.map(|patience| self.0.environment.now() + patience);
+        let wanted = self.status().applied;
+        // The last frame of the log that was written when everything wanted had been written. It has to be on disk.
+        let mut frame = None;
+        loop {
+            let status = self.status();
+            let has = |replica: &u64| status.matched.get(replica).is_some_and(|&index| index >= wanted);
+            let (written, on_disk) = self.0.group.frames();
+            if has(&me) {
+                frame.get_or_insert(written);
+            }
+            let own = frame.is_some_and(|frame| synced || on_disk >= frame);
+            let others = status.matched.keys().filter(|replica| **replica != me && has(replica));
+            let others = if synced { others.count() } else { 0 };
+            let late = deadline.is_some_and(|deadline| self.0.environment.now() >= deadline);
+            if (own || !local) && others >= n || late || !status.ready {
+                return (own, others);
+            }
+            tokio::time::sleep(WAIT_INTERVAL).await;
+        }
+    }
+
+    /// Writes a snapshot of everything applied here, unless there is one already, and purges the log before it except a short tail.
+    ///
+    /// # Errors
+    /// Why no snapshot was written.
+    pub async fn snapshot(&self) -> Result<(), SnapshotError> {
+        match self.0.group.snapshot().await {
+            Ok(_) | Err(SnapshotError::Empty) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Statistics of the snapshots of this replica.
+    pub fn snapshot_stats(&self) -> SnapshotStats {
+        self.0.group.snapshot_stats()
+    }
+
+    /// Sets whether this replica, as leader, removes expired keys that no client reads (Redis's active expiry). Only
+    /// test suites turn it off. Readers never see an expired key in any case.
+    pub fn set_active_expire(&self, on: bool) {
+        self.0.replica.set_active_expire(on);
+    }
+
+    /// Number of keys in a slot.
+    pub fn count_in_slot(&self, db: u16, slot: Slot) -> usize {
+        self.0.replica.with(|machine| machine.keyspace().count_in_slot(db, slot))
+    }
+
+    /// Up to `limit` keys of a slot.
+    pub fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Vec<Vec<u8>> {
+        self.0.replica.with(|machine| machine.keyspace().keys_in_slot(db, slot, limit))
+    }
+
+    /// Reads the keyspace under its lock, for INFO and similar commands. `look` must be short.
+    pub fn with_keyspace<R>(&self, look: impl FnOnce(&kvorum_keyspace::Keyspace) -> R) -> R {
+        self.0.replica.with(|machine| look(machine.keyspace()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_is_as_fresh_as_the_question_whose_answer_it_has() {
+        let mut freshness = Freshness::default();
+        let start = Duration::from_secs(1);
+        let at = |ms| start + Duration::from_millis(ms);
+        assert_eq!(freshness.age(0, Duration::ZERO), None, "nothing was asked yet");
+        freshness.learn(at(1), 10, 10);
+        assert_eq!(freshness.had, Some(at(1)));
+        freshness.learn(at(2), 20, 15);
+        assert_eq!(freshness.had, Some(at(1)), "it does not have entry 20");
+        freshness.learn(at(3), 30, 25);
+        assert_eq!(freshness.had, Some(at(2)), "it has entry 20 by now");
+        assert_eq!(freshness.age(30, at(9)), Some(Duration::from_millis(6)));
+        assert_eq!(freshness.had, Some(at(3)), "it was told of entry 30 and has it by now");
+        freshness.learn(at(4), 40, 30);
+        freshness.learn(at(5), 50, 30);
+        assert!(freshness.age(50, at(9)).is_some());
+        assert_eq!(freshness.had, Some(at(4)), "one question is remembered, the oldest");
+    }
+}

@@ -1,0 +1,152 @@
+//! A batch on its way through the log, and the reasons why it may get no replies.
+
+use crate::shard::batch::{Batch, BatchItem, ReplySink};
+use crate::shard::proposer::cancellation::Cancellation;
+use kvorum_keyspace::Decoded;
+use tokio::sync::oneshot;
+
+/// Receives the outcome of a batch.
+pub(crate) type ReplySender = oneshot::Sender<Result<Box<dyn ReplySink>, SubmitError>>;
+
+/// A batch on its way through the log.
+pub(crate) struct Submission {
+    pub(crate) batch: Batch,
+    pub(crate) out: Box<dyn ReplySink>,
+    pub(crate) reply: ReplySender,
+    pub(crate) upload: Upload,
+    /// Started when the batch goes into an entry; cancelled when the batch reaches its time-out before that.
+    pub(crate) cancellation: Cancellation,
+    /// Whether other clients probably submit batches at the same time.
+    pub(crate) has_company: bool,
+}
+
+/// The state of a submission's large write.
+pub(crate) enum Upload {
+    /// The batch has no large write.
+    NotNeeded,
+    /// The write is not in the log yet. This channel tells the submitter when it is.
+    Wanted(oneshot::Sender<()>),
+    /// The disk has no room for the write: its reply is an error.
+    Refused,
+    /// All chunks of the write are in the log. A RESTORE comes with its decoded payload.
+    Done(Option<Box<Decoded>>),
+}
+
+/// Why a batch has no replies.
+pub enum SubmitError {
+    /// Definite: no command of the batch ran. The error returns the batch. This replica does not lead (yet, or any more).
+    NotLeader(Batch, Box<dyn ReplySink>),
+    /// Indefinite: after the proposal, the leadership was lost or the time-out passed. The commands may have run.
+    Unknown,
+    /// Definite: no command ran. The batch waited behind others until the write time-out and was not proposed.
+    TimedOut,
+    /// Definite: no command ran, because one is larger than the limit.
+    TooLarge,
+    /// Definite: no command ran, because one needs this feature level, which is not active yet.
+    NeedsUpgrade(u16),
+    /// Definite: no command ran, because the disk has no room.
+    NoSpace,
+    /// Definite: no command ran, because a large one does not fit into the memory of the servers.
+    OutOfMemory,
+}
+
+impl std::fmt::Debug for SubmitError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            SubmitError::NotLeader(..) => "NotLeader",
+            SubmitError::Unknown => "Unknown",
+            SubmitError::TimedOut => "TimedOut",
+            SubmitError::TooLarge => "TooLarge",
+            SubmitError::NeedsUpgrade(_) => "NeedsUpgrade",
+            SubmitError::NoSpace => "NoSpace",
+            SubmitError::OutOfMemory => "OutOfMemory",
+        })
+    }
+}
+
+impl Submission {
+    /// Sends the replies, which are all in `out`. The client may have disconnected; that is no error.
+    pub(crate) fn answered(self) {
+        let _ = self.reply.send(Ok(self.out));
+    }
+
+    pub(crate) fn not_leader(self) {
+        let Submission { mut batch, out, reply, .. } = self;
+        // The next leader may have room on its disk.
+        batch.refuse_growth(false);
+        let _ = reply.send(Err(SubmitError::NotLeader(batch, out)));
+    }
+
+    pub(crate) fn too_large(self) {
+        let _ = self.reply.send(Err(SubmitError::TooLarge));
+    }
+
+    pub(crate) fn needs_upgrade(self) {
+        let _ = self.reply.send(Err(SubmitError::NeedsUpgrade(self.batch.level())));
+    }
+
+    pub(crate) fn no_space(self) {
+        let _ = self.reply.send(Err(SubmitError::NoSpace));
+    }
+
+    pub(crate) fn out_of_memory(self) {
+        let _ = self.reply.send(Err(SubmitError::OutOfMemory));
+    }
+
+    pub(crate) fn unknown(self) {
+        let _ = self.reply.send(Err(SubmitError::Unknown));
+    }
+
+    /// Whether the submitter has stopped waiting for the outcome.
+    pub(crate) fn is_unwanted(&self) -> bool {
+        self.reply.is_closed()
+    }
+
+    pub(crate) fn wants_upload(&self) -> bool {
+        matches!(self.upload, Upload::Wanted(_)) && self.last_is_logged()
+    }
+
+    pub(crate) fn last_is_logged(&self) -> bool {
+        self.batch.len().checked_sub(1).is_some_and(|last| self.batch.logs(last))
+    }
+
+    /// Sets whether the writes that may grow the data are refused. A large write whose chunks are in the log runs in any case.
+    pub(crate) fn refuse_growth(&mut self, refuse: bool) {
+        let refuse = match self.upload {
+            Upload::Done(_) => false,
+            Upload::Refused => true,
+            Upload::NotNeeded | Upload::Wanted(_) => refuse,
+        };
+        self.batch.refuse_growth(refuse);
+    }
+
+    pub(crate) fn is_uploaded(&self) -> bool {
+        matches!(self.upload, Upload::Done(_))
+    }
+
+    /// The writes that go into an entry as they are.
+    pub(crate) fn writes(&self) -> impl Iterator<Item = BatchItem<'_>> {
+        let commands = self.batch.len() - usize::from(self.is_uploaded());
+        (0..commands).filter(|n| self.batch.logs(*n)).map(|n| self.batch.item(n))
+    }
+
+    /// About how many bytes the submission takes in an entry. A large write that was uploaded or refused takes almost none.
+    pub(crate) fn entry_bytes(&self) -> usize {
+        match self.upload {
+            Upload::NotNeeded => self.batch.size_bytes(),
+            _ => self.writes().map(|item| item.packed.len()).sum(),
+        }
+    }
+
+    pub(crate) fn uploaded(&mut self, decoded: Option<Box<Decoded>>) {
+        if let Upload::Wanted(heard) = std::mem::replace(&mut self.upload, Upload::Done(decoded)) {
+            let _ = heard.send(());
+        }
+    }
+
+    /// Takes the decoded payload of the uploaded write.
+    pub(crate) fn take_decoded(&mut self) -> Option<Decoded> {
+        let Upload::Done(decoded) = &mut self.upload else { return None };
+        decoded.take().map(|decoded| *decoded)
+    }
+}

@@ -1,0 +1,6 @@
+//! What a group runs on: time, randomness, threads and the disk. A simulation replaces each of them.
+
+pub(crate) mod clock;
+pub mod disk;
+pub(crate) mod runtime;
+pub(crate) mod threads;

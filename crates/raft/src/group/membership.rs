@@ -1,0 +1,172 @@
+//! Changes the members of a group: [`Group::set_members`].
+//!
+//! A change takes three steps, each an entry of the group's log. First, new replicas become learners. Once they have the log, one
+//! joint change makes them voters and removes other voters. Last, the group leaves the joint configuration. Each step begins only
+//! when the previous one is committed, and only if the membership is still the one that the caller looked at. A later leader
+//! finds in its log how far the change has come, so another call with the same target continues there.
+//!
+//! Contract: there is never a moment at which two majorities without a common replica could decide. A leader that is not among
+//! the new members leads until the change is committed. Then it transfers the leadership and becomes a learner to which no
+//! replica sends anything. The caller decides which replicas are members. The address of a member that stays cannot be changed
+//! here.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+
+use crate::{
+    group::Group,
+    replica::State,
+    types::{Member, Membership, StoredMembership, status::Role},
+};
+
+/// How many entries a learner may lag behind and still become a voter. Under load, a learner always lags by the entries in
+/// flight. The majorities that commit the change do not need the new voter.
+const PROMOTION_LAG: u64 = 128;
+
+/// Why the members are not, or not yet, the requested ones. Completed steps are not undone: another call continues after them.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MembershipError {
+    /// This replica does not lead, or has not applied the first entry of its term yet.
+    #[error("not the leader")]
+    NotLeader {
+        /// Replica id of the leader, when known.
+        leader: Option<u64>,
+    },
+    /// No voter was requested, or a voter that is not among the members.
+    #[error("a group without members")]
+    NoMember,
+    /// Another change is under way.
+    #[error("another change of the members is under way")]
+    InProgress,
+    /// A new member does not have the log yet.
+    #[error("replica {replica} is {behind} entries behind")]
+    Lagging {
+        /// The new member.
+        replica: u64,
+        /// Number of entries that it has not acknowledged.
+        behind: u64,
+    },
+    /// A new member has not answered recently. As a voter, it would only make it harder to reach a majority.
+    #[error("replica {replica} does not answer")]
+    Silent {
+        /// The new member.
+        replica: u64,
+    },
+    /// The step was not committed in time. It may still be committed.
+    #[error("no majority confirmed the change in time")]
+    TimedOut,
+    /// Indefinite error: this replica lost the leadership meanwhile, and the step may have been committed or not.
+    #[error("the outcome of the change is unknown")]
+    Lost,
+    /// The replica has stopped.
+    #[error("the replica has stopped")]
+    Failed,
+}
+
+impl Group {
+    /// Makes `target` the members of the group, all of them voters. Must be called on the leader. Takes as many steps as are
+    /// possible now, each with the time-out `patience`. An error says why it stopped, and another call continues there. Does
+    /// nothing when the members are already the requested ones.
+    pub async fn set_members(
+        &self,
+        target: &BTreeMap<u64, Member>,
+        patience: Duration,
+    ) -> Result<(), MembershipError> {
+        self.set_voters(target, &target.keys().copied().collect(), patience).await
+    }
+
+    /// Like [`Group::set_members`], but only the members in `wanted` vote.
+    pub fn set_voters<'a>(
+        &'a self,
+        target: &'a BTreeMap<u64, Member>,
+        wanted: &'a BTreeSet<u64>,
+        patience: Duration,
+    ) -> BoxFuture<'a, Result<(), MembershipError>> {
+        Box::pin(async move {
+            if wanted.is_empty() || !wanted.iter().all(|voter| target.contains_key(voter)) {
+                return Err(MembershipError::NoMember);
+            }
+            let mut current = self.current_members()?;
+            if current.membership.voters.len() > 1 {
+                // An earlier change was interrupted in the joint configuration. It can only go on.
+                let voters = current.membership.voters.last().cloned().unwrap_or_default();
+                let members = current.membership.members.clone();
+                self.change(Membership { voters: vec![voters], members }, &current, patience).await?;
+                current = self.current_members()?;
+            }
+            let (voters, members) = (current.membership.voters.clone(), &current.membership.members);
+            let mut all = (**members).clone();
+            all.extend(
+                target
+                    .iter()
+                    .map(|(id, member)| (*id, member.clone()))
+                    .filter(|(id, _)| !members.contains_key(id)),
+            );
+            let all = Arc::new(all);
+            if all.len() > members.len() {
+                let with_learners = Membership { voters: voters.clone(), members: all.clone() };
+                self.change(with_learners, &current, patience).await?;
+                current = self.current_members()?;
+            }
+            let mut left = (*all).clone();
+            left.retain(|id, _| target.contains_key(id));
+            let is_voted = voters.first() == Some(wanted);
+            if !is_voted {
+                let old = voters.first().cloned().unwrap_or_default();
+                wanted.difference(&old).try_for_each(|replica| self.may_vote(*replica))?;
+                let joint = Membership { voters: vec![old, wanted.clone()], members: all.clone() };
+                self.change(joint, &current, patience).await?;
+                current = self.current_members()?;
+            }
+            if !is_voted || left.len() < all.len() {
+                // Without the former voters, and without the learners of an abandoned change.
+                let last = Membership { voters: vec![wanted.clone()], members: Arc::new(left) };
+                self.change(last, &current, patience).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn current_members(&self) -> Result<StoredMembership, MembershipError> {
+        let status = self.status().borrow().clone();
+        if status.failed.is_some() {
+            return Err(MembershipError::Failed);
+        }
+        if status.role != Role::Leader || !status.ready {
+            let leader = status.leader.filter(|leader| *leader != self.replica());
+            return Err(MembershipError::NotLeader { leader });
+        }
+        self.inner().shared.read(State::settled_members).ok_or(MembershipError::InProgress)
+    }
+
+    /// Checks that a learner has the log and answers.
+    fn may_vote(&self, replica: u64) -> Result<(), MembershipError> {
+        let status = self.status().borrow().clone();
+        let matched = status.matched.get(&replica).copied().filter(|matched| *matched > 0);
+        let behind = status.last.saturating_sub(matched.unwrap_or(0));
+        if matched.is_none() || behind > PROMOTION_LAG {
+            return Err(MembershipError::Lagging { replica, behind });
+        }
+        let age = self.member_ages().get(&replica).copied();
+        if age.is_none_or(|age| age > self.inner().shared.timing.lease()) {
+            return Err(MembershipError::Silent { replica });
+        }
+        Ok(())
+    }
+
+    /// Takes one step: an entry with the next membership, which follows `current`.
+    async fn change(
+        &self,
+        next: Membership,
+        current: &StoredMembership,
+        patience: Duration,
+    ) -> Result<(), MembershipError> {
+        let changing = self.inner().change_members(&next, current.at);
+        tokio::time::timeout(patience, changing).await.unwrap_or(Err(MembershipError::TimedOut))
+    }
+}

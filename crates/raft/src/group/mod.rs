@@ -1,0 +1,366 @@
+//! One replica of a group: propose entries, read, watch the status, transfer the leadership.
+
+pub(crate) mod membership;
+
+use crate::types::status::{GroupStats, Position, ProposeError, Role, Status};
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::{sync::watch, task::AbortHandle};
+
+use crate::{
+    engine::types::Data,
+    lease::NotLeased,
+    replica::{Outcome, Replica, State, heartbeats, outcome},
+    snapshot::{Managed, SnapshotError, SnapshotStats, Snapshots},
+    transport::{ENTRY_BYTES, Inbound},
+    types::{Member, data_payload},
+    wal::{GroupId, Local, SyncMode},
+};
+
+/// An accepted proposal. The future completes when the entry is applied on this replica, or when the proposal has failed. That
+/// may take as long as the group has no majority.
+#[derive(Debug)]
+#[must_use = "the outcome comes when this is awaited"]
+pub struct Proposal(Result<Outcome, ProposeError>);
+
+impl Future for Proposal {
+    type Output = Result<Position, ProposeError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        match &mut self.0 {
+            Ok(waiting) => Pin::new(waiting).poll(cx).map(|result| outcome(result.ok())),
+            Err(refused) => Poll::Ready(Err(refused.clone())),
+        }
+    }
+}
+
+/// Why the majority did not confirm a read. No data was read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// This replica does not lead.
+    #[error("not the leader")]
+    NotLeader {
+        /// Replica id of the leader, when known.
+        leader: Option<u64>,
+    },
+    /// The majority did not answer in time.
+    #[error("no majority answered")]
+    NoQuorum,
+    /// The replica has stopped.
+    #[error("the replica has stopped")]
+    Failed,
+}
+
+/// Why the leadership was not transferred.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    /// This replica does not lead.
+    #[error("not the leader")]
+    NotLeader {
+        /// Replica id of the leader, when known.
+        leader: Option<u64>,
+    },
+    /// The target is not a voter of the group.
+    #[error("replica {to} does not vote in this group")]
+    NotVoter {
+        /// The target.
+        to: u64,
+    },
+    /// The target's log is too far behind: the group would accept no proposals until the target has caught up.
+    #[error("replica {to} is {behind} entries behind")]
+    Behind {
+        /// The target.
+        to: u64,
+        /// Number of entries that it has not acknowledged.
+        behind: u64,
+    },
+    /// The target did not become the leader in time. The group elects a leader.
+    #[error("replica {to} did not take over in time")]
+    TimedOut {
+        /// The target.
+        to: u64,
+    },
+    /// The replica has stopped.
+    #[error("the replica has stopped")]
+    Failed,
+}
+
+/// Why a group could not be initialised.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InitializeError {
+    /// This replica is not among the members.
+    #[error("this replica is not a member")]
+    NotMember,
+    /// The replica has stopped.
+    #[error("the replica has stopped: {0}")]
+    Failed(String),
+}
+
+/// How many entries a follower may lag behind and still become the leader by a transfer. Under load, a follower always lags by
+/// the entries in flight. It receives them before it becomes the leader.
+const TRANSFER_LAG: u64 = 128;
+
+/// A handle to a replica on this server. Clones share the replica, which runs until [`Group::shutdown`] or
+/// [`Host::shutdown`](crate::Host::shutdown). Keep a handle until then: dropping the last one ends the tasks that answer
+/// leaders and start elections.
+#[derive(Clone)]
+pub struct Group {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    replica: Arc<Replica>,
+    managed: Arc<Managed>,
+    snapshots: Arc<Snapshots>,
+    inbound: Inbound,
+    tasks: Mutex<Vec<AbortHandle>>,
+}
+
+impl Group {
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        managed: Arc<Managed>,
+        snapshots: Arc<Snapshots>,
+        inbound: Inbound,
+        tasks: Vec<AbortHandle>,
+    ) -> Group {
+        let tasks = Mutex::new(tasks);
+        Group { shared: Arc::new(Shared { replica, managed, snapshots, inbound, tasks }) }
+    }
+
+    pub(crate) fn inner(&self) -> &Replica {
+        &self.shared.replica
+    }
+
+    /// Id of the group.
+    pub fn id(&self) -> GroupId {
+        self.inner().shared.group
+    }
+
+    /// Replica id of this replica.
+    pub fn replica(&self) -> u64 {
+        self.inner().shared.me
+    }
+
+    /// Starts a new group. Call this on a replica with an empty log: on any one of the members, or on all of them with the same
+    /// `members`. Does nothing when the group is initialised. Returns before there is a leader, and perhaps before the first
+    /// entry is durable: after a restart, call it again while [`Group::is_initialized`] returns `false`.
+    pub fn initialize(&self, members: BTreeMap<u64, Member>) -> BoxFuture<'_, Result<(), InitializeError>> {
+        Box::pin(async move {
+            if !members.contains_key(&self.replica()) {
+                return Err(InitializeError::NotMember);
+            }
+            self.inner().initialize(members).await
+        })
+    }
+
+    /// Whether the group was initialised, as far as this replica knows. `false` on a stopped replica.
+    pub fn is_initialized(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.inner().shared.read(State::is_initialized) })
+    }
+
+    /// Sets when appended entries count as durable on this replica, from the next entry on. Votes are always synced.
+    pub fn set_durability(&self, mode: SyncMode) {
+        self.inner().shared.log.set_sync(mode);
+    }
+
+    /// Proposes an entry. Waits only for room in the group's queue, which determines the order of the proposals. In this process,
+    /// [`Machine::apply`](crate::Machine::apply) gets `local` together with the entry. `data` is not copied if it has a spare
+    /// byte of capacity and no other owner.
+    pub async fn propose(&self, data: Bytes, local: Option<Local>) -> Result<Proposal, ProposeError> {
+        if data.len() >= ENTRY_BYTES {
+            return Err(ProposeError::TooLarge { bytes: data.len() });
+        }
+        Ok(Proposal(self.inner().propose(Data { payload: data_payload(data), local }).await))
+    }
+
+    /// Whether a read of the machine's state is linearizable right now: this replica leads, has applied the first entry of its
+    /// term, and holds a lease. Cheap; does not wait. Call this before the read: state that is read after an `Ok` contains every
+    /// write that was acknowledged before the call.
+    #[inline]
+    pub fn lease(&self) -> Result<(), NotLeased> {
+        self.inner().shared.lease.check()
+    }
+
+    /// Confirms with a majority that this replica leads, and waits until every entry that was committed by then is applied. A
+    /// read after that is linearizable without a lease.
+    pub fn read_index(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async move {
+            let replica = &self.shared.replica;
+            let (lease, environment) = (&replica.shared.lease, &replica.shared.environment);
+            let status = replica.status().borrow().clone();
+            if status.failed.is_some() {
+                return Err(ReadError::Failed);
+            }
+            let (asked, Some(term)) =
+                (environment.now(), lease.leads().filter(|_| status.role == Role::Leader))
+            else {
+                return Err(ReadError::NotLeader { leader: status.leader });
+            };
+            // Everything that was acknowledged to a client is committed here, once the first entry of this term is.
+            let committed = || replica.shared.committed.load(Ordering::Acquire);
+            let end = committed();
+            let deadline = asked + replica.shared.timing.lease();
+            heartbeats::confirm(replica);
+            loop {
+                match lease.confirmed(term, asked) {
+                    Some(true) => break,
+                    Some(false) if environment.now() >= deadline => return Err(ReadError::NoQuorum),
+                    Some(false) => lease.next_answer(deadline.saturating_sub(environment.now())).await,
+                    None => return Err(ReadError::NotLeader { leader: None }),
+                }
+            }
+            loop {
+                let mut applied = std::pin::pin!(replica.shared.progress.notified());
+                applied.as_mut().enable();
+                let status = replica.status().borrow().clone();
+                match status.failed {
+                    Some(_) => return Err(ReadError::Failed),
+                    None if status.term != term => {
+                        return Err(ReadError::NotLeader { leader: status.leader });
+                    }
+                    None if status.ready && status.applied + 1 >= end => return Ok(()),
+                    // A leader that cannot commit its first entry may wait for ever.
+                    None => drop(tokio::time::timeout(replica.shared.timing.lease(), applied).await),
+                }
+            }
+        })
+    }
+
+    /// Transfers the leadership to a voter whose log is nearly complete, and waits until that voter leads. This replica refuses
+    /// proposals meanwhile. Its lease ends for its term, even if the transfer fails. When the target does not become the leader,
+    /// the group elects one.
+    pub fn transfer_leader(&self, to: u64) -> BoxFuture<'_, Result<(), TransferError>> {
+        Box::pin(async move {
+            let replica = &self.shared.replica;
+            let mut status = replica.status();
+            let term = {
+                let status = status.borrow();
+                if status.failed.is_some() {
+                    return Err(TransferError::Failed);
+                }
+                if status.role != Role::Leader {
+                    return Err(TransferError::NotLeader { leader: status.leader });
+                }
+                if to == replica.shared.me {
+                    return Ok(());
+                }
+                if !status.voters.contains(&to) {
+                    return Err(TransferError::NotVoter { to });
+                }
+                let matched = status.matched.get(&to).copied().unwrap_or(0);
+                let behind = status.last.saturating_sub(matched);
+                if behind > TRANSFER_LAG {
+                    return Err(TransferError::Behind { to, behind });
+                }
+                status.term
+            };
+            replica.transfer(term, to).await;
+            let taken_over = status.wait_for(|status| {
+                status.failed.is_some() || (status.term > term && status.leader.is_some())
+            });
+            let deadline = replica.shared.timing.leaving();
+            match tokio::time::timeout(deadline, taken_over).await {
+                Ok(Ok(status)) if status.failed.is_some() => Err(TransferError::Failed),
+                Ok(Ok(status)) if status.leader == Some(to) => Ok(()),
+                Ok(Ok(_)) | Err(_) => Err(TransferError::TimedOut { to }),
+                Ok(Err(_)) => Err(TransferError::Failed),
+            }
+        })
+    }
+
+    /// The replica's status. The receiver is not notified when only the positions of the log have changed.
+    pub fn status(&self) -> watch::Receiver<Arc<Status>> {
+        self.inner().status()
+    }
+
+    /// How long ago this leader sent the last request that a majority acknowledged. `None` when this replica does not lead, when
+    /// no majority has acknowledged a request yet, and for a sole voter.
+    pub fn quorum_age(&self) -> Option<Duration> {
+        self.inner().shared.lease.quorum_age()
+    }
+
+    /// On the leader: for each other replica, how long ago the leader sent the last request that the replica acknowledged.
+    /// Replicas that were not heard in this term are left out. Empty on other replicas.
+    pub fn member_ages(&self) -> BTreeMap<u64, Duration> {
+        self.inner().shared.lease.ages()
+    }
+
+    /// On a follower: when its leader was last heard, by the environment's clock, and after how much silence the leader counts as
+    /// lost. `None` when this replica follows no leader, or has not heard it yet.
+    pub fn leader_heard(&self) -> Option<(Duration, Duration)> {
+        let (shared, status) = (&self.inner().shared, self.inner().status().borrow().clone());
+        status.leader.filter(|leader| *leader != shared.me)?;
+        shared.hearing.patience_with(status.term, &shared.timing)
+    }
+
+    /// How long ago `replica` resigned as the leader and asked this replica to lead, because its entries reached no majority.
+    /// `None` when it has not done so since this replica was opened.
+    pub fn since_gave_way(&self, replica: u64) -> Option<Duration> {
+        self.inner().shared.reports.since_gave_way(replica)
+    }
+
+    /// Writes a snapshot of everything applied here into another directory of snapshots, where nothing removes it. This also works when
+    /// the replica has stopped.
+    pub fn copy_to(&self, dir: std::path::PathBuf) -> BoxFuture<'_, Result<(), SnapshotError>> {
+        Box::pin(self.shared.managed.copy_to(dir))
+    }
+
+    /// Takes a snapshot of everything applied here, unless the newest one already contains it. Then purges the log before the
+    /// snapshot, except for the tail that the settings keep. Returns the index of the last entry in the snapshot. Waits for its
+    /// turn, because a server builds one snapshot at a time.
+    pub fn snapshot(&self) -> BoxFuture<'_, Result<u64, SnapshotError>> {
+        Box::pin(async move {
+            let index = self.shared.snapshots.take(&self.shared.managed).await?;
+            self.shared.managed.purge(false);
+            Ok(index)
+        })
+    }
+
+    /// Figures about this replica's snapshots.
+    pub fn snapshot_stats(&self) -> SnapshotStats {
+        self.shared.managed.stats()
+    }
+
+    /// Numbers of the last frame written to this server's log, and of the last one known to be on its disk.
+    pub fn frames(&self) -> (u64, u64) {
+        self.inner().shared.log.frames()
+    }
+
+    /// Counts of this replica's elections and leader changes.
+    pub fn stats(&self) -> GroupStats {
+        self.inner().stats()
+    }
+
+    /// Stops the replica and keeps its log. Proposals in flight end as [`ProposeError::Lost`].
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let replica = &self.shared.replica;
+            self.shared.inbound.remove(replica.shared.group.0, replica.shared.me);
+            self.shared.snapshots.remove(replica.shared.group);
+            replica.stop().await;
+            self.shared.managed.close().await;
+            for task in self.shared.tasks.lock().drain(..) {
+                task.abort();
+            }
+        })
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        for task in self.tasks.lock().drain(..) {
+            task.abort();
+        }
+    }
+}

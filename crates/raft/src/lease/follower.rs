@@ -1,0 +1,264 @@
+//! The promise of a voter to its leader: during one lease after each heartbeat that it acknowledged, it votes for no other
+//! replica.
+//!
+//! Heartbeats are acknowledged on a thread of their own ([`heartbeats`](crate::replica::heartbeats)), which must not wait for the lock of
+//! the replica. So the promise has a small lock, under which a vote and an acknowledgement exclude each other:
+//!
+//! - While the promise holds, this replica saves no vote for another one, nor for itself. From the moment that it wants to, it
+//!   acknowledges the old leader no more ([`Promise::change`]).
+//! - A restarted replica does not know which leader it acknowledged, so it votes for no replica during one lease.
+//! - A leader that asks another replica to lead first ends its lease, and with it the promises.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::{env::clock::Environment, types::Vote};
+
+/// The leader that a replica follows, and until when the replica votes for no other.
+#[derive(Debug)]
+pub(crate) struct Promise {
+    environment: Environment,
+    lease: Duration,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The vote that was last passed to the disk.
+    vote: Option<Vote>,
+    /// When that was; `None` for a vote from before the start.
+    voted: Option<Duration>,
+    /// The vote is for an elected leader, and it is on the disk.
+    follows: bool,
+    /// The replica votes for no other replica before this time.
+    until: Duration,
+    /// This replica starts no election before this time, unless another leader falls silent.
+    abstains_until: Duration,
+    /// The term of an election that the leader before it has asked for.
+    transfer: Option<u64>,
+    /// The replica has stopped.
+    ended: bool,
+}
+
+impl Promise {
+    /// `promised`: the replica may have acknowledged a leader before this start. A replica with an empty log and no vote has not.
+    pub(crate) fn new(
+        environment: Environment,
+        lease: Duration,
+        vote: Option<Vote>,
+        promised: bool,
+    ) -> Promise {
+        let now = environment.now();
+        #[cfg(feature = "bugs")]
+        let promised = promised && !kvorum_bugs::has(kvorum_bugs::Bug::LeaseWithoutRestartRule);
+        let until = if promised { now + lease } else { now };
+        let state = State {
+            vote,
+            voted: None,
+            follows: false,
+            until,
+            abstains_until: now,
+            transfer: None,
+            ended: false,
+        };
+        Promise { environment, lease, state: Mutex::new(state) }
+    }
+
+    /// Called when a heartbeat of the leader with this vote arrives. If this replica follows that leader, promises it the next
+    /// lease. Otherwise returns this replica's own vote as the error.
+    pub(crate) fn acknowledge(&self, vote: &Vote) -> Result<(), Option<Vote>> {
+        let now = self.environment.now();
+        let mut state = self.state.lock();
+        if !state.follows || state.vote.as_ref() != Some(vote) {
+            return Err(state.vote);
+        }
+        state.until = state.until.max(now + self.lease);
+        Ok(())
+    }
+
+    /// Promises the next lease to the leader with this vote, because this replica accepts entries of it. The answer leaves when the
+    /// entries are on the disk, and so is the vote then.
+    pub(crate) fn accept(&self, vote: &Vote) {
+        let now = self.environment.now();
+        let mut state = self.state.lock();
+        if state.vote.as_ref() == Some(vote) {
+            state.until = state.until.max(now + self.lease);
+        }
+    }
+
+    /// Records that the vote for this leader is on the disk.
+    pub(crate) fn follow(&self, vote: &Vote) {
+        let mut state = self.state.lock();
+        state.follows |= vote.committed && !state.ended && state.vote.as_ref() == Some(vote);
+    }
+
+    /// The leader of the term before `term` has ended its lease and asked for an election, so the promises to it are over. Returns
+    /// `false` if this replica has voted in `term` already, and may have promised since.
+    pub(crate) fn release_for(&self, term: u64) -> bool {
+        let mut state = self.state.lock();
+        let is_over = state.vote.is_none_or(|own| own.term < term);
+        if is_over {
+            state.transfer = Some(term);
+        }
+        is_over
+    }
+
+    /// Records the next vote. From now on, no other leader is acknowledged. Returns how long a vote for a candidate has to wait.
+    pub(crate) fn change(&self, vote: &Vote) -> Duration {
+        let now = self.environment.now();
+        let mut state = self.state.lock();
+        let is_over = state.transfer == Some(vote.term) && state.vote.is_none_or(|own| own.term < vote.term);
+        (state.vote, state.voted, state.follows) = (Some(*vote), Some(now), false);
+        if is_over { Duration::ZERO } else { state.until.saturating_sub(now) }
+    }
+
+    /// Waits until this replica may vote. The timer and the environment's clock may run apart.
+    pub(crate) async fn is_over(&self) {
+        while !self.closed_for().is_zero() {
+            tokio::time::sleep(self.closed_for()).await;
+        }
+    }
+
+    /// The vote by which `me` leads, and when it was saved.
+    pub(crate) fn leads(&self, me: u64) -> Option<(Vote, Duration)> {
+        let state = self.state.lock();
+        let vote = state.vote.filter(|vote| vote.committed && vote.replica == me && !state.ended);
+        vote.zip(state.voted)
+    }
+
+    /// When the promise ends, or ended.
+    pub(crate) fn until(&self) -> Duration {
+        self.state.lock().until
+    }
+
+    /// How much longer this replica votes for no other replica; zero when it may vote.
+    pub(crate) fn closed_for(&self) -> Duration {
+        self.until().saturating_sub(self.environment.now())
+    }
+
+    /// Records that this replica cannot have acknowledged another leader before its start.
+    pub(crate) fn release(&self) {
+        self.state.lock().until = Duration::ZERO;
+    }
+
+    /// Leaves the next elections to other replicas, for at most `time`.
+    pub(crate) fn abstain(&self, time: Duration) {
+        self.state.lock().abstains_until = self.environment.now() + time;
+    }
+
+    /// How much longer this replica leaves elections to others.
+    pub(crate) fn abstains_for(&self) -> Duration {
+        self.state.lock().abstains_until.saturating_sub(self.environment.now())
+    }
+
+    /// Records that the replica has stopped: it neither leads nor follows a leader.
+    pub(crate) fn end(&self) {
+        let mut state = self.state.lock();
+        (state.ended, state.follows) = (true, false);
+    }
+
+    /// Whether the replica has stopped.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.state.lock().ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    };
+
+    use super::*;
+    use crate::env::clock::Hand;
+
+    const LEASE: Duration = Duration::from_millis(600);
+
+    fn vote(term: u64, replica: u64, committed: bool) -> Vote {
+        Vote { term, replica, committed, election: 0 }
+    }
+
+    fn promise(promised: bool) -> (Arc<Hand>, Promise) {
+        let clock = Arc::new(Hand(AtomicU64::new(50)));
+        let environment = Environment::simulated(clock.clone(), 0);
+        (clock, Promise::new(environment, LEASE, None, promised))
+    }
+
+    #[test]
+    fn who_restarted_votes_for_nobody_during_one_lease() {
+        let (clock, restarted) = promise(true);
+        assert_eq!((restarted.closed_for(), promise(false).1.closed_for()), (LEASE, Duration::ZERO));
+        clock.0.store(649, Ordering::Relaxed);
+        assert_eq!(restarted.closed_for(), Duration::from_millis(1));
+        clock.0.store(650, Ordering::Relaxed);
+        assert_eq!(restarted.closed_for(), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_leader_is_acknowledged_by_who_follows_it_and_by_nobody_who_votes_for_another() {
+        let (clock, promise) = promise(false);
+        let leader = vote(3, 1, true);
+        assert_eq!(promise.acknowledge(&leader), Err(None));
+        promise.follow(&leader);
+        assert_eq!(promise.acknowledge(&leader), Err(None), "its vote is not on the disk");
+        promise.change(&leader);
+        assert_eq!(promise.acknowledge(&leader), Err(Some(leader)), "nor is the write complete");
+        promise.follow(&leader);
+        clock.0.store(100, Ordering::Relaxed);
+        assert_eq!((promise.acknowledge(&leader), promise.closed_for()), (Ok(()), LEASE));
+        let other = vote(4, 2, false);
+        clock.0.store(200, Ordering::Relaxed);
+        promise.accept(&other);
+        assert_eq!(promise.change(&other), LEASE - Duration::from_millis(100), "it leads nobody here");
+        assert_eq!(promise.acknowledge(&leader), Err(Some(other)));
+        promise.follow(&leader);
+        assert_eq!(promise.acknowledge(&leader), Err(Some(other)), "late news of the disk");
+    }
+
+    #[test]
+    fn a_leader_whose_entries_are_accepted_has_the_promise_before_its_vote_is_on_disk() {
+        let (clock, promise) = promise(false);
+        let leader = vote(3, 1, true);
+        promise.change(&leader);
+        clock.0.store(100, Ordering::Relaxed);
+        promise.accept(&leader);
+        assert_eq!(promise.closed_for(), LEASE);
+        assert_eq!(
+            promise.acknowledge(&leader),
+            Err(Some(leader)),
+            "the heartbeat would be answered at once"
+        );
+    }
+
+    #[test]
+    fn a_leader_that_asks_another_one_to_lead_releases_its_voters() {
+        let (_, promise) = promise(false);
+        let leader = vote(3, 1, true);
+        promise.change(&leader);
+        promise.follow(&leader);
+        promise.acknowledge(&leader).unwrap();
+        assert!(!promise.release_for(3), "that was a leader before this one");
+        assert!(promise.release_for(4));
+        assert_eq!(promise.change(&vote(4, 2, false)), Duration::ZERO);
+        assert_eq!(promise.closed_for(), LEASE, "for any other election");
+        assert_eq!(promise.acknowledge(&leader), Err(Some(vote(4, 2, false))));
+    }
+
+    #[test]
+    fn a_leader_is_one_since_its_own_start() {
+        let (clock, promise) = promise(true);
+        promise.change(&vote(3, 1, false));
+        assert_eq!(promise.leads(1), None);
+        clock.0.store(70, Ordering::Relaxed);
+        promise.change(&vote(3, 1, true));
+        assert_eq!(promise.leads(1), Some((vote(3, 1, true), Duration::from_millis(70))));
+        assert_eq!(promise.leads(2), None);
+        promise.end();
+        assert_eq!(promise.leads(1), None);
+        let environment = Environment::simulated(clock, 0);
+        let restarted = Promise::new(environment, LEASE, Some(vote(3, 1, true)), true);
+        assert_eq!(restarted.leads(1), None, "a leader that starts again is a follower");
+    }
+}

@@ -1,0 +1,291 @@
+//! Heartbeats of all groups: one message between two servers.
+//!
+//! A leader's lease and its followers' election time-outs depend on heartbeats, so nothing may delay them: no group's lock, no
+//! disk, no long command. Heartbeats are sent and answered on a runtime of their own
+//! ([`Threads::heartbeats`](crate::Threads::heartbeats)). The answers come from facts that other threads publish: the leader
+//! to which a replica [promised](crate::lease::follower) its vote, and the end of its log. One request carries the heartbeats of all
+//! groups that one server leads and in which the other server has a member.
+//!
+//! A heartbeat may have consequences: to follow a leader, to step down, to send what a member lacks. They are left to the replica, as
+//! [events](crate::replica::Event).
+//!
+//! A leader that no majority acknowledges would still keep the few followers that hear it from voting for another replica. So it
+//! sends no heartbeats in every second period of [`Timing::quorum_loss_probe_ms`].
+//!
+//! A server whose other threads hang must not seem alive: it sends no heartbeats for the groups of a runtime that has not answered for
+//! [`Timing::stall_ms`].
+//!
+//! `stall.rs` checks whether a leader that is alive can also replicate entries.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use kvorum_proto::peer::{self, control_reply::Reply, control_request::Request};
+use tokio::runtime::Handle;
+
+use crate::{
+    env::{clock::Environment, runtime::sleep_until},
+    lease::nanos,
+    replica::{Event, Replica, progress, reports::LogReport},
+    transport::{Inbound, Link, Transport},
+    types::{Vote, from_log_id, timing::Timing, to_log_id},
+};
+
+/// Time between two checks that a runtime of groups still answers.
+const PULSE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sends the heartbeats of a server.
+pub(crate) struct Heartbeats {
+    pub(crate) environment: Environment,
+    pub(crate) timing: Timing,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) inbound: Inbound,
+}
+
+/// A heartbeat that waits for its answer.
+struct Sent {
+    leader: Arc<Replica>,
+    to: u64,
+    vote: Vote,
+    /// Entries before this one were known to be committed one interval ago.
+    committed: u64,
+    at: Duration,
+    moment: progress::Moment,
+}
+
+impl Heartbeats {
+    /// Runs until it is dropped.
+    pub(crate) async fn run(self) {
+        let interval = Duration::from_millis(self.timing.heartbeat_ms);
+        let mut next = self.environment.now();
+        let patience = Duration::from_millis(self.timing.stall_ms);
+        let groups = self.inbound.threads().groups.clone();
+        let mut pulses: Vec<Pulse> = groups.iter().map(|groups| Pulse::new(groups.clone(), next)).collect();
+        loop {
+            let alive: Vec<bool> =
+                pulses.iter_mut().map(|pulse| pulse.feel(&self.environment, patience)).collect();
+            self.beat(&alive);
+            next += interval;
+            let now = self.environment.now();
+            if next < now {
+                next = now + interval;
+            }
+            sleep_until(&self.environment, next).await;
+        }
+    }
+
+    /// Sends one heartbeat for each group that this server leads, except on runtimes that are not `alive`.
+    fn beat(&self, alive: &[bool]) {
+        let now = self.environment.now();
+        let mut servers: BTreeMap<(u64, String), Vec<Sent>> = BTreeMap::new();
+        for leader in self.inbound.replicas() {
+            let shared = &leader.shared;
+            if alive.get(self.inbound.threads().place_of(shared.group.0)) == Some(&false) {
+                continue;
+            }
+            let Some((vote, since)) = shared.promise.leads(shared.me) else { continue };
+            let is_leaving = shared.lease.is_given_up(vote.term);
+            if is_leaving || self.is_silent(now, since, shared.lease.quorum_age()) {
+                continue;
+            }
+            let committed = shared.committed.load(Ordering::Relaxed);
+            let committed = leader.told.swap(committed, Ordering::Relaxed);
+            for ((server, addr), sent) in beats_of(&leader, vote, committed, now) {
+                servers.entry((server, addr)).or_default().push(sent);
+            }
+        }
+        for ((server, addr), beats) in servers {
+            let link = self.transport.link(server, &addr);
+            self.environment.spawn(ask(link, beats, self.timing.lease()));
+        }
+    }
+
+    /// Whether a leader sends no heartbeats now. It has led since `since`, and sent the last request that a majority acknowledged
+    /// `quorum_age` ago.
+    fn is_silent(&self, now: Duration, since: Duration, quorum_age: Option<Duration>) -> bool {
+        let led_for = now.saturating_sub(since);
+        let age = quorum_age.map_or(led_for, |age| age.min(led_for));
+        let Some(lost_for) = age.checked_sub(self.timing.lease()) else { return false };
+        (lost_for.as_millis() / u128::from(self.timing.quorum_loss_probe_ms.max(1))).is_multiple_of(2)
+    }
+}
+
+/// Checks that a runtime of groups still answers.
+struct Pulse {
+    groups: Handle,
+    /// When it last answered, nanoseconds of the environment's clock.
+    last: Arc<AtomicU64>,
+    asked: Duration,
+    was_lost: bool,
+}
+
+impl Pulse {
+    fn new(groups: Handle, now: Duration) -> Pulse {
+        Pulse { groups, last: Arc::new(AtomicU64::new(nanos(now))), asked: now, was_lost: false }
+    }
+
+    /// Whether the runtime has answered recently. Asks it about once a second.
+    fn feel(&mut self, environment: &Environment, patience: Duration) -> bool {
+        let now = environment.now();
+        if now >= self.asked + PULSE_INTERVAL {
+            self.asked = now;
+            let (last, environment) = (self.last.clone(), environment.clone());
+            self.groups.spawn(async move { last.store(nanos(environment.now()), Ordering::Relaxed) });
+        }
+        let silent = now.saturating_sub(Duration::from_nanos(self.last.load(Ordering::Relaxed)));
+        let is_lost = silent > patience + PULSE_INTERVAL;
+        let was_lost = std::mem::replace(&mut self.was_lost, is_lost);
+        if is_lost && !was_lost {
+            tracing::error!(
+                silent_ms = silent.as_millis(),
+                "a thread of groups does not answer: their leaders send no heartbeats until it does"
+            );
+        }
+        !is_lost
+    }
+}
+
+/// The heartbeats of one leader, each with the server and the address that it goes to.
+fn beats_of(leader: &Arc<Replica>, vote: Vote, committed: u64, at: Duration) -> Vec<((u64, String), Sent)> {
+    let members = leader.status().borrow().members.clone();
+    let others = members.iter().filter(|(to, _)| **to != leader.shared.me);
+    let beat = |(to, member): (&u64, &crate::Member)| {
+        let (leader, moment) = (leader.clone(), leader.shared.followers.now());
+        ((member.server, member.addr.clone()), Sent { leader, to: *to, vote, committed, at, moment })
+    };
+    others.map(beat).collect()
+}
+
+/// Sends heartbeats of one leader at once, so that the members confirm that it still leads.
+pub(crate) fn confirm(leader: &Arc<Replica>) {
+    let shared = &leader.shared;
+    let Some((vote, _)) = shared.promise.leads(shared.me) else { return };
+    let now = shared.environment.now();
+    for ((server, addr), sent) in beats_of(leader, vote, 0, now) {
+        let link = shared.transport.link(server, &addr);
+        shared.environment.spawn(ask(link, vec![sent], shared.timing.lease()));
+    }
+}
+
+/// Sends the heartbeats for one server and processes the answers. An answer counts from the time at which the heartbeat was sent.
+async fn ask(link: Arc<dyn Link>, beats: Vec<Sent>, patience: Duration) {
+    let beat =
+        |sent: &Sent| peer::Beat { group: sent.leader.shared.group.0, to: sent.to, vote: Some(sent.vote) };
+    let request = peer::Beats { beats: beats.iter().map(beat).collect() };
+    let request = peer::ControlRequest { group: 0, to: 0, request: Some(Request::Beats(request)) };
+    let Ok(peer::ControlReply { reply: Some(Reply::Beats(answers)) }) = link.control(request, patience).await
+    else {
+        return;
+    };
+    beats.into_iter().zip(answers.replies).for_each(|(sent, answer)| sent.answered(answer));
+}
+
+impl Sent {
+    fn answered(&self, answer: peer::BeatReply) {
+        let (shared, to, term) = (&self.leader.shared, self.to, self.vote.term);
+        if !answer.here {
+            return;
+        }
+        if !answer.follows {
+            shared.reports.lost(to);
+            if answer.vote.is_some_and(|theirs| shared.outvoted(&self.vote, theirs).is_ok()) {
+                shared.mailbox.tell(Event::Outvoted);
+            }
+            return;
+        }
+        let received = answer.received.map(from_log_id);
+        let first_lacking = received.map_or(0, |last| last.index.saturating_add(1));
+        if shared.followers.lacks(term, to, first_lacking, self.moment).is_some()
+            || shared.followers.forgot(term, to).is_some()
+        {
+            return shared.mailbox.tell(Event::Forgot);
+        }
+        shared.lease.acknowledged(term, to, self.at);
+        shared.reports.heard(to, self.at, LogReport { received, writing: answer.writing });
+        if answer.committed < self.committed {
+            shared.mailbox.tell(Event::Behind(to));
+        }
+    }
+}
+
+impl Inbound {
+    /// Answers the heartbeats of another server, quickly and without waiting.
+    pub(crate) fn answer_beats(&self, beats: peer::Beats) -> peer::BeatReplies {
+        let answer = |beat: peer::Beat| Some(self.find(beat.group, beat.to)?.answer_beat(&beat.vote?));
+        peer::BeatReplies {
+            replies: beats.beats.into_iter().map(|beat| answer(beat).unwrap_or_default()).collect(),
+        }
+    }
+}
+
+impl Replica {
+    fn answer_beat(&self, vote: &Vote) -> peer::BeatReply {
+        let shared = &self.shared;
+        if shared.promise.has_ended() {
+            return peer::BeatReply::default();
+        }
+        shared.hearing.sign(vote.term);
+        match shared.promise.acknowledge(vote) {
+            Ok(()) => peer::BeatReply {
+                here: true,
+                follows: true,
+                vote: None,
+                committed: shared.committed.load(Ordering::Relaxed),
+                received: shared.log.last().map(to_log_id),
+                writing: shared.writing.load(Ordering::Relaxed) > 0,
+            },
+            Err(own) => {
+                if vote.committed {
+                    shared.mailbox.tell(Event::Led(*vote));
+                }
+                peer::BeatReply { here: true, vote: own, ..Default::default() }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{env::clock::Hand, transport::LocalNetwork};
+
+    #[test]
+    fn a_leader_without_a_majority_is_silent_every_other_time() {
+        let heartbeats = Heartbeats {
+            environment: Environment::real(),
+            timing: Timing::default(),
+            transport: Arc::new(LocalNetwork::new().transport(1)),
+            inbound: Inbound::default(),
+        };
+        let ms = Duration::from_millis;
+        let silent = |led_for, quorum_age: Option<u64>| {
+            heartbeats.is_silent(ms(9000), ms(9000 - led_for), quorum_age.map(ms))
+        };
+        let ages = [0, 499, 500, 1699, 1700, 2899, 2900];
+        assert_eq!(ages.map(|age| silent(9000, Some(age))), [false, false, true, true, false, false, true]);
+        assert_eq!(ages.map(|led_for| silent(led_for, None)), ages.map(|age| silent(9000, Some(age))));
+        assert!(!silent(100, Some(2000)), "that was in an earlier term");
+    }
+
+    #[test]
+    fn a_server_whose_groups_answer_nothing_falls_silent() {
+        // This runtime makes progress only inside `block_on`.
+        let groups = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let clock = Arc::new(Hand::default());
+        let environment = Environment::simulated(clock.clone(), 0);
+        let mut pulse = Pulse::new(groups.handle().clone(), Duration::ZERO);
+        let mut feel = |at: u64| {
+            clock.0.store(at, Ordering::Relaxed);
+            pulse.feel(&environment, Duration::from_secs(3))
+        };
+        assert_eq!([0, 1000, 4000, 4001, 9000].map(&mut feel), [true, true, true, false, false]);
+        groups.block_on(tokio::task::yield_now());
+        assert!(feel(9001) && feel(12_000) && !feel(14_000));
+    }
+}

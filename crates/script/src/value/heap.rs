@@ -1,0 +1,265 @@
+//! All objects of a call, in lists. An object is named by its place, so nothing depends on addresses, and everything is dropped at once.
+
+use crate::machine::image::Image;
+use crate::machine::meter::{Fault, Meter};
+use crate::machine::op::Function;
+use crate::machine::{Machine, Values};
+use crate::value::table::{Table, UnknownKey};
+use crate::value::text::{TEXT_BYTES, Text, Texts};
+use crate::value::{FunctionId, NativeId, StringId, TableId, ThreadId, Value};
+
+/// A list whose places are used again after a collection.
+pub(crate) struct Slots<T> {
+    pub(crate) items: Vec<T>,
+    pub(crate) free: Vec<u32>,
+}
+
+impl<T> Slots<T> {
+    pub(crate) fn new() -> Slots<T> {
+        Slots { items: Vec::new(), free: Vec::new() }
+    }
+
+    pub(crate) fn add(&mut self, item: T) -> u32 {
+        if let Some(place) = self.free.pop() {
+            self.items[place as usize] = item;
+            return place;
+        }
+        self.items.push(item);
+        (self.items.len() - 1) as u32
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, place: u32) -> &T {
+        &self.items[place as usize]
+    }
+
+    #[inline]
+    pub(crate) fn get_mut(&mut self, place: u32) -> &mut T {
+        &mut self.items[place as usize]
+    }
+}
+
+/// A function with a state.
+#[derive(Debug, Default)]
+pub(crate) enum Callable<'s> {
+    #[default]
+    Free,
+    Closure {
+        function: &'s Function,
+        upvalues: Box<[u32]>,
+    },
+    /// Made by `coroutine.wrap`.
+    Resume(ThreadId),
+    /// Made by `string.gmatch`: where the next search begins.
+    Matches {
+        next: fn(&mut Machine<'s, '_>, FunctionId, Values) -> Result<usize, Fault>,
+        text: StringId,
+        pattern: StringId,
+        from: usize,
+    },
+}
+
+/// A captured variable.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Upvalue {
+    /// Its function still runs: the place on the stack.
+    Open(u32),
+    Closed(Value),
+}
+
+/// Memory of a captured variable with its places in closures.
+const UPVALUE_BYTES: usize = 32;
+
+pub(crate) struct Heap<'s> {
+    pub(crate) image: &'s Image,
+    pub(crate) meter: Meter,
+    pub(crate) texts: Texts<'s>,
+    pub(crate) tables: Slots<Table>,
+    pub(crate) functions: Slots<Callable<'s>>,
+    pub(crate) upvalues: Slots<Upvalue>,
+    /// Constants of sources that the script has compiled. They are never freed.
+    pub(crate) constants: Vec<StringId>,
+    /// The number of the first table of the call.
+    first_table: u32,
+}
+
+impl<'s> Heap<'s> {
+    pub(crate) fn new(image: &'s Image, constants: &'s [Text], meter: Meter) -> Heap<'s> {
+        Heap {
+            image,
+            meter,
+            texts: Texts::new(image.texts(), constants),
+            tables: Slots::new(),
+            functions: Slots::new(),
+            upvalues: Slots::new(),
+            constants: Vec::new(),
+            first_table: image.tables().len() as u32,
+        }
+    }
+
+    // Strings
+
+    /// Makes a string. Callers with long ones ask [`Meter::afford`] before they make the bytes.
+    pub(crate) fn string(&mut self, bytes: impl Into<Box<[u8]>>) -> StringId {
+        let text = Text::new(bytes);
+        self.meter.take(text.bytes().len() + TEXT_BYTES);
+        self.texts.add(text)
+    }
+
+    pub(crate) fn text(&mut self, bytes: impl Into<Box<[u8]>>) -> Value {
+        Value::String(self.string(bytes))
+    }
+
+    #[inline]
+    pub(crate) fn bytes(&self, id: StringId) -> &[u8] {
+        self.texts.bytes(id)
+    }
+
+    // Tables
+
+    pub(crate) fn new_table(&mut self, array: usize, hash: usize) -> TableId {
+        let table = Table::new(array, hash, &self.meter);
+        TableId(self.tables.add(table) + self.first_table)
+    }
+
+    #[inline]
+    pub(crate) fn table(&self, id: TableId) -> &Table {
+        match id.0.checked_sub(self.first_table) {
+            Some(own) => self.tables.get(own),
+            None => &self.image.tables()[id.0 as usize],
+        }
+    }
+
+    /// A table of the call; `None` for one of the image, which nobody may change.
+    #[inline]
+    pub(crate) fn table_mut(&mut self, id: TableId) -> Option<&mut Table> {
+        Some(self.tables.get_mut(id.0.checked_sub(self.first_table)?))
+    }
+
+    /// The number of the first table of the call.
+    pub(crate) fn first_table(&self) -> u32 {
+        self.first_table
+    }
+
+    pub(crate) fn table_place(&self, id: TableId) -> Option<usize> {
+        id.0.checked_sub(self.first_table).map(|place| place as usize)
+    }
+
+    /// The value of a key, without metamethods.
+    #[inline]
+    pub(crate) fn get(&self, table: TableId, key: Value) -> Value {
+        self.table(table).get(key, &self.texts, &self.meter)
+    }
+
+    #[inline]
+    pub(crate) fn get_index(&self, table: TableId, index: usize) -> Value {
+        self.table(table).get_number(index as f64, &self.texts, &self.meter)
+    }
+
+    /// Stores a value in a table of the call, without metamethods. The key is neither nil nor NaN.
+    #[inline]
+    pub(crate) fn set(&mut self, table: TableId, key: Value, value: Value) -> Result<(), ReadOnly> {
+        let own = table.0.checked_sub(self.first_table).ok_or(ReadOnly)?;
+        self.tables.get_mut(own).set(key, value, &self.texts, &self.meter);
+        Ok(())
+    }
+
+    /// The value of a key, if no metamethod has a say in it.
+    #[inline]
+    pub(crate) fn get_plain(&self, table: TableId, key: Value) -> Option<Value> {
+        let table = self.table(table);
+        let value = table.get(key, &self.texts, &self.meter);
+        (!value.is_nil() || table.meta.is_none()).then_some(value)
+    }
+
+    /// Stores a value, if neither a metamethod nor an error can come of it.
+    #[inline]
+    pub(crate) fn set_plain(&mut self, table: TableId, key: Value, value: Value) -> bool {
+        let Some(own) = table.0.checked_sub(self.first_table) else { return false };
+        let table = self.tables.get_mut(own);
+        let is_valid = match key {
+            Value::Nil => false,
+            Value::Number(number) => !number.is_nan(),
+            _ => true,
+        };
+        if table.meta.is_some() || !is_valid {
+            return false;
+        }
+        table.set(key, value, &self.texts, &self.meter);
+        true
+    }
+
+    /// Stores the items of a constructor after the first `offset` ones.
+    pub(crate) fn set_list(&mut self, table: TableId, offset: usize, items: &[Value]) {
+        if let Some(own) = table.0.checked_sub(self.first_table) {
+            self.tables.get_mut(own).set_list(offset, items, &self.texts, &self.meter);
+        }
+    }
+
+    /// Stores an item in a table that was just made.
+    pub(crate) fn put(&mut self, table: TableId, key: Value, value: Value) {
+        let stored = self.set(table, key, value);
+        debug_assert!(stored.is_ok(), "a new table can be changed");
+    }
+
+    #[inline]
+    pub(crate) fn length(&self, table: TableId) -> usize {
+        self.table(table).length(&self.texts, &self.meter)
+    }
+
+    pub(crate) fn next(&self, table: TableId, key: Value) -> Result<Option<(Value, Value)>, UnknownKey> {
+        self.table(table).next(key, &self.texts, &self.meter)
+    }
+
+    /// The next pair of a loop whose iterator is `next` or that of `ipairs`; nil at the end. `None` if it is another one, or fails.
+    #[inline]
+    pub(crate) fn iterate(&self, iterator: NativeId, table: TableId, key: &Value) -> Option<(Value, Value)> {
+        let table = self.table(table);
+        let names = &self.image.names;
+        if iterator == names.next {
+            return table.next(*key, &self.texts, &self.meter).ok().map(Option::unwrap_or_default);
+        }
+        match key {
+            Value::Number(index) if iterator == names.next_index => {
+                let next = index + 1.0;
+                let value = table.get_number(next, &self.texts, &self.meter);
+                Some((if value.is_nil() { Value::Nil } else { Value::Number(next) }, value))
+            }
+            _ => None,
+        }
+    }
+
+    /// Makes a table of a list.
+    pub(crate) fn list(&mut self, items: &[Value]) -> TableId {
+        let table = self.new_table(items.len(), 0);
+        if let Some(table) = self.table_mut(table) {
+            table.array_mut().copy_from_slice(items);
+        }
+        table
+    }
+
+    // Functions
+
+    pub(crate) fn function(&mut self, callable: Callable<'s>) -> Value {
+        self.meter.take(size_of::<Callable>() + 16);
+        Value::Function(FunctionId(self.functions.add(callable)))
+    }
+
+    pub(crate) fn upvalue(&mut self, upvalue: Upvalue) -> u32 {
+        self.meter.take(UPVALUE_BYTES);
+        self.upvalues.add(upvalue)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Fault> {
+        self.meter.check()
+    }
+}
+
+/// The table belongs to the libraries.
+#[derive(Debug)]
+pub(crate) struct ReadOnly;
+
+/// Memory that a freed function gives back.
+pub(crate) const CALLABLE_BYTES: usize = size_of::<Callable>() + 16;
+/// Memory that a freed captured variable gives back.
+pub(crate) const FREED_UPVALUE_BYTES: usize = UPVALUE_BYTES;

@@ -1,0 +1,254 @@
+//! `kvorum cluster recover`: reports which data the data directories of a lost cluster contain, and makes a new cluster from them.
+//!
+//! Without `--accept-data-loss` it changes nothing.
+
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use kvorum::{Config, Source};
+use kvorum_cluster::{Address, ShardId};
+use kvorum_node::{Cut, Interrupted, RecoveredShard, Recovery};
+
+use super::columns;
+use super::events::utc;
+use crate::cli::server::lock::{self, DirLock};
+
+/// Arguments of `kvorum cluster recover`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// A data directory of the lost cluster, or a copy of one. Name all that are left, each with its own --data. Their servers must be
+    /// stopped. The directories are not changed
+    #[arg(long, value_name = "DIR", required = true)]
+    data: Vec<PathBuf>,
+    /// Make the new cluster. Writes that are in none of the directories are lost. Without this flag nothing is changed
+    #[arg(long)]
+    accept_data_loss: bool,
+    /// Configuration of the new cluster's first server. Its `dir` must name a new data directory
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Leave out this entry of a shard's log and all later ones. Without SHARD it is shard 0
+    #[arg(long, value_name = "[SHARD:]INDEX", value_parser = entry)]
+    until_index: Vec<(ShardId, u64)>,
+    /// Leave out this entry only, such as one that ends the servers at every start. All commands in it are lost
+    #[arg(long, value_name = "[SHARD:]INDEX", value_parser = entry)]
+    skip_entry: Vec<(ShardId, u64)>,
+}
+
+fn entry(text: &str) -> Result<(ShardId, u64), String> {
+    let (shard, index) = text.split_once(':').unwrap_or(("0", text));
+    match (shard.parse(), index.parse()) {
+        (Ok(shard), Ok(index @ 1..)) => Ok((ShardId(shard), index)),
+        _ => Err("expected the index of an entry, after the number of its shard and a colon".to_owned()),
+    }
+}
+
+impl Args {
+    fn cuts(&self) -> Vec<Cut> {
+        let cut = |is_end| move |&(shard, index): &(ShardId, u64)| Cut { shard, index, is_end };
+        self.until_index.iter().map(cut(true)).chain(self.skip_entry.iter().map(cut(false))).collect()
+    }
+}
+
+/// Returns what to print.
+pub(crate) async fn run(args: &Args) -> Result<String> {
+    // Hold the locks until the end, because a log that a server writes to in the meantime would look damaged.
+    let _locks = args.data.iter().map(|dir| lock::stopped(dir)).collect::<Result<Vec<_>, _>>()?;
+    let cuts = args.cuts();
+    for dir in &args.data {
+        // Said first, because the same entry may end this process, too.
+        let is_kept = |entry: &Interrupted| {
+            !cuts.iter().any(|cut| (cut.shard, cut.index) == (entry.shard, entry.index))
+        };
+        for entry in Interrupted::in_dir(dir).into_iter().filter(is_kept) {
+            let _ = writeln!(std::io::stderr(), "kvorum: {}: {entry}", dir.display());
+        }
+    }
+    if !args.accept_data_loss {
+        let found = kvorum_node::recover(&args.data, &cuts, None).await?;
+        return Ok(report(&found, now_ms()) + &next_step(&found, args));
+    }
+    let env = |name: &str| std::env::var(name).ok();
+    let config = Config::load(args.config.as_deref(), &env, Source::default())
+        .context("the configuration of the new cluster's first server")?;
+    let dir = config.dir.display();
+    ensure!(
+        is_vacant(&config.dir),
+        "{dir} has data of a server already. The new cluster needs a new data directory: name one as `dir` in the \
+         configuration. (What an interrupted `recover` left can be removed.)"
+    );
+    let _lock = DirLock::take(&config.dir, "server")?;
+    let made = kvorum_node::recover(&args.data, &cuts, Some(&config.node())).await?;
+    let peer = Address::new(config.peer_host(), config.peer_port());
+    Ok(report(&made, now_ms()) + &what_now(&made, &config.dir, &peer))
+}
+
+/// Whether a directory contains no data of a server. It may contain a configuration file.
+fn is_vacant(dir: &Path) -> bool {
+    !["identity.json", "running.json", "renewal.json", "wal", "snapshots"]
+        .iter()
+        .any(|name| dir.join(name).exists())
+}
+
+fn now_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn report(found: &Recovery, now_ms: u64) -> String {
+    let Recovery { old_cluster, mode, durability, absent, shards, .. } = found;
+    let mut text = format!("What is left of cluster {old_cluster} ({mode} mode, {durability}):\n\n");
+    let rows = shards.iter().map(|shard| {
+        let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+        let last_ms = Some(shard.clock_ms).filter(|clock_ms| *clock_ms > 0);
+        vec![
+            shard.id.to_string(),
+            shard.slots.clone(),
+            shard.keys.to_string(),
+            or_none(last_ms.map(utc)),
+            or_none(last_ms.map(|last_ms| ago(now_ms.saturating_sub(last_ms) / 1000))),
+            or_none(shard.reached.map(|reached| format!("{}.{}", reached.term, reached.index))),
+            or_none(shard.from.as_ref().map(|dir| dir.display().to_string())),
+        ]
+    });
+    let heads = ["shard", "slots", "keys", "last entry (UTC)", "age", "term.index", "newest copy"];
+    columns(&mut text, &heads, rows.collect());
+    text.push('\n');
+    for shard in shards {
+        let _ = writeln!(text, "{}", verdict(shard));
+        for remark in &shard.remarks {
+            let _ = writeln!(text, "  {remark}");
+        }
+    }
+    if !absent.is_empty() {
+        let servers = absent.iter().map(|(server, address)| format!("server {server} ({address})"));
+        let _ = writeln!(text, "\nNo data directory was named of {}.", listed(servers));
+    }
+    text
+}
+
+/// Says whether a shard is lost, may lack writes, or is complete.
+fn verdict(shard: &RecoveredShard) -> String {
+    let id = shard.id;
+    if shard.from.is_none() {
+        return format!("Shard {id} is LOST: there is no copy of it here. It would begin empty.");
+    }
+    if shard.is_complete {
+        return format!("Shard {id} is complete: a majority of its replicas is here.");
+    }
+    if shard.loses_writes {
+        return format!("Shard {id} LOSES acknowledged writes:");
+    }
+    let others = listed(shard.absent.iter().map(|server| format!("server {server}")));
+    let others = if others.is_empty() { "a copy named below".to_owned() } else { others };
+    format!("Shard {id} may lack the last acknowledged writes: {others} may have had newer ones.")
+}
+
+fn next_step(found: &Recovery, args: &Args) -> String {
+    if found.shards.iter().all(|shard| shard.is_complete) {
+        return "\nNothing was changed. These servers are a majority: start them, and the old cluster goes on without loss.\n"
+            .to_owned();
+    }
+    let mut flags: String = args.data.iter().map(|dir| format!(" --data {}", dir.display())).collect();
+    for Cut { shard, index, is_end } in args.cuts() {
+        let _ = write!(flags, " --{} {shard}:{index}", if is_end { "until-index" } else { "skip-entry" });
+    }
+    let advice = match found.absent.is_empty() {
+        true => "To go on with these data",
+        false => "Look for the missing data directories first. To go on without them",
+    };
+    format!(
+        "\nNothing was changed. {advice}, in a new cluster:\n  kvorum cluster recover{flags} --config FILE --accept-data-loss\n"
+    )
+}
+
+fn what_now(made: &Recovery, dir: &Path, peer: &Address) -> String {
+    let id = made.new_cluster.as_deref().unwrap_or_default();
+    format!(
+        "\nThe new cluster {id} is in {}. It has one server so far.\n\
+         1. Start that server as usual.\n\
+         2. Start others with empty data directories, and let each join:\n   \
+         kvorum cluster join --server {peer} --new HOST:PEERPORT\n\
+         3. Do not start servers of the old cluster any more. Keep the old directories until nothing is missed.\n",
+        dir.display()
+    )
+}
+
+fn listed(items: impl Iterator<Item = String>) -> String {
+    let mut items: Vec<String> = items.collect();
+    match items.pop() {
+        Some(last) if !items.is_empty() => format!("{} and {last}", items.join(", ")),
+        last => last.unwrap_or_default(),
+    }
+}
+
+/// Formats a duration in its largest suitable unit.
+fn ago(seconds: u64) -> String {
+    let (count, unit) = match seconds {
+        0..120 => (seconds, "second"),
+        120..7200 => (seconds / 60, "minute"),
+        7200..172_800 => (seconds / 3600, "hour"),
+        _ => (seconds / 86_400, "day"),
+    };
+    format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_cluster::{Durability, Mode, ServerId, ShardId};
+
+    fn shard(id: u16) -> RecoveredShard {
+        RecoveredShard {
+            id: ShardId(id),
+            slots: "0-5460".to_owned(),
+            from: Some("/old/1".into()),
+            reached: None,
+            clock_ms: 1_000_000,
+            keys: 12,
+            absent: vec![ServerId(2), ServerId(3)],
+            is_complete: false,
+            loses_writes: false,
+            remarks: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn the_report_says_how_old_the_data_are_and_what_may_be_missing() {
+        let whole = RecoveredShard { absent: Vec::new(), is_complete: true, ..shard(1) };
+        let lost = RecoveredShard { from: None, clock_ms: 0, keys: 0, ..shard(2) };
+        let found = Recovery {
+            old_cluster: "c0ffee".to_owned(),
+            new_cluster: None,
+            mode: Mode::Cluster,
+            durability: Durability::QuorumFsync,
+            absent: vec![(ServerId(2), Address::new("::1", 7200)), (ServerId(3), Address::new("c", 7300))],
+            shards: vec![shard(0), whole, lost],
+        };
+        assert_eq!(
+            report(&found, 1_000_000 + 7 * 60_000),
+            "\
+What is left of cluster c0ffee (cluster mode, quorum-fsync):
+
+shard  slots   keys  last entry (UTC)         age        term.index  newest copy
+0      0-5460  12    1970-01-01 00:16:40.000  7 minutes  -           /old/1
+1      0-5460  12    1970-01-01 00:16:40.000  7 minutes  -           /old/1
+2      0-5460  0     -                        -          -           -
+
+Shard 0 may lack the last acknowledged writes: server 2 and server 3 may have had newer ones.
+Shard 1 is complete: a majority of its replicas is here.
+Shard 2 is LOST: there is no copy of it here. It would begin empty.
+
+No data directory was named of server 2 ([::1]:7200) and server 3 (c:7300).
+"
+        );
+    }
+
+    #[test]
+    fn ages_are_told_in_one_unit() {
+        let told = [1, 119, 120, 7199, 7200, 172_800].map(ago);
+        assert_eq!(told, ["1 second", "119 seconds", "2 minutes", "119 minutes", "2 hours", "2 days"]);
+    }
+}

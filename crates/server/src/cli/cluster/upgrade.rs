@@ -1,0 +1,131 @@
+//! `kvorum cluster upgrade`: shows the version of each server, and finishes an upgrade. See `docs/upgrade.md`.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use kvorum_cluster::level::changes_between;
+use kvorum_cluster::{Address, FEATURE_LEVEL, VersionOf};
+use kvorum_node::{AdminClient, ClusterStatus};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::columns;
+
+/// Time-out for the version of a server.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time that the shards get to reach the cluster's new level, and the pause between two looks at them.
+const SHARDS_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_millis(100);
+
+/// Arguments of `kvorum cluster upgrade`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// A server of the cluster, by host and peer port
+    #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
+    server: String,
+    /// Use what the new version brings; afterwards no server can go back to the version before
+    #[arg(long)]
+    finish: bool,
+}
+
+/// Runs the command, and returns its output.
+pub(crate) async fn run(args: &Args) -> Result<String> {
+    if !args.finish {
+        return Ok(report(&status(&args.server).await?, &args.server));
+    }
+    Ok(match finish(&args.server).await? {
+        (before, level) if before == level => format!("the cluster is at level {level} already\n"),
+        (_, level) => {
+            format!("the upgrade to {} is finished: the cluster is at level {level}\n", VersionOf(level))
+        }
+    })
+}
+
+/// Raises the level of the cluster, and waits until each shard has it. Returns the levels before and after.
+pub(crate) async fn finish(server: &str) -> Result<(u16, u16)> {
+    let before = status(server).await?;
+    let mut builds = before.servers.iter().filter_map(|row| Some((row.id, row.build.as_ref()?)));
+    let newest = newest_level(&before);
+    // A server of Kvorum 0.1 would not understand the request.
+    if let Some((id, build)) = builds.find(|(_, build)| build.level <= before.level && build.level < newest) {
+        bail!("server {id} runs version {build}: start it with {} first", VersionOf(newest));
+    }
+    let mut client = AdminClient::connect(server).await?;
+    if newest > before.level {
+        client.finish_upgrade().await?;
+    }
+    let deadline = Instant::now() + SHARDS_TIMEOUT;
+    loop {
+        let now = client.status().await?;
+        let behind = now.shards.iter().find(|shard| {
+            !shard
+                .replicas
+                .iter()
+                .any(|replica| Some(replica.replica) == shard.leader && replica.level >= now.level)
+        });
+        let waits_for = match behind {
+            _ if newest > before.level && now.level == before.level => format!("server {server}"),
+            Some(shard) if now.level > before.level => format!("shard {}", shard.id),
+            _ => return Ok((before.level, now.level)),
+        };
+        ensure!(
+            Instant::now() < deadline,
+            "the upgrade is finished, but {waits_for} has not got the new level yet; see `kvorum cluster status`"
+        );
+        sleep(POLL).await;
+    }
+}
+
+/// The status, with the versions that a server of Kvorum 0.1 leaves out.
+async fn status(server: &str) -> Result<ClusterStatus> {
+    let mut status = AdminClient::connect(server).await?.status().await?;
+    let unknown = status.servers.iter_mut().filter(|row| row.up && row.build.is_none());
+    let asking = unknown.map(async |row| {
+        let described = async { AdminClient::connect(&row.peer).await?.describe().await };
+        row.build = timeout(DESCRIBE_TIMEOUT, described).await.ok().and_then(|found| Some(found.ok()?.build));
+    });
+    futures::future::join_all(asking).await;
+    Ok(status)
+}
+
+/// The highest level that a server knows.
+fn newest_level(status: &ClusterStatus) -> u16 {
+    status.servers.iter().filter_map(|row| Some(row.build.as_ref()?.level)).fold(status.level, u16::max)
+}
+
+fn report(status: &ClusterStatus, server: &str) -> String {
+    let ClusterStatus { cluster_id, level, servers, .. } = status;
+    let mut text =
+        format!("cluster {cluster_id} is at level {level}: it works as {} does\n\n", VersionOf(*level));
+    let rows = servers.iter().map(|row| {
+        let version = row.build.as_ref().map_or("-".to_owned(), ToString::to_string);
+        let state = if row.up { "up" } else { "down" };
+        vec![row.id.to_string(), Address::new(&row.host, row.base_port).into(), state.to_owned(), version]
+    });
+    columns(&mut text, &["server", "address", "state", "version"], rows.collect());
+    let newest = newest_level(status).max(FEATURE_LEVEL);
+    if newest == *level {
+        return text + "\nThere is nothing to finish.\n";
+    }
+    let _ = writeln!(text, "\nFinishing the upgrade to {} brings:", VersionOf(newest));
+    changes_between(*level, newest).for_each(|change| _ = writeln!(text, "  - {change}"));
+    if newest > FEATURE_LEVEL {
+        text.push_str("  - more, which this command lists when you run it with that version\n");
+    }
+    let waiting =
+        servers.iter().filter(|row| !row.up || row.build.as_ref().is_none_or(|build| build.level < newest));
+    let waiting: Vec<String> = waiting.map(|row| format!("server {}", row.id)).collect();
+    if !waiting.is_empty() {
+        let _ = writeln!(
+            text,
+            "\nStart with {}, one after the other: {}.",
+            VersionOf(newest),
+            waiting.join(", ")
+        );
+    }
+    let _ = writeln!(
+        text,
+        "\nEach server can go back until you run: kvorum cluster upgrade --finish --server {server}"
+    );
+    text
+}

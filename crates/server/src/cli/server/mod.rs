@@ -1,0 +1,244 @@
+//! `kvorum server`: runs one server in the foreground until it is told to stop.
+//!
+//! It reads the configuration, locks the data directory, and starts the node and the client listeners. On SIGTERM
+//! or SIGINT it transfers its leaderships, stops and exits with 0. If it cannot start, it prints one line on standard
+//! error and exits with 1. A server that no longer trusts its data directory starts again by itself, in the same process.
+
+pub(crate) mod lock;
+mod logging;
+pub(crate) mod signals;
+
+use std::fs::File;
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use kvorum::{Config, Control, ServeError, Source};
+use kvorum_cluster::BASE_LEVEL;
+use kvorum_node::{Failure, Node};
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+use rustix::process::{Pid, Resource, Rlimit, Signal};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use self::lock::DirLock;
+use self::signals::StopSignals;
+use super::dev::ports::{self, PortError};
+
+/// How long a server that stops may take to finish with its clients, to transfer its leaderships and to close its log.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Arguments of `kvorum server`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Configuration file (TOML)
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Stop when this process, which must be the parent, ends
+    #[arg(long, value_name = "PID", hide = true)]
+    exit_with_parent: Option<i32>,
+    #[command(flatten)]
+    settings: Source,
+}
+
+/// Runs the server until it is told to stop.
+pub(crate) fn run(args: Args) -> Result<()> {
+    kvorum::defer_huge_pages();
+    kvorum_allocator::limit_system_arenas();
+    if let Some(parent) = args.exit_with_parent {
+        exit_with_parent(parent)?;
+    }
+    let env = |name: &str| std::env::var(name).ok();
+    let config = Config::load(args.config.as_deref(), &env, args.settings)?;
+    logging::start(&config)?;
+    for setting in config.without_effect() {
+        warn!(setting, "this setting has no effect; `threads` sets the number of threads");
+    }
+    match run_once(config, args.config)? {
+        Ended::Stopped => Ok(()),
+        Ended::ToStartAgain => start_again(),
+    }
+}
+
+/// How a server ended without a failure.
+enum Ended {
+    Stopped,
+    ToStartAgain,
+}
+
+/// Replaces this process by a new run of the program with the same arguments. The process id stays the same, so a service manager or a parent
+/// process does not notice. The kernel closes files and ports and releases locks.
+fn start_again() -> Result<()> {
+    // A package manager may have replaced the file meanwhile. The kernel still has this program.
+    let program =
+        std::env::current_exe().ok().filter(|file| file.exists()).unwrap_or_else(|| "/proc/self/exe".into());
+    info!("starting again");
+    let mut args = std::env::args_os();
+    let error = std::process::Command::new(&program).arg0(args.next().unwrap_or_default()).args(args).exec();
+    Err(error).with_context(|| format!("starting {} again", program.display()))
+}
+
+fn run_once(config: Config, file: Option<PathBuf>) -> Result<Ended> {
+    super::migrate::refuse_old_directory(&config.dir)?;
+    overwrite_in_place(&config.dir);
+    let _lock = DirLock::take(&config.dir, "server")?;
+    ports::check_free(SocketAddr::new(config.bind, config.peer_port()))?;
+    if let Some(http) = config.http() {
+        ports::check_free(http)?;
+    }
+    if let (Some(sentinel), Some(_)) = (config.sentinel(), config.sentinel_port.0) {
+        ports::check_free(sentinel)?;
+    }
+    raise_file_limit();
+    // This thread only waits for signals. The node has its own threads.
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
+    runtime.block_on(serve(config, file))
+}
+
+async fn serve(config: Config, file: Option<PathBuf>) -> Result<Ended> {
+    let mut stop = StopSignals::new()?;
+    let mut of_node = config.node();
+    // For tests, which have no earlier version at hand.
+    if let Some(level) =
+        std::env::var("KVORUM_FEATURE_LEVEL").ok().and_then(|level| level.parse::<u16>().ok())
+    {
+        of_node.build.level = level.clamp(BASE_LEVEL, of_node.build.level);
+    }
+    let node = Node::start(of_node).await?;
+    info!(
+        version = kvorum::VERSION,
+        pid = std::process::id(),
+        host = config.announce_host,
+        base_port = config.base_port,
+        dir = %config.dir.display(),
+        "server started"
+    );
+    if node.server().cluster_id.is_none() && node.describe().was.is_none() {
+        info!("this server belongs to no cluster yet; `kvorum cluster create` makes one");
+    }
+    let (finish, finished) = oneshot::channel::<()>();
+    let control = Control::default();
+    let finished = async move {
+        let _ = finished.await;
+    };
+    let clients = node.runtime().spawn(kvorum::serve(node.clone(), config, file, control.clone(), finished));
+    tokio::pin!(clients);
+    let (failure, mut ended) = loop {
+        let mut asked = false;
+        let failure = tokio::select! {
+            () = stop.received() => None,
+            () = control.asked() => {
+                asked = true;
+                None
+            }
+            why = node.failure() => Some(why.into()),
+            ended = &mut clients => Some(match ended {
+                Ok(Ok(())) => anyhow!("the client ports closed"),
+                Ok(Err(e)) => explain(e),
+                Err(e) => e.into(),
+            }),
+        };
+        info!("stopping");
+        if failure.is_some() {
+            // The client ports may have ended, and a future that has ended must not be polled again.
+            break (failure, true);
+        }
+        // Transfer the leaderships while clients are still served, so that clients are redirected instead of disconnected.
+        tokio::select! {
+            () = node.hand_over() => if control.commit(asked) { break (None, false) },
+            _ = &mut clients => break (None, true),
+            () = control.withdrawn(), if asked => {}
+            () = stop.received() => {
+                warn!("stopped at once");
+                return Ok(Ended::Stopped);
+            }
+        }
+        info!("not stopping after all: SHUTDOWN ABORT");
+    };
+    control.commit(false);
+    let stopped = async {
+        drop(finish);
+        if !std::mem::replace(&mut ended, true)
+            && let Err(e) = clients.as_mut().await
+        {
+            warn!(error = %e, "the client ports did not close in order");
+        }
+        node.shutdown().await;
+    };
+    let mut asked_twice = false;
+    tokio::select! {
+        done = timeout(STOP_TIMEOUT, stopped) => {
+            if done.is_err() {
+                warn!(after_s = STOP_TIMEOUT.as_secs(), "stopping takes too long; the next start reads the log");
+            }
+        }
+        // A second signal stops the server at once. This loses no acknowledged write.
+        () = stop.received() => {
+            warn!("stopped at once");
+            asked_twice = true;
+        }
+    }
+    match failure {
+        None => Ok(Ended::Stopped),
+        Some(failure) if !asked_twice && matches!(failure.downcast_ref(), Some(Failure::StartAgain(_))) => {
+            Ok(Ended::ToStartAgain)
+        }
+        Some(failure) => Err(failure),
+    }
+}
+
+/// If a port is in use, adds the program that uses it to the error.
+fn explain(error: ServeError) -> anyhow::Error {
+    let ServeError::Listen { address, ref source } = error;
+    if source.kind() == io::ErrorKind::AddrInUse {
+        return PortError::Busy(address, ports::holder_of(address)).into();
+    }
+    error.into()
+}
+
+/// Asks the kernel to send SIGTERM to this process when its parent ends.
+fn exit_with_parent(parent: i32) -> Result<()> {
+    rustix::process::set_parent_process_death_signal(Some(Signal::TERM))
+        .context("watching the parent process")?;
+    // The parent may have ended before this call.
+    if rustix::process::getppid().map(Pid::as_raw_nonzero).map(|pid| pid.get()) != Some(parent) {
+        bail!("the process that started this server has ended");
+    }
+    Ok(())
+}
+
+/// Raises the limit of open files as far as it is allowed. Each client connection takes one.
+fn raise_file_limit() {
+    /// The kernel's default for the highest limit.
+    const MOST: u64 = 1 << 20;
+    let limit = rustix::process::getrlimit(Resource::Nofile);
+    let wanted = limit.maximum.map_or(MOST, |maximum| maximum.min(MOST));
+    if limit.current.is_some_and(|current| current < wanted) {
+        // If this fails, clients are refused earlier, and the log says so.
+        let _ = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit });
+    }
+}
+
+/// On btrfs, turns copy-on-write off for the files that are created in a data directory from now on. With it, a full disk refuses writes even
+/// into blocks that are allocated.
+fn overwrite_in_place(dir: &Path) {
+    const BTRFS: u32 = 0x9123_683e;
+    let _ = std::fs::create_dir_all(dir);
+    if !rustix::fs::statfs(dir).is_ok_and(|system| system.f_type as u32 == BTRFS) {
+        return;
+    }
+    let turn_off = |dir: &Path| -> io::Result<()> {
+        let dir = File::open(dir)?;
+        Ok(ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW)?)
+    };
+    for dir in [dir.to_owned(), dir.join("wal")].iter().filter(|dir| dir.exists()) {
+        if let Err(error) = turn_off(dir) {
+            warn!(%error, dir = %dir.display(), "copy-on-write cannot be turned off, so a full disk will stop the server");
+        }
+    }
+}

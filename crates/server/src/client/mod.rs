@@ -1,0 +1,516 @@
+//! The connections of one port, for CLIENT LIST, CLIENT KILL and the like.
+
+pub(crate) mod monitor;
+pub(crate) mod pubsub;
+pub(crate) mod session;
+pub(crate) mod tracking;
+pub(crate) mod watches;
+
+use crate::client::monitor::Feed;
+use crate::client::pubsub::Kind;
+use crate::client::tracking::Tracked;
+use crate::port::admission::OutputLimit;
+use crate::resp::Protocol;
+use crate::stats::clock;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// All connections of a port.
+#[derive(Debug, Default)]
+pub(crate) struct Clients {
+    last_id: AtomicU64,
+    live: Mutex<BTreeMap<u64, Arc<Client>>>,
+}
+
+/// The state of one connection that others can see.
+#[derive(Debug)]
+pub(crate) struct Client {
+    /// Number of the connection on this port. Numbers begin at 1 and are never used twice.
+    pub(crate) id: u64,
+    /// The client's address.
+    pub(crate) peer: SocketAddr,
+    /// The address it connected to.
+    pub(crate) local: SocketAddr,
+    /// The file descriptor of its socket, for comparison with the system's tools.
+    fd: i32,
+    pub(crate) created: Instant,
+    /// The selected database.
+    db: AtomicU16,
+    /// Whether replies have the form of RESP3.
+    resp3: Flag,
+    /// READONLY: a follower may serve its reads.
+    pub(crate) readonly: Flag,
+    /// CLIENT NO-TOUCH: its reads do not count as uses of the keys.
+    pub(crate) no_touch: Flag,
+    /// CLIENT NO-EVICT: it is not disconnected because of the size of its buffers.
+    pub(crate) no_evict: Flag,
+    /// It sent MONITOR.
+    pub(crate) monitors: Flag,
+    /// Numbers of its subscriptions of each [`Kind`].
+    subscriptions: [AtomicUsize; 3],
+    /// CLIENT TRACKING.
+    pub(crate) tracked: Tracked,
+    /// The names of its subscriptions on a data port.
+    names: Mutex<[BTreeSet<Vec<u8>>; 3]>,
+    /// Their memory, here and in the channels of the server.
+    pub(crate) subscription_bytes: AtomicUsize,
+    profile: Mutex<Profile>,
+    /// Measured by the connection in each turn.
+    pub(crate) meters: Meters,
+    /// Lines that MONITOR still has to send to this client.
+    pub(crate) feed: Feed,
+    /// It is disconnected because its feed was full.
+    pub(crate) is_flooded: Flag,
+    /// Since when the waiting replies have exceeded the soft limit.
+    unread_since: Mutex<Option<Instant>>,
+    killed: AtomicBool,
+    /// How CLIENT UNBLOCK ends the client's wait: the number of an [`Unblock`], or 0 if it was not used.
+    unblock: AtomicU8,
+    told: Notify,
+}
+
+/// A setting of a client. Its connection sets it, and others may read it at any time.
+#[derive(Debug, Default)]
+pub(crate) struct Flag(AtomicBool);
+
+impl Flag {
+    pub(crate) fn is_on(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set(&self, on: bool) {
+        self.0.store(on, Ordering::Relaxed);
+    }
+}
+
+/// The texts that a client gave about itself, and its last command.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Profile {
+    pub(crate) name: Vec<u8>,
+    pub(crate) lib_name: Vec<u8>,
+    pub(crate) lib_ver: Vec<u8>,
+    /// Name of the last command.
+    pub(crate) command: &'static str,
+}
+
+/// Measurements of a connection. Its own task writes them, and other tasks may read them at any time.
+#[derive(Debug, Default)]
+pub(crate) struct Meters {
+    /// When the client last sent bytes or took replies, in milliseconds since it connected.
+    active_ms: AtomicU64,
+    /// Bytes received but not parsed yet.
+    pub(crate) input_bytes: AtomicUsize,
+    /// Free bytes in the buffer for requests.
+    pub(crate) input_free: AtomicUsize,
+    /// Bytes of the arguments of running and held requests.
+    pub(crate) argument_bytes: AtomicUsize,
+    /// One more than the number of commands that wait for EXEC; 0 outside of a transaction.
+    pub(crate) queued: AtomicUsize,
+    /// Memory of these commands, and of the watched keys.
+    pub(crate) transaction_bytes: AtomicUsize,
+    /// Bytes of replies not written yet, in all buffers.
+    pub(crate) output_bytes: AtomicUsize,
+    /// Capacity of the buffer for replies, in bytes.
+    pub(crate) output_capacity: AtomicUsize,
+    /// The most bytes of replies that have waited at a time.
+    pub(crate) output_peak: AtomicUsize,
+    /// Bytes read so far.
+    pub(crate) read_bytes: AtomicU64,
+    /// Bytes written so far.
+    pub(crate) written_bytes: AtomicU64,
+    /// Commands run so far.
+    pub(crate) commands: AtomicU64,
+    /// Whether the gate holds the client, or the client waits in a blocking command.
+    pub(crate) blocked: AtomicBool,
+    /// Whether the client waits in a command that CLIENT UNBLOCK can end.
+    pub(crate) waits: AtomicBool,
+}
+
+/// How CLIENT UNBLOCK ends a wait.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Unblock {
+    /// As if the time-out had been reached.
+    Timeout = 1,
+    /// With an error.
+    Error = 2,
+}
+
+impl Meters {
+    /// Memory of the connection's buffers, in bytes.
+    fn buffer_bytes(&self) -> usize {
+        let bytes = |meter: &AtomicUsize| meter.load(Ordering::Relaxed);
+        bytes(&self.input_bytes)
+            + bytes(&self.input_free)
+            + bytes(&self.argument_bytes)
+            + bytes(&self.output_bytes).max(bytes(&self.output_capacity))
+    }
+}
+
+impl Clients {
+    /// Registers a connection.
+    pub(crate) fn enter(&self, peer: SocketAddr, local: SocketAddr, fd: i32) -> Arc<Client> {
+        let client = Arc::new(Client {
+            id: self.last_id.fetch_add(1, Ordering::Relaxed) + 1,
+            peer,
+            local,
+            fd,
+            created: clock::now(),
+            db: AtomicU16::new(0),
+            resp3: Flag::default(),
+            readonly: Flag::default(),
+            no_touch: Flag::default(),
+            no_evict: Flag::default(),
+            monitors: Flag::default(),
+            subscriptions: Default::default(),
+            profile: Mutex::default(),
+            meters: Meters::default(),
+            feed: Feed::default(),
+            names: Mutex::default(),
+            subscription_bytes: AtomicUsize::new(0),
+            is_flooded: Flag::default(),
+            tracked: Tracked::default(),
+            unread_since: Mutex::default(),
+            killed: AtomicBool::new(false),
+            unblock: AtomicU8::new(0),
+            told: Notify::new(),
+        });
+        self.live.lock().insert(client.id, Arc::clone(&client));
+        client
+    }
+
+    /// Removes a connection that has ended.
+    pub(crate) fn leave(&self, client: &Client) {
+        self.live.lock().remove(&client.id);
+    }
+
+    /// Number of connections.
+    pub(crate) fn len(&self) -> usize {
+        self.live.lock().len()
+    }
+
+    /// Memory of all connections, in bytes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let one = |client: &Arc<Client>| client.memory_bytes() as u64;
+        self.live.lock().values().map(one).sum()
+    }
+
+    /// The sizes of the largest buffer for requests and of the largest buffer for replies.
+    pub(crate) fn largest_buffers(&self) -> (usize, usize) {
+        let live = self.live.lock();
+        let largest = |meter: fn(&Meters) -> &AtomicUsize| {
+            live.values().map(|client| meter(&client.meters).load(Ordering::Relaxed)).max().unwrap_or(0)
+        };
+        (largest(|meters| &meters.input_bytes), largest(|meters| &meters.output_peak))
+    }
+
+    /// All connections, by id.
+    pub(crate) fn all(&self) -> Vec<Arc<Client>> {
+        self.live.lock().values().cloned().collect()
+    }
+
+    /// The connection with this id.
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
+        self.live.lock().get(&id).cloned()
+    }
+
+    /// Number of blocked connections.
+    pub(crate) fn blocked(&self) -> usize {
+        self.live.lock().values().filter(|client| client.is_blocked()).count()
+    }
+}
+
+impl Client {
+    /// Memory that the client holds: buffers, a transaction, watched keys, subscriptions and unread messages.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let held = [&self.meters.transaction_bytes, &self.subscription_bytes]
+            .map(|bytes| bytes.load(Ordering::Relaxed));
+        self.meters.buffer_bytes() + held[0] + held[1] + self.feed.len()
+    }
+
+    /// Bytes of replies and messages that the client has not taken.
+    fn unread_bytes(&self) -> usize {
+        self.meters.output_bytes.load(Ordering::Relaxed) + self.feed.len()
+    }
+
+    /// Puts a message into the client's feed. Disconnects the client if more than `most` bytes would wait there.
+    pub(crate) fn send(&self, message: &[u8], most: usize) {
+        if self.feed.push(message, most) {
+            self.tell();
+        } else {
+            self.is_flooded.set(true);
+            self.kill();
+        }
+    }
+
+    /// The selected database.
+    pub(crate) fn db(&self) -> u16 {
+        self.db.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn select(&self, db: u16) {
+        self.db.store(db, Ordering::Relaxed);
+    }
+
+    /// The version of RESP for replies.
+    pub(crate) fn protocol(&self) -> Protocol {
+        if self.resp3.is_on() { Protocol::Resp3 } else { Protocol::Resp2 }
+    }
+
+    pub(crate) fn set_protocol(&self, protocol: Protocol) {
+        self.resp3.set(protocol == Protocol::Resp3);
+    }
+
+    /// Sets the numbers of channels and patterns that the client subscribed to.
+    pub(crate) fn note_subscriptions(&self, channels: usize, patterns: usize) {
+        self.subscriptions[0].store(channels, Ordering::Relaxed);
+        self.subscriptions[1].store(patterns, Ordering::Relaxed);
+    }
+
+    /// Number of subscriptions of a kind.
+    pub(crate) fn subscriptions(&self, kind: Kind) -> usize {
+        self.subscriptions[kind as usize].load(Ordering::Relaxed)
+    }
+
+    /// Looks at the names of its subscriptions of a kind, or changes them.
+    pub(crate) fn subscribed<T>(&self, kind: Kind, look: impl FnOnce(&mut BTreeSet<Vec<u8>>) -> T) -> T {
+        let mut names = self.names.lock();
+        let result = look(&mut names[kind as usize]);
+        self.subscriptions[kind as usize].store(names[kind as usize].len(), Ordering::Relaxed);
+        result
+    }
+
+    /// Whether the client has subscriptions.
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.subscriptions.iter().any(|count| count.load(Ordering::Relaxed) > 0)
+    }
+
+    /// Changes the profile.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Profile)) {
+        change(&mut self.profile.lock());
+    }
+
+    /// The name that the client gave itself.
+    pub(crate) fn name(&self) -> Vec<u8> {
+        self.profile.lock().name.clone()
+    }
+
+    /// A copy of the profile.
+    pub(crate) fn profile(&self) -> Profile {
+        self.profile.lock().clone()
+    }
+
+    /// Ends the connection at once.
+    pub(crate) fn kill(&self) {
+        self.killed.store(true, Ordering::Release);
+        self.told.notify_one();
+    }
+
+    /// Whether the connection has to end at once.
+    pub(crate) fn is_killed(&self) -> bool {
+        self.killed.load(Ordering::Acquire)
+    }
+
+    /// Ends the client's wait; `false` when it does not wait.
+    pub(crate) fn unblock(&self, how: Unblock) -> bool {
+        if !self.meters.waits.swap(false, Ordering::AcqRel) {
+            return false;
+        }
+        self.unblock.store(how as u8, Ordering::Release);
+        self.told.notify_one();
+        true
+    }
+
+    /// How the client's wait has to end, if CLIENT UNBLOCK was used. Resets it.
+    pub(crate) fn take_unblock(&self) -> Option<Unblock> {
+        // Most turns have nothing to take, and a load is cheaper than a swap.
+        if self.unblock.load(Ordering::Acquire) == 0 {
+            return None;
+        }
+        match self.unblock.swap(0, Ordering::AcqRel) {
+            0 => None,
+            how if how == Unblock::Error as u8 => Some(Unblock::Error),
+            _ => Some(Unblock::Timeout),
+        }
+    }
+
+    /// Wakes the connection's task, because state that it shares with others has changed.
+    pub(crate) fn tell(&self) {
+        self.told.notify_one();
+    }
+
+    /// Waits until [`Client::tell`] or a similar call wakes the connection.
+    pub(crate) async fn told(&self) {
+        self.told.notified().await;
+    }
+
+    /// Notes that the client sent bytes or took replies.
+    pub(crate) fn note_active(&self, now: Instant) {
+        let age = now.saturating_duration_since(self.created);
+        let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        self.meters.active_ms.store(age, Ordering::Relaxed);
+    }
+
+    /// How long the client has been idle.
+    pub(crate) fn idle(&self, now: Instant) -> Duration {
+        let active = Duration::from_millis(self.meters.active_ms.load(Ordering::Relaxed));
+        now.saturating_duration_since(self.created).saturating_sub(active)
+    }
+
+    /// Whether the waiting replies have exceeded the soft limit for too long. Must be called regularly.
+    pub(crate) fn is_over_soft_limit(&self, limit: OutputLimit, now: Instant) -> bool {
+        let mut since = self.unread_since.lock();
+        let unread = self.unread_bytes() as u64;
+        if unread <= limit.soft_bytes {
+            *since = None;
+            return false;
+        }
+        let since = *since.get_or_insert(now);
+        now.saturating_duration_since(since) >= Duration::from_secs(limit.soft_seconds)
+    }
+
+    /// Whether the client is held, or waits in a blocking command.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.meters.blocked.load(Ordering::Relaxed)
+    }
+
+    /// The line of CLIENT LIST and CLIENT INFO, without a line break. The fields of Redis 7.0 come first, in their
+    /// order, then those of newer versions.
+    pub(crate) fn describe(&self, now: Instant) -> String {
+        /// Size of Redis's static reply buffer; further replies go to a list.
+        const STATIC_REPLY_BYTES: usize = 16 * 1024;
+        /// Approximate memory of a connection without its buffers.
+        const CONNECTION_BYTES: usize = 4 * 1024;
+        let profile = self.profile();
+        let meters = &self.meters;
+        let get = |meter: &AtomicUsize| meter.load(Ordering::Relaxed);
+        let age = now.saturating_duration_since(self.created).as_secs();
+        let idle = self.idle(now).as_secs();
+        let mut flags = String::new();
+        let wishes = self.tracked.wishes();
+        let redirect = tracking::redirect(wishes.as_ref());
+        for (set, flag) in [
+            (self.monitors.is_on(), 'O'),
+            (self.is_subscriber(), 'P'),
+            (get(&meters.queued) > 0, 'x'),
+            (self.is_blocked(), 'b'),
+            (wishes.is_some(), 't'),
+            (wishes.as_ref().is_some_and(|wishes| wishes.is_broken), 'R'),
+            (wishes.as_ref().is_some_and(|wishes| wishes.broadcast), 'B'),
+            (self.readonly.is_on(), 'r'),
+            (self.no_evict.is_on(), 'e'),
+            (self.no_touch.is_on(), 'T'),
+        ] {
+            if set {
+                flags.push(flag);
+            }
+        }
+        if flags.is_empty() {
+            flags.push('N');
+        }
+        let (input, input_free, arguments) =
+            (get(&meters.input_bytes), get(&meters.input_free), get(&meters.argument_bytes));
+        let (output, capacity) = (self.unread_bytes(), get(&meters.output_capacity));
+        let listed = output.saturating_sub(STATIC_REPLY_BYTES);
+        let total = CONNECTION_BYTES + self.memory_bytes();
+        let (multi, multi_bytes) = (get(&meters.queued).cast_signed() - 1, get(&meters.transaction_bytes));
+        format!(
+            "id={} addr={} laddr={} fd={} name={} age={age} idle={idle} flags={flags} db={} sub={} psub={} ssub={} \
+             multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} multi-mem={multi_bytes} rbs={capacity} rbp={} \
+             obl={} oll={} omem={listed} tot-mem={total} events={} cmd={} user=default redir={redirect} resp={} lib-name={} \
+             lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
+            self.id,
+            self.peer,
+            self.local,
+            self.fd,
+            String::from_utf8_lossy(&profile.name),
+            self.db(),
+            get(&self.subscriptions[0]),
+            get(&self.subscriptions[1]),
+            get(&self.subscriptions[2]),
+            get(&meters.output_peak),
+            output.min(STATIC_REPLY_BYTES),
+            listed.div_ceil(STATIC_REPLY_BYTES),
+            if output > 0 { "rw" } else { "r" },
+            if profile.command.is_empty() { "NULL" } else { profile.command },
+            self.protocol().number(),
+            String::from_utf8_lossy(&profile.lib_name),
+            String::from_utf8_lossy(&profile.lib_ver),
+            meters.read_bytes.load(Ordering::Relaxed),
+            meters.written_bytes.load(Ordering::Relaxed),
+            meters.commands.load(Ordering::Relaxed),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_come_and_go_and_ids_stay_unique() {
+        let clients = Clients::default();
+        let address: SocketAddr = "127.0.0.1:9".parse().unwrap();
+        let first = clients.enter(address, address, 3);
+        clients.leave(&first);
+        let second = clients.enter(address, address, 3);
+        assert_eq!((first.id, second.id, clients.len()), (1, 2, 1));
+        second.update(|profile| profile.name = b"worker".to_vec());
+        let line = second.describe(Instant::now());
+        assert!(line.starts_with("id=2 addr=127.0.0.1:9 laddr=127.0.0.1:9 fd=3 name=worker age=0"), "{line}");
+    }
+
+    #[test]
+    fn what_a_connection_measures_is_shown() {
+        let clients = Clients::default();
+        let address: SocketAddr = "127.0.0.1:9".parse().unwrap();
+        let client = clients.enter(address, address, 3);
+        let meters = &client.meters;
+        meters.input_bytes.store(26, Ordering::Relaxed);
+        meters.input_free.store(100, Ordering::Relaxed);
+        meters.argument_bytes.store(10, Ordering::Relaxed);
+        meters.output_bytes.store(40_000, Ordering::Relaxed);
+        meters.output_capacity.store(50_000, Ordering::Relaxed);
+        meters.read_bytes.store(7, Ordering::Relaxed);
+        meters.written_bytes.store(8, Ordering::Relaxed);
+        meters.commands.store(9, Ordering::Relaxed);
+        let line = client.describe(Instant::now());
+        for field in [
+            " flags=N ",
+            " qbuf=26 qbuf-free=100 argv-mem=10 ",
+            " rbs=50000 ",
+            " obl=16384 oll=2 omem=23616 tot-mem=54232 events=rw cmd=NULL ",
+            " tot-net-in=7 tot-net-out=8 tot-cmds=9",
+        ] {
+            assert!(line.contains(field), "{field:?} in {line}");
+        }
+    }
+
+    #[test]
+    fn only_who_waits_is_unblocked_and_once() {
+        let clients = Clients::default();
+        let address: SocketAddr = "127.0.0.1:9".parse().unwrap();
+        let client = clients.enter(address, address, 3);
+        assert!(!client.unblock(Unblock::Error));
+        assert_eq!(client.take_unblock(), None);
+        client.meters.waits.store(true, Ordering::Relaxed);
+        assert!(client.unblock(Unblock::Error) && !client.unblock(Unblock::Timeout));
+        assert_eq!((client.take_unblock(), client.take_unblock()), (Some(Unblock::Error), None));
+    }
+
+    #[test]
+    fn silence_is_measured_from_the_last_word() {
+        let clients = Clients::default();
+        let address: SocketAddr = "127.0.0.1:9".parse().unwrap();
+        let client = clients.enter(address, address, 3);
+        std::thread::sleep(Duration::from_millis(20));
+        let now = Instant::now();
+        assert!(client.idle(now) >= Duration::from_millis(20));
+        client.note_active(Instant::now());
+        assert!(client.idle(Instant::now()) < Duration::from_millis(20));
+    }
+}

@@ -1,0 +1,112 @@
+//! Commands that wait for a key: BLPOP, XREAD with BLOCK, and their relatives.
+//!
+//! The shard knows who waits, and serves a client in the same entry as the write that fills the key. The connection has the rest: the time-out,
+//! CLIENT UNBLOCK, and the end of the connection. Each of them ends the wait by a command in the log, whose place there decides whether the client
+//! was served before.
+
+use super::Connection;
+use super::batch::{Running, Work};
+use crate::command::{Later, Reply, UNBLOCKED, reply};
+use crate::connection::Socket;
+use crate::port::backend::{Replica, own};
+use crate::port::route::{READ_ONLY, UNKNOWN, to_leader};
+use kvorum_cluster::Mode;
+use kvorum_keyspace::{Sink, Slot};
+use kvorum_node::{Served, Waiter};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How long a client waits to hear whether it was served, after its wait could not be ended because this replica does not lead any more.
+const DOUBT: Duration = Duration::from_secs(3);
+
+/// Ends the wait when the connection is gone, so that no element goes to a client that has left.
+struct Guard<R: Replica> {
+    replica: Arc<R>,
+    waiter: u64,
+    waits: bool,
+}
+
+impl<R: Replica> Drop for Guard<R> {
+    fn drop(&mut self) {
+        if self.waits
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(self.replica.stop_waiting(self.waiter));
+        }
+    }
+}
+
+impl<R: Replica, S: Socket> Connection<R, S> {
+    /// Continues a command that has found nothing and waits.
+    pub(super) fn wait(&self, running: Running, waiter: Waiter) -> Running {
+        let Some(replica) = self.replica.clone() else { return running };
+        let in_cluster = self.view.as_ref().is_some_and(|view| view.topology.mode == Mode::Cluster);
+        let slot = in_cluster.then_some(waiter.slot);
+        let (unblock, unblocked) = oneshot::channel();
+        let guard = Guard { replica, waiter: waiter.id, waits: true };
+        let later = Later::of_waiter(outcome(waiter, slot, unblocked, guard), unblock);
+        Running { work: Work::Later(later), ..running }
+    }
+}
+
+/// Waits for the reply, the time-out or CLIENT UNBLOCK.
+async fn outcome<R: Replica>(
+    mut waiter: Waiter,
+    slot: Option<Slot>,
+    unblocked: oneshot::Receiver<bool>,
+    mut guard: Guard<R>,
+) -> Reply {
+    let time_out = async {
+        match waiter.patience {
+            Some(patience) => tokio::time::sleep(patience).await,
+            None => std::future::pending().await,
+        }
+    };
+    let wants_error = tokio::select! {
+        biased;
+        served = &mut waiter.served => {
+            guard.waits = false;
+            return answer(served.ok(), slot, &*guard.replica).await;
+        }
+        Ok(with_error) = unblocked => with_error,
+        () = time_out => false,
+    };
+    if guard.replica.stop_waiting(waiter.id).await {
+        guard.waits = false;
+        return reply(move |out| if wants_error { out.error(UNBLOCKED) } else { out.null_array() });
+    }
+    let served = tokio::time::timeout(DOUBT, waiter.served).await;
+    guard.waits = false;
+    answer(served.ok().and_then(Result::ok), slot, &*guard.replica).await
+}
+
+/// Waits until this server knows a leader of the shard that has the slot, so that the client is not redirected in vain.
+async fn new_leader(replica: &dyn Replica, slot: Slot) {
+    loop {
+        let changed = replica.leadership_changes();
+        let view = replica.view();
+        let leader = view.topology.shard_of_slot(slot).and_then(|shard| view.leader(shard));
+        if leader.is_some() {
+            return;
+        }
+        changed.await;
+    }
+}
+
+/// The reply to a command that was served or has lost its leader; `None` when nobody knows. `slot` is set in cluster mode.
+async fn answer(served: Option<Served>, slot: Option<Slot>, replica: &dyn Replica) -> Reply {
+    match (served, slot) {
+        (Some(Served::Reply(sink)), _) => {
+            let sink = own(sink);
+            reply(move |out| *out = *sink)
+        }
+        (Some(Served::Not), Some(slot)) => {
+            let _ = tokio::time::timeout(DOUBT, new_leader(replica, slot)).await;
+            let text = to_leader(&replica.view(), slot);
+            reply(move |out| out.error(text.as_bytes()))
+        }
+        (Some(Served::Not), None) => reply(|out| out.error(READ_ONLY.as_bytes())),
+        (None, _) => reply(|out| out.error(UNKNOWN.as_bytes())),
+    }
+}

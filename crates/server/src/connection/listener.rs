@@ -1,0 +1,252 @@
+//! The listener of one client port: accepts connections, and closes those that are idle or leave replies unread for too long.
+//!
+//! Connections are accepted a few at a time, and other tasks run in between. Further connections wait in the kernel's
+//! queue and are not lost.
+
+use crate::client::Client;
+use crate::connection::{self, Shared};
+use crate::port::Port;
+use crate::port::admission::Refusal;
+use crate::port::backend::Replica;
+use crate::stats::SAMPLE_INTERVAL;
+use futures::FutureExt;
+use kvorum_node::next_turn;
+use socket2::{SockRef, TcpKeepalive};
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::watch;
+use tokio::task::{JoinError, JoinSet};
+use tracing::{error, warn};
+
+/// Pause after a failed accept. Most likely the process has no file descriptor left, and only closing connections or time can help.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long connections may take to finish when the server stops.
+const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
+/// Length of the kernel's queue of connections to accept, so that a burst of them is not refused.
+const BACKLOG: u32 = 4096;
+/// Connections accepted before other tasks run.
+const ACCEPT_TURN: usize = 16;
+/// Unanswered probes after which TCP gives a client up, as in Redis.
+const KEEPALIVE_PROBES: u32 = 3;
+/// How often a port without connections is sampled.
+const EMPTY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the log reports that clients are refused.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Listens on an address.
+///
+/// # Errors
+/// When the address is in use, or may not be used.
+pub(crate) fn open(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    // Accepted sockets inherit this option.
+    socket.set_nodelay(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Accepts connections of a data port until `stopped` closes, then waits for them to finish.
+pub(crate) async fn listen<R: Replica>(
+    listener: TcpListener,
+    shared: Arc<Shared<R>>,
+    stopped: watch::Receiver<()>,
+) {
+    let (mut refused, mut refusals_told) = (0, Instant::now());
+    let look = |now: Instant| {
+        if let Some(replica) = shared.replica() {
+            shared.port.saves.observe(replica.snapshots().built, || replica.keyspace().sequence);
+        }
+        end_unread(&shared, now);
+        if now.duration_since(refusals_told) >= REFUSAL_INTERVAL {
+            refusals_told = now;
+            tell_refusals(&shared.port, &mut refused);
+        }
+    };
+    let serve = |stream, client| connection::serve(Arc::clone(&shared), stream, client);
+    accept_until((listener, stopped), &shared.port, &shared.draining, serve, look).await;
+}
+
+/// Accepts connections of a port until `stopped` closes, and spawns what `serve` returns for each. Then it sets
+/// `draining` and waits for the connections to finish. It calls `look` regularly.
+pub(crate) async fn accept_until<C>(
+    (listener, mut stopped): (TcpListener, watch::Receiver<()>),
+    port: &Port,
+    draining: &AtomicBool,
+    serve: impl Fn(TcpStream, Arc<Client>) -> C,
+    mut look: impl FnMut(Instant),
+) where
+    C: Future<Output = ()> + Send + 'static,
+{
+    let mut connections = JoinSet::new();
+    let mut warned = None;
+    let mut sample = tokio::time::interval(SAMPLE_INTERVAL);
+    sample.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = stopped.changed() => break,
+            accepted = listener.accept() => match accepted {
+                Ok(first) => {
+                    if connections.is_empty() {
+                        sample.reset_at(next_turn(SAMPLE_INTERVAL));
+                    }
+                    // Accepts the connections queued behind the first one as well, so that a burst needs fewer rounds of this loop.
+                    let others = std::iter::from_fn(|| listener.accept().now_or_never().and_then(Result::ok));
+                    for (stream, peer) in std::iter::once(first).chain(others).take(ACCEPT_TURN) {
+                        if let Some(client) = admit(port, &stream, peer) {
+                            connections.spawn(serve(stream, client));
+                        }
+                    }
+                }
+                Err(error) => {
+                    // The connection stays in the kernel's queue, so retrying at once would only use up the CPU.
+                    if warned.is_none_or(|at: Instant| at.elapsed() >= REFUSAL_INTERVAL) {
+                        warned = Some(Instant::now());
+                        warn!(port = port.number, %error, "cannot accept a connection");
+                    }
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            },
+            Some(ended) = connections.join_next() => report(ended),
+            _ = sample.tick() => {
+                let now = Instant::now();
+                port.stats.sample(now);
+                end_idle(port, now);
+                look(now);
+                let is_empty = connections.is_empty();
+                sample.reset_at(next_turn(if is_empty { EMPTY_INTERVAL } else { SAMPLE_INTERVAL }));
+            }
+        }
+    }
+    drop(listener);
+    draining.store(true, Ordering::Release);
+    port.clients.all().iter().for_each(|client| client.tell());
+    let drained = async {
+        while let Some(ended) = connections.join_next().await {
+            report(ended);
+        }
+    };
+    if tokio::time::timeout(DRAIN_PATIENCE, drained).await.is_err() {
+        let left = port.clients.len();
+        warn!(port = port.number, left, "some connections do not finish and are cut");
+    }
+}
+
+/// Logs how many clients were refused since the last time.
+fn tell_refusals(port: &Port, told: &mut u64) {
+    let counts: Vec<(Refusal, u64)> = port.limits.refused().filter(|(_, count)| *count > 0).collect();
+    let total = counts.iter().map(|(_, count)| count).sum();
+    if total > *told {
+        let why: Vec<String> =
+            counts.iter().map(|(refusal, count)| format!("{}={count}", refusal.word())).collect();
+        warn!(
+            port = port.number,
+            refused = total - *told,
+            since_start = why.join(" "),
+            "clients are refused"
+        );
+    }
+    *told = total;
+}
+
+/// Admits a client, unless a limit is reached.
+fn admit(port: &Port, stream: &TcpStream, peer: SocketAddr) -> Option<Arc<Client>> {
+    // A client that has already disconnected has no address.
+    let local = stream.local_addr().ok()?;
+    if let Err(refusal) = port.admit(peer.ip(), Instant::now()) {
+        port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
+        // As in Redis, one attempt is enough, because the empty buffer of a new connection takes the whole error.
+        let _ = stream.try_write(format!("-{}\r\n", refusal.text()).as_bytes());
+        // Reads the bytes that the client already sent. Otherwise closing the socket would reset the connection, and
+        // the client might not see the error.
+        let _ = stream.try_read(&mut [0; 1024]);
+        return None;
+    }
+    let keepalive_s = port.settings.tcp_keepalive.get();
+    if keepalive_s > 0 {
+        let time = Duration::from_secs(keepalive_s);
+        let keepalive = TcpKeepalive::new()
+            .with_time(time)
+            .with_interval((time / KEEPALIVE_PROBES).max(Duration::from_secs(1)))
+            .with_retries(KEEPALIVE_PROBES);
+        let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
+    }
+    port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
+    Some(port.clients.enter(peer, local, stream.as_raw_fd()))
+}
+
+/// Disconnects clients that have been idle for too long.
+fn end_idle(port: &Port, now: Instant) {
+    let Some(timeout) = port.settings.idle_timeout() else { return };
+    for client in port.clients.all() {
+        if client.idle(now) < timeout || client.is_blocked() {
+            continue;
+        }
+        // As in Redis, a client that waits for commands or messages of others is not idle.
+        if !client.monitors.is_on() && !client.is_subscriber() {
+            client.kill();
+        }
+    }
+}
+
+/// Disconnects clients that leave too much unread for too long: the soft limit of `client-output-buffer-limit`.
+fn end_unread<R: Replica>(shared: &Shared<R>, now: Instant) {
+    let limits = &shared.port.settings.client_output_buffer_limit;
+    let (normal, subscribers) = (limits.normal(), limits.pubsub());
+    if normal.soft_bytes == 0 && subscribers.soft_bytes == 0 {
+        return;
+    }
+    for client in shared.port.clients.all() {
+        let limit = if client.is_subscriber() { subscribers } else { normal };
+        if limit.soft_bytes > 0 && client.is_over_soft_limit(limit, now) && !client.is_killed() {
+            shared.port.stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
+            warn!(client = %client.describe(now), "a client left too much unread for too long and is disconnected");
+            client.kill();
+        }
+    }
+}
+
+fn report(ended: Result<(), JoinError>) {
+    if let Err(error) = ended
+        && error.is_panic()
+    {
+        error!(%error, "a connection failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Scripted, port};
+
+    #[tokio::test]
+    async fn every_connection_has_its_options_as_they_are_set_when_it_is_let_in() {
+        let listener = open(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let address = listener.local_addr().unwrap();
+        let shared = Shared::<Scripted>::new(port());
+        for keepalive_s in [300, 60, 2, 0] {
+            let _client = TcpStream::connect(address).await.unwrap();
+            let (stream, peer) = listener.accept().await.unwrap();
+            // This changes while the connection waits to be accepted.
+            shared.port.settings.tcp_keepalive.set(keepalive_s);
+            let client = admit(&shared.port, &stream, peer).unwrap();
+            assert_eq!((client.peer, client.local), (peer, address));
+            let socket = SockRef::from(&stream);
+            assert!(socket.tcp_nodelay().unwrap());
+            assert_eq!(socket.keepalive().unwrap(), keepalive_s > 0);
+            if keepalive_s > 0 {
+                assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(keepalive_s));
+                assert_eq!(
+                    socket.tcp_keepalive_interval().unwrap(),
+                    Duration::from_secs((keepalive_s / 3).max(1))
+                );
+                assert_eq!(socket.tcp_keepalive_retries().unwrap(), 3);
+            }
+        }
+    }
+}

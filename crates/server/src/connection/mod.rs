@@ -1,0 +1,950 @@
+//! One client connection, served by one task that reads requests, runs commands and writes replies.
+//!
+//! Contract: replies leave in the order of the requests, and commands run in that order as far as they run at all.
+//! - Consecutive keyspace commands form a batch. A batch of reads runs directly in this task, but only while no earlier
+//!   request of the connection is pending. Every other batch is submitted to the replica, and a few batches may be in flight at a time.
+//! - When a batch finds no leader, none of its commands ran. The connection holds the batch and everything behind it
+//!   (`deferred`) until all earlier requests are answered. It then routes the batch again until there is a leader or
+//!   the hold time is over. If a later batch has run meanwhile, the held one would run out of order, so it is answered
+//!   with an error instead.
+//! - A batch with an indefinite outcome is answered `-UNKNOWN` and never submitted again. No later write overtakes it.
+//! - A command that the port's gate holds (CLIENT PAUSE) goes to `deferred`, too, until the gate opens.
+//! - Many clients write a whole pipeline before they read. So the connection keeps reading while replies wait for the
+//!   client. The requests wait in memory, where they take less room than their replies would, and run as the client
+//!   takes replies. They run ahead of the client only if the replies are small, or if the requests take half of what
+//!   `client-query-buffer-limit` allows.
+//! - While an outcome is pending, reading stops when too many requests wait. One turn handles a limited number of
+//!   requests, so that a long pipeline lets other connections run.
+//! - Commands that a client sent before it closed the connection run, although the client does not take the replies.
+//!   Commands that are held for a leader or by the port's gate do not run then.
+//!
+//! Left out: what commands mean (the keyspace), how they are routed (`dispatch`), and the settings that a client made
+//! for its connection (`session`).
+
+mod arrivals;
+mod batch;
+mod blocking;
+mod flow;
+mod hold;
+pub(crate) mod listener;
+mod promotion;
+mod socket;
+
+#[cfg(test)]
+mod tests;
+
+use self::arrivals::Arrivals;
+use self::batch::{Commands, Dispatched, Open, Order, Running, Terms, Work};
+use self::hold::{Deferred, Hold};
+use self::promotion::Promotion;
+use self::socket::Socket;
+use crate::client::Client;
+use crate::client::session::{Action, Session};
+use crate::command::{Later, Next};
+use crate::port::allowance::Charge;
+use crate::port::backend::{Failure, Replica};
+use crate::port::last_led::{Noted, Reign};
+use crate::port::memory::Occupant;
+use crate::port::route::{self, Course, Way};
+use crate::port::throttle::Newcomer;
+use crate::port::{Place, Port};
+use crate::resp::{Limits, Protocol, RequestDecoder, RespSink};
+use crate::stats::clock;
+use crate::stats::slowlog::SlowCommand;
+use crate::stats::{Tally, count_error};
+use kvorum_cluster::{Footing, Mode, ReplicaId, View};
+use kvorum_keyspace::command::transaction::Transaction;
+use kvorum_keyspace::{Args, Command, Flags, Run, Sink};
+use kvorum_node::{Batch, ReadError, ReplySink};
+use parking_lot::RwLock;
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tracing::{debug, warn};
+
+/// Requests handled in one turn.
+const TURN_REQUESTS: usize = 1024;
+/// Batches in flight at a time.
+const BATCHES_IN_FLIGHT: usize = 16;
+/// Batches in flight and replies behind them, at a time.
+const QUEUE_LENGTH: usize = 64;
+/// Bytes of batches in flight at a time. A larger write goes through the log in chunks. Later batches would overtake
+/// it, so none is submitted meanwhile.
+const BYTES_IN_FLIGHT: usize = kvorum_node::CHUNK_BYTES;
+/// When replies of this size wait for the client, its requests wait, too, unless their replies are small.
+const UNSENT_BYTES: usize = 1024 * 1024;
+/// A reply up to this size takes hardly more memory than its request did.
+const SMALL_REPLY_BYTES: usize = 64;
+/// Assumed size of a reply before the first one is known. All replies of a batch are in memory at once, so batches are
+/// small until replies prove to be small.
+const FIRST_REPLY_BYTES: usize = UNSENT_BYTES / 16;
+/// In standalone mode, a forwarded client is disconnected when it has been idle for this long. It then looks for the
+/// new leader. Redis disconnects such a client at once, even in the middle of a command.
+const LEAVE_AFTER: Duration = Duration::from_secs(1);
+const LEAVE_SPREAD_MS: u64 = 1000;
+/// A connecting client may have learned the leader's address up to this long ago.
+const LED_LATELY: Duration = Duration::from_secs(1);
+/// The reply to a command that waits for EXEC behind more bytes than `client-query-buffer-limit` allows.
+const TOO_LARGE: &str = "ERR the transaction is larger than client-query-buffer-limit";
+/// A buffer of replies may exceed the hard limit by this much, which a socket can take at once.
+const SOCKET_BYTES: u64 = 4 << 20;
+/// How often a publisher looks whether the other servers have taken its messages.
+const PUBLISH_PAUSE: Duration = Duration::from_millis(1);
+/// Replies that the session writes share a sink until it holds this much.
+const SHARED_SINK_BYTES: usize = 16 * 1024;
+
+/// The replica and the closing state that a port shares with its connections.
+pub(crate) struct Shared<R> {
+    /// The port.
+    pub(crate) port: Arc<Port>,
+    /// The replica behind the port, once there is one. It may be replaced by another one.
+    replica: RwLock<Option<Arc<R>>>,
+    /// Set when the port closes: connections finish the requests that they have, and end.
+    pub(crate) draining: AtomicBool,
+    /// When the replica of a standalone cluster last led.
+    reign: Reign,
+}
+
+impl<R> Shared<R> {
+    /// A port without a replica yet.
+    pub(crate) fn new(port: Port) -> Shared<R> {
+        Shared {
+            port: Arc::new(port),
+            replica: RwLock::default(),
+            draining: AtomicBool::new(false),
+            reign: Reign::default(),
+        }
+    }
+
+    /// The current replica behind the port.
+    pub(crate) fn replica(&self) -> Option<Arc<R>> {
+        self.replica.read().clone()
+    }
+
+    /// Notes whether the replica leads according to a view of a standalone cluster, and returns it. When the replica is
+    /// no longer the leader, this wakes all connections, so that those without requests notice it, too.
+    pub(crate) fn note_leader(&self, view: &View, replica: ReplicaId) -> bool {
+        let noted = self.reign.note(view, replica);
+        if noted == Noted::Deposed {
+            self.port.clients.all().iter().for_each(|client| client.tell());
+        }
+        noted == Noted::Leads
+    }
+
+    /// Puts this replica behind the port. Open connections continue with it.
+    pub(crate) fn set_replica(&self, replica: R) {
+        *self.replica.write() = Some(Arc::new(replica));
+    }
+}
+
+impl<R: Replica> Occupant for Shared<R> {
+    fn used_bytes(&self) -> u64 {
+        let data = self.replica().map_or(0, |replica| replica.keyspace().used_bytes);
+        data + self.port.clients.memory_bytes()
+    }
+}
+
+fn place<'a, R: Replica>(shared: &'a Shared<R>, replica: &'a Option<Arc<R>>) -> Place<'a> {
+    Place { port: &shared.port, replica: replica.as_deref().map(|replica| replica as &dyn Replica) }
+}
+
+/// A connection and the requests that it works on.
+struct Connection<R, S> {
+    shared: Arc<Shared<R>>,
+    /// The replica behind the port, as of this turn.
+    replica: Option<Arc<R>>,
+    client: Arc<Client>,
+    stream: S,
+    /// Limits how many new or long idle connections run at the same time.
+    newcomer: Newcomer,
+    session: Session,
+    decoder: RequestDecoder,
+    /// The decoder has no complete request left.
+    wants_bytes: bool,
+    /// The client has sent its last byte, or the connection reads no more.
+    read_closed: bool,
+    /// The client has closed the connection and takes no replies.
+    write_closed: bool,
+    /// No further request is handled, for example after QUIT or a protocol error.
+    finishing: bool,
+    /// The port closes.
+    draining: bool,
+    /// Replies that are next in order for the client.
+    out: RespSink,
+    /// Bytes of `out` that are written to the client.
+    sent: usize,
+    /// Bytes of requests that are not handled yet.
+    unread: usize,
+    arrivals: Arrivals,
+    /// When the current request arrived, or when the client took the replies that the request had to wait for.
+    arrived: Instant,
+    /// The same for the first entry of `deferred`.
+    deferred_arrived: Instant,
+    /// When the client last took replies that its next request had to wait for.
+    room_since: Option<Instant>,
+    /// The server's view of the cluster, as of this turn.
+    view: Option<Arc<View>>,
+    /// Standalone mode: this replica led during a turn of this connection, or shortly before the client connected.
+    led: bool,
+    /// `led`, but the replica does not lead now: this server forwards the client's commands to the new leader.
+    guest: bool,
+    /// Resolves when a forwarded client has been idle for a while.
+    leave: Option<Pin<Box<tokio::time::Sleep>>>,
+    /// The batch that is being filled.
+    open: Option<Open>,
+    /// Dispatched requests whose replies are not in `out` yet, in order.
+    queue: VecDeque<Dispatched>,
+    batches_in_flight: usize,
+    bytes_in_flight: usize,
+    /// Requests and replies that wait until `queue` is empty, in order. While there are any, no new request is handled.
+    deferred: VecDeque<Deferred>,
+    /// Why `deferred` has to wait.
+    held: Option<Hold>,
+    /// Resolves when held commands should be routed again.
+    retry: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    #[expect(clippy::vec_box, reason = "batches travel with boxed sinks: the boxes are what is kept")]
+    spare: Vec<Box<RespSink>>,
+    tally: Tally,
+    /// Recent size of a reply. Batches are made smaller when replies are large.
+    reply_bytes: usize,
+    last_command: &'static str,
+    /// Counts the requests that are not answered yet.
+    requests: Charge,
+    order: Order,
+    promotion: Promotion,
+    /// The client has published since it last waited for the other servers.
+    publishes: bool,
+}
+
+/// Removes a client from the port's lists, however its connection ended.
+struct Registration<R>(Arc<Shared<R>>, Arc<Client>);
+
+impl<R> Drop for Registration<R> {
+    fn drop(&mut self) {
+        self.0.port.monitors.leave(&self.1);
+        self.0.port.channels.leave(&self.1);
+        self.0.port.tracking.stop(&self.1);
+        self.0.port.leave(&self.1);
+    }
+}
+
+/// Serves one client until it leaves, is disconnected, or the port closes.
+pub(crate) async fn serve<R: Replica>(shared: Arc<Shared<R>>, stream: impl Socket, client: Arc<Client>) {
+    let _registration = Registration(Arc::clone(&shared), Arc::clone(&client));
+    let now = clock::now();
+    let mut connection = Connection {
+        session: Session::new(Arc::clone(&client), &shared.port),
+        replica: shared.replica(),
+        newcomer: Newcomer::new(&shared.port.crowd),
+        shared: Arc::clone(&shared),
+        client: Arc::clone(&client),
+        stream,
+        decoder: RequestDecoder::default(),
+        wants_bytes: true,
+        read_closed: false,
+        write_closed: false,
+        finishing: false,
+        draining: false,
+        out: RespSink::default(),
+        sent: 0,
+        unread: 0,
+        arrivals: Arrivals::default(),
+        arrived: now,
+        deferred_arrived: now,
+        room_since: None,
+        view: None,
+        led: false,
+        guest: false,
+        leave: None,
+        open: None,
+        queue: VecDeque::new(),
+        batches_in_flight: 0,
+        bytes_in_flight: 0,
+        deferred: VecDeque::new(),
+        held: None,
+        retry: None,
+        spare: Vec::new(),
+        tally: Tally::default(),
+        reply_bytes: FIRST_REPLY_BYTES,
+        last_command: "",
+        requests: Charge::default(),
+        order: Order::Settled,
+        promotion: Promotion::new(place(&shared, &shared.replica())),
+        publishes: false,
+    };
+    connection.requests.against(&connection.shared.port.allowance);
+    connection.client.feed.limit(&connection.shared.port.allowance);
+    if let Err(error) = connection.run().await {
+        // Clients often disconnect without notice, so this is not worth a warning.
+        debug!(client = %client.peer, %error, "connection lost");
+    }
+    connection.tally.flush(&shared.port.stats);
+}
+
+impl<R: Replica, S: Socket> Connection<R, S> {
+    async fn run(&mut self) -> io::Result<()> {
+        let client = Arc::clone(&self.client);
+        let mut told = pin!(client.told());
+        loop {
+            let mut turn_is_over = self.take_turn().await;
+            self.note_turn();
+            self.note_rest();
+            // Replies that the client can take at once do not count, as in Redis, which writes replies before it measures them.
+            if self.is_over_hard_limit() {
+                // The written replies made room, so there may be more to do.
+                turn_is_over |= poll_fn(|cx| Poll::Ready(self.poll_write(cx))).await;
+            }
+            if self.is_over_hard_limit() || client.is_flooded.is_on() {
+                let stats = &self.shared.port.stats;
+                let by_memory = self.out.is_cut() && self.reply_limit() == self.memory_limit();
+                if by_memory { &stats.evicted_clients } else { &stats.output_limit_disconnections }
+                    .fetch_add(1, Ordering::Relaxed);
+                let limit = if by_memory { "maxmemory-clients" } else { "client-output-buffer-limit" };
+                warn!(client = %client.describe(clock::now()), limit, "a client left too much unread and is disconnected");
+                return Ok(());
+            }
+            if client.is_killed() {
+                return Ok(());
+            }
+            if self.is_over() {
+                // The connection takes no more messages, and CLIENT TRACKING tells those who redirect theirs to it.
+                client.kill();
+                return self.say_goodbye().await;
+            }
+            if turn_is_over {
+                // There is more to do, but other tasks run first.
+                tokio::task::yield_now().await;
+            }
+            poll_fn(|cx| {
+                let mut news = false;
+                if told.as_mut().poll(cx).is_ready() {
+                    told.set(client.told());
+                    news = true;
+                }
+                match self.poll_progress(cx)? {
+                    Poll::Pending if !news && !turn_is_over => Poll::Pending,
+                    _ => Poll::Ready(io::Result::Ok(())),
+                }
+            })
+            .await?;
+            if let Some(how) = client.take_unblock() {
+                self.unblock(how);
+            }
+            if self.shared.draining.load(Ordering::Acquire) {
+                self.draining = true;
+                self.read_closed = true;
+                // A held client gets an error before the connection closes.
+                self.retry = None;
+            }
+        }
+    }
+
+    /// Runs one turn. The next new or long idle connection may start its turn as soon as this one ends or waits for something.
+    async fn take_turn(&mut self) -> bool {
+        let mut place = self.newcomer.take_place();
+        let mut turn = pin!(self.turn());
+        poll_fn(|cx| {
+            let turned = turn.as_mut().poll(cx);
+            place = None;
+            turned
+        })
+        .await
+    }
+
+    /// Takes outcomes, reads from the socket and writes to it, as far as that is possible without waiting.
+    fn poll_progress(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+        let mut progress = self.poll_running(cx);
+        if progress {
+            // They are written at once, before the next turn.
+            self.take_done();
+        }
+        if let Some(retry) = &mut self.retry
+            && retry.as_mut().poll(cx).is_ready()
+        {
+            self.retry = None;
+            progress = true;
+        }
+        if let Some(leave) = &mut self.leave
+            && leave.as_mut().poll(cx).is_ready()
+        {
+            self.leave = None;
+            // The client stays if more bytes have arrived by now.
+            self.finishing |= !self.poll_read(cx)? && self.is_at_rest() && self.unsent() == 0;
+            progress = true;
+        }
+        // Written replies matter only to requests that waited for room, and to a connection that ends with the last reply.
+        let waits = !self.may_look() || self.read_closed || self.client.feed.len() > 0;
+        let full = !self.may_take_replies();
+        if self.poll_write(cx) && waits {
+            progress = true;
+            if full {
+                self.room_since = Some(clock::now());
+            }
+        }
+        progress |= self.poll_read(cx)?;
+        // After the read, so that a request that has arrived is answered.
+        if self.is_dismissed() {
+            self.finishing = true;
+            progress = true;
+        }
+        Ok(if progress { Poll::Ready(()) } else { Poll::Pending })
+    }
+
+    /// Handles all requests that may be handled now. Returns whether it stopped only because the turn was over.
+    async fn turn(&mut self) -> bool {
+        self.replica = self.shared.replica();
+        if std::mem::take(&mut self.publishes) {
+            while self.replica.as_deref().is_some_and(Replica::publishing_lags) {
+                tokio::time::sleep(PUBLISH_PAUSE).await;
+            }
+        }
+        self.out.limit(self.sent.saturating_add(self.reply_limit()), &self.shared.port.allowance);
+        self.view = self.replica.as_deref().map(Replica::view);
+        self.note_leader();
+        self.advance();
+        self.take_up_deferred().await;
+        if self.queue.is_empty() && self.deferred.is_empty() {
+            self.held = None;
+        }
+        // The requests borrow from the decoder's buffer while they are handled.
+        let mut decoder = std::mem::take(&mut self.decoder);
+        let mut requests = 0;
+        loop {
+            self.unread = decoder.pending_bytes();
+            if requests >= TURN_REQUESTS || self.wants_bytes || !self.may_look() {
+                break;
+            }
+            self.arrived = self.arrivals.of(self.unread).max(self.room_since).unwrap_or(self.arrived);
+            // Computed for each request, because the one before may have authenticated the client.
+            let limits = Limits {
+                bulk_bytes: self.shared.port.settings.proto_max_bulk_len.get().0,
+                stranger: self.session.lacks_password(&self.shared.port),
+            };
+            match decoder.next(limits) {
+                Ok(Some(args)) => {
+                    requests += 1;
+                    self.session.begin();
+                    self.look(&args).await;
+                }
+                Ok(None) => self.wants_bytes = true,
+                Err(error) => {
+                    self.close_batch().await;
+                    self.finishing = true;
+                    count_error(&self.shared.port.stats, error.text());
+                    self.reply(|session, _, out| {
+                        if session.wants_replies() {
+                            out.error(error.text());
+                        }
+                    });
+                }
+            }
+        }
+        self.close_batch().await;
+        self.decoder = decoder;
+        self.take_feed();
+        // Batches that completed at once may have made room for more.
+        self.advance();
+        !self.wants_bytes && self.may_look() || self.may_take_up_deferred()
+    }
+
+    /// Takes messages for the client. They stand behind the replies to all requests that were dispatched, because they may concern a value that one
+    /// of these returns. Only a command that waits for a key is passed.
+    fn take_feed(&mut self) {
+        let is_settled = match self.queue.len() {
+            0 => self.deferred.is_empty(),
+            1 => self.awaits_last(),
+            _ => false,
+        };
+        if is_settled && !self.shared.port.tracking.is_empty() {
+            self.client.tracked.settled();
+        }
+        if self.client.feed.len() == 0 || !self.has_room() {
+            return;
+        }
+        let messages = self.client.feed.take();
+        if is_settled {
+            return self.out.append_raw(&messages);
+        }
+        // Messages say nothing about the sizes of replies.
+        let reply_bytes = self.reply_bytes;
+        self.reply(|_, _, out| out.append_raw(&messages));
+        self.reply_bytes = reply_bytes;
+    }
+
+    /// Notes whether this replica leads. In standalone mode, that decides how the client is served.
+    fn note_leader(&mut self) {
+        let (Some(view), Some(replica)) = (&self.view, &self.replica) else { return };
+        if view.topology.mode == Mode::Cluster {
+            return;
+        }
+        let leads = self.shared.note_leader(view, replica.id());
+        // A client that connected shortly after the leadership ended may have been told that this replica leads.
+        let led_lately =
+            || self.shared.reign.ended().is_some_and(|ended| self.client.created < ended + LED_LATELY);
+        self.led = leads || self.led || led_lately();
+        self.guest = self.led && !leads;
+    }
+
+    /// After a turn: starts the timer after which an idle forwarded client is disconnected.
+    fn note_rest(&mut self) {
+        self.leave = (self.guest && self.is_at_rest()).then(|| {
+            // Spread over time, because each client will ask for the leader and connect there.
+            let spread = Duration::from_millis(self.client.id % LEAVE_SPREAD_MS);
+            Box::pin(tokio::time::sleep(LEAVE_AFTER + spread))
+        });
+    }
+
+    /// Whether no request of the client is pending.
+    fn is_at_rest(&self) -> bool {
+        self.wants_bytes
+            && self.decoder.pending_bytes() == 0
+            && self.open.is_none()
+            && self.queue.is_empty()
+            && self.deferred.is_empty()
+    }
+
+    /// Whether the next request may be handled.
+    fn may_look(&self) -> bool {
+        !self.finishing
+            && !self.out.is_cut()
+            && !self.awaits_last()
+            && self.deferred.is_empty()
+            && self.batches_in_flight < BATCHES_IN_FLIGHT
+            && self.queue.len() < QUEUE_LENGTH
+            && self.bytes_in_flight < BYTES_IN_FLIGHT
+            && self.may_take_replies()
+    }
+
+    /// Whether the next request may produce replies: there is room, replies are small, or too many requests wait.
+    fn may_take_replies(&self) -> bool {
+        self.has_room() || self.reply_bytes <= SMALL_REPLY_BYTES || self.unread >= self.unread_allowed()
+    }
+
+    /// Whether few enough replies wait for the client.
+    fn has_room(&self) -> bool {
+        self.unsent() < self.unsent_allowed()
+    }
+
+    /// With `client-output-buffer-limit`, replies may pile up to that limit, beyond which a client that does not read
+    /// is disconnected. Without it, the requests of such a client wait.
+    fn unsent_allowed(&self) -> usize {
+        let limit = self.shared.port.settings.client_output_buffer_limit.normal();
+        let most = limit.hard_bytes.max(limit.soft_bytes).saturating_add(1);
+        usize::try_from(most).unwrap_or(usize::MAX).max(UNSENT_BYTES)
+    }
+
+    /// Bytes of requests that may wait until the client takes replies. Above this, requests run anyway, because a
+    /// client that is still sending may not read.
+    fn unread_allowed(&self) -> usize {
+        usize::try_from(self.request_limit() / 2).unwrap_or(usize::MAX)
+    }
+
+    /// The hard limit of `client-output-buffer-limit`; 0 for none.
+    fn hard_limit(&self) -> u64 {
+        let limits = &self.shared.port.settings.client_output_buffer_limit;
+        if self.client.is_subscriber() { limits.pubsub() } else { limits.normal() }.hard_bytes
+    }
+
+    /// The most that the replies of this client may take of the server's memory.
+    fn memory_limit(&self) -> usize {
+        usize::try_from(self.shared.port.allowance.reply_bytes(self.client.no_evict.is_on()))
+            .unwrap_or(usize::MAX)
+    }
+
+    /// The size at which a buffer of replies stops growing.
+    fn reply_limit(&self) -> usize {
+        match self.hard_limit() {
+            0 => self.memory_limit(),
+            hard => self
+                .memory_limit()
+                .min(usize::try_from(hard.saturating_add(SOCKET_BYTES)).unwrap_or(usize::MAX)),
+        }
+    }
+
+    /// Whether the waiting replies exceed the hard limit, or one of them did while it grew.
+    fn is_over_hard_limit(&self) -> bool {
+        let hard_bytes = self.hard_limit();
+        self.out.is_cut() || hard_bytes > 0 && self.unsent() as u64 > hard_bytes
+    }
+
+    /// Bytes of replies that the client has not taken, including those that wait for earlier replies.
+    fn unsent(&self) -> usize {
+        let waiting = self.queue.iter().map(|dispatched| match dispatched {
+            Dispatched::Done { out, .. } => out.bytes().len(),
+            _ => 0,
+        });
+        self.out.bytes().len() - self.sent + waiting.sum::<usize>()
+    }
+
+    /// Whether there is nothing left to do but to write finished replies. A client that closed only its sending half
+    /// may read its replies as slowly as it likes, unless the port closes.
+    fn is_over(&self) -> bool {
+        if self.read_closed && !self.draining && self.retry.is_some() && self.queue.is_empty() {
+            // The held commands were not proposed, and the client does not wait for them any more.
+            return true;
+        }
+        if self.read_closed
+            && let Some(Dispatched::Running(Running { work: Work::Later(later), .. })) = self.queue.front()
+            && later.ends_with_client
+        {
+            return true;
+        }
+        (self.finishing || self.read_closed && self.wants_bytes && (self.draining || !self.has_unsent()))
+            && self.queue.is_empty()
+            && self.deferred.is_empty()
+    }
+
+    /// Updates the statistics, and what CLIENT LIST shows of this connection.
+    fn note_turn(&mut self) {
+        let commands = self.tally.flush(&self.shared.port.stats);
+        let command = std::mem::take(&mut self.last_command);
+        if !command.is_empty() {
+            self.client.update(|profile| profile.command = command);
+        }
+        let deferred = self.deferred.iter().map(Deferred::bytes).sum::<usize>();
+        let waits = self.later_replies().any(Later::can_be_unblocked);
+        let is_blocked = self.later_replies().next().is_some() || matches!(self.held, Some(Hold::Gate));
+        let meters = &self.client.meters;
+        meters.commands.fetch_add(commands, Ordering::Relaxed);
+        meters.argument_bytes.store(deferred + self.bytes_in_flight, Ordering::Relaxed);
+        let block = self.session.block.as_ref();
+        meters.queued.store(block.map_or(0, |block| block.commands.len() + 1), Ordering::Relaxed);
+        meters
+            .transaction_bytes
+            .store(block.map_or(0, |block| block.bytes) + self.session.watches.bytes(), Ordering::Relaxed);
+        meters.waits.store(waits, Ordering::Release);
+        meters.blocked.store(is_blocked, Ordering::Relaxed);
+        self.charge_requests();
+        self.note_buffers();
+    }
+
+    /// Handles one request. The session already knows whether the client wants its reply.
+    async fn look(&mut self, args: Args<'_>) {
+        if let Some(until) = self.shared.port.gate.holds(None) {
+            return self.hold_request(args, until).await;
+        }
+        let action = self.session.on_request(args, &self.shared.port);
+        if let Action::Run(command) | Action::Serve { command, .. } = &action
+            && let Some(until) = self.shared.port.gate.holds(Some(self.session.heaviest(command)))
+        {
+            self.last_command = command.name;
+            return self.hold_request(args, until).await;
+        }
+        let action = match action {
+            Action::Run(command) if command.name == "watch" => {
+                match self.session.watches.ask(self.client.db(), &args[1..]) {
+                    Ok(()) => action,
+                    Err(error) => Action::Refuse { command: Some(command), error },
+                }
+            }
+            action => action,
+        };
+        match action {
+            Action::Run(command) => {
+                let terms = self.terms();
+                self.last_command = command.name;
+                if !self.shared.port.tracking.is_empty() {
+                    self.shared.port.tracking.runs(&self.client, command, args);
+                }
+                // Monitors are told here and not in `run_command`, which runs again when a batch is routed again.
+                if !self.shared.port.monitors.is_empty() && !self.is_refused(command, args, terms) {
+                    self.tell_monitors(command, args);
+                }
+                self.run_command(command, args, terms).await;
+            }
+            Action::Serve { command, in_order } => {
+                self.close_batch().await;
+                if !self.deferred.is_empty() || in_order && !self.queue.is_empty() {
+                    return self.defer_request(args);
+                }
+                self.last_command = command.name;
+                self.client
+                    .meters
+                    .argument_bytes
+                    .store(args.iter().map(|arg| arg.len()).sum(), Ordering::Relaxed);
+                if let Some(transaction) = self.serve_command(command, args) {
+                    let (command, args) = transaction.command();
+                    if !self.shared.port.tracking.is_empty() {
+                        self.shared.port.tracking.runs(&self.client, command, &args);
+                    }
+                    self.run_command(command, &args, self.terms()).await;
+                }
+            }
+            Action::Queue(command) => {
+                self.close_batch().await;
+                if !self.deferred.is_empty() {
+                    return self.defer_request(args);
+                }
+                self.last_command = command.name;
+                self.queue_command(command, args);
+            }
+            Action::Close => {
+                self.close_batch().await;
+                self.finishing = true;
+            }
+            Action::Refuse { command, error } => {
+                self.close_batch().await;
+                if !self.deferred.is_empty() {
+                    return self.defer_request(args);
+                }
+                if let Some(command) = command {
+                    self.tally.reject(command);
+                }
+                self.session.note_refusal(command);
+                count_error(&self.shared.port.stats, error.text());
+                let muted = self.session.is_muted();
+                if !muted {
+                    self.reply(|_, _, out| out.error(error.text()));
+                }
+            }
+        }
+    }
+
+    /// Keeps a command for EXEC, unless it is known already that it cannot run here.
+    fn queue_command(&mut self, command: &'static Command, args: Args<'_>) {
+        let waiting = self.session.block.as_ref().map_or(0, |block| block.bytes);
+        let is_data = matches!(command.run, Run::Read(_) | Run::Write(_));
+        let refusal = match (&self.replica, &self.view) {
+            _ if waiting as u64 > self.request_limit() => Some(TOO_LARGE.to_owned()),
+            (Some(replica), Some(view)) if is_data => {
+                match route::course(view, replica.id(), command, args, self.footing(self.terms())) {
+                    Course::Refused(text) => Some(text),
+                    _ => None,
+                }
+            }
+            _ => None,
+        };
+        match &refusal {
+            Some(text) => {
+                self.tally.reject(command);
+                self.session.note_refusal(Some(command));
+                count_error(&self.shared.port.stats, text.as_bytes());
+            }
+            None => {
+                self.session.queue(command, args);
+                if !self.shared.port.monitors.is_empty() {
+                    self.tell_monitors(command, args);
+                }
+            }
+        }
+        if !self.session.is_muted() {
+            self.reply(|_, _, out| match refusal {
+                Some(text) => out.error(text.as_bytes()),
+                None => out.simple("QUEUED"),
+            });
+        }
+    }
+
+    /// How the client uses this replica, which decides about redirects.
+    fn footing(&self, terms: Terms) -> Footing {
+        match (self.led, terms.readonly) {
+            (_, true) => Footing::Follower,
+            (true, false) => Footing::Leader,
+            (false, false) => Footing::Any,
+        }
+    }
+
+    /// Whether a command would be answered with an error, as far as is known now.
+    fn is_refused(&self, command: &Command, args: Args<'_>, terms: Terms) -> bool {
+        let (Some(replica), Some(view)) = (&self.replica, &self.view) else { return false };
+        matches!(route::course(view, replica.id(), command, args, self.footing(terms)), Course::Refused(_))
+    }
+
+    /// Routes a keyspace command: adds it to the batch, holds it, or answers with an error.
+    async fn run_command(&mut self, command: &'static Command, args: Args<'_>, terms: Terms) {
+        if !self.deferred.is_empty() {
+            return self.defer_command(command, args, terms);
+        }
+        let (Some(replica), Some(view)) = (&self.replica, &self.view) else {
+            return self.reply(|_, _, out| {
+                if !terms.muted {
+                    route::without_cluster(command, args, out);
+                }
+            });
+        };
+        let course = route::course(view, replica.id(), command, args, self.footing(terms));
+        if !matches!(course, Course::Refused(_)) {
+            self.promotion.takes(command);
+        }
+        let refusal = match course {
+            // The route may differ from an earlier attempt: a command that could not be forwarded may run here now, or the reverse.
+            // The reply of a command that waits would come too late for a call between servers.
+            Course::Run(Way::Forward) if command.flags.has(Flags::BLOCKING) => {
+                Some(route::READ_ONLY.to_owned())
+            }
+            Course::Run(way) if command.flags.has(Flags::BLOCKING) => {
+                // Nothing behind it runs before its reply is there, so it goes alone.
+                self.close_batch().await;
+                if !self.deferred.is_empty() {
+                    return self.defer_command(command, args, terms);
+                }
+                self.add_to_batch(command, args, Terms { way, ..terms }).await;
+                return self.close_batch().await;
+            }
+            Course::Run(way) => return self.add_to_batch(command, args, Terms { way, ..terms }).await,
+            Course::Hold => None,
+            Course::Refused(text) => Some(text),
+        };
+        self.close_batch().await;
+        match refusal {
+            Some(text) if self.deferred.is_empty() => {
+                self.tally.reject(command);
+                count_error(&self.shared.port.stats, text.as_bytes());
+                if !terms.muted {
+                    self.reply(|_, _, out| out.error(text.as_bytes()));
+                }
+            }
+            Some(_) => self.defer_command(command, args, terms),
+            None => {
+                self.defer_command(command, args, terms);
+                self.hold(clock::now());
+            }
+        }
+    }
+
+    /// Runs a command that the session answers. Returns the transaction that is to run for it, if there is one.
+    fn serve_command(&mut self, command: &'static Command, args: Args<'_>) -> Option<Box<Transaction>> {
+        let since = clock::now();
+        self.promotion.serves(command, place(&self.shared, &self.replica));
+        self.publishes |= matches!(command.name, "publish" | "spublish");
+        let (next, failed) = self.reply(|session, place, out| {
+            let mark = out.mark();
+            out.reset_counts();
+            let next = session.serve(command, args, place, out);
+            let error = out.errors().next().map(|(_, text)| text.to_vec());
+            if session.is_muted() {
+                out.mute_since(mark);
+            }
+            (next, error)
+        });
+        let is_busy = matches!(&next, Next::Later(later) if later.is_busy);
+        if !is_busy && !matches!(next, Next::Run(_)) {
+            let elapsed = clock::since(since);
+            self.tally.call(command, 1, elapsed);
+            let settings = &self.shared.port.settings;
+            if settings.latency_tracking.get() {
+                self.tally.latency(command, 1, elapsed + since.saturating_duration_since(self.arrived));
+            }
+            if settings.slow_after().is_some_and(|after| elapsed >= after) {
+                self.shared.port.note_slow(SlowCommand::new(command, args, elapsed), &self.client);
+            }
+        }
+        if !self.shared.port.monitors.is_empty() {
+            self.tell_monitors(command, args);
+        }
+        if let Some(error) = failed {
+            self.tally.fail(command);
+            count_error(&self.shared.port.stats, &error);
+        }
+        match next {
+            Next::Continue => {}
+            Next::Close => self.finishing = true,
+            Next::Run(transaction) => return Some(transaction),
+            Next::Later(later) => {
+                let mut commands = Commands::default();
+                if is_busy {
+                    commands.push(command);
+                }
+                let slow = is_busy.then(|| SlowCommand::new(command, args, Duration::ZERO));
+                self.queue_later(*later, commands, slow);
+            }
+        }
+        None
+    }
+
+    /// The replies that come later, of the requests that are not answered yet.
+    fn later_replies(&self) -> impl Iterator<Item = &Later> {
+        self.queue.iter().filter_map(|dispatched| match dispatched {
+            Dispatched::Running(Running { work: Work::Later(later), .. }) => Some(later),
+            _ => None,
+        })
+    }
+
+    /// Whether no request may be handled before the last reply is there.
+    fn awaits_last(&self) -> bool {
+        match self.queue.back() {
+            Some(Dispatched::Running(Running { work: Work::Later(later), .. })) => later.is_last,
+            // The command may wait for a key.
+            Some(Dispatched::Running(Running { commands, .. })) => {
+                commands.get(0).is_some_and(|command| command.flags.has(Flags::BLOCKING))
+            }
+            _ => false,
+        }
+    }
+
+    fn tell_monitors(&self, command: &'static Command, args: Args<'_>) {
+        let port = &self.shared.port;
+        let cut = port.monitors.tell(&self.client, self.client.db(), command, args);
+        if cut > 0 {
+            port.stats.output_limit_disconnections.fetch_add(cut, Ordering::Relaxed);
+            warn!(port = port.number, cut, "monitors that did not keep up were disconnected");
+        }
+    }
+
+    /// Queues a reply that comes later.
+    fn queue_later(&mut self, later: Later, commands: Commands, slow: Option<SlowCommand>) {
+        self.batches_in_flight += 1;
+        self.queue.push_back(Dispatched::Running(Running {
+            work: Work::Later(later),
+            commands,
+            terms: self.terms(),
+            bytes: 0,
+            arrived: self.arrived,
+            since: clock::now(),
+            slow,
+        }));
+    }
+
+    /// The client's settings for a request that is handled now.
+    fn terms(&self) -> Terms {
+        Terms {
+            db: self.client.db(),
+            readonly: self.client.readonly.is_on(),
+            muted: self.session.is_muted(),
+            protocol: self.client.protocol(),
+            no_touch: self.client.no_touch.is_on(),
+            way: Way::Leads,
+        }
+    }
+
+    /// Writes a reply behind everything dispatched so far.
+    fn reply<T>(&mut self, write: impl FnOnce(&mut Session, Place<'_>, &mut RespSink) -> T) -> T {
+        let protocol = self.client.protocol();
+        let write = |session: &mut Session, place: Place<'_>, out: &mut RespSink| {
+            out.set_protocol(protocol);
+            let mark = out.bytes().len();
+            (write(session, place, out), out.bytes().len().saturating_sub(mark))
+        };
+        let (result, bytes) = if self.queue.is_empty() && self.deferred.is_empty() {
+            write(&mut self.session, place(&self.shared, &self.replica), &mut self.out)
+        } else if self.deferred.is_empty()
+            && let Some(Dispatched::Done { out, ran: false }) = self.queue.back_mut()
+            && out.bytes().len() < SHARED_SINK_BYTES
+        {
+            write(&mut self.session, place(&self.shared, &self.replica), out)
+        } else {
+            let mut out = self.sink(protocol);
+            let written = write(&mut self.session, place(&self.shared, &self.replica), &mut out);
+            if self.deferred.is_empty() {
+                self.queue.push_back(Dispatched::Done { out, ran: false });
+            } else {
+                self.deferred.push_back(Deferred::Reply(out));
+            }
+            written
+        };
+        self.note_reply_bytes(bytes);
+        result
+    }
+
+    /// Updates the recent size of a reply.
+    fn note_reply_bytes(&mut self, bytes: usize) {
+        self.reply_bytes = bytes.max((3 * self.reply_bytes + bytes) / 4);
+    }
+}

@@ -1,0 +1,300 @@
+//! The part of the console that needs the password: names and addresses of clients, and slow commands, cut off after the first key.
+//!
+//! Values never leave this module: of a slow command only its name and its first key are taken.
+
+use super::keys::Keys;
+use crate::client::Client;
+use crate::command::lookup;
+use crate::port::Port;
+use kvorum_keyspace::Command;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// Most characters shown of a name or key.
+const SHOWN: usize = 80;
+
+/// Most groups of clients, and most groups of slow commands, of one answer.
+const GROUPS: usize = 50;
+
+/// Fewer abandoned connections than this are no leak.
+const LEAST_LEAK: u64 = 20;
+
+/// Commands that a client sends when it connects. One that sent no others does not use its connection.
+const HANDSHAKE_COMMANDS: u64 = 8;
+
+/// Slow commands, clients and keys of one server, or of all.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Details {
+    /// Slow commands, the slowest first.
+    pub(super) slow: Vec<Slow>,
+    /// Clients, those that leak connections and those with the most connections first.
+    pub(super) clients: Vec<ClientGroup>,
+    /// Big and hot keys.
+    #[serde(default)]
+    pub(super) keys: Keys,
+}
+
+/// Slow commands of one client on keys that differ only in their numbers.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(super) struct Slow {
+    /// Name of the command, in upper case.
+    pub(super) command: String,
+    /// First key of the slowest of them, shortened; empty for a command without keys.
+    pub(super) key: String,
+    /// Name of the client; empty when it has none.
+    pub(super) client: String,
+    /// Address of the client, without its port.
+    pub(super) address: String,
+    /// Number of commands.
+    pub(super) count: u64,
+    /// Time that the slowest took, in milliseconds.
+    pub(super) worst_ms: f64,
+    /// When the last one ended, in milliseconds since the Unix epoch.
+    pub(super) last_ms: u64,
+}
+
+/// Connections with the same client name and address.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct ClientGroup {
+    /// Name of the client; empty when it has none.
+    pub(super) name: String,
+    /// Its address, without the port.
+    pub(super) address: String,
+    /// Number of connections.
+    pub(super) connections: u64,
+    /// Connections that were silent for at least half of their lives, or were never used but for the handshake.
+    pub(super) unused: u64,
+    /// Commands per second since they connected.
+    pub(super) commands_per_second: f64,
+    /// Whether connections are opened and not used again and again.
+    pub(super) leaks: bool,
+}
+
+/// A text that a client chose, shortened and without control characters.
+pub(super) fn shown(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    let mut letters = text.chars().map(|letter| if letter.is_control() { '\u{fffd}' } else { letter });
+    let mut shown: String = letters.by_ref().take(SHOWN).collect();
+    if letters.next().is_some() {
+        shown.push('…');
+    }
+    shown
+}
+
+/// Name and first key of a command.
+fn name_and_key(args: &[Vec<u8>]) -> (String, String) {
+    let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+    let row = words.first().and_then(|name| lookup(name)).and_then(|row| row.resolve(&words).ok());
+    let Some(row) = row else { return (String::new(), String::new()) };
+    let key = first_key(row, &words).map_or_else(String::new, shown);
+    (row.name.to_uppercase().replace('|', " "), key)
+}
+
+fn first_key<'a>(row: &Command, words: &[&'a [u8]]) -> Option<&'a [u8]> {
+    let index = row.keys.iter().find_map(|keys| keys.find(words).next())?;
+    words.get(index).copied()
+}
+
+/// The key without its numbers, so that `user:1` and `user:2` are the same.
+fn pattern(key: &str) -> String {
+    let mut pattern = String::new();
+    for letter in key.chars() {
+        match letter {
+            '0'..='9' if pattern.ends_with('0') => {}
+            '0'..='9' => pattern.push('0'),
+            other => pattern.push(other),
+        }
+    }
+    pattern
+}
+
+/// Clients of these ports, and their slow commands after a time.
+pub(super) fn of_ports<'a>(ports: impl Iterator<Item = &'a Port>, after_ms: u64) -> Details {
+    let mut details = Details::default();
+    for port in ports {
+        details.add(Details {
+            slow: slow_commands(port, after_ms),
+            clients: groups(port),
+            ..Details::default()
+        });
+    }
+    details
+}
+
+impl Details {
+    /// Adds those of others.
+    pub(super) fn add(&mut self, others: Details) {
+        self.keys.add(others.keys);
+        for other in others.slow {
+            let is_same = |known: &&mut Slow| {
+                (&known.command, pattern(&known.key), &known.client, &known.address)
+                    == (&other.command, pattern(&other.key), &other.client, &other.address)
+            };
+            match self.slow.iter_mut().find(is_same) {
+                Some(known) => known.add(other),
+                None => self.slow.push(other),
+            }
+        }
+        for other in others.clients {
+            let is_same =
+                |known: &&mut ClientGroup| (&known.name, &known.address) == (&other.name, &other.address);
+            match self.clients.iter_mut().find(is_same) {
+                Some(known) => {
+                    known.connections += other.connections;
+                    known.unused += other.unused;
+                    known.commands_per_second += other.commands_per_second;
+                    known.leaks |= other.leaks;
+                }
+                None => self.clients.push(other),
+            }
+        }
+        self.slow.sort_by(|one, other| other.worst_ms.total_cmp(&one.worst_ms));
+        self.slow.truncate(GROUPS);
+        self.clients.sort_by_key(|group| (!group.leaks, std::cmp::Reverse(group.connections)));
+        self.clients.truncate(GROUPS);
+    }
+}
+
+impl Slow {
+    fn add(&mut self, other: Slow) {
+        let (count, last_ms) = (self.count + other.count, self.last_ms.max(other.last_ms));
+        if other.worst_ms > self.worst_ms {
+            *self = other;
+        }
+        (self.count, self.last_ms) = (count, last_ms);
+    }
+}
+
+/// The slow commands of a port after a time, each by itself.
+pub(super) fn slow_commands(port: &Port, after_ms: u64) -> Vec<Slow> {
+    let entries = port.slowlog.newest(usize::MAX).into_iter().filter(|entry| entry.at_s * 1000 > after_ms);
+    let slow = entries.filter_map(|entry| {
+        let (command, key) = name_and_key(&entry.args);
+        (!command.is_empty()).then(|| Slow {
+            command,
+            key,
+            client: shown(&entry.name),
+            address: entry.peer.ip().to_canonical().to_string(),
+            count: 1,
+            worst_ms: entry.took.as_micros() as f64 / 1000.0,
+            last_ms: entry.at_s * 1000,
+        })
+    });
+    slow.collect()
+}
+
+/// Adds up the connections of a group on one port.
+#[derive(Default)]
+struct Tally {
+    group: ClientGroup,
+    oldest: Duration,
+    newest: Option<Duration>,
+}
+
+impl Tally {
+    fn count(&mut self, client: &Client, now: Instant) {
+        let age = now.saturating_duration_since(client.created);
+        let commands = client.meters.commands.load(Ordering::Relaxed);
+        let is_unused =
+            commands <= HANDSHAKE_COMMANDS || client.idle(now) * 2 >= age.max(Duration::from_secs(1));
+        self.group.connections += 1;
+        self.group.unused += u64::from(is_unused && !client.is_blocked() && !client.is_subscriber());
+        self.group.commands_per_second += commands as f64 / age.as_secs_f64().max(1.0);
+        self.oldest = self.oldest.max(age);
+        self.newest = Some(self.newest.map_or(age, |newest| newest.min(age)));
+    }
+
+    /// Whether this looks like a leak, by the same rule as `kvorum clients`: nearly all connections are unused, and they keep coming or are a
+    /// large part of what the port can take. A pool that was filled once and sleeps has connections of one age.
+    fn leaks(&self, most: u64) -> bool {
+        let ClientGroup { connections, unused, .. } = self.group;
+        let keep_coming = self.oldest >= Duration::from_secs(60)
+            && self.newest.is_some_and(|newest| newest * 4 <= self.oldest);
+        unused >= LEAST_LEAK && unused * 10 >= connections * 8 && (keep_coming || connections * 5 >= most)
+    }
+}
+
+fn groups(port: &Port) -> Vec<ClientGroup> {
+    let now = crate::stats::clock::now();
+    let mut groups: BTreeMap<(Vec<u8>, IpAddr), Tally> = BTreeMap::new();
+    for client in port.clients.all() {
+        groups.entry((client.name(), client.peer.ip().to_canonical())).or_default().count(&client, now);
+    }
+    let most = port.settings.maxclients.get();
+    let groups = groups.into_iter().map(|((name, address), tally)| {
+        let leaks = tally.leaks(most);
+        ClientGroup { name: shown(&name), address: address.to_string(), leaks, ..tally.group }
+    });
+    groups.collect()
+}
+
+/// Whether a client of this port seems to leak connections.
+pub(super) fn has_leak(port: &Port) -> bool {
+    port.clients.len() as u64 >= LEAST_LEAK && groups(port).iter().any(|group| group.leaks)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(text: &str) -> Vec<Vec<u8>> {
+        text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
+    }
+
+    #[test]
+    fn a_slow_command_is_cut_off_after_its_first_key() {
+        for (line, command, key) in [
+            ("set user:1 secret", "SET", "user:1"),
+            ("MSET a secret b secret", "MSET", "a"),
+            ("hset h field secret", "HSET", "h"),
+            ("config set requirepass secret", "CONFIG SET", ""),
+            ("keys secret*", "KEYS", ""),
+            ("object encoding k", "OBJECT ENCODING", "k"),
+            ("echo secret", "ECHO", ""),
+            ("nosuch secret", "", ""),
+        ] {
+            assert_eq!(name_and_key(&words(line)), (command.to_owned(), key.to_owned()), "{line}");
+        }
+    }
+
+    #[test]
+    fn texts_of_clients_are_short_and_have_no_control_characters() {
+        assert_eq!(shown(b"a\x1b[31m\nb\xff"), "a\u{fffd}[31m\u{fffd}b\u{fffd}");
+        assert_eq!(shown(&[b'x'; 500]).chars().count(), SHOWN + 1);
+    }
+
+    #[test]
+    fn commands_on_keys_that_differ_in_numbers_are_one_group() {
+        let slow = |key: &str, worst_ms| Slow {
+            command: "GET".to_owned(),
+            key: key.to_owned(),
+            client: "web".to_owned(),
+            address: "10.0.0.1".to_owned(),
+            count: 1,
+            worst_ms,
+            last_ms: worst_ms as u64,
+        };
+        let mut details = Details::default();
+        for slow in [slow("user:17:name", 2.0), slow("user:8:name", 9.0), slow("cart:1", 1.0)] {
+            details.add(Details { slow: vec![slow], ..Details::default() });
+        }
+        assert_eq!(details.slow.len(), 2);
+        assert_eq!((details.slow[0].key.as_str(), details.slow[0].count), ("user:8:name", 2));
+    }
+
+    #[test]
+    fn a_leak_keeps_coming_or_takes_a_large_part() {
+        let tally = |unused, oldest, newest| Tally {
+            group: ClientGroup { connections: 60, unused, ..ClientGroup::default() },
+            oldest: Duration::from_secs(oldest),
+            newest: Some(Duration::from_secs(newest)),
+        };
+        assert!(tally(59, 600, 2).leaks(10_000));
+        assert!(!tally(59, 600, 590).leaks(10_000), "a pool that was filled once");
+        assert!(!tally(20, 600, 2).leaks(10_000), "most are used");
+        assert!(tally(59, 5, 2).leaks(200), "a large part of what the port takes");
+    }
+}

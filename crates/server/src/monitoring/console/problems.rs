@@ -1,0 +1,385 @@
+//! The problems of a cluster: since when they exist, what they mean for clients, and what to do.
+//!
+//! Pure: rules over the servers and shards of an overview. Texts are for an operator who is woken at night. Each problem has the command that
+//! helps, if there is one.
+
+use super::incidents::several;
+use super::overview::{ServerRow, ShardRow};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A replica that lacks more entries than this cannot take over at once. `/readyz` has the same limit.
+const LEVEL_ENTRIES: u64 = 1_024;
+
+/// How much a problem harms.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Level {
+    /// Clients are not served.
+    Bad,
+    /// Clients are served, but the next failure may harm them.
+    Risk,
+}
+
+/// Something that is wrong now.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(super) struct Problem {
+    /// How much it harms.
+    pub(super) level: Level,
+    /// A few words.
+    pub(super) title: String,
+    /// Since when, in milliseconds since the Unix epoch.
+    pub(super) since_ms: u64,
+    /// The consequence for clients.
+    pub(super) means: String,
+    /// Actions that help.
+    pub(super) remedies: Vec<Remedy>,
+}
+
+/// Something that helps, and the command that does it, if there is one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(super) struct Remedy {
+    pub(super) text: String,
+    pub(super) command: Option<String>,
+}
+
+fn remedy(text: impl Into<String>, command: Option<String>) -> Remedy {
+    Remedy { text: text.into(), command }
+}
+
+/// The input of the rules.
+pub(super) struct Scene<'a> {
+    pub(super) me: u64,
+    pub(super) servers: &'a [ServerRow],
+    pub(super) shards: &'a [ShardRow],
+    /// How long commands wait for a leader before they get an error.
+    pub(super) hold_ms: u64,
+    /// Servers that stopped in order.
+    pub(super) stopped: &'a BTreeSet<u64>,
+}
+
+/// When each problem was first seen, by its title. It is used for problems whose beginning is not known otherwise.
+pub(super) type FirstSeen = BTreeMap<String, u64>;
+
+/// All problems, the worst first.
+pub(super) fn problems(scene: &Scene<'_>, now_ms: u64, seen: &mut FirstSeen) -> Vec<Problem> {
+    let mut found = leaderless(scene);
+    found.extend(down(scene));
+    found.extend(servers(scene));
+    found.extend(replicas(scene));
+    found.sort_by_key(|(problem, _)| problem.level);
+    let titles: BTreeSet<String> = found.iter().map(|(problem, _)| problem.title.clone()).collect();
+    seen.retain(|title, _| titles.contains(title));
+    let dated = found.into_iter().map(|(problem, since)| {
+        let first = *seen.entry(problem.title.clone()).or_insert(now_ms);
+        Problem { since_ms: since.unwrap_or(first), ..problem }
+    });
+    dated.collect()
+}
+
+/// A problem, and when it began, if that is known.
+type Found = (Problem, Option<u64>);
+
+fn found(
+    level: Level,
+    title: String,
+    since: Option<u64>,
+    means: impl Into<String>,
+    remedies: Vec<Remedy>,
+) -> Found {
+    (Problem { level, title, since_ms: 0, means: means.into(), remedies }, since)
+}
+
+fn leaderless(scene: &Scene<'_>) -> Vec<Found> {
+    let down: BTreeSet<u64> =
+        scene.servers.iter().filter(|server| !server.up).map(|server| server.id).collect();
+    let is_down = |server: u64| down.contains(&server);
+    let without: Vec<&ShardRow> =
+        scene.shards.iter().filter(|shard| shard.leaderless_since_ms.is_some()).collect();
+    if without.is_empty() {
+        return Vec::new();
+    }
+    let ids: BTreeSet<u64> = without.iter().map(|shard| shard.id.into()).collect();
+    let since = without.iter().filter_map(|shard| shard.leaderless_since_ms).min();
+    let has_few = |shard: &&&ShardRow| {
+        let voters = shard.replicas.iter().filter(|replica| replica.votes);
+        2 * voters.clone().filter(|replica| !is_down(replica.server)).count() <= voters.count()
+    };
+    let missing: BTreeSet<u64> = without
+        .iter()
+        .filter(has_few)
+        .flat_map(|shard| shard.replicas.iter().map(|replica| replica.server))
+        .filter(|server| is_down(*server))
+        .collect();
+    let mut remedies = Vec::new();
+    if missing.is_empty() {
+        remedies.push(remedy("The replicas elect a leader now. This takes about half a second.", None));
+    } else {
+        remedies.push(remedy(
+            format!("A majority of its replicas is missing. Start {} again; it is enough when most replicas are back.", several("server", &missing)),
+            Some("kvorum server --config kvorum.toml".to_owned()),
+        ));
+        if 2 * down.len() >= scene.servers.len() {
+            remedies.push(remedy(
+                format!("If these servers run, server {} is cut off from them: look at this page on another server.", scene.me),
+                None,
+            ));
+            remedies.push(remedy(
+                "Only if their machines and disks are gone for good, make a new cluster of what is left:",
+                Some("kvorum cluster recover --help".to_owned()),
+            ));
+        }
+    }
+    let means = format!(
+        "Commands on its keys wait for up to {} s and then get an error. No acknowledged write is lost.",
+        scene.hold_ms.div_ceil(1000)
+    );
+    let means = if ids.len() > 1 { means.replace("its keys", "their keys") } else { means };
+    let title =
+        format!("{} no leader", several("Shard", &ids) + if ids.len() > 1 { " have" } else { " has" });
+    vec![found(Level::Bad, title, since, means, remedies)]
+}
+
+fn down(scene: &Scene<'_>) -> Vec<Found> {
+    let down = scene.servers.iter().filter(|server| !server.up);
+    let is_up = |id: u64| scene.servers.iter().any(|server| server.id == id && server.up);
+    // Whether a shard that is led now stops when one more of its replicas is lost.
+    let is_on_edge = scene.shards.iter().any(|shard| {
+        let voters = shard.replicas.iter().filter(|replica| replica.votes);
+        let here = voters.clone().filter(|replica| is_up(replica.server)).count();
+        shard.leader.is_some() && 2 * here.saturating_sub(1) <= voters.count()
+    });
+    let is_served = scene.shards.iter().all(|shard| shard.leaderless_since_ms.is_none());
+    let asked =
+        scene.servers.iter().find(|server| server.id == scene.me).map_or("", |server| server.peer.as_str());
+    let all = down.map(|server| {
+        let was_stopped = scene.stopped.contains(&server.id);
+        let title = format!("Server {} {}", server.id, if was_stopped { "is stopped" } else { "is down" });
+        let means = match (is_served, is_on_edge) {
+            (false, _) => "It is missing for a majority.",
+            (true, true) => "Clients are served and nothing is lost. If one more server fails, shards stop.",
+            (true, false) => "Clients are served and nothing is lost.",
+        };
+        let host = server.address.rsplit_once(':').map_or(server.address.as_str(), |(host, _)| host);
+        let text = if was_stopped {
+            format!("Start it again on {host}. It catches up by itself:")
+        } else {
+            format!("If it runs, check the machine {host} and its network. If not, start it again. It catches up by itself:")
+        };
+        let mut remedies = vec![remedy(text, Some("kvorum server --config kvorum.toml".to_owned()))];
+        if is_served && !was_stopped {
+            remedies.push(remedy(
+                "Only if its machine is gone for good:",
+                Some(format!("kvorum cluster remove --server {asked} --id {}", server.id)),
+            ));
+        }
+        found(Level::Risk, title, server.silent_since_ms, means, remedies)
+    });
+    all.collect()
+}
+
+fn servers(scene: &Scene<'_>) -> Vec<Found> {
+    let mut all = Vec::new();
+    let full: BTreeSet<u64> =
+        scene.servers.iter().filter(|server| server.disk_full).map(|server| server.id).collect();
+    if !full.is_empty() {
+        let refuses = 2 * full.len() >= scene.servers.len();
+        let (level, means) = if refuses {
+            (Level::Bad, "Writes that may grow the data are refused. Reads and deletions work.")
+        } else {
+            (Level::Risk, "Clients are served: the other servers have room. Its replicas cannot lead.")
+        };
+        let title = format!("The disk of {} is full", several("server", &full));
+        let text = "Free space on the file system of the data directory, or make it larger. Writes continue by themselves.";
+        all.push(found(level, title, None, means, vec![remedy(text, Some("df -h".to_owned()))]));
+    }
+    for server in scene.servers {
+        if server.has_other_topology {
+            all.push(found(
+                Level::Risk,
+                format!("Servers {} and {} disagree about the topology", scene.me, server.id),
+                None,
+                "They may redirect clients differently, and use other settings.",
+                vec![remedy("Compare the status on each server. Empty the data directory of the one that differs from most:", Some(format!("kvorum cluster status --server {}", server.peer)))],
+            ));
+        }
+        if server.memory_short {
+            all.push(found(
+                Level::Risk,
+                format!("Server {} has hardly any memory left", server.id),
+                None,
+                "The kernel may end it at any time.",
+                vec![remedy(
+                    "Stop other programs on its machine, delete data, or limit the data of each server:",
+                    Some(format!("redis-cli -p {} config set maxmemory 4gb", port_of(&server.address))),
+                )],
+            ));
+        }
+        let (connections, most) = server.fullest;
+        if let Some(port) = &server.leak {
+            all.push(found(
+                Level::Risk,
+                format!("A client leaks connections to server {}", server.id),
+                None,
+                "When no connection is left there, other clients are turned away.",
+                vec![remedy(
+                    "Find the client and restart it:",
+                    Some(format!("kvorum clients --connect {port}")),
+                )],
+            ));
+        } else if most > 0 && connections * 10 >= most * 9 {
+            all.push(found(
+                Level::Risk,
+                format!("Server {} has nearly all the connections that it accepts", server.id),
+                None,
+                format!("A port has {connections} of {most}. Then clients are turned away."),
+                vec![remedy(
+                    "See which clients have them:",
+                    Some(format!("kvorum clients --connect {}", server.address)),
+                )],
+            ));
+        }
+        if let Some((port, count)) = server.slow.as_ref().filter(|(_, count)| *count >= MANY_SLOW) {
+            all.push(found(
+                Level::Risk,
+                format!("Commands on server {} are slow", server.id),
+                None,
+                format!("In ten seconds, {count} took 10 ms or longer. Other commands of the same shard wait for them."),
+                vec![remedy(
+                    "See which commands they are, and who sends them:",
+                    Some(format!("redis-cli -p {} slowlog get 10", port_of(port))),
+                )],
+            ));
+        }
+    }
+    all
+}
+
+/// With fewer slow commands in ten seconds, nothing is wrong.
+const MANY_SLOW: u64 = 10;
+
+fn port_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or("", |(_, port)| port)
+}
+
+fn replicas(scene: &Scene<'_>) -> Vec<Found> {
+    let mut all = Vec::new();
+    for (shard, replica) in
+        scene.shards.iter().flat_map(|shard| shard.replicas.iter().map(move |one| (shard, one)))
+    {
+        let (id, server) = (shard.id, replica.server);
+        if let Some(reason) = &replica.failed {
+            let status =
+                scene.servers.iter().find(|one| one.id == server).map_or("", |one| one.peer.as_str());
+            all.push(found(
+                Level::Risk,
+                format!("The replica of shard {id} on server {server} stopped"),
+                None,
+                format!("The others serve the shard. The reason: {reason}"),
+                vec![remedy(
+                    "The cluster replaces it by itself if it can. See what it does:",
+                    Some(format!("kvorum cluster status --server {status}")),
+                )],
+            ));
+        } else if replica.votes && replica.lag_entries.is_some_and(|lag| lag > LEVEL_ENTRIES) {
+            all.push(found(
+                Level::Risk,
+                format!("The replica of shard {id} on server {server} is behind"),
+                None,
+                "Clients are served. It cannot take over until it has caught up.",
+                vec![remedy(
+                    "Wait. If it does not catch up, look at the disk and the network of its server.",
+                    None,
+                )],
+            ));
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::monitoring::console::overview::ReplicaRow;
+
+    fn cluster(up: [bool; 3]) -> (Vec<ServerRow>, Vec<ShardRow>) {
+        let servers = (1..=3).zip(up).map(|(id, up)| ServerRow {
+            id,
+            address: format!("10.0.0.{id}:7100"),
+            peer: format!("10.0.0.{id}:7198"),
+            up,
+            silent_since_ms: (!up).then_some(5_000),
+            ..ServerRow::default()
+        });
+        let replica =
+            |server| ReplicaRow { server, votes: true, lag_entries: Some(0), ..ReplicaRow::default() };
+        let led = up.iter().filter(|up| **up).count() > 1;
+        let shard = |id| ShardRow {
+            id,
+            leader: led.then(|| up.iter().position(|up| *up).map_or(0, |n| n as u64 + 1)),
+            leaderless_since_ms: (!led).then_some(5_500),
+            replicas: (1..=3).map(replica).collect(),
+            ..ShardRow::default()
+        };
+        (servers.collect(), vec![shard(0), shard(1)])
+    }
+
+    fn found_in((servers, shards): &(Vec<ServerRow>, Vec<ShardRow>), stopped: &[u64]) -> Vec<Problem> {
+        let stopped = stopped.iter().copied().collect();
+        let scene = Scene { me: 1, servers, shards, hold_ms: 5_000, stopped: &stopped };
+        problems(&scene, 9_000, &mut FirstSeen::new())
+    }
+
+    #[test]
+    fn a_healthy_cluster_has_no_problem() {
+        assert_eq!(found_in(&cluster([true; 3]), &[]), []);
+    }
+
+    #[test]
+    fn a_server_that_is_down_is_a_risk_and_has_its_commands() {
+        let found = found_in(&cluster([true, false, true]), &[]);
+        assert_eq!(found.len(), 1);
+        assert_eq!(
+            (found[0].level, found[0].title.as_str(), found[0].since_ms),
+            (Level::Risk, "Server 2 is down", 5_000)
+        );
+        assert!(found[0].means.ends_with("If one more server fails, shards stop."), "{found:?}");
+        let remove = found[0].remedies[1].command.as_deref();
+        assert_eq!(remove, Some("kvorum cluster remove --server 10.0.0.1:7198 --id 2"));
+        let found = found_in(&cluster([true, false, true]), &[2]);
+        assert_eq!((found[0].title.as_str(), found[0].remedies.len()), ("Server 2 is stopped", 1));
+    }
+
+    #[test]
+    fn shards_without_a_majority_come_first() {
+        let found = found_in(&cluster([true, false, false]), &[]);
+        let titles: Vec<&str> = found.iter().map(|problem| problem.title.as_str()).collect();
+        assert_eq!(titles, ["Shards 0 and 1 have no leader", "Server 2 is down", "Server 3 is down"]);
+        assert_eq!((found[0].level, found[0].since_ms), (Level::Bad, 5_500));
+        assert!(found[0].remedies[0].text.contains("Start servers 2 and 3 again"), "{found:?}");
+        assert_eq!(found[1].remedies.len(), 1, "no server is removed without a majority");
+    }
+
+    #[test]
+    fn a_problem_keeps_its_beginning_until_it_is_over() {
+        let mut cluster = cluster([true; 3]);
+        cluster.0[0].disk_full = true;
+        cluster.1[1].replicas[2].lag_entries = Some(5_000);
+        let mut seen = FirstSeen::new();
+        let stopped = BTreeSet::new();
+        let mut look = |cluster: &(Vec<ServerRow>, Vec<ShardRow>), now| {
+            let scene =
+                Scene { me: 1, servers: &cluster.0, shards: &cluster.1, hold_ms: 5_000, stopped: &stopped };
+            problems(&scene, now, &mut seen)
+                .into_iter()
+                .map(|problem| (problem.title, problem.since_ms))
+                .collect::<Vec<_>>()
+        };
+        let (disk, lag) = ("The disk of server 1 is full", "The replica of shard 1 on server 3 is behind");
+        assert_eq!(look(&cluster, 100), [(disk.to_owned(), 100), (lag.to_owned(), 100)]);
+        cluster.0[0].disk_full = false;
+        assert_eq!(look(&cluster, 200), [(lag.to_owned(), 100)]);
+        cluster.0[0].disk_full = true;
+        assert_eq!(look(&cluster, 300)[0], (disk.to_owned(), 300));
+    }
+}

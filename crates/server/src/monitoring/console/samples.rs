@@ -1,0 +1,337 @@
+//! The figures of the last twelve minutes: one sample of this server every two seconds, and rows that add up the samples of all servers.
+//!
+//! A sample is made of counters that exist for INFO and `/metrics`, so commands do nothing for it. Samples begin at multiples of two seconds of
+//! the wall clock, so that those of different servers belong together. Times of commands are kept as a distribution, because percentiles of
+//! different servers cannot be added.
+
+use crate::command::lookup;
+use crate::port::Port;
+use crate::stats::process;
+use kvorum_keyspace::Flags;
+use kvorum_node::{Buckets, Metrics, Node};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+/// Time between two samples, in milliseconds.
+pub(super) const STEP_MS: u64 = 2_000;
+
+/// Number of samples that are kept.
+pub(super) const SAMPLES: usize = 360;
+
+/// Number of buckets of a distribution. Bucket `n` ends at 2^(n/4) microseconds, so the last one ends at a second.
+const BUCKETS: u8 = 81;
+
+/// Errors that are part of the normal work of a cluster client.
+const REDIRECTIONS: [&str; 2] = ["MOVED", "ASK"];
+
+/// Numbers of times by bucket. Empty buckets are missing.
+type Distribution = Vec<(u8, u64)>;
+
+/// The figures of one server for one step.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Sample {
+    /// End of the step by the wall clock, a multiple of [`STEP_MS`], in milliseconds since the Unix epoch.
+    pub(super) at_ms: u64,
+    /// Length of the step. It is longer after the server stood still.
+    pub(super) step_ms: u64,
+    /// Commands that ran.
+    pub(super) commands: u64,
+    /// Error replies, redirections apart, and refused connections.
+    pub(super) errors: u64,
+    /// Client connections.
+    pub(super) clients: u64,
+    /// Resident memory of the process.
+    pub(super) memory_bytes: u64,
+    /// CPU time of the process.
+    pub(super) cpu_ms: u64,
+    /// Times of the commands, those of blocking commands apart.
+    pub(super) times: Distribution,
+    /// Times of the syncs of the log.
+    pub(super) syncs: Distribution,
+}
+
+impl Sample {
+    /// Adds a shorter step to this one, which ends at `at_ms`. Of connections and memory, the peak counts.
+    pub(super) fn add(&mut self, part: &Sample, at_ms: u64) {
+        self.at_ms = at_ms;
+        self.step_ms += part.step_ms;
+        self.commands += part.commands;
+        self.errors += part.errors;
+        self.cpu_ms += part.cpu_ms;
+        self.clients = self.clients.max(part.clients);
+        self.memory_bytes = self.memory_bytes.max(part.memory_bytes);
+        add(&mut self.times, &part.times);
+        add(&mut self.syncs, &part.syncs);
+    }
+}
+
+/// The end of a bucket, in milliseconds.
+fn bound_ms(bucket: u8) -> f64 {
+    2_f64.powf(f64::from(bucket) / 4.0) / 1_000.0
+}
+
+/// Takes samples of this server.
+#[derive(Default)]
+pub(super) struct Sampler {
+    last: Option<(Instant, u64)>,
+    ports: BTreeMap<u16, PortTotals>,
+    syncs: Distribution,
+    cpu_ms: u64,
+    /// Commands per second on each shard's port during the last step.
+    pub(super) rates: BTreeMap<u16, f64>,
+}
+
+/// The counters of a port at the last sample.
+#[derive(Default)]
+struct PortTotals {
+    commands: u64,
+    errors: u64,
+    times: Distribution,
+}
+
+/// The growth of a counter. A counter that was reset has grown from zero.
+fn growth(now: u64, before: u64) -> u64 {
+    now.checked_sub(before).unwrap_or(now)
+}
+
+fn growth_of_all(now: &Distribution, before: &Distribution) -> Distribution {
+    let before_in = |bucket| before.iter().find(|(other, _)| *other == bucket).map_or(0, |(_, count)| *count);
+    let grown = now.iter().map(|(bucket, count)| (*bucket, growth(*count, before_in(*bucket))));
+    grown.filter(|(_, count)| *count > 0).collect()
+}
+
+fn add(to: &mut Distribution, more: &Distribution) {
+    for (bucket, count) in more {
+        match to.binary_search_by_key(bucket, |(bucket, _)| *bucket) {
+            Ok(at) => to[at].1 += count,
+            Err(at) => to.insert(at, (*bucket, *count)),
+        }
+    }
+}
+
+impl Sampler {
+    /// Takes the sample of the step that ends now. Returns `None` when that step has a sample already.
+    pub(super) fn sample<'a>(
+        &mut self,
+        wall_ms: u64,
+        ports: impl Iterator<Item = (u16, &'a Port)>,
+        node: &Node,
+    ) -> Option<Sample> {
+        let (now, at_ms) = (Instant::now(), wall_ms / STEP_MS * STEP_MS);
+        let began = self.last.replace((now, at_ms));
+        if began.is_some_and(|(_, last)| last == at_ms) {
+            self.last = began;
+            return None;
+        }
+        let step_ms = began.map_or(STEP_MS, |(at, _)| (now - at).as_millis() as u64).max(1);
+        let mut sample = Sample { at_ms, step_ms, ..Sample::default() };
+        let mut seen = BTreeMap::new();
+        self.rates.clear();
+        for (shard, port) in ports {
+            let totals = PortTotals::of(port);
+            let before = self.ports.remove(&shard).unwrap_or_default();
+            let commands = growth(totals.commands, before.commands);
+            sample.commands += commands;
+            sample.errors += growth(totals.errors, before.errors);
+            sample.clients += port.clients.len() as u64;
+            add(&mut sample.times, &growth_of_all(&totals.times, &before.times));
+            self.rates.insert(shard, commands as f64 * 1000.0 / step_ms as f64);
+            seen.insert(shard, totals);
+        }
+        self.ports = seen;
+        let mut syncs = Syncs::default();
+        node.metrics(&mut syncs);
+        sample.syncs = growth_of_all(&syncs.0, &self.syncs);
+        self.syncs = syncs.0;
+        let cpu = process::cpu_time();
+        let cpu_ms = ((cpu.user + cpu.system) * 1000.0) as u64;
+        sample.cpu_ms = growth(cpu_ms, self.cpu_ms);
+        self.cpu_ms = cpu_ms;
+        sample.memory_bytes = process::memory_bytes().0;
+        // The first sample holds everything since the start, so it is no sample of a step.
+        began.map(|_| sample)
+    }
+}
+
+impl PortTotals {
+    fn of(port: &Port) -> PortTotals {
+        let mut times = Distribution::new();
+        let is_blocking =
+            |name: &str| lookup(name.as_bytes()).is_some_and(|command| command.flags.has(Flags::BLOCKING));
+        for (_, latency) in port.stats.latencies().filter(|(name, _)| !is_blocking(name)) {
+            let bounds = (0..BUCKETS).map(|bucket| (bound_ms(bucket) * 1e6) as u64);
+            let (mut before, mut these) = (0, Distribution::new());
+            for (bucket, count) in (0..).zip(latency.cumulative(bounds)) {
+                if count > before {
+                    these.push((bucket, count - before));
+                }
+                before = count;
+            }
+            add(&mut times, &these);
+        }
+        let errors =
+            port.stats.errors().into_iter().filter(|(code, _)| !REDIRECTIONS.contains(&code.as_str()));
+        let refused: u64 = port.limits.refused().map(|(_, count)| count).sum();
+        PortTotals {
+            commands: port.stats.commands_processed.load(Ordering::Relaxed),
+            errors: errors.map(|(_, count)| count).sum::<u64>() + refused,
+            times,
+        }
+    }
+}
+
+/// Picks the times of syncs out of the node's metrics.
+#[derive(Default)]
+struct Syncs(Distribution);
+
+impl Metrics for Syncs {
+    fn counter(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: f64) {}
+
+    fn gauge(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: f64) {}
+
+    fn histogram(
+        &mut self,
+        name: &'static str,
+        _: &'static str,
+        _: &[(&'static str, &str)],
+        distribution: &Buckets<'_>,
+    ) {
+        if name != "kvorum_wal_sync_duration_seconds" {
+            return;
+        }
+        let mut before = 0;
+        let bounds = distribution.bounds.iter().copied().chain([1.0]);
+        for (bound, count) in bounds.zip(distribution.counts.iter().copied().chain([distribution.count])) {
+            let bucket =
+                (0..BUCKETS).find(|bucket| bound_ms(*bucket) >= bound * 1000.0).unwrap_or(BUCKETS - 1);
+            add(&mut self.0, &vec![(bucket, count - before)]);
+            before = count;
+        }
+    }
+}
+
+/// The figures of all servers for one step. The names of the columns are in [`COLUMNS`].
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub(super) struct Row(u64, f32, f32, Option<f32>, Option<f32>, Option<f32>, u64, u64, f32);
+
+/// The columns of a [`Row`].
+pub(super) const COLUMNS: [&str; 9] = [
+    "at_ms",
+    "commands_per_second",
+    "errors_per_second",
+    "p50_ms",
+    "p99_ms",
+    "sync_p99_ms",
+    "connections",
+    "memory_bytes",
+    "cpu_cores",
+];
+
+/// Adds up the samples of all servers, for the steps that ended after `after_ms` and not after `until_ms`.
+pub(super) fn rows<'a>(
+    servers: impl Iterator<Item = &'a VecDeque<Sample>>,
+    after_ms: u64,
+    until_ms: u64,
+) -> Vec<Row> {
+    let mut steps: BTreeMap<u64, Vec<&Sample>> = BTreeMap::new();
+    for samples in servers {
+        for sample in samples.iter().rev().take_while(|sample| sample.at_ms > after_ms) {
+            if sample.at_ms <= until_ms {
+                steps.entry(sample.at_ms).or_default().push(sample);
+            }
+        }
+    }
+    steps.into_iter().map(|(at_ms, samples)| row(at_ms, &samples)).collect()
+}
+
+fn row(at_ms: u64, samples: &[&Sample]) -> Row {
+    let rate = |figure: fn(&Sample) -> u64| {
+        let rates =
+            samples.iter().map(|sample| figure(sample) as f64 * 1000.0 / sample.step_ms.max(1) as f64);
+        short(rates.sum())
+    };
+    let sum = |figure: fn(&Sample) -> u64| samples.iter().map(|sample| figure(sample)).sum();
+    let mut times = Distribution::new();
+    samples.iter().for_each(|sample| add(&mut times, &sample.times));
+    // Syncs of different disks are not mixed: the slowest disk counts.
+    let sync = samples.iter().filter_map(|sample| percentile_ms(&sample.syncs, 0.99)).reduce(f32::max);
+    Row(
+        at_ms,
+        rate(|sample| sample.commands),
+        rate(|sample| sample.errors),
+        percentile_ms(&times, 0.5),
+        percentile_ms(&times, 0.99),
+        sync,
+        sum(|sample| sample.clients),
+        sum(|sample| sample.memory_bytes),
+        rate(|sample| sample.cpu_ms) / 1000.0,
+    )
+}
+
+/// Three significant digits, which keeps the JSON small.
+fn short(value: f64) -> f32 {
+    if value == 0.0 {
+        return 0.0;
+    }
+    let scale = 10_f64.powf(2.0 - value.abs().log10().floor());
+    if scale < 1.0 { value.round() as f32 } else { ((value * scale).round() / scale) as f32 }
+}
+
+/// The time that this part of all times did not exceed, in milliseconds; `None` without any times.
+fn percentile_ms(times: &Distribution, part: f64) -> Option<f32> {
+    let total: u64 = times.iter().map(|(_, count)| count).sum();
+    let wanted = total as f64 * part;
+    let mut seen = 0.0;
+    for (bucket, count) in times {
+        let count = *count as f64;
+        if seen + count >= wanted && count > 0.0 {
+            // Inside a bucket, times are taken to be spread evenly.
+            let low = if *bucket == 0 { 0.0 } else { bound_ms(bucket - 1) };
+            return Some(short(low + (bound_ms(*bucket) - low) * (wanted - seen) / count));
+        }
+        seen += count;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample(at_ms: u64, commands: u64, times: &[(u8, u64)]) -> Sample {
+        let times = times.to_vec();
+        Sample { at_ms, step_ms: 2_000, commands, clients: 3, memory_bytes: 10, times, ..Sample::default() }
+    }
+
+    #[test]
+    fn rows_add_up_the_samples_of_all_servers() {
+        let one = VecDeque::from([sample(2_000, 10, &[(40, 99)]), sample(4_000, 20, &[(40, 98)])]);
+        let other = VecDeque::from([sample(4_000, 30, &[(60, 2)]), sample(6_000, 40, &[])]);
+        let rows = rows([&one, &other].into_iter(), 2_000, 4_000);
+        assert_eq!(rows.len(), 1);
+        let Row(at_ms, commands, _, p50, p99, sync, connections, memory, _) = rows[0].clone();
+        assert_eq!((at_ms, commands, connections, memory), (4_000, 25.0, 6, 20));
+        assert!((0.8..=1.03).contains(&p50.unwrap()), "{p50:?}");
+        assert!((27.0..=33.0).contains(&p99.unwrap()), "the slow server counts: {p99:?}");
+        assert_eq!(sync, None);
+    }
+
+    #[test]
+    fn a_counter_that_was_reset_has_grown_from_zero() {
+        assert_eq!(growth(7, 5), 2);
+        assert_eq!(growth(3, 500), 3);
+        let grown = growth_of_all(&vec![(1, 5), (2, 3)], &vec![(1, 5), (2, 1), (3, 9)]);
+        assert_eq!(grown, [(2, 2)]);
+    }
+
+    #[test]
+    fn figures_are_short() {
+        let shown = |value| serde_json::to_string(&short(value)).unwrap();
+        assert_eq!(
+            [0.0, 0.012345, 1.0 / 3.0, 16.249, 1234.4].map(shown),
+            ["0.0", "0.0123", "0.333", "16.2", "1234.0"]
+        );
+    }
+}

@@ -1,0 +1,338 @@
+//! The HTTP port: the web console, whether the process runs, whether the server is ready, its metrics, and the failovers that it saw.
+//!
+//! It only reads. It answers GET and HEAD of a few paths, one request per connection, in a short time. An answer costs the client ports only a
+//! short look at their counters.
+//!
+//! Probes get an answer whatever pages do. When all places are taken, the connection that has waited longest without a request is closed. And
+//! requests of pages, which may wait for other servers, have only half of the places.
+//!
+//! Browsers are asked for more than others, because any page can make them send requests ([`guard`]).
+
+mod guard;
+
+use crate::connection::listener;
+use crate::monitoring::console::Span;
+use futures::future::BoxFuture;
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{io, thread};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::{AbortHandle, JoinSet};
+use tracing::{debug, warn};
+
+/// How much the thread gives way to others, from 0 to 19.
+const NICE: i32 = 10;
+/// Connections at a time.
+const CONNECTIONS: usize = 64;
+/// Requests of pages at a time.
+const PAGE_REQUESTS: usize = 32;
+/// A client has this long to send its request.
+const REQUEST_PATIENCE: Duration = Duration::from_secs(5);
+/// A connection lives no longer than this.
+const LIFETIME: Duration = Duration::from_secs(15);
+/// The largest request head.
+const HEAD_BYTES: usize = 16 * 1024;
+/// Pause after a failed accept.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The answer to a wrong password takes this long.
+const WRONG_PASSWORD_PAUSE: Duration = Duration::from_millis(500);
+
+const PLAIN: &str = "text/plain; charset=utf-8";
+const JSON: &str = "application/json";
+const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// The header with the password: its UTF-8 bytes, with percent signs as in an address, so that it fits into a header.
+const PASSWORD: HeaderName = HeaderName::from_static("x-kvorum-password");
+
+/// The page: path, type and content of its files.
+const PAGE: [(&str, &str, &str); 3] = [
+    ("/", "text/html; charset=utf-8", include_str!("../../../assets/console.html")),
+    ("/console.css", "text/css; charset=utf-8", include_str!("../../../assets/console.css")),
+    ("/console.js", "text/javascript; charset=utf-8", include_str!("../../../assets/console.js")),
+];
+
+/// The headers of every answer. The page may run its own script and ask its own server. No text that gets into it can do more, and no other site
+/// can show it in a frame or read an answer.
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "no-referrer"),
+    ("x-content-type-options", "nosniff"),
+    ("x-frame-options", "DENY"),
+];
+
+/// The data that the port serves.
+pub(crate) trait Subject: Send + Sync + 'static {
+    /// Why the server is not ready; empty when it is.
+    fn unready(&self) -> Vec<String>;
+    /// The failover events, as a list in JSON.
+    fn events(&self) -> String;
+    /// All metrics in Prometheus's text format.
+    fn metrics(&self) -> String;
+    /// Whether this is a host name of the cluster.
+    fn is_own_host(&self, host: &str) -> bool;
+    /// Whether this is the password of the database, or none is required.
+    fn admits(&self, password: &[u8]) -> bool;
+    /// The state of the cluster in JSON, with figures that are newer than `after_ms`.
+    fn overview(&self, after_ms: u64) -> BoxFuture<'_, Bytes>;
+    /// Figures and events of a span in JSON, if there is a history.
+    fn history(&self, span: Span) -> BoxFuture<'_, Option<String>>;
+    /// Clients and slow commands in JSON.
+    fn details(&self, span: Option<Span>) -> BoxFuture<'_, String>;
+}
+
+/// A connection, and whether its request has arrived.
+struct Guest {
+    task: AbortHandle,
+    has_asked: Arc<AtomicBool>,
+}
+
+/// Opens the port, and answers on a thread of its own. The thread has a low priority, so that pages delay no commands when the processors are busy.
+/// Dropping the returned sender closes the port.
+pub(crate) fn start(address: SocketAddr, subject: Arc<dyn Subject>) -> io::Result<oneshot::Sender<()>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let listener = {
+        let _there = runtime.enter();
+        listener::open(address)?
+    };
+    let (stop, stopped) = oneshot::channel();
+    thread::Builder::new().name("kvorum-http".to_owned()).spawn(move || {
+        if let Err(error) = rustix::process::setpriority_process(None, NICE) {
+            debug!(%error, "the thread for HTTP keeps its priority");
+        }
+        runtime.block_on(async {
+            tokio::select! {
+                () = serve(listener, subject) => {}
+                _ = stopped => {}
+            }
+        });
+    })?;
+    Ok(stop)
+}
+
+async fn serve(listener: TcpListener, subject: Arc<dyn Subject>) {
+    let pages = Arc::new(Semaphore::new(PAGE_REQUESTS));
+    let mut connections = JoinSet::new();
+    let mut guests: VecDeque<Guest> = VecDeque::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => {
+                    guests.retain(|guest| !guest.task.is_finished());
+                    if guests.len() >= CONNECTIONS {
+                        let silent = guests.iter().position(|guest| !guest.has_asked.load(Ordering::Relaxed));
+                        // Without room the connection is closed, which tells a probe as much as a time-out would.
+                        let Some(silent) = silent.and_then(|at| guests.remove(at)) else { continue };
+                        silent.task.abort();
+                    }
+                    let has_asked = Arc::new(AtomicBool::new(false));
+                    let answering = answer(stream, Arc::clone(&subject), Arc::clone(&pages), Arc::clone(&has_asked));
+                    let task = connections.spawn(async move {
+                        if tokio::time::timeout(LIFETIME, answering).await.is_err() {
+                            debug!("an HTTP connection took too long");
+                        }
+                    });
+                    guests.push_back(Guest { task, has_asked });
+                }
+                Err(error) => {
+                    warn!(%error, "cannot accept an HTTP connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            },
+            Some(_) = connections.join_next() => {}
+        }
+    }
+}
+
+async fn answer(
+    stream: TcpStream,
+    subject: Arc<dyn Subject>,
+    pages: Arc<Semaphore>,
+    has_asked: Arc<AtomicBool>,
+) {
+    let service = service_fn(move |request: Request<Incoming>| {
+        has_asked.store(true, Ordering::Relaxed);
+        let (subject, pages) = (Arc::clone(&subject), Arc::clone(&pages));
+        async move { Ok::<_, Infallible>(respond(&request, &*subject, &pages).await) }
+    });
+    let served = http1::Builder::new()
+        .keep_alive(false)
+        .timer(TokioTimer::new())
+        .header_read_timeout(REQUEST_PATIENCE)
+        .max_buf_size(HEAD_BYTES)
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
+    if let Err(error) = served {
+        debug!(%error, "an HTTP connection was lost");
+    }
+}
+
+async fn respond(
+    request: &Request<Incoming>,
+    subject: &dyn Subject,
+    pages: &Semaphore,
+) -> Response<Full<Bytes>> {
+    let (path, headers) = (request.uri().path(), request.headers());
+    let page = PAGE.iter().find(|(of_file, ..)| *of_file == path);
+    let is_probe = ["/healthz", "/readyz"].contains(&path);
+    let is_console = ["/console/overview", "/console/history", "/console/details"].contains(&path);
+    let is_monitoring = ["/metrics", "/events"].contains(&path);
+    if !is_probe && !is_console && !is_monitoring && page.is_none() {
+        return text(StatusCode::NOT_FOUND, PLAIN, "not found\n");
+    }
+    if ![Method::GET, Method::HEAD].contains(request.method()) {
+        let mut response = text(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "GET and HEAD only\n");
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+        return response;
+    }
+    // Load balancers and Prometheus ask under any name. The answer to a probe is no secret, so other sites may ask for it, too.
+    let is_known = |host: &str| is_monitoring || subject.is_own_host(host);
+    if !is_probe && let Err(refusal) = guard::check(headers, path == "/", is_known) {
+        return text(StatusCode::FORBIDDEN, PLAIN, refusal.text());
+    }
+    if let Some((_, kind, content)) = page {
+        return text(StatusCode::OK, kind, *content);
+    }
+    if is_console {
+        let Ok(_place) = pages.try_acquire() else {
+            return text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, "too many pages\n");
+        };
+        return console(path, request.uri().query(), headers, subject).await;
+    }
+    match path {
+        "/healthz" => text(StatusCode::OK, PLAIN, "ok\n"),
+        "/readyz" => match subject.unready() {
+            reasons if reasons.is_empty() => text(StatusCode::OK, PLAIN, "ok\n"),
+            reasons => text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, reasons.join("\n") + "\n"),
+        },
+        "/events" => text(StatusCode::OK, JSON, subject.events() + "\n"),
+        _ => text(StatusCode::OK, PROMETHEUS, subject.metrics()),
+    }
+}
+
+async fn console(
+    path: &str,
+    query: Option<&str>,
+    headers: &HeaderMap,
+    subject: &dyn Subject,
+) -> Response<Full<Bytes>> {
+    if path == "/console/overview" {
+        let after = query.and_then(|query| query.strip_prefix("after="));
+        let after = after.map_or(Ok(0), str::parse);
+        return match after {
+            Ok(after) => text(StatusCode::OK, JSON, subject.overview(after).await),
+            Err(_) => text(
+                StatusCode::BAD_REQUEST,
+                PLAIN,
+                "`after` is a time in milliseconds since the Unix epoch\n",
+            ),
+        };
+    }
+    let span = match query.and_then(|query| query.strip_prefix("span=")).map(Span::named) {
+        Some(None) => return text(StatusCode::BAD_REQUEST, PLAIN, "`span` is minutes, hour, day or week\n"),
+        span => span.flatten(),
+    };
+    if path == "/console/history" {
+        return match subject.history(span.unwrap_or(Span::Hour)).await {
+            Some(past) => text(StatusCode::OK, JSON, past + "\n"),
+            None => text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                PLAIN,
+                "this server has no history now; see `history-days` and its log\n",
+            ),
+        };
+    }
+    let password = headers.get(PASSWORD).map(|value| decoded(value.as_bytes()));
+    if !subject.admits(password.as_deref().unwrap_or_default()) {
+        if password.is_some() {
+            // Guessing is slow, and uses up the places of pages only.
+            tokio::time::sleep(WRONG_PASSWORD_PAUSE).await;
+        }
+        return text(
+            StatusCode::UNAUTHORIZED,
+            PLAIN,
+            "the header X-Kvorum-Password must have the password of the database\n",
+        );
+    }
+    text(StatusCode::OK, JSON, subject.details(span).await + "\n")
+}
+
+/// Replaces `%41` by the byte that it stands for.
+fn decoded(text: &[u8]) -> Vec<u8> {
+    let digit = |at: usize| text.get(at).and_then(|byte| char::from(*byte).to_digit(16));
+    let (mut bytes, mut at) = (Vec::with_capacity(text.len()), 0);
+    while let Some(&byte) = text.get(at) {
+        match (byte, digit(at + 1), digit(at + 2)) {
+            (b'%', Some(high), Some(low)) => {
+                bytes.push((high * 16 + low) as u8);
+                at += 3;
+            }
+            _ => {
+                bytes.push(byte);
+                at += 1;
+            }
+        }
+    }
+    bytes
+}
+
+fn text(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    for (name, value) in HEADERS {
+        headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_of_any_bytes_fit_into_a_header() {
+        assert_eq!(decoded(b"plain"), b"plain");
+        assert_eq!(decoded(b"p%C3%A4ss%25w%20rd"), "päss%w rd".as_bytes());
+        assert_eq!(decoded(b"100%"), b"100%");
+        assert_eq!(decoded(b"%zz%4"), b"%zz%4");
+    }
+
+    #[test]
+    fn the_page_loads_nothing_from_elsewhere() {
+        for (path, _, content) in PAGE {
+            let addresses = content.replace("http://www.w3.org/2000/svg", "").replace("http://${", "");
+            assert!(!addresses.contains("http:") && !addresses.contains("https:"), "{path}");
+            for dangerous in [
+                "innerHTML = ",
+                "outerHTML",
+                "insertAdjacentHTML",
+                "document.write",
+                "eval(",
+                "javascript:",
+                " onclick=",
+                "localStorage",
+            ] {
+                assert!(!content.contains(dangerous), "{path} has {dangerous}");
+            }
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! One client port: the state that its connections share, and the facts about the replica behind it.
+//!
+//! To clients, one port is one node of a Redis Cluster, so each port has its own statistics and connections.
+
+pub(crate) mod admission;
+pub(crate) mod allowance;
+pub(crate) mod backend;
+pub(crate) mod client_memory;
+pub(crate) mod forwarded;
+pub(crate) mod last_led;
+pub(crate) mod memory;
+mod notify;
+pub(crate) mod pause;
+pub(crate) mod route;
+mod saves;
+pub(crate) mod shutdown;
+pub(crate) mod throttle;
+
+use crate::client::monitor::Monitors;
+use crate::client::pubsub::Channels;
+use crate::client::tracking::Tracking;
+use crate::client::{Client, Clients};
+use crate::port::admission::{Limits, Refusal};
+use crate::port::allowance::Allowance;
+use crate::port::backend::Replica;
+use crate::port::memory::AllPorts;
+use crate::port::pause::Gate;
+use crate::port::saves::Saves;
+use crate::port::shutdown::Control;
+use crate::port::throttle::Crowd;
+use crate::settings::Settings;
+use crate::stats::PortStats;
+use crate::stats::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
+use crate::stats::slowlog::{SlowCommand, SlowLog};
+use kvorum_cluster::{Mode, ShownRole};
+use kvorum_keyspace::{Effect, Flags, slot_of};
+use kvorum_node::{Audience, Publication};
+use std::hash::{BuildHasher, Hasher};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+/// The Redis version whose commands and replies this server follows.
+pub(crate) const REDIS_VERSION: &str = "7.0.15";
+
+/// State that all connections of a port share.
+#[derive(Debug)]
+pub(crate) struct Port {
+    /// The TCP port.
+    pub(crate) number: u16,
+    /// The server's peer port, which clients see as the cluster bus port.
+    pub(crate) peer_port: u16,
+    /// 40 hex digits that identify the port from its opening to its closing.
+    pub(crate) run_id: String,
+    /// 40 hex digits that identify the server while it belongs to no cluster.
+    pub(crate) server_hex: String,
+    /// When it was opened.
+    pub(crate) started: Instant,
+    /// Settings, shared by all ports of the server.
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) stats: PortStats,
+    pub(crate) clients: Clients,
+    pub(crate) monitors: Monitors,
+    /// The clients that are told of changed keys.
+    pub(crate) tracking: Tracking,
+    /// The subscribers, shared by all ports of the server.
+    pub(crate) channels: Arc<Channels>,
+    /// Limits on connections.
+    pub(crate) limits: Limits,
+    /// Holds commands for CLIENT PAUSE and DEBUG SLEEP.
+    pub(crate) gate: Gate,
+    /// Limits how many new or long idle connections run at the same time.
+    pub(crate) crowd: Crowd,
+    pub(crate) slowlog: SlowLog,
+    pub(crate) latency: LatencyMonitor,
+    pub(crate) saves: Arc<Saves>,
+    /// Passes SHUTDOWN on to the process.
+    pub(crate) control: Control,
+    /// This port and the others of its server.
+    pub(crate) all_ports: Arc<AllPorts>,
+    /// The files and the memory that the clients of all ports may take.
+    pub(crate) allowance: Arc<Allowance>,
+    /// Counts up when the replica wins an election, and when it begins to serve.
+    pub(crate) promotions: AtomicU64,
+}
+
+impl Port {
+    pub(crate) fn new(
+        number: u16,
+        peer_port: u16,
+        server_hex: String,
+        settings: Arc<Settings>,
+        control: Control,
+    ) -> Port {
+        Port {
+            number,
+            peer_port,
+            run_id: random_hex(),
+            server_hex,
+            started: Instant::now(),
+            settings,
+            stats: PortStats::new(),
+            clients: Clients::default(),
+            monitors: Monitors::default(),
+            channels: Arc::default(),
+            tracking: Tracking::default(),
+            limits: Limits::default(),
+            gate: Gate::default(),
+            crowd: Crowd::default(),
+            slowlog: SlowLog::default(),
+            latency: LatencyMonitor::default(),
+            saves: Arc::default(),
+            control,
+            all_ports: Arc::default(),
+            allowance: Arc::default(),
+            promotions: AtomicU64::new(0),
+        }
+    }
+
+    /// Admits a connection, or says why not. An admitted one counts until [`Port::leave`].
+    pub(crate) fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
+        let rules = self.settings.rules();
+        if !self.allowance.take_file(rules.reserved(address, self.allowance.most_connections())) {
+            self.limits.count(Refusal::Files);
+            return Err(Refusal::Files);
+        }
+        let admitted = self.limits.admit(&rules, self.settings.maxclients.get(), address, now);
+        admitted.inspect_err(|_| self.allowance.return_file())
+    }
+
+    /// An admitted connection has ended.
+    pub(crate) fn leave(&self, client: &Client) {
+        self.clients.leave(client);
+        self.stats.connections_closed.fetch_add(1, Ordering::Relaxed);
+        self.limits.leave(client.peer.ip(), &client.name());
+        self.allowance.return_file();
+    }
+
+    /// Sends a message to the subscribers of this server; returns how many there are.
+    pub(crate) fn publish_here(&self, publication: &Publication) -> usize {
+        self.channels.publish(publication, feed_limit(&self.settings), None)
+    }
+
+    /// Notes a command that ran for long enough to enter the slow log or to be a latency event.
+    pub(crate) fn note_slow(&self, slow: SlowCommand, client: &Client) {
+        let event = if slow.command.flags.has(Flags::FAST) { FAST_COMMAND } else { COMMAND };
+        self.latency.observe(event, slow.took, self.settings.latency_threshold());
+        if self.settings.slowlog_slower_than().is_some_and(|least| slow.took >= least) {
+            self.slowlog.push(slow, client.peer, &client.name(), self.settings.slowlog_max_len());
+        }
+    }
+}
+
+/// Bytes of messages that may wait for one subscriber.
+pub(crate) fn feed_limit(settings: &Settings) -> usize {
+    match settings.client_output_buffer_limit.pubsub().hard_bytes {
+        0 => usize::MAX,
+        bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
+    }
+}
+
+impl Audience for Port {
+    fn is_there(&self) -> bool {
+        !self.tracking.is_empty() || self.settings.notify_keyspace_events.get().0 != 0
+    }
+
+    fn tell(&self, effects: Vec<Effect>) {
+        self.tracking.changed(&effects);
+        self.notify(&effects);
+    }
+
+    fn lost(&self) {
+        self.tracking.lost();
+    }
+
+    fn promoted(&self) {
+        self.promotions.fetch_add(1, Ordering::AcqRel);
+        self.clients.all().iter().for_each(|client| client.tell());
+    }
+}
+
+/// A port and the replica behind it. There is no replica while the server belongs to no cluster.
+#[derive(Clone, Copy)]
+pub(crate) struct Place<'a> {
+    pub(crate) port: &'a Port,
+    pub(crate) replica: Option<&'a dyn Replica>,
+}
+
+impl Place<'_> {
+    /// The mode of the cluster. A server without a cluster looks like an empty node of a Redis Cluster.
+    pub(crate) fn mode(&self) -> Mode {
+        self.replica.map_or(Mode::Cluster, |replica| replica.view().topology.mode)
+    }
+
+    /// Number of databases.
+    pub(crate) fn databases(&self) -> u16 {
+        self.replica.map_or(1, |replica| replica.view().topology.databases)
+    }
+
+    /// The value of a setting of the whole cluster.
+    pub(crate) fn setting(&self, name: &str) -> i64 {
+        self.replica.map_or(0, |replica| replica.view().topology.setting(name))
+    }
+
+    /// Whether a key belongs to the shard behind the port.
+    pub(crate) fn has_key(&self, key: &[u8]) -> bool {
+        let Some(replica) = self.replica else { return true };
+        let view = replica.view();
+        let shard = view.topology.replica(replica.id()).filter(|_| view.topology.mode == Mode::Cluster);
+        shard.is_none_or(|(shard, _)| shard.slots.contains(slot_of(key)))
+    }
+
+    /// Whether clients see this replica as the master of its shard.
+    pub(crate) fn is_master(&self) -> bool {
+        let Some(replica) = self.replica else { return true };
+        matches!(replica.view().shown_role(replica.id()), Some(ShownRole::Master(_)))
+    }
+}
+
+/// 40 random hex digits. They only have to be unique, so the random keys of std's hasher are good enough.
+fn random_hex() -> String {
+    let digits: String = (0..3)
+        .map(|_| format!("{:016x}", std::collections::hash_map::RandomState::new().build_hasher().finish()))
+        .collect();
+    digits[..40].to_owned()
+}

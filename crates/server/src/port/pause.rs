@@ -1,0 +1,196 @@
+//! A port's gate decides which commands may run now, and which are held until later.
+//!
+//! CLIENT PAUSE and DEBUG SLEEP are built on it:
+//! - [`Gate::close`] holds a class of commands, on all connections, until a given time. Each [`Holder`] closes the gate
+//!   independently of the other, and the strictest class counts.
+//! - Connections ask [`Gate::holds`] before each command. A connection keeps a held request and handles none behind it.
+//!   So a held client costs only the memory of its requests, and no request is refused.
+//! - A command that takes time itself closes the gate and returns [`Next::Sleep`](crate::command::Next::Sleep). Its
+//!   reply comes when the time is over, and the requests behind it run in order afterwards.
+//!
+//! While the gate is open, `holds` costs one atomic load.
+
+use crate::stats::clock;
+use kvorum_keyspace::{Command, Flags};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// Classes of requests that the gate can hold. Each class includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Held {
+    /// Commands that write.
+    Writes = 1,
+    /// All commands that would run. Commands that fail a check get their error at once.
+    Commands = 2,
+    /// Every request.
+    Requests = 3,
+}
+
+/// The commands that can close the gate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Holder {
+    /// CLIENT PAUSE.
+    Pause,
+    /// DEBUG SLEEP.
+    Sleep,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Closing {
+    what: Held,
+    until: Instant,
+}
+
+/// Holds commands of all connections of a port.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    /// The strictest class in `closings`, 0 for none. It is not updated when a closing expires, so it may be too strict.
+    strictest: AtomicU8,
+    /// One for each holder.
+    closings: Mutex<[Option<Closing>; 2]>,
+    changes: watch::Sender<()>,
+}
+
+impl Default for Gate {
+    fn default() -> Gate {
+        Gate { strictest: AtomicU8::new(0), closings: Mutex::default(), changes: watch::Sender::new(()) }
+    }
+}
+
+impl Gate {
+    /// Holds `what` for `duration`. As with CLIENT PAUSE, a holder that closes the gate again makes it neither less strict nor shorter.
+    pub(crate) fn close(&self, holder: Holder, what: Held, duration: Duration) {
+        // Bounds durations that `Instant` cannot represent.
+        const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+        let now = clock::now();
+        let until = now + duration.min(LONGEST);
+        let mut closings = self.closings.lock();
+        let place = &mut closings[holder as usize];
+        let before = place.filter(|closing| closing.until > now);
+        *place = Some(Closing {
+            what: before.map_or(what, |before| before.what.max(what)),
+            until: before.map_or(until, |before| before.until.max(until)),
+        });
+        self.settle(&mut closings, now);
+    }
+
+    /// Ends what this holder holds.
+    pub(crate) fn open(&self, holder: Holder) {
+        let mut closings = self.closings.lock();
+        closings[holder as usize] = None;
+        self.settle(&mut closings, clock::now());
+        drop(closings);
+        self.changes.send_replace(());
+    }
+
+    fn settle(&self, closings: &mut [Option<Closing>; 2], now: Instant) {
+        let mut strictest = 0;
+        for place in closings {
+            *place = place.filter(|closing| closing.until > now);
+            strictest = strictest.max(place.map_or(0, |closing| closing.what as u8));
+        }
+        self.strictest.store(strictest, Ordering::Release);
+    }
+
+    /// Until when a request is held at least; `None` if it is not held. `command` is `None` before the request is parsed.
+    pub(crate) fn holds(&self, command: Option<&Command>) -> Option<Instant> {
+        let least = match command {
+            None => Held::Requests,
+            Some(command) if writes(command) => Held::Writes,
+            Some(_) => Held::Commands,
+        };
+        if self.strictest.load(Ordering::Acquire) < least as u8 {
+            return None;
+        }
+        let now = clock::now();
+        let mut closings = self.closings.lock();
+        let until = closings
+            .iter()
+            .flatten()
+            .filter(|closing| closing.what >= least && closing.until > now)
+            .map(|closing| closing.until)
+            .max();
+        if until.is_none() {
+            self.settle(&mut closings, now);
+        }
+        until
+    }
+
+    /// Resolves when `holds` should be asked again: at `until`, or when a holder opens the gate.
+    pub(crate) fn changed(&self, until: Instant) -> impl Future<Output = ()> + Send + 'static {
+        let mut changes = self.changes.subscribe();
+        async move {
+            let _ = tokio::time::timeout_at(until.into(), changes.changed()).await;
+        }
+    }
+}
+
+/// Whether a command changes data, or may.
+fn writes(command: &Command) -> bool {
+    command.flags.has(Flags::WRITE) || command.is_write()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::lookup;
+
+    const LONG: Duration = Duration::from_secs(100);
+
+    /// Whether a write, a read and an unparsed request are held.
+    fn held(gate: &Gate) -> [bool; 3] {
+        let held = |command: Option<&str>| {
+            gate.holds(command.map(|name| lookup(name.as_bytes()).unwrap())).is_some()
+        };
+        [held(Some("set")), held(Some("ping")), held(None)]
+    }
+
+    #[test]
+    fn each_class_holds_those_below_it() {
+        for (what, expected) in [
+            (Held::Writes, [true, false, false]),
+            (Held::Commands, [true, true, false]),
+            (Held::Requests, [true, true, true]),
+        ] {
+            let gate = Gate::default();
+            assert_eq!(held(&gate), [false; 3]);
+            gate.close(Holder::Pause, what, LONG);
+            assert_eq!(held(&gate), expected, "{what:?}");
+            assert!(gate.holds(lookup(b"eval")).is_some(), "a script may write");
+            gate.open(Holder::Sleep);
+            assert_eq!(held(&gate), expected, "the other holder has nothing to open");
+            gate.open(Holder::Pause);
+            assert_eq!(held(&gate), [false; 3]);
+        }
+    }
+
+    #[test]
+    fn closing_again_makes_it_neither_shorter_nor_less_strict() {
+        let gate = Gate::default();
+        gate.close(Holder::Pause, Held::Commands, LONG);
+        let until = gate.holds(lookup(b"get"));
+        gate.close(Holder::Pause, Held::Writes, Duration::from_secs(1));
+        assert_eq!(gate.holds(lookup(b"get")), until);
+        gate.close(Holder::Pause, Held::Writes, 2 * LONG);
+        assert!(gate.holds(lookup(b"get")) > until);
+        gate.close(Holder::Pause, Held::Requests, Duration::MAX);
+        assert_eq!(held(&gate), [true; 3]);
+    }
+
+    #[tokio::test]
+    async fn it_opens_by_itself_and_by_hand() {
+        let gate = Gate::default();
+        gate.close(Holder::Sleep, Held::Requests, Duration::from_millis(20));
+        let until = gate.holds(None).unwrap();
+        gate.changed(until).await;
+        assert!(Instant::now() >= until);
+        assert_eq!(held(&gate), [false; 3]);
+        gate.close(Holder::Pause, Held::Commands, LONG);
+        let opened = gate.changed(gate.holds(lookup(b"get")).unwrap());
+        gate.open(Holder::Pause);
+        tokio::time::timeout(LONG / 10, opened).await.unwrap();
+        assert_eq!(held(&gate), [false; 3]);
+    }
+}

@@ -1,0 +1,99 @@
+//! When the data behind a port were last written to a snapshot, for SAVE, BGSAVE, LASTSAVE and INFO persistence.
+
+use crate::stats::clock::wall_time;
+use parking_lot::Mutex;
+use std::time::{Duration, Instant};
+
+/// The saves of a port.
+#[derive(Debug)]
+pub(crate) struct Saves(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    /// Since when a save that a client asked for has been running.
+    running: Option<Instant>,
+    last: Save,
+    /// Number of snapshots that the replica had built at the last look.
+    built: Option<u64>,
+}
+
+/// The last save, by a client's command or by the server itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Save {
+    /// When it ended, in seconds since the Unix epoch. Before the first save, this is the start of the port, as in Redis.
+    pub(crate) at_s: u64,
+    /// Number of changes to the data by then.
+    pub(crate) sequence: u64,
+    /// Whether a client's save failed and no save has succeeded since.
+    pub(crate) failed: bool,
+    /// How long the last save took that a client asked for.
+    pub(crate) took: Option<Duration>,
+}
+
+impl Default for Saves {
+    fn default() -> Saves {
+        let last = Save { at_s: wall_time().as_secs(), sequence: 0, failed: false, took: None };
+        Saves(Mutex::new(State { running: None, last, built: None }))
+    }
+}
+
+impl Saves {
+    /// Begins a save that a client asked for; `false` when one is running.
+    pub(crate) fn begin(&self) -> bool {
+        let mut state = self.0.lock();
+        if state.running.is_some() {
+            return false;
+        }
+        state.running = Some(Instant::now());
+        true
+    }
+
+    /// Ends a save that a client asked for. `saved` is the number of changes to the data that the snapshot has; `None` after an error.
+    pub(crate) fn end(&self, saved: Option<u64>) {
+        let mut state = self.0.lock();
+        state.last.took = state.running.take().map(|since| since.elapsed());
+        state.last.failed = saved.is_none();
+        if let Some(sequence) = saved {
+            state.last = Save { at_s: wall_time().as_secs(), sequence, ..state.last };
+        }
+    }
+
+    /// Notes the number of snapshots built so far. The server builds most of them itself, because the log has grown.
+    pub(crate) fn observe(&self, built: u64, sequence: impl FnOnce() -> u64) {
+        let mut state = self.0.lock();
+        if state.built.replace(built).is_some_and(|before| built > before) {
+            state.last =
+                Save { at_s: wall_time().as_secs(), sequence: sequence(), failed: false, ..state.last };
+        }
+    }
+
+    /// The last save.
+    pub(crate) fn last(&self) -> Save {
+        self.0.lock().last
+    }
+
+    /// For how long a client's save has been running.
+    pub(crate) fn running(&self) -> Option<Duration> {
+        self.0.lock().running.map(|since| since.elapsed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_save_at_a_time_and_failures_are_remembered() {
+        let saves = Saves::default();
+        assert!(saves.begin() && !saves.begin());
+        assert!(saves.running().is_some());
+        saves.end(None);
+        assert!(saves.last().failed && saves.last().sequence == 0 && saves.last().took.is_some());
+        assert!(saves.begin());
+        saves.end(Some(9));
+        assert_eq!((saves.last().failed, saves.last().sequence), (false, 9));
+        saves.observe(3, || unreachable!("what was there before is nothing new"));
+        saves.observe(4, || 12);
+        assert_eq!(saves.last().sequence, 12);
+    }
+}

@@ -1,0 +1,5 @@
+//! The program under test, its processes and its ports.
+
+pub mod binary;
+pub mod ports;
+pub mod process;
