@@ -22,7 +22,7 @@ pub struct Kind {
     pub about: &'static str,
     pub(crate) needs: &'static [Feature],
     /// Causes it, and returns a description.
-    cause: for<'a> fn(&'a mut Scene<'_>) -> Causing<'a>,
+    cause: for<'a> fn(&'a mut FaultContext<'_>) -> Causing<'a>,
 }
 
 type Causing<'a> = Pin<Box<dyn Future<Output = Result<String>> + 'a>>;
@@ -168,7 +168,7 @@ const MOVE: Duration = Duration::from_secs(40);
 const MOST_SKEW_MS: u64 = 3_600_000;
 
 /// The cluster in which a fault happens.
-pub(crate) struct Scene<'s> {
+pub(crate) struct FaultContext<'s> {
     system: &'s mut System,
     pub(crate) random: Random,
     /// The server that is not a member of the cluster at the moment.
@@ -189,18 +189,30 @@ impl Kind {
     }
 
     /// Causes the fault. It lasts until the scene is healed.
-    pub(crate) async fn cause(&self, scene: &mut Scene<'_>) -> Result<String> {
+    pub(crate) async fn cause(&self, scene: &mut FaultContext<'_>) -> Result<String> {
         (self.cause)(scene).await
     }
 }
 
-impl<'s> Scene<'s> {
-    pub(crate) fn new(system: &'s mut System, commands: Option<&'s Commands>, random: Random) -> Scene<'s> {
+impl<'s> FaultContext<'s> {
+    pub(crate) fn new(
+        system: &'s mut System,
+        commands: Option<&'s Commands>,
+        random: Random,
+    ) -> FaultContext<'s> {
         let spare = match system {
             System::Kvorum(cluster) if cluster.shape().spares > 0 => Some(cluster.shape().servers + 1),
             _ => None,
         };
-        Scene { system, random, spare, neighbour: None, commands, is_injected: false, crashes: Vec::new() }
+        FaultContext {
+            system,
+            random,
+            spare,
+            neighbour: None,
+            commands,
+            is_injected: false,
+            crashes: Vec::new(),
+        }
     }
 
     /// Notes the servers that crashed. Later faults would hide that.
@@ -279,13 +291,13 @@ impl<'s> Scene<'s> {
     }
 }
 
-async fn kill(scene: &mut Scene<'_>) -> Result<String> {
+async fn kill(scene: &mut FaultContext<'_>) -> Result<String> {
     let server = scene.victim().await?;
     scene.nemesis()?.inflict(&Fault::Kill(server))?;
     Ok(format!("server {server} is killed"))
 }
 
-async fn kill_all(scene: &mut Scene<'_>) -> Result<String> {
+async fn kill_all(scene: &mut FaultContext<'_>) -> Result<String> {
     for server in scene.members() {
         scene.nemesis()?.inflict(&Fault::Kill(server))?;
     }
@@ -294,13 +306,13 @@ async fn kill_all(scene: &mut Scene<'_>) -> Result<String> {
     Ok("all servers are killed and started again".to_owned())
 }
 
-async fn pause(scene: &mut Scene<'_>) -> Result<String> {
+async fn pause(scene: &mut FaultContext<'_>) -> Result<String> {
     let server = scene.victim().await?;
     scene.nemesis()?.inflict(&Fault::Freeze(server))?;
     Ok(format!("server {server} is suspended"))
 }
 
-async fn partition(scene: &mut Scene<'_>) -> Result<String> {
+async fn partition(scene: &mut FaultContext<'_>) -> Result<String> {
     let leader = scene.victim().await?;
     let members = scene.members();
     let shape = scene.random.below(5);
@@ -330,12 +342,12 @@ async fn partition(scene: &mut Scene<'_>) -> Result<String> {
     Ok(what)
 }
 
-async fn lose(scene: &mut Scene<'_>) -> Result<String> {
+async fn lose(scene: &mut FaultContext<'_>) -> Result<String> {
     scene.nemesis()?.inflict(&Fault::Lose(20))?;
     Ok("20 % of the packets are lost".to_owned())
 }
 
-async fn transfer(scene: &mut Scene<'_>) -> Result<String> {
+async fn transfer(scene: &mut FaultContext<'_>) -> Result<String> {
     let slots = scene.system.slots().await?;
     let range = &slots[scene.random.below(slots.len() as u64) as usize];
     ensure!(!range.followers.is_empty(), "{} has no replica", range.leader);
@@ -345,7 +357,7 @@ async fn transfer(scene: &mut Scene<'_>) -> Result<String> {
     Ok(format!("{replica} is asked to lead instead of {}: {reply}", range.leader))
 }
 
-async fn restart(scene: &mut Scene<'_>) -> Result<String> {
+async fn restart(scene: &mut FaultContext<'_>) -> Result<String> {
     for server in scene.members() {
         scene.nemesis()?.inflict(&Fault::Stop(server))?;
         scene.heal()?;
@@ -354,7 +366,7 @@ async fn restart(scene: &mut Scene<'_>) -> Result<String> {
     Ok("all servers were restarted, one after the other".to_owned())
 }
 
-async fn wipe(scene: &mut Scene<'_>) -> Result<String> {
+async fn wipe(scene: &mut FaultContext<'_>) -> Result<String> {
     // Otherwise the only copy of something might be lost, which no cluster survives.
     scene.catches_up().await?;
     let server = scene.victim().await?;
@@ -362,14 +374,14 @@ async fn wipe(scene: &mut Scene<'_>) -> Result<String> {
     Ok(format!("server {server} loses its data"))
 }
 
-async fn lose_file(scene: &mut Scene<'_>) -> Result<String> {
+async fn lose_file(scene: &mut FaultContext<'_>) -> Result<String> {
     scene.catches_up().await?;
     let (server, choice) = (scene.victim().await?, scene.random.next());
     scene.nemesis()?.inflict(&Fault::Forget(server, choice))?;
     Ok(format!("server {server} is killed and loses a file"))
 }
 
-async fn lose_power(scene: &mut Scene<'_>) -> Result<String> {
+async fn lose_power(scene: &mut FaultContext<'_>) -> Result<String> {
     // After the loss of power of a majority, an operator has to decide.
     scene.catches_up().await?;
     let server = scene.victim().await?;
@@ -377,7 +389,7 @@ async fn lose_power(scene: &mut Scene<'_>) -> Result<String> {
     Ok(format!("server {server} loses power"))
 }
 
-async fn fail_in_write(scene: &mut Scene<'_>) -> Result<String> {
+async fn fail_in_write(scene: &mut FaultContext<'_>) -> Result<String> {
     let slots = scene.system.slots().await?;
     let range = &slots[scene.random.below(slots.len() as u64) as usize];
     let server = scene.nemesis()?.map().server_of(&range.leader);
@@ -393,7 +405,7 @@ async fn fail_in_write(scene: &mut Scene<'_>) -> Result<String> {
     Ok(format!("server {server} is {what} {:.1} ms after a write was sent to it", delay.as_secs_f64() * 1e3))
 }
 
-async fn fail_in_copy(scene: &mut Scene<'_>) -> Result<String> {
+async fn fail_in_copy(scene: &mut FaultContext<'_>) -> Result<String> {
     let mut client = scene.system.client();
     for number in 0..BALLAST {
         let written = client.call(&["SET", &format!("ballast:{number}"), &"x".repeat(BALLAST_BYTES)]).await;
@@ -419,7 +431,7 @@ async fn fail_in_copy(scene: &mut Scene<'_>) -> Result<String> {
     Ok(format!("server {server} lost its data, and server {other} is killed while they are copied"))
 }
 
-async fn clock(scene: &mut Scene<'_>) -> Result<String> {
+async fn clock(scene: &mut FaultContext<'_>) -> Result<String> {
     let server = scene.victim().await?;
     let ahead_ms = i64::try_from(scene.random.below(2 * MOST_SKEW_MS))? - i64::try_from(MOST_SKEW_MS)?;
     scene.nemesis()?.inflict(&Fault::Skew(server, ahead_ms))?;
@@ -427,14 +439,14 @@ async fn clock(scene: &mut Scene<'_>) -> Result<String> {
     Ok(format!("server {server} restarts with a clock that is {} s {direction}", ahead_ms.abs() / 1000))
 }
 
-async fn change_members(scene: &mut Scene<'_>) -> Result<String> {
+async fn change_members(scene: &mut FaultContext<'_>) -> Result<String> {
     match scene.spare {
         Some(server) => join(scene, server).await,
         None => leave(scene).await,
     }
 }
 
-async fn join(scene: &mut Scene<'_>, server: u16) -> Result<String> {
+async fn join(scene: &mut FaultContext<'_>, server: u16) -> Result<String> {
     let asked = scene.members()[0];
     let cluster = scene.kvorum()?;
     if !cluster.running().contains(&server) {
@@ -449,7 +461,7 @@ async fn join(scene: &mut Scene<'_>, server: u16) -> Result<String> {
     Ok(format!("server {server} has joined"))
 }
 
-async fn leave(scene: &mut Scene<'_>) -> Result<String> {
+async fn leave(scene: &mut FaultContext<'_>) -> Result<String> {
     let members = scene.members();
     let server = members[scene.random.below(members.len() as u64) as usize];
     let asked = *members.iter().find(|&&other| other != server).context("a cluster has several servers")?;
@@ -474,7 +486,7 @@ fn id_of(cluster: &Cluster, server: u16, asked: u16) -> Result<u64> {
 }
 
 /// In half of the cases, kills a server while replicas move, and starts it again.
-async fn strike_in_move(scene: &mut Scene<'_>) -> Result<()> {
+async fn strike_in_move(scene: &mut FaultContext<'_>) -> Result<()> {
     if scene.random.chance(50) {
         return Ok(());
     }
@@ -491,7 +503,7 @@ async fn strike_in_move(scene: &mut Scene<'_>) -> Result<()> {
 }
 
 /// Waits until no replica has to move any more, according to this server.
-async fn moves_end(scene: &mut Scene<'_>, asked: u16) -> Result<()> {
+async fn moves_end(scene: &mut FaultContext<'_>, asked: u16) -> Result<()> {
     let deadline = Instant::now() + MOVE;
     loop {
         // The server may just have been killed, and start again.
@@ -506,13 +518,13 @@ async fn moves_end(scene: &mut Scene<'_>, asked: u16) -> Result<()> {
     }
 }
 
-async fn fill_disk(scene: &mut Scene<'_>) -> Result<String> {
+async fn fill_disk(scene: &mut FaultContext<'_>) -> Result<String> {
     let server = scene.victim().await?;
     scene.nemesis()?.inflict(&Fault::Fill(server))?;
     Ok(format!("the disk of server {server} is full"))
 }
 
-async fn slow_disk(scene: &mut Scene<'_>) -> Result<String> {
+async fn slow_disk(scene: &mut FaultContext<'_>) -> Result<String> {
     scene.quiet();
     let place = target_dir().join("clusters");
     std::fs::create_dir_all(&place)?;
@@ -523,7 +535,7 @@ async fn slow_disk(scene: &mut Scene<'_>) -> Result<String> {
     Ok("another program syncs 4 MB after 4 MB".to_owned())
 }
 
-async fn command(scene: &mut Scene<'_>) -> Result<String> {
+async fn command(scene: &mut FaultContext<'_>) -> Result<String> {
     let Commands { inject, .. } = scene.commands.context("no command was given")?;
     // Even a command that fails may have done something.
     scene.is_injected = true;
@@ -531,7 +543,7 @@ async fn command(scene: &mut Scene<'_>) -> Result<String> {
     Ok(format!("`{inject}`"))
 }
 
-impl Drop for Scene<'_> {
+impl Drop for FaultContext<'_> {
     /// Ends the faults that would outlast this program.
     fn drop(&mut self) {
         self.quiet();

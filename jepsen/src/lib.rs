@@ -2,7 +2,7 @@
 //!
 //! A [`test()`] loads a cluster with a [`workload`], causes random [`fault`]s, and judges the history of all operations.
 //!
-//! A [`Scenario`] is written as code. It calls the methods of a [`Stage`], which act on a cluster of [`kvorum_testkit`], print each step
+//! A [`Scenario`] is written as code. It calls the methods of a [`ScenarioContext`], which act on a cluster of [`kvorum_testkit`], print each step
 //! and collect the evidence.
 
 #![allow(clippy::print_stdout, reason = "a program that talks to the person who runs it")]
@@ -26,7 +26,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 pub use run::{Plan, test};
-pub use stage::Stage;
+pub use stage::ScenarioContext;
 pub use target::Target;
 pub use verdict::Verdict;
 
@@ -43,7 +43,7 @@ pub struct Scenario {
     pub needs: &'static [Need],
     /// Whether it runs in every test of Kvorum: it takes at most half a minute, and the promise holds today.
     pub guards: bool,
-    run: for<'a> fn(&'a mut Stage) -> Performance<'a>,
+    run: for<'a> fn(&'a mut ScenarioContext) -> Performance<'a>,
 }
 
 /// A running scenario. An error gives no verdict.
@@ -125,7 +125,7 @@ pub async fn play(scenario: &'static Scenario, keep: bool) -> Verdict {
 }
 
 async fn perform(scenario: &'static Scenario, keep: bool) -> Verdict {
-    let mut stage = Stage::new(keep);
+    let mut stage = ScenarioContext::new(keep);
     let ended = match tokio::time::timeout(LIMIT, (scenario.run)(&mut stage)).await {
         Ok(ended) => ended,
         Err(_) => Err(anyhow::anyhow!("the scenario was still not over after {} s", LIMIT.as_secs())),

@@ -4,19 +4,19 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
-use kvorum_testkit::client::Patience;
+use kvorum_testkit::client::Timeouts;
 use kvorum_testkit::random::Random;
 use tokio::time::Instant;
 
-use crate::fault::{self, Scene};
+use crate::fault::{self, FaultContext};
 use crate::report;
 use crate::target::{Feature, System, Target};
 use crate::upgrade;
 use crate::verdict::Verdict;
-use crate::workload::{self, Anomaly, Ended, Judgement, Line, Start};
+use crate::workload::{self, Anomaly, CheckResult, Ended, Line, Start};
 
 /// The time-outs of the clients: for a reply, and for a command that is refused repeatedly.
-const PATIENCE: Patience = Patience { reply: Duration::from_secs(2), command: Duration::from_secs(1) };
+const TIMEOUT: Timeouts = Timeouts { reply: Duration::from_secs(2), command: Duration::from_secs(1) };
 /// Time for the cluster to serve again after all faults have ended.
 const RECOVERY: Duration = Duration::from_secs(60);
 /// Additional duration of some faults.
@@ -93,7 +93,7 @@ pub(crate) struct Record {
     pub(crate) lines: Vec<Line>,
     /// The faults, by beginning.
     pub(crate) episodes: Vec<Episode>,
-    pub(crate) judgement: Judgement,
+    pub(crate) judgement: CheckResult,
 }
 
 /// A fault that happened. Times are nanoseconds since the start of the load.
@@ -136,7 +136,7 @@ pub async fn test(plan: &Plan) -> Result<Verdict> {
 }
 
 fn verdict(plan: &Plan, record: &Record) -> Verdict {
-    let Judgement { anomalies, undecided, .. } = &record.judgement;
+    let CheckResult { anomalies, undecided, .. } = &record.judgement;
     if !anomalies.is_empty() {
         return Verdict::Broken(anomalies.iter().map(|a| format!("{}: {}", a.name, a.why)).collect());
     }
@@ -167,7 +167,7 @@ async fn run(plan: &Plan) -> Result<Record> {
     }
     let origin = Instant::now();
     say(origin, format_args!("{} serves; {} clients start.", plan.target.name(), plan.clients));
-    let clients = (0..plan.clients).map(|_| system.client().with_patience(PATIENCE)).collect();
+    let clients = (0..plan.clients).map(|_| system.client().with_timeouts(TIMEOUT)).collect();
     let pace = Duration::from_secs_f64(f64::from(plan.clients) / f64::from(plan.rate));
     // A cluster that runs already may hold the keys of an earlier test.
     let first_key = match &plan.target {
@@ -175,7 +175,7 @@ async fn run(plan: &Plan) -> Result<Record> {
         _ => 0,
     };
     let load = plan.workload.start(Start { first_key, clients, pace, origin, random: random.fork() });
-    let mut scene = Scene::new(&mut system, plan.commands.as_ref(), random.fork());
+    let mut scene = FaultContext::new(&mut system, plan.commands.as_ref(), random.fork());
     let (episodes, replaced) = match &plan.upgrade_from {
         Some(earlier) => upgrade(&mut scene, plan, earlier, origin).await?,
         None => (disturb(&mut scene, &plan.faults, origin, plan.length).await?, None),
@@ -183,7 +183,7 @@ async fn run(plan: &Plan) -> Result<Record> {
     let mut crashes = std::mem::take(&mut scene.crashes);
     drop(scene);
     say(origin, "All faults have ended; the clients stop, and the final state is read.");
-    let client = system.client().with_patience(PATIENCE);
+    let client = system.client().with_timeouts(TIMEOUT);
     let Ended { lines, mut judgement, unread } = load.finish(client, RECOVERY).await?;
     judgement.undecided.extend(unread);
     say(origin, format_args!("{} operations were judged.", lines.len()));
@@ -199,7 +199,7 @@ async fn run(plan: &Plan) -> Result<Record> {
 
 /// Takes the steps of an upgrade, with faults between them. Returns an anomaly if a replica was replaced for no reason.
 async fn upgrade(
-    scene: &mut Scene<'_>,
+    scene: &mut FaultContext<'_>,
     plan: &Plan,
     earlier: &Path,
     origin: Instant,
@@ -227,7 +227,7 @@ async fn upgrade(
 
 /// Causes faults in rounds, with pauses between them, until the time is over.
 async fn disturb(
-    scene: &mut Scene<'_>,
+    scene: &mut FaultContext<'_>,
     kinds: &[&'static fault::Kind],
     origin: Instant,
     length: Duration,

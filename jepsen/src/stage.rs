@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::check::ledger::Ledger;
-use kvorum_testkit::client::Patience;
+use kvorum_testkit::client::Timeouts;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::workload::{Writers, Written, read_back};
@@ -16,13 +16,13 @@ use crate::verdict::Verdict;
 
 /// Time for a cluster to recover, to elect a leader or to reply, when no promise states a limit. It is generous because the machine
 /// may be busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time-out for one request.
 const ANSWER: Duration = Duration::from_secs(10);
 
 /// A cluster, the faults caused in it, and the observations.
 #[derive(Debug)]
-pub struct Stage {
+pub struct ScenarioContext {
     began: Instant,
     steps: usize,
     keep: bool,
@@ -34,9 +34,9 @@ pub struct Stage {
     held: usize,
 }
 
-impl Stage {
-    pub(crate) fn new(keep: bool) -> Stage {
-        Stage {
+impl ScenarioContext {
+    pub(crate) fn new(keep: bool) -> ScenarioContext {
+        ScenarioContext {
             began: Instant::now(),
             steps: 0,
             keep,
@@ -60,7 +60,7 @@ impl Stage {
     }
 
     /// Prints the output of an operator's command.
-    pub fn tell(&self, said: &Result<String>) {
+    pub fn notify(&self, said: &Result<String>) {
         match said {
             Ok(said) => self.note(said.trim()),
             Err(why) => self.note(format_args!("It fails: {why:#}")),
@@ -108,10 +108,10 @@ impl Stage {
         self.cluster().spawn_founders().await?;
         if self.create(false).await.is_err() {
             // The command gives up after some seconds, but this machine may be busy.
-            let missing = self.wait(PATIENCE, async |stage| stage.create(true).await.map(drop)).await;
+            let missing = self.wait(TIMEOUT, async |stage| stage.create(true).await.map(drop)).await;
             ensure!(missing.is_none(), "the cluster is not made: {}", missing.unwrap_or_default());
         }
-        match self.wait(PATIENCE, async |stage| stage.serves().await).await {
+        match self.wait(TIMEOUT, async |stage| stage.serves().await).await {
             None => Ok(()),
             Some(why) => bail!("the cluster does not start: {why}"),
         }
@@ -337,8 +337,8 @@ impl Stage {
 
     /// A client of the whole cluster.
     pub fn client(&mut self) -> Client {
-        let patience = Patience { reply: ANSWER, command: Duration::from_secs(20) };
-        self.cluster().client().with_patience(patience)
+        let timeout = Timeouts { reply: ANSWER, command: Duration::from_secs(20) };
+        self.cluster().client().with_timeouts(timeout)
     }
 
     /// A connection to a server's port for a shard.
@@ -395,11 +395,11 @@ impl Stage {
         self.rows += 1;
         let (name, client) = (format!("row{}", self.rows), self.client());
         let addrs = self.cluster().addrs();
-        let patience = client.patience();
+        let timeout = client.timeout();
         Writers::start(
             &name,
             count,
-            || Client::new(addrs.clone()).with_patience(patience),
+            || Client::new(addrs.clone()).with_timeouts(timeout),
             &mut Random::new(self.rows),
         )
     }
@@ -423,7 +423,7 @@ impl Stage {
     pub async fn progress(&mut self, writers: &Writers, more: usize) -> Result<()> {
         let goal = writers.acknowledged() + more;
         let stuck = self
-            .wait(PATIENCE, async |_| {
+            .wait(TIMEOUT, async |_| {
                 let done = writers.acknowledged();
                 ensure!(done >= goal, "{done} writes are acknowledged, and {goal} should be");
                 Ok(())
@@ -438,7 +438,7 @@ impl Stage {
     pub async fn wait(
         &mut self,
         limit: Duration,
-        mut condition: impl AsyncFnMut(&mut Stage) -> Result<()>,
+        mut condition: impl AsyncFnMut(&mut ScenarioContext) -> Result<()>,
     ) -> Option<String> {
         let deadline = Instant::now() + limit;
         loop {
@@ -488,7 +488,7 @@ impl Stage {
     pub async fn leader(&mut self, shard: u16) -> Result<u16> {
         let mut found = None;
         let missing = self
-            .wait(PATIENCE, async |stage| {
+            .wait(TIMEOUT, async |stage| {
                 let leader = stage.cluster().leader(shard).await?;
                 found = Some(stage.cluster().map().server_of(&leader));
                 Ok(())
@@ -507,7 +507,7 @@ impl Stage {
             self.ask(server, &["cluster", "handover", "--shard", &shard.to_string(), "--to", &to]).await?;
         }
         let missing = self
-            .wait(PATIENCE, async |stage| {
+            .wait(TIMEOUT, async |stage| {
                 let leader = stage.leader(shard).await?;
                 ensure!(leader == server, "server {leader} leads shard {shard}, not server {server}");
                 Ok(())
@@ -520,7 +520,7 @@ impl Stage {
     pub async fn heals(&mut self) {
         let began = Instant::now();
         let missing = self
-            .wait(PATIENCE, async |stage| {
+            .wait(TIMEOUT, async |stage| {
                 stage.serves().await?;
                 let server = *stage.cluster().running().first().context("no server runs")?;
                 let status = stage.status(server).await?;
@@ -563,7 +563,7 @@ impl Stage {
     pub async fn agree(&mut self) {
         let mut sizes = String::new();
         let differ = self
-            .wait(PATIENCE, async |stage| {
+            .wait(TIMEOUT, async |stage| {
                 let running = stage.cluster().running();
                 for shard in 0..stage.cluster().map().shards() {
                     let (mut digests, mut keys) = (Vec::new(), Vec::new());
@@ -571,8 +571,7 @@ impl Stage {
                         // Not within ANSWER, because the digest of a million keys takes seconds of processor time.
                         let digest = ["DEBUG", "DIGEST"];
                         let mut connection = stage.connect(server, shard).await?;
-                        digests
-                            .push(connection.call_within(PATIENCE, &digest).await.context("DEBUG DIGEST")?);
+                        digests.push(connection.call_within(TIMEOUT, &digest).await.context("DEBUG DIGEST")?);
                         keys.push(stage.call(server, shard, &["DBSIZE"]).await?.integer().unwrap_or(-1));
                     }
                     sizes = format!("{} replicas with {keys:?} keys", digests.len());
@@ -594,7 +593,7 @@ async fn run(command: std::process::Command) -> Result<String> {
     let mut command = tokio::process::Command::from(command);
     let output = command.stdin(std::process::Stdio::null()).kill_on_drop(true).output();
     let output =
-        tokio::time::timeout(PATIENCE, output).await.with_context(|| format!("{shown} does not end"))??;
+        tokio::time::timeout(TIMEOUT, output).await.with_context(|| format!("{shown} does not end"))??;
     if !output.status.success() {
         bail!("{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim());
     }

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use kvorum_testkit::Fault;
 use kvorum_testkit::cluster::succeed;
 
-use crate::fault::Scene;
+use crate::fault::FaultContext;
 
 /// One step of an upgrade.
 #[derive(Clone, Copy, Debug)]
@@ -26,11 +26,12 @@ pub(crate) fn steps<'a>(servers: &[u16], earlier: &'a Path, later: &'a Path) -> 
 
 impl Step<'_> {
     /// Takes the step, and returns a description.
-    pub(crate) async fn take(self, scene: &mut Scene<'_>) -> Result<String> {
+    pub(crate) async fn take(self, scene: &mut FaultContext<'_>) -> Result<String> {
         scene.catches_up().await?;
         let members = scene.members();
-        let level =
-            |scene: &mut Scene<'_>| anyhow::Ok(scene.kvorum()?.status()?["level"].as_u64().unwrap_or(1));
+        let level = |scene: &mut FaultContext<'_>| {
+            anyhow::Ok(scene.kvorum()?.status()?["level"].as_u64().unwrap_or(1))
+        };
         let before = level(scene)?;
         let Step::Restart { server, program, what } = self else {
             let cluster = scene.kvorum()?;
@@ -50,7 +51,7 @@ impl Step<'_> {
 }
 
 /// The ids of all replicas.
-pub(crate) fn replicas(scene: &mut Scene<'_>) -> Result<Vec<u64>> {
+pub(crate) fn replicas(scene: &mut FaultContext<'_>) -> Result<Vec<u64>> {
     let status = scene.kvorum()?.status()?;
     let shards = status["shards"].as_array().into_iter().flatten();
     let replicas = shards.flat_map(|shard| shard["replicas"].as_array().into_iter().flatten());

@@ -29,7 +29,7 @@ const LASTS: Duration = Duration::from_secs(3);
 /// After this many acknowledged writes in a row a client counts as recovered. The first one may have been in transit before the fault.
 const WELL: usize = 10;
 /// Number of leader transfers requested by a client, and also by an operator.
-const HANDOVERS: usize = 3;
+const TRANSFERS: usize = 3;
 /// Pause between two writes of a client.
 const PACE: Duration = Duration::from_millis(5);
 /// Time-outs that docs/clients.md recommends.
@@ -385,8 +385,8 @@ async fn all_harms(trial: &mut Trial) -> Result<()> {
     trial.harm(["kill -9", "start"], Fault::Kill).await?;
     trial.harm(["SIGSTOP", "SIGCONT"], Fault::Freeze).await?;
     trial.harm(["cut off", "healed"], Fault::Unplug).await?;
-    for _ in 0..HANDOVERS {
-        trial.handover("failover by a client", hand_over).await?;
+    for _ in 0..TRANSFERS {
+        trial.handover("failover by a client", transfer_leadership).await?;
         trial.handover("kvorum cluster failover", async |cluster: &mut Cluster| cluster.handover(0)).await?;
     }
     trial.cluster.ready().await?;
@@ -401,7 +401,7 @@ async fn all_harms(trial: &mut Trial) -> Result<()> {
 }
 
 /// Requests a leader transfer as clients do.
-async fn hand_over(cluster: &mut Cluster) -> Result<()> {
+async fn transfer_leadership(cluster: &mut Cluster) -> Result<()> {
     let before = cluster.leader(0).await?;
     let other = cluster.numbers().find(|n| cluster.addr(*n, 0) != before).context("a follower")?;
     let reply = if cluster.shape().mode == "cluster" {

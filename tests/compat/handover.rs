@@ -74,12 +74,12 @@ async fn no_error_reaches_an_application() -> Result<()> {
         })
         .collect();
 
-    let (mut handovers, mut refused) = (0u16, 0);
+    let (mut transfers, mut refused) = (0u16, 0);
     while Instant::now() + every < until {
         tokio::time::sleep(every).await;
-        let shard = handovers % cluster.shape().shards;
+        let shard = transfers % cluster.shape().shards;
         match tokio::task::block_in_place(|| cluster.handover(shard)) {
-            Ok(()) => handovers += 1,
+            Ok(()) => transfers += 1,
             // On a small machine an election may be in progress. The next transfer counts instead.
             Err(why) => {
                 eprintln!("handover of shard {shard}: {why:#}");
@@ -100,9 +100,9 @@ async fn no_error_reaches_an_application() -> Result<()> {
     if !output.status.success() {
         failed.push(format!("redis-py: {}", String::from_utf8_lossy(&output.stderr)));
     }
-    eprint!("{handovers} handovers ({refused} refused); redis-rs: {rounds} rounds; {said}");
+    eprint!("{transfers} handovers ({refused} refused); redis-rs: {rounds} rounds; {said}");
     ensure!(failed.is_empty(), "{}", failed.join("\n"));
-    ensure!(handovers > refused && handovers >= 3, "{handovers} handovers, {refused} refused");
+    ensure!(transfers > refused && transfers >= 3, "{transfers} handovers, {refused} refused");
     ensure!(rounds > 0 && said.ends_with(": ok\n"), "{rounds} rounds, {said}");
     cluster.caught_up().await
 }

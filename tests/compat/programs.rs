@@ -55,7 +55,7 @@ impl Program {
     }
 
     /// Sends it a line.
-    fn tell(&mut self, line: &str) -> Result<()> {
+    fn notify(&mut self, line: &str) -> Result<()> {
         let input = self.input.as_mut().context("its input is open")?;
         writeln!(input, "{line}").with_context(|| format!("{} does not listen", self.name))
     }
@@ -79,7 +79,7 @@ impl Program {
 
     /// Tells it of a step, and waits until it has worked since. A planned step may cause no error.
     async fn survives(&mut self, step: &str) -> Result<()> {
-        self.tell(step)?;
+        self.notify(step)?;
         let said = self.says(&format!("{step}: ")).await?;
         eprintln!("programs: {}: {said}", self.name);
         ensure!(

@@ -9,13 +9,13 @@ use kvorum_testkit::client::connection::{Value, words};
 use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::{Cluster, Connection, Shape};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Clients that wait for the busy shard: more than a runtime has threads for blocking work.
 const READERS: usize = 600;
 
 async fn call(connection: &mut Connection, line: &str) -> Result<Value> {
-    let reply = connection.call_within(PATIENCE, &words(line)).await?;
+    let reply = connection.call_within(TIMEOUT, &words(line)).await?;
     ensure!(reply.error().is_none(), "{line:.80}: {reply:?}");
     Ok(reply)
 }
@@ -75,7 +75,7 @@ async fn long_commands_hold_up_no_other_shard() -> Result<()> {
                 reader.send(&["ZCARD", &large]).await?;
             }
             for reader in &mut readers {
-                let reply = reader.receive_within(PATIENCE).await?;
+                let reply = reader.receive_within(TIMEOUT).await?;
                 ensure!(reply.as_ref().and_then(Value::integer) == Some(200_000), "{reply:?}");
             }
             Ok(())
@@ -122,10 +122,10 @@ async fn a_large_restore_is_decoded_beside_its_shard_and_equal_on_followers() ->
             call(&mut connection, "SLOWLOG RESET").await?;
             let restore = [&b"RESTORE"[..], b"new", b"0", &dump, b"REPLACE"];
             if is_alone {
-                ensure!(connection.call_within(PATIENCE, &restore).await? == Value::ok());
+                ensure!(connection.call_within(TIMEOUT, &restore).await? == Value::ok());
             } else {
                 call(&mut connection, "MULTI").await?;
-                connection.call_within(PATIENCE, &restore).await?;
+                connection.call_within(TIMEOUT, &restore).await?;
                 call(&mut connection, "EXEC").await?;
             }
             let log = call(&mut connection, "SLOWLOG GET").await?;
@@ -138,7 +138,7 @@ async fn a_large_restore_is_decoded_beside_its_shard_and_equal_on_followers() ->
     ensure!(least_us[0] < least_us[1] / 2, "the payload was decoded in the shard");
 
     let restore = [&b"RESTORE"[..], b"last", b"0", &dump];
-    ensure!(connection.call_within(PATIENCE, &restore).await? == Value::ok());
+    ensure!(connection.call_within(TIMEOUT, &restore).await? == Value::ok());
     let scanned = call(&mut connection, "ZSCAN last 0 COUNT 100").await?;
     cluster.kill(cluster.server_of(&leader))?;
     let mut client = cluster.client();

@@ -63,8 +63,8 @@ async fn until(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_server_answers_for_the_whole_cluster() -> Result<()> {
     let mut cluster = Cluster::start(Shape::default()).await?;
-    let patience = Duration::from_secs(30);
-    let healthy = until(&cluster, 2, "all is well", patience, str::is_empty).await?;
+    let timeout = Duration::from_secs(30);
+    let healthy = until(&cluster, 2, "all is well", timeout, str::is_empty).await?;
     ensure!(
         healthy["well_since_ms"]
             .as_u64()
@@ -146,7 +146,7 @@ async fn every_server_answers_for_the_whole_cluster() -> Result<()> {
             );
             return Ok(());
         }
-        ensure!(start.elapsed() < patience, "no event of the transfer: {}", shown["events"]);
+        ensure!(start.elapsed() < timeout, "no event of the transfer: {}", shown["events"]);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -154,8 +154,8 @@ async fn every_server_answers_for_the_whole_cluster() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn problems_are_named_within_three_seconds_and_dropped_when_they_are_over() -> Result<()> {
     let mut cluster = Cluster::start(Shape::default()).await?;
-    let patience = Duration::from_secs(30);
-    until(&cluster, 1, "all is well", patience, str::is_empty).await?;
+    let timeout = Duration::from_secs(30);
+    until(&cluster, 1, "all is well", timeout, str::is_empty).await?;
 
     cluster.kill(3)?;
     let is_down = |titles: &str| titles == "Server 3 is down";
@@ -181,7 +181,7 @@ async fn problems_are_named_within_three_seconds_and_dropped_when_they_are_over(
     cluster.spawn(3)?;
     cluster.ready().await?;
     for number in cluster.numbers() {
-        until(&cluster, number, "all are back", patience, str::is_empty).await?;
+        until(&cluster, number, "all are back", timeout, str::is_empty).await?;
     }
     // All servers tell the same story, also the one that was away.
     let start = Instant::now();
@@ -197,7 +197,7 @@ async fn problems_are_named_within_three_seconds_and_dropped_when_they_are_over(
         if stories.len() == 1 && all.contains("Server 3 was not heard for") {
             return Ok(());
         }
-        ensure!(start.elapsed() < patience, "the servers tell different stories: {stories:#?}");
+        ensure!(start.elapsed() < timeout, "the servers tell different stories: {stories:#?}");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }
@@ -205,13 +205,13 @@ async fn problems_are_named_within_three_seconds_and_dropped_when_they_are_over(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_stood_still_is_named_and_the_figures_of_a_dead_one_stay() -> Result<()> {
     let mut cluster = Cluster::start(Shape::default()).await?;
-    let patience = Duration::from_secs(30);
-    until(&cluster, 1, "all is well", patience, str::is_empty).await?;
+    let timeout = Duration::from_secs(30);
+    until(&cluster, 1, "all is well", timeout, str::is_empty).await?;
     cluster.freeze(2)?;
     until(&cluster, 1, "server 2 stands still", NAMED_WITHIN, |titles| titles.contains("Server 2 is down"))
         .await?;
     cluster.thaw(2)?;
-    let over = until(&cluster, 1, "it goes on", patience, str::is_empty).await?;
+    let over = until(&cluster, 1, "it goes on", timeout, str::is_empty).await?;
     ensure!(over["well_since_ms"].as_u64() > over["servers"][0]["started_ms"].as_u64(), "{over}");
 
     let memory = |shown: &Value| {
@@ -257,11 +257,11 @@ async fn slow_commands_and_leaks_are_named() -> Result<()> {
         leaked.push(connection);
     }
     // Connections that have just been made may still be used.
-    let patience = Duration::from_secs(10);
+    let timeout = Duration::from_secs(10);
     let leaks = |titles: &str| titles.contains("A client leaks connections to server 1");
-    until(&cluster, 1, "200 connections are not used", patience, leaks).await?;
+    until(&cluster, 1, "200 connections are not used", timeout, leaks).await?;
     drop(leaked);
-    until(&cluster, 1, "it is over", patience * 2, str::is_empty).await?;
+    until(&cluster, 1, "it is over", timeout * 2, str::is_empty).await?;
     Ok(())
 }
 
@@ -329,7 +329,7 @@ async fn guarded() -> Result<(Cluster, String, Connection)> {
 const SENT: &str = "X-Kvorum-Password: s%25cret%20p%C3%A4ssword";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_are_for_those_who_know_the_password_and_values_for_nobody() -> Result<()> {
+async fn names_need_the_password_and_values_are_never_shown() -> Result<()> {
     let (_cluster, addr, _client) = guarded().await?;
     for header in
         ["Accept: */*", "X-Kvorum-Password:", "X-Kvorum-Password: wrong", "X-Kvorum-Password: s%cret"]

@@ -39,7 +39,7 @@ async fn restart(cluster: &mut Cluster) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn filled_by_somebody_else() -> Result<()> {
+async fn filled_by_another_program() -> Result<()> {
     let mut cluster = cluster(90 * MIB).await?;
     for key in ["a", "b"] {
         assert_eq!(run(&cluster, &["SET", key, "1"]).await, "OK");

@@ -23,7 +23,7 @@ const INTERRUPTED: usize = 192 << 20;
 const TRIES: u32 = 5;
 
 /// Time-out for safety only.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Bytes that differ from place to place, so that a chunk that is missing, duplicated or misplaced is noticed.
 fn value(len: usize, seed: u64) -> Bytes {
@@ -42,7 +42,7 @@ async fn leader(cluster: &Cluster) -> Result<String> {
     let began = Instant::now();
     loop {
         match cluster.leader(0).await {
-            Err(_) if began.elapsed() < PATIENCE => tokio::time::sleep(Duration::from_millis(50)).await,
+            Err(_) if began.elapsed() < TIMEOUT => tokio::time::sleep(Duration::from_millis(50)).await,
             found => return found,
         }
     }
@@ -78,7 +78,7 @@ async fn set(addr: String, key: String, value: Bytes) -> Result<Value> {
         connection.send_raw(b"\r\n").await?;
         connection.receive().await
     };
-    Ok(tokio::time::timeout(PATIENCE, exchange).await??)
+    Ok(tokio::time::timeout(TIMEOUT, exchange).await??)
 }
 
 async fn assert_is(cluster: &Cluster, key: &str, value: &Bytes) -> Result<()> {
@@ -91,7 +91,7 @@ async fn assert_is(cluster: &Cluster, key: &str, value: &Bytes) -> Result<()> {
 async fn ask(cluster: &Cluster, command: &[&str]) -> Result<Value> {
     for _ in 0..TRIES {
         let mut connection = Connection::open(&leader(cluster).await?).await?;
-        let reply = connection.call_within(PATIENCE, command).await?;
+        let reply = connection.call_within(TIMEOUT, command).await?;
         match Outcome::of_reply(reply) {
             Outcome::Ok(reply) => return Ok(reply),
             Outcome::Refused(text) | Outcome::Unknown(text) => eprintln!("large_values: {text}"),
@@ -120,13 +120,13 @@ async fn the_largest_values() -> Result<()> {
 
     // Other clients continue to write to the same shard.
     let writers = Writers::start_in("small", 4, || cluster.client(), &mut random, in_shard);
-    writers.progress(200, PATIENCE).await;
+    writers.progress(200, TIMEOUT).await;
     let content = value(LARGEST, 1);
     let began = Instant::now();
     let mut beside = 0;
     let others = async {
         loop {
-            writers.progress(100, PATIENCE).await;
+            writers.progress(100, TIMEOUT).await;
             beside += 100;
         }
     };
@@ -150,7 +150,7 @@ async fn the_largest_values() -> Result<()> {
     tokio::time::sleep(Duration::from_millis(200 + random.below(400))).await;
     cluster.kill(victim)?;
     let ending = upload.await?.map_err(|error| error.to_string());
-    writers.progress(100, PATIENCE).await;
+    writers.progress(100, TIMEOUT).await;
     let there = ask(&cluster, &["STRLEN", &interrupted]).await?.integer();
     eprintln!("large_values: the interrupted write ended with {ending:?}, {there:?} bytes are there");
     let all = Some(i64::try_from(INTERRUPTED)?);

@@ -48,7 +48,7 @@ async fn run(connection: &mut Connection, lines: &[&str]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_clients_do_is_counted() -> Result<()> {
+async fn the_work_of_clients_is_counted() -> Result<()> {
     let mut cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
     let leader = cluster.leader(0).await?;
     let addr = http_addr(&cluster, cluster.server_of(&leader));

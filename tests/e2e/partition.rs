@@ -33,7 +33,7 @@ async fn a_leader_in_the_minority() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_nobody_hears_and_one_that_hears_nobody() -> Result<()> {
+async fn a_leader_behind_a_one_way_partition_in_each_direction() -> Result<()> {
     let (mut random, _) = Random::for_run("partition_one_way");
     let mut cluster = cluster().await?;
     cut_off(&mut cluster, "partition_mute", Fault::mute, ONE_WAY, &mut random).await?;

@@ -245,7 +245,7 @@ fn each_release_opens_with_all_its_data() -> Result<()> {
 }
 
 #[test]
-fn commands_in_the_log_do_what_they_did_in_ae6f4dd() -> Result<()> {
+fn commands_in_the_log_behave_as_in_ae6f4dd() -> Result<()> {
     let mut released = Released::unpack("ae6f4dd-odd", "odd-commands")?;
     released.migrate()?;
     released.start(&[1])?;

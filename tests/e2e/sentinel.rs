@@ -19,7 +19,7 @@ use kvorum_testkit::{Cluster, Connection, Shape, Value, client::http};
 
 /// A subscribed client must be notified of a new leader within this time after that leader's first acknowledged write.
 const TOLD_WITHIN: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn port_of(addr: &str) -> &str {
     addr.rsplit_once(':').map_or(addr, |(_, port)| port)
@@ -63,7 +63,7 @@ async fn agree(cluster: &mut Cluster, name: &str, shard: u16) -> Result<String> 
             if met && told.as_ref().is_ok_and(|told| *told == leader) {
                 break;
             }
-            ensure!(start.elapsed() < PATIENCE, "{sentinel} names {told:?}, not {leader}; others: {others}");
+            ensure!(start.elapsed() < TIMEOUT, "{sentinel} names {told:?}, not {leader}; others: {others}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -399,7 +399,7 @@ async fn agree_among(cluster: &mut Cluster, name: &str, numbers: &[u16]) -> Resu
     for number in numbers {
         let start = Instant::now();
         while master_at(&cluster.sentinel_addr(*number), name).await.ok().as_ref() != Some(&leader) {
-            ensure!(start.elapsed() < PATIENCE, "server {number} does not name {leader}");
+            ensure!(start.elapsed() < TIMEOUT, "server {number} does not name {leader}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -486,21 +486,21 @@ async fn subscribers_hear_of_a_new_leader_as_soon_as_it_serves() -> Result<()> {
             }
         }));
     }
-    let first = tokio::time::timeout(PATIENCE, writes.recv()).await?.context("a leader")?.0;
+    let first = tokio::time::timeout(TIMEOUT, writes.recv()).await?.context("a leader")?.0;
     let mut leader = first;
     let mut delays = Vec::new();
     for round in 0..ROUNDS {
         let asked = cluster.sentinel_addr(1 + u16::try_from(round % 3)?);
         assert_eq!(ask(&asked, "SENTINEL FAILOVER mymaster").await?, Value::ok(), "round {round}");
         let (next, served) = loop {
-            let (number, at) = tokio::time::timeout(PATIENCE, writes.recv()).await?.context("a writer")?;
+            let (number, at) = tokio::time::timeout(TIMEOUT, writes.recv()).await?.context("a writer")?;
             if number != leader {
                 break (number, at);
             }
         };
         let mut told = BTreeMap::new();
         while told.len() < 3 {
-            let (number, payload, at) = tokio::time::timeout(PATIENCE, news.recv()).await?.context("news")?;
+            let (number, payload, at) = tokio::time::timeout(TIMEOUT, news.recv()).await?.context("news")?;
             ensure!(payload.ends_with(port_of(&cluster.addr(next, 0))), "{payload}, but server {next} leads");
             told.insert(number, at);
         }
@@ -621,7 +621,7 @@ async fn clients_of_data_ports_hand_the_lead_over() -> Result<()> {
     });
     let mut done = 0;
     for asked in asked.collect::<Vec<_>>() {
-        let reply = tokio::time::timeout(PATIENCE, asked).await.context("no answer")???;
+        let reply = tokio::time::timeout(TIMEOUT, asked).await.context("no answer")???;
         let refused = ["INPROG ", "NOGOODSLAVE ", "ERR the lead was not handed over"];
         let is_refused =
             reply.error().is_some_and(|text| refused.iter().any(|start| text.starts_with(start)));
@@ -642,13 +642,13 @@ async fn clients_of_data_ports_hand_the_lead_over() -> Result<()> {
         if reply == Value::Error("NOGOODSLAVE No suitable replica to promote".to_owned()) {
             break;
         }
-        ensure!(start.elapsed() < PATIENCE, "{reply}");
+        ensure!(start.elapsed() < TIMEOUT, "{reply}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     // A Sentinel without contact to the others does not name a master, because another Sentinel may know a newer one.
     let start = Instant::now();
     while master_at(&cluster.sentinel_addr(own), "mymaster").await.is_ok() {
-        ensure!(start.elapsed() < PATIENCE, "a Sentinel that is cut off still names a master");
+        ensure!(start.elapsed() < TIMEOUT, "a Sentinel that is cut off still names a master");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
@@ -727,7 +727,7 @@ async fn it_is_protected_from_its_clients() -> Result<()> {
     // One client sends requests without reading the replies, and one sends an endless request.
     admin.call(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 65536 0 0"]).await?;
     let mut deaf = std::net::TcpStream::connect(&sentinel)?;
-    deaf.set_write_timeout(Some(PATIENCE))?;
+    deaf.set_write_timeout(Some(TIMEOUT))?;
     let flood = tokio::task::spawn_blocking(move || {
         use std::io::Write;
         deaf.write_all(b"SUBSCRIBE a\r\n")?;

@@ -143,7 +143,7 @@ async fn counts(addr: String, number: u16, until: Instant) -> Result<(i64, Durat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_repeats_nothing_sees_no_handover() -> Result<()> {
+async fn a_client_without_retries_sees_no_leader_transfer() -> Result<()> {
     let mut cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
     let first = cluster.leader(0).await?;
     let until = Instant::now() + Duration::from_secs(10);
@@ -169,7 +169,7 @@ async fn a_client_that_repeats_nothing_sees_no_handover() -> Result<()> {
 
 /// The new leader judges a transaction by what its predecessor told the client about the watched key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_notices_changes_across_a_handover() -> Result<()> {
+async fn a_transaction_notices_changes_across_a_leader_transfer() -> Result<()> {
     let mut cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
     for changes in [false, true] {
         let first = cluster.leader(0).await?;

@@ -9,7 +9,7 @@ use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::os::process::peak_resident_bytes;
 use kvorum_testkit::{Cluster, Shape};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn leader(cluster: &Cluster) -> Result<Connection> {
     Ok(Connection::open(&cluster.leader(0).await?).await?)
@@ -35,7 +35,7 @@ async fn the_smallest_server_bounds_the_data_and_holds_them_after_a_restart() ->
     // Together they ask for 20 GB.
     let requests = (0..1000).flat_map(|n| [format!("SETBIT {n} 80000000 1"), format!("COPY 0 copy-{n}")]);
     let requests: Vec<_> = requests.map(|line| words(&line)).collect();
-    let replies = leader(&cluster).await?.pipeline_within(PATIENCE, &requests).await?;
+    let replies = leader(&cluster).await?.pipeline_within(TIMEOUT, &requests).await?;
     let admitted = replies.iter().filter(|reply| reply.integer().is_some()).count();
     assert_eq!(admitted, 10, "96 MiB are for data");
     assert!(
@@ -81,7 +81,7 @@ async fn idle_connections_leave_the_files_that_the_server_needs() -> Result<()> 
     }
     assert!(idle.len() > 200 && refused > 200, "{} and {refused}", idle.len());
     assert_eq!(first.call(&["SET", "bar", "1"]).await?, Value::ok());
-    assert_eq!(first.call_within(PATIENCE, &["SAVE"]).await?, Value::ok());
+    assert_eq!(first.call_within(TIMEOUT, &["SAVE"]).await?, Value::ok());
     cluster.status()?;
     Ok(())
 }
@@ -102,7 +102,7 @@ async fn a_burst_of_messages_reaches_the_subscribers_of_another_server() -> Resu
     let reading = tokio::spawn(async move {
         let mut next = 0;
         while next < MESSAGES {
-            let message = subscriber.receive_within(PATIENCE).await?;
+            let message = subscriber.receive_within(TIMEOUT).await?;
             let text = message.and_then(|message| message.items()?[2].text());
             if text.as_deref() != Some("first") {
                 ensure!(text == Some(format!("{next:0500}")), "message {next} is missing");
@@ -112,7 +112,7 @@ async fn a_burst_of_messages_reaches_the_subscribers_of_another_server() -> Resu
         Ok(())
     });
     let burst: Vec<_> = (0..MESSAGES).map(|n| words(&format!("PUBLISH news {n:0500}"))).collect();
-    publisher.pipeline_within(PATIENCE, &burst).await?;
+    publisher.pipeline_within(TIMEOUT, &burst).await?;
     reading.await??;
     assert_eq!(info_fields(&publisher.call(&["INFO", "stats"]).await?)["pubsub_messages_lost"], "0");
     Ok(())
@@ -132,7 +132,7 @@ async fn a_new_leader_closes_old_connections_and_keeps_the_guards_of_the_former_
     cluster.ready().await?;
     let at = |addr: &str| usize::from(cluster.server_of(addr)) - 1;
     let (old, new) = (at(&before), at(&cluster.leader(0).await?));
-    assert!(connections[new].receive_within(PATIENCE).await.is_err(), "it is closed");
+    assert!(connections[new].receive_within(TIMEOUT).await.is_err(), "it is closed");
     assert!(connections[3 - old - new].call(&["PING"]).await.is_ok());
 
     assert_eq!(connections[old].call(&["WATCH", "absent"]).await?, Value::ok());

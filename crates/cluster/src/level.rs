@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_level_says_what_it_brings() {
+    fn the_newest_level_lists_its_changes() {
         assert_ne!(changes_between(FEATURE_LEVEL - 1, FEATURE_LEVEL).count(), 0);
         assert_eq!(changes_between(FEATURE_LEVEL, FEATURE_LEVEL).count(), 0);
     }

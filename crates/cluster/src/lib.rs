@@ -33,11 +33,11 @@ pub use leaders::failover::{FailoverEvent, FailoverWatch, MasterNames, Picture, 
 pub use leaders::liveness::{Evidence, Heartbeat, Liveness, Outage, ServingLeaders};
 pub use leaders::{Leader, Leaders, ShownRole, View};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, NewerLevel, VERSION, VersionOf};
-pub use route::{Footing, Intent, Route, route};
+pub use route::{ExpectedRole, Intent, Route, route};
 pub use settings::{ClusterSetting, MAX_MEMORY, SETTINGS, Unit, UnknownSetting};
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
 pub use shard::{
-    Loading, Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Unwitnessed, Witness,
+    ApplyObserver, Loading, Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Unobserved,
     level_of, needs_upgrade,
 };
 pub use slots::{ParseSlotsError, SlotSet};
@@ -45,8 +45,8 @@ pub use topology::meta::{Create, MetaCommand, MetaError, MetaFault, MetaMachine,
 pub use topology::place::{MAX_SHARDS, place, slots_of_shard};
 pub use topology::recovered::Successor;
 pub use topology::{
-    Durability, Layout, Mode, ParseDurabilityError, ParseModeError, Replica, Server, Shard, Stage, Tenure,
-    Topology, TopologyError,
+    Durability, Layout, Mode, ParseDurabilityError, ParseModeError, Replica, Server, ServerState, Shard,
+    Stage, Topology, TopologyError,
 };
 
 pub use shard::checks;

@@ -14,7 +14,7 @@ pub enum Intent {
 
 /// The role that a client expects of the replica it is connected to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Footing {
+pub enum ExpectedRole {
     /// Any role: the client has not sent READONLY, and the former role of this replica does not matter to it.
     Any,
     /// The role of a follower: the client sent READONLY.
@@ -62,14 +62,14 @@ pub fn route(
     me: ReplicaId,
     mut slots: impl Iterator<Item = Slot>,
     intent: Intent,
-    footing: Footing,
+    expected_role: ExpectedRole,
 ) -> Route {
-    let (slot, footing) = match view.topology.mode {
-        Mode::Cluster if footing == Footing::Leader => (slots.next(), Footing::Any),
-        Mode::Cluster => (slots.next(), footing),
-        Mode::Standalone => (None, footing),
+    let (slot, expected_role) = match view.topology.mode {
+        Mode::Cluster if expected_role == ExpectedRole::Leader => (slots.next(), ExpectedRole::Any),
+        Mode::Cluster => (slots.next(), expected_role),
+        Mode::Standalone => (None, expected_role),
     };
-    let Some(slot) = slot else { return route_here(view, me, intent, footing) };
+    let Some(slot) = slot else { return route_here(view, me, intent, expected_role) };
     let Some(shard) = view.topology.shard_of_slot(slot) else { return Route::NotServed };
     if slots.any(|other| other != slot) {
         return Route::CrossSlot;
@@ -78,7 +78,7 @@ pub fn route(
     if leader.is_some_and(|leader| leader.id == me) {
         return Route::Local;
     }
-    if intent == Intent::Read && footing == Footing::Follower && is_member(shard, me) {
+    if intent == Intent::Read && expected_role == ExpectedRole::Follower && is_member(shard, me) {
         return Route::Stale;
     }
     match leader.and_then(|leader| view.topology.address(leader.id)) {
@@ -88,11 +88,11 @@ pub fn route(
 }
 
 /// A command that cannot be redirected: without keys, or in a standalone cluster.
-fn route_here(view: &View, me: ReplicaId, intent: Intent, footing: Footing) -> Route {
+fn route_here(view: &View, me: ReplicaId, intent: Intent, expected_role: ExpectedRole) -> Route {
     match (view.leader_of(me), intent) {
         (Some(leader), _) if leader.id == me => Route::Local,
-        (Some(_), _) if footing == Footing::Leader => Route::Forward,
-        (None, _) if footing == Footing::Leader => Route::Hold,
+        (Some(_), _) if expected_role == ExpectedRole::Leader => Route::Forward,
+        (None, _) if expected_role == ExpectedRole::Leader => Route::Hold,
         (_, Intent::Read) => Route::Stale,
         (Some(_), Intent::Write) => Route::ReadOnly,
         (None, Intent::Write) => Route::Hold,

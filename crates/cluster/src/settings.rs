@@ -1,7 +1,7 @@
 //! Settings of the whole cluster. The meta group's log has their values, so all servers have the same ones.
 
 use crate::{Layout, VERSION};
-use kvorum_keyspace::Limits;
+use kvorum_keyspace::EncodingLimits;
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 /// A setting of the whole cluster. Its value is a number.
@@ -179,9 +179,9 @@ impl Layout {
 }
 
 /// The limits of the data by these settings.
-pub(crate) fn limits(changed: &BTreeMap<String, i64>) -> Limits {
+pub(crate) fn limits(changed: &BTreeMap<String, i64>) -> EncodingLimits {
     let value = |name| usize::try_from(value_of(changed, name)).unwrap_or(0);
-    Limits {
+    EncodingLimits {
         hash_entries: value(HASH_ENTRIES),
         hash_value: value(HASH_VALUE),
         set_entries: value(SET_ENTRIES),
@@ -190,7 +190,7 @@ pub(crate) fn limits(changed: &BTreeMap<String, i64>) -> Limits {
         list_node: value_of(changed, LIST_NODE),
         script_work: value(SCRIPT_WORK) as u64,
         script_memory: value(SCRIPT_MEMORY) as u64,
-        ..Limits::default()
+        ..EncodingLimits::default()
     }
 }
 
@@ -200,6 +200,6 @@ mod tests {
 
     #[test]
     fn the_defaults_are_those_of_the_keyspace() {
-        assert_eq!(limits(&BTreeMap::new()), Limits::default());
+        assert_eq!(limits(&BTreeMap::new()), EncodingLimits::default());
     }
 }

@@ -107,7 +107,7 @@ mod tests {
     use super::Error;
 
     #[test]
-    fn what_a_client_sent_is_quoted_byte_by_byte_up_to_a_zero() {
+    fn arguments_are_quoted_byte_by_byte_up_to_a_zero() {
         let quoted = |word: &[u8]| Error::quoting("ERR <", word, ">").text().to_vec();
         assert_eq!(quoted(b"\xff\xc3\xa9\xe2\x82"), b"ERR <\xff\xc3\xa9\xe2\x82>");
         assert_eq!(quoted(b"a\xff\0b"), b"ERR <a\xff>");

@@ -36,5 +36,5 @@ pub use sink::{Clients, NullSink, Seen, Severity, Sink, Watched};
 pub use slot::{SLOTS, Slot, slot_of};
 pub use snapshot::chunks::{RestoreError, read_number};
 pub use snapshot::{Purpose, Snapshot};
-pub use value::Limits;
+pub use value::EncodingLimits;
 pub use value::double::format as format_double;

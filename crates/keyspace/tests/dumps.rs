@@ -108,7 +108,7 @@ fn lists_are_cut_into_the_nodes_of_redis() {
         ["RPUSH", "k"].into_iter().chain(elements.iter().map(String::as_str)).map(str::as_bytes).collect();
     bare.run(&push);
     for list_node in [-9, -5, -2, -1, 0, 1, 100, 1_000] {
-        bare.keyspace.set_limits(kvorum_keyspace::Limits { list_node, ..Default::default() });
+        bare.keyspace.set_limits(kvorum_keyspace::EncodingLimits { list_node, ..Default::default() });
         redis.run(&[b"CONFIG", b"SET", b"list-max-listpack-size", list_node.to_string().as_bytes()]);
         redis.run(&[b"DEL", b"k"]);
         redis.run(&push);

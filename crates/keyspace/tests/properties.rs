@@ -4,7 +4,9 @@
 
 mod support;
 
-use kvorum_keyspace::{Keyspace, Limits, Settings, Slot, argv, command::work, slot_of, value::Fields};
+use kvorum_keyspace::{
+    EncodingLimits, Keyspace, Settings, Slot, argv, command::work, slot_of, value::Fields,
+};
 use proptest::{collection::vec, prelude::*};
 use std::collections::{BTreeMap, BTreeSet};
 use support::{Bare, Reply};
@@ -357,7 +359,7 @@ proptest! {
     }
 
     #[test]
-    fn scan_returns_what_stays_even_while_the_table_grows_and_shrinks(
+    fn scan_returns_lasting_keys_while_the_table_grows_and_shrinks(
         stay in 1..2000u16,
         count in 1..200usize,
         changes in vec(step(), 1..20),
@@ -672,7 +674,7 @@ fn copies_of_long_values_go_their_own_ways() {
 #[test]
 fn a_stopped_script_has_changed_nothing() {
     let mut bare = Bare::new();
-    bare.keyspace.set_limits(Limits { script_work: 200_000, ..Limits::default() });
+    bare.keyspace.set_limits(EncodingLimits { script_work: 200_000, ..EncodingLimits::default() });
     for line in [
         "SET string 1 PX 5000",
         "RPUSH list a b c",
@@ -727,7 +729,7 @@ fn a_stopped_script_has_changed_nothing() {
 #[test]
 fn a_script_cannot_fill_the_memory_around_it() {
     let mut bare = Bare::new();
-    bare.keyspace.set_limits(Limits { script_memory: 1 << 20, ..Limits::default() });
+    bare.keyspace.set_limits(EncodingLimits { script_memory: 1 << 20, ..EncodingLimits::default() });
     bare.line("SETRANGE long 1000000 x");
     for body in [
         "local m = string.rep('x', 100000) for i = 1, 1e6 do redis.call('publish', 'c', m) end",

@@ -59,7 +59,7 @@ fn sample() -> Bare {
 }
 
 #[test]
-fn a_frozen_keyspace_stays_what_it_was() {
+fn a_frozen_keyspace_does_not_change() {
     let mut bare = sample();
     let (dump, due) = (bare.keyspace.snapshot().dump(), bare.keyspace.next_deadline());
     let frozen = bare.keyspace.frozen();

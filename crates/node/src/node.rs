@@ -7,27 +7,27 @@ use crate::config::{DOWN_AFTER, NodeConfig, PEER_PORT_OFFSET};
 use crate::data_dir::applying::Applying;
 use crate::data_dir::identity::{Identity, IdentityError, Membership};
 use crate::data_dir::running::Running;
-use crate::data_dir::set_aside::{self, FormerPlace, Opened, Renewal};
+use crate::data_dir::set_aside::{self, FormerPlace, Opened, Rejoin};
 use crate::data_dir::topology::TopologyFile;
 use crate::error::{Failure, StartError};
 use crate::health::budget::Budgets;
-use crate::health::capacity::Rooms;
+use crate::health::capacity::Capacity;
 use crate::health::divergence::{CHECK_TURNS, Checks};
 use crate::leadership::timeline::{Introductions, Timeline};
-use crate::leadership::transfer::Handovers;
+use crate::leadership::transfer::LeaderTransfers;
 use crate::membership::meta::{self, META_GROUP, MetaReplica};
 use crate::membership::{Requests, members};
 use crate::peer::console::{ConsoleHooks, TransferReason};
 use crate::peer::forward::RunsForwarded;
 use crate::peer::liveness::Heard;
 use crate::peer::publish::Publisher;
-use crate::peer::rpc::{Call, Contact};
+use crate::peer::rpc::{Call, PeerRpc};
 use crate::peer::versions::Builds;
 use crate::platform::Platform;
 use crate::shard::Shard;
 use crate::shard::clock::{LogClock, WallClocks};
 use crate::shard::proposer::Proposer;
-use crate::shard::state::Replica;
+use crate::shard::state::ShardState;
 use crate::views::Views;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -37,8 +37,8 @@ use kvorum_cluster::{
 use kvorum_proto::admin as rpc;
 use kvorum_raft::wal::Wal;
 use kvorum_raft::{
-    Acquaintance, Environment, Group, GroupId, Host, HostConfig, HostError, MeetError, Member,
-    SnapshotConfig, SyncMode, Threads, Timing,
+    Environment, Group, GroupId, Handshake, Host, HostConfig, HostError, MeetError, Member, RaftTiming,
+    SnapshotConfig, SyncMode, Threads,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -56,16 +56,16 @@ use tracing::{error, info, warn};
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The founder of a Raft group has this long to initialise the group before the other members do it.
-const FOUNDER_PATIENCE: Duration = Duration::from_secs(2);
+const FOUNDER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause between two attempts to reach the servers of a cluster that is being created.
 const CREATION_TURN: Duration = Duration::from_secs(1);
 
 /// Pause between two attempts to transfer a leadership.
-const HANDOVER_PAUSE: Duration = Duration::from_millis(20);
+const TRANSFER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Time-out for the transfer of a shard's leadership when its replica stops.
-const HANDOVER_PATIENCE: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// HTTP/2 window of a gRPC stream on the peer port: the bytes that a peer may send before this server reads them.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -99,7 +99,7 @@ pub(crate) struct Inner {
     pub(crate) host: Host,
     pub(crate) running: Running,
     /// Set while the server waits until its cluster takes it in again.
-    renewal: Mutex<Option<Renewal>>,
+    rejoin: Mutex<Option<Rejoin>>,
     /// Why the server stops by itself; set once.
     ending: watch::Sender<Option<Failure>>,
     pub(crate) requests: Requests,
@@ -108,7 +108,7 @@ pub(crate) struct Inner {
     meta: Mutex<Option<Group>>,
     pub(crate) checks: Checks,
     pub(crate) builds: Builds,
-    pub(crate) rooms: Arc<Rooms>,
+    pub(crate) capacity: Arc<Capacity>,
     pub(crate) budgets: Budgets,
     applying: Applying,
     pub(crate) memory_short: AtomicBool,
@@ -119,9 +119,9 @@ pub(crate) struct Inner {
     /// The identities and Sentinel ports that servers announce.
     pub(crate) introductions: Introductions,
     pub(crate) timeline: Timeline,
-    pub(crate) handovers: Handovers,
+    pub(crate) transfers: LeaderTransfers,
     /// Runs the commands that other servers forward.
-    pub(crate) host_of_guests: OnceLock<Arc<dyn RunsForwarded>>,
+    pub(crate) forward_handler: OnceLock<Arc<dyn RunsForwarded>>,
     pub(crate) publisher: Publisher,
     pub(crate) console: ConsoleHooks,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -142,7 +142,7 @@ struct Runtimes {
 
 impl Runtimes {
     fn start(config: &NodeConfig) -> io::Result<Runtimes> {
-        // With one thread each. This kind of runtime starts another one while work gives way to other tasks (`give_way`).
+        // With one thread each. This kind of runtime starts another one while work gives way to other tasks (`block_in_place`).
         let start = |name: String| {
             tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(1)
@@ -261,19 +261,19 @@ impl Node {
 
     /// Opens the data directory. Has to be called on the runtime that will run the node.
     fn open(config: NodeConfig, platform: Platform) -> Result<Node, StartError> {
-        let Opened { identity, running, wal, recovery, renewal } = set_aside::open(&config, &platform)?;
+        let Opened { identity, running, wal, recovery, rejoin } = set_aside::open(&config, &platform)?;
         if identity.level > config.build.level {
             let (path, newer) = (config.dir.clone(), NewerLevel(identity.level));
             return Err(IdentityError::TooNew { path, newer }.into());
         }
         let Platform { transport, environment, threads, .. } = &platform;
         info!(?recovery, "log opened");
-        let timing = Timing {
+        let timing = RaftTiming {
             heartbeat_ms: config.timing.heartbeat_ms,
             election_min_ms: config.timing.election_min_ms,
             election_max_ms: config.timing.election_max_ms,
             stall_ms: u64::try_from(config.write_timeout.as_millis()).unwrap_or(u64::MAX),
-            ..Timing::default()
+            ..RaftTiming::default()
         };
         let (server, cluster) = match &identity.cluster {
             Some(membership) => (membership.server_id, membership.cluster_id.clone()),
@@ -296,7 +296,7 @@ impl Node {
             wal,
             host,
             running,
-            renewal: Mutex::new(renewal),
+            rejoin: Mutex::new(rejoin),
             ending: watch::Sender::new(None),
             requests: Requests::default(),
             views: Views::new(),
@@ -304,14 +304,14 @@ impl Node {
             meta: Mutex::new(None),
             checks: Checks::default(),
             builds: Builds::default(),
-            rooms: Arc::default(),
+            capacity: Arc::default(),
             memory_short: AtomicBool::new(false),
             heard: Heard::default(),
             clocks,
             introductions: Introductions::default(),
             timeline: Timeline::default(),
-            handovers: Handovers::default(),
-            host_of_guests: OnceLock::new(),
+            transfers: LeaderTransfers::default(),
+            forward_handler: OnceLock::new(),
             publisher: Publisher::default(),
             console: ConsoleHooks::default(),
             tasks: Mutex::new(Vec::new()),
@@ -320,7 +320,7 @@ impl Node {
             stopping: AtomicBool::new(false),
         }));
         node.take_announcements();
-        node.0.host.acquaint(Arc::new(Lives(Arc::downgrade(&node.0))));
+        node.0.host.set_handshake(Arc::new(Incarnations(Arc::downgrade(&node.0))));
         Ok(node)
     }
 
@@ -389,7 +389,7 @@ impl Node {
             }
         };
         if let Some(last_life) = self.0.running.log_failed(self.environment().draw(), &reason) {
-            self.tell_of_last_life(last_life).await;
+            self.report_last_run(last_life).await;
         }
         self.end(Failure::Log(reason));
     }
@@ -425,7 +425,7 @@ impl Node {
             return Err("no other server could take this one in again".to_owned());
         }
         // Several connections may report the same loss at once.
-        let _alone = self.0.renewal.lock();
+        let _alone = self.0.rejoin.lock();
         if self.is_ending() {
             return Ok(());
         }
@@ -434,8 +434,8 @@ impl Node {
             server = membership.server_id,
             "this server forgot something: it stops and begins again as another"
         );
-        let noted = kvorum_raft::give_way(|| {
-            Renewal::new(&membership, why.to_owned()).begin(&*self.0.platform.disk, &self.0.config.dir)
+        let noted = kvorum_raft::block_in_place(|| {
+            Rejoin::new(&membership, why.to_owned()).begin(&*self.0.platform.disk, &self.0.config.dir)
         });
         self.end(match noted {
             Ok(()) => Failure::StartAgain(why.to_owned()),
@@ -446,7 +446,7 @@ impl Node {
 
     /// The server's former membership, while the server waits until its cluster takes it in again.
     pub(crate) fn former_place(&self) -> Option<FormerPlace> {
-        self.0.renewal.lock().as_ref().map(|renewal| renewal.was.clone())
+        self.0.rejoin.lock().as_ref().map(|rejoin| rejoin.was.clone())
     }
 
     /// The error that stopped the log, if there was one.
@@ -478,7 +478,7 @@ impl Node {
             if self.0.stopping.swap(true, Ordering::SeqCst) {
                 return;
             }
-            self.hand_over().await;
+            self.transfer_leadership().await;
             let node = self.clone();
             let stopped = self.0.handle.spawn(async move { node.stop().await });
             if let Err(error) = stopped.await {
@@ -492,22 +492,22 @@ impl Node {
     }
 
     /// Transfers all leaderships of this server to other servers that can take them. Returns after a bounded time.
-    pub fn hand_over(&self) -> BoxFuture<'_, ()> {
+    pub fn transfer_leadership(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let node = self.clone();
-            let handed_over = self.0.handle.spawn(async move {
+            let transferred = self.0.handle.spawn(async move {
                 let shards = node.shards_here();
-                futures::future::join_all(shards.iter().map(|shard| node.hand_over_shard(shard))).await;
+                futures::future::join_all(shards.iter().map(|shard| node.transfer_shard(shard))).await;
             });
-            if let Err(error) = handed_over.await {
+            if let Err(error) = transferred.await {
                 error!(%error, "handing leaderships over failed");
             }
         })
     }
 
     /// Transfers a shard's leadership to the follower that has most of the log, if this replica leads.
-    pub(crate) async fn hand_over_shard(&self, shard: &Shard) {
-        let deadline = self.now() + HANDOVER_PATIENCE;
+    pub(crate) async fn transfer_shard(&self, shard: &Shard) {
+        let deadline = self.now() + TRANSFER_TIMEOUT;
         while self.now() < deadline {
             let status = shard.status();
             let me = shard.replica();
@@ -516,13 +516,13 @@ impl Node {
             }
             // Write the clock even when no other replica can lead: after a restart, the shard continues from that time.
             shard.write_clock().await;
-            let Some(target) = self.heir(&status, me) else { return };
-            self.note_transfer(shard.id(), TransferReason::Shutdown);
+            let Some(target) = self.transfer_target(&status, me) else { return };
+            self.record_transfer(shard.id(), TransferReason::Shutdown);
             match shard.group().transfer_leader(target).await {
                 Ok(()) => info!(shard = shard.id().0, target, "leadership handed over"),
                 Err(error) => warn!(shard = shard.id().0, target, %error, "cannot hand leadership over"),
             }
-            tokio::time::sleep(HANDOVER_PAUSE).await;
+            tokio::time::sleep(TRANSFER_PAUSE).await;
         }
     }
 
@@ -570,8 +570,8 @@ impl Node {
     }
 
     /// Sends requests to other servers, apart from Raft's messages.
-    pub(crate) fn contact(&self) -> &dyn Contact {
-        &*self.0.platform.contact
+    pub(crate) fn peer_rpc(&self) -> &dyn PeerRpc {
+        &*self.0.platform.peer_rpc
     }
 
     fn serve_peers(&self, listener: tokio::net::TcpListener) {
@@ -609,7 +609,7 @@ impl Node {
                 }
             }
         }
-        if self.0.renewal.lock().take().is_some() {
+        if self.0.rejoin.lock().take().is_some() {
             set_aside::finish(&*self.0.platform.disk, &self.0.config.dir);
         }
         self.join(membership).await.map_err(AdoptError::Host)
@@ -635,7 +635,7 @@ impl Node {
         }
         self.spawn(self.clone().drive_meta(group.clone(), machine, membership));
         self.spawn(self.clone().drive_servers(group.clone(), me));
-        self.spawn(self.clone().drive_renewals(group, me));
+        self.spawn(self.clone().drive_rejoins(group, me));
         self.follow_members(me);
         self.spawn(self.clone().balance_leaders(me));
         self.spawn(self.clone().leave_full_disk());
@@ -665,7 +665,7 @@ impl Node {
             }
             let adopting = others().map(|member| {
                 let request = membership.request_for(member);
-                self.contact().call(
+                self.peer_rpc().call(
                     ServerId(member.server),
                     &member.addr,
                     Call::Adopt(request),
@@ -731,7 +731,7 @@ impl Node {
             Durability::QuorumMemory => SyncMode::Lazy,
             Durability::None => SyncMode::Never,
         });
-        let replica = Replica::new(
+        let replica = ShardState::new(
             (shard.id, me),
             LogClock::new(Arc::clone(&inner.clocks)),
             Arc::clone(&inner.views),
@@ -754,10 +754,10 @@ impl Node {
             configuration: Configure::of(topology, shard),
             views: Arc::clone(&inner.views),
             settled: AtomicU64::new(0),
-            rooms: Arc::clone(&inner.rooms),
+            capacity: Arc::clone(&inner.capacity),
             chunk_bytes: inner.config.chunk_bytes,
             read_mode: inner.config.read_mode,
-            patience: inner.config.write_timeout,
+            timeout: inner.config.write_timeout,
         });
         let handle =
             Shard::new((shard.id, me), group, replica, proposer, self.environment().clone(), &inner.config);
@@ -806,13 +806,13 @@ impl Node {
                 // A leader is announced only when it can serve.
                 Some(leader) if leader == me.0 => {
                     if std::mem::replace(&mut elected, status.term) < status.term {
-                        shard.tell_of_promotion();
+                        shard.notify_of_promotion();
                     }
                     shard.wake_proposer();
                     if shard.serves() {
                         views.learn_leader(shard.id(), status.term, me);
                         if std::mem::replace(&mut serving, status.term) < status.term {
-                            shard.tell_of_promotion();
+                            shard.notify_of_promotion();
                         }
                     } else {
                         views.learn_vacancy(shard.id(), status.term);
@@ -866,17 +866,17 @@ impl Node {
                     self.0.clocks.learn_own(me);
                     turns += 1;
                     if turns.is_multiple_of(CHECK_TURNS) {
-                        self.judge_replicas();
+                        self.check_replicas();
                     }
                 }
                 Ok(()) = views.changed() => {}
             }
-            self.0.rooms.learn(me, self.room(), self.now());
-            self.shards_here().iter().for_each(Shard::note_lease);
+            self.0.capacity.learn(me, self.room(), self.now());
+            self.shards_here().iter().for_each(Shard::record_lease);
             let Some(view) = views.borrow_and_update().clone() else { continue };
             self.divide_memory();
             let others = || view.topology.servers.values().filter(|server| server.id != me);
-            self.0.views.judge_liveness(|topology, leaders| self.judge_liveness(me, topology, leaders));
+            self.0.views.check_liveness(|topology, leaders| self.check_liveness(me, topology, leaders));
             peers.retain(|server, _| view.topology.server(*server).is_some());
             for server in others() {
                 let addr = server.peer_addr();
@@ -892,9 +892,9 @@ impl Node {
 
 /// Exchanges greetings with other servers. A greeting names the server's version (see `upgrade.rs`), and lists the last
 /// starts of its data directory, which shows whether the directory is an old copy (see `running.rs`).
-struct Lives(Weak<Inner>);
+struct Incarnations(Weak<Inner>);
 
-impl Acquaintance for Lives {
+impl Handshake for Incarnations {
     fn greeting(&self) -> Bytes {
         let Some(node) = self.0.upgrade().filter(|node| node.identity.lock().cluster.is_some()) else {
             return Bytes::new();
@@ -908,7 +908,7 @@ impl Acquaintance for Lives {
         let node = Node(self.0.upgrade().ok_or_else(|| MeetError::Failed("stopped".to_owned()))?);
         let greeting = (!greeting.is_empty()).then(|| rpc::Greeting::decode(&greeting[..]));
         let greeting = greeting.transpose().map_err(|error| MeetError::Failed(error.to_string()))?;
-        node.judge_version(ServerId(server), greeting.as_ref()).map_err(MeetError::Incompatible)?;
+        node.check_version(ServerId(server), greeting.as_ref()).map_err(MeetError::Incompatible)?;
         node.0.running.meet(server, greeting.unwrap_or_default())
     }
 
@@ -936,10 +936,10 @@ pub(crate) enum AdoptError {
 }
 
 /// Initialises a new Raft group with its first members. The founder does it at once. The others do it after
-/// `FOUNDER_PATIENCE`, if the group still has no members.
+/// `FOUNDER_TIMEOUT`, if the group still has no members.
 async fn found(group: Group, members: BTreeMap<u64, Member>, founder: bool) {
     if !founder {
-        tokio::time::sleep(FOUNDER_PATIENCE).await;
+        tokio::time::sleep(FOUNDER_TIMEOUT).await;
     }
     while !group.is_initialized().await {
         match group.initialize(members.clone()).await {

@@ -3,7 +3,7 @@
 
 use crate::config::NodeConfig;
 use crate::error::StartError;
-use crate::peer::rpc::{Contact, GrpcContact};
+use crate::peer::rpc::{GrpcPeerRpc, PeerRpc};
 use crate::shard::clock::{SystemTimeSource, TimeSource};
 use kvorum_cluster::{ReplicaId, ShardId, ShardMachine};
 use kvorum_raft::disk::{Disk, StdDisk};
@@ -17,7 +17,7 @@ pub struct Platform {
     /// Carries Raft's messages to other servers.
     pub transport: Arc<dyn Transport>,
     /// Carries all other requests to other servers.
-    pub contact: Arc<dyn Contact>,
+    pub peer_rpc: Arc<dyn PeerRpc>,
     /// Monotonic time, tasks and random numbers.
     pub environment: Environment,
     /// Watches what replicas do; `None` in production.
@@ -58,7 +58,7 @@ impl Platform {
         Ok(Platform {
             disk: Arc::new(StdDisk),
             transport: Arc::new(TcpTransport::with_connector(tcp, connector.clone())),
-            contact: Arc::new(GrpcContact::new(connector)),
+            peer_rpc: Arc::new(GrpcPeerRpc::new(connector)),
             environment: Environment::real(),
             observer: None,
             time: Arc::new(TestedTimeSource::from_environment()),

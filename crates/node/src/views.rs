@@ -94,13 +94,13 @@ impl Views {
     }
 
     /// Decides again which servers and leaders are alive. `judge` gets the topology and the leaders from the last announcements.
-    pub(crate) fn judge_liveness(&self, judge: impl FnOnce(&Topology, &Leaders) -> Liveness) {
+    pub(crate) fn check_liveness(&self, evaluate: impl FnOnce(&Topology, &Leaders) -> Liveness) {
         let (topology, leaders) = {
             let state = self.state.lock();
             let Some(topology) = state.topology.clone() else { return };
             (topology, state.leaders.clone())
         };
-        let liveness = judge(&topology, &leaders);
+        let liveness = evaluate(&topology, &leaders);
         let mut state = self.state.lock();
         if state.liveness != liveness {
             state.liveness = liveness;

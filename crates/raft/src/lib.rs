@@ -35,7 +35,7 @@ mod transport;
 mod types;
 
 pub use env::clock::{BootClock, Clock, Environment, TokioClock};
-pub use env::runtime::{blocking, copying, give_way, next_turn};
+pub use env::runtime::{block_in_place, blocking, copying, next_turn};
 pub use env::threads::Threads;
 pub use group::membership::MembershipError;
 pub use group::{Group, InitializeError, Proposal, ReadError, TransferError};
@@ -45,13 +45,13 @@ pub use lease::{LEASE_MARGIN_PERCENT, NotLeased};
 pub use snapshot::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use state_machine::{Committed, Fatal, Image, Machine};
 pub use transport::{
-    Acquaintance, Answer, Append, Connector, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Identity, Inbound, Link,
-    LinkError, LocalNetwork, LocalTransport, MeetError, NoteTaker, PeerIncoming, PeerService, TcpConfig,
-    TcpTransport, Transport, Weather, peer_port_files,
+    Answer, Append, Connector, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Handshake, Identity, Inbound, Link,
+    LinkError, LocalNetwork, LocalTransport, MeetError, NetworkFaults, NoteTaker, PeerIncoming, PeerService,
+    TcpConfig, TcpTransport, Transport, peer_port_files,
 };
 pub use types::Member;
 pub use types::status::{GroupStats, Position, ProposeError, Role, Status};
-pub use types::timing::Timing;
+pub use types::timing::RaftTiming;
 pub use wal::{GroupId, Local, SyncMode};
 
 pub use env::disk;

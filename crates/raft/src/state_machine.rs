@@ -167,7 +167,7 @@ impl Applier {
         if record.index != self.next() {
             return Err(missing(self.next()));
         }
-        self.store.note_applying(record.index);
+        self.store.record_applying(record.index);
         Ok(self.store.environment().now())
     }
 
@@ -186,7 +186,7 @@ impl Applier {
         }
         self.applied = Some(record.position());
         let took = self.store.environment().now().saturating_sub(began);
-        self.store.note_applied(bytes, took, self.machine.passing_bytes());
+        self.store.record_applied(bytes, took, self.machine.passing_bytes());
         Ok(())
     }
 

@@ -4,18 +4,18 @@
 //! Cluster, so that `redis-cli` can connect.
 
 use crate::client::pubsub::Channels;
-use crate::connection::Shared;
+use crate::connection::PortState;
 use crate::connection::listener::{self, listen};
 use crate::monitoring::console::{Console, OpenPorts, Span};
 use crate::monitoring::http;
 use crate::monitoring::metrics::{self, Exposition};
 use crate::port::allowance::{Allowance, Resources};
-use crate::port::backend::{NodeReplica, Replica};
+use crate::port::backend::{Backend, NodeBackend};
 use crate::port::client_memory;
 use crate::port::forwarded;
 use crate::port::memory::AllPorts;
 use crate::port::shutdown::Control;
-use crate::port::{Port, feed_limit};
+use crate::port::{Port, outbox_limit};
 use crate::sentinel::{self, SentinelPort};
 use crate::settings::{Config, PEER_PORT_OFFSET, Settings};
 use crate::stats::SAMPLE_INTERVAL;
@@ -24,7 +24,7 @@ use crate::stats::process::{self, MemoryLook};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Mode, ShardId};
-use kvorum_node::{Audience, Node, Shard, next_turn, peer_port_files};
+use kvorum_node::{ChangeListener, Node, Shard, next_turn, peer_port_files};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -111,7 +111,9 @@ async fn serve_until(
     forwarded::run_forwarded(&node, &allowance);
     let channels: Arc<Channels> = Arc::default();
     let (subscribers, limits) = (Arc::clone(&channels), Arc::clone(&settings));
-    node.on_publication(move |publication| _ = subscribers.publish(&publication, feed_limit(&limits), None));
+    node.on_publication(move |publication| {
+        _ = subscribers.publish(&publication, outbox_limit(&limits), None)
+    });
     let mut ports = Ports {
         node: node.clone(),
         control,
@@ -138,7 +140,7 @@ async fn serve_until(
             never = async { loop {
                 look.tick().await;
                 look.reset_at(next_turn(SAMPLE_INTERVAL));
-                ports.note_sync(node.longest_sync());
+                ports.record_sync(node.longest_sync());
                 node.set_memory_short(memory.is_short());
                 ports.look_at_memory();
             } } => never,
@@ -208,7 +210,7 @@ fn open_sentinel(
 struct Figures {
     node: Node,
     open: OpenPorts,
-    sentinel: Option<Arc<sentinel::Shared>>,
+    sentinel: Option<Arc<sentinel::SentinelState>>,
     console: Arc<Console>,
     settings: Arc<Settings>,
     hosts: Vec<String>,
@@ -268,12 +270,12 @@ impl Drop for AbortOnDrop {
 }
 
 /// Puts the replica of a shard behind a port. Returns false when it is there already.
-pub(crate) fn occupy(port: &Shared<NodeReplica>, node: &Node, shard: &Shard) -> bool {
+pub(crate) fn occupy(port: &PortState<NodeBackend>, node: &Node, shard: &Shard) -> bool {
     if port.replica().is_some_and(|replica| replica.id() == shard.replica()) {
         return false;
     }
-    shard.set_audience(Arc::clone(&port.port) as Arc<dyn Audience>);
-    port.set_replica(NodeReplica::new(node, shard.clone()));
+    shard.set_change_listener(Arc::clone(&port.port) as Arc<dyn ChangeListener>);
+    port.set_replica(NodeBackend::new(node, shard.clone()));
     true
 }
 
@@ -290,7 +292,7 @@ struct Ports {
 }
 
 struct OpenPort {
-    shared: Arc<Shared<NodeReplica>>,
+    shared: Arc<PortState<NodeBackend>>,
     /// Dropping it closes the port.
     stop: watch::Sender<()>,
     task: JoinHandle<()>,
@@ -329,7 +331,7 @@ impl Ports {
             if view.topology.mode == Mode::Standalone
                 && let Some(replica) = port.shared.replica()
             {
-                port.shared.note_leader(&view, replica.id());
+                port.shared.record_leader(&view, replica.id());
             }
             let placed = view.topology.shard(*id).is_none_or(|shard| shard.replica_on(server).is_some());
             port.closes = match port.closes {
@@ -378,8 +380,8 @@ impl Ports {
         port.all_ports = Arc::clone(&self.all_ports);
         port.allowance = Arc::clone(&self.allowance);
         port.channels = Arc::clone(&self.channels);
-        let shared = Arc::new(Shared::new(port));
-        let occupant: Weak<Shared<NodeReplica>> = Arc::downgrade(&shared);
+        let shared = Arc::new(PortState::new(port));
+        let occupant: Weak<PortState<NodeBackend>> = Arc::downgrade(&shared);
         self.all_ports.add(occupant);
         let (stop, stopped) = watch::channel(());
         let task = tokio::spawn(listen(listener, Arc::clone(&shared), stopped));
@@ -399,7 +401,7 @@ impl Ports {
     }
 
     /// Notes the longest recent sync of the log for LATENCY.
-    fn note_sync(&self, took: Duration) {
+    fn record_sync(&self, took: Duration) {
         let threshold = self.settings.latency_threshold();
         for port in self.open.values() {
             port.shared.port.latency.observe(WAL_SYNC, took, threshold);

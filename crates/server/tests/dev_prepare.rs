@@ -95,7 +95,7 @@ fn a_server_refuses_a_configuration_it_does_not_understand() {
 }
 
 #[test]
-fn cluster_create_says_what_is_wrong_with_its_flags() {
+fn cluster_create_names_wrong_flags() {
     let dir = tempfile::tempdir().unwrap();
     let create = |args: &[&str]| refusal(&kvorum(dir.path(), &[&["cluster", "create"], args].concat()));
     assert_eq!(create(&["--servers", "localhost"]), "--servers: \"localhost\" is not host:port");

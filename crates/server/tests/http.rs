@@ -11,7 +11,7 @@ use kvorum_testkit::client::http::{self, Exposition, Response};
 use kvorum_testkit::os::ports::PortBlock;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
-use support::{PATIENCE, Server, create};
+use support::{Server, TIMEOUT, create};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 async fn open(port: u16) -> String {
     let start = Instant::now();
     while let Err(error) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await {
-        assert!(start.elapsed() < PATIENCE, "port {port}: {error}");
+        assert!(start.elapsed() < TIMEOUT, "port {port}: {error}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     format!("127.0.0.1:{port}")
@@ -52,7 +52,7 @@ async fn until_ready(port: u16) {
             return;
         }
         assert_eq!(response.status, 503);
-        assert!(start.elapsed() < PATIENCE, "not ready: {}", response.body);
+        assert!(start.elapsed() < TIMEOUT, "not ready: {}", response.body);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -91,7 +91,7 @@ async fn probes_say_whether_the_server_lives_and_is_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_count_what_clients_and_raft_do() {
+async fn metrics_count_the_work_of_clients_and_raft() {
     let dir = tempfile::tempdir().unwrap();
     let (server, base_port) = start(dir.path()).await;
     let http = base_port + 99;
@@ -120,7 +120,7 @@ async fn metrics_count_what_clients_and_raft_do() {
         if after.value("kvorum_expired_keys_total", &[]) > 0.0 {
             break after;
         }
-        assert!(start.elapsed() < PATIENCE, "the key expires");
+        assert!(start.elapsed() < TIMEOUT, "the key expires");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     let shard = ("shard", "0");
@@ -157,7 +157,7 @@ async fn metrics_count_what_clients_and_raft_do() {
     client.call(&words("QUIT")).await.unwrap();
     let start = Instant::now();
     while scrape(http).await.value("kvorum_client_connections_closed_total", &[shard]) < 1.0 {
-        assert!(start.elapsed() < PATIENCE, "the connection is counted as closed");
+        assert!(start.elapsed() < TIMEOUT, "the connection is counted as closed");
     }
     server.stop().await;
 }
@@ -186,6 +186,6 @@ async fn silent_connections_make_room_for_probes() {
     assert!(silent[0].read_to_string(&mut rest).await.is_err() || rest.is_empty());
     let mut rest = String::new();
     let _ = silent[69].read_to_string(&mut rest).await;
-    assert!((Duration::from_secs(2)..PATIENCE).contains(&start.elapsed()), "{:?}", start.elapsed());
+    assert!((Duration::from_secs(2)..TIMEOUT).contains(&start.elapsed()), "{:?}", start.elapsed());
     server.stop().await;
 }

@@ -12,7 +12,7 @@ use kvorum_testkit::os::ports::PortBlock;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use support::{PATIENCE, Server, create};
+use support::{Server, TIMEOUT, create};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -36,7 +36,7 @@ async fn start(dir: &Path, output_limits: &str) -> Server {
     // What the server itself has to tell is told before anybody counts.
     let begun = Instant::now();
     while server.node.events_told() == 0 {
-        assert!(begun.elapsed() < PATIENCE, "no leader");
+        assert!(begun.elapsed() < TIMEOUT, "no leader");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     server
@@ -51,7 +51,7 @@ async fn subscribe(server: &Server, receive_buffer: u32) -> TcpStream {
         socket.set_recv_buffer_size(receive_buffer).unwrap();
         match socket.connect(address).await {
             Ok(stream) => break stream,
-            Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(start.elapsed() < TIMEOUT, "{error}"),
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     };
@@ -67,7 +67,7 @@ async fn subscribe(server: &Server, receive_buffer: u32) -> TcpStream {
 fn tell(node: &Node, events: usize) {
     for n in 0..events {
         let payload = format!("{n:0PAYLOAD_BYTES$}");
-        node.tell_listeners(ShardId(0), "mymaster".to_owned(), "+set", payload);
+        node.notify_listeners(ShardId(0), "mymaster".to_owned(), "+set", payload);
     }
 }
 
@@ -80,7 +80,7 @@ async fn figure(server: &Server, name: &str) -> f64 {
 /// Reads until the server hangs up; a client that it keeps waits in vain.
 async fn rest(stream: &mut TcpStream) -> usize {
     let mut bytes = Vec::new();
-    let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut bytes)).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut bytes)).await;
     // What was on its way to a client that has not read may end with a reset.
     let _ = read.expect("the server hangs up");
     bytes.len()
@@ -121,7 +121,7 @@ async fn one_that_leaves_too_much_unread_for_too_long_is_disconnected() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     slow.read_exact(&mut said).await.unwrap();
     while figure(&server, DROPPED).await == 0.0 {
-        assert!(told.elapsed() < PATIENCE, "a client that does not read is still there");
+        assert!(told.elapsed() < TIMEOUT, "a client that does not read is still there");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert!(told.elapsed() >= SOFT_LIMIT, "it was disconnected after {:?}", told.elapsed());

@@ -8,7 +8,7 @@ use kvorum_cluster::Mode;
 use kvorum_testkit::client::connection::{Connection, Value};
 use kvorum_testkit::os::ports::PortBlock;
 use std::time::{Duration, Instant};
-use support::{PATIENCE, Server, create};
+use support::{Server, TIMEOUT, create};
 
 /// Connects as soon as the server listens.
 async fn connect(port: u16) -> Connection {
@@ -16,7 +16,7 @@ async fn connect(port: u16) -> Connection {
     loop {
         match Connection::open(&format!("127.0.0.1:{port}")).await {
             Ok(connection) => return connection,
-            Err(error) => assert!(start.elapsed() < PATIENCE, "nobody listens: {error}"),
+            Err(error) => assert!(start.elapsed() < TIMEOUT, "nobody listens: {error}"),
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -33,7 +33,7 @@ async fn standalone_in(dir: tempfile::TempDir) -> (tempfile::TempDir, Server, Co
     let mut client = connect(base_port).await;
     let start = Instant::now();
     while client.call(&["SET", "k", "v"]).await.unwrap() != Value::ok() {
-        assert!(start.elapsed() < PATIENCE, "nobody leads");
+        assert!(start.elapsed() < TIMEOUT, "nobody leads");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     (dir, server, client)
@@ -131,14 +131,14 @@ async fn saving_writes_a_snapshot() {
     assert_eq!(client.call(&["BGSAVE"]).await.unwrap(), started);
     let start = Instant::now();
     while info(&mut client, "persistence", "rdb_saves").await != "2" {
-        assert!(start.elapsed() < PATIENCE, "the snapshot is written");
+        assert!(start.elapsed() < TIMEOUT, "the snapshot is written");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_acknowledged_is_on_disk() {
+async fn acknowledged_entries_are_on_disk() {
     let (_dir, server, mut client) = standalone().await;
     client.call(&["SET", "k", "2"]).await.unwrap();
     let both = Value::Array(vec![Value::Integer(1), Value::Integer(0)]);
@@ -166,7 +166,7 @@ async fn keys_are_not_removed_while_a_suite_says_so() {
     assert_eq!(client.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "1"]).await.unwrap(), Value::ok());
     let start = Instant::now();
     while client.call(&["DBSIZE"]).await.unwrap() != Value::Integer(1) {
-        assert!(start.elapsed() < PATIENCE, "it is removed");
+        assert!(start.elapsed() < TIMEOUT, "it is removed");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     server.stop().await;
@@ -203,7 +203,7 @@ async fn slow_events_are_observed() {
     // A write of a megabyte takes the disk a millisecond; once in a while is enough.
     let start = Instant::now();
     while command(&client.call(&["LATENCY", "LATEST"]).await.unwrap(), "wal-sync").is_none() {
-        assert!(start.elapsed() < PATIENCE, "a slow sync is observed");
+        assert!(start.elapsed() < TIMEOUT, "a slow sync is observed");
         client.call(&["SET", "k", &"x".repeat(1 << 20)]).await.unwrap();
     }
     assert!(

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Process(Child);
 
@@ -33,7 +33,7 @@ fn a_client_ends_the_process() {
     let mut client = loop {
         match TcpStream::connect((Ipv4Addr::LOCALHOST, port)) {
             Ok(client) => break client,
-            Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(start.elapsed() < TIMEOUT, "{error}"),
         }
         std::thread::sleep(Duration::from_millis(20));
     };
@@ -46,7 +46,7 @@ fn a_client_ends_the_process() {
         if let Some(status) = server.0.try_wait().unwrap() {
             break status;
         }
-        assert!(start.elapsed() < PATIENCE, "it ends");
+        assert!(start.elapsed() < TIMEOUT, "it ends");
         std::thread::sleep(Duration::from_millis(20));
     };
     assert!(status.success(), "{status}");

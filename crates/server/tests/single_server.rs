@@ -9,7 +9,7 @@ use kvorum_testkit::os::ports::PortBlock;
 use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::time::{Duration, Instant};
-use support::{PATIENCE, Server, create};
+use support::{Server, TIMEOUT, create};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -21,7 +21,7 @@ impl Client {
         loop {
             match TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await {
                 Ok(stream) => return Client(stream),
-                Err(error) => assert!(start.elapsed() < PATIENCE, "port {port}: {error}"),
+                Err(error) => assert!(start.elapsed() < TIMEOUT, "port {port}: {error}"),
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -34,7 +34,7 @@ impl Client {
     async fn expect(&mut self, requests: &str, replies: &str) {
         self.send(requests).await;
         let mut got = vec![0; replies.len()];
-        let read = tokio::time::timeout(PATIENCE, self.0.read_exact(&mut got)).await;
+        let read = tokio::time::timeout(TIMEOUT, self.0.read_exact(&mut got)).await;
         assert_eq!(String::from_utf8_lossy(&got), replies, "{requests} ({read:?})");
     }
 
@@ -44,12 +44,12 @@ impl Client {
         loop {
             self.0.write_all(request.as_bytes()).await.unwrap();
             let mut got = vec![0; 4096];
-            let read = tokio::time::timeout(PATIENCE, self.0.read(&mut got)).await.unwrap().unwrap();
+            let read = tokio::time::timeout(TIMEOUT, self.0.read(&mut got)).await.unwrap().unwrap();
             let got = String::from_utf8_lossy(&got[..read]).into_owned();
             if got == reply {
                 return;
             }
-            assert!(start.elapsed() < PATIENCE, "{request}: {got}");
+            assert!(start.elapsed() < TIMEOUT, "{request}: {got}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }

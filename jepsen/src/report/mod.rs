@@ -262,7 +262,7 @@ fn escape(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::Judgement;
+    use crate::workload::CheckResult;
 
     fn line(start_ns: u64, kind: &'static str, ended: &str) -> Line {
         let (sent, ended) = ("nil".to_owned(), ended.to_owned());
@@ -271,7 +271,7 @@ mod tests {
     }
 
     fn record(anomalies: Vec<Anomaly>) -> Record {
-        let judgement = Judgement { checked: "2 reads".to_owned(), anomalies, undecided: Vec::new() };
+        let judgement = CheckResult { checked: "2 reads".to_owned(), anomalies, undecided: Vec::new() };
         Record { lines: vec![line(10, "ok", "1"), line(20, "ok", "2")], episodes: Vec::new(), judgement }
     }
 

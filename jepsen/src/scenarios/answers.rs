@@ -10,7 +10,7 @@ use kvorum_testkit::workload::flood::Flood;
 use kvorum_testkit::{Shape, os::process};
 
 use crate::Scenario;
-use crate::stage::{PATIENCE, Stage};
+use crate::stage::{ScenarioContext, TIMEOUT};
 
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
@@ -60,13 +60,13 @@ const ZABBIX: [&str; 9] = [
     "aof_delayed_fsync",
 ];
 
-async fn info_of(stage: &mut Stage, server: u16) -> Result<BTreeMap<String, String>> {
+async fn info_of(stage: &mut ScenarioContext, server: u16) -> Result<BTreeMap<String, String>> {
     let reply = stage.call(server, 0, &["INFO", "everything"]).await?;
     ensure!(reply.error().is_none(), "INFO: {reply}");
     Ok(info_fields(&reply))
 }
 
-async fn info(stage: &mut Stage) -> Result<()> {
+async fn info(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape::default()).await?;
     stage.lead(0, 1).await?;
     stage.fill(150).await?;
@@ -96,7 +96,7 @@ async fn info(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn last_one_left(stage: &mut Stage) -> Result<()> {
+async fn last_one_left(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape::default()).await?;
     stage.write(20).await?;
     for shard in 0..3 {
@@ -136,12 +136,12 @@ async fn last_one_left(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-fn http_addr(stage: &mut Stage, server: u16) -> String {
+fn http_addr(stage: &mut ScenarioContext, server: u16) -> String {
     let map = stage.cluster().map();
     kvorum_testkit::client::addresses::join(map.host(server), map.base_port(server) + 99)
 }
 
-async fn waits_show(stage: &mut Stage) -> Result<()> {
+async fn waits_show(stage: &mut ScenarioContext) -> Result<()> {
     // DEBUG POPULATE creates keys in all slots in standalone mode.
     stage.start(Shape::standalone(3, "quorum-fsync")).await?;
     stage.lead(0, 1).await?;
@@ -190,7 +190,7 @@ fn bound(line: &str) -> Option<f64> {
     if le == "+Inf" { Some(f64::INFINITY) } else { le.parse().ok() }
 }
 
-async fn restart_memory(stage: &mut Stage) -> Result<()> {
+async fn restart_memory(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape::default()).await?;
     let map = stage.cluster().map().clone();
     let mut flood = Flood::new(&map, &[1, 2, 3], 100_000, 1000).await?;
@@ -204,7 +204,7 @@ async fn restart_memory(stage: &mut Stage) -> Result<()> {
     stage.kill(&[2])?;
     stage.run(&[2])?;
     let missing = stage
-        .wait(PATIENCE, async |stage| {
+        .wait(TIMEOUT, async |stage| {
             let status = stage.status(1).await?;
             stage.cluster().map().level(&status)
         })

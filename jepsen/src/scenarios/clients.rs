@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::encode;
 use kvorum_testkit::{Outcome, Shape, Value};
 
-use crate::stage::{PATIENCE, Stage};
+use crate::stage::{ScenarioContext, TIMEOUT};
 use crate::{Scenario, promise};
 
 pub(super) const ALL: &[Scenario] = &[
@@ -60,7 +60,7 @@ pub(super) const ALL: &[Scenario] = &[
     },
 ];
 
-async fn send_all_first(stage: &mut Stage) -> Result<()> {
+async fn send_all_first(stage: &mut ScenarioContext) -> Result<()> {
     const ROUNDS: usize = 40;
     stage.start(Shape { shards: 1, ..Shape::default() }).await?;
     stage.lead(0, 1).await?;
@@ -68,7 +68,7 @@ async fn send_all_first(stage: &mut Stage) -> Result<()> {
     let mut connection = stage.connect(1, 0).await?;
     ensure!(connection.call(&["SET", "k", &value]).await? == Value::ok(), "SET failed");
     let round = [encode(&["GET", "k"]), encode(&["SET", "k", &value])].concat();
-    let sent = tokio::time::timeout(PATIENCE, async {
+    let sent = tokio::time::timeout(TIMEOUT, async {
         for _ in 0..ROUNDS {
             connection.send_raw(&round).await?;
         }
@@ -77,12 +77,12 @@ async fn send_all_first(stage: &mut Stage) -> Result<()> {
     let sent = sent.await;
     stage.say(format_args!("A client sends {ROUNDS} × GET and SET of 1 MB, and reads nothing meanwhile."));
     if !matches!(sent, Ok(Ok(()))) {
-        stage.check("the client can send", false, format!("in {} s not all of it left", PATIENCE.as_secs()));
+        stage.check("the client can send", false, format!("in {} s not all of it left", TIMEOUT.as_secs()));
         return Ok(());
     }
     let (mut values, mut done) = (0, 0);
     for _ in 0..2 * ROUNDS {
-        match tokio::time::timeout(PATIENCE, connection.receive()).await {
+        match tokio::time::timeout(TIMEOUT, connection.receive()).await {
             Ok(Ok(Value::Bulk(bytes))) if bytes.len() == value.len() => values += 1,
             Ok(Ok(reply)) if reply == Value::ok() => done += 1,
             _ => break,
@@ -93,7 +93,7 @@ async fn send_all_first(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn send_and_close(stage: &mut Stage) -> Result<()> {
+async fn send_and_close(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape { shards: 1, ..Shape::default() }).await?;
     stage.lead(0, 1).await?;
     for round in 0..5 {
@@ -118,7 +118,7 @@ async fn send_and_close(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn half_close(stage: &mut Stage) -> Result<()> {
+async fn half_close(stage: &mut ScenarioContext) -> Result<()> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     stage.start(Shape { shards: 1, ..Shape::default() }).await?;
     stage.lead(0, 1).await?;
@@ -127,7 +127,7 @@ async fn half_close(stage: &mut Stage) -> Result<()> {
     stream.shutdown().await?;
     stage.say("A client sends 100 × INCR, closes its sending half, and reads until the server closes.");
     let mut received = Vec::new();
-    let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut received)).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut received)).await;
     let replies = received.iter().filter(|byte| **byte == b':').count();
     let ended = matches!(read, Ok(Ok(_)));
     let how = if ended { "in order" } else { "by an error, or not at all" };
@@ -136,7 +136,7 @@ async fn half_close(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn multi(stage: &mut Stage) -> Result<()> {
+async fn multi(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape { shards: 1, ..Shape::default() }).await?;
     stage.lead(0, 1).await?;
     let mut connection = stage.connect(1, 0).await?;
@@ -145,7 +145,7 @@ async fn multi(stage: &mut Stage) -> Result<()> {
     connection.send_raw(&bytes).await?;
     let mut replies = Vec::new();
     for _ in transaction {
-        replies.push(tokio::time::timeout(PATIENCE, connection.receive()).await??);
+        replies.push(tokio::time::timeout(TIMEOUT, connection.receive()).await??);
     }
     stage.say("A client sends MULTI, two times SET, and EXEC, in one write.");
     let there = connection.call(&["EXISTS", "{t}1", "{t}2"]).await?;
@@ -161,7 +161,7 @@ async fn multi(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn scan_as_double(stage: &mut Stage) -> Result<()> {
+async fn scan_as_double(stage: &mut ScenarioContext) -> Result<()> {
     const KEYS: usize = 20_000;
     stage.start(Shape { shards: 1, ..Shape::default() }).await?;
     stage.lead(0, 1).await?;
@@ -187,7 +187,7 @@ async fn scan_as_double(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn dead_master(stage: &mut Stage) -> Result<()> {
+async fn dead_master(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape::default()).await?;
     stage.write(30).await?;
     let leader = stage.leader(0).await?;

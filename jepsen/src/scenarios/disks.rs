@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use kvorum_testkit::client::Patience;
+use kvorum_testkit::client::Timeouts;
 use kvorum_testkit::{Disks, Outcome, Shape, Value};
 
-use crate::stage::{PATIENCE, Stage};
+use crate::stage::{ScenarioContext, TIMEOUT};
 use crate::{Need, Scenario, promise};
 
 const FULL: &str = "A disk is full: the data stops growing, nothing else.";
@@ -72,10 +72,10 @@ fn small_disks() -> Shape {
 }
 
 /// Writes values of 100 kB until `enough` were sent or ten in a row failed. Returns how often each reply came, by its first word.
-async fn pour(stage: &mut Stage, enough: usize) -> Result<BTreeMap<String, usize>> {
+async fn pour(stage: &mut ScenarioContext, enough: usize) -> Result<BTreeMap<String, usize>> {
     // Long enough to follow a leader transfer; an error that lasts longer counts.
-    let patience = Patience { reply: Duration::from_secs(10), command: Duration::from_secs(2) };
-    let mut client = stage.cluster().client().with_patience(patience);
+    let timeout = Timeouts { reply: Duration::from_secs(10), command: Duration::from_secs(2) };
+    let mut client = stage.cluster().client().with_timeouts(timeout);
     let (value, mut answers, mut in_a_row) = ("x".repeat(100_000), BTreeMap::new(), 0);
     for n in 0..enough {
         let outcome = client.call(&["SET", &format!("large:{n}"), &value]).await;
@@ -96,14 +96,14 @@ async fn pour(stage: &mut Stage, enough: usize) -> Result<BTreeMap<String, usize
 }
 
 /// Checks that writes were refused only with definite errors.
-fn check_refusals(stage: &mut Stage, answers: &BTreeMap<String, usize>) {
+fn check_refusals(stage: &mut ScenarioContext, answers: &BTreeMap<String, usize>) {
     let definite = ["OK", "MISCONF", "OOM"];
     let odd: Vec<&String> = answers.keys().filter(|answer| !definite.contains(&answer.as_str())).collect();
     stage.check("writes are refused definitely", odd.is_empty(), format!("{answers:?}"));
 }
 
 /// Checks that clients can read and delete on a full disk.
-async fn works_when_full(stage: &mut Stage) -> Result<()> {
+async fn works_when_full(stage: &mut ScenarioContext) -> Result<()> {
     stage.keeps_writes().await?;
     for (command, wanted) in
         [(&["DEL", "large:1"][..], Value::Integer(1)), (&["UNLINK", "large:2"], Value::Integer(1))]
@@ -115,7 +115,7 @@ async fn works_when_full(stage: &mut Stage) -> Result<()> {
 }
 
 /// Stops all servers and starts them without freeing disk space.
-async fn starts_when_full(stage: &mut Stage) -> Result<()> {
+async fn starts_when_full(stage: &mut ScenarioContext) -> Result<()> {
     let running = stage.cluster().running();
     for &server in &running {
         let _ = stage.cluster().kill(server);
@@ -128,9 +128,9 @@ async fn starts_when_full(stage: &mut Stage) -> Result<()> {
     stage.keeps_writes().await
 }
 
-async fn writes_again(stage: &mut Stage) {
+async fn writes_again(stage: &mut ScenarioContext) {
     let why = stage
-        .wait(PATIENCE, async |stage| {
+        .wait(TIMEOUT, async |stage| {
             let outcome = stage.client().call(&["SET", "again", "1"]).await;
             ensure!(outcome == Outcome::Ok(Value::ok()), "{outcome}");
             Ok(())
@@ -140,7 +140,7 @@ async fn writes_again(stage: &mut Stage) {
     stage.check("with room there are writes again", why.is_none(), evidence);
 }
 
-async fn foreign_files(stage: &mut Stage) -> Result<()> {
+async fn foreign_files(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(small_disks()).await?;
     stage.write(50).await?;
     pour(stage, 50).await?;
@@ -160,7 +160,7 @@ async fn foreign_files(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn own_data(stage: &mut Stage) -> Result<()> {
+async fn own_data(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(small_disks()).await?;
     stage.write(50).await?;
     let answers = pour(stage, 20_000).await?;
@@ -177,7 +177,7 @@ async fn own_data(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn one_full(stage: &mut Stage, full: u16) -> Result<()> {
+async fn one_full(stage: &mut ScenarioContext, full: u16) -> Result<()> {
     stage.start(small_disks()).await?;
     stage.lead(0, 1).await?;
     stage.write(50).await?;
@@ -196,7 +196,7 @@ async fn one_full(stage: &mut Stage, full: u16) -> Result<()> {
     Ok(())
 }
 
-async fn full_during_snapshot(stage: &mut Stage) -> Result<()> {
+async fn full_during_snapshot(stage: &mut ScenarioContext) -> Result<()> {
     // Snapshots are written slowly, at 4 MB a second, so that the disk runs full meanwhile.
     let settings = vec!["snapshot-bytes-per-second = 4000000".to_owned()];
     stage.start(Shape { settings, ..small_disks() }).await?;
@@ -222,7 +222,7 @@ async fn full_during_snapshot(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn full_newcomer(stage: &mut Stage) -> Result<()> {
+async fn full_newcomer(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape { spares: 1, ..small_disks() }).await?;
     stage.write(50).await?;
     pour(stage, 500).await?;
@@ -234,9 +234,9 @@ async fn full_newcomer(stage: &mut Stage) -> Result<()> {
     }
     let new = stage.cluster().peer_addr(4);
     let joined = stage.operate(1, &["cluster", "join", "--new", &new]).await;
-    stage.tell(&joined);
+    stage.notify(&joined);
     let removed = stage.operate(1, &["cluster", "leave", "--id", "3"]).await;
-    stage.tell(&removed);
+    stage.notify(&removed);
     tokio::time::sleep(Duration::from_secs(10)).await;
     stage.write(50).await?;
     stage.keeps_writes().await?;
@@ -252,7 +252,7 @@ async fn full_newcomer(stage: &mut Stage) -> Result<()> {
         stage.operate(1, &["cluster", "leave", "--id", "3"]).await?;
     }
     let why = stage
-        .wait(PATIENCE, async |stage| {
+        .wait(TIMEOUT, async |stage| {
             let status = stage.status(1).await?;
             let (four, open) = (stage.cluster().addr(4, 0), status["to_do"].to_string());
             ensure!(status["shards"].to_string().contains(&four), "server 4 has no replica; to do: {open}");

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::{Disks, Shape, fault::wal};
 
-use crate::stage::{PATIENCE, Stage};
+use crate::stage::{ScenarioContext, TIMEOUT};
 use crate::{Need, Scenario, promise};
 
 pub(super) const ALL: &[Scenario] = &[
@@ -128,7 +128,7 @@ fn one_shard() -> Shape {
 }
 
 /// Makes server 1 the leader and kills server 3, so that only servers 1 and 2 acknowledge the writes.
-async fn two_acknowledge(stage: &mut Stage) -> Result<()> {
+async fn two_acknowledge(stage: &mut ScenarioContext) -> Result<()> {
     stage.lead(0, 1).await?;
     stage.kill(&[3])?;
     stage.write(100).await
@@ -136,21 +136,21 @@ async fn two_acknowledge(stage: &mut Stage) -> Result<()> {
 
 /// Starts servers 2 and 3 while server 1 is frozen. Of these two, only server 2 can have the writes that 1 and 2
 /// acknowledged.
-async fn two_meet_without_the_leader(stage: &mut Stage) -> Result<()> {
+async fn two_meet_without_the_leader(stage: &mut ScenarioContext) -> Result<()> {
     stage.freeze(1)?;
     stage.run(&[2, 3])?;
     stage.elects(&[2, 3]).await;
     stage.thaw(1)
 }
 
-async fn all_is_there(stage: &mut Stage) -> Result<()> {
+async fn all_is_there(stage: &mut ScenarioContext) -> Result<()> {
     stage.heals().await;
     stage.keeps_writes().await?;
     stage.agree().await;
     Ok(())
 }
 
-async fn lost_log(stage: &mut Stage) -> Result<()> {
+async fn lost_log(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     two_acknowledge(stage).await?;
     stage.kill(&[2])?;
@@ -159,7 +159,7 @@ async fn lost_log(stage: &mut Stage) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn failed_sync(stage: &mut Stage) -> Result<()> {
+async fn failed_sync(stage: &mut ScenarioContext) -> Result<()> {
     let disks = Disks::Thin(2, 400 << 20);
     stage.start(Shape { durability: "quorum-memory", disks, ..one_shard() }).await?;
     stage.lead(0, 1).await?;
@@ -176,7 +176,7 @@ async fn failed_sync(stage: &mut Stage) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn old_image(stage: &mut Stage) -> Result<()> {
+async fn old_image(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.lead(0, 1).await?;
     stage.stop(2).await?;
@@ -190,7 +190,7 @@ async fn old_image(stage: &mut Stage) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn old_follower(stage: &mut Stage) -> Result<()> {
+async fn old_follower(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.lead(0, 1).await?;
     stage.stop(2).await?;
@@ -204,7 +204,7 @@ async fn old_follower(stage: &mut Stage) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn damaged_log(stage: &mut Stage) -> Result<()> {
+async fn damaged_log(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.lead(0, 1).await?;
     stage.write(20).await?;
@@ -217,7 +217,7 @@ async fn damaged_log(stage: &mut Stage) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn cut_log(stage: &mut Stage) -> Result<()> {
+async fn cut_log(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.lead(0, 1).await?;
     stage.write(100).await?;
@@ -231,7 +231,7 @@ async fn cut_log(stage: &mut Stage) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn lost_snapshots(stage: &mut Stage) -> Result<()> {
+async fn lost_snapshots(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     two_acknowledge(stage).await?;
     let saved = stage.call(2, 0, &["SAVE"]).await?;
@@ -243,17 +243,17 @@ async fn lost_snapshots(stage: &mut Stage) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn old_notes(stage: &mut Stage) -> Result<()> {
+async fn old_notes(stage: &mut ScenarioContext) -> Result<()> {
     power_without_notes(stage, true).await
 }
 
-async fn no_notes(stage: &mut Stage) -> Result<()> {
+async fn no_notes(stage: &mut ScenarioContext) -> Result<()> {
     power_without_notes(stage, false).await
 }
 
 /// Server 2 loses power and with it the end of its log. The file in which it recorded its own state is restored
 /// from an old copy, or missing.
-async fn power_without_notes(stage: &mut Stage, old: bool) -> Result<()> {
+async fn power_without_notes(stage: &mut ScenarioContext, old: bool) -> Result<()> {
     stage.start(Shape { durability: "quorum-memory", ..one_shard() }).await?;
     stage.write(10).await?;
     stage.stop(2).await?;
@@ -276,7 +276,7 @@ async fn power_without_notes(stage: &mut Stage, old: bool) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn lost_metadata(stage: &mut Stage) -> Result<()> {
+async fn lost_metadata(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.write(100).await?;
     stage.kill(&[2])?;
@@ -285,7 +285,7 @@ async fn lost_metadata(stage: &mut Stage) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn copied_identity(stage: &mut Stage) -> Result<()> {
+async fn copied_identity(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.lead(0, 1).await?;
     stage.write(100).await?;
@@ -294,7 +294,7 @@ async fn copied_identity(stage: &mut Stage) -> Result<()> {
     let (two, three) = (stage.copy(2)?, stage.copy(3)?);
     become_other(stage, 3, &two)?;
     stage.run(&[2, 3])?;
-    let why = stage.wait(PATIENCE, async |stage| {
+    let why = stage.wait(TIMEOUT, async |stage| {
         let outcome = stage.client().call(&["SET", "after", "1"]).await;
         ensure!(matches!(&outcome, kvorum_testkit::Outcome::Ok(v) if v.error().is_none()), "{outcome}");
         Ok(())
@@ -309,7 +309,7 @@ async fn copied_identity(stage: &mut Stage) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn swapped_data(stage: &mut Stage) -> Result<()> {
+async fn swapped_data(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.write(100).await?;
     stage.stop(2).await?;
@@ -334,7 +334,7 @@ async fn swapped_data(stage: &mut Stage) -> Result<()> {
 }
 
 /// Replaces all files of a server with a copy of another server's data.
-fn become_other(stage: &mut Stage, server: u16, copy: &Path) -> Result<()> {
+fn become_other(stage: &mut ScenarioContext, server: u16, copy: &Path) -> Result<()> {
     stage.say(format_args!(
         "Server {server} gets the data of {}.",
         copy.file_name().unwrap_or_default().display()
@@ -351,7 +351,7 @@ fn become_other(stage: &mut Stage, server: u16, copy: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn old_majority(stage: &mut Stage) -> Result<()> {
+async fn old_majority(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.write(20).await?;
     let copies = back_up(stage, &[2, 3]).await?;
@@ -371,7 +371,7 @@ async fn old_majority(stage: &mut Stage) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn old_cluster(stage: &mut Stage) -> Result<()> {
+async fn old_cluster(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.write(100).await?;
     let copies = back_up(stage, &[1, 2, 3]).await?;
@@ -389,7 +389,7 @@ async fn old_cluster(stage: &mut Stage) -> Result<()> {
     stage.keeps_writes().await
 }
 
-async fn back_up(stage: &mut Stage, servers: &[u16]) -> Result<Vec<std::path::PathBuf>> {
+async fn back_up(stage: &mut ScenarioContext, servers: &[u16]) -> Result<Vec<std::path::PathBuf>> {
     for &server in servers {
         stage.stop(server).await?;
     }

@@ -8,7 +8,7 @@ use kvorum_testkit::client::connection::encode;
 use kvorum_testkit::{Outcome, Shape, Value};
 
 use crate::Scenario;
-use crate::stage::Stage;
+use crate::stage::ScenarioContext;
 
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
@@ -32,7 +32,7 @@ pub(super) const ALL: &[Scenario] = &[
 /// Number of keys written at a time.
 const BATCH: usize = 10_000;
 
-async fn long_command(stage: &mut Stage) -> Result<()> {
+async fn long_command(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape { shards: 1, ..Shape::default() }).await?;
     stage.lead(0, 1).await?;
     let mut loader = stage.connect(1, 0).await?;
@@ -60,7 +60,7 @@ async fn long_command(stage: &mut Stage) -> Result<()> {
     stays(stage, term).await
 }
 
-async fn busy_machine(stage: &mut Stage) -> Result<()> {
+async fn busy_machine(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape { shards: 1, ..Shape::default() }).await?;
     stage.lead(0, 1).await?;
     let term = term(stage).await?;
@@ -79,7 +79,7 @@ async fn busy_machine(stage: &mut Stage) -> Result<()> {
 }
 
 /// Writes at intervals while `goes_on` returns true; returns the duration of the slowest write.
-async fn slowest_write(stage: &mut Stage, goes_on: impl Fn() -> bool) -> Result<Duration> {
+async fn slowest_write(stage: &mut ScenarioContext, goes_on: impl Fn() -> bool) -> Result<Duration> {
     let mut slowest = Duration::ZERO;
     while goes_on() {
         let began = Instant::now();
@@ -92,13 +92,13 @@ async fn slowest_write(stage: &mut Stage, goes_on: impl Fn() -> bool) -> Result<
 }
 
 /// The term of the shard's leader.
-async fn term(stage: &mut Stage) -> Result<String> {
+async fn term(stage: &mut ScenarioContext) -> Result<String> {
     let Value::Bulk(info) = stage.call(1, 0, &["INFO", "raft"]).await? else { return Ok(String::new()) };
     let info = String::from_utf8_lossy(&info).into_owned();
     info.lines().find(|line| line.starts_with("raft_term:")).map(str::to_owned).context("INFO tells no term")
 }
 
-async fn stays(stage: &mut Stage, before: String) -> Result<()> {
+async fn stays(stage: &mut ScenarioContext, before: String) -> Result<()> {
     let (leader, now) = (stage.leader(0).await?, term(stage).await?);
     stage.check(
         "the leader stays",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::Shape;
 
-use crate::stage::{PATIENCE, Stage};
+use crate::stage::{ScenarioContext, TIMEOUT};
 use crate::{Scenario, promise};
 
 pub(super) const ALL: &[Scenario] = &[
@@ -53,7 +53,7 @@ pub(super) const ALL: &[Scenario] = &[
 
 /// Checks that all three servers have a replica with all data, and that the cluster continues without the
 /// first one.
-async fn all_three_count(stage: &mut Stage) -> Result<()> {
+async fn all_three_count(stage: &mut ScenarioContext) -> Result<()> {
     stage.heals().await;
     stage.write(20).await?;
     stage.kill(&[1])?;
@@ -63,7 +63,7 @@ async fn all_three_count(stage: &mut Stage) -> Result<()> {
     stage.keeps_writes().await
 }
 
-async fn slow_founder(stage: &mut Stage) -> Result<()> {
+async fn slow_founder(stage: &mut ScenarioContext) -> Result<()> {
     stage.lay_out(Shape::default())?;
     stage.say("Three servers start.");
     stage.cluster().spawn_founders().await?;
@@ -79,7 +79,7 @@ async fn slow_founder(stage: &mut Stage) -> Result<()> {
     all_three_count(stage).await
 }
 
-async fn killed_at_creation(stage: &mut Stage) -> Result<()> {
+async fn killed_at_creation(stage: &mut ScenarioContext) -> Result<()> {
     stage.lay_out(Shape::default())?;
     stage.say("Three servers start.");
     stage.cluster().spawn_founders().await?;
@@ -91,20 +91,20 @@ async fn killed_at_creation(stage: &mut Stage) -> Result<()> {
     all_three_count(stage).await
 }
 
-async fn create_in_vain(stage: &mut Stage) {
+async fn create_in_vain(stage: &mut ScenarioContext) {
     stage.say("An operator makes them a cluster.");
     let created = stage.create(false).await;
-    stage.tell(&created);
+    stage.notify(&created);
 }
 
 /// Creates the cluster again, as scripts do that do not know how far the first attempt got.
-async fn create_again(stage: &mut Stage) {
+async fn create_again(stage: &mut ScenarioContext) {
     stage.say("The operator tries again, with --if-needed.");
     let created = stage.create(true).await;
-    stage.tell(&created);
+    stage.notify(&created);
 }
 
-async fn killed_at_join(stage: &mut Stage) -> Result<()> {
+async fn killed_at_join(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape { spares: 1, ..Shape::default() }).await?;
     stage.write(50).await?;
     stage.run(&[4])?;
@@ -118,7 +118,7 @@ async fn killed_at_join(stage: &mut Stage) -> Result<()> {
         let mut leader = None;
         // Server 1 is asked alone, because server 3 closes its ports as soon as it has left.
         let missing = stage
-            .wait(PATIENCE, async |stage| {
+            .wait(TIMEOUT, async |stage| {
                 let map = stage.cluster().map();
                 let ranges = map.ranges(&[1]).await?;
                 leader = Some(map.server_of(&ranges.first().context("slot 0 has no leader")?.leader));
@@ -131,7 +131,7 @@ async fn killed_at_join(stage: &mut Stage) -> Result<()> {
         stage.run(&[leader])?;
     }
     let why = stage
-        .wait(PATIENCE, async |stage| {
+        .wait(TIMEOUT, async |stage| {
             let status = stage.status(1).await?;
             let three = stage.cluster().peer_addr(3);
             ensure!(
@@ -149,7 +149,7 @@ async fn killed_at_join(stage: &mut Stage) -> Result<()> {
     stage.keeps_writes().await
 }
 
-async fn killed_at_replacement(stage: &mut Stage) -> Result<()> {
+async fn killed_at_replacement(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape { durability: "quorum-memory", ..Shape::default() }).await?;
     let writers = stage.writers(4);
     stage.progress(&writers, 200).await?;
@@ -171,7 +171,7 @@ async fn killed_at_replacement(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn lost_majority(stage: &mut Stage) -> Result<()> {
+async fn lost_majority(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape::default()).await?;
     stage.write(100).await?;
     stage.heals().await;
@@ -184,7 +184,7 @@ async fn lost_majority(stage: &mut Stage) -> Result<()> {
     let text = std::fs::read_to_string(&config)?;
     std::fs::write(&config, text.replace("dir = \".\"", "dir = \"new\""))?;
     let made = stage.recover(&config, &old).await;
-    stage.tell(&made);
+    stage.notify(&made);
     let evidence = if made.is_ok() { "from the disk of server 1" } else { "`kvorum cluster recover` fails" };
     stage.check("a new cluster is made", made.is_ok(), evidence);
     stage.run(&[1])?;

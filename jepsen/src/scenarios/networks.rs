@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::{Fault, Network, Outcome, Shape, Value};
 
-use crate::stage::{PATIENCE, Stage};
+use crate::stage::{ScenarioContext, TIMEOUT};
 use crate::{Need, Scenario, promise};
 
 const NEEDS: &[Need] = &[Need::Root, Need::Iptables];
@@ -66,7 +66,7 @@ fn far_apart() -> Shape {
 }
 
 /// The time until a client's write is acknowledged, or the reason why it was not.
-async fn next_write(stage: &mut Stage, key: &str) -> Result<Duration, String> {
+async fn next_write(stage: &mut ScenarioContext, key: &str) -> Result<Duration, String> {
     let began = Instant::now();
     let why = stage
         .wait(Duration::from_secs(60), async |stage| {
@@ -82,7 +82,7 @@ async fn next_write(stage: &mut Stage, key: &str) -> Result<Duration, String> {
 /// busy machine.
 const GIVES_WAY: Duration = Duration::from_secs(12);
 
-async fn lost_appends(stage: &mut Stage) -> Result<()> {
+async fn lost_appends(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(far_apart()).await?;
     stage.lead(0, 1).await?;
     stage.write(20).await?;
@@ -106,7 +106,7 @@ async fn lost_appends(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn lost_appends_one_way(stage: &mut Stage) -> Result<()> {
+async fn lost_appends_one_way(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(far_apart()).await?;
     stage.lead(0, 1).await?;
     stage.inflict(
@@ -133,7 +133,7 @@ async fn lost_appends_one_way(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn ipv6(stage: &mut Stage) -> Result<()> {
+async fn ipv6(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape { host: "::1", ..Shape::default() }).await?;
     stage.write(20).await?;
     stage.stop(3).await?;
@@ -153,7 +153,7 @@ async fn ipv6(stage: &mut Stage) -> Result<()> {
     stage.keeps_writes().await
 }
 
-async fn never_sent(stage: &mut Stage) -> Result<()> {
+async fn never_sent(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape::standalone(3, "quorum-fsync")).await?;
     stage.lead(0, 1).await?;
     let mut connection = stage.connect(1, 0).await?;
@@ -186,7 +186,7 @@ async fn never_sent(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn one_leads_all(stage: &mut Stage) -> Result<()> {
+async fn one_leads_all(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape::default()).await?;
     stage.write(30).await?;
     // The elected leaders are random: after about one failure in four, one server leads all shards.
@@ -204,7 +204,7 @@ async fn one_leads_all(stage: &mut Stage) -> Result<()> {
 }
 
 /// Checks that both remaining servers soon lead shards.
-async fn spread(stage: &mut Stage) {
+async fn spread(stage: &mut ScenarioContext) {
     let killed = Instant::now();
     let why = stage
         .wait(Duration::from_secs(60), async |stage| {
@@ -223,7 +223,7 @@ async fn spread(stage: &mut Stage) {
     stage.check("leaderships spread", why.is_none() && took <= 7.0, evidence);
 }
 
-async fn long_pause(stage: &mut Stage) -> Result<()> {
+async fn long_pause(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape { shards: 1, ..Shape::default() }).await?;
     stage.lead(0, 1).await?;
     let mut old = stage.connect(1, 0).await?;
@@ -237,7 +237,7 @@ async fn long_pause(stage: &mut Stage) -> Result<()> {
     stage.say("After that, a client sends GET to server 1, which does not answer yet.");
     tokio::time::sleep(Duration::from_secs(40)).await;
     stage.thaw(1)?;
-    let answer = match tokio::time::timeout(PATIENCE, old.receive()).await? {
+    let answer = match tokio::time::timeout(TIMEOUT, old.receive()).await? {
         Ok(value) => value.to_string(),
         Err(error) => error.to_string(),
     };

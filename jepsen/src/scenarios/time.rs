@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use kvorum_testkit::{Connection, Shape};
 
-use crate::stage::{PATIENCE, Stage};
+use crate::stage::{ScenarioContext, TIMEOUT};
 use crate::{Scenario, promise};
 
 const COUNTS: &str = "Time passes while nobody writes: a TTL never grows, and EXAT is right as soon as the clocks of a majority agree.";
@@ -96,26 +96,31 @@ fn now_ms() -> i64 {
         .unwrap_or(i64::MAX)
 }
 
-async fn ask(stage: &mut Stage, argv: &[&str]) -> Result<Option<i64>> {
+async fn ask(stage: &mut ScenarioContext, argv: &[&str]) -> Result<Option<i64>> {
     let reply = stage.client().call(argv).await;
     let kvorum_testkit::Outcome::Ok(value) = &reply else { anyhow::bail!("{}: {reply}", argv.join(" ")) };
     ensure!(value.error().is_none(), "{}: {value}", argv.join(" "));
     Ok(value.integer())
 }
 
-async fn ttl(stage: &mut Stage, key: &str) -> Result<i64> {
+async fn ttl(stage: &mut ScenarioContext, key: &str) -> Result<i64> {
     ask(stage, &["TTL", key]).await?.context("TTL answers with a number")
 }
 
 /// Sets a key that expires after `seconds`; returns the time at which it was set.
-async fn set_session(stage: &mut Stage, seconds: i64) -> Result<Instant> {
+async fn set_session(stage: &mut ScenarioContext, seconds: i64) -> Result<Instant> {
     ask(stage, &["SET", "session", "open", "EX", &seconds.to_string()]).await?;
     stage.say(format_args!("A key is written that lives for {seconds} s."));
     Ok(Instant::now())
 }
 
 /// Checks that the key's TTL is the rest of `seconds`.
-async fn session_is_in_time(stage: &mut Stage, seconds: i64, since: Instant, skipped: i64) -> Result<()> {
+async fn session_is_in_time(
+    stage: &mut ScenarioContext,
+    seconds: i64,
+    since: Instant,
+    skipped: i64,
+) -> Result<()> {
     let left = ttl(stage, "session").await?;
     let passed = i64::try_from(since.elapsed().as_secs())? + skipped;
     let evidence = format!("TTL says {left} s after {passed} s of {seconds} s");
@@ -128,7 +133,7 @@ async fn session_is_in_time(stage: &mut Stage, seconds: i64, since: Instant, ski
 }
 
 /// Checks that a key with an absolute deadline expires at that time.
-async fn deadline_is_in_time(stage: &mut Stage, offset_ms: i64) -> Result<()> {
+async fn deadline_is_in_time(stage: &mut ScenarioContext, offset_ms: i64) -> Result<()> {
     let deadline = now_ms() + offset_ms + 4_000;
     ask(stage, &["SET", "deadline", "v", "PXAT", &deadline.to_string()]).await?;
     stage.say("A key is written that ends at a wall time, in 4 s.");
@@ -149,12 +154,12 @@ async fn deadline_is_in_time(stage: &mut Stage, offset_ms: i64) -> Result<()> {
     Ok(())
 }
 
-async fn idle(stage: &mut Stage, seconds: u64) {
+async fn idle(stage: &mut ScenarioContext, seconds: u64) {
     stage.say(format_args!("Nobody writes for {seconds} s."));
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
-async fn idle_clock(stage: &mut Stage) -> Result<()> {
+async fn idle_clock(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     let since = set_session(stage, 1000).await?;
     idle(stage, 30).await;
@@ -166,7 +171,7 @@ async fn idle_clock(stage: &mut Stage) -> Result<()> {
     deadline_is_in_time(stage, 0).await
 }
 
-async fn rolling_restart(stage: &mut Stage) -> Result<()> {
+async fn rolling_restart(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     let since = set_session(stage, 1000).await?;
     idle(stage, 15).await;
@@ -179,7 +184,7 @@ async fn rolling_restart(stage: &mut Stage) -> Result<()> {
     deadline_is_in_time(stage, 0).await
 }
 
-async fn night_off(stage: &mut Stage) -> Result<()> {
+async fn night_off(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     let since = set_session(stage, 100_000).await?;
     ask(stage, &["SET", "short", "v", "EX", "3600"]).await?;
@@ -199,7 +204,7 @@ async fn night_off(stage: &mut Stage) -> Result<()> {
     deadline_is_in_time(stage, 8 * HOUR).await
 }
 
-async fn wrong_clock(stage: &mut Stage, offset_ms: i64) -> Result<()> {
+async fn wrong_clock(stage: &mut ScenarioContext, offset_ms: i64) -> Result<()> {
     stage.start(one_shard()).await?;
     let since = set_session(stage, 1000).await?;
     stage.stop(1).await?;
@@ -215,7 +220,7 @@ async fn wrong_clock(stage: &mut Stage, offset_ms: i64) -> Result<()> {
     deadline_is_in_time(stage, 0).await
 }
 
-async fn wrong_at_birth(stage: &mut Stage) -> Result<()> {
+async fn wrong_at_birth(stage: &mut ScenarioContext) -> Result<()> {
     stage.lay_out(one_shard())?;
     stage.cluster().set_clock(1, 5 * HOUR);
     stage.say("Three servers start; the clock of server 1 is 5 h ahead.");
@@ -234,7 +239,7 @@ const GRACE_MS: u64 = 200;
 const PIPELINE: usize = 500;
 const CLIENTS: usize = 8;
 
-async fn busy_expiry(stage: &mut Stage) -> Result<()> {
+async fn busy_expiry(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(Shape::standalone(1, "none")).await?;
     let addr = stage.cluster().addr(1, 0);
     let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
@@ -289,7 +294,7 @@ async fn busy_expiry(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-async fn expiry_at_failover(stage: &mut Stage) -> Result<()> {
+async fn expiry_at_failover(stage: &mut ScenarioContext) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.lead(0, 1).await?;
     let deadline = now_ms() + 8_000;
@@ -307,7 +312,7 @@ async fn expiry_at_failover(stage: &mut Stage) -> Result<()> {
     tokio::time::sleep(Duration::from_millis(u64::try_from(deadline - now_ms() - 200).unwrap_or(0))).await;
     stage.kill(&[1])?;
     let left = stage
-        .wait(PATIENCE, async |stage| {
+        .wait(TIMEOUT, async |stage| {
             let seen = ask(stage, &["EXISTS", "k:1"]).await?;
             ensure!(seen == Some(0) || now_ms() >= deadline, "the time has not come");
             ensure!(seen == Some(0), "k:1 is still there {} ms after its time", now_ms() - deadline);

@@ -9,7 +9,7 @@ use kvorum_testkit::client::{Client, Outcome, Transaction};
 use kvorum_testkit::random::Random;
 
 use super::transaction::watched;
-use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load, reads};
+use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, reads};
 
 pub(super) const KIND: Kind = Kind {
     name: "bank",
@@ -164,15 +164,15 @@ impl<const SCRIPTS: bool> Workload for Bank<SCRIPTS> {
         })
     }
 
-    fn judge(history: &[Operation<Op<SCRIPTS>>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op<SCRIPTS>>]) -> CheckResult {
         let mut banks: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
             let (Op::Read { bank, .. } | Op::Transfer { bank, .. }) = operation.sent;
             banks.entry(bank).or_default().push(at);
         }
-        let mut judgement = Judgement::default();
+        let mut judgement = CheckResult::default();
         for (bank, operations) in &banks {
-            judge_bank(history, *bank, operations, &mut judgement);
+            check_bank(history, *bank, operations, &mut judgement);
         }
         judgement.checked = format!("{} transfers and reads in {} banks", history.len(), banks.len());
         judgement
@@ -210,11 +210,11 @@ async fn run_script<const SCRIPTS: bool>(op: Op<SCRIPTS>, client: &mut Client) -
     }
 }
 
-fn judge_bank<const SCRIPTS: bool>(
+fn check_bank<const SCRIPTS: bool>(
     history: &[Operation<Op<SCRIPTS>>],
     bank: u64,
     operations: &[usize],
-    judgement: &mut Judgement,
+    judgement: &mut CheckResult,
 ) {
     let read = |&at: &usize| match history[at].done() {
         Some(Op::Read { balances, .. }) => Some((at, *balances)),

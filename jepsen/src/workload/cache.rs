@@ -15,7 +15,7 @@ use kvorum_testkit::random::Random;
 use kvorum_testkit::{Connection, Value};
 
 use super::register::number;
-use super::{Anomaly, Ending, Judgement, Kind, Operation, Workload, load, nil_or};
+use super::{Anomaly, CheckResult, Ending, Kind, Operation, Workload, load, nil_or};
 
 pub(super) const KIND: Kind = Kind {
     name: "cache",
@@ -138,7 +138,7 @@ impl From<Client> for Keeper {
 
 impl Keeper {
     async fn read(&mut self, key: Key) -> Result<Ending<Op>, String> {
-        let limit = self.client.patience().reply;
+        let limit = self.client.timeout().reply;
         let mut tracked = match self.tracked.take().filter(|tracked| tracked.group == key.group) {
             Some(tracked) => tracked,
             None => {
@@ -156,7 +156,7 @@ impl Keeper {
 
 impl Tracked {
     async fn open(client: &Client, addr: &str, group: u64) -> io::Result<Tracked> {
-        let (mut connection, limit) = (client.open(addr).await?, client.patience().reply);
+        let (mut connection, limit) = (client.open(addr).await?, client.timeout().reply);
         connection.hello3().await?;
         // Half of the groups use the other way of tracking.
         let request = match group % 2 {
@@ -281,8 +281,8 @@ impl Workload for Cache {
         }
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
-        let mut judgement = Judgement::default();
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
+        let mut judgement = CheckResult::default();
         let mut compared = 0;
         for (at, operation) in history.iter().enumerate() {
             let Some(Op::Read { key, kept, found, told }) = operation.done() else { continue };

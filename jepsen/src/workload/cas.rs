@@ -8,7 +8,7 @@ use kvorum_testkit::client::Client;
 use kvorum_testkit::random::Random;
 
 use super::register::number;
-use super::{Ending, Judgement, Keys, Kind, Operation, Workload, judgement, load, nil_or, reads};
+use super::{CheckResult, Ending, Keys, Kind, Operation, Workload, judgement, load, nil_or, reads};
 
 pub(super) const KIND: Kind = Kind {
     name: "cas",
@@ -108,7 +108,7 @@ impl Workload for Cas {
         })
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         judgement::linearizable(history, |operation| match (operation.sent, operation.done()) {
             (Op::Read { key, .. }, Some(Op::Read { value, .. })) => Some((key, Finds::Exactly(*value), None)),
             (Op::Write { key, value }, _) if operation.may_have_run() => {

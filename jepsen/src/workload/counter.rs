@@ -8,7 +8,7 @@ use kvorum_testkit::random::Random;
 
 use super::judgement::{Reading, growing};
 use super::register::number;
-use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load, nil_or, reads};
+use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, nil_or, reads};
 
 pub(super) const KIND: Kind = Kind {
     name: "counter",
@@ -96,13 +96,13 @@ impl Workload for Counter {
         })
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         let mut counters: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
             let (Op::Increment { key, .. } | Op::Read { key, .. }) = operation.sent;
             counters.entry(key).or_default().push(at);
         }
-        let mut judgement = Judgement::default();
+        let mut judgement = CheckResult::default();
         for (key, operations) in &counters {
             let mut readings = Vec::new();
             let mut increments = Vec::new();

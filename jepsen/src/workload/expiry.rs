@@ -8,7 +8,7 @@ use kvorum_testkit::Value;
 use kvorum_testkit::client::Client;
 use kvorum_testkit::random::Random;
 
-use super::{Anomaly, Ending, Judgement, Kind, Operation, Workload, load, reads};
+use super::{Anomaly, CheckResult, Ending, Kind, Operation, Workload, load, reads};
 
 pub(super) const KIND: Kind = Kind {
     name: "expiry",
@@ -116,7 +116,7 @@ impl Workload for Expiry {
         })
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         let mut keys: BTreeMap<u64, (Option<usize>, Vec<usize>)> = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
             match operation.sent {
@@ -126,16 +126,16 @@ impl Workload for Expiry {
             }
         }
         let anomalies =
-            keys.iter().filter_map(|(key, (write, reads))| judge_key(history, *key, (*write)?, reads));
+            keys.iter().filter_map(|(key, (write, reads))| check_key(history, *key, (*write)?, reads));
         let anomalies: Vec<Anomaly> = anomalies.collect();
         let reads: usize = keys.values().map(|(_, reads)| reads.len()).sum();
         let checked = format!("{} keys with {reads} reads", keys.len());
-        Judgement { checked, anomalies, undecided: Vec::new() }
+        CheckResult { checked, anomalies, undecided: Vec::new() }
     }
 }
 
 /// The first anomaly of a key, from its one write and all reads with a result.
-fn judge_key(history: &[Operation<Op>], key: u64, write: usize, reads: &[usize]) -> Option<Anomaly> {
+fn check_key(history: &[Operation<Op>], key: u64, write: usize, reads: &[usize]) -> Option<Anomaly> {
     let Op::Write { ttl_ms, .. } = history[write].sent else { return None };
     let (ttl_ns, tolerance_ns) = (ttl_ms * 1_000_000, TOLERANCE.as_nanos() as u64);
     let is_there = |at: usize| matches!(history[at].done(), Some(Op::Read { is_there: true, .. }));

@@ -9,7 +9,7 @@ use kvorum_testkit::client::Client;
 use kvorum_testkit::random::Random;
 
 use super::register::number;
-use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load, nil_or, reads};
+use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, nil_or, reads};
 
 pub(super) const KIND: Kind = Kind {
     name: "followers",
@@ -135,21 +135,21 @@ impl Workload for Followers {
         }
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         let mut keys: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
             keys.entry(operation.sent.key()).or_default().push(at);
         }
         let anomalies =
-            keys.iter().filter_map(|(key, operations)| judge_key(history, *key, operations)).collect();
+            keys.iter().filter_map(|(key, operations)| check_key(history, *key, operations)).collect();
         let reads = history.iter().filter(|o| matches!(o.done(), Some(Op::Stale { .. }))).count();
         let checked = format!("{reads} reads on followers");
-        Judgement { checked, anomalies, undecided: Vec::new() }
+        CheckResult { checked, anomalies, undecided: Vec::new() }
     }
 }
 
 /// The first anomaly of a key, from all operations on it.
-fn judge_key(history: &[Operation<Op>], key: u64, operations: &[usize]) -> Option<Anomaly> {
+fn check_key(history: &[Operation<Op>], key: u64, operations: &[usize]) -> Option<Anomaly> {
     let writes: BTreeMap<u64, usize> = operations
         .iter()
         .filter_map(|&at| match history[at].sent {

@@ -7,7 +7,7 @@ use kvorum_testkit::client::{Client, Outcome};
 use kvorum_testkit::random::Random;
 
 use super::judgement::{Reading, growing};
-use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load, nil_or};
+use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, nil_or};
 
 pub(super) const KIND: Kind = Kind {
     name: "functions",
@@ -129,7 +129,7 @@ impl Workload for Functions {
         })
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         let mut loaded: BTreeMap<u64, usize> = BTreeMap::new();
         let mut counts: BTreeMap<u64, Vec<Reading>> = BTreeMap::new();
         let mut lost: BTreeMap<u64, usize> = BTreeMap::new();
@@ -164,7 +164,7 @@ impl Workload for Functions {
         }
         let calls: usize = counts.values().map(Vec::len).sum();
         let checked = format!("{calls} calls of {} functions", loaded.len());
-        Judgement { checked, anomalies, undecided: Vec::new() }
+        CheckResult { checked, anomalies, undecided: Vec::new() }
     }
 }
 

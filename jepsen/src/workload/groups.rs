@@ -8,7 +8,7 @@ use kvorum_testkit::client::{Client, Outcome};
 use kvorum_testkit::random::Random;
 
 use super::jobs::{self, Job};
-use super::{Ending, Judgement, Keys, Kind, Operation, Workload, load};
+use super::{CheckResult, Ending, Keys, Kind, Operation, Workload, load};
 
 pub(super) const KIND: Kind = Kind {
     name: "groups",
@@ -198,7 +198,7 @@ impl Workload for Groups {
         })
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         let mut streams: BTreeMap<u64, BTreeMap<u64, Job>> = BTreeMap::new();
         let mut last: BTreeMap<u64, usize> = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
@@ -227,9 +227,9 @@ impl Workload for Groups {
             }
         }
         let count: usize = streams.values().map(BTreeMap::len).sum();
-        let anomalies = streams.values().flat_map(|jobs| jobs::judge(history, jobs)).collect();
+        let anomalies = streams.values().flat_map(|jobs| jobs::evaluate(history, jobs)).collect();
         let checked = format!("{count} entries of {} streams", streams.len());
-        Judgement { checked, anomalies, undecided: Vec::new() }
+        CheckResult { checked, anomalies, undecided: Vec::new() }
     }
 }
 

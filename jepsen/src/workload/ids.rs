@@ -7,7 +7,7 @@ use kvorum_testkit::client::Client;
 use kvorum_testkit::random::Random;
 
 use super::judgement::{Reading, growing};
-use super::{Ending, Judgement, Kind, Operation, Workload, load, nil_or};
+use super::{CheckResult, Ending, Kind, Operation, Workload, load, nil_or};
 
 pub(super) const KIND: Kind = Kind {
     name: "ids",
@@ -69,7 +69,7 @@ impl Workload for Ids {
         Ending::of(outcome, |reply| Some(Draw { id: reply.integer()?.try_into().ok()?, ..op }))
     }
 
-    fn judge(history: &[Operation<Draw>]) -> Judgement {
+    fn evaluate(history: &[Operation<Draw>]) -> CheckResult {
         let mut sequences: BTreeMap<u64, Vec<Reading>> = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
             let Operation { start_ns, end_ns, .. } = *operation;
@@ -81,7 +81,7 @@ impl Workload for Ids {
         let count: usize = sequences.values().map(Vec::len).sum();
         let anomalies =
             sequences.iter().flat_map(|(sequence, ids)| growing(&format!("sequence {sequence}"), ids));
-        Judgement { anomalies: anomalies.collect(), checked: format!("{count} ids"), undecided: Vec::new() }
+        CheckResult { anomalies: anomalies.collect(), checked: format!("{count} ids"), undecided: Vec::new() }
     }
 }
 

@@ -20,12 +20,12 @@ pub(super) struct Job {
 }
 
 /// Judges the jobs of one queue. Returns at most one anomaly for each job, and one for their order.
-pub(super) fn judge<O: Op>(history: &[Operation<O>], jobs: &BTreeMap<u64, Job>) -> Vec<Anomaly> {
-    let anomalies = jobs.iter().filter_map(|(number, job)| judge_job(history, *number, job));
-    anomalies.chain(judge_order(history, jobs)).collect()
+pub(super) fn evaluate<O: Op>(history: &[Operation<O>], jobs: &BTreeMap<u64, Job>) -> Vec<Anomaly> {
+    let anomalies = jobs.iter().filter_map(|(number, job)| check_job(history, *number, job));
+    anomalies.chain(check_order(history, jobs)).collect()
 }
 
-fn judge_job<O: Op>(history: &[Operation<O>], number: u64, job: &Job) -> Option<Anomaly> {
+fn check_job<O: Op>(history: &[Operation<O>], number: u64, job: &Job) -> Option<Anomaly> {
     let left = job.left.filter(|(_, count)| *count > 0).map(|(read, _)| read);
     let seen: Vec<usize> = job.taken.iter().chain(&job.claimed).copied().chain(left).collect();
     let anomaly = |name, why: &str, mut operations: Vec<usize>| {
@@ -79,7 +79,7 @@ fn judge_job<O: Op>(history: &[Operation<O>], number: u64, job: &Job) -> Option<
 }
 
 /// Jobs are taken in the order in which they were added.
-fn judge_order<O: Op>(history: &[Operation<O>], jobs: &BTreeMap<u64, Job>) -> Option<Anomaly> {
+fn check_order<O: Op>(history: &[Operation<O>], jobs: &BTreeMap<u64, Job>) -> Option<Anomaly> {
     let certain = |job: &Job| match (job.added, &job.taken[..]) {
         (Some(added), &[taken]) if matches!(history[added].ending, Ending::Ok(_)) => Some((added, taken)),
         _ => None,

@@ -16,7 +16,7 @@ const SECOND_LIMIT: Duration = Duration::from_secs(60);
 
 /// The result of a judge.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Judgement {
+pub(crate) struct CheckResult {
     /// What was checked, with numbers.
     pub(crate) checked: String,
     /// The contradictions to the promises.
@@ -42,14 +42,14 @@ pub(crate) struct Anomaly {
 pub(super) fn linearizable<O: Op>(
     history: &[Operation<O>],
     access: impl Fn(&Operation<O>) -> Option<(u64, Finds, Option<u64>)>,
-) -> Judgement {
+) -> CheckResult {
     let mut registers: BTreeMap<u64, Vec<(usize, Step)>> = BTreeMap::new();
     for (at, operation) in history.iter().enumerate() {
         if let Some((key, finds, writes)) = access(operation) {
             registers.entry(key).or_default().push((at, operation.step(finds, writes)));
         }
     }
-    let mut judgement = Judgement::default();
+    let mut judgement = CheckResult::default();
     let (mut operations, count) = (0, registers.len());
     for (key, steps) in registers {
         let (indexes, steps): (Vec<usize>, Vec<Step>) = steps.into_iter().unzip();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvorum_testkit::client::Client;
 use kvorum_testkit::random::Random;
 
-use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load};
+use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load};
 
 pub(super) const KIND: Kind = Kind {
     name: "limiter",
@@ -99,7 +99,7 @@ impl Workload for Limiter {
         Ending::of(outcome, |reply| Some(Op { passes: reply.integer()? == 1, ..op }))
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         let mut limiters: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
             limiters.entry(operation.sent.limiter).or_default().push(at);
@@ -110,7 +110,7 @@ impl Workload for Limiter {
             anomalies.extend(refused(history, *limiter, requests));
         }
         let checked = format!("{} requests to {} limiters", history.len(), limiters.len());
-        Judgement { checked, anomalies, undecided: Vec::new() }
+        CheckResult { checked, anomalies, undecided: Vec::new() }
     }
 }
 

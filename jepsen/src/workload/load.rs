@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::{Ending, Judgement, Op, Operation, Workload};
+use super::{CheckResult, Ending, Op, Operation, Workload};
 
 /// Pause between two attempts of a final read.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -48,7 +48,7 @@ pub type Finishing = Pin<Box<dyn Future<Output = Result<Ended>> + Send>>;
 pub struct Ended {
     /// All operations, by start.
     pub(crate) lines: Vec<Line>,
-    pub(crate) judgement: Judgement,
+    pub(crate) judgement: CheckResult,
     /// The final read that did not succeed in time, with the reason.
     pub(crate) unread: Option<String>,
 }
@@ -93,11 +93,11 @@ impl Ended {
 }
 
 struct Load<W: Workload> {
-    shared: Arc<Shared<W>>,
+    shared: Arc<LoadState<W>>,
     tasks: JoinSet<Vec<Operation<W::Op>>>,
 }
 
-struct Shared<W> {
+struct LoadState<W> {
     workload: Mutex<W>,
     origin: Instant,
     stop: AtomicBool,
@@ -107,7 +107,7 @@ struct Shared<W> {
 pub(super) fn start<W: Workload>(start: Start) -> Box<dyn Underway> {
     let Start { first_key, clients, pace, origin, mut random } = start;
     let workload = Mutex::new(W::new(first_key));
-    let shared = Arc::new(Shared { workload, origin, stop: AtomicBool::new(false) });
+    let shared = Arc::new(LoadState { workload, origin, stop: AtomicBool::new(false) });
     let tasks = (0..)
         .zip(clients)
         .map(|(number, client)| work(Arc::clone(&shared), number, client.into(), pace, random.fork()))
@@ -161,7 +161,7 @@ impl<W: Workload> Underway for Load<W> {
         Box::pin(async move {
             let (history, unread) = self.end(client, limit).await?;
             let unread = unread.map(|why| format!("{limit:?} after the last fault: {why}"));
-            let judgement = W::judge(&history);
+            let judgement = W::evaluate(&history);
             Ok(Ended { lines: history.iter().map(line).collect(), judgement, unread })
         })
     }
@@ -187,7 +187,7 @@ fn line<O: Op>(operation: &Operation<O>) -> Line {
 }
 
 async fn work<W: Workload>(
-    shared: Arc<Shared<W>>,
+    shared: Arc<LoadState<W>>,
     number: u32,
     mut client: W::Client,
     pace: Duration,
@@ -207,7 +207,7 @@ async fn work<W: Workload>(
 }
 
 async fn operate<W: Workload>(
-    shared: &Shared<W>,
+    shared: &LoadState<W>,
     number: u32,
     client: &mut W::Client,
     sent: W::Op,

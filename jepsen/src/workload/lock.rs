@@ -12,7 +12,7 @@ use kvorum_testkit::client::Client;
 use kvorum_testkit::random::Random;
 
 use super::judgement::{Reading, growing};
-use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load, spaced};
+use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, spaced};
 
 pub(super) const KIND: Kind = Kind {
     name: "lock",
@@ -214,28 +214,28 @@ impl Workload for Lock {
         })
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         let mut locks: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
             locks.entry(operation.sent.lock()).or_default().push(at);
         }
-        let anomalies = locks.iter().flat_map(|(lock, operations)| judge_lock(history, *lock, operations));
+        let anomalies = locks.iter().flat_map(|(lock, operations)| check_lock(history, *lock, operations));
         let anomalies = anomalies.collect();
         let owners = history.iter().filter(|o| matches!(o.done(), Some(Op::Take { was_free: true, .. })));
         let checked = format!("{} owners of {} locks", owners.count(), locks.len());
-        Judgement { checked, anomalies, undecided: Vec::new() }
+        CheckResult { checked, anomalies, undecided: Vec::new() }
     }
 }
 
 /// The time in which a client certainly had a lock.
-struct Tenure {
+struct LockSpan {
     token: u64,
     taken: usize,
     from_ns: u64,
     until_ns: u64,
 }
 
-fn judge_lock(history: &[Operation<Op>], lock: u64, operations: &[usize]) -> Vec<Anomaly> {
+fn check_lock(history: &[Operation<Op>], lock: u64, operations: &[usize]) -> Vec<Anomaly> {
     let mut anomalies = Vec::new();
     let mut found = |name, why, operations| anomalies.push(Anomaly { name, why, operations });
     let mut released: BTreeMap<u64, u64> = BTreeMap::new();
@@ -247,22 +247,22 @@ fn judge_lock(history: &[Operation<Op>], lock: u64, operations: &[usize]) -> Vec
         }
     }
     let certain_ns = (EXPIRES - TOLERANCE).as_nanos() as u64;
-    let tenures: Vec<Tenure> = operations
+    let spans: Vec<LockSpan> = operations
         .iter()
         .filter_map(|&taken| {
             let Some(Op::Take { token, was_free: true, .. }) = history[taken].done() else { return None };
             let expires_ns = history[taken].start_ns + certain_ns;
             let until_ns = released.get(token).map_or(expires_ns, |released| expires_ns.min(*released));
-            Some(Tenure { token: *token, taken, from_ns: history[taken].end_ns, until_ns })
+            Some(LockSpan { token: *token, taken, from_ns: history[taken].end_ns, until_ns })
         })
         .collect();
     // An operation within the tenure of another token, or of its own.
     let during = |at: usize, is_own: bool, token: u64| {
         let Operation { start_ns, end_ns, .. } = history[at];
-        let covers = |tenure: &&Tenure| {
-            (tenure.token == token) == is_own && tenure.from_ns < start_ns && end_ns < tenure.until_ns
+        let covers = |span: &&LockSpan| {
+            (span.token == token) == is_own && span.from_ns < start_ns && end_ns < span.until_ns
         };
-        tenures.iter().find(covers)
+        spans.iter().find(covers)
     };
     let mut places = Vec::new();
     for &at in operations {

@@ -28,7 +28,7 @@ use kvorum_testkit::check::search::{Finds, Step};
 use kvorum_testkit::client::{Client, Outcome};
 use kvorum_testkit::random::Random;
 
-pub(crate) use judgement::{Anomaly, Judgement};
+pub(crate) use judgement::{Anomaly, CheckResult};
 pub(crate) use keys::Keys;
 pub(crate) use load::Line;
 pub use load::{Ended, Finishing, Start, Underway};
@@ -101,7 +101,7 @@ pub(crate) trait Workload: Send + 'static {
     fn run(op: Self::Op, client: &mut Self::Client) -> impl Future<Output = Ending<Self::Op>> + Send;
 
     /// Looks for anomalies.
-    fn judge(history: &[Operation<Self::Op>]) -> Judgement;
+    fn evaluate(history: &[Operation<Self::Op>]) -> CheckResult;
 }
 
 /// An operation of a workload. Its text is the command.
@@ -232,7 +232,7 @@ pub(crate) mod tests {
 
     /// The names of the anomalies that the judge finds.
     pub(crate) fn names<W: Workload>(history: &[Operation<W::Op>]) -> Vec<&'static str> {
-        let judgement = W::judge(history);
+        let judgement = W::evaluate(history);
         assert!(judgement.undecided.is_empty(), "{:?}", judgement.undecided);
         judgement.anomalies.iter().map(|anomaly| anomaly.name).collect()
     }

@@ -11,7 +11,7 @@ use kvorum_testkit::client::{Client, Outcome};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{Connection, Value};
 
-use super::{Anomaly, Ending, Judgement, Kind, Operation, Workload, load, spaced};
+use super::{Anomaly, CheckResult, Ending, Kind, Operation, Workload, load, spaced};
 
 pub(super) const KIND: Kind = Kind {
     name: "pubsub",
@@ -133,7 +133,7 @@ impl Peer {
             let opened = async {
                 let mut connection = self.client.open(&addr).await?;
                 if matches!(op, Op::Receive { .. }) {
-                    let limit = self.client.patience().reply;
+                    let limit = self.client.timeout().reply;
                     let reply = connection.call_within(limit, &["SSUBSCRIBE", &channel]).await?;
                     if let Some(error) = reply.error() {
                         return Err(std::io::Error::other(error.to_owned()));
@@ -185,7 +185,7 @@ impl Workload for PubSub {
     }
 
     async fn run(op: Op, client: &mut Peer) -> Ending<Op> {
-        let limit = client.client.patience().reply;
+        let limit = client.client.timeout().reply;
         match &op {
             Op::Publish { message, .. } => {
                 let connection = match client.connection(message.publisher, &op).await {
@@ -222,14 +222,14 @@ impl Workload for PubSub {
         }
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         let mut published = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
             if let Op::Publish { channel, message } = operation.sent {
                 published.insert(message, (at, channel));
             }
         }
-        let mut judgement = Judgement::default();
+        let mut judgement = CheckResult::default();
         let mut found = |name, why, operations| judgement.anomalies.push(Anomaly { name, why, operations });
         // For each subscriber and publisher, the messages so far, and the operation that received the latest one.
         let mut received: BTreeMap<(u64, u64), (BTreeSet<u64>, usize)> = BTreeMap::new();

@@ -11,7 +11,7 @@ use kvorum_testkit::random::Random;
 
 use super::jobs::{self, Job};
 use super::register::number;
-use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load, nil_or, spaced};
+use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, nil_or, spaced};
 
 pub(super) const KIND: Kind = Kind {
     name: "queue",
@@ -173,7 +173,7 @@ impl Workload for Queue {
         })
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         let mut queues: BTreeMap<u64, BTreeMap<u64, Job>> = BTreeMap::new();
         let mut last: BTreeMap<u64, usize> = BTreeMap::new();
         // The operations that found no job, and the number of those that may have taken one unseen.
@@ -215,13 +215,13 @@ impl Workload for Queue {
                 anomalies.push(Anomaly { name: "given to nobody", why, operations });
             }
         }
-        anomalies.extend(queues.values().flat_map(|jobs| jobs::judge(history, jobs)));
+        anomalies.extend(queues.values().flat_map(|jobs| jobs::evaluate(history, jobs)));
         for (queue, waits) in &vain {
             anomalies.extend(waits.iter().find_map(|&wait| waited_in_vain(history, &queues[queue], wait)));
         }
         let count: usize = queues.values().map(BTreeMap::len).sum();
         let checked = format!("{count} jobs in {} queues", queues.len());
-        Judgement { checked, anomalies, undecided: Vec::new() }
+        CheckResult { checked, anomalies, undecided: Vec::new() }
     }
 }
 

@@ -7,7 +7,7 @@ use kvorum_testkit::check::search::Finds;
 use kvorum_testkit::client::Client;
 use kvorum_testkit::random::Random;
 
-use super::{Ending, Judgement, Keys, Kind, Operation, Workload, judgement, load, nil_or, reads};
+use super::{CheckResult, Ending, Keys, Kind, Operation, Workload, judgement, load, nil_or, reads};
 
 pub(super) const KIND: Kind = Kind {
     name: "register",
@@ -93,7 +93,7 @@ impl Workload for Register {
         })
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         judgement::linearizable(history, |operation| match (operation.sent, operation.done()) {
             (Op::Read { key, .. }, Some(Op::Read { value, .. })) => Some((key, Finds::Exactly(*value), None)),
             (Op::Write { key, value }, _) if operation.may_have_run() => {
@@ -168,6 +168,6 @@ mod tests {
             done(2, 3, write(2)),
             done(4, 5, read(Some(1))),
         ];
-        assert_eq!(Register::judge(&history).anomalies[0].operations, [1, 3, 4]);
+        assert_eq!(Register::evaluate(&history).anomalies[0].operations, [1, 3, 4]);
     }
 }

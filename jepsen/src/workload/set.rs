@@ -7,7 +7,7 @@ use kvorum_testkit::Value;
 use kvorum_testkit::client::Client;
 use kvorum_testkit::random::Random;
 
-use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load, reads, spaced};
+use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, reads, spaced};
 
 pub(super) const KIND: Kind = Kind {
     name: "set",
@@ -98,8 +98,8 @@ impl Workload for Set {
         })
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
-        let mut judgement = Judgement::default();
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
+        let mut judgement = CheckResult::default();
         let mut sets: BTreeMap<u64, (Vec<usize>, Vec<usize>)> = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
             match &operation.sent {
@@ -114,14 +114,14 @@ impl Workload for Set {
         for (set, (adds, reads_of_set)) in &sets {
             additions += adds.len();
             reads += reads_of_set.len();
-            judge_set(history, *set, adds, reads_of_set, &mut judgement.anomalies);
+            check_set(history, *set, adds, reads_of_set, &mut judgement.anomalies);
         }
         judgement.checked = format!("{reads} reads of {} sets with {additions} additions", sets.len());
         judgement
     }
 }
 
-fn judge_set(history: &[Operation<Op>], set: u64, adds: &[usize], reads: &[usize], found: &mut Vec<Anomaly>) {
+fn check_set(history: &[Operation<Op>], set: u64, adds: &[usize], reads: &[usize], found: &mut Vec<Anomaly>) {
     let shows = |read: usize, element: u64| match history[read].done() {
         Some(Op::Read { elements, .. }) => elements.contains(&element),
         _ => false,

@@ -11,7 +11,7 @@ use kvorum_testkit::client::{Client, Outcome, Transaction};
 use kvorum_testkit::random::Random;
 
 use super::register::number;
-use super::{Anomaly, Ending, Judgement, Keys, Kind, Operation, Workload, load, nil_or, reads};
+use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, nil_or, reads};
 
 pub(super) const APPEND: Kind = Kind {
     name: "append",
@@ -83,8 +83,8 @@ impl<const LISTS: bool> Workload for Transactions<LISTS> {
         Ending::of(outcome, |reply| op.with_replies(reply))
     }
 
-    fn judge(history: &[Operation<Txn>]) -> Judgement {
-        judge(history)
+    fn evaluate(history: &[Operation<Txn>]) -> CheckResult {
+        evaluate(history)
     }
 }
 
@@ -178,7 +178,7 @@ impl super::Op for Txn {
 }
 
 /// Judges transactions on lists or registers.
-fn judge(history: &[Operation<Txn>]) -> Judgement {
+fn evaluate(history: &[Operation<Txn>]) -> CheckResult {
     let transactions: Vec<transactions::Transaction> = history
         .iter()
         .map(|operation| {
@@ -198,7 +198,7 @@ fn judge(history: &[Operation<Txn>]) -> Judgement {
         operations: transactions,
     });
     let checked = format!("{} transactions: strict serializability", history.len());
-    Judgement { checked, anomalies: anomalies.collect(), undecided: Vec::new() }
+    CheckResult { checked, anomalies: anomalies.collect(), undecided: Vec::new() }
 }
 
 #[cfg(test)]

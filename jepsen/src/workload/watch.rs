@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::register::number;
 use super::transaction::watched;
-use super::{Ending, Judgement, Keys, Kind, Operation, Workload, judgement, load, nil_or, reads};
+use super::{CheckResult, Ending, Keys, Kind, Operation, Workload, judgement, load, nil_or, reads};
 
 pub(super) const KIND: Kind = Kind {
     name: "watch",
@@ -115,7 +115,7 @@ impl Workload for Watch {
         }
     }
 
-    fn judge(history: &[Operation<Op>]) -> Judgement {
+    fn evaluate(history: &[Operation<Op>]) -> CheckResult {
         judgement::linearizable(history, |operation| match (operation.sent, operation.done()) {
             (Op::Read { key, .. }, Some(Op::Read { value, .. })) => Some((key, Finds::Exactly(*value), None)),
             (Op::Update { key, new, .. }, Some(Op::Update { old, .. })) => {

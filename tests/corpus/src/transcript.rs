@@ -1,6 +1,6 @@
 //! Everything that the clients of a leader learn from an entry, as RESP3.
 
-use kvorum_cluster::{Refusal, ShardMachine, Witness};
+use kvorum_cluster::{ApplyObserver, Refusal, ShardMachine};
 use kvorum_keyspace::{Clients, Sink, format_double};
 use std::io::Write;
 
@@ -42,7 +42,7 @@ impl Transcript {
     }
 }
 
-impl Witness for Transcript {
+impl ApplyObserver for Transcript {
     fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
         self
     }

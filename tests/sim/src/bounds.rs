@@ -129,7 +129,7 @@ impl Bounds<'_> {
             }
             _ => {
                 for _ in 0..4 {
-                    self.nemesis.hand_over();
+                    self.nemesis.transfer_leadership();
                     self.wait(Duration::from_secs(2)).await;
                 }
                 "leaders handed over"

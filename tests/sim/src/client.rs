@@ -8,7 +8,7 @@ use crate::judge::{Expiring, StaleRead};
 use crate::lines::Lines;
 use crate::server::{Directory, machine_at};
 use crate::trace::{Trace, say};
-use kvorum_cluster::{Footing, Intent, Route, route};
+use kvorum_cluster::{ExpectedRole, Intent, Route, route};
 use kvorum_keyspace::{Sink, Slot, lookup, slot_of};
 use kvorum_node::{Batch, Node, ReplySink, SubmitError};
 use kvorum_testkit::check::counter::Increment;
@@ -22,9 +22,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Time-out for a reply.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 /// Time during which a client follows redirects and waits for leaders.
-const ROUTING_PATIENCE: Duration = Duration::from_secs(3);
+const ROUTING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Duration of a redirect.
 const ROUND_TRIP: Duration = Duration::from_micros(200);
 /// Pause between two attempts.
@@ -457,7 +457,7 @@ impl Client {
     }
 
     async fn try_to_ask(&mut self, argv: &[&str]) -> Told {
-        let deadline = tokio::time::Instant::now() + ROUTING_PATIENCE;
+        let deadline = tokio::time::Instant::now() + ROUTING_TIMEOUT;
         // Some commands were routed before the slot's owner changed, so they reach the wrong shard.
         let misrouted = self.misrouted_of.is_some_and(|of| self.random.below(of) == 0);
         let way = if misrouted { Way::Misrouted } else { Way::Routed };
@@ -506,7 +506,7 @@ impl Client {
                 awake(&mut suspended, server).await;
                 served
             };
-            let served = tokio::time::timeout(PATIENCE, exchange).await;
+            let served = tokio::time::timeout(TIMEOUT, exchange).await;
             return served.unwrap_or_else(|_| {
                 self.lines.hang_up(server);
                 Served::Told(Told::Unknown)
@@ -519,7 +519,7 @@ impl Client {
             awake(&mut suspended, server).await;
             served
         };
-        match tokio::time::timeout(PATIENCE, exchange).await {
+        match tokio::time::timeout(TIMEOUT, exchange).await {
             Ok(Ok(served)) => served,
             // The connection broke, or no reply arrived in time.
             Ok(Err(_)) | Err(_) => Served::Told(Told::Unknown),
@@ -557,7 +557,7 @@ async fn serve(node: Node, argv: Vec<Vec<u8>>, way: Way) -> Served {
                 return Served::Hold;
             }
         }
-        Way::Routed => match route(&view, replica.id, [slot].into_iter(), intent, Footing::Any) {
+        Way::Routed => match route(&view, replica.id, [slot].into_iter(), intent, ExpectedRole::Any) {
             Route::Local => {}
             Route::Moved { host, .. } => return Served::Moved(machine_at(&host).unwrap_or(1)),
             _ => return Served::Hold,

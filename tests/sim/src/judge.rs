@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The collected facts of a run, and the first violation.
-pub(crate) struct Judge {
+pub(crate) struct Checker {
     facts: Mutex<Facts>,
     pub(crate) durability: Durability,
 }
@@ -46,9 +46,9 @@ struct Applied {
     clock_ms: u64,
 }
 
-impl Judge {
-    pub(crate) fn new(durability: Durability) -> Judge {
-        Judge { facts: Mutex::default(), durability }
+impl Checker {
+    pub(crate) fn new(durability: Durability) -> Checker {
+        Checker { facts: Mutex::default(), durability }
     }
 
     /// The first violation, if any.
@@ -80,7 +80,7 @@ impl Judge {
     }
 }
 
-impl Observer for Judge {
+impl Observer for Checker {
     fn applied(
         &self,
         (shard, replica): (ShardId, ReplicaId),

@@ -5,7 +5,7 @@ use crate::server::{base_port, host, machine_at};
 use crate::trace::say;
 use kvorum_jepsen::workload::{self, Kind, Start, Underway};
 use kvorum_testkit::Connection;
-use kvorum_testkit::client::{Client, Connecting, Network, Patience};
+use kvorum_testkit::client::{Client, Connecting, Network, Timeouts};
 use kvorum_testkit::random::Random;
 use std::fmt;
 use std::io;
@@ -24,7 +24,7 @@ const CLIENTS: usize = 4;
 const KEYS: u64 = 1_000_000;
 /// Each client starts at most one operation in this time.
 const PACE: Duration = Duration::from_millis(60);
-const PATIENCE: Patience = Patience { reply: Duration::from_secs(2), command: Duration::from_secs(1) };
+const TIMEOUT: Timeouts = Timeouts { reply: Duration::from_secs(2), command: Duration::from_secs(1) };
 /// Time in which the final state must be readable.
 const RECOVERY: Duration = Duration::from_secs(20);
 /// Most bytes in transit in each direction.
@@ -74,7 +74,7 @@ impl Loads {
 
 fn client(town: &Town) -> Client {
     let seeds = (1..=town.servers).map(|machine| format!("{}:{}", host(machine), base_port()));
-    Client::new(seeds).with_patience(PATIENCE).with_network(Arc::new(Pipes(town.clone())))
+    Client::new(seeds).with_timeouts(TIMEOUT).with_network(Arc::new(Pipes(town.clone())))
 }
 
 /// The way to the simulated client ports.

@@ -5,8 +5,8 @@
 //!
 //! In some runs operators change the cluster meanwhile ([`Restless`]): servers join, leave, lose their disks, or stay down.
 
-use crate::judge::Judge;
-use crate::operator::{Operator, PATIENCE, topology};
+use crate::judge::Checker;
+use crate::operator::{Operator, TIMEOUT, topology};
 use crate::server::{Directory, Machine, machine_at};
 use crate::trace::{Trace, say};
 use kvorum_cluster::{Durability, ReplicaId, ServerId, ShardId, Stage, Topology};
@@ -83,7 +83,7 @@ pub(crate) struct Nemesis {
     pub(crate) machines: BTreeMap<u64, Machine>,
     pub(crate) network: LocalNetwork,
     pub(crate) directory: Directory,
-    pub(crate) judge: Arc<Judge>,
+    pub(crate) judge: Arc<Checker>,
     pub(crate) trace: Trace,
     pub(crate) suspended: watch::Sender<BTreeSet<u64>>,
     seed: u64,
@@ -112,7 +112,7 @@ impl Nemesis {
         seed: u64,
         machines: BTreeMap<u64, Machine>,
         network: LocalNetwork,
-        judge: Arc<Judge>,
+        judge: Arc<Checker>,
         trace: Trace,
         (restless, founders): (Restless, u64),
     ) -> Nemesis {
@@ -124,7 +124,7 @@ impl Nemesis {
             closing: Arc::default(),
             machines: machines.len() as u64,
             random: Random::new(seed ^ 0x6f70_6572_6174_6f72),
-            patience: PATIENCE,
+            timeout: TIMEOUT,
         };
         Nemesis {
             machines,
@@ -659,7 +659,7 @@ impl Nemesis {
                 "appends dropped"
             }
             _ => {
-                let leader = self.hand_over();
+                let leader = self.transfer_leadership();
                 // The leader may not learn the result of the transfer.
                 if self.random.below(2) == 0 {
                     self.later(0, 30, Later::Isolate(leader));
@@ -682,12 +682,12 @@ impl Nemesis {
     }
 
     /// Makes a leading server transfer its leaderships. Returns the server.
-    pub(crate) fn hand_over(&mut self) -> u64 {
+    pub(crate) fn transfer_leadership(&mut self) -> u64 {
         let leader = self.leader();
         say!(self.trace, "nemesis: {leader} hands over");
         if let Some(process) = self.directory.get(leader) {
             let environment = process.environment.clone();
-            environment.spawn(async move { process.node.hand_over().await });
+            environment.spawn(async move { process.node.transfer_leadership().await });
         }
         leader
     }

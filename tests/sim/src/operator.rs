@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Time-out for an answer.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 /// Time-out of an operator in a hurry.
 const HURRY: Duration = Duration::from_millis(300);
 /// Pause between two attempts.
@@ -27,7 +27,7 @@ pub(crate) struct Operator {
     pub(crate) closing: Arc<AtomicBool>,
     pub(crate) machines: u64,
     pub(crate) random: Random,
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl Operator {
@@ -36,7 +36,7 @@ impl Operator {
         let process = self.directory.get(self.random.below(self.machines) + 1).ok_or("it is not there")?;
         let node = process.node.clone();
         let asking = process.environment.spawn(async move { node.change(change).await });
-        let answer = tokio::time::timeout(self.patience, asking).await.map_err(|_| "no answer")?;
+        let answer = tokio::time::timeout(self.timeout, asking).await.map_err(|_| "no answer")?;
         answer.map_err(|_| "the process has ended".to_owned())?.map(|reply| reply.server)
     }
 
@@ -84,7 +84,7 @@ impl Operator {
             let adopt = rpc::AdoptRequest { cluster_id, server_id, joins: true, ..Default::default() };
             let node = process.node.clone();
             let adopting = process.environment.spawn(async move { node.answer(Call::Adopt(adopt)).await });
-            if let Ok(Ok(Ok(_))) = tokio::time::timeout(PATIENCE, adopting).await {
+            if let Ok(Ok(Ok(_))) = tokio::time::timeout(TIMEOUT, adopting).await {
                 say!(self.trace, "operator: machine {machine} is server {server_id}");
                 return true;
             }
@@ -101,8 +101,8 @@ impl Operator {
     /// Replaces a server whose machine has lost all data: removes it, and lets it join as another server.
     pub(crate) async fn replace(mut self, machine: u64, server: u64) {
         // Operators make mistakes: the first attempt lets the server join before it is removed.
-        let early = Operator { patience: HURRY, ..self.clone() };
-        if tokio::time::timeout(PATIENCE, early.join(machine)).await == Ok(true) {
+        let early = Operator { timeout: HURRY, ..self.clone() };
+        if tokio::time::timeout(TIMEOUT, early.join(machine)).await == Ok(true) {
             // That can succeed only if a server votes after losing its data.
             return;
         }

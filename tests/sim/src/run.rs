@@ -4,7 +4,7 @@ use crate::bounds::Bounds;
 use crate::client::{Client, Reply, Told, Town};
 use crate::clock::MachineClock;
 use crate::judge::{
-    Judge, invariant_acknowledged_writes_readable, invariant_expired_never_returns,
+    Checker, invariant_acknowledged_writes_readable, invariant_expired_never_returns,
     invariant_leases_never_overlap, invariant_no_effect_twice, invariant_stale_reads_are_of_the_past,
 };
 use crate::loads::Loads;
@@ -13,12 +13,12 @@ use crate::operator::topology;
 use crate::server::{Directory, Machine, STALE_BOUND, Settings, base_port, host};
 use crate::trace::{Trace, say};
 use kvorum_cluster::{
-    Create, Durability, MetaCommand, Mode, NewServer, ReplicaId, ServerId, ShardId, Tenure,
+    Create, Durability, MetaCommand, Mode, NewServer, ReplicaId, ServerId, ServerState, ShardId,
 };
 use kvorum_node::{Call, ReadMode};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::disk::MemoryDisk;
-use kvorum_raft::{LocalNetwork, Weather};
+use kvorum_raft::{LocalNetwork, NetworkFaults};
 use kvorum_testkit::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,13 +71,13 @@ pub(crate) struct Shape {
     pub(crate) durability: Durability,
     pub(crate) restless: Restless,
     pub(crate) read_mode: ReadMode,
-    pub(crate) weather: Weather,
+    pub(crate) weather: NetworkFaults,
 }
 
 /// A running cluster with its clients.
 pub(crate) struct World {
     pub(crate) nemesis: Nemesis,
-    pub(crate) judge: Arc<Judge>,
+    pub(crate) judge: Arc<Checker>,
     pub(crate) town: Town,
     pub(crate) clients: Vec<JoinHandle<()>>,
     sampler: JoinHandle<()>,
@@ -87,7 +87,7 @@ impl World {
     /// Starts the servers, makes them a cluster, and starts the clients.
     pub(crate) async fn begin(seed: u64, shape: Shape, trace: &Trace, random: &mut Random) -> World {
         let Shape { servers, shards, durability, restless, read_mode, weather } = shape;
-        let judge = Arc::new(Judge::new(durability));
+        let judge = Arc::new(Checker::new(durability));
         let spares = if restless == Restless::Not { 0 } else { 2 };
         let machines = servers + spares;
         // Longer than a restart, and much shorter than a long absence.
@@ -97,7 +97,7 @@ impl World {
         for machine in 1..=machines {
             network.name(&format!("{}:7098", host(machine)), machine);
         }
-        network.set_weather(weather, random.next());
+        network.set_faults(weather, random.next());
         let all = (1..=machines)
             .map(|id| {
                 let booted = Duration::from_secs(100 + random.below(1_000_000));
@@ -155,7 +155,7 @@ async fn simulate(seed: u64, keep_trace: bool) -> Report {
         3 => Restless::Away,
         _ => Restless::Not,
     };
-    let weather = Weather {
+    let weather = NetworkFaults {
         shortest: Duration::from_micros(50 + random.below(500)),
         longest: Duration::from_micros(600 + random.below(15_000)),
         lost_permille: random.below(40),
@@ -259,7 +259,7 @@ async fn found(
 }
 
 /// Samples every process at regular intervals.
-async fn sample(directory: Directory, servers: u64, judge: Arc<Judge>, trace: Trace) {
+async fn sample(directory: Directory, servers: u64, judge: Arc<Checker>, trace: Trace) {
     let mut seen: BTreeMap<(u64, ShardId), (u64, bool)> = BTreeMap::new();
     loop {
         tokio::time::sleep(SAMPLING).await;
@@ -354,7 +354,7 @@ fn has_settled(nemesis: &Nemesis) -> Result<(), String> {
     let topology =
         topology(&nemesis.directory, nemesis.machines.len() as u64).ok_or("nobody has a topology")?;
     for server in topology.servers.values() {
-        if server.tenure != Tenure::Settled {
+        if server.tenure != ServerState::Settled {
             return Err(format!("servers come to rest: server {} is {:?}", server.id, server.tenure));
         }
         if !server.up {

@@ -1,13 +1,13 @@
 //! One machine of the simulation. Its disk and clocks persist, while its process starts and ends.
 
 use crate::clock::MachineClock;
-use crate::judge::Judge;
+use crate::judge::Checker;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum::simulation::ClientPorts;
 use kvorum_cluster::ServerId;
 use kvorum_node::{
-    Answer, Call, CallError, Contact, Node, NodeConfig, Observer, Platform, ReadMode, SnapshotConfig,
+    Answer, Call, CallError, Node, NodeConfig, Observer, PeerRpc, Platform, ReadMode, SnapshotConfig,
     TimeSource, WalConfig,
 };
 use kvorum_raft::disk::MemoryDisk;
@@ -78,13 +78,13 @@ impl Directory {
 }
 
 /// Sends requests to other nodes through the simulated network.
-struct SimContact {
+struct SimPeerRpc {
     from: u64,
     network: LocalNetwork,
     directory: Directory,
 }
 
-impl Contact for SimContact {
+impl PeerRpc for SimPeerRpc {
     fn call(
         &self,
         to: ServerId,
@@ -118,7 +118,7 @@ impl Machine {
         seed: u64,
         network: &LocalNetwork,
         directory: &Directory,
-        judge: &Arc<Judge>,
+        judge: &Arc<Checker>,
     ) -> Result<(), String> {
         self.starts += 1;
         let clock: Arc<dyn Clock> = self.clock.clone();
@@ -126,7 +126,7 @@ impl Machine {
         let platform = Platform {
             disk: Arc::new(self.disk.clone()),
             transport: Arc::new(network.transport(self.id)),
-            contact: Arc::new(SimContact {
+            peer_rpc: Arc::new(SimPeerRpc {
                 from: self.id,
                 network: network.clone(),
                 directory: directory.clone(),

@@ -8,7 +8,7 @@ use crate::run::{Shape, World, runtime};
 use crate::trace::{Trace, say};
 use kvorum_cluster::{Durability, ShardId};
 use kvorum_node::ReadMode;
-use kvorum_raft::Weather;
+use kvorum_raft::NetworkFaults;
 use kvorum_testkit::random::Random;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -52,10 +52,10 @@ pub(crate) fn run(seed: u64, trouble: Trouble) -> Result<Vec<Duration>, String> 
 async fn bear(seed: u64, trouble: Trouble) -> Result<Vec<Duration>, String> {
     let trace = Trace::new(Instant::now(), false);
     let mut random = Random::new(seed);
-    let mut weather = Weather {
+    let mut weather = NetworkFaults {
         shortest: Duration::from_micros(50),
         longest: Duration::from_millis(1),
-        ..Weather::default()
+        ..NetworkFaults::default()
     };
     let shape = Shape {
         servers: 3,
@@ -76,7 +76,7 @@ async fn bear(seed: u64, trouble: Trouble) -> Result<Vec<Duration>, String> {
         Trouble::Network => {
             weather.longest = Duration::from_millis(60);
             weather.lost_permille = 50;
-            world.nemesis.network.set_weather(weather, random.next());
+            world.nemesis.network.set_faults(weather, random.next());
         }
         Trouble::None | Trouble::Stutter => {}
     }

@@ -157,8 +157,8 @@ impl FailoverWatch {
             self.shards.keys().copied().filter(|id| topology.shard(*id).is_none()).collect();
         for id in gone {
             if let Some(watched) = self.shards.remove(&id) {
-                let mut teller = Teller::new(id, &watched, &mut events);
-                teller.master("-monitor", &watched.master, "the shard is no more");
+                let mut writer = EventWriter::new(id, &watched, &mut events);
+                writer.master("-monitor", &watched.master, "the shard is no more");
             }
         }
         let others: BTreeSet<ServerId> =
@@ -205,12 +205,12 @@ impl Watched {
         let members = members(topology, shard);
         let watched =
             Watched { name, master, term, members, down: BTreeSet::new(), agreed_down: false, deposed: None };
-        let mut teller = Teller::new(shard.id, &watched, events);
+        let mut writer = EventWriter::new(shard.id, &watched, events);
         let cause = "this server follows the shard from here on";
         let quorum = quorum(topology);
-        teller.tell("+monitor", format!("{} quorum {quorum}", teller.of_master(&watched.master)), cause);
+        writer.notify("+monitor", format!("{} quorum {quorum}", writer.of_master(&watched.master)), cause);
         for slave in watched.slaves() {
-            teller.slave("+slave", slave, &watched.master, "", cause);
+            writer.slave("+slave", slave, &watched.master, "", cause);
         }
         watched
     }
@@ -240,12 +240,12 @@ impl Watched {
             if term > self.term {
                 self.term = term;
                 let cause = format!("{} was elected again, in term {term}", place(leader));
-                Teller::new(shard.id, self, events).tell("+new-epoch", term.to_string(), &cause);
+                EventWriter::new(shard.id, self, events).notify("+new-epoch", term.to_string(), &cause);
             }
         }
         for slave in came.iter().filter(|member| member.id != self.master.id) {
             let cause = format!("{} belongs to the shard now", place(slave));
-            Teller::new(shard.id, self, events).slave("+slave", slave, &self.master, "", &cause);
+            EventWriter::new(shard.id, self, events).slave("+slave", slave, &self.master, "", &cause);
         }
         // A server is down if it is silent, or if it was suspect at an election and has not been heard since.
         let is_down = |server: &ServerId, was: bool| {
@@ -281,7 +281,7 @@ impl Watched {
     fn move_master(&mut self, shard: ShardId, leader: Member, events: &mut Vec<FailoverEvent>) {
         let cause = format!("{} has another address", place(&leader));
         let old = std::mem::replace(&mut self.master, leader);
-        Teller::new(shard, self, events).switch(&old, &self.master, &cause);
+        EventWriter::new(shard, self, events).switch(&old, &self.master, &cause);
     }
 
     /// Another replica leads.
@@ -304,46 +304,46 @@ impl Watched {
         } else {
             format!("{} took the lead over from {} in term {term}", place(&new), place(&old))
         };
-        let mut teller = Teller::new(shard, self, events);
+        let mut writer = EventWriter::new(shard, self, events);
         if lost && !self.down.contains(&old.server) {
-            teller.master("+sdown", &old, &format!("{} is not heard any more", place(&old)));
+            writer.master("+sdown", &old, &format!("{} is not heard any more", place(&old)));
         }
-        let agree = |teller: &mut Teller<'_>| {
+        let agree = |writer: &mut EventWriter<'_>| {
             if lost && !self.agreed_down {
-                let payload = format!("{} #quorum {quorum}/{quorum}", teller.of_master(&old));
-                teller.tell("+odown", payload, "a majority elected another leader");
+                let payload = format!("{} #quorum {quorum}/{quorum}", writer.of_master(&old));
+                writer.notify("+odown", payload, "a majority elected another leader");
             }
         };
         let epoch = term.to_string();
         let voted = sentinel(picture, new.server);
         let vote = format!("{} {epoch}", voted.id);
         if new.server == picture.me {
-            agree(&mut teller);
-            teller.tell("+new-epoch", epoch, &cause);
-            teller.master("+try-failover", &old, &cause);
-            teller.tell("+vote-for-leader", vote, &cause);
-            teller.master("+elected-leader", &old, &cause);
-            teller.master("+failover-state-select-slave", &old, &cause);
-            teller.slave("+selected-slave", &new, &old, "", &cause);
-            teller.slave("+failover-state-send-slaveof-noone", &new, &old, "", &cause);
-            teller.slave("+failover-state-wait-promotion", &new, &old, "", &cause);
-            teller.slave("-role-change", &new, &old, " new reported role is master", &cause);
-            teller.slave("+promoted-slave", &new, &old, "", &cause);
-            teller.master("+failover-state-reconf-slaves", &old, &cause);
+            agree(&mut writer);
+            writer.notify("+new-epoch", epoch, &cause);
+            writer.master("+try-failover", &old, &cause);
+            writer.notify("+vote-for-leader", vote, &cause);
+            writer.master("+elected-leader", &old, &cause);
+            writer.master("+failover-state-select-slave", &old, &cause);
+            writer.slave("+selected-slave", &new, &old, "", &cause);
+            writer.slave("+failover-state-send-slaveof-noone", &new, &old, "", &cause);
+            writer.slave("+failover-state-wait-promotion", &new, &old, "", &cause);
+            writer.slave("-role-change", &new, &old, " new reported role is master", &cause);
+            writer.slave("+promoted-slave", &new, &old, "", &cause);
+            writer.master("+failover-state-reconf-slaves", &old, &cause);
             let others = self.slaves().filter(|slave| slave.id != new.id);
             for slave in others.filter(|slave| !self.down.contains(&slave.server)) {
                 for step in ["+slave-reconf-sent", "+slave-reconf-inprog", "+slave-reconf-done"] {
-                    teller.slave(step, slave, &old, "", &cause);
+                    writer.slave(step, slave, &old, "", &cause);
                 }
             }
-            teller.master("+failover-end", &old, &cause);
+            writer.master("+failover-end", &old, &cause);
         } else {
-            teller.tell("+new-epoch", epoch, &cause);
+            writer.notify("+new-epoch", epoch, &cause);
             if lost {
-                teller.tell("+vote-for-leader", vote, &cause);
+                writer.notify("+vote-for-leader", vote, &cause);
             }
-            agree(&mut teller);
-            teller.slave("-role-change", &new, &old, " new reported role is master", &cause);
+            agree(&mut writer);
+            writer.slave("-role-change", &new, &old, " new reported role is master", &cause);
             let host = host(picture, new.server);
             let payload = format!(
                 "sentinel {} {host} {} @ {} {}",
@@ -352,18 +352,18 @@ impl Watched {
                 self.name,
                 spaced(&old.address)
             );
-            teller.tell("+config-update-from", payload, &cause);
+            writer.notify("+config-update-from", payload, &cause);
         }
-        teller.switch(&old, &new, &cause);
+        writer.switch(&old, &new, &cause);
         for slave in self.slaves().filter(|slave| slave.id != new.id) {
-            teller.slave("+slave", slave, &new, "", &cause);
+            writer.slave("+slave", slave, &new, "", &cause);
         }
         let stays = self.members.contains_key(&old.id);
         if stays {
-            teller.slave("+slave", &old, &new, "", &cause);
+            writer.slave("+slave", &old, &new, "", &cause);
         }
         if lost && stays {
-            teller.slave("+sdown", &old, &new, "", &format!("{} is not heard any more", place(&old)));
+            writer.slave("+sdown", &old, &new, "", &format!("{} is not heard any more", place(&old)));
         }
         // A new leader is alive, even if its server seemed to be down.
         self.down.remove(&new.server);
@@ -386,7 +386,7 @@ impl Watched {
     ) {
         self.down.insert(server);
         let cause = format!("server {server} is not heard any more");
-        self.tell_of_server("+sdown", shard, server, picture, &cause, events);
+        self.notify_of_server("+sdown", shard, server, picture, &cause, events);
     }
 
     /// A server is heard again.
@@ -399,16 +399,16 @@ impl Watched {
     ) {
         self.down.remove(&server);
         let cause = format!("server {server} is heard again");
-        self.tell_of_server("-sdown", shard, server, picture, &cause, events);
+        self.notify_of_server("-sdown", shard, server, picture, &cause, events);
         let back = self.deposed.and_then(|id| self.members.get(&id)).filter(|member| member.server == server);
         if let Some(back) = back.cloned() {
             self.deposed = None;
             let role = " new reported role is slave";
-            Teller::new(shard, self, events).slave("+role-change", &back, &self.master, role, &cause);
+            EventWriter::new(shard, self, events).slave("+role-change", &back, &self.master, role, &cause);
         }
     }
 
-    fn tell_of_server(
+    fn notify_of_server(
         &self,
         name: &'static str,
         shard: ShardId,
@@ -417,13 +417,13 @@ impl Watched {
         cause: &str,
         events: &mut Vec<FailoverEvent>,
     ) {
-        let mut teller = Teller::new(shard, self, events);
+        let mut writer = EventWriter::new(shard, self, events);
         if self.master.server == server {
-            teller.master(name, &self.master, cause);
+            writer.master(name, &self.master, cause);
         } else if let Some(slave) = self.members.values().find(|member| member.server == server) {
-            teller.slave(name, slave, &self.master, "", cause);
+            writer.slave(name, slave, &self.master, "", cause);
         }
-        teller.sentinel(name, server, picture, &self.master, cause);
+        writer.sentinel(name, server, picture, &self.master, cause);
     }
 
     /// The meta group says that the master's server is down, or up again.
@@ -438,13 +438,13 @@ impl Watched {
         self.agreed_down = !up;
         let master = &self.master;
         let quorum = quorum(topology);
-        let mut teller = Teller::new(shard, self, events);
-        let payload = teller.of_master(master);
+        let mut writer = EventWriter::new(shard, self, events);
+        let payload = writer.of_master(master);
         if up {
-            teller.tell("-odown", payload, &format!("server {} is heard again", master.server));
+            writer.notify("-odown", payload, &format!("server {} is heard again", master.server));
         } else {
             let cause = format!("the meta group does not hear server {} any more", master.server);
-            teller.tell("+odown", format!("{payload} #quorum {quorum}/{quorum}"), &cause);
+            writer.notify("+odown", format!("{payload} #quorum {quorum}/{quorum}"), &cause);
         }
     }
 
@@ -455,10 +455,10 @@ impl Watched {
         picture: Picture<'_>,
         events: &mut Vec<FailoverEvent>,
     ) {
-        let mut teller = Teller::new(shard, self, events);
+        let mut writer = EventWriter::new(shard, self, events);
         for server in came {
             let cause = format!("server {server} belongs to the cluster");
-            teller.sentinel("+sentinel", *server, picture, &self.master, &cause);
+            writer.sentinel("+sentinel", *server, picture, &self.master, &cause);
         }
     }
 }
@@ -488,18 +488,18 @@ fn host(picture: Picture<'_>, server: ServerId) -> &str {
 }
 
 /// Writes the events of one shard.
-struct Teller<'a> {
+struct EventWriter<'a> {
     shard: ShardId,
     master: String,
     events: &'a mut Vec<FailoverEvent>,
 }
 
-impl<'a> Teller<'a> {
-    fn new(shard: ShardId, watched: &Watched, events: &'a mut Vec<FailoverEvent>) -> Teller<'a> {
-        Teller { shard, master: watched.name.clone(), events }
+impl<'a> EventWriter<'a> {
+    fn new(shard: ShardId, watched: &Watched, events: &'a mut Vec<FailoverEvent>) -> EventWriter<'a> {
+        EventWriter { shard, master: watched.name.clone(), events }
     }
 
-    fn tell(&mut self, name: &'static str, payload: String, cause: &str) {
+    fn notify(&mut self, name: &'static str, payload: String, cause: &str) {
         let (shard, master, cause) = (self.shard, self.master.clone(), cause.to_owned());
         self.events.push(FailoverEvent { shard, master, name, payload, cause });
     }
@@ -509,14 +509,14 @@ impl<'a> Teller<'a> {
     }
 
     fn master(&mut self, name: &'static str, master: &Member, cause: &str) {
-        self.tell(name, self.of_master(master), cause);
+        self.notify(name, self.of_master(master), cause);
     }
 
     fn slave(&mut self, name: &'static str, slave: &Member, master: &Member, more: &str, cause: &str) {
         let (name_of_slave, slave, master) =
             (&slave.address, spaced(&slave.address), spaced(&master.address));
         let payload = format!("slave {name_of_slave} {slave} @ {} {master}{more}", self.master);
-        self.tell(name, payload, cause);
+        self.notify(name, payload, cause);
     }
 
     fn sentinel(
@@ -531,11 +531,11 @@ impl<'a> Teller<'a> {
         let host = host(picture, server);
         let master = spaced(&master.address);
         let payload = format!("sentinel {id} {host} {port} @ {} {master}", self.master);
-        self.tell(name, payload, cause);
+        self.notify(name, payload, cause);
     }
 
     fn switch(&mut self, old: &Member, new: &Member, cause: &str) {
         let payload = format!("{} {} {}", self.master, spaced(&old.address), spaced(&new.address));
-        self.tell("+switch-master", payload, cause);
+        self.notify("+switch-master", payload, cause);
     }
 }

@@ -119,7 +119,7 @@ pub struct Outage {
 
 impl Evidence<'_> {
     /// Judges which servers and leaders are alive.
-    pub fn judge(&self, topology: &Topology, leaders: &Leaders) -> Liveness {
+    pub fn evaluate(&self, topology: &Topology, leaders: &Leaders) -> Liveness {
         let mut liveness = Liveness::default();
         for server in topology.servers.keys().filter(|server| **server != self.me) {
             let heard = self.servers.get(server).copied();

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn learners_are_judged_and_do_not_judge() {
+    fn learners_are_checked_and_have_no_vote_in_a_check() {
         assert_eq!(at_ten(&[1, 2, 3], &[(1, 7), (2, 7), (9, 8)]), diverged(7, &[(9, 8)]));
         assert_eq!(at_ten(&[1, 2, 3], &[(1, 7), (8, 7), (9, 7)]), Finding::Open);
         assert_eq!(at_ten(&[1, 2, 3], &[(1, 7), (2, 8), (3, 9), (8, 7), (9, 7)]), Finding::Split);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn each_index_is_judged_for_itself() {
+    fn each_index_is_checked_by_itself() {
         let note = |index, checksum| Note { index, checksum };
         let notes = BTreeMap::from([
             (ReplicaId(1), vec![note(10, 1), note(20, 2), note(30, 3)]),

@@ -62,12 +62,12 @@ pub struct Note {
 /// Number of checksum notes that a replica keeps.
 const NOTES: usize = 16;
 
-/// Observes the commands of an entry. The leader needs this for the replies; followers pass [`Unwitnessed`].
+/// Observes the commands of an entry. The leader needs this for the replies; followers pass [`Unobserved`].
 ///
-/// For each command of an entry, in order, [`sink`](Witness::sink) is called. Then either the command's one reply goes
-/// to that sink, or [`refused`](Witness::refused) or [`waits`](Witness::waits) is called and the sink gets nothing.
+/// For each command of an entry, in order, [`sink`](ApplyObserver::sink) is called. Then either the command's one reply goes
+/// to that sink, or [`refused`](ApplyObserver::refused) or [`waits`](ApplyObserver::waits) is called and the sink gets nothing.
 /// Behind a command come the replies to those that have waited for it ([`Clients`]).
-pub trait Witness: Clients {
+pub trait ApplyObserver: Clients {
     /// The sink for the reply of the entry's `n`-th command, counted from 0. The command has not run yet: `before` is
     /// the shard at this place of the log, for reads that precede the command.
     fn sink(&mut self, n: usize, before: &ShardMachine) -> &mut dyn Sink;
@@ -93,9 +93,9 @@ pub trait Witness: Clients {
 }
 
 /// Discards all replies. Followers apply entries with it.
-pub use kvorum_keyspace::NullSink as Unwitnessed;
+pub use kvorum_keyspace::NullSink as Unobserved;
 
-impl Witness for Unwitnessed {
+impl ApplyObserver for Unobserved {
     fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
         self
     }
@@ -204,11 +204,11 @@ impl ShardMachine {
         index: u64,
         term: u64,
         entry: &[u8],
-        witness: &mut dyn Witness,
+        witness: &mut dyn ApplyObserver,
     ) -> Result<(), EntryError> {
         #[cfg(feature = "bugs")]
         if std::mem::take(&mut self.restored) && kvorum_bugs::has(kvorum_bugs::Bug::AppliedTwice) {
-            self.apply_parts(index, entry, &mut Unwitnessed)?;
+            self.apply_parts(index, entry, &mut Unobserved)?;
         }
         // Usually there is nothing, because the caller has taken it.
         drop(self.take_garbage());
@@ -323,7 +323,7 @@ impl ShardMachine {
         if terms.in_doubt {
             let reader = self.keyspace.reader(db, self.clock_ms, now_ms).within(context).untouching();
             // An error of the command occurs again below.
-            let _ = run(&reader, args, &mut Unwitnessed);
+            let _ = run(&reader, args, &mut Unobserved);
             if let Some(clock_ms) = reader.waits_for() {
                 return Err(Refusal::WaitForClock(clock_ms));
             }
@@ -479,7 +479,12 @@ impl ShardMachine {
         result
     }
 
-    fn apply_parts(&mut self, index: u64, bytes: &[u8], witness: &mut dyn Witness) -> Result<(), EntryError> {
+    fn apply_parts(
+        &mut self,
+        index: u64,
+        bytes: &[u8],
+        witness: &mut dyn ApplyObserver,
+    ) -> Result<(), EntryError> {
         let entry = Entry::decode(bytes)?;
         let header = entry.header;
         // A former leader that was elected again may propose before it has applied the entries in between, so its clock
@@ -553,7 +558,7 @@ impl ShardMachine {
         (db, total): (u16, u64),
         header: Header,
         seed: u64,
-        witness: &mut dyn Witness,
+        witness: &mut dyn ApplyObserver,
     ) -> Result<(), EntryError> {
         let decoded = witness.decoded();
         let Some(command) = self.assembly.take().and_then(|assembly| assembly.complete(total)) else {
@@ -601,7 +606,7 @@ impl ShardMachine {
         (args, key, decoded): (Args<'_>, Option<Key<'_>>, Option<&Decoded>),
         header: Header,
         seed: u64,
-        witness: &mut dyn Witness,
+        witness: &mut dyn ApplyObserver,
     ) -> Result<(), EntryError> {
         let name = || String::from_utf8_lossy(args[0]).into_owned();
         let command = lookup(args[0])
@@ -680,7 +685,7 @@ impl ShardMachine {
     }
 
     /// Serves the clients that waited for keys that have just changed.
-    fn serve_waiters(&mut self, seed: u64, witness: &mut dyn Witness) {
+    fn serve_waiters(&mut self, seed: u64, witness: &mut dyn ApplyObserver) {
         if self.keyspace.has_ready() {
             let owns = owned_slots(self.configuration.as_ref());
             let owns = owns.as_ref().map(|owns| owns as _);

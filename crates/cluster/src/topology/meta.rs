@@ -8,10 +8,10 @@
 use crate::level::{base_level, is_base_level};
 use crate::{
     Address, BASE_LEVEL, Durability, Layout, MAX_SHARDS, Mode, NewerLevel, Replica, ReplicaId, RestoreError,
-    Server, ServerId, Shard, ShardId, SplitMix64, Stage, Tenure, Topology, TopologyError, UnknownSetting,
-    VERSION, hex, settings,
+    Server, ServerId, ServerState, Shard, ShardId, SplitMix64, Stage, Topology, TopologyError,
+    UnknownSetting, VERSION, hex, settings,
     topology::{
-        place::{self, node_id},
+        place::{node_id, place},
         spread,
     },
 };
@@ -80,14 +80,14 @@ pub enum MetaCommand {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         peer: Option<Address>,
         /// Whether the server stays as it is, or gets its share of replicas and preferred leaders.
-        tenure: Tenure,
+        tenure: ServerState,
     },
     /// Sets whether a server joins, stays or leaves.
     SetTenure {
         /// The server.
         server: ServerId,
         /// Its new tenure.
-        tenure: Tenure,
+        tenure: ServerState,
     },
     /// Removes a leaving server that has no replica any more.
     RemoveServer {
@@ -314,11 +314,11 @@ impl MetaCommand {
                 Ok(())
             }),
             MetaCommand::SetTenure { server, tenure } => changed(topology, |layout| {
-                let leaves = matches!(tenure, Tenure::Leaving | Tenure::LeavingWithFewer);
+                let leaves = matches!(tenure, ServerState::Leaving | ServerState::LeavingWithFewer);
                 // Decided here and not by the server that proposes it, because another server may begin to leave meanwhile.
                 if leaves
                     && let Some(why) =
-                        spread::cannot_leave(topology, *server, *tenure == Tenure::LeavingWithFewer)
+                        spread::cannot_leave(topology, *server, *tenure == ServerState::LeavingWithFewer)
                 {
                     return Err(MetaRefusal::CannotLeave(*server, why));
                 }
@@ -347,7 +347,8 @@ impl MetaCommand {
                 }
                 let id = ServerId(topology.last_server().0 + 1);
                 // A server that was away is back.
-                let tenure = if server.tenure == Tenure::Away { Tenure::Settled } else { server.tenure };
+                let tenure =
+                    if server.tenure == ServerState::Away { ServerState::Settled } else { server.tenure };
                 layout.servers.insert(id, Server { id, hex: Some(hex.clone()), up: false, tenure, ..server });
                 layout.last_server = id.0;
                 renew_replicas(topology, layout, (*old, id), &mut SplitMix64::new(*id_seed));
@@ -672,7 +673,10 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
     let mut servers = BTreeMap::new();
     for NewServer { id, host, base_port, peer } in create.servers {
         if servers
-            .insert(id, Server { id, host, base_port, peer, up: true, hex: None, tenure: Tenure::Settled })
+            .insert(
+                id,
+                Server { id, host, base_port, peer, up: true, hex: None, tenure: ServerState::Settled },
+            )
             .is_some()
         {
             return Err(MetaRefusal::ServerTwice(id));

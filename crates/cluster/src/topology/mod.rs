@@ -95,14 +95,14 @@ pub struct Server {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hex: Option<String>,
     /// Whether the server joins, stays or leaves.
-    #[serde(default, skip_serializing_if = "Tenure::is_settled")]
-    pub tenure: Tenure,
+    #[serde(default, skip_serializing_if = "ServerState::is_settled")]
+    pub tenure: ServerState,
 }
 
 /// Whether a server joins, stays or leaves.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Tenure {
+pub enum ServerState {
     /// The server stays.
     #[default]
     Settled,
@@ -120,19 +120,19 @@ pub enum Tenure {
     Gone,
 }
 
-impl Tenure {
+impl ServerState {
     fn is_settled(&self) -> bool {
-        *self == Tenure::Settled
+        *self == ServerState::Settled
     }
 
     /// Whether the server is leaving the cluster.
     pub fn is_parting(self) -> bool {
-        matches!(self, Tenure::Leaving | Tenure::LeavingWithFewer | Tenure::Gone)
+        matches!(self, ServerState::Leaving | ServerState::LeavingWithFewer | ServerState::Gone)
     }
 
     /// Whether the server may get replicas.
     pub fn takes_replicas(self) -> bool {
-        matches!(self, Tenure::Settled | Tenure::Settling)
+        matches!(self, ServerState::Settled | ServerState::Settling)
     }
 }
 

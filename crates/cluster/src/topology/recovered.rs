@@ -5,8 +5,8 @@
 //! log of the old cluster is valid in the new one. Out of scope: where the data comes from.
 
 use crate::{
-    Durability, FEATURE_LEVEL, Layout, NewServer, Replica, ReplicaId, Server, ServerId, Shard, SplitMix64,
-    Stage, Tenure, Topology, TopologyError, topology::place::node_id,
+    Durability, FEATURE_LEVEL, Layout, NewServer, Replica, ReplicaId, Server, ServerId, ServerState, Shard,
+    SplitMix64, Stage, Topology, TopologyError, topology::place::node_id,
 };
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ impl Topology {
             peer: server.peer,
             up: true,
             hex: Some(server_hex),
-            tenure: Tenure::Settled,
+            tenure: ServerState::Settled,
         };
         let mut random = SplitMix64::new(id_seed);
         let last_group = self.shards.iter().map(|shard| shard.group).max().unwrap_or(0);

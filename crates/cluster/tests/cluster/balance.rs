@@ -66,7 +66,7 @@ fn a_server_that_leads_everything_after_a_failure_hands_some_over() {
 }
 
 #[test]
-fn what_an_operator_wants_is_left_alone() {
+fn the_choice_of_an_operator_is_left_alone() {
     let all = led_by([1, 1, 1], |_| ());
     assert!(all.surplus(ServerId(1), &BTreeSet::new(), |_, _| true).is_none(), "no server is missing");
     let all_prefer_one = |layout: &mut Layout| {

@@ -3,8 +3,8 @@
 
 use crate::support::Rendered;
 use kvorum_cluster::{
-    BASE_LEVEL, Configure, EntryBuilder, Header, Mode, Note, Refusal, ShardId, ShardMachine, ShardSnapshot,
-    SlotSet, SplitMix64, Unwitnessed, Witness,
+    ApplyObserver, BASE_LEVEL, Configure, EntryBuilder, Header, Mode, Note, Refusal, ShardId, ShardMachine,
+    ShardSnapshot, SlotSet, SplitMix64, Unobserved,
 };
 use kvorum_keyspace::{Clients, Sink, argv, command};
 use kvorum_keyspace::{Watched, command::transaction::Transaction};
@@ -380,7 +380,7 @@ impl Clients for Told {
     }
 }
 
-impl Witness for Told {
+impl ApplyObserver for Told {
     fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
         &mut self.0
     }
@@ -394,7 +394,7 @@ impl Witness for Told {
     }
 }
 
-fn apply(machine: &mut ShardMachine, index: u64, entry: Option<&[u8]>, witness: &mut dyn Witness) {
+fn apply(machine: &mut ShardMachine, index: u64, entry: Option<&[u8]>, witness: &mut dyn ApplyObserver) {
     let term = 1 + index / 1000;
     match entry {
         Some(entry) => machine.apply(index, term, entry, witness).unwrap(),
@@ -450,7 +450,7 @@ fn invariant_replicas_stay_equal_through_snapshots() {
             apply(&mut restored, index, entry.as_deref(), &mut told_again);
             assert_eq!(told.0, told_again.0, "at entry {index}");
         } else {
-            apply(&mut restored, index, entry.as_deref(), &mut Unwitnessed);
+            apply(&mut restored, index, entry.as_deref(), &mut Unobserved);
         }
         assert_eq!(steady.checksum(), restored.checksum(), "at entry {index}");
         assert_eq!(steady.next_deadline(), restored.next_deadline(), "at entry {index}");

@@ -217,7 +217,7 @@ fn part((kind, db, argv, number): &AnyPart) -> Part<'_> {
 
 proptest! {
     #[test]
-    fn what_was_built_is_read(
+    fn built_bytes_are_read_back(
         feature_level in 1..=FEATURE_LEVEL, clock_ms: u64, seed: u64, out_of_memory: bool,
         any in prop::collection::vec(any_part(), 0..8),
     ) {

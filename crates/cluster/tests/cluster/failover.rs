@@ -153,7 +153,7 @@ const PROMOTED: &str = "+new-epoch 2
     +failover-end master mymaster 127.0.0.1 7100";
 
 #[test]
-fn a_planned_handover_downs_nobody() {
+fn a_leader_transfer_marks_no_server_down() {
     let mut story = Story::at(2);
     story.elect(2, 2);
     assert_story(&story.look(), &format!("{PROMOTED}\n{SWITCHED}"));
@@ -206,7 +206,7 @@ fn a_paused_leader_returns_without_an_election() {
 }
 
 #[test]
-fn a_leader_that_nobody_can_replace_is_objectively_down_when_the_meta_group_says_so() {
+fn a_leader_without_a_successor_is_objectively_down_when_the_meta_group_says_so() {
     let mut story = Story::at(3);
     story.silence(&[1]);
     story.look();
@@ -260,7 +260,7 @@ fn names_of_masters() {
 }
 
 #[test]
-fn who_hears_less_than_a_quorum_is_cut_off() {
+fn a_server_that_hears_no_quorum_is_cut_off() {
     let mut story = Story::at(3);
     assert!(!story.view.is_cut_off());
     story.silence(&[1]);

@@ -3,7 +3,7 @@
 use crate::support::{create, pack};
 use kvorum_cluster::{
     Configure, Create, EntryBuilder, EntryError, FEATURE_LEVEL, Header, MetaCommand, MetaError, MetaMachine,
-    MetaRefusal, Mode, ServerId, ShardMachine, Unwitnessed, VERSION,
+    MetaRefusal, Mode, ServerId, ShardMachine, Unobserved, VERSION,
 };
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{argv, lookup};
@@ -32,7 +32,7 @@ fn configuration() -> Configure {
 fn shard() -> ShardMachine {
     let (mut shard, mut first) = (ShardMachine::new(), entry(1));
     first.configure(&configuration());
-    shard.apply(0, 1, &first.finish(), &mut Unwitnessed).unwrap();
+    shard.apply(0, 1, &first.finish(), &mut Unobserved).unwrap();
     shard
 }
 
@@ -55,7 +55,7 @@ fn the_level_of_the_topology_rises_when_all_servers_are_named_and_never_falls() 
 }
 
 #[test]
-fn the_meta_machine_stops_at_what_a_later_version_wrote() {
+fn the_meta_machine_stops_at_an_entry_of_a_later_version() {
     let fault = |entry: &str| match meta(FEATURE_LEVEL).apply(1, entry.as_bytes()) {
         Err(MetaError::Fault(fault)) => fault.to_string(),
         other => panic!("{other:?}"),
@@ -78,8 +78,8 @@ fn the_meta_machine_stops_at_what_a_later_version_wrote() {
 fn a_shard_keeps_the_highest_level_of_its_entries_also_through_a_snapshot() {
     let mut shard = shard();
     assert_eq!((shard.level(), shard.snapshot().dump()[4]), (1, 1));
-    shard.apply(1, 1, &entry(2).finish(), &mut Unwitnessed).unwrap();
-    shard.apply(2, 2, &entry(1).finish(), &mut Unwitnessed).unwrap();
+    shard.apply(1, 1, &entry(2).finish(), &mut Unobserved).unwrap();
+    shard.apply(2, 2, &entry(1).finish(), &mut Unobserved).unwrap();
     let restored = ShardMachine::restore(&mut shard.snapshot().dump().as_slice()).unwrap();
     assert_eq!((shard.level(), restored.level(), shard.frozen().level()), (2, 2, 2));
 }
@@ -92,7 +92,7 @@ fn a_shard_stops_at_an_unknown_setting() {
         settings: [("colour".to_owned(), 1)].into(),
         ..configuration()
     });
-    let error = shard().apply(1, 1, &later.finish(), &mut Unwitnessed).unwrap_err();
+    let error = shard().apply(1, 1, &later.finish(), &mut Unobserved).unwrap_err();
     assert_eq!(error.to_string(), format!("the setting colour = 1 needs a version after Kvorum {VERSION}"));
 }
 
@@ -104,7 +104,7 @@ fn a_shard_stops_at_an_unknown_command_inside_a_transaction() {
     let (mut packed, mut later, mut shard) = (Vec::new(), entry(1), shard());
     argv::pack(&mut packed, transaction.command().1.into_iter());
     later.command(0, &packed).command(0, &pack("SET c 3"));
-    let stopped = shard.apply(1, 1, &later.finish(), &mut Unwitnessed);
+    let stopped = shard.apply(1, 1, &later.finish(), &mut Unobserved);
     assert_eq!(
         (stopped, shard.keyspace().len(0)),
         (Err(EntryError::UnknownCommand("SETLATER".to_owned())), 0)

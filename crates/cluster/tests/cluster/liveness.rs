@@ -38,7 +38,7 @@ impl Listener {
         self.view.leaders.leader(shard).unwrap()
     }
 
-    fn judge(&self) -> Liveness {
+    fn evaluate(&self) -> Liveness {
         let servers: BTreeMap<_, _> =
             self.servers.iter().map(|(server, ago)| (ServerId(*server), NOW - ms(*ago))).collect();
         let heartbeat = self.heartbeat.map(|ago| Heartbeat { last: NOW - ms(ago), election_after: ms(600) });
@@ -52,11 +52,11 @@ impl Listener {
             silent_after: ms(500),
             lost_after: ms(2000),
         };
-        evidence.judge(&self.view.topology, &self.view.leaders)
+        evidence.evaluate(&self.view.topology, &self.view.leaders)
     }
 
     fn takes_leader_for_silent(&self) -> bool {
-        self.judge().silent_leaders.get(&SHARD) == Some(&1)
+        self.evaluate().silent_leaders.get(&SHARD) == Some(&1)
     }
 }
 
@@ -65,7 +65,7 @@ fn a_leader_is_there_while_anything_says_so() {
     let mut listener = Listener::new();
     listener.servers = vec![(1, 700), (2, 0)];
     assert!(listener.takes_leader_for_silent());
-    assert_eq!(listener.judge().silent, [ServerId(1)].into());
+    assert_eq!(listener.evaluate().silent, [ServerId(1)].into());
     listener.heartbeat = Some(100);
     assert!(!listener.takes_leader_for_silent(), "its announcements are lost, and its heartbeats arrive");
     listener.heartbeat = Some(550);
@@ -77,22 +77,22 @@ fn a_leader_is_there_while_anything_says_so() {
     listener.serving.is_reported(SHARD, leader, NOW - ms(300));
     assert!(!listener.takes_leader_for_silent());
     listener.view.leaders.announce(SHARD, 2, replica(&listener.view, 0, 2));
-    assert_eq!(listener.judge().silent_leaders.get(&SHARD), None, "the next leader's server is heard");
+    assert_eq!(listener.evaluate().silent_leaders.get(&SHARD), None, "the next leader's server is heard");
     listener.servers = vec![(1, 700), (2, 700)];
     assert_eq!(
-        listener.judge().silent_leaders.get(&SHARD),
+        listener.evaluate().silent_leaders.get(&SHARD),
         Some(&2),
         "what was said of the one before does not count"
     );
 }
 
 #[test]
-fn a_server_that_stood_still_itself_takes_nobody_for_silent() {
+fn a_server_that_was_suspended_takes_no_peer_for_silent() {
     let mut listener = Listener::new();
     listener.servers = vec![(1, 5000), (2, 5000)];
-    assert_eq!(listener.judge().silent.len(), 2);
+    assert_eq!(listener.evaluate().silent.len(), 2);
     listener.since = NOW - ms(100);
-    let liveness = listener.judge();
+    let liveness = listener.evaluate();
     assert!(
         liveness.silent.is_empty()
             && liveness.silent_leaders.is_empty()
@@ -102,7 +102,7 @@ fn a_server_that_stood_still_itself_takes_nobody_for_silent() {
 }
 
 #[test]
-fn what_leaders_said_is_reported_and_reports_are_not() {
+fn only_first_hand_news_of_leaders_is_passed_on() {
     let mut serving = ServingLeaders::default();
     let view = view();
     let leader = |shard| view.leaders.leader(ShardId(shard)).unwrap();
@@ -125,12 +125,12 @@ fn alone_for(ago: u64) -> View {
         let leader = listener.leader(ShardId(shard));
         listener.serving.tells(ShardId(shard), leader, NOW - ms(ago));
     }
-    let Liveness { silent, outage, .. } = listener.judge();
+    let Liveness { silent, outage, .. } = listener.evaluate();
     View { silent, outage, ..listener.view }
 }
 
 #[test]
-fn the_last_server_calls_nobody_a_master() {
+fn the_last_server_names_no_master() {
     for (ago, leads_last, state) in [(1900, true, "ok"), (2100, false, "fail")] {
         let view = alone_for(ago);
         // Server 3 led shard 2 and was a follower in shard 0.
@@ -161,7 +161,7 @@ fn the_last_server_calls_nobody_a_master() {
 fn one_server_of_three_that_is_lost_is_for_the_meta_group_to_say() {
     let mut listener = Listener::new();
     listener.servers = vec![(1, 3000), (2, 0)];
-    let Liveness { silent, outage, .. } = listener.judge();
+    let Liveness { silent, outage, .. } = listener.evaluate();
     let view = View { silent, outage, ..listener.view };
     assert!(view.is_server_up(ServerId(1)));
 }

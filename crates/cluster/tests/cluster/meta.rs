@@ -1,7 +1,7 @@
 use crate::support::{create, created};
 use kvorum_cluster::{
     Address, Create, Durability, MetaCommand, MetaError, MetaFault, MetaMachine, MetaRefusal, Mode,
-    ReplicaId, ServerId, ShardId, Stage, Tenure, TopologyError,
+    ReplicaId, ServerId, ServerState, ShardId, Stage, TopologyError,
 };
 use proptest::prelude::*;
 
@@ -184,10 +184,10 @@ fn any_command() -> impl Strategy<Value = MetaCommand> {
                 host: "b".to_owned(),
                 base_port: 7000 + 100 * u16::try_from(server.0).unwrap(),
                 peer: None,
-                tenure: Tenure::Settling,
+                tenure: ServerState::Settling,
             },
             _ => {
-                let tenure = if parting { Tenure::Leaving } else { Tenure::Settled };
+                let tenure = if parting { ServerState::Leaving } else { ServerState::Settled };
                 MetaCommand::SetTenure { server, tenure }
             }
         }),
@@ -325,7 +325,7 @@ fn never_more_than_a_minority_joins() {
 }
 
 #[test]
-fn what_cannot_be_replaced() {
+fn impossible_replacements_are_refused() {
     let mut meta = created(create(4, 3, Mode::Cluster));
     assert_eq!(refusal(&mut meta, replace(9, 1, 1)), MetaRefusal::UnknownShard(ShardId(9)));
     assert_eq!(refusal(&mut meta, replace(1, 1, 1)), MetaRefusal::UnknownReplica(ShardId(1), ReplicaId(1)));
@@ -363,7 +363,7 @@ fn the_log_entry_of_a_replacement() {
 }
 
 #[test]
-fn a_renewed_server_takes_every_place_of_the_old_one_under_new_ids() {
+fn a_rejoined_server_takes_every_place_of_the_old_one_under_new_ids() {
     use Stage::{Founder, Joining};
     let mut meta = created(create(3, 3, Mode::Cluster));
     let before = meta.topology().unwrap();
@@ -400,7 +400,7 @@ fn a_renewed_server_takes_every_place_of_the_old_one_under_new_ids() {
     // The new server may be lost too, and no id is reused.
     meta.apply(6, &renew(4, "0c").encode()).unwrap();
     assert!(meta.topology().unwrap().server(ServerId(5)).is_some());
-    let leaving = MetaCommand::SetTenure { server: ServerId(5), tenure: Tenure::Gone };
+    let leaving = MetaCommand::SetTenure { server: ServerId(5), tenure: ServerState::Gone };
     meta.apply(7, &leaving.encode()).unwrap();
     assert_eq!(refusal(&mut meta, renew(5, "0d")), MetaRefusal::Parts(ServerId(5)));
 }
@@ -416,9 +416,9 @@ fn entries_of_servers_that_come_and_go() {
             host: "db7".to_owned(),
             base_port: 7100,
             peer: None,
-            tenure: Tenure::Settling,
+            tenure: ServerState::Settling,
         },
-        MetaCommand::SetTenure { server, tenure: Tenure::LeavingWithFewer },
+        MetaCommand::SetTenure { server, tenure: ServerState::LeavingWithFewer },
         MetaCommand::RemoveServer { server },
         MetaCommand::RenewServer { old: server, hex: "0b".to_owned(), id_seed },
         MetaCommand::MoveReplica { shard, old: replica, server, id_seed },

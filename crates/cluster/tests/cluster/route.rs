@@ -1,5 +1,5 @@
 use crate::support::{replica, topology, view, with_down};
-use kvorum_cluster::{Footing, Intent, Leaders, Mode, ReplicaId, Route, ShardId, View, route};
+use kvorum_cluster::{ExpectedRole, Intent, Leaders, Mode, ReplicaId, Route, ShardId, View, route};
 use kvorum_keyspace::Slot;
 use proptest::prelude::*;
 
@@ -7,11 +7,11 @@ const READ: Intent = Intent::Read;
 const WRITE: Intent = Intent::Write;
 
 fn go(view: &View, me: ReplicaId, slots: &[u16], intent: Intent, readonly: bool) -> Route {
-    go_on(view, me, slots, intent, if readonly { Footing::Follower } else { Footing::Any })
+    go_on(view, me, slots, intent, if readonly { ExpectedRole::Follower } else { ExpectedRole::Any })
 }
 
-fn go_on(view: &View, me: ReplicaId, slots: &[u16], intent: Intent, footing: Footing) -> Route {
-    route(view, me, slots.iter().map(|&slot| Slot::new(slot).unwrap()), intent, footing)
+fn go_on(view: &View, me: ReplicaId, slots: &[u16], intent: Intent, expected_role: ExpectedRole) -> Route {
+    route(view, me, slots.iter().map(|&slot| Slot::new(slot).unwrap()), intent, expected_role)
 }
 
 fn moved(slot: u16, port: u16) -> Route {
@@ -94,7 +94,7 @@ fn every_row_of_standalone_mode() {
         assert_eq!(go(&view, one, slots, WRITE, false), Route::Hold);
         assert_eq!(go(&view, one, slots, READ, false), Route::Stale);
         for intent in [READ, WRITE] {
-            assert_eq!(go_on(&view, one, slots, intent, Footing::Leader), Route::Hold);
+            assert_eq!(go_on(&view, one, slots, intent, ExpectedRole::Leader), Route::Hold);
         }
     }
     view.leaders.announce(ShardId(0), 1, one);
@@ -106,21 +106,21 @@ fn every_row_of_standalone_mode() {
             assert_eq!(go(&view, two, slots, READ, readonly), Route::Stale);
         }
         for intent in [READ, WRITE] {
-            assert_eq!(go_on(&view, one, slots, intent, Footing::Leader), Route::Local);
-            assert_eq!(go_on(&view, two, slots, intent, Footing::Leader), Route::Forward);
+            assert_eq!(go_on(&view, one, slots, intent, ExpectedRole::Leader), Route::Local);
+            assert_eq!(go_on(&view, two, slots, intent, ExpectedRole::Leader), Route::Forward);
         }
     }
 }
 
 /// Clients of a cluster are redirected by every replica.
 #[test]
-fn what_a_replica_was_does_not_matter_in_a_cluster() {
+fn the_former_role_does_not_matter_in_a_cluster() {
     let view = view();
     for me in [replica(&view, 0, 1), replica(&view, 0, 2), replica(&view, 1, 2)] {
         for slots in [&[][..], &[5], &[6000]] {
             for intent in [READ, WRITE] {
-                let route = go_on(&view, me, slots, intent, Footing::Leader);
-                assert_eq!(route, go_on(&view, me, slots, intent, Footing::Any));
+                let route = go_on(&view, me, slots, intent, ExpectedRole::Leader);
+                assert_eq!(route, go_on(&view, me, slots, intent, ExpectedRole::Any));
             }
         }
     }
@@ -141,7 +141,7 @@ proptest! {
         me in 1u64..=11,
         slots in prop::collection::vec(0u16..16384, 0..3),
         write: bool,
-        footing in prop::sample::select(vec![Footing::Any, Footing::Follower, Footing::Leader]),
+        expected_role in prop::sample::select(vec![ExpectedRole::Any, ExpectedRole::Follower, ExpectedRole::Leader]),
     ) {
         let topology = if standalone { topology(3, 1, Mode::Standalone) } else { topology(3, 3, Mode::Cluster) };
         let mut leaders = Leaders::default();
@@ -155,7 +155,7 @@ proptest! {
         let me = ReplicaId(me);
         let intent = if write { WRITE } else { READ };
         let leads = |shard: ShardId| view.topology.shard(shard).and_then(|shard| view.leader(shard)).is_some_and(|leader| leader.id == me);
-        match go_on(&view, me, &slots, intent, footing) {
+        match go_on(&view, me, &slots, intent, expected_role) {
             Route::Moved { slot, host, port } => {
                 prop_assert!(!standalone && slots.contains(&slot.number()));
                 let shard = view.topology.shard_of_slot(slot).unwrap();
@@ -172,13 +172,13 @@ proptest! {
             }
             Route::Stale => {
                 prop_assert!(!write);
-                prop_assert!(footing == Footing::Follower || slots.is_empty() || standalone);
-                prop_assert!(!standalone || footing != Footing::Leader);
+                prop_assert!(expected_role == ExpectedRole::Follower || slots.is_empty() || standalone);
+                prop_assert!(!standalone || expected_role != ExpectedRole::Leader);
             }
             Route::ReadOnly => prop_assert!(write && (standalone || slots.is_empty())),
-            Route::Hold => prop_assert!(write || !slots.is_empty() || standalone && footing == Footing::Leader),
+            Route::Hold => prop_assert!(write || !slots.is_empty() || standalone && expected_role == ExpectedRole::Leader),
             Route::Forward => {
-                prop_assert!(standalone && footing == Footing::Leader);
+                prop_assert!(standalone && expected_role == ExpectedRole::Leader);
                 prop_assert!(!leads(ShardId(0)));
             }
             Route::NotServed => prop_assert!(false, "every slot has a shard here"),

@@ -1,7 +1,7 @@
 use crate::support::Rendered;
 use kvorum_cluster::{
-    Configure, EntryBuilder, EntryError, Header, Mode, Refusal, ShardId, ShardMachine, SlotSet, Unwitnessed,
-    Witness,
+    ApplyObserver, Configure, EntryBuilder, EntryError, Header, Mode, Refusal, ShardId, ShardMachine,
+    SlotSet, Unobserved,
 };
 use kvorum_keyspace::{ArgVec, Clients, Decoded, Sink, Slot, argv, lookup, slot_of};
 use proptest::prelude::*;
@@ -68,7 +68,7 @@ impl Clients for Told {
     fn served(&mut self, _: u64) {}
 }
 
-impl Witness for Told {
+impl ApplyObserver for Told {
     fn sink(&mut self, _: usize, before: &ShardMachine) -> &mut dyn Sink {
         if let Some(command) = self.read_before {
             self.reads.push(read(before, command, before.clock_ms()));
@@ -249,7 +249,7 @@ fn a_standalone_shard_owns_everything() {
 }
 
 #[test]
-fn a_configuration_counts_once_and_keeps_what_never_changes() {
+fn a_configuration_counts_once_and_keeps_its_fixed_parts() {
     let mut shard = Shard::new(&Configure { version: 5, ..configure() });
     shard.run(START_MS, &["SET k v"]);
     for version in [4, 5] {
@@ -367,7 +367,7 @@ fn an_entry_with_an_older_clock_does_not_turn_the_clock_back() {
 
 /// Each of these entries stops the replica for good, and the error names the reason.
 #[test]
-fn what_stops_a_replica() {
+fn faults_that_stop_a_replica() {
     let command = |db, command: &str| {
         let mut entry = at(START_MS);
         entry.command(db, &packed(&words(command)));
@@ -398,7 +398,7 @@ fn what_stops_a_replica() {
         assert_eq!(shard.machine.applied(), Some(2));
         assert_eq!(shard.read("GET k"), Err(Refusal::NotConfigured), "{error}: it serves no more");
         assert!(!shard.machine.owns(slot(0)));
-        assert_eq!(shard.machine.apply(3, 1, &command(0, "SET k w"), &mut Unwitnessed), Err(Stopped));
+        assert_eq!(shard.machine.apply(3, 1, &command(0, "SET k w"), &mut Unobserved), Err(Stopped));
         assert_eq!(shard.machine.advance(3, 1), Err(Stopped));
     }
     let mut shard = Shard::new(&configure());
@@ -516,7 +516,7 @@ fn log_of(steps: &[Step]) -> Vec<Option<Vec<u8>>> {
 
 fn replay(
     log: &[Option<Vec<u8>>],
-    witness: &mut dyn Witness,
+    witness: &mut dyn ApplyObserver,
     each: &mut dyn FnMut(&ShardMachine),
 ) -> ShardMachine {
     let mut machine = ShardMachine::new();
@@ -551,7 +551,7 @@ proptest! {
             }
         });
         let mut clock_ms = 0;
-        let follower = replay(&log, &mut Unwitnessed, &mut |machine| {
+        let follower = replay(&log, &mut Unobserved, &mut |machine| {
             assert!(machine.clock_ms() >= clock_ms, "the log's clock never goes back");
             clock_ms = machine.clock_ms();
         });
@@ -711,7 +711,7 @@ fn chunks_that_are_no_command_stop_the_replica() {
 }
 
 /// Counts the commands that it is asked to run.
-struct Ran(Unwitnessed);
+struct Ran(Unobserved);
 
 static RUN: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(0);
 
@@ -723,7 +723,7 @@ impl Clients for Ran {
     fn served(&mut self, _: u64) {}
 }
 
-impl Witness for Ran {
+impl ApplyObserver for Ran {
     fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
         &mut self.0
     }
@@ -739,22 +739,22 @@ impl Witness for Ran {
 }
 
 #[test]
-fn the_witness_runs_what_may_take_long_and_nothing_else() {
+fn the_observer_runs_only_commands_that_may_take_long() {
     let mut machine = ShardMachine::new();
     let mut entry = at(START_MS);
     entry.configure(&configure());
-    machine.apply(0, 1, &entry.finish(), &mut Unwitnessed).unwrap();
+    machine.apply(0, 1, &entry.finish(), &mut Unobserved).unwrap();
     for (index, command, run) in
         [(1, "SET a 1", 0), (2, "MSET {a}b 1 {a}c 2", 0), (3, "DEBUG POPULATE 10", 1)]
     {
         let mut entry = at(START_MS);
         entry.command(0, &packed(&words(command)));
-        machine.apply(index, 1, &entry.finish(), &mut Ran(Unwitnessed)).unwrap();
+        machine.apply(index, 1, &entry.finish(), &mut Ran(Unobserved)).unwrap();
         assert_eq!(RUN.load(std::sync::atomic::Ordering::Relaxed), run, "{command}");
     }
     let (mut entry, large) = (at(START_MS), large());
     entry.chunk(0, large.len() as u64, &large).assembled(0, large.len() as u64);
-    machine.apply(4, 1, &entry.finish(), &mut Ran(Unwitnessed)).unwrap();
+    machine.apply(4, 1, &entry.finish(), &mut Ran(Unobserved)).unwrap();
     assert_eq!(RUN.load(std::sync::atomic::Ordering::Relaxed), 2, "a write that came in chunks");
     assert_eq!(read(&machine, "DBSIZE", START_MS).unwrap(), ":14");
 }

@@ -1,7 +1,7 @@
 use crate::support::{create, created, pack};
 use kvorum_cluster::{
     BASE_LEVEL, Configure, EntryBuilder, Header, MetaCommand, MetaMachine, Mode, Note, RestoreError,
-    ServerId, ShardId, ShardMachine, SlotSet, Unwitnessed, VERSION,
+    ServerId, ShardId, ShardMachine, SlotSet, Unobserved, VERSION,
 };
 use proptest::prelude::*;
 
@@ -34,7 +34,7 @@ fn apply(machine: &mut ShardMachine, build: impl FnOnce(&mut EntryBuilder)) {
     let index = machine.applied().map_or(0, |applied| applied + 1);
     let mut entry = entry(START_MS + 10 * index);
     build(&mut entry);
-    machine.apply(index, 7, &entry.finish(), &mut Unwitnessed).unwrap();
+    machine.apply(index, 7, &entry.finish(), &mut Unobserved).unwrap();
 }
 
 fn sample() -> ShardMachine {
@@ -106,7 +106,7 @@ fn a_restored_replica_goes_on_where_the_other_was() {
         machine.advance(8, 8).unwrap();
         let mut entry = entry(START_MS + 500);
         entry.command(0, &pack("APPEND key:1 x")).tick(5).check();
-        machine.apply(9, 8, &entry.finish(), &mut Unwitnessed).unwrap();
+        machine.apply(9, 8, &entry.finish(), &mut Unobserved).unwrap();
         assert_eq!(machine.keyspace().stats().expired_keys, 1);
     }
     assert_eq!(a.snapshot().dump(), b.snapshot().dump());
@@ -169,14 +169,14 @@ fn a_changed_byte_is_refused_or_gives_a_whole_replica() {
             let mut entry = entry(START_MS + 5000);
             entry.command(0, &pack("APPEND key:1 x")).command(0, &pack("FLUSHALL")).tick(5).check();
             // The changed byte may have made the term too high, so an error is fine.
-            let _ = machine.apply(index, 8, &entry.finish(), &mut Unwitnessed);
+            let _ = machine.apply(index, 8, &entry.finish(), &mut Unobserved);
         }
     }
     assert!(refused > dump.len() * 3, "{refused} of {}", dump.len() * 8);
 }
 
 #[test]
-fn what_a_snapshot_cannot_say_is_refused() {
+fn an_impossible_snapshot_is_refused() {
     let dump = sample().snapshot().dump();
     let with = |at: usize, byte: u8| {
         let mut bytes = dump.clone();
@@ -208,11 +208,11 @@ fn a_large_write_that_has_come_in_part_is_in_the_snapshot() {
         let index = machine.applied().unwrap() + 1;
         let mut entry = entry(START_MS);
         entry.chunk(from as u64, total, &large[from..to]);
-        machine.apply(index, 8, &entry.finish(), &mut Unwitnessed).unwrap();
+        machine.apply(index, 8, &entry.finish(), &mut Unobserved).unwrap();
     };
     let mut forget = entry(START_MS);
     forget.command(1, &pack("DEL log"));
-    machine.apply(machine.applied().unwrap() + 1, 8, &forget.finish(), &mut Unwitnessed).unwrap();
+    machine.apply(machine.applied().unwrap() + 1, 8, &forget.finish(), &mut Unobserved).unwrap();
     assert!(machine.snapshot().dump().ends_with(&[0]), "there is none yet");
     send(&mut machine, 0, half);
     let dump = machine.snapshot().dump();
@@ -232,7 +232,7 @@ fn a_large_write_that_has_come_in_part_is_in_the_snapshot() {
         let mut entry = entry(START_MS);
         entry.assembled(0, total);
         let index = machine.applied().unwrap() + 1;
-        machine.apply(index, 8, &entry.finish(), &mut Unwitnessed).unwrap();
+        machine.apply(index, 8, &entry.finish(), &mut Unobserved).unwrap();
     }
     assert_eq!(machine.snapshot().dump(), restored.snapshot().dump());
     assert_eq!(restored.keyspace().len(0), sample().keyspace().len(0) + 1);
@@ -241,7 +241,7 @@ fn a_large_write_that_has_come_in_part_is_in_the_snapshot() {
 #[test]
 fn a_replica_that_stopped_has_no_snapshot() {
     let mut machine = sample();
-    machine.apply(8, 8, b"?", &mut Unwitnessed).unwrap_err();
+    machine.apply(8, 8, b"?", &mut Unobserved).unwrap_err();
     let error = machine.snapshot().write(&mut Vec::new()).unwrap_err();
     assert_eq!(error.to_string(), "the replica has stopped in the middle of an entry");
 }

@@ -1,8 +1,8 @@
 //! Clusters for tests, and a sink that renders replies.
 
 use kvorum_cluster::{
-    Configure, Create, Durability, EntryBuilder, FEATURE_LEVEL, Header, Leaders, MetaCommand, MetaMachine,
-    Mode, NewServer, Refusal, ReplicaId, ServerId, ShardId, ShardMachine, Topology, View, Witness,
+    ApplyObserver, Configure, Create, Durability, EntryBuilder, FEATURE_LEVEL, Header, Leaders, MetaCommand,
+    MetaMachine, Mode, NewServer, Refusal, ReplicaId, ServerId, ShardId, ShardMachine, Topology, View,
 };
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Budget, Clients, Sink, argv};
@@ -135,7 +135,7 @@ impl Clients for Rendered {
     fn served(&mut self, _: u64) {}
 }
 
-impl Witness for Rendered {
+impl ApplyObserver for Rendered {
     fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
         self
     }

@@ -6,7 +6,7 @@
 use crate::{
     Writer,
     keyspace::database::{Database, Key},
-    value::{Big, Form, NewValue},
+    value::{Big, Encoding, NewValue},
 };
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
@@ -53,7 +53,7 @@ enum Step {
 
 #[derive(Debug)]
 struct Before {
-    form: Form,
+    form: Encoding,
     deadline_ms: Option<u64>,
     /// The value, if it is not packed.
     big: Option<Big>,

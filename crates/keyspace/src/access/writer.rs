@@ -9,7 +9,7 @@ use crate::{
         scripts::{Scripts, Sha},
         table::{NewRecord, Record},
     },
-    value::{Content, Data, Form, Moment, NewValue, Rules, ValueRef},
+    value::{Content, Data, Encoding, Moment, NewValue, Rules, ValueRef},
 };
 use std::sync::atomic::Ordering;
 
@@ -105,7 +105,7 @@ impl<'a> Writer<'a> {
     /// Tells that a key is new, if it is.
     fn announce(&mut self, db: u16, key: Key<'_>) {
         if self.keyspace.effects.is_some() && self.keyspace.tables(db).get(key.bytes, key.at).is_none() {
-            self.keyspace.tell(db, "new", key.bytes);
+            self.keyspace.notify(db, "new", key.bytes);
         }
     }
 
@@ -206,11 +206,11 @@ impl<'a> Writer<'a> {
     /// Stores a string with this deadline under a key, whether the key exists or not. When the clock has reached
     /// the deadline, removes the key instead.
     pub fn put(&mut self, key: Key<'_>, text: &[u8], deadline_ms: Option<u64>) {
-        self.store(key, NewValue::Bytes(text), Form::Whole, deadline_ms);
+        self.store(key, NewValue::Bytes(text), Encoding::Whole, deadline_ms);
     }
 
     /// Like [`put`](Self::put), for a value of any form. A big one is not copied.
-    pub(crate) fn put_as(&mut self, key: Key<'_>, form: Form, mut data: Data, deadline_ms: Option<u64>) {
+    pub(crate) fn put_as(&mut self, key: Key<'_>, form: Encoding, mut data: Data, deadline_ms: Option<u64>) {
         self.store(key, NewValue::of(&mut data), form, deadline_ms);
     }
 
@@ -218,7 +218,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn put_restored(
         &mut self,
         key: Key<'_>,
-        (form, mut data): (Form, Data),
+        (form, mut data): (Encoding, Data),
         dump: &[u8],
         deadline_ms: Option<u64>,
     ) {
@@ -226,7 +226,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Stores a collection that was made from others, without a deadline. An empty one removes the key.
-    pub(crate) fn put_result(&mut self, key: Key<'_>, form: Form, data: Data) {
+    pub(crate) fn put_result(&mut self, key: Key<'_>, form: Encoding, data: Data) {
         match data.is_empty() {
             true => {
                 self.event = None;
@@ -236,7 +236,13 @@ impl<'a> Writer<'a> {
         }
     }
 
-    pub(crate) fn store(&mut self, key: Key<'_>, value: NewValue<'_>, form: Form, deadline_ms: Option<u64>) {
+    pub(crate) fn store(
+        &mut self,
+        key: Key<'_>,
+        value: NewValue<'_>,
+        form: Encoding,
+        deadline_ms: Option<u64>,
+    ) {
         self.store_from(key, (value, form), None, deadline_ms);
     }
 
@@ -244,7 +250,7 @@ impl<'a> Writer<'a> {
     fn store_from(
         &mut self,
         key: Key<'_>,
-        (value, form): (NewValue<'_>, Form),
+        (value, form): (NewValue<'_>, Encoding),
         dump: Option<&[u8]>,
         deadline_ms: Option<u64>,
     ) {
@@ -271,16 +277,16 @@ impl<'a> Writer<'a> {
             }
         }
         if expires {
-            self.keyspace.tell(self.db, "expire", key.bytes);
+            self.keyspace.notify(self.db, "expire", key.bytes);
         }
         self.store_noted(key, value, form, deadline_ms);
     }
 
-    fn store_noted(&mut self, key: Key<'_>, value: NewValue<'_>, form: Form, deadline_ms: Option<u64>) {
+    fn store_noted(&mut self, key: Key<'_>, value: NewValue<'_>, form: Encoding, deadline_ms: Option<u64>) {
         self.save(key);
         let record = NewRecord { value, form, sequence: self.advance(), deadline_ms, now_ms: self.now_ms };
         let old_deadline = self.database().put(key.bytes, key.at, record);
-        self.tell_waiters(key, Some(form));
+        self.notify_waiters(key, Some(form));
         if old_deadline.is_some_and(|deadline| deadline <= self.now_ms) {
             self.keyspace.expired_keys += 1;
         }
@@ -296,7 +302,7 @@ impl<'a> Writer<'a> {
         key: Key<'_>,
         event: &'static str,
         detail: &[&[u8]],
-        edit: impl FnOnce(&mut Data, &Rules) -> Form,
+        edit: impl FnOnce(&mut Data, &Rules) -> Encoding,
     ) {
         let changed = self.try_change(key, event, detail, |_, data, rules| Ok(Some(edit(data, rules))));
         debug_assert_eq!(changed, Ok(true));
@@ -310,7 +316,7 @@ impl<'a> Writer<'a> {
         key: Key<'_>,
         event: &'static str,
         detail: &[&[u8]],
-        edit: impl FnOnce(Option<Form>, &mut Data, &Rules) -> Result<Option<Form>, Error>,
+        edit: impl FnOnce(Option<Encoding>, &mut Data, &Rules) -> Result<Option<Encoding>, Error>,
     ) -> Result<bool, Error> {
         self.expire(key);
         self.save(key);
@@ -333,15 +339,15 @@ impl<'a> Writer<'a> {
             database.remove(key.bytes, key.at, sequence);
         }
         if is_new {
-            self.keyspace.tell(self.db, "new", key.bytes);
+            self.keyspace.notify(self.db, "new", key.bytes);
         }
         // Other changes of a stream give nobody an entry.
-        if after.0 != Form::Stream || matches!(event, "xadd" | "xgroup-destroy") {
-            self.tell_waiters(key, (!is_empty).then_some(after.0));
+        if after.0 != Encoding::Stream || matches!(event, "xadd" | "xgroup-destroy") {
+            self.notify_waiters(key, (!is_empty).then_some(after.0));
         }
         self.note(&Change { detail, after: Some(after), ..Change::of(event, key.bytes) });
         if is_empty {
-            self.keyspace.tell(self.db, "del", key.bytes);
+            self.keyspace.notify(self.db, "del", key.bytes);
         }
         Ok(true)
     }
@@ -381,34 +387,34 @@ impl<'a> Writer<'a> {
     /// Gives another key, of this database or another, the value and the deadline of an existing key.
     pub fn copy(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>) {
         self.announce(to_db, to);
-        self.note_copy("copy_to", key, to_db, to);
-        self.keyspace.tell(to_db, "copy_to", to.bytes);
+        self.record_copy("copy_to", key, to_db, to);
+        self.keyspace.notify(to_db, "copy_to", to.bytes);
         self.copy_noted(key, to_db, to, |record| record.form.copied(record.value));
     }
 
     /// Like [`copy`](Self::copy), then removes the key, which must not be `to`.
     pub fn rename(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>) {
         self.announce(to_db, to);
-        self.note_copy("rename_to", key, to_db, to);
+        self.record_copy("rename_to", key, to_db, to);
         let (from_event, to_event) =
             if to_db == self.db { ("rename_from", "rename_to") } else { ("move_from", "move_to") };
-        self.keyspace.tell(self.db, from_event, key.bytes);
-        self.keyspace.tell(to_db, to_event, to.bytes);
+        self.keyspace.notify(self.db, from_event, key.bytes);
+        self.keyspace.notify(to_db, to_event, to.bytes);
         self.copy_noted(key, to_db, to, |record| record.form);
         self.save(key);
         let sequence = self.advance();
         self.database().remove(key.bytes, key.at, sequence);
-        self.tell_waiters(key, None);
+        self.notify_waiters(key, None);
     }
 
-    fn note_copy(&mut self, event: &'static str, key: Key<'_>, to_db: u16, to: Key<'_>) {
+    fn record_copy(&mut self, event: &'static str, key: Key<'_>, to_db: u16, to: Key<'_>) {
         let sequence = self.advance();
         let change =
             Change { number: Some(to_db.into()), detail: &[to.bytes], ..Change::of(event, key.bytes) };
         self.keyspace.checksum.note(self.db, sequence, &change);
     }
 
-    fn copy_noted(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>, form: fn(&Record<'_>) -> Form) {
+    fn copy_noted(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>, form: fn(&Record<'_>) -> Encoding) {
         let record = self.get(key).expect("the caller has seen the key");
         let (form, deadline_ms) = (form(&record), record.deadline_ms);
         let mut packed = Vec::new();
@@ -478,9 +484,9 @@ impl<'a> Writer<'a> {
         let sequence = self.advance();
         self.database().remove(key.bytes, key.at, sequence);
         self.keyspace.expired_keys += u64::from(due);
-        self.tell_waiters(key, None);
+        self.notify_waiters(key, None);
         if let Some(event) = self.event.take() {
-            self.keyspace.tell(self.db, event, key.bytes);
+            self.keyspace.notify(self.db, event, key.bytes);
         }
         self.note(&Change::of("del", key.bytes));
         !due
@@ -521,7 +527,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Notes that commands which wait for this key may go on.
-    fn tell_waiters(&mut self, key: Key<'_>, form: Option<Form>) {
+    fn notify_waiters(&mut self, key: Key<'_>, form: Option<Encoding>) {
         if !self.keyspace.waiters.is_empty() {
             self.keyspace.waiters.changed(self.db, key.bytes, form);
         }
@@ -577,7 +583,7 @@ impl<'a> Writer<'a> {
             let sequence = self.advance();
             self.database().remove(key.bytes, key.at, sequence);
             self.keyspace.expired_keys += 1;
-            self.tell_waiters(key, None);
+            self.notify_waiters(key, None);
             self.note(&Change::of("expired", key.bytes));
         }
     }
@@ -592,7 +598,7 @@ impl<'a> Writer<'a> {
         let sequence = self.advance();
         self.keyspace.count_use(sequence, self.db, change.key, self.now_ms);
         self.keyspace.checksum.note(self.db, sequence, change);
-        self.keyspace.tell(self.db, self.event.take().unwrap_or(change.event), change.key);
+        self.keyspace.notify(self.db, self.event.take().unwrap_or(change.event), change.key);
     }
 
     fn advance(&mut self) -> u64 {

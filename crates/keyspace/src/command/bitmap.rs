@@ -5,7 +5,7 @@ use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     error::until_zero,
     value::{
-        Data, Form, MAX_STRING_BYTES,
+        Data, Encoding, MAX_STRING_BYTES,
         bits::{self, Field, Operation, Overflow},
         extend_to,
     },
@@ -103,7 +103,7 @@ fn setbit(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
             extend_to(string, at / 8 + 1);
             let mask = 0x80 >> (at % 8);
             string[at / 8] = if bit { string[at / 8] | mask } else { string[at / 8] & !mask };
-            Form::Edited
+            Encoding::Edited
         });
     }
     out.int(i64::from(old));
@@ -213,7 +213,7 @@ fn bitop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
     };
     let len = result.len();
     let key = writer.key(args[2]);
-    writer.put_result(key, Form::Edited, Data::Flat(result));
+    writer.put_result(key, Encoding::Edited, Data::Flat(result));
     out.count(len);
     Ok(())
 }
@@ -388,7 +388,7 @@ fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outc
             }
             reply(shown, out);
         }
-        Form::Edited
+        Encoding::Edited
     });
     Ok(())
 }

@@ -31,7 +31,7 @@ fn stop_waiting(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> 
 }
 
 /// How long a command wants to wait; `None` for ever.
-pub fn patience(command: &Command, args: Args<'_>) -> Option<Duration> {
+pub fn timeout(command: &Command, args: Args<'_>) -> Option<Duration> {
     let milliseconds = match command.name {
         "blmpop" | "bzmpop" => seconds(args[1], 0).ok()?,
         "xread" | "xreadgroup" => {
@@ -88,7 +88,7 @@ mod tests {
     fn each_command_has_its_time_at_its_place() {
         let time = |line: &str| {
             let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            patience(crate::lookup(args[0]).unwrap(), &args).map(|time| time.as_millis())
+            timeout(crate::lookup(args[0]).unwrap(), &args).map(|time| time.as_millis())
         };
         assert_eq!(time("BLPOP a b 0"), None);
         assert_eq!(time("BLPOP a 5 0.2"), Some(200));

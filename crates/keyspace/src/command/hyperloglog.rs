@@ -5,7 +5,7 @@ use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
     value::{
-        Data, Form,
+        Data, Encoding,
         hyperloglog::{self, Corrupt, Mark, Registers},
     },
 };
@@ -57,7 +57,7 @@ fn to_be_changed<'a>(writer: &'a mut Writer<'_>, key: Key<'_>) -> Result<Option<
     let record = writer.get(key);
     of_record(record)?;
     if record.is_some_and(|record| record.encoding() != "raw") {
-        writer.change(key, "unshare", &[], |_, _| Form::Edited);
+        writer.change(key, "unshare", &[], |_, _| Encoding::Edited);
     }
     of_record(writer.get(key))
 }
@@ -91,7 +91,7 @@ fn store(writer: &mut Writer<'_>, key: Key<'_>, event: &'static str, detail: &[&
     hyperloglog::outdate_estimate(&mut new);
     writer.change(key, event, detail, |data, _| {
         *data = Data::Flat(new);
-        Form::Edited
+        Encoding::Edited
     });
 }
 
@@ -154,7 +154,7 @@ fn pfdebug(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
             if !is_dense {
                 writer.change(key, "pfdebug", &args[1..2], |data, _| {
                     *data = Data::Flat(dense);
-                    Form::Edited
+                    Encoding::Edited
                 });
             }
         }

@@ -4,7 +4,7 @@ use super::{Command, Work, blocking, counted, key, keys, number, read, write};
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
-    value::{Data, Elements, Form, ValueRef, list},
+    value::{Data, Elements, Encoding, ValueRef, list},
 };
 use std::ops::Range;
 
@@ -184,7 +184,7 @@ fn of_record(record: Option<Record<'_>>) -> Result<Option<Elements<'_>>, Error> 
 }
 
 /// The list that a command changes; `None` for an absent key.
-fn of_data(form: Option<Form>, data: &Data) -> Result<Option<Elements<'_>>, Error> {
+fn of_data(form: Option<Encoding>, data: &Data) -> Result<Option<Elements<'_>>, Error> {
     ValueRef::of_data(form, data).map(|value| value.list()).transpose()
 }
 
@@ -202,7 +202,7 @@ fn push(
         }
         len = elements.len() + of_data(form, data)?.map_or(0, Elements::len);
         end.add(data, elements);
-        Ok(Some(Form::List))
+        Ok(Some(Encoding::List))
     })?;
     Ok(len)
 }
@@ -252,7 +252,7 @@ fn pop(
         begin(indexes.len(), out);
         if indexes.len() == 1 {
             list::take(data, indexes.start, |element| out.bulk(element));
-            return Ok(Some(Form::List));
+            return Ok(Some(Encoding::List));
         }
         match end {
             End::Head => elements.iter(0).take(indexes.len()).for_each(|element| out.bulk(&element)),
@@ -262,7 +262,7 @@ fn pop(
             return Ok(None);
         }
         list::keep(data, if end == End::Head { indexes.end..len } else { 0..indexes.start });
-        Ok(Some(Form::List))
+        Ok(Some(Encoding::List))
     })?;
     Ok(is_there)
 }
@@ -372,7 +372,7 @@ fn lrem(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     if !removed.is_empty() {
         writer.change(key, "lrem", &[args[2], args[3]], |data, _| {
             list::remove(data, &removed);
-            Form::List
+            Encoding::List
         });
     }
     out.count(removed.len());
@@ -400,7 +400,7 @@ fn linsert(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
     let index = pivot + behind;
     writer.change(key, "linsert", &[&index.to_le_bytes(), args[4]], |data, _| {
         list::insert(data, index, &args[4..], false);
-        Form::List
+        Encoding::List
     });
     out.count(len + 1);
     Ok(())
@@ -465,7 +465,7 @@ fn move_element(
             list::take(data, index, |moved| element.extend_from_slice(moved));
             out.bulk(&element);
             to.add(data, &[&element]);
-            Ok(Some(Form::List))
+            Ok(Some(Encoding::List))
         });
     }
     let Some(elements) = of_record(writer.get(source))? else { return Ok(false) };

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
-    value::{Data, Form, Member, Members, ValueRef, set},
+    value::{Data, Encoding, Member, Members, ValueRef, set},
 };
 
 pub(super) static COMMANDS: &[Command] = &[
@@ -112,9 +112,9 @@ fn read_set<'a>(reader: &'a Reader<'_>, key: &[u8]) -> Result<Members<'a>, Error
 }
 
 /// The set that a command changes, and its form.
-fn of_data(form: Option<Form>, data: &Data) -> Result<(Members<'_>, Form), Error> {
+fn of_data(form: Option<Encoding>, data: &Data) -> Result<(Members<'_>, Encoding), Error> {
     let members = ValueRef::of_data(form, data).map(|value| value.set()).transpose()?;
-    Ok((members.unwrap_or_default(), form.unwrap_or(Form::IntegerSet)))
+    Ok((members.unwrap_or_default(), form.unwrap_or(Encoding::IntegerSet)))
 }
 
 /// Adds members. Returns how many are new.
@@ -310,12 +310,12 @@ fn reply(reader: &Reader<'_>, keys: Args<'_>, operation: Operation, out: &mut dy
 }
 
 fn store(writer: &mut Writer<'_>, args: Args<'_>, operation: Operation, out: &mut dyn Sink) -> Outcome {
-    let (len, form, data): (usize, Form, Data) = {
+    let (len, form, data): (usize, Encoding, Data) = {
         let reader = writer.reader();
         let members = combine(&reader, &args[2..], operation, usize::MAX)?;
         writer.admit_result(
             args[1],
-            crate::value::built_size(Form::Set, members.iter().map(|member| member.len())),
+            crate::value::built_size(Encoding::Set, members.iter().map(|member| member.len())),
         )?;
         let (form, data) = set::build(members.len(), members.iter(), writer.rules());
         (members.len(), form, data)

@@ -8,7 +8,7 @@
 //! Left out: changes of the state without a command, such as a flipped bit in memory. The checksum shows them when a
 //! later change depends on them.
 
-use crate::value::Form;
+use crate::value::Encoding;
 use twox_hash::XxHash3_64;
 
 /// The checksum after the changes so far.
@@ -27,7 +27,7 @@ pub(crate) struct Change<'a> {
     /// The arguments that the change depends on.
     pub(crate) detail: &'a [&'a [u8]],
     /// Form and length of the value afterwards, if the value changed.
-    pub(crate) after: Option<(Form, usize)>,
+    pub(crate) after: Option<(Encoding, usize)>,
 }
 
 impl<'a> Change<'a> {
@@ -111,18 +111,18 @@ mod tests {
         let mut checksum = Checksum::default();
         let mut seen = Vec::new();
         for change in [
-            Change { detail: &[b"value"], after: Some((Form::Whole, 5)), ..Change::of("set", b"key") },
+            Change { detail: &[b"value"], after: Some((Encoding::Whole, 5)), ..Change::of("set", b"key") },
             Change {
                 number: Some(1_700_000_000_000),
                 detail: &[&long],
-                after: Some((Form::Whole, 300)),
+                after: Some((Encoding::Whole, 300)),
                 ..Change::of("set", b"key")
             },
             Change::of("del", b"key"),
             Change::of("flushdb", b""),
             Change {
                 detail: &[b"field", b"value"],
-                after: Some((Form::SmallHash, 12)),
+                after: Some((Encoding::SmallHash, 12)),
                 ..Change::of("hincrbyfloat", b"key")
             },
         ] {
@@ -149,7 +149,8 @@ mod tests {
             checksum.note(db, sequence, &change);
             checksum.value()
         };
-        let change = Change { detail: &[b"ab"], after: Some((Form::Whole, 2)), ..Change::of("set", b"key") };
+        let change =
+            Change { detail: &[b"ab"], after: Some((Encoding::Whole, 2)), ..Change::of("set", b"key") };
         let others = [
             note(1, 7, change),
             note(0, 8, change),
@@ -157,8 +158,8 @@ mod tests {
             note(0, 7, Change { key: b"kez", ..change }),
             note(0, 7, Change { number: Some(0), ..change }),
             note(0, 7, Change { detail: &[b"a", b"b"], ..change }),
-            note(0, 7, Change { after: Some((Form::Text, 2)), ..change }),
-            note(0, 7, Change { after: Some((Form::Whole, 3)), ..change }),
+            note(0, 7, Change { after: Some((Encoding::Text, 2)), ..change }),
+            note(0, 7, Change { after: Some((Encoding::Whole, 3)), ..change }),
             note(0, 7, Change { after: None, ..change }),
         ];
         let mut all = others.to_vec();

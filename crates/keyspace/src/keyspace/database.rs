@@ -9,11 +9,11 @@ use crate::{
     SLOTS, Slot,
     keyspace::{
         big_keys::BigKeys,
-        table::{Hash, NewRecord, Record, Table, Timing, ValueMut},
+        table::{Hash, KeyTimes, NewRecord, Record, Table, ValueMut},
         tombstones::Tombstones,
     },
     slot_of,
-    value::{Big, Content, Data, Form, MAX_PACKED, Moment, NewValue},
+    value::{Big, Content, Data, Encoding, MAX_PACKED, Moment, NewValue},
 };
 use std::{collections::BTreeSet, mem};
 use triomphe::Arc;
@@ -242,7 +242,7 @@ impl Database {
         let old = Totals::of(key, &before);
         let new = Totals::of(key, &Record { deadline_ms, ..before });
         let hash = self.tables.hash;
-        let timing = Timing { sequence, deadline_ms };
+        let timing = KeyTimes { sequence, deadline_ms };
         self.tables.slot_mut(at.slot).table.retime(&hash, key, at.hash, timing);
         self.account(at.slot, old, new);
         self.sum_deadline(old_deadline, deadline_ms);
@@ -259,8 +259,8 @@ impl Database {
         key: &[u8],
         at: Locator,
         (sequence, now_ms): (u64, u64),
-        edit: impl FnOnce(Option<Form>, &mut Data) -> Option<Form>,
-    ) -> Option<(Form, usize)> {
+        edit: impl FnOnce(Option<Encoding>, &mut Data) -> Option<Encoding>,
+    ) -> Option<(Encoding, usize)> {
         let hash = self.tables.hash;
         let slot = self.tables.known_slot_mut(at.slot);
         let found = slot.and_then(|slot| Some((slot.table.entry(&hash, key, at.hash)?, &mut slot.totals)));

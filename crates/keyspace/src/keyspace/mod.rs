@@ -24,7 +24,7 @@ use crate::{
         waiters::Waiters,
     },
     slot_of,
-    value::{Content, Form, Limits, Prefetch, Rules, hash, is_same},
+    value::{Content, Encoding, EncodingLimits, Prefetch, Rules, hash, is_same},
 };
 use smallvec::SmallVec;
 use std::{
@@ -147,18 +147,18 @@ impl Keyspace {
     /// Adds a change to the checksum, and to the effects.
     pub(crate) fn note(&mut self, db: u16, sequence: u64, change: &Change<'_>) {
         self.checksum.note(db, sequence, change);
-        self.tell(db, change.event, change.key);
+        self.notify(db, change.event, change.key);
     }
 
     /// Adds an effect, if somebody wants them.
-    pub(crate) fn tell(&mut self, db: u16, event: &'static str, key: &[u8]) {
+    pub(crate) fn notify(&mut self, db: u16, event: &'static str, key: &[u8]) {
         if let Some(effects) = &mut self.effects {
             effects.push(Effect { db, event, key: key.to_vec(), author: self.author });
         }
     }
 
     /// Sets the limits for the commands from now on. Existing collections stay as they are.
-    pub fn set_limits(&mut self, limits: Limits) {
+    pub fn set_limits(&mut self, limits: EncodingLimits) {
         self.rules.limits = limits;
     }
 
@@ -186,7 +186,7 @@ impl Keyspace {
                 let after = database.edit(&key, at, (sequence, now_ms), |_, data| {
                     names = hash::remove_due(data, now_ms, limit - removed);
                     is_empty = data.is_empty();
-                    Some(Form::Hash)
+                    Some(Encoding::Hash)
                 });
                 if is_empty {
                     database.remove(&key, at, sequence);

@@ -10,7 +10,7 @@ use crate::{
     ArgVec, Clients, Command, Context, Flags, Keyspace, RestoreError, Run, SplitMix64, argv, lookup,
     read_number,
     snapshot::chunks::{Chunks, read_text},
-    value::{Form, ValueRef},
+    value::{Encoding, ValueRef},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -158,9 +158,11 @@ impl Waiters {
     }
 
     /// Notes that a key has changed; `form` is that of its value, or `None` when it was removed.
-    pub(crate) fn changed(&mut self, db: u16, key: &[u8], form: Option<Form>) {
-        let may_serve =
-            matches!(form, Some(Form::List | Form::SmallSortedSet | Form::SortedSet | Form::Stream));
+    pub(crate) fn changed(&mut self, db: u16, key: &[u8], form: Option<Encoding>) {
+        let may_serve = matches!(
+            form,
+            Some(Encoding::List | Encoding::SmallSortedSet | Encoding::SortedSet | Encoding::Stream)
+        );
         if self.waiting.by_key.get(key).is_some_and(|queue| may_serve || queue.watching > 0) {
             self.note(db, key.to_vec());
         }

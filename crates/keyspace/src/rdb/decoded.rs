@@ -7,11 +7,11 @@
 use crate::{
     Args, Command, Keyspace,
     rdb::{self, DumpError},
-    value::{Data, Form, Rules},
+    value::{Data, Encoding, Rules},
 };
 use std::{cell::Cell, fmt};
 
-type Value = Result<(Form, Data), DumpError>;
+type Value = Result<(Encoding, Data), DumpError>;
 
 /// Decodes a payload by the settings that a keyspace had.
 #[derive(Debug)]

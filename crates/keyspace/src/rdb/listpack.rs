@@ -85,10 +85,10 @@ pub(crate) fn append(listpack: &mut Vec<u8>, write: impl FnOnce(&mut Tail<'_>)) 
     let count = u16::try_from(tail.count).unwrap_or(u16::MAX);
     listpack[4..HEAD_BYTES].copy_from_slice(&count.to_le_bytes());
     listpack.push(END);
-    note_len(listpack);
+    record_len(listpack);
 }
 
-fn note_len(listpack: &mut [u8]) {
+fn record_len(listpack: &mut [u8]) {
     let len = u32::try_from(listpack.len()).unwrap_or(u32::MAX);
     listpack[..4].copy_from_slice(&len.to_le_bytes());
 }
@@ -106,7 +106,7 @@ pub(crate) fn replace(listpack: &mut Vec<u8>, at: usize, count: usize) {
         put_integer(i64::try_from(count).unwrap_or(i64::MAX), &mut new);
         put_back_len(new.len(), &mut new);
         listpack.splice(at..end, new);
-        note_len(listpack);
+        record_len(listpack);
     }
 }
 

@@ -230,7 +230,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_compressed_comes_back(text in text()) {
+        fn compressed_bytes_come_back(text in text()) {
             if let Some(small) = compress(&text, text.len().saturating_sub(4)) {
                 prop_assert!(small.len() < text.len());
                 prop_assert_eq!(decompress(&small, text.len() as u64), Some(text));

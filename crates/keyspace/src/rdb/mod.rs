@@ -13,8 +13,8 @@ mod ziplist;
 
 use self::listpack::{Item, array, take_bytes};
 use crate::value::{
-    Data, Elements, Form, Large, Limits, MAX_STRING_BYTES, Member, Members, Rules, ValueRef, double, hash,
-    integer, list, set, sorted_set,
+    Data, Elements, Encoding, EncodingLimits, Large, MAX_STRING_BYTES, Member, Members, Rules, ValueRef,
+    double, hash, integer, list, set, sorted_set,
 };
 use input::Input;
 use std::borrow::Cow;
@@ -89,7 +89,7 @@ pub(crate) enum DumpError {
 }
 
 /// The dump of a value.
-pub(crate) fn dump(value: ValueRef<'_>, form: Form, limits: &Limits) -> Vec<u8> {
+pub(crate) fn dump(value: ValueRef<'_>, form: Encoding, limits: &EncodingLimits) -> Vec<u8> {
     let (kind, value) = encode(value, form, limits);
     let version = if kind == HASH_DEADLINES { VERSION_DEADLINES } else { VERSION };
     signed([&[kind], value.as_slice()].concat(), version)
@@ -125,19 +125,19 @@ pub(crate) fn restore_libraries(dump: &[u8], most_bytes: u64) -> Result<Vec<Vec<
 }
 
 /// Length of the value in a dump, without type, version and CRC.
-pub(crate) fn dumped_len(value: ValueRef<'_>, form: Form, limits: &Limits) -> usize {
+pub(crate) fn dumped_len(value: ValueRef<'_>, form: Encoding, limits: &EncodingLimits) -> usize {
     encode(value, form, limits).1.len()
 }
 
 /// The type and the bytes of a value.
-fn encode(value: ValueRef<'_>, form: Form, limits: &Limits) -> (u8, Vec<u8>) {
+fn encode(value: ValueRef<'_>, form: Encoding, limits: &EncodingLimits) -> (u8, Vec<u8>) {
     let mut out = Vec::new();
     let kind = match value {
         ValueRef::String(text) => {
             write(text, &mut out);
             STRING
         }
-        ValueRef::Hash(fields) if form == Form::SmallHash => {
+        ValueRef::Hash(fields) if form == Encoding::SmallHash => {
             let texts = fields.iter().flat_map(|(field, value)| [field, value]);
             write(&listpack::encode(texts), &mut out);
             HASH_LISTPACK
@@ -166,7 +166,7 @@ fn encode(value: ValueRef<'_>, form: Form, limits: &Limits) -> (u8, Vec<u8>) {
             }
             LIST_LISTPACKS
         }
-        ValueRef::Set(members) if form == Form::IntegerSet => {
+        ValueRef::Set(members) if form == Encoding::IntegerSet => {
             write(&set::integers::dump(members), &mut out);
             SET_INTEGERS
         }
@@ -175,7 +175,7 @@ fn encode(value: ValueRef<'_>, form: Form, limits: &Limits) -> (u8, Vec<u8>) {
             members.iter().for_each(|member| write(&member, &mut out));
             SET
         }
-        ValueRef::SortedSet(scored) if form == Form::SmallSortedSet => {
+        ValueRef::SortedSet(scored) if form == Encoding::SmallSortedSet => {
             let texts: Vec<Vec<u8>> =
                 scored.iter(0).flat_map(|(member, score)| [member.to_vec(), double::packed(score)]).collect();
             write(&listpack::encode(texts.iter().map(Vec::as_slice)), &mut out);
@@ -197,7 +197,7 @@ fn encode(value: ValueRef<'_>, form: Form, limits: &Limits) -> (u8, Vec<u8>) {
     (kind, out)
 }
 
-/// The listpacks in which Redis would have a list that was appended to. `setting` is [`Limits::list_node`].
+/// The listpacks in which Redis would have a list that was appended to. `setting` is [`EncodingLimits::list_node`].
 fn list_nodes(elements: Elements<'_>, setting: i64) -> Vec<Vec<u8>> {
     let (most_bytes, most_elements) = match setting {
         ..0 => (2048 << setting.unsigned_abs().min(5), i64::MAX),
@@ -277,17 +277,17 @@ fn body(dump: &[u8]) -> Result<&[u8], DumpError> {
 }
 
 /// The value in a dump, with its form. Decoding takes about `most_bytes` of memory at most.
-pub(crate) fn restore(dump: &[u8], rules: &Rules, most_bytes: u64) -> Result<(Form, Data), DumpError> {
+pub(crate) fn restore(dump: &[u8], rules: &Rules, most_bytes: u64) -> Result<(Encoding, Data), DumpError> {
     body(dump)?;
     // As in Redis, the value may extend into the footer, and bytes after the value are ignored.
     let mut input = Input::new(dump, most_bytes);
     decode(&mut input, rules).ok_or_else(|| input.error())
 }
 
-fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Form, Data)> {
+fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
     let [kind] = array(rest)?;
     match kind {
-        STRING => Some((Form::Whole, Data::Flat(read(rest)?.into_owned()))),
+        STRING => Some((Encoding::Whole, Data::Flat(read(rest)?.into_owned()))),
         LIST => {
             let len = read_count(rest)?;
             of_list(len, read_texts(rest, len))
@@ -325,7 +325,7 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Form, Data)> {
                     })?,
                 }
             }
-            Some((Form::List, list.finish())).filter(|(_, list)| !list.is_empty())
+            Some((Encoding::List, list.finish())).filter(|(_, list)| !list.is_empty())
         }
         SET => {
             let len = read_count(rest)?;
@@ -388,7 +388,7 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Form, Data)> {
         }
         stream::OLDEST | stream::KIND | stream::NEWEST => {
             let value = stream::decode(kind, rest)?;
-            Some((Form::Stream, Data::Large(Large::Stream(Box::new(value)))))
+            Some((Encoding::Stream, Data::Large(Large::Stream(Box::new(value)))))
         }
         HASH => {
             let len = read_count(rest)?;
@@ -442,17 +442,21 @@ fn read_score(rest: &mut &[u8]) -> Option<f64> {
     }
 }
 
-fn of_list(len: usize, texts: impl Iterator<Item = impl AsRef<[u8]>>) -> Option<(Form, Data)> {
+fn of_list(len: usize, texts: impl Iterator<Item = impl AsRef<[u8]>>) -> Option<(Encoding, Data)> {
     let list = list::build(texts);
-    (len > 0 && Elements::of(list.content()).len() == len).then_some((Form::List, list))
+    (len > 0 && Elements::of(list.content()).len() == len).then_some((Encoding::List, list))
 }
 
-fn of_set(len: usize, texts: impl Iterator<Item = impl AsRef<[u8]>>, rules: &Rules) -> Option<(Form, Data)> {
+fn of_set(
+    len: usize,
+    texts: impl Iterator<Item = impl AsRef<[u8]>>,
+    rules: &Rules,
+) -> Option<(Encoding, Data)> {
     let (form, data) = set::build(len, texts, rules);
     (len > 0 && Members::of(form, data.content()).len() == len).then_some((form, data))
 }
 
-fn of_sorted_set(entries: &[(impl AsRef<[u8]>, f64)], rules: &Rules) -> Option<(Form, Data)> {
+fn of_sorted_set(entries: &[(impl AsRef<[u8]>, f64)], rules: &Rules) -> Option<(Encoding, Data)> {
     if entries.iter().any(|(_, score)| score.is_nan()) {
         return None;
     }
@@ -582,11 +586,11 @@ mod tests {
     }
 
     fn dumped(text: &[u8]) -> Vec<u8> {
-        dump(ValueRef::String(text), Form::Whole, &Limits::default())
+        dump(ValueRef::String(text), Encoding::Whole, &EncodingLimits::default())
     }
 
     /// The form and the texts of a restored value.
-    fn restored(dump: &[u8]) -> Result<(Form, Vec<Vec<u8>>), DumpError> {
+    fn restored(dump: &[u8]) -> Result<(Encoding, Vec<Vec<u8>>), DumpError> {
         let (form, data) = restore(dump, &Rules::new([9; 16]), u64::MAX)?;
         let mut texts = Vec::new();
         ValueRef::of(form, data.content()).visit(&mut |text| texts.push(text.to_vec()));
@@ -607,11 +611,11 @@ mod tests {
             [0i64, -1, 127, 128, -128, -129, 32767, 32768, -32769, 2147483647, 2147483648, -2147483649]
         {
             let text = number.to_string().into_bytes();
-            assert_eq!(restored(&dumped(&text)), Ok((Form::Whole, vec![text])));
+            assert_eq!(restored(&dumped(&text)), Ok((Encoding::Whole, vec![text])));
         }
         for len in [0, 63, 64, 16383, 16384, 100_000] {
             let text: Vec<u8> = (0..len).map(|n: u64| (n * n % 251) as u8).collect();
-            assert_eq!(restored(&dumped(&text)), Ok((Form::Whole, vec![text])));
+            assert_eq!(restored(&dumped(&text)), Ok((Encoding::Whole, vec![text])));
         }
         assert_eq!(restored(&signed(b"\0\x80\0\0\0\x02ab")).unwrap().1, [b"ab"]);
         assert_eq!(restored(&signed(b"\0\x81\0\0\0\0\0\0\0\x02ab")).unwrap().1, [b"ab"]);
@@ -635,7 +639,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_dump() {
+    fn malformed_dumps_are_refused() {
         assert_eq!(restored(b""), Err(DumpError::Footer));
         assert_eq!(restored(&[0; 9]), Err(DumpError::Footer));
         let mut newer = dumped(b"a");
@@ -662,21 +666,21 @@ mod tests {
         for ((form, data), expected, kind) in [
             (
                 hash::build(2, ["field", "1000", "", "text"].iter(), &rules).unwrap(),
-                Form::SmallHash,
+                Encoding::SmallHash,
                 HASH_LISTPACK,
             ),
-            (hash::build(1, [&b"field"[..], &long].iter(), &rules).unwrap(), Form::Hash, HASH),
-            ((Form::List, list::build(list.iter().copied())), Form::List, LIST_LISTPACKS),
-            (set::build(3, ["70000", "-3", "5"].iter(), &rules), Form::IntegerSet, SET_INTEGERS),
-            (set::build(2, ["a", "1"].iter(), &rules), Form::SmallSet, SET),
+            (hash::build(1, [&b"field"[..], &long].iter(), &rules).unwrap(), Encoding::Hash, HASH),
+            ((Encoding::List, list::build(list.iter().copied())), Encoding::List, LIST_LISTPACKS),
+            (set::build(3, ["70000", "-3", "5"].iter(), &rules), Encoding::IntegerSet, SET_INTEGERS),
+            (set::build(2, ["a", "1"].iter(), &rules), Encoding::SmallSet, SET),
             (
                 sorted_set::build([(&b"a"[..], 1.5), (b"b", -0.0)], &rules),
-                Form::SmallSortedSet,
+                Encoding::SmallSortedSet,
                 SORTED_SET_LISTPACK,
             ),
             (
                 sorted_set::build([(&long[..], 1.5), (b"b", -0.0), (b"c", f64::INFINITY)], &rules),
-                Form::SortedSet,
+                Encoding::SortedSet,
                 SORTED_SET,
             ),
         ] {
@@ -693,15 +697,15 @@ mod tests {
     #[test]
     fn old_forms_are_read() {
         let texts = |texts: &[&[u8]]| texts.iter().map(|text| text.to_vec()).collect::<Vec<_>>();
-        assert_eq!(restored(&signed(b"\x01\x02\x01a\x01b")), Ok((Form::List, texts(&[b"a", b"b"]))));
+        assert_eq!(restored(&signed(b"\x01\x02\x01a\x01b")), Ok((Encoding::List, texts(&[b"a", b"b"]))));
         let ziplist: &[u8] = b"\x10\0\0\0\x0d\0\0\0\x02\0\0\x01a\x03\xf2\xff";
         let blob = |kind: u8| [&[kind, ziplist.len() as u8], ziplist].concat();
-        assert_eq!(restored(&signed(&blob(LIST_ZIPLIST))), Ok((Form::List, texts(&[b"a", b"1"]))));
-        assert_eq!(restored(&signed(&blob(HASH_ZIPLIST))), Ok((Form::SmallHash, texts(&[b"a", b"1"]))));
-        assert_eq!(restored(&signed(&blob(SORTED_SET_ZIPLIST))).unwrap().0, Form::SmallSortedSet);
+        assert_eq!(restored(&signed(&blob(LIST_ZIPLIST))), Ok((Encoding::List, texts(&[b"a", b"1"]))));
+        assert_eq!(restored(&signed(&blob(HASH_ZIPLIST))), Ok((Encoding::SmallHash, texts(&[b"a", b"1"]))));
+        assert_eq!(restored(&signed(&blob(SORTED_SET_ZIPLIST))).unwrap().0, Encoding::SmallSortedSet);
         let zipmap = b"\x09\x07\x01\x01a\x01\x00b\xff";
-        assert_eq!(restored(&signed(zipmap)), Ok((Form::SmallHash, texts(&[b"a", b"b"]))));
-        assert_eq!(restored(&signed(b"\x03\x01\x01a\x031.5")).unwrap().0, Form::SmallSortedSet);
+        assert_eq!(restored(&signed(zipmap)), Ok((Encoding::SmallHash, texts(&[b"a", b"b"]))));
+        assert_eq!(restored(&signed(b"\x03\x01\x01a\x031.5")).unwrap().0, Encoding::SmallSortedSet);
     }
 
     /// A stream with two entries, a group and a consumer with one of them, in the forms of Redis 5, 7.0 and 7.2.
@@ -730,7 +734,7 @@ mod tests {
             .concat(),
         ];
         let all = forms.map(|form| restored(&signed(&form)).unwrap());
-        assert_eq!(all[0].0, Form::Stream);
+        assert_eq!(all[0].0, Encoding::Stream);
         // The counters, a block, the group, its consumer, and the pending entry.
         assert_eq!(all[0].1.len(), 5);
         assert!(all[1] == all[0] && all[2] == all[0]);
@@ -758,7 +762,7 @@ mod tests {
     proptest! {
         #[test]
         fn dumps_come_back(text in vec(any::<u8>(), 0..300)) {
-            prop_assert_eq!(restored(&dumped(&text)), Ok((Form::Whole, vec![text])));
+            prop_assert_eq!(restored(&dumped(&text)), Ok((Encoding::Whole, vec![text])));
         }
 
         #[test]
@@ -809,7 +813,7 @@ mod tests {
         let values = [
             hash,
             hash::build(2, texts[..4].iter(), &rules).unwrap(),
-            (Form::List, list::build(texts.iter().copied())),
+            (Encoding::List, list::build(texts.iter().copied())),
             set::build(3, ["70000", "-3", "5"].iter(), &rules),
             set::build(6, texts.iter(), &rules),
             sorted_set::build(entries(), &rules),

@@ -20,7 +20,7 @@ use crate::{
         waiters::{Waiters, Waiting},
     },
     snapshot::chunks::{CHUNK_BYTES, Chunks, byte, read_number, skip_text, text},
-    value::{Builder, Data, Form, NewValue, Rules},
+    value::{Builder, Data, Encoding, NewValue, Rules},
 };
 use std::{
     io::{self, BufRead, Write},
@@ -59,7 +59,7 @@ const CHECKED_TEXTS: u64 = 1024;
 /// Stands for "no further slot".
 const END: u16 = SLOTS;
 
-/// Numbers below this one are those of [`Form`].
+/// Numbers below this one are those of [`Encoding`].
 const HAS_DEADLINE: u8 = 0x10;
 
 /// Limit of change sequences and counters: a record has 48 bits for a change sequence.
@@ -230,7 +230,7 @@ fn read_database<R: BufRead>(
         let mut last_hash = 0;
         for n in 0..count {
             let kind = byte(from)?;
-            let form = Form::from_number(kind & !HAS_DEADLINE)
+            let form = Encoding::from_number(kind & !HAS_DEADLINE)
                 .ok_or(RestoreError::Malformed("a value of an unknown type"))?;
             let sequence = sequence(keyspace, from)?;
             let deadline_ms = if kind & HAS_DEADLINE != 0 { Some(read_number(from)?) } else { None };
@@ -270,7 +270,7 @@ fn read_database<R: BufRead>(
 /// Reads a value: a text, or the number of its texts and then each of them. `None` when no value has these texts. For a check, the result
 /// holds only a part of the value.
 fn read_value<R: BufRead>(
-    (form, rules): (Form, &Rules),
+    (form, rules): (Encoding, &Rules),
     is_check: bool,
     from: &mut R,
     buffer: &mut Vec<u8>,

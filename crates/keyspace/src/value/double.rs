@@ -28,7 +28,7 @@ pub fn format(value: f64) -> String {
 }
 
 /// A score in a listpack: an integer where that is exact, without the sign of a zero.
-pub(super) fn packed(score: f64) -> Vec<u8> {
+pub(crate) fn packed(score: f64) -> Vec<u8> {
     const LARGEST: f64 = (i64::MAX / 2) as f64;
     let is_integer = score.abs() <= LARGEST && score.trunc() == score;
     if is_integer { (score as i64).to_string().into_bytes() } else { format(score).into_bytes() }

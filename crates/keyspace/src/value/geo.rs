@@ -80,12 +80,12 @@ fn gather(bits: u64) -> u32 {
 
 /// A place, in degrees.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Point {
     pub(crate) longitude: f64,
     pub(crate) latitude: f64,
 }
 
-impl Place {
+impl Point {
     /// Whether a score can stand for the place.
     pub(crate) fn is_valid(self) -> bool {
         LONGITUDES.contains(self.longitude) && LATITUDES.contains(self.latitude)
@@ -97,7 +97,7 @@ impl Place {
     }
 
     /// The middle of the places that have this score. Any score gives a place.
-    pub(crate) fn of_score(score: f64) -> Place {
+    pub(crate) fn of_score(score: f64) -> Point {
         const HALF: f64 = (1u64 << 63) as f64;
         // As C converts floats on most machines.
         let bits = match score {
@@ -105,11 +105,11 @@ impl Place {
             _ if score < 2.0 * HALF => score as u64,
             _ => 0,
         };
-        Place { longitude: LONGITUDES.middle(gather(bits >> 1)), latitude: LATITUDES.middle(gather(bits)) }
+        Point { longitude: LONGITUDES.middle(gather(bits >> 1)), latitude: LATITUDES.middle(gather(bits)) }
     }
 
     /// Metres on the surface, by the haversine formula.
-    pub(crate) fn distance(self, other: Place) -> f64 {
+    pub(crate) fn distance(self, other: Point) -> f64 {
         let half_sine = |from: f64, to: f64| libm::sin((to * DEGREE - from * DEGREE) / 2.0);
         let cosine = |latitude: f64| libm::cos(latitude * DEGREE);
         let (u, v) = (half_sine(self.latitude, other.latitude), half_sine(self.longitude, other.longitude));
@@ -142,7 +142,7 @@ struct Square {
 }
 
 impl Square {
-    fn of(place: Place, steps: u32) -> Square {
+    fn of(place: Point, steps: u32) -> Square {
         Square {
             longitude: LONGITUDES.index(place.longitude, steps),
             latitude: LATITUDES.index(place.latitude, steps),
@@ -182,19 +182,19 @@ pub(crate) enum Shape {
 /// A searched area.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct Area {
-    pub(crate) centre: Place,
+    pub(crate) centre: Point,
     pub(crate) shape: Shape,
 }
 
 impl Area {
     /// The distance from the centre to a place inside; `None` for a place outside.
-    pub(crate) fn distance_inside(&self, place: Place) -> Option<f64> {
+    pub(crate) fn distance_inside(&self, place: Point) -> Option<f64> {
         let distance = self.centre.distance(place);
         let is_inside = match self.shape {
             Shape::Circle { radius } => distance <= radius,
             Shape::Box { width, height } => {
-                let beside = Place { longitude: self.centre.longitude, ..place };
-                let below = Place { latitude: self.centre.latitude, ..place };
+                let beside = Point { longitude: self.centre.longitude, ..place };
+                let below = Point { latitude: self.centre.latitude, ..place };
                 place.distance(beside) <= width / 2.0 && place.distance(below) <= height / 2.0
             }
         };
@@ -207,7 +207,7 @@ impl Area {
             Shape::Circle { radius } => (radius, radius),
             Shape::Box { width, height } => (width / 2.0, height / 2.0),
         };
-        let Place { longitude, latitude } = self.centre;
+        let Point { longitude, latitude } = self.centre;
         let north = height / EARTH_RADIUS / DEGREE;
         // The edge that is nearer to the pole is the longer one in degrees.
         let edge = if latitude < 0.0 { latitude - north } else { latitude + north };
@@ -276,14 +276,14 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const PALERMO: Place = Place { longitude: 13.361389, latitude: 38.115556 };
-    const CATANIA: Place = Place { longitude: 15.087269, latitude: 37.502669 };
+    const PALERMO: Point = Point { longitude: 13.361389, latitude: 38.115556 };
+    const CATANIA: Point = Point { longitude: 15.087269, latitude: 37.502669 };
 
     #[test]
     fn scores_and_distances_are_those_of_redis() {
         assert_eq!(PALERMO.score(), 3479099956230698.0);
         assert_eq!(CATANIA.score(), 3479447370796909.0);
-        let (palermo, catania) = (Place::of_score(PALERMO.score()), Place::of_score(CATANIA.score()));
+        let (palermo, catania) = (Point::of_score(PALERMO.score()), Point::of_score(CATANIA.score()));
         assert_eq!(format!("{:.4}", palermo.distance(catania)), "166274.1516");
         assert_eq!(&palermo.geohash(), b"sqc8b49rny0");
     }
@@ -291,22 +291,22 @@ mod tests {
     /// These bits must never change: they decide on every replica which members are found.
     #[test]
     fn distances_are_equal_on_every_machine() {
-        let far = Place { longitude: -179.9, latitude: -84.0 };
+        let far = Point { longitude: -179.9, latitude: -84.0 };
         let bits = [CATANIA, far].map(|place| PALERMO.distance(place).to_bits());
         assert_eq!(bits, [4_684_953_152_832_991_482, 4_714_259_773_481_113_568]);
     }
 
-    fn place() -> impl Strategy<Value = Place> {
+    fn place() -> impl Strategy<Value = Point> {
         let edges = prop_oneof![8 => -1.0..=1.0f64, 1 => Just(1.0), 1 => Just(-1.0)];
         (edges.clone(), edges)
-            .prop_map(|(x, y)| Place { longitude: 180.0 * x, latitude: LATITUDES.highest * y })
+            .prop_map(|(x, y)| Point { longitude: 180.0 * x, latitude: LATITUDES.highest * y })
     }
 
     proptest! {
         #[test]
         fn a_score_keeps_its_place(place in place()) {
             prop_assert!(place.is_valid());
-            let again = Place::of_score(place.score());
+            let again = Point::of_score(place.score());
             prop_assert!((again.longitude - place.longitude).abs() < 1e-5, "{:?}", again);
             prop_assert!((again.latitude - place.latitude).abs() < 1e-5, "{:?}", again);
         }
@@ -314,11 +314,11 @@ mod tests {
         /// Far from the poles, the ranges have every place of a small area, and each place once.
         #[test]
         fn the_ranges_cover_the_area(centre in place(), x in -1.0..1.0f64, y in -1.0..1.0f64, size in 1.0..5e5f64, is_circle: bool) {
-            let centre = Place { latitude: centre.latitude * 0.7, longitude: centre.longitude * 0.9 };
+            let centre = Point { latitude: centre.latitude * 0.7, longitude: centre.longitude * 0.9 };
             let shape = if is_circle { Shape::Circle { radius: size } } else { Shape::Box { width: size, height: 2.0 * size } };
             let area = Area { centre, shape };
-            let place = Place { longitude: centre.longitude + 15.0 * x, latitude: centre.latitude + 10.0 * y };
-            let place = Place::of_score(place.score());
+            let place = Point { longitude: centre.longitude + 15.0 * x, latitude: centre.latitude + 10.0 * y };
+            let place = Point::of_score(place.score());
             let ranges = area.scores();
             let found = ranges.iter().filter(|range| range.contains(&place.score())).count();
             prop_assert!(found == 1 || found == 0 && area.distance_inside(place).is_none());
@@ -328,7 +328,7 @@ mod tests {
         fn any_score_is_a_place(bits: u64) {
             let score = f64::from_bits(bits);
             if !score.is_nan() {
-                prop_assert!(Place::of_score(score).is_valid());
+                prop_assert!(Point::of_score(score).is_valid());
             }
         }
     }

@@ -4,7 +4,7 @@
 //! [`LargeHash`], and so is a hash with a field that has a deadline.
 
 use super::{
-    Content, Data, Form, Large, LargeHash, Rules, flat,
+    Content, Data, Encoding, Large, LargeHash, Rules, flat,
     large_hash::{Field, Moment},
 };
 
@@ -149,8 +149,8 @@ pub(crate) enum Life {
 }
 
 /// The form that a hash has.
-pub(crate) fn form(data: &Data) -> Form {
-    if let Data::Flat(_) = data { Form::SmallHash } else { Form::Hash }
+pub(crate) fn form(data: &Data) -> Encoding {
+    if let Data::Flat(_) = data { Encoding::SmallHash } else { Encoding::Hash }
 }
 
 /// Sets fields to the values that follow them in `pairs`. Returns the number of new fields. As in Redis, a large hash stays large when it
@@ -224,14 +224,14 @@ pub(crate) fn set_deadline(
     fields: &[&[u8]],
     deadline_ms: Option<u64>,
     rules: &Rules,
-) -> Form {
+) -> Encoding {
     let hash = large(data, rules);
     for name in fields {
         if let Some(value) = hash.get(name).map(|field| field.value.to_vec()) {
             hash.put(name, Field { value: &value, deadline_ms }, Moment::default());
         }
     }
-    Form::Hash
+    Encoding::Hash
 }
 
 /// Removes fields whose deadline has passed, at most `limit` of them. Returns their names.
@@ -260,13 +260,13 @@ pub(crate) fn remove(data: &mut Data, fields: &[&[u8]], at: Moment<'_>) -> usize
 pub(crate) fn build_expiring<T: AsRef<[u8]>>(
     fields: Vec<(T, T, Option<u64>)>,
     rules: &Rules,
-) -> Option<(Form, Data)> {
+) -> Option<(Encoding, Data)> {
     let len = fields.len();
     if fields.iter().all(|(.., deadline)| deadline.is_none()) {
         return build(len, fields.into_iter().flat_map(|(name, value, _)| [name, value]), rules);
     }
     let hash = LargeHash::of(rules.seed, len, fields.into_iter());
-    (hash.len() == len).then_some((Form::Hash, Data::Large(Large::Hash(hash))))
+    (hash.len() == len).then_some((Encoding::Hash, Data::Large(Large::Hash(hash))))
 }
 
 /// Builds a hash of the smallest form from fields and values in turn. Fails unless there are `len` different fields, and at least one.
@@ -274,7 +274,7 @@ pub(crate) fn build(
     len: usize,
     texts: impl Iterator<Item = impl AsRef<[u8]>>,
     rules: &Rules,
-) -> Option<(Form, Data)> {
+) -> Option<(Encoding, Data)> {
     let mut data = Data::default();
     if len > rules.limits.hash_entries {
         data = of_texts(len, texts, rules);
@@ -289,7 +289,7 @@ pub(crate) fn build(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::value::Limits;
+    use crate::value::EncodingLimits;
     use proptest::{collection::vec, prelude::*};
 
     type Model = Vec<(Vec<u8>, Vec<u8>)>;
@@ -304,8 +304,8 @@ mod tests {
             steps in vec((vec((0..20u8, 0..200usize), 1..4), any::<bool>()), 1..40),
             hash_entries in prop_oneof![Just(512usize), 0..10usize],
         ) {
-            let rules = Rules { level: 1, seed: [3; 16], limits: Limits { hash_entries, ..Limits::default() } };
-            let (mut data, mut form, mut model) = (Data::default(), Form::SmallHash, Model::new());
+            let rules = Rules { level: 1, seed: [3; 16], limits: EncodingLimits { hash_entries, ..EncodingLimits::default() } };
+            let (mut data, mut form, mut model) = (Data::default(), Encoding::SmallHash, Model::new());
             for (pairs, removes) in steps {
                 let texts: Vec<(Vec<u8>, Vec<u8>)> = pairs.iter().map(|(field, len)| (vec![*field], vec![*field; *len])).collect();
                 if removes {
@@ -325,16 +325,16 @@ mod tests {
                     let added = set(&mut data, &flat, (Life::Endless, Moment::default()), &rules);
                     prop_assert_eq!(added, model.len() - before);
                     if model.len() > hash_entries || flat.iter().any(|text| text.len() > rules.limits.hash_value) {
-                        form = Form::Hash;
+                        form = Encoding::Hash;
                     }
                 }
                 let (mut found, mut expected) = (content(&data), model.clone());
-                if form == Form::Hash {
+                if form == Encoding::Hash {
                     found.sort();
                     expected.sort();
                 }
                 prop_assert_eq!(found, expected);
-                prop_assert_eq!(form == Form::Hash, matches!(data, Data::Large(_)));
+                prop_assert_eq!(form == Encoding::Hash, matches!(data, Data::Large(_)));
                 let fields = Fields::of(data.content());
                 prop_assert_eq!(fields.len(), model.len());
                 prop_assert!(model.iter().all(|(field, value)| fields.get(field) == Some(value)));

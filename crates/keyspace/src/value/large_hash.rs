@@ -197,7 +197,7 @@ impl LargeHash {
             self.fields.replace(name, |to| field.pack(to), |old| state_of(old, at));
         if deadline_ms != field.deadline_ms {
             self.forget_deadline(name, deadline_ms);
-            self.note_deadline(name, field);
+            self.record_deadline(name, field);
         }
         was_there
     }
@@ -209,7 +209,7 @@ impl LargeHash {
         was_there
     }
 
-    fn note_deadline(&mut self, name: &[u8], field: Field<'_>) {
+    fn record_deadline(&mut self, name: &[u8], field: Field<'_>) {
         if let Some(deadline) = field.deadline_ms {
             self.due.edit(At::Key(deadline, name), Edit::Insert(name), |_| ());
         }
@@ -243,7 +243,7 @@ impl LargeHash {
         field.pack(&mut again);
         let is_added = *again == *packed && self.fields.push(name, packed);
         if is_added {
-            self.note_deadline(name, field);
+            self.record_deadline(name, field);
         }
         is_added
     }

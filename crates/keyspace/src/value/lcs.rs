@@ -118,7 +118,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_is_too_large_is_not_begun() {
+    fn oversized_work_is_not_begun() {
         let long = vec![0; 1 << 14];
         assert!(Lcs::of(&long, &long, false).is_none());
         assert!(Lcs::of(&long, &long[..100], true).is_some());

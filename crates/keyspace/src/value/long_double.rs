@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_a_number() {
+    fn texts_that_are_numbers() {
         for good in [
             "1",
             "+1",

@@ -64,7 +64,7 @@ pub(crate) fn big_endian(bytes: &[u8]) -> u64 {
 /// Limits that are the same on every replica: the largest small collections, because a small one takes less memory and a large one less time, and
 /// what a script may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
+pub struct EncodingLimits {
     /// Most fields of a small hash.
     pub hash_entries: usize,
     /// Most bytes of each of its fields and values.
@@ -87,10 +87,10 @@ pub struct Limits {
     pub script_memory: u64,
 }
 
-impl Default for Limits {
+impl Default for EncodingLimits {
     /// The defaults of Redis 7.0, and those of 7.2 for small sets of texts.
-    fn default() -> Limits {
-        Limits {
+    fn default() -> EncodingLimits {
+        EncodingLimits {
             hash_entries: 512,
             hash_value: 64,
             set_entries: 512,
@@ -110,14 +110,14 @@ impl Default for Limits {
 pub(crate) struct Rules {
     /// Key of the hash that orders the names in large collections.
     pub(crate) seed: [u8; 16],
-    pub(crate) limits: Limits,
+    pub(crate) limits: EncodingLimits,
     /// The shard's feature level. Commands behave as the version that brought this level.
     pub(crate) level: u16,
 }
 
 impl Rules {
     pub(crate) fn new(seed: [u8; 16]) -> Rules {
-        Rules { seed, limits: Limits::default(), level: 1 }
+        Rules { seed, limits: EncodingLimits::default(), level: 1 }
     }
 
     /// The hash that orders the names in large collections.
@@ -141,8 +141,9 @@ pub(crate) enum Large {
 const ELEMENT_CHARGE: usize = 12;
 
 /// About the accounted bytes of a collection of this form whose elements have these lengths; never less.
-pub(crate) fn built_size(form: Form, lens: impl Iterator<Item = usize>) -> usize {
-    let charge = if form == Form::SortedSet { 2 * ELEMENT_CHARGE + size_of::<f64>() } else { ELEMENT_CHARGE };
+pub(crate) fn built_size(form: Encoding, lens: impl Iterator<Item = usize>) -> usize {
+    let charge =
+        if form == Encoding::SortedSet { 2 * ELEMENT_CHARGE + size_of::<f64>() } else { ELEMENT_CHARGE };
     lens.fold(0, |bytes, len| bytes.saturating_add(len + charge))
 }
 
@@ -361,7 +362,7 @@ pub(crate) const MAX_PACKED: usize = u8::MAX as usize;
 /// The type of a value, and how it came about, because OBJECT ENCODING depends on that. The numbers are persisted and frozen.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[repr(u8)]
-pub enum Form {
+pub enum Encoding {
     /// The string was stored as a whole: its bytes decide.
     #[default]
     Whole = 0,
@@ -391,35 +392,35 @@ pub enum Form {
     Stream = 12,
 }
 
-impl Form {
+impl Encoding {
     /// The form that a copy of the value has.
-    pub(crate) fn copied(self, value: ValueRef<'_>) -> Form {
+    pub(crate) fn copied(self, value: ValueRef<'_>) -> Encoding {
         match self {
-            Form::Whole if value.is_shared() => Form::Copied,
+            Encoding::Whole if value.is_shared() => Encoding::Copied,
             other => other,
         }
     }
 
     /// Whether the value is removed when it becomes empty.
     pub(crate) fn is_collection(self) -> bool {
-        !matches!(self, Form::Whole | Form::Edited | Form::Text | Form::Copied)
+        !matches!(self, Encoding::Whole | Encoding::Edited | Encoding::Text | Encoding::Copied)
     }
 
-    pub(crate) fn from_number(number: u8) -> Option<Form> {
-        const ALL: [Form; 13] = [
-            Form::Whole,
-            Form::Edited,
-            Form::Text,
-            Form::Copied,
-            Form::SmallHash,
-            Form::Hash,
-            Form::List,
-            Form::IntegerSet,
-            Form::Set,
-            Form::SmallSortedSet,
-            Form::SortedSet,
-            Form::SmallSet,
-            Form::Stream,
+    pub(crate) fn from_number(number: u8) -> Option<Encoding> {
+        const ALL: [Encoding; 13] = [
+            Encoding::Whole,
+            Encoding::Edited,
+            Encoding::Text,
+            Encoding::Copied,
+            Encoding::SmallHash,
+            Encoding::Hash,
+            Encoding::List,
+            Encoding::IntegerSet,
+            Encoding::Set,
+            Encoding::SmallSortedSet,
+            Encoding::SortedSet,
+            Encoding::SmallSet,
+            Encoding::Stream,
         ];
         ALL.get(usize::from(number)).copied()
     }
@@ -444,19 +445,23 @@ pub enum ValueRef<'a> {
 
 impl<'a> ValueRef<'a> {
     /// The value of this form that has this content.
-    pub(crate) fn of(form: Form, content: Content<'a>) -> ValueRef<'a> {
+    pub(crate) fn of(form: Encoding, content: Content<'a>) -> ValueRef<'a> {
         match form {
-            Form::Whole | Form::Edited | Form::Text | Form::Copied => ValueRef::String(content.flat()),
-            Form::SmallHash | Form::Hash => ValueRef::Hash(Fields::of(content)),
-            Form::List => ValueRef::List(Elements::of(content)),
-            Form::IntegerSet | Form::SmallSet | Form::Set => ValueRef::Set(Members::of(form, content)),
-            Form::SmallSortedSet | Form::SortedSet => ValueRef::SortedSet(Scored::of(content)),
-            Form::Stream => ValueRef::Stream(Stream::of(content)),
+            Encoding::Whole | Encoding::Edited | Encoding::Text | Encoding::Copied => {
+                ValueRef::String(content.flat())
+            }
+            Encoding::SmallHash | Encoding::Hash => ValueRef::Hash(Fields::of(content)),
+            Encoding::List => ValueRef::List(Elements::of(content)),
+            Encoding::IntegerSet | Encoding::SmallSet | Encoding::Set => {
+                ValueRef::Set(Members::of(form, content))
+            }
+            Encoding::SmallSortedSet | Encoding::SortedSet => ValueRef::SortedSet(Scored::of(content)),
+            Encoding::Stream => ValueRef::Stream(Stream::of(content)),
         }
     }
 
     /// A value that a command changes, which had this form; `None` for an absent key.
-    pub(crate) fn of_data(form: Option<Form>, data: &'a Data) -> Option<ValueRef<'a>> {
+    pub(crate) fn of_data(form: Option<Encoding>, data: &'a Data) -> Option<ValueRef<'a>> {
         Some(ValueRef::of(form?, data.content()))
     }
 
@@ -510,18 +515,18 @@ impl<'a> ValueRef<'a> {
     }
 
     /// Redis's name of the value's encoding.
-    pub(crate) fn encoding(&self, form: Form) -> &'static str {
+    pub(crate) fn encoding(&self, form: Encoding) -> &'static str {
         const EMBEDDED: usize = 44;
         let bytes = self.string().unwrap_or_default();
         match form {
-            Form::SmallHash | Form::SmallSortedSet => "listpack",
-            Form::Hash | Form::SmallSet | Form::Set => "hashtable",
-            Form::List => "quicklist",
-            Form::IntegerSet => "intset",
-            Form::SortedSet => "skiplist",
-            Form::Stream => "stream",
-            Form::Whole | Form::Copied if integer(bytes).is_some() => "int",
-            Form::Whole | Form::Copied | Form::Text if bytes.len() <= EMBEDDED => "embstr",
+            Encoding::SmallHash | Encoding::SmallSortedSet => "listpack",
+            Encoding::Hash | Encoding::SmallSet | Encoding::Set => "hashtable",
+            Encoding::List => "quicklist",
+            Encoding::IntegerSet => "intset",
+            Encoding::SortedSet => "skiplist",
+            Encoding::Stream => "stream",
+            Encoding::Whole | Encoding::Copied if integer(bytes).is_some() => "int",
+            Encoding::Whole | Encoding::Copied | Encoding::Text if bytes.len() <= EMBEDDED => "embstr",
             _ => "raw",
         }
     }

@@ -4,7 +4,7 @@
 //! which they were added. Any other set is a [`Map`] without values.
 
 use super::{
-    Content, Data, Form, Large, Rules, flat, integer,
+    Content, Data, Encoding, Large, Rules, flat, integer,
     map::{self, Map},
 };
 use smallvec::SmallVec;
@@ -60,10 +60,10 @@ impl Default for Members<'_> {
 }
 
 impl<'a> Members<'a> {
-    pub(crate) fn of(form: Form, content: Content<'a>) -> Members<'a> {
+    pub(crate) fn of(form: Encoding, content: Content<'a>) -> Members<'a> {
         Members(match content {
             Content::Large(Large::Set(map)) => Kind::Large(map),
-            other if form == Form::SmallSet => Kind::Small(other.flat()),
+            other if form == Encoding::SmallSet => Kind::Small(other.flat()),
             other => Kind::Integers(other.flat()),
         })
     }
@@ -130,12 +130,12 @@ impl<'a> Members<'a> {
 pub(crate) fn add<'a>(
     data: &mut Data,
     members: impl IntoIterator<Item = &'a [u8]>,
-    before: Form,
+    before: Encoding,
     rules: &Rules,
-) -> (usize, Form) {
+) -> (usize, Encoding) {
     let (mut added, mut form) = (0, before);
     for member in members {
-        if let (Form::IntegerSet, Data::Flat(run)) = (form, &mut *data) {
+        if let (Encoding::IntegerSet, Data::Flat(run)) = (form, &mut *data) {
             let number = integer(member);
             let is_new = number.is_some_and(|number| integers::insert(run, number));
             added += usize::from(is_new);
@@ -144,9 +144,9 @@ pub(crate) fn add<'a>(
             }
             let mut texts = Vec::new();
             Members(Kind::Integers(run)).iter().for_each(|member| flat::push(&mut texts, &member));
-            (*data, form) = (Data::Flat(texts), Form::SmallSet);
+            (*data, form) = (Data::Flat(texts), Encoding::SmallSet);
         }
-        if let (Form::SmallSet, Data::Flat(run)) = (form, &mut *data) {
+        if let (Encoding::SmallSet, Data::Flat(run)) = (form, &mut *data) {
             let (mut len, mut is_there) = (0, false);
             flat::texts(run)
                 .for_each(|text| (len, is_there) = (len + 1, is_there || flat::is_same(text, member)));
@@ -159,7 +159,7 @@ pub(crate) fn add<'a>(
                 continue;
             }
             let map = Map::of(rules.seed, len, flat::texts(run));
-            (*data, form) = (Data::Large(Large::Set(map)), Form::Set);
+            (*data, form) = (Data::Large(Large::Set(map)), Encoding::Set);
         }
         if let Data::Large(Large::Set(map)) = data {
             added += usize::from(map.put(member, b""));
@@ -169,9 +169,13 @@ pub(crate) fn add<'a>(
 }
 
 /// Removes members of a set that has this form. Returns how many there were.
-pub(crate) fn remove<'a>(data: &mut Data, members: impl IntoIterator<Item = &'a [u8]>, form: Form) -> usize {
+pub(crate) fn remove<'a>(
+    data: &mut Data,
+    members: impl IntoIterator<Item = &'a [u8]>,
+    form: Encoding,
+) -> usize {
     let mut remove = |member: &[u8]| match data {
-        Data::Flat(run) if form == Form::SmallSet => {
+        Data::Flat(run) if form == Encoding::SmallSet => {
             let mut end = 0;
             let found = flat::texts(run).find(|text| {
                 end += flat::size(text);
@@ -188,10 +192,10 @@ pub(crate) fn remove<'a>(data: &mut Data, members: impl IntoIterator<Item = &'a 
 }
 
 /// Removes the members with these ranks, which exist and ascend, of a set that has this form.
-pub(crate) fn remove_ranks(data: &mut Data, ranks: &[usize], form: Form) {
+pub(crate) fn remove_ranks(data: &mut Data, ranks: &[usize], form: Encoding) {
     match data {
         Data::Large(Large::Set(map)) => map.remove_ranks(ranks),
-        data if form == Form::SmallSet => flat::remove(data.flat_mut(), ranks),
+        data if form == Encoding::SmallSet => flat::remove(data.flat_mut(), ranks),
         data => {
             let run = data.flat_mut();
             for rank in ranks.iter().rev() {
@@ -207,12 +211,12 @@ pub(crate) fn build(
     len: usize,
     members: impl Iterator<Item = impl AsRef<[u8]>>,
     rules: &Rules,
-) -> (Form, Data) {
+) -> (Encoding, Data) {
     if len > rules.limits.set_entries.max(rules.limits.set_texts) {
-        return (Form::Set, Data::Large(Large::Set(Map::of(rules.seed, len, members))));
+        return (Encoding::Set, Data::Large(Large::Set(Map::of(rules.seed, len, members))));
     }
     let (mut data, members) = (Data::default(), members.collect::<Vec<_>>());
-    let (_, form) = add(&mut data, members.iter().map(AsRef::as_ref), Form::IntegerSet, rules);
+    let (_, form) = add(&mut data, members.iter().map(AsRef::as_ref), Encoding::IntegerSet, rules);
     (form, data)
 }
 
@@ -333,7 +337,7 @@ pub(crate) mod integers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::value::Limits;
+    use crate::value::EncodingLimits;
     use proptest::{collection::vec, prelude::*};
     use std::collections::BTreeSet;
 
@@ -345,8 +349,8 @@ mod tests {
             set_entries in 1..60usize,
             set_texts in 1..60usize,
         ) {
-            let rules = Rules { level: 1, seed: [3; 16], limits: Limits { set_entries, set_texts, ..Limits::default() } };
-            let (mut data, mut form, mut model) = (Data::default(), Form::IntegerSet, BTreeSet::new());
+            let rules = Rules { level: 1, seed: [3; 16], limits: EncodingLimits { set_entries, set_texts, ..EncodingLimits::default() } };
+            let (mut data, mut form, mut model) = (Data::default(), Encoding::IntegerSet, BTreeSet::new());
             for (n, (number, removes)) in steps.into_iter().enumerate() {
                 let text = if word == Some(n) { b"word".to_vec() } else { number.to_string().into_bytes() };
                 if removes {

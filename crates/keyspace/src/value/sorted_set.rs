@@ -3,7 +3,7 @@
 //! A small sorted set is a run of texts, a member and its score in turn. A large one has its members twice: ordered, and by name.
 
 use super::{
-    Content, Data, Form, Large, Rules, big_endian, flat,
+    Content, Data, Encoding, Large, Rules, big_endian, flat,
     map::{self, Map},
     tree::{At, Edit, Tree},
 };
@@ -300,7 +300,7 @@ impl Ranking {
 }
 
 /// Gives a member a score, whether it is there or not. Returns the form that the sorted set has now; it had the form `before`.
-pub(crate) fn put(data: &mut Data, (member, score): Entry<'_>, before: Form, rules: &Rules) -> Form {
+pub(crate) fn put(data: &mut Data, (member, score): Entry<'_>, before: Encoding, rules: &Rules) -> Encoding {
     if let Data::Flat(run) = data {
         let was_there = flat::remove_pair(run, member);
         let (mut at, mut len) = (0, 0);
@@ -321,7 +321,7 @@ pub(crate) fn put(data: &mut Data, (member, score): Entry<'_>, before: Form, rul
     if let Data::Large(Large::SortedSet(ranking)) = data {
         ranking.put(member, score);
     }
-    Form::SortedSet
+    Encoding::SortedSet
 }
 
 /// Removes a member. Returns whether it was there.
@@ -346,7 +346,7 @@ pub(crate) fn remove_ranks(data: &mut Data, ranks: Range<usize>) {
 }
 
 /// A sorted set of the smallest form. Of equal members, only one is left.
-pub(crate) fn build<'a>(entries: impl IntoIterator<Item = Entry<'a>>, rules: &Rules) -> (Form, Data) {
+pub(crate) fn build<'a>(entries: impl IntoIterator<Item = Entry<'a>>, rules: &Rules) -> (Encoding, Data) {
     let entries: Vec<Entry<'_>> = entries.into_iter().collect();
     let limits = &rules.limits;
     let is_large = entries.len() > limits.sorted_set_entries
@@ -360,16 +360,20 @@ pub(crate) fn part<'a>(
     entries: impl IntoIterator<Item = Entry<'a>>,
     len: usize,
     rules: &Rules,
-) -> (Form, Data) {
+) -> (Encoding, Data) {
     put_all(entries, len > rules.limits.sorted_set_entries, rules)
 }
 
-fn put_all<'a>(entries: impl IntoIterator<Item = Entry<'a>>, is_large: bool, rules: &Rules) -> (Form, Data) {
+fn put_all<'a>(
+    entries: impl IntoIterator<Item = Entry<'a>>,
+    is_large: bool,
+    rules: &Rules,
+) -> (Encoding, Data) {
     if is_large {
         let ranking = Ranking::of(entries.into_iter().collect(), rules);
-        return (Form::SortedSet, Data::Large(Large::SortedSet(ranking)));
+        return (Encoding::SortedSet, Data::Large(Large::SortedSet(ranking)));
     }
-    let (mut data, mut form) = (Data::default(), Form::SmallSortedSet);
+    let (mut data, mut form) = (Data::default(), Encoding::SmallSortedSet);
     for entry in entries {
         form = put(&mut data, entry, form, rules);
     }
@@ -412,7 +416,7 @@ pub(crate) fn visit(scored: Scored<'_>, visit: &mut dyn FnMut(&[u8])) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::value::Limits;
+    use crate::value::EncodingLimits;
     use proptest::{collection::vec, prelude::*};
 
     #[test]
@@ -446,8 +450,8 @@ mod tests {
             steps in vec((0..60u8, prop_oneof![-5..5i32, Just(0), any::<i32>()], any::<bool>()), 1..200),
             sorted_set_entries in 0..80usize,
         ) {
-            let rules = Rules { level: 1, seed: [3; 16], limits: Limits { sorted_set_entries, ..Limits::default() } };
-            let (mut data, mut form) = (Data::default(), Form::SmallSortedSet);
+            let rules = Rules { level: 1, seed: [3; 16], limits: EncodingLimits { sorted_set_entries, ..EncodingLimits::default() } };
+            let (mut data, mut form) = (Data::default(), Encoding::SmallSortedSet);
             let mut model: Vec<(f64, Vec<u8>)> = Vec::new();
             for (n, score, removes) in steps {
                 let (member, score) = (vec![n; usize::from(n % 70)], f64::from(score) / 2.0 * if n % 2 == 0 { 1.0 } else { -1.0 });
@@ -460,7 +464,7 @@ mod tests {
                     model.push((score, member.clone()));
                     model.sort_by(|a, b| a.partial_cmp(b).unwrap());
                 }
-                prop_assert_eq!(form == Form::SortedSet, matches!(data, Data::Large(_)));
+                prop_assert_eq!(form == Encoding::SortedSet, matches!(data, Data::Large(_)));
                 let scored = Scored::of(data.content());
                 let all: Vec<(f64, Vec<u8>)> = scored.iter(0).map(|(member, score)| (score, member.to_vec())).collect();
                 prop_assert_eq!(&all, &model);

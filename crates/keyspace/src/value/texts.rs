@@ -4,7 +4,7 @@
 //! by its score. Equal values have equal texts on every replica, and a value is built again from them.
 
 use super::{
-    Data, Form, Large, LargeHash, Map, Rules, ValueRef, flat, integer, list, set, sorted_set, stream,
+    Data, Encoding, Large, LargeHash, Map, Rules, ValueRef, flat, integer, list, set, sorted_set, stream,
 };
 
 impl ValueRef<'_> {
@@ -35,7 +35,7 @@ impl ValueRef<'_> {
 
 /// Builds a collection from its texts.
 pub(crate) struct Builder {
-    form: Form,
+    form: Encoding,
     data: Data,
     /// A field or member whose value or score comes next.
     first: Option<Vec<u8>>,
@@ -44,14 +44,14 @@ pub(crate) struct Builder {
 
 impl Builder {
     /// The form must be that of a collection.
-    pub(crate) fn new(form: Form, rules: &Rules) -> Builder {
+    pub(crate) fn new(form: Encoding, rules: &Rules) -> Builder {
         let data = match form {
-            Form::Hash => Data::Large(Large::Hash(LargeHash::new(rules.seed))),
-            Form::Set => Data::Large(Large::Set(Map::new(rules.seed))),
-            Form::SortedSet => sorted_set::large(rules),
+            Encoding::Hash => Data::Large(Large::Hash(LargeHash::new(rules.seed))),
+            Encoding::Set => Data::Large(Large::Set(Map::new(rules.seed))),
+            Encoding::SortedSet => sorted_set::large(rules),
             _ => Data::default(),
         };
-        let stream = (form == Form::Stream).then(stream::Builder::default);
+        let stream = (form == Encoding::Stream).then(stream::Builder::default);
         Builder { form, data, first: None, stream }
     }
 
@@ -60,7 +60,8 @@ impl Builder {
         if let Some(stream) = &mut self.stream {
             return stream.push(text);
         }
-        let is_pair = !matches!(self.form, Form::List | Form::IntegerSet | Form::SmallSet | Form::Set);
+        let is_pair =
+            !matches!(self.form, Encoding::List | Encoding::IntegerSet | Encoding::SmallSet | Encoding::Set);
         let first = match self.first.take() {
             None if is_pair => {
                 self.first = Some(text.to_vec());
@@ -69,30 +70,30 @@ impl Builder {
             first => first.unwrap_or_default(),
         };
         match (self.form, &mut self.data) {
-            (Form::SmallHash, Data::Flat(run)) => {
+            (Encoding::SmallHash, Data::Flat(run)) => {
                 let is_new = flat::texts(run).step_by(2).all(|field| field != first);
                 [first.as_slice(), text].into_iter().for_each(|text| flat::push(run, text));
                 is_new
             }
-            (Form::Hash, Data::Large(Large::Hash(hash))) => hash.push(&first, text),
-            (Form::SmallSet, Data::Flat(run)) => {
+            (Encoding::Hash, Data::Large(Large::Hash(hash))) => hash.push(&first, text),
+            (Encoding::SmallSet, Data::Flat(run)) => {
                 let is_new = flat::texts(run).all(|other| other != text);
                 flat::push(run, text);
                 is_new
             }
-            (Form::Set, Data::Large(Large::Set(map))) => map.push(text, b""),
-            (Form::List, data) => {
+            (Encoding::Set, Data::Large(Large::Set(map))) => map.push(text, b""),
+            (Encoding::List, data) => {
                 list::append(data, &[text]);
                 true
             }
-            (Form::IntegerSet, Data::Flat(run)) => {
+            (Encoding::IntegerSet, Data::Flat(run)) => {
                 let last = set::integers::len(run).checked_sub(1).map(|last| set::integers::get(run, last));
                 let number = integer(text);
                 number.is_some_and(|number| {
                     last.is_none_or(|last| last < number) && set::integers::insert(run, number)
                 })
             }
-            (Form::SmallSortedSet | Form::SortedSet, data) => sorted_set::push(data, &first, text),
+            (Encoding::SmallSortedSet | Encoding::SortedSet, data) => sorted_set::push(data, &first, text),
             _ => false,
         }
     }
@@ -101,7 +102,7 @@ impl Builder {
     pub(crate) fn forget(&mut self, last: &[Vec<u8>; 2], rules: &Rules) -> bool {
         match (&mut self.stream, self.form) {
             (Some(stream), _) => stream.forget_entries(),
-            (None, Form::Hash | Form::Set | Form::SortedSet | Form::List) => {
+            (None, Encoding::Hash | Encoding::Set | Encoding::SortedSet | Encoding::List) => {
                 *self = Builder::new(self.form, rules);
                 return last.iter().all(|text| self.push(text));
             }

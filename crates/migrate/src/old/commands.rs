@@ -6,7 +6,7 @@
 
 use super::fields::invalid;
 use super::strings::{Strings, Value};
-use kvorum_keyspace::value::Form;
+use kvorum_keyspace::value::Encoding;
 use kvorum_keyspace::{Args, Keyspace, NullSink, Run, Settings, lookup};
 use std::io;
 use twox_hash::XxHash3_64;
@@ -97,7 +97,7 @@ impl Writer<'_> {
         let Some(value) = self.get(key) else { return self.put(key, Value::whole(more, None)) };
         (value.bytes.len() + more.len() <= STRING_BYTES_MAX).then(|| {
             value.bytes.extend_from_slice(more);
-            value.form = Form::Edited;
+            value.form = Encoding::Edited;
         })
     }
 
@@ -107,7 +107,7 @@ impl Writer<'_> {
         let mut value = self.strings.remove(self.db, key).unwrap_or_else(|| Value::whole([], None));
         value.bytes.resize(end.max(value.bytes.len()), 0);
         value.bytes[offset..end].copy_from_slice(bytes);
-        self.put(key, Value { form: Form::Edited, ..value })
+        self.put(key, Value { form: Encoding::Edited, ..value })
     }
 
     fn add(&mut self, key: &[u8], by: Option<i64>) -> Changed {
@@ -120,7 +120,7 @@ impl Writer<'_> {
         let old = self.get(key);
         let bytes = computed(old.as_ref().map(|old| &*old.bytes), &[b"incrbyfloat", key, by])?;
         let deadline_ms = old.and_then(|old| old.deadline_ms);
-        self.put(key, Value { bytes, form: Form::Text, deadline_ms })
+        self.put(key, Value { bytes, form: Encoding::Text, deadline_ms })
     }
 
     fn getex(&mut self, key: &[u8], options: Args<'_>) -> Changed {
@@ -190,10 +190,10 @@ impl Writer<'_> {
         }
         let mut value = self.get(key)?.clone();
         // Redis shares small integers between keys, but not with a copy.
-        if value.form == Form::Whole
+        if value.form == Encoding::Whole
             && integer(&value.bytes).is_some_and(|number| (0..10_000).contains(&number))
         {
-            value.form = Form::Copied;
+            value.form = Encoding::Copied;
         }
         self.strings.put(to_db, to, value);
         Some(())

@@ -76,7 +76,7 @@ fn remove_brackets(value: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_cluster::{ServerId, Tenure};
+    use kvorum_cluster::{ServerId, ServerState};
 
     fn created(host: &str) -> io::Result<Meta> {
         let create = format!(
@@ -97,7 +97,7 @@ mod tests {
             meta.apply(1, Some(leave)).unwrap();
         }
         let topology = meta.topology.unwrap();
-        assert_eq!((topology.version, topology.servers[&ServerId(1)].tenure), (2, Tenure::Leaving));
+        assert_eq!((topology.version, topology.servers[&ServerId(1)].tenure), (2, ServerState::Leaving));
     }
 
     #[test]

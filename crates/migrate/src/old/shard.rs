@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_release_never_wrote_is_an_error() {
+    fn data_that_the_release_never_wrote_are_an_error() {
         let mut shard = Shard::default();
         shard.apply(1, Some(&entry(1, &[&[CONFIGURE], CONFIGURATION].concat()))).unwrap();
         let mut memory_full = entry(1, &[]);

@@ -1,6 +1,6 @@
 //! The data of an old shard: databases of strings, and the clock that decides which of them have expired.
 
-use kvorum_keyspace::value::Form;
+use kvorum_keyspace::value::Encoding;
 use std::collections::HashMap;
 
 /// The keys of one database. Expired ones may still be here.
@@ -19,17 +19,18 @@ pub(crate) struct Strings {
 pub(crate) struct Value {
     pub(crate) bytes: Vec<u8>,
     /// One of [`Value::FORMS`]. OBJECT ENCODING and OBJECT REFCOUNT depend on it.
-    pub(crate) form: Form,
+    pub(crate) form: Encoding,
     pub(crate) deadline_ms: Option<u64>,
 }
 
 impl Value {
     /// The forms of strings, by their numbers in a snapshot.
-    pub(super) const FORMS: [Form; 4] = [Form::Whole, Form::Edited, Form::Text, Form::Copied];
+    pub(super) const FORMS: [Encoding; 4] =
+        [Encoding::Whole, Encoding::Edited, Encoding::Text, Encoding::Copied];
 
     /// A string that is stored as a whole.
     pub(super) fn whole(bytes: impl Into<Vec<u8>>, deadline_ms: Option<u64>) -> Value {
-        Value { bytes: bytes.into(), form: Form::Whole, deadline_ms }
+        Value { bytes: bytes.into(), form: Encoding::Whole, deadline_ms }
     }
 
     fn is_alive(&self, clock_ms: u64) -> bool {

@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use kvorum_cluster::level::base_level;
 use kvorum_cluster::{
     Address, BASE_LEVEL, Create, Durability, MetaCommand, MetaMachine, Mode, ParseAddressError, ReplicaId,
-    ServerId, ShardId, Stage, Tenure, Topology,
+    ServerId, ServerState, ShardId, Stage, Topology,
 };
 use kvorum_proto::admin::admin_server::{Admin, AdminServer};
 use kvorum_proto::admin::change_request::Change;
@@ -38,7 +38,7 @@ use tracing::{debug, info, warn};
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time-out for the adoption of each server of a new cluster. A server that does not answer in time is adopted later.
-const ADOPT_PATIENCE: Duration = Duration::from_secs(2);
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time-out of the last message from a server whose log has failed.
 const LAST_WORD_TIMEOUT: Duration = Duration::from_secs(1);
@@ -240,7 +240,7 @@ pub struct ServerStatus {
     pub up: bool,
     /// Whether the server is joining, staying or leaving.
     #[serde(default)]
-    pub tenure: Tenure,
+    pub tenure: ServerState,
     /// Whether its disk is full, so that the server accepts no more data.
     #[serde(default)]
     pub disk_full: bool,
@@ -624,7 +624,7 @@ impl AdminService {
         let adopting = others.map(|((n, client), server)| {
             let request = adopt(n);
             async move {
-                let adopted = tokio::time::timeout(ADOPT_PATIENCE, client.adopt(request)).await;
+                let adopted = tokio::time::timeout(ADOPT_TIMEOUT, client.adopt(request)).await;
                 (!matches!(adopted, Ok(Ok(())))).then(|| server.addr.clone())
             }
         });
@@ -777,7 +777,7 @@ fn to_do(topology: &Topology) -> Vec<String> {
             Stage::Outgoing => format!("replica {id} of shard {shard} leaves server {server}"),
             Stage::Founder | Stage::Member => {
                 let tenure = topology.server(server).map(|server| server.tenure)?;
-                let moves = tenure.is_parting() || tenure == Tenure::Away;
+                let moves = tenure.is_parting() || tenure == ServerState::Away;
                 moves.then(|| format!("replica {id} of shard {shard} is still to leave server {server}"))?
             }
         })
@@ -874,7 +874,7 @@ impl Node {
         }
     }
 
-    /// Answers a request that another server sent through its [`Contact`](crate::Contact).
+    /// Answers a request that another server sent through its [`PeerRpc`](crate::PeerRpc).
     ///
     /// # Errors
     /// The reason, for the other server's log.
@@ -882,7 +882,7 @@ impl Node {
         Box::pin(async move {
             match call {
                 Call::Describe(_) => Ok(Answer::Describe(self.describe().into())),
-                Call::Renew(request) => self.answer_renew(&request).map(Answer::Renew),
+                Call::Renew(request) => self.answer_rejoin(&request).map(Answer::Renew),
                 Call::Adopt(request) => self.answer_adopt(request).await.map(Answer::Adopt),
                 Call::Replace(request) => self.answer_replace(request).await.map(Answer::Replace),
                 Call::Joined(request) => self.answer_joined(request).await.map(Answer::Joined),
@@ -954,7 +954,7 @@ impl Node {
     }
 
     /// Tells all other servers which start of this one was the last.
-    pub(crate) async fn tell_of_last_life(&self, last_life: rpc::Greeting) {
+    pub(crate) async fn report_last_run(&self, last_life: rpc::Greeting) {
         let (Some(me), Some(cluster_id), Some(view)) =
             (self.server().server_id, self.cluster_id(), self.view())
         else {
@@ -993,7 +993,7 @@ impl Node {
         let introductions = &self.0.introductions;
         introductions.learn(ServerId(request.from_server), &request.server_hex, request.sentinel_port);
         let (disk_full, memory_short) = (request.disk_full, request.memory_short);
-        self.0.rooms.learn(from, Room { disk_full, memory_short }, self.now());
+        self.0.capacity.learn(from, Room { disk_full, memory_short }, self.now());
         self.0.budgets.learn(from, request.holdings.as_ref());
         self.0.running.learn_frame(from.0, request.synced_frame);
         Ok(rpc::AnnounceReply {
@@ -1080,7 +1080,7 @@ impl Admin for AdminService {
     }
 
     async fn renew(&self, request: Request<rpc::RenewRequest>) -> Result<Response<rpc::RenewReply>, Status> {
-        let reply = self.node.answer_renew(&request.into_inner());
+        let reply = self.node.answer_rejoin(&request.into_inner());
         Ok(Response::new(reply.map_err(Status::failed_precondition)?))
     }
 
@@ -1196,7 +1196,7 @@ impl Announcer {
                     node.learn_notes(to, &reply.notes);
                     node.0.introductions.learn(to, &reply.server_hex, reply.sentinel_port);
                     let (disk_full, memory_short) = (reply.disk_full, reply.memory_short);
-                    node.0.rooms.learn(to, Room { disk_full, memory_short }, node.now());
+                    node.0.capacity.learn(to, Room { disk_full, memory_short }, node.now());
                 }
                 Err(error) if error == LEFT && !told => {
                     told = true;

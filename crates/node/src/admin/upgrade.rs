@@ -33,7 +33,7 @@ impl Node {
     }
 
     /// Checks that this server can work with the one that sent this greeting. The first release sends none.
-    pub(crate) fn judge_version(
+    pub(crate) fn check_version(
         &self,
         server: ServerId,
         greeting: Option<&rpc::Greeting>,
@@ -84,7 +84,7 @@ impl Node {
             return Ok((id, self.config().build.clone()));
         }
         let describe = Call::Describe(rpc::DescribeRequest {});
-        match self.contact().call(id, &server.peer_addr(), describe, DESCRIBE_TIMEOUT).await {
+        match self.peer_rpc().call(id, &server.peer_addr(), describe, DESCRIBE_TIMEOUT).await {
             Ok(Answer::Describe(found))
                 if found.cluster_id == topology.cluster_id && found.server_id == id.0 =>
             {

@@ -13,7 +13,7 @@ const CHECKSUM_BYTES: usize = 11;
 /// Replaces a small text file, atomically and durably. The previous version stays beside it, and the next write reuses
 /// its blocks. So from the third write on, no free space is needed on the disk. Waits for the disk.
 pub(crate) fn write_durably(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    kvorum_raft::give_way(|| write_beside(disk, path, bytes))
+    kvorum_raft::block_in_place(|| write_beside(disk, path, bytes))
 }
 
 fn write_beside(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {

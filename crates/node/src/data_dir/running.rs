@@ -41,7 +41,7 @@ const FILE: &str = "running.json";
 const FORMAT: u32 = 1;
 
 /// Number of start ids that are kept. After more starts than this, a server that was away cannot tell whether the directory is an old copy.
-const LIVES_KEPT: usize = 64;
+const INCARNATIONS_KEPT: usize = 64;
 
 /// Number of other servers whose last start is kept. The highest server numbers are kept.
 const MET_KEPT: usize = 1024;
@@ -102,7 +102,7 @@ struct State {
     clean: bool,
     /// The replica that owns each Raft group's log.
     replicas: BTreeMap<u64, Tenant>,
-    lives: Lives,
+    lives: Incarnations,
     /// The last known start of each other server, by server number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     met: BTreeMap<u64, Life>,
@@ -119,10 +119,10 @@ impl State {
 /// The starts of a data directory.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
-struct Lives {
+struct Incarnations {
     /// Number of starts.
     count: u64,
-    /// The random ids of the last [`LIVES_KEPT`] starts, the newest at the end.
+    /// The random ids of the last [`INCARNATIONS_KEPT`] starts, the newest at the end.
     ids: Vec<u64>,
 }
 
@@ -135,11 +135,11 @@ struct Life {
     id: u64,
 }
 
-impl Lives {
+impl Incarnations {
     fn begin(&mut self, id: u64) {
         self.count += 1;
         self.ids.push(id);
-        let surplus = self.ids.len().saturating_sub(LIVES_KEPT);
+        let surplus = self.ids.len().saturating_sub(INCARNATIONS_KEPT);
         self.ids.drain(..surplus);
     }
 
@@ -226,7 +226,7 @@ impl Running {
             boot_id: boot_id.to_owned(),
             clean: false,
             replicas: BTreeMap::new(),
-            lives: Lives::default(),
+            lives: Incarnations::default(),
             met: BTreeMap::new(),
         };
         if let Some(before) = before {
@@ -336,7 +336,7 @@ impl Running {
                 greeting.first_frame
             )));
         }
-        let lives = Lives { count: greeting.life, ids: greeting.ids };
+        let lives = Incarnations { count: greeting.life, ids: greeting.ids };
         let mut state = self.state.lock();
         let known = state.met.get(&server).copied();
         if let Some(known) = known.filter(|known| !lives.include(*known)) {

@@ -41,7 +41,7 @@ const FORMAT: u32 = 1;
 /// The content of `renewal.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Renewal {
+pub(crate) struct Rejoin {
     format: u32,
     pub(crate) was: FormerPlace,
     /// The data were moved, and the data directory is new.
@@ -67,29 +67,29 @@ pub(crate) struct Opened {
     pub(crate) wal: Wal,
     pub(crate) recovery: Recovery,
     /// Set when the server waits until its cluster takes it in again.
-    pub(crate) renewal: Option<Renewal>,
+    pub(crate) rejoin: Option<Rejoin>,
 }
 
 /// Opens a data directory. If it lost data it had acknowledged, and another server could take this one in again, sets the data aside.
 pub(crate) fn open(config: &NodeConfig, platform: &Platform) -> Result<Opened, StartError> {
     let (disk, dir) = (&*platform.disk, config.dir.as_path());
     let io = |source| StartError::Io { what: dir.join(FILE).display().to_string(), source };
-    let mut renewal = load(disk, dir).map_err(io)?;
-    if let Some(begun) = renewal.as_mut().filter(|renewal| !renewal.is_aside) {
+    let mut rejoin = load(disk, dir).map_err(io)?;
+    if let Some(begun) = rejoin.as_mut().filter(|rejoin| !rejoin.is_aside) {
         set_aside(platform, dir, begun).map_err(io)?;
     }
-    if renewal.is_some() {
+    if rejoin.is_some() {
         take_reserve(disk, dir).map_err(io)?;
     }
     let refused = match open_content(config, platform) {
         Ok((identity, running, wal, recovery)) => {
-            if identity.cluster.is_some() && renewal.take().is_some() {
+            if identity.cluster.is_some() && rejoin.take().is_some() {
                 finish(disk, dir);
             }
-            if renewal.is_none() {
+            if rejoin.is_none() {
                 keep_room_for(disk, &dir.join(FILE));
             }
-            return Ok(Opened { identity, running, wal, recovery, renewal });
+            return Ok(Opened { identity, running, wal, recovery, rejoin });
         }
         Err(error) if error.is_loss() => error,
         Err(error) => return Err(error),
@@ -99,7 +99,7 @@ pub(crate) fn open(config: &NodeConfig, platform: &Platform) -> Result<Opened, S
     let Some(membership) = membership.filter(|membership| has_others(platform, dir, membership)) else {
         return Err(refused);
     };
-    let mut begun = Renewal::new(&membership, refused.to_string());
+    let mut begun = Rejoin::new(&membership, refused.to_string());
     error!(
         why = begun.was.why,
         "this server forgot something and does not take part under its number any more"
@@ -108,7 +108,7 @@ pub(crate) fn open(config: &NodeConfig, platform: &Platform) -> Result<Opened, S
     set_aside(platform, dir, &mut begun).map_err(io)?;
     take_reserve(disk, dir).map_err(io)?;
     let (identity, running, wal, recovery) = open_content(config, platform)?;
-    Ok(Opened { identity, running, wal, recovery, renewal: Some(begun) })
+    Ok(Opened { identity, running, wal, recovery, rejoin: Some(begun) })
 }
 
 fn open_content(
@@ -141,19 +141,19 @@ pub(crate) fn has_others(platform: &Platform, dir: &Path, membership: &Membershi
     }
 }
 
-fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Renewal>> {
-    let renewal: Renewal = match read(disk, &dir.join(FILE)) {
+fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Rejoin>> {
+    let rejoin: Rejoin = match read(disk, &dir.join(FILE)) {
         Ok(bytes) => serde_json::from_slice(&bytes).map_err(io::Error::other)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    if renewal.format != FORMAT {
-        return Err(io::Error::other(format!("format {} is not {FORMAT}", renewal.format)));
+    if rejoin.format != FORMAT {
+        return Err(io::Error::other(format!("format {} is not {FORMAT}", rejoin.format)));
     }
-    Ok(Some(renewal))
+    Ok(Some(rejoin))
 }
 
-fn set_aside(platform: &Platform, dir: &Path, renewal: &mut Renewal) -> io::Result<()> {
+fn set_aside(platform: &Platform, dir: &Path, rejoin: &mut Rejoin) -> io::Result<()> {
     let (disk, aside) = (&*platform.disk, dir.join(ASIDE));
     disk.create_dir_all(&aside)?;
     for name in CONTENT {
@@ -167,11 +167,11 @@ fn set_aside(platform: &Platform, dir: &Path, renewal: &mut Renewal) -> io::Resu
     TopologyFile::new(Arc::clone(&platform.disk), dir).remove()?;
     // Free some space: on a full disk, the small files of the new data directory need it.
     remove_spare(disk, &aside.join("wal"))?;
-    renewal.is_aside = true;
-    renewal.save(disk, dir)?;
+    rejoin.is_aside = true;
+    rejoin.save(disk, dir)?;
     warn!(
-        why = renewal.was.why,
-        server = renewal.was.server_id,
+        why = rejoin.was.why,
+        server = rejoin.was.server_id,
         data = %aside.display(),
         "data set aside; this server waits until its cluster takes it in again under a new number"
     );
@@ -185,7 +185,7 @@ fn take_reserve(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 /// Removes the data that were set aside, after the cluster has given up the old server.
 pub(crate) fn finish(disk: &dyn Disk, dir: &Path) {
-    let removed = kvorum_raft::give_way(|| {
+    let removed = kvorum_raft::block_in_place(|| {
         disk.remove_all(&dir.join(ASIDE))?;
         disk.remove(&dir.join(FILE))?;
         disk.sync_dir(dir)
@@ -197,10 +197,10 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) {
     }
 }
 
-impl Renewal {
-    pub(crate) fn new(membership: &Membership, why: String) -> Renewal {
+impl Rejoin {
+    pub(crate) fn new(membership: &Membership, why: String) -> Rejoin {
         let (cluster_id, server_id) = (membership.cluster_id.clone(), membership.server_id);
-        Renewal { format: FORMAT, was: FormerPlace { cluster_id, server_id, why }, is_aside: false }
+        Rejoin { format: FORMAT, was: FormerPlace { cluster_id, server_id, why }, is_aside: false }
     }
 
     /// Records durably that the data of this server cannot be trusted from now on.

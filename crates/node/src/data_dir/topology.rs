@@ -60,7 +60,7 @@ mod tests {
     use kvorum_raft::disk::MemoryDisk;
 
     #[test]
-    fn what_cannot_be_read_is_no_topology() {
+    fn an_unreadable_file_is_no_topology() {
         let disk = MemoryDisk::default();
         let file = TopologyFile::new(Arc::new(disk.clone()), Path::new("/data"));
         assert!(file.load().is_none());

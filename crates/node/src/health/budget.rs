@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_may_take_what_the_others_leave() {
+    fn a_shard_may_take_the_memory_that_the_others_leave() {
         assert_eq!(ceiling(1000, 700, 100), 400);
         assert_eq!(ceiling(1000, 2000, 500), 250, "all shrink by half");
         assert_eq!(ceiling(u64::MAX, 700, 100), u64::MAX);
@@ -109,8 +109,8 @@ mod tests {
     fn the_rooms_of_all_shards_fit_together() {
         for sizes in [&[0, 0, 0][..], &[600, 0, 0], &[100, 200, 300, 0], &[5]] {
             let all = sizes.iter().sum();
-            let rooms = sizes.iter().map(|&used| room(ceiling(1200, all, used), used, all, sizes.len()));
-            let together: u64 = rooms.sum();
+            let capacity = sizes.iter().map(|&used| room(ceiling(1200, all, used), used, all, sizes.len()));
+            let together: u64 = capacity.sum();
             assert!((1195..=1200).contains(&together), "{sizes:?}: {together}");
         }
         assert_eq!(room(250, 500, 2000, 3), 250);

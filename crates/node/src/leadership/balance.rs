@@ -116,7 +116,7 @@ impl Node {
     }
 
     async fn move_leadership(&self, shard: &Shard, to: ReplicaId) -> bool {
-        self.note_transfer(shard.id(), TransferReason::Balance);
+        self.record_transfer(shard.id(), TransferReason::Balance);
         let moved = shard.transfer_leader(to.0).await;
         if let Err(error) = &moved {
             warn!(shard = shard.id().0, to = to.0, %error, "cannot move the leadership");

@@ -52,10 +52,10 @@ const REQUEST_PAUSE: Duration = Duration::from_millis(500);
 
 /// Time-out of a request to the leader of the meta group, in addition to the time that this leader needs to check
 /// whether a shard has a leader. The request is repeated after that, which does no harm.
-const ASK_PATIENCE: Duration = Duration::from_secs(1);
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time-out of one step of a membership change. The step is repeated after that.
-const STEP_PATIENCE: Duration = Duration::from_secs(2);
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause after a replica could not be opened.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
@@ -218,7 +218,7 @@ impl Node {
         self.0.shards.send_modify(|shards| {
             shards.remove(&shard.id());
         });
-        self.hand_over_shard(&shard).await;
+        self.transfer_shard(&shard).await;
         shard.group().shutdown().await;
         info!(
             shard = shard.id().0,
@@ -278,7 +278,7 @@ impl Node {
         let me = shard.replica();
         for (replica, why) in &shard.status().forgetful {
             if let Some(forgetful) = placed.replicas.iter().find(|placed| placed.id.0 == *replica) {
-                self.tell_forgetful(topology, forgetful.server, why).await;
+                self.report_lost_data(topology, forgetful.server, why).await;
             }
         }
         let mut target = members(topology, placed);
@@ -298,7 +298,7 @@ impl Node {
         if old || !target.contains_key(&me.0) {
             return Ok(false);
         }
-        match shard.group().set_members(&target, STEP_PATIENCE).await {
+        match shard.group().set_members(&target, STEP_TIMEOUT).await {
             Ok(()) => {}
             // Another leader, or the next turn, continues.
             Err(MembershipError::NotLeader { .. } | MembershipError::InProgress) => return Ok(false),
@@ -337,11 +337,17 @@ impl Node {
     /// Transfers the leadership away from a replica that leaves its shard: to the preferred leader, if it was heard lately.
     async fn hand_on(&self, placed: &kvorum_cluster::Shard, shard: &Shard) -> Result<(), String> {
         let silence = self.silence();
-        let mut heirs = placed.members().filter(|replica| self.heard_within(replica.server, silence));
-        let heir = heirs.next().ok_or("nobody is there to lead in the place of one that leaves")?.id;
-        self.note_transfer(shard.id(), TransferReason::Leaves);
-        shard.transfer_leader(heir.0).await.map_err(|error| error.to_string())?;
-        info!(shard = placed.id.0, heir = heir.0, "leadership handed on by a replica that leaves");
+        let mut transfer_targets =
+            placed.members().filter(|replica| self.heard_within(replica.server, silence));
+        let transfer_target =
+            transfer_targets.next().ok_or("nobody is there to lead in the place of one that leaves")?.id;
+        self.record_transfer(shard.id(), TransferReason::Leaves);
+        shard.transfer_leader(transfer_target.0).await.map_err(|error| error.to_string())?;
+        info!(
+            shard = placed.id.0,
+            transfer_target = transfer_target.0,
+            "leadership handed on by a replica that leaves"
+        );
         Ok(())
     }
 
@@ -460,13 +466,13 @@ impl Node {
     pub(crate) async fn ask_meta(&self, topology: &Topology, call: Call) -> Result<Answer, String> {
         let leader = self.meta_group().and_then(|group| group.status().borrow().leader);
         let leader = ServerId(leader.ok_or("the meta group has no leader")?);
-        let patience = self.second_look() + ASK_PATIENCE;
+        let timeout = self.second_look() + ASK_TIMEOUT;
         if self.server().server_id == Some(leader) {
-            let answer = tokio::time::timeout(patience, self.answer(call)).await;
+            let answer = tokio::time::timeout(timeout, self.answer(call)).await;
             return answer.map_err(|_| "no majority of the meta group answered in time")?;
         }
         let server = topology.server(leader).ok_or_else(|| format!("there is no server {leader}"))?;
-        let answer = self.contact().call(leader, &server.peer_addr(), call, patience).await;
+        let answer = self.peer_rpc().call(leader, &server.peer_addr(), call, timeout).await;
         answer.map_err(|error| error.to_string())
     }
 

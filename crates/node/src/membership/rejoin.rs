@@ -22,14 +22,14 @@ use tracing::{debug, info};
 const TURN: Duration = Duration::from_millis(500);
 
 /// Time-out of a request to the server at an address.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long an empty server at a known address may still be adopted by a creation or a join that is under way. After that it is renewed.
-const EMPTY_PATIENCE: Duration = Duration::from_secs(6);
+const EMPTY_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl Node {
     /// Takes servers in again while this server leads the meta group.
-    pub(crate) async fn drive_renewals(self, group: Group, me: ServerId) {
+    pub(crate) async fn drive_rejoins(self, group: Group, me: ServerId) {
         let mut turn = tokio::time::interval(TURN);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut empty_since = BTreeMap::new();
@@ -46,13 +46,13 @@ impl Node {
             let silent: Vec<&Server> = topology.servers.values().filter(silent).collect();
             empty_since.retain(|id, _| silent.iter().any(|server| server.id == *id));
             told.retain(|id, _| silent.iter().any(|server| server.id == *id));
-            let found = silent.iter().map(|server| self.who_is_at(server));
+            let found = silent.iter().map(|server| self.server_at(server));
             let found = futures::future::join_all(found).await;
             for (server, found) in silent.into_iter().zip(found) {
                 let Some(found) = found else { continue };
                 let now = self.now();
                 let is_empty = found.cluster_id.is_empty() && found.was.is_none();
-                if is_empty && now - *empty_since.entry(server.id).or_insert(now) < EMPTY_PATIENCE {
+                if is_empty && now - *empty_since.entry(server.id).or_insert(now) < EMPTY_TIMEOUT {
                     continue;
                 }
                 match self.renew(topology, server, found).await {
@@ -69,9 +69,9 @@ impl Node {
     }
 
     /// Asks the server at the address of `server` for its identity.
-    async fn who_is_at(&self, server: &Server) -> Option<rpc::DescribeReply> {
+    async fn server_at(&self, server: &Server) -> Option<rpc::DescribeReply> {
         let asking = Call::Describe(rpc::DescribeRequest {});
-        match self.contact().call(server.id, &server.peer_addr(), asking, PATIENCE).await {
+        match self.peer_rpc().call(server.id, &server.peer_addr(), asking, TIMEOUT).await {
             Ok(Answer::Describe(found)) => Some(found),
             _ => None,
         }
@@ -97,7 +97,7 @@ impl Node {
                 return Ok(());
             }
             let why = format!("the cluster has given up server {given_up}: it is server {} now", server.id);
-            return self.tell_to_renew(topology, server, (given_up, why)).await;
+            return self.request_rejoin(topology, server, (given_up, why)).await;
         }
         Build::reported(found.build).fits(
             "the server at its address",
@@ -112,7 +112,7 @@ impl Node {
                 server_hex: found.server_hex,
                 ..Default::default()
             };
-            self.contact().call(server.id, &server.peer_addr(), Call::Adopt(adopt), PATIENCE).await?;
+            self.peer_rpc().call(server.id, &server.peer_addr(), Call::Adopt(adopt), TIMEOUT).await?;
             info!(server = server.id.0, "server taken in again");
             return Ok(());
         }
@@ -141,19 +141,19 @@ impl Node {
 
     /// Tells a server that it lost data it had acknowledged, as the leader of a group found. Errors are only logged, so
     /// the leader's other work continues. It tries again in its next turn.
-    pub(super) async fn tell_forgetful(&self, topology: &Topology, server: ServerId, why: &str) {
+    pub(super) async fn report_lost_data(&self, topology: &Topology, server: ServerId, why: &str) {
         #[cfg(feature = "bugs")]
         if kvorum_bugs::has(kvorum_bugs::Bug::OldDataTrusted) {
             return;
         }
         let Some(server) = topology.server(server) else { return };
-        if let Err(reason) = self.tell_to_renew(topology, server, (server.id, why.to_owned())).await {
+        if let Err(reason) = self.request_rejoin(topology, server, (server.id, why.to_owned())).await {
             debug!(server = server.id.0, why, reason, "a server that forgot something was not told yet");
         }
     }
 
     /// Tells the server at an address that it lost data, or that the cluster has given it up. Only server `meant` accepts this.
-    pub(super) async fn tell_to_renew(
+    pub(super) async fn request_rejoin(
         &self,
         topology: &Topology,
         at: &Server,
@@ -161,12 +161,12 @@ impl Node {
     ) -> Result<(), String> {
         let cluster_id = topology.cluster_id.clone();
         let renew = Call::Renew(rpc::RenewRequest { cluster_id, server_id: meant.0, why });
-        self.contact().call(at.id, &at.peer_addr(), renew, PATIENCE).await?;
+        self.peer_rpc().call(at.id, &at.peer_addr(), renew, TIMEOUT).await?;
         Ok(())
     }
 
     /// Handles the message that the cluster does not trust this server's data any more.
-    pub(crate) fn answer_renew(&self, request: &rpc::RenewRequest) -> Result<rpc::RenewReply, String> {
+    pub(crate) fn answer_rejoin(&self, request: &rpc::RenewRequest) -> Result<rpc::RenewReply, String> {
         let identity = self.server();
         let meant = identity.cluster_id.as_deref() == Some(&*request.cluster_id)
             && identity.server_id == Some(ServerId(request.server_id));

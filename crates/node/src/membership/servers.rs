@@ -1,7 +1,7 @@
 //! Servers that join and leave: how the leader of the meta group brings the cluster to the state that the topology asks for.
 //!
 //! An operator, or the long absence of a server, changes the topology: which servers join, leave, are away or gone
-//! ([`Tenure`]). A series of steps follows from that ([`spread::due`]). Each step is an entry of the meta log. A step
+//! ([`ServerState`]). A series of steps follows from that ([`spread::due`]). Each step is an entry of the meta log. A step
 //! is taken only when it is safe at that moment and the earlier ones are done. All state is in the log, so the next
 //! leader of the meta group can continue.
 //!
@@ -12,12 +12,12 @@
 //! its server is up votes until the new one has all data. No more than [`AT_A_TIME`] replicas of the cluster, and one
 //! of a shard, move at a time.
 
-use super::{STEP_PATIENCE, TURN, named};
+use super::{STEP_TIMEOUT, TURN, named};
 use crate::peer::rpc::{Answer, Call};
 use crate::{config::DOWN_AFTER, node::Node};
 use futures::future::BoxFuture;
 use kvorum_cluster::spread::{self, Step};
-use kvorum_cluster::{MetaCommand, ParseAddressError, ServerId, Tenure, Topology, View};
+use kvorum_cluster::{MetaCommand, ParseAddressError, ServerId, ServerState, Topology, View};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::{Group, Member};
@@ -48,7 +48,7 @@ impl Node {
             };
             let topology = &view.topology;
             let outcome = async {
-                self.note_absences(topology, &mut down_since).await?;
+                self.record_absences(topology, &mut down_since).await?;
                 self.drive_meta_members(&group, topology, me).await?;
                 self.take_step(&group, topology, me).await
             };
@@ -64,24 +64,24 @@ impl Node {
     }
 
     /// Marks servers that were down for long as away, and returning servers as settled.
-    async fn note_absences(
+    async fn record_absences(
         &self,
         topology: &Topology,
         down_since: &mut BTreeMap<ServerId, Duration>,
     ) -> Result<(), String> {
-        let (now, patience) = (self.now(), self.config().server_replace_after);
+        let (now, timeout) = (self.now(), self.config().server_replace_after);
         down_since.retain(|server, _| topology.server(*server).is_some_and(|server| !server.up));
         for server in topology.servers.values() {
             let tenure = if server.up {
-                (server.tenure == Tenure::Away).then_some(Tenure::Settled)
+                (server.tenure == ServerState::Away).then_some(ServerState::Settled)
             } else {
                 let since = *down_since.entry(server.id).or_insert(now);
-                let long = !patience.is_zero() && now.saturating_sub(since) >= patience;
-                (long && server.tenure.takes_replicas()).then_some(Tenure::Away)
+                let long = !timeout.is_zero() && now.saturating_sub(since) >= timeout;
+                (long && server.tenure.takes_replicas()).then_some(ServerState::Away)
             };
             let Some(tenure) = tenure else { continue };
             match tenure {
-                Tenure::Away => warn!(
+                ServerState::Away => warn!(
                     server = server.id.0,
                     "server is away for long: its replicas are made anew where there is room"
                 ),
@@ -103,7 +103,7 @@ impl Node {
     ) -> Result<(), String> {
         let status = group.status().borrow().clone();
         for (server, why) in &status.forgetful {
-            self.tell_forgetful(topology, ServerId(*server), why).await;
+            self.report_lost_data(topology, ServerId(*server), why).await;
         }
         let now: BTreeSet<ServerId> = status.voters.iter().copied().map(ServerId).collect();
         let voters = spread::meta_voters(topology, &now);
@@ -125,16 +125,16 @@ impl Node {
             voters.iter().copied().chain(leaves.then_some(me)).map(|server| server.0).collect();
         if status.members.keys().ne(target.keys()) || *status.voters != voting {
             group
-                .set_voters(&target, &voting, STEP_PATIENCE)
+                .set_voters(&target, &voting, STEP_TIMEOUT)
                 .await
                 .map_err(|error| format!("meta group: {error}"))?;
             debug!(?voting, members = target.len(), "members of the meta group are as the topology has them");
         }
         if leaves {
-            let heir = voters.iter().find(|server| self.heard_within(**server, self.silence()));
-            let heir =
-                heir.ok_or("nobody is there to lead the meta group in the place of one that leaves")?;
-            group.transfer_leader(heir.0).await.map_err(|error| error.to_string())?;
+            let transfer_target = voters.iter().find(|server| self.heard_within(**server, self.silence()));
+            let transfer_target = transfer_target
+                .ok_or("nobody is there to lead the meta group in the place of one that leaves")?;
+            group.transfer_leader(transfer_target.0).await.map_err(|error| error.to_string())?;
         }
         Ok(())
     }
@@ -207,7 +207,7 @@ impl Node {
             }
         };
         // Another client may have changed them again, and this server may be the last one to learn of the change.
-        let _ = tokio::time::timeout(STEP_PATIENCE, all_here).await;
+        let _ = tokio::time::timeout(STEP_TIMEOUT, all_here).await;
         Ok(())
     }
 
@@ -223,8 +223,8 @@ impl Node {
             return self.finish_upgrade(topology).await.map(|()| rpc::ChangeReply::default());
         }
         if let Change::Rebalance(_) = change {
-            for server in topology.servers.values().filter(|server| server.tenure == Tenure::Settled) {
-                let command = MetaCommand::SetTenure { server: server.id, tenure: Tenure::Settling };
+            for server in topology.servers.values().filter(|server| server.tenure == ServerState::Settled) {
+                let command = MetaCommand::SetTenure { server: server.id, tenure: ServerState::Settling };
                 self.change_topology(topology, &command).await?;
             }
             return Ok(rpc::ChangeReply::default());
@@ -276,7 +276,7 @@ fn command_for(
                     server.id
                 ));
             }
-            let tenure = if fewer_replicas { Tenure::LeavingWithFewer } else { Tenure::Leaving };
+            let tenure = if fewer_replicas { ServerState::LeavingWithFewer } else { ServerState::Leaving };
             MetaCommand::SetTenure { server: server.id, tenure }
         }
         Change::Remove(rpc::Remove { server }) => {
@@ -287,7 +287,7 @@ fn command_for(
             if let Some(why) = spread::cannot_remove(topology, server.id) {
                 return Err(format!("server {} cannot be removed: {why}", server.id));
             }
-            MetaCommand::SetTenure { server: server.id, tenure: Tenure::Gone }
+            MetaCommand::SetTenure { server: server.id, tenure: ServerState::Gone }
         }
         Change::Prefer(rpc::Prefer { shard, replica }) => {
             let (shard, replica) = named(shard, replica)?;
@@ -326,7 +326,7 @@ fn added(topology: &Topology, new: rpc::AddServer) -> Result<Asked, String> {
             there.id, there.id
         ));
     }
-    let tenure = if rebalance { Tenure::Settling } else { Tenure::Settled };
+    let tenure = if rebalance { ServerState::Settling } else { ServerState::Settled };
     let peer = Some(peer).filter(|peer| !peer.is_empty()).map(|peer| peer.parse()).transpose();
     let peer = peer.map_err(|error: ParseAddressError| error.to_string())?;
     Ok(Asked::Command(MetaCommand::AddServer { hex: server_hex, host, base_port, peer, tenure }))

@@ -1,6 +1,6 @@
-//! Requests between servers besides Raft's messages: short questions with one answer, behind the trait [`Contact`].
+//! Requests between servers besides Raft's messages: short questions with one answer, behind the trait [`PeerRpc`].
 //!
-//! [`GrpcContact`] uses the admin service on the peer port. A simulation calls the other [`Node`](crate::Node)
+//! [`GrpcPeerRpc`] uses the admin service on the peer port. A simulation calls the other [`Node`](crate::Node)
 //! directly, through its own network. Each request is sent at most once. An error says whether the request may have
 //! arrived ([`CallError`]).
 
@@ -103,7 +103,7 @@ impl From<CallError> for String {
 }
 
 /// Sends requests to other servers. Addresses are peer addresses, `host:port`.
-pub trait Contact: Send + Sync + 'static {
+pub trait PeerRpc: Send + Sync + 'static {
     /// Sends a request to server `to` at `addr`. Fails after `timeout` at the latest.
     fn call(
         &self,
@@ -160,14 +160,14 @@ impl http_body::Body for CancellableBody {
 }
 
 /// Sends requests over gRPC, on one connection to each server. The host name is resolved again for each new connection.
-pub(crate) struct GrpcContact {
+pub(crate) struct GrpcPeerRpc {
     connector: Connector,
     channels: Arc<Mutex<BTreeMap<ServerId, (String, Channel)>>>,
 }
 
-impl GrpcContact {
-    pub(crate) fn new(connector: Connector) -> GrpcContact {
-        GrpcContact { connector, channels: Arc::default() }
+impl GrpcPeerRpc {
+    pub(crate) fn new(connector: Connector) -> GrpcPeerRpc {
+        GrpcPeerRpc { connector, channels: Arc::default() }
     }
 
     fn channel(&self, to: ServerId, addr: &str) -> Result<Channel, String> {
@@ -184,7 +184,7 @@ impl GrpcContact {
     }
 }
 
-impl Contact for GrpcContact {
+impl PeerRpc for GrpcPeerRpc {
     fn call(
         &self,
         to: ServerId,
@@ -264,13 +264,13 @@ mod tests {
     use super::*;
     use tokio::io::AsyncReadExt;
 
-    fn contact() -> GrpcContact {
-        GrpcContact::new(Connector::new(Duration::from_secs(5), BTreeMap::new()))
+    fn peer_rpc() -> GrpcPeerRpc {
+        GrpcPeerRpc::new(Connector::new(Duration::from_secs(5), BTreeMap::new()))
     }
 
-    async fn call(contact: &GrpcContact, addr: &str) -> CallError {
+    async fn call(peer_rpc: &GrpcPeerRpc, addr: &str) -> CallError {
         let call = Call::Forward(rpc::ForwardRequest::default());
-        contact.call(ServerId(2), addr, call, Duration::from_millis(500)).await.unwrap_err()
+        peer_rpc.call(ServerId(2), addr, call, Duration::from_millis(500)).await.unwrap_err()
     }
 
     #[tokio::test]
@@ -278,11 +278,11 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         drop(listener);
-        let contact = contact();
+        let peer_rpc = peer_rpc();
         for _ in 0..3 {
-            assert!(matches!(call(&contact, &addr).await, CallError::NotSent(_)), "nobody listens");
+            assert!(matches!(call(&peer_rpc, &addr).await, CallError::NotSent(_)), "nobody listens");
         }
-        assert!(matches!(call(&contact, "no address").await, CallError::NotSent(_)));
+        assert!(matches!(call(&peer_rpc, "no address").await, CallError::NotSent(_)));
     }
 
     #[tokio::test]
@@ -295,7 +295,7 @@ mod tests {
             let mut bytes = [0; 4096];
             while stream.read(&mut bytes).await.is_ok_and(|read| read > 0) {}
         });
-        assert!(matches!(call(&contact(), &addr).await, CallError::Unanswered(_)));
+        assert!(matches!(call(&peer_rpc(), &addr).await, CallError::Unanswered(_)));
         server.abort();
     }
 }

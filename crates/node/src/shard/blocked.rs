@@ -18,7 +18,7 @@ pub struct Waiter {
     /// Its number in the shard.
     pub id: u64,
     /// How long it wants to wait; `None` for ever.
-    pub patience: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// The slot of its first key.
     pub slot: Slot,
     /// The outcome. An error means that it is unknown.
@@ -43,25 +43,25 @@ impl std::fmt::Debug for Served {
 }
 
 /// The leader's end of a wait.
-struct Letter {
+struct BlockedClient {
     out: Box<dyn ReplySink>,
     served: oneshot::Sender<Served>,
 }
 
 /// The waits of the clients of this leader.
 #[derive(Default)]
-pub(crate) struct Mail {
+pub(crate) struct BlockedClients {
     /// By number.
-    letters: Mutex<BTreeMap<u64, Letter>>,
+    letters: Mutex<BTreeMap<u64, BlockedClient>>,
     /// Number of replies sent so far.
     sent: AtomicU64,
 }
 
-impl Mail {
+impl BlockedClients {
     /// A command begins to wait. `out` has the form of its reply.
     pub(crate) fn open(&self, id: u64, out: Box<dyn ReplySink>) -> oneshot::Receiver<Served> {
         let (served, outcome) = oneshot::channel();
-        self.letters.lock().insert(id, Letter { out, served });
+        self.letters.lock().insert(id, BlockedClient { out, served });
         outcome
     }
 
@@ -96,44 +96,44 @@ impl Mail {
 }
 
 /// Collects the replies of one entry.
-pub(crate) struct Post<'a> {
-    mail: &'a Mail,
+pub(crate) struct Wakeups<'a> {
+    blocked_clients: &'a BlockedClients,
     /// The wait whose reply may be written now.
-    open: Option<(u64, Letter)>,
-    done: Vec<Letter>,
+    open: Option<(u64, BlockedClient)>,
+    done: Vec<BlockedClient>,
     null: NullSink,
 }
 
-impl<'a> Post<'a> {
-    pub(crate) fn new(mail: &'a Mail) -> Post<'a> {
-        Post { mail, open: None, done: Vec::new(), null: NullSink }
+impl<'a> Wakeups<'a> {
+    pub(crate) fn new(blocked_clients: &'a BlockedClients) -> Wakeups<'a> {
+        Wakeups { blocked_clients, open: None, done: Vec::new(), null: NullSink }
     }
 
-    pub(crate) fn mail(&self) -> &'a Mail {
-        self.mail
+    pub(crate) fn blocked_clients(&self) -> &'a BlockedClients {
+        self.blocked_clients
     }
 
     /// The command whose reply could have been written goes on waiting.
     fn put_back(&mut self) {
         if let Some((id, letter)) = self.open.take() {
-            self.mail.letters.lock().insert(id, letter);
+            self.blocked_clients.letters.lock().insert(id, letter);
         }
     }
 
     /// Sends the replies. The clients may have disconnected; that is no error.
     pub(crate) fn send(mut self) {
         self.put_back();
-        self.mail.sent.fetch_add(self.done.len() as u64, Ordering::Relaxed);
+        self.blocked_clients.sent.fetch_add(self.done.len() as u64, Ordering::Relaxed);
         for letter in self.done {
             let _ = letter.served.send(Served::Reply(letter.out));
         }
     }
 }
 
-impl Clients for Post<'_> {
+impl Clients for Wakeups<'_> {
     fn reply_to(&mut self, waiter: u64) -> &mut dyn Sink {
         self.put_back();
-        self.open = self.mail.letters.lock().remove(&waiter).map(|letter| (waiter, letter));
+        self.open = self.blocked_clients.letters.lock().remove(&waiter).map(|letter| (waiter, letter));
         match &mut self.open {
             Some((_, letter)) => &mut *letter.out,
             None => &mut self.null,

@@ -307,7 +307,7 @@ mod tests {
     }
 
     /// A replica's clock in a shard of three servers.
-    struct Scene {
+    struct Fixture {
         time: Arc<Turned>,
         clocks: Arc<WallClocks>,
         clock: LogClock,
@@ -315,20 +315,20 @@ mod tests {
         others: [Option<i64>; 2],
     }
 
-    impl Scene {
-        fn new(own_wrong_by_ms: i64, others: [Option<i64>; 2]) -> Scene {
+    impl Fixture {
+        fn new(own_wrong_by_ms: i64, others: [Option<i64>; 2]) -> Fixture {
             let time = Arc::new(Turned::default());
             time.wrong_by_ms.store(own_wrong_by_ms, Ordering::Relaxed);
             let clocks = Arc::new(WallClocks::new(time.clone()));
             let clock = LogClock::new(clocks.clone());
-            let scene = Scene { time, clocks, clock, others };
-            scene.announce();
-            scene.clock.follow([ME].into_iter().chain(OTHERS));
-            scene
+            let fixture = Fixture { time, clocks, clock, others };
+            fixture.announce();
+            fixture.clock.follow([ME].into_iter().chain(OTHERS));
+            fixture
         }
 
-        fn all_right() -> Scene {
-            Scene::new(0, [Some(0), Some(0)])
+        fn all_right() -> Fixture {
+            Fixture::new(0, [Some(0), Some(0)])
         }
 
         fn true_ms(&self) -> u64 {
@@ -378,48 +378,48 @@ mod tests {
                 (0, [Some(wrong), Some(0)]),
                 (0, [Some(wrong), None]),
             ] {
-                let scene = Scene::new(own, others);
-                scene.clock.observe(1, scene.true_ms());
+                let fixture = Fixture::new(own, others);
+                fixture.clock.observe(1, fixture.true_ms());
                 for _ in 0..10 {
-                    scene.pass(6_000);
-                    assert_eq!(scene.clock.now_ms(), scene.true_ms(), "{own} {others:?}");
+                    fixture.pass(6_000);
+                    assert_eq!(fixture.clock.now_ms(), fixture.true_ms(), "{own} {others:?}");
                 }
             }
         }
     }
 
     #[test]
-    fn what_a_server_told_of_its_clock_before_it_went_silent_does_not_count() {
-        let mut scene = Scene::new(0, [Some(HOUR_MS), Some(0)]);
-        scene.clock.observe(1, scene.true_ms());
-        scene.others[0] = None;
-        scene.pass(2_000);
-        scene.others[1] = Some(HOUR_MS);
-        scene.pass(2_000);
-        assert_eq!(scene.clock.now_ms(), scene.true_ms());
-        scene.others[0] = Some(HOUR_MS);
-        scene.pass(200);
-        assert_eq!(scene.clock.now_ms(), scene.true_ms() + HOUR_MS.unsigned_abs(), "two of three say so");
+    fn the_clock_of_a_silent_server_does_not_count() {
+        let mut fixture = Fixture::new(0, [Some(HOUR_MS), Some(0)]);
+        fixture.clock.observe(1, fixture.true_ms());
+        fixture.others[0] = None;
+        fixture.pass(2_000);
+        fixture.others[1] = Some(HOUR_MS);
+        fixture.pass(2_000);
+        assert_eq!(fixture.clock.now_ms(), fixture.true_ms());
+        fixture.others[0] = Some(HOUR_MS);
+        fixture.pass(200);
+        assert_eq!(fixture.clock.now_ms(), fixture.true_ms() + HOUR_MS.unsigned_abs(), "two of three say so");
     }
 
     #[test]
     fn time_that_no_leader_counted_has_passed() {
-        let scene = Scene::all_right();
-        scene.clock.observe(1, scene.true_ms() - 8 * HOUR_MS.unsigned_abs());
-        scene.clock.entered(2);
-        assert!(scene.clock.is_set());
-        assert_eq!(scene.clock.now_ms(), scene.true_ms());
+        let fixture = Fixture::all_right();
+        fixture.clock.observe(1, fixture.true_ms() - 8 * HOUR_MS.unsigned_abs());
+        fixture.clock.entered(2);
+        assert!(fixture.clock.is_set());
+        assert_eq!(fixture.clock.now_ms(), fixture.true_ms());
     }
 
     #[test]
     fn a_majority_behind_slows_the_clock_but_never_turns_it_back() {
-        let scene = Scene::all_right();
-        let start_ms = scene.true_ms() + HOUR_MS.unsigned_abs();
-        scene.clock.observe(1, start_ms);
-        let mut last = scene.clock.now_ms();
+        let fixture = Fixture::all_right();
+        let start_ms = fixture.true_ms() + HOUR_MS.unsigned_abs();
+        fixture.clock.observe(1, start_ms);
+        let mut last = fixture.clock.now_ms();
         for _ in 0..100 {
-            scene.pass(7);
-            let now = scene.clock.now_ms();
+            fixture.pass(7);
+            let now = fixture.clock.now_ms();
             assert!(now >= last);
             last = now;
         }
@@ -428,82 +428,82 @@ mod tests {
 
     #[test]
     fn a_leader_waits_for_clocks_that_could_move_its_own_but_not_for_long() {
-        let scene = Scene::new(0, [None, None]);
-        scene.clock.entered(1);
-        assert!(!scene.clock.is_set(), "no majority is known");
-        scene.hear(OTHERS[0], scene.true_ms() - 3_600_000);
-        assert!(!scene.clock.is_set(), "the third clock decides which of two is right");
-        scene.hear(OTHERS[1], scene.true_ms() - 20);
-        assert!(scene.clock.is_set());
-        assert_eq!(scene.clock.now_ms(), scene.true_ms() - 20);
+        let fixture = Fixture::new(0, [None, None]);
+        fixture.clock.entered(1);
+        assert!(!fixture.clock.is_set(), "no majority is known");
+        fixture.hear(OTHERS[0], fixture.true_ms() - 3_600_000);
+        assert!(!fixture.clock.is_set(), "the third clock decides which of two is right");
+        fixture.hear(OTHERS[1], fixture.true_ms() - 20);
+        assert!(fixture.clock.is_set());
+        assert_eq!(fixture.clock.now_ms(), fixture.true_ms() - 20);
 
-        let scene = Scene::new(0, [Some(-20), None]);
-        scene.clock.entered(1);
-        assert!(scene.clock.is_set(), "two that agree need no third");
+        let fixture = Fixture::new(0, [Some(-20), None]);
+        fixture.clock.entered(1);
+        assert!(fixture.clock.is_set(), "two that agree need no third");
 
-        let scene = Scene::new(0, [Some(-HOUR_MS), None]);
-        scene.pass(1_000);
-        scene.clock.entered(1);
-        assert!(scene.clock.is_set(), "the third server is down: it had the time to tell its clock");
+        let fixture = Fixture::new(0, [Some(-HOUR_MS), None]);
+        fixture.pass(1_000);
+        fixture.clock.entered(1);
+        assert!(fixture.clock.is_set(), "the third server is down: it had the time to tell its clock");
 
-        let scene = Scene::new(0, [None, None]);
-        scene.pass(10_000);
-        scene.clock.observe(1, START_MS);
-        assert!(!scene.clock.is_set());
-        scene.pass(1_000);
-        assert!(scene.clock.is_set());
-        assert_eq!(scene.clock.now_ms(), START_MS + 1_000, "it goes on from the log");
-        scene.clock.entered(2);
-        assert!(!scene.clock.is_set(), "another term, another clock");
+        let fixture = Fixture::new(0, [None, None]);
+        fixture.pass(10_000);
+        fixture.clock.observe(1, START_MS);
+        assert!(!fixture.clock.is_set());
+        fixture.pass(1_000);
+        assert!(fixture.clock.is_set());
+        assert_eq!(fixture.clock.now_ms(), START_MS + 1_000, "it goes on from the log");
+        fixture.clock.entered(2);
+        assert!(!fixture.clock.is_set(), "another term, another clock");
     }
 
     #[test]
-    fn an_answer_that_took_long_does_not_spoil_what_is_known_of_a_clock() {
-        let scene = Scene::all_right();
-        let ahead = || scene.clocks.majority(&OTHERS[..1]).least;
+    fn a_slow_answer_does_not_spoil_the_estimate_of_a_clock() {
+        let fixture = Fixture::all_right();
+        let ahead = || fixture.clocks.majority(&OTHERS[..1]).least;
         let exact = ahead();
-        let asked_us = scene.time.monotonic_us();
-        let shown_ms = scene.true_ms() + 10;
-        scene.time.monotonic_us.fetch_add(300_000, Ordering::Relaxed);
-        scene.clocks.learn(OTHERS[0], shown_ms, asked_us);
+        let asked_us = fixture.time.monotonic_us();
+        let shown_ms = fixture.true_ms() + 10;
+        fixture.time.monotonic_us.fetch_add(300_000, Ordering::Relaxed);
+        fixture.clocks.learn(OTHERS[0], shown_ms, asked_us);
         assert_eq!(ahead(), exact);
         // The other server's clock was set back by a second, or forward.
-        scene.hear(OTHERS[0], scene.true_ms() - 1_000);
+        fixture.hear(OTHERS[0], fixture.true_ms() - 1_000);
         assert_eq!(ahead(), exact - 1_000_000);
-        scene.hear(OTHERS[0], scene.true_ms() + 1_000);
+        fixture.hear(OTHERS[0], fixture.true_ms() + 1_000);
         assert_eq!(ahead(), exact + 1_000_000);
         // An impossible reading counts as one wrong clock and does no other harm.
-        scene.hear(OTHERS[0], u64::MAX);
-        scene.clock.observe(1, scene.true_ms());
-        assert_eq!(scene.clock.now_ms(), scene.true_ms());
+        fixture.hear(OTHERS[0], u64::MAX);
+        fixture.clock.observe(1, fixture.true_ms());
+        assert_eq!(fixture.clock.now_ms(), fixture.true_ms());
     }
 
     #[test]
     fn a_term_goes_on_where_the_log_stopped_not_where_this_server_had_got_to() {
         // All wall clocks were set back by an hour, so only the log knows the time.
-        let scene = Scene::all_right();
-        let start_ms = scene.true_ms() + HOUR_MS.unsigned_abs();
-        scene.clock.observe(1, start_ms);
-        scene.pass(5_000);
-        assert_eq!(scene.clock.now_ms(), start_ms + 4_500);
+        let fixture = Fixture::all_right();
+        let start_ms = fixture.true_ms() + HOUR_MS.unsigned_abs();
+        fixture.clock.observe(1, start_ms);
+        fixture.pass(5_000);
+        assert_eq!(fixture.clock.now_ms(), start_ms + 4_500);
         // Meanwhile another replica led, whose clock is behind.
-        scene.clock.observe(2, start_ms + 1_000);
-        scene.pass(500);
-        scene.clock.entered(3);
-        assert_eq!(scene.clock.now_ms(), start_ms + 1_500);
-        scene.pass(100);
-        scene.clock.entered(3);
-        assert_eq!(scene.clock.now_ms(), start_ms + 1_590, "an entry of the same term changes nothing");
+        fixture.clock.observe(2, start_ms + 1_000);
+        fixture.pass(500);
+        fixture.clock.entered(3);
+        assert_eq!(fixture.clock.now_ms(), start_ms + 1_500);
+        fixture.pass(100);
+        fixture.clock.entered(3);
+        assert_eq!(fixture.clock.now_ms(), start_ms + 1_590, "an entry of the same term changes nothing");
     }
 
     #[test]
     fn an_entry_that_took_its_time_does_not_turn_its_leader_back() {
-        let scene = Scene::all_right();
-        scene.clock.entered(1);
-        let proposed = scene.clock.now_ms();
-        scene.pass(40);
-        assert_eq!(scene.clock.now_ms(), scene.true_ms());
-        scene.clock.observe(1, proposed);
-        assert_eq!(scene.clock.now_ms(), scene.true_ms());
+        let fixture = Fixture::all_right();
+        fixture.clock.entered(1);
+        let proposed = fixture.clock.now_ms();
+        fixture.pass(40);
+        assert_eq!(fixture.clock.now_ms(), fixture.true_ms());
+        fixture.clock.observe(1, proposed);
+        assert_eq!(fixture.clock.now_ms(), fixture.true_ms());
     }
 }

@@ -3,7 +3,7 @@
 //! A long write holds it for seconds, while the tasks of its thread go on. A task that blocked on the lock would stop that thread again, with all
 //! its other shards. So no method here blocks the runtime for longer than [`SHORT_WAIT`].
 
-use kvorum_raft::give_way;
+use kvorum_raft::block_in_place;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -36,16 +36,17 @@ impl<T> StateLock<T> {
 
     /// A long wait takes a thread. So connections use [`unlocked`](Self::unlocked) instead.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.lock.try_read_for(SHORT_WAIT).unwrap_or_else(|| give_way(|| self.lock.read()))
+        self.lock.try_read_for(SHORT_WAIT).unwrap_or_else(|| block_in_place(|| self.lock.read()))
     }
 
     /// Like [`read`](Self::read); `None` after the time-out.
     pub(crate) fn read_within(&self, timeout: Duration) -> Option<RwLockReadGuard<'_, T>> {
-        give_way(|| self.lock.try_read_for(timeout))
+        block_in_place(|| self.lock.try_read_for(timeout))
     }
 
     pub(crate) fn write(&self) -> WriteGuard<'_, T> {
-        let guard = self.lock.try_write_for(SHORT_WAIT).unwrap_or_else(|| give_way(|| self.lock.write()));
+        let guard =
+            self.lock.try_write_for(SHORT_WAIT).unwrap_or_else(|| block_in_place(|| self.lock.write()));
         WriteGuard { guard, _released: Signal(&self.released) }
     }
 }

@@ -14,12 +14,12 @@ pub(crate) mod testing;
 use crate::config::{NodeConfig, ReadMode};
 use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::proposer::cancellation::Cancellation;
-use crate::shard::proposer::concurrency::Company;
+use crate::shard::proposer::concurrency::Concurrency;
 use crate::shard::proposer::{
     COMMAND_BYTES, Proposer,
     submission::{Submission, SubmitError, Upload},
 };
-use crate::shard::state::{Audience, Replica, Waiting};
+use crate::shard::state::{ChangeListener, ShardState, Waiting};
 use kvorum_cluster::{Note, ReplicaId, ServerId, ShardId, Topology};
 use kvorum_keyspace::{NullSink, Slot, command::blocking};
 use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
@@ -39,16 +39,16 @@ struct Inner {
     id: ShardId,
     replica_id: ReplicaId,
     group: Group,
-    replica: Arc<Replica>,
+    replica: Arc<ShardState>,
     proposer: mpsc::Sender<Submission>,
-    company: Company,
+    concurrency: Concurrency,
     environment: Environment,
     read_mode: ReadMode,
     write_timeout: Duration,
     chunk_bytes: usize,
     stale_bound: Duration,
     freshness: Mutex<Freshness>,
-    /// Whether this replica held its lease when [`Shard::note_lease`] last looked.
+    /// Whether this replica held its lease when [`Shard::record_lease`] last looked.
     led: AtomicBool,
     runtime: Handle,
 }
@@ -98,13 +98,13 @@ pub enum ReadError {
 }
 
 /// A read that waits for the log's clock checks this often whether the replica still leads.
-const CLOCK_PATIENCE: Duration = Duration::from_millis(100);
+const CLOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Time-out of a round to the majority.
-const ROUND_PATIENCE: Duration = Duration::from_secs(1);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A replica that has not heard from its leader since it was opened holds stale reads for at most this long.
-const FIRST_ANSWER_PATIENCE: Duration = Duration::from_secs(1);
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval at which such a read checks again.
 const FIRST_ANSWER_PAUSE: Duration = Duration::from_millis(10);
@@ -117,7 +117,7 @@ impl Shard {
     pub(crate) fn new(
         (id, replica_id): (ShardId, ReplicaId),
         group: Group,
-        replica: Arc<Replica>,
+        replica: Arc<ShardState>,
         proposer: Arc<Proposer>,
         environment: Environment,
         config: &NodeConfig,
@@ -128,7 +128,7 @@ impl Shard {
             group,
             replica,
             proposer: proposer.clone().spawn(),
-            company: Company::new(proposer),
+            concurrency: Concurrency::new(proposer),
             environment,
             read_mode: config.read_mode,
             write_timeout: config.write_timeout,
@@ -179,13 +179,13 @@ impl Shard {
 
     /// Records whether this replica still leads, so that its data do not seem old as soon as it follows another leader. From the end of its lease
     /// on, it may miss changes that another leader makes, and its clients are told so.
-    pub(crate) fn note_lease(&self) {
+    pub(crate) fn record_lease(&self) {
         let leads = self.serves_for_sure();
         if leads {
             self.leader_had(self.0.environment.now(), 0);
         }
         if self.0.led.swap(leads, Ordering::Relaxed) && !leads {
-            self.0.replica.tell_of_loss();
+            self.0.replica.notify_of_loss();
         }
     }
 
@@ -240,8 +240,13 @@ impl Shard {
     }
 
     /// Tells the replica's clients that it has won an election, or begins to serve.
-    pub(crate) fn tell_of_promotion(&self) {
-        self.0.replica.audience.get().into_iter().for_each(|audience| audience.promoted());
+    pub(crate) fn notify_of_promotion(&self) {
+        self.0
+            .replica
+            .change_listener
+            .get()
+            .into_iter()
+            .for_each(|change_listener| change_listener.promoted());
     }
 
     /// Whether the replica has applied entries that its group does not have.
@@ -266,7 +271,7 @@ impl Shard {
         if self.serves_for_sure() {
             let replica = &self.0.replica;
             let written = replica.clock_reaches(replica.clock.now_ms());
-            let _ = tokio::time::timeout(CLOCK_PATIENCE, written).await;
+            let _ = tokio::time::timeout(CLOCK_TIMEOUT, written).await;
         }
     }
 
@@ -301,7 +306,7 @@ impl Shard {
                 Err(Waiting { command, clock_ms }) => {
                     from = command;
                     // The replica may lose the leadership meanwhile, and then it cannot advance the clock: check again.
-                    let _ = tokio::time::timeout(CLOCK_PATIENCE, replica.clock_reaches(clock_ms)).await;
+                    let _ = tokio::time::timeout(CLOCK_TIMEOUT, replica.clock_reaches(clock_ms)).await;
                 }
             }
         }
@@ -316,7 +321,7 @@ impl Shard {
                 Err(_) => {}
             }
         }
-        match tokio::time::timeout(ROUND_PATIENCE, self.0.group.read_index()).await {
+        match tokio::time::timeout(ROUND_TIMEOUT, self.0.group.read_index()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(ReadError::NotLeader),
         }
@@ -367,7 +372,7 @@ impl Shard {
 
     /// Waits a moment for a replica that has just started: it has not heard from its leader yet.
     async fn confirm_freshness(&self) -> Result<(), ReadError> {
-        let deadline = self.0.environment.now() + FIRST_ANSWER_PATIENCE;
+        let deadline = self.0.environment.now() + FIRST_ANSWER_TIMEOUT;
         loop {
             let age = self.data_age();
             if age.is_some_and(|age| age <= self.0.stale_bound) && self.0.replica.is_configured() {
@@ -410,7 +415,7 @@ impl Shard {
             (Upload::NotNeeded, None)
         };
         let cancellation = Cancellation::default();
-        let has_company = self.0.company.is_likely();
+        let has_company = self.0.concurrency.is_likely();
         let submission =
             Submission { batch, out, reply, upload, cancellation: cancellation.clone(), has_company };
         // Do not wait for room in the queue: this keeps batches in the order in which they are submitted. When the
@@ -435,13 +440,13 @@ impl Shard {
     }
 
     /// Sets those who want to know of changes of data. Only the first call has an effect.
-    pub fn set_audience(&self, audience: Arc<dyn Audience>) {
-        let _ = self.0.replica.audience.set(audience);
+    pub fn set_change_listener(&self, change_listener: Arc<dyn ChangeListener>) {
+        let _ = self.0.replica.change_listener.set(change_listener);
     }
 
     /// Number of commands that waited for a key and were served here so far.
     pub fn served_waiters(&self) -> u64 {
-        self.0.replica.mail.served()
+        self.0.replica.blocked_clients.served()
     }
 
     /// Ends the wait of a command for a key. Returns whether it was still waiting, and now certainly gets nothing. Otherwise
@@ -450,7 +455,7 @@ impl Shard {
         let (command, args) = blocking::stop(waiter);
         let mut batch = Batch::new();
         batch.push(command, 0, &args.each_ref().map(Vec::as_slice));
-        self.submit(batch, Box::new(NullSink)).await.is_ok() && self.0.replica.mail.close(waiter)
+        self.submit(batch, Box::new(NullSink)).await.is_ok() && self.0.replica.blocked_clients.close(waiter)
     }
 
     /// Why this replica stopped serving although its server works: its state was found to be wrong.
@@ -464,7 +469,7 @@ impl Shard {
     }
 
     #[cfg(test)]
-    pub(crate) fn replica_state(&self) -> &Replica {
+    pub(crate) fn replica_state(&self) -> &ShardState {
         &self.0.replica
     }
 
@@ -478,10 +483,10 @@ impl Shard {
         self.0.replica.with(|machine| machine.notes().collect())
     }
 
-    /// Waits until `n` followers have everything that this replica has applied by now, or until the time-out `patience`
+    /// Waits until `n` followers have everything that this replica has applied by now, or until the time-out `timeout`
     /// (`None`: no time-out). Returns the number of followers that have it.
-    pub async fn wait_replicas(&self, n: usize, patience: Option<Duration>) -> usize {
-        let deadline = patience.map(|patience| self.0.environment.now() + patience);
+    pub async fn wait_replicas(&self, n: usize, timeout: Option<Duration>) -> usize {
+        let deadline = timeout.map(|timeout| self.0.environment.now() + timeout);
         let wanted = self.status().applied;
         loop {
             let status = self.status();
@@ -496,7 +501,7 @@ impl Shard {
     }
 
     /// Waits until everything that this replica has applied by now is on the disks of `n` followers and, if `local`, on
-    /// its own disk, or until the time-out `patience` (`None`: no time-out). Returns whether it is on the own disk, and
+    /// its own disk, or until the time-out `timeout` (`None`: no time-out). Returns whether it is on the own disk, and
     /// on how many others.
     ///
     /// `synced` says that replicas acknowledge only entries that are on their disks. Without it, this server cannot
@@ -505,10 +510,10 @@ impl Shard {
         &self,
         (local, n): (bool, usize),
         synced: bool,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> (bool, usize) {
         let me = self.0.replica_id.0;
-        let deadline = patience.map(|patience| self.0.environment.now() + patience);
+        let deadline = timeout.map(|timeout| self.0.environment.now() + timeout);
         let wanted = self.status().applied;
         // The last frame of the log that was written when everything wanted had been written. It has to be on disk.
         let mut frame = None;

@@ -5,7 +5,7 @@
 use crate::data_dir::applying::{Applying, Trail};
 use crate::platform::Observer;
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
-use crate::shard::blocked::{Mail, Post, Waiter as Waits};
+use crate::shard::blocked::{BlockedClients, Waiter as Waits, Wakeups};
 use crate::shard::clock::LogClock;
 use crate::shard::lock::StateLock;
 use crate::shard::long_scripts::{Found, LongScripts, kills};
@@ -14,15 +14,15 @@ use crate::shard::stopwatch::Stopwatch;
 use crate::views::Views;
 use bytes::Bytes;
 use kvorum_cluster::{
-    BASE_LEVEL, Loading, ReadTerms, Refusal, ReplicaId, ShardId, ShardMachine, ShardSnapshot, Topology,
-    Witness,
+    ApplyObserver, BASE_LEVEL, Loading, ReadTerms, Refusal, ReplicaId, ShardId, ShardMachine, ShardSnapshot,
+    Topology,
 };
 use kvorum_keyspace::command::{blocking, transaction::refused};
 use kvorum_keyspace::{
     Args, Budget, Clients, Command, Decoded, Demand, Effect, Garbage, Keys, NullSink, Purpose, Sink, argv,
     slot_of,
 };
-use kvorum_raft::{Committed, Fatal, Image, Local, Machine, give_way};
+use kvorum_raft::{Committed, Fatal, Image, Local, Machine, block_in_place};
 use parking_lot::{Mutex, RwLockReadGuard};
 use std::io;
 use std::ops::Range;
@@ -64,12 +64,12 @@ impl Pending {
 }
 
 /// Those who want to know of changes of data.
-pub trait Audience: Send + Sync {
+pub trait ChangeListener: Send + Sync {
     /// Whether anybody wants to know.
     fn is_there(&self) -> bool;
 
     /// These changes are visible now.
-    fn tell(&self, effects: Vec<Effect>);
+    fn notify(&self, effects: Vec<Effect>);
 
     /// This leader has lost its lease, another leader begins, or the data come from another server. Changes may have been missed.
     fn lost(&self);
@@ -79,7 +79,7 @@ pub trait Audience: Send + Sync {
 }
 
 /// State and clock of one replica.
-pub(crate) struct Replica {
+pub(crate) struct ShardState {
     machine: StateLock<ShardMachine>,
     /// Held during a long read. Each takes a thread and much memory, so a shard runs one at a time.
     long_read: tokio::sync::Mutex<()>,
@@ -106,9 +106,9 @@ pub(crate) struct Replica {
     pub(crate) leads: Notify,
     configured: AtomicBool,
     /// The commands that wait for a key.
-    pub(crate) mail: Mail,
+    pub(crate) blocked_clients: BlockedClients,
     long_scripts: LongScripts,
-    pub(crate) audience: OnceLock<Arc<dyn Audience>>,
+    pub(crate) change_listener: OnceLock<Arc<dyn ChangeListener>>,
     /// Whether ticks remove expired keys.
     active_expire: AtomicBool,
     /// Why the replica stopped serving; set once.
@@ -123,15 +123,15 @@ pub(crate) struct Replica {
     observer: Option<Arc<dyn Observer>>,
 }
 
-impl Replica {
+impl ShardState {
     pub(crate) fn new(
         id: (ShardId, ReplicaId),
         clock: LogClock,
         views: Arc<Views>,
         applying: Applying,
         observer: Option<Arc<dyn Observer>>,
-    ) -> Arc<Replica> {
-        Arc::new(Replica {
+    ) -> Arc<ShardState> {
+        Arc::new(ShardState {
             id,
             views,
             observer,
@@ -150,9 +150,9 @@ impl Replica {
             tick_wanted: Notify::new(),
             leads: Notify::new(),
             configured: AtomicBool::new(false),
-            mail: Mail::default(),
+            blocked_clients: BlockedClients::default(),
             long_scripts: LongScripts::default(),
-            audience: OnceLock::new(),
+            change_listener: OnceLock::new(),
             active_expire: AtomicBool::new(true),
             wrong: OnceLock::new(),
             refused: AtomicBool::new(false),
@@ -162,18 +162,22 @@ impl Replica {
     }
 
     /// Tells those who want to know of changes that some may have been missed.
-    pub(crate) fn tell_of_loss(&self) {
+    pub(crate) fn notify_of_loss(&self) {
         #[cfg(feature = "bugs")]
         if kvorum_bugs::has(kvorum_bugs::Bug::MissedChangesUntold) {
             return;
         }
-        self.audience.get().into_iter().for_each(|audience| audience.lost());
+        self.change_listener.get().into_iter().for_each(|change_listener| change_listener.lost());
     }
 
     /// Tells of changes that are only proposed.
     #[cfg(feature = "bugs")]
-    pub(crate) fn tell_early(&self, submissions: &[Submission]) {
-        let Some(audience) = self.audience.get().filter(|audience| audience.is_there()) else { return };
+    pub(crate) fn notify_early(&self, submissions: &[Submission]) {
+        let Some(change_listener) =
+            self.change_listener.get().filter(|change_listener| change_listener.is_there())
+        else {
+            return;
+        };
         let mut effects = Vec::new();
         for item in submissions.iter().flat_map(Submission::writes) {
             let argv = item.argv().expect("a batch holds what it packed itself");
@@ -181,7 +185,7 @@ impl Replica {
                 effects.push(Effect { db: item.db, event: "set", key: key.to_vec(), author: 0 });
             });
         }
-        audience.tell(effects);
+        change_listener.notify(effects);
     }
 
     /// Reads the state under its lock. `look` must be short. While a long write has the lock, other tasks run.
@@ -379,7 +383,7 @@ impl Replica {
         let script = runs_script(command).then(|| self.long_scripts.add(command));
         let demand = || script.as_ref().map_or(Demand::Continue, |script| script.demand());
         let mut watch = Stopwatch::start(out.slow_after());
-        let outcome = give_way(|| {
+        let outcome = block_in_place(|| {
             let outcome = read_one(&machine, batch, n, ReadTerms { demand: Some(&demand), ..terms }, out);
             drop(machine);
             outcome
@@ -401,7 +405,7 @@ impl Replica {
     ) -> Result<(), Waiting> {
         let mut watch = Stopwatch::start(out.slow_after());
         let terms = ReadTerms { demand: Some(&|| Demand::Stop), ..machine.terms(now_ms(&machine)) };
-        let outcome = give_way(|| read_one(&machine, batch, n, terms, out));
+        let outcome = block_in_place(|| read_one(&machine, batch, n, terms, out));
         drop(machine);
         if outcome == Err(Refusal::Stopped) {
             return self.read_frozen(batch, n, now_ms, out);
@@ -453,19 +457,20 @@ impl Replica {
         let pending = entry.local.and_then(|local| Arc::clone(local).downcast::<Pending>().ok());
         let mut submissions = pending.and_then(|pending| pending.take());
         let mut machine = self.machine.write();
-        let audience = self.audience.get().filter(|audience| audience.is_there());
+        let change_listener = self.change_listener.get().filter(|change_listener| change_listener.is_there());
         #[cfg(feature = "bugs")]
-        let audience = audience.filter(|_| !kvorum_bugs::has(kvorum_bugs::Bug::ChangesToldEarly));
-        machine.keep_effects(audience.is_some());
+        let change_listener =
+            change_listener.filter(|_| !kvorum_bugs::has(kvorum_bugs::Bug::ChangesToldEarly));
+        machine.keep_effects(change_listener.is_some());
         let data: &Bytes = entry.data;
-        let mut post = Post::new(&self.mail);
+        let mut post = Wakeups::new(&self.blocked_clients);
         let trail = self.applying.entry(self.id.0, entry.index);
         match &mut submissions {
             None => machine.apply(entry.index, entry.term, data, &mut Unanswered(NullSink, &mut post, trail)),
             Some(submissions) => {
                 let mut replies = Replies::new(submissions, &mut post, trail);
                 let outcome = machine.apply(entry.index, entry.term, data, &mut replies);
-                replies.note_time();
+                replies.record_time();
                 if outcome.is_ok() {
                     replies.run_reads(&machine);
                 }
@@ -481,10 +486,10 @@ impl Replica {
         let effects = machine.take_effects();
         drop(machine);
         self.applied(after);
-        if let Some(audience) = audience
+        if let Some(change_listener) = change_listener
             && !effects.is_empty()
         {
-            audience.tell(effects);
+            change_listener.notify(effects);
         }
         for submission in submissions.into_iter().flatten() {
             submission.answered();
@@ -594,7 +599,7 @@ impl From<Waiting> for Pause {
     }
 }
 
-impl Machine for Replica {
+impl Machine for ShardState {
     fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
         self.apply_now(entry)
     }
@@ -602,8 +607,8 @@ impl Machine for Replica {
     fn blank(&self, index: u64, term: u64) {
         let mut machine = self.machine.write();
         if term > machine.term() {
-            self.mail.return_all();
-            self.tell_of_loss();
+            self.blocked_clients.return_all();
+            self.notify_of_loss();
         }
         machine.advance(index, term).expect("Raft hands entries over in order");
         if let Some(observer) = &self.observer {
@@ -659,8 +664,8 @@ impl Machine for Replica {
             }
             replaced
         };
-        self.mail.lose_all();
-        self.tell_of_loss();
+        self.blocked_clients.lose_all();
+        self.notify_of_loss();
         self.applied(after);
         // This may free all of the old data, so it happens outside the lock: readers do not wait for it.
         drop(replaced);
@@ -793,7 +798,7 @@ fn refuse(out: &mut dyn ReplySink, refusal: Refusal) {
 /// Passes the entry's replies to the batches that it was made of, and runs the reads of the batches at their places.
 struct Replies<'a, 'm> {
     submissions: &'a mut [Submission],
-    post: &'a mut Post<'m>,
+    post: &'a mut Wakeups<'m>,
     trail: Trail<'a>,
     /// The position of the next command: the batch, and the command in it.
     batch: usize,
@@ -807,7 +812,11 @@ struct Replies<'a, 'm> {
 }
 
 impl<'a, 'm> Replies<'a, 'm> {
-    fn new(submissions: &'a mut [Submission], post: &'a mut Post<'m>, trail: Trail<'a>) -> Replies<'a, 'm> {
+    fn new(
+        submissions: &'a mut [Submission],
+        post: &'a mut Wakeups<'m>,
+        trail: Trail<'a>,
+    ) -> Replies<'a, 'm> {
         let watch = Stopwatch::start(submissions.iter().find_map(|submission| submission.out.slow_after()));
         Replies {
             submissions,
@@ -823,7 +832,7 @@ impl<'a, 'm> Replies<'a, 'm> {
     }
 
     /// The write before has ended.
-    fn note_time(&mut self) {
+    fn record_time(&mut self) {
         let Some((batch, command)) = self.running.take() else { return };
         if let Some(Submission { batch, out, .. }) = self.submissions.get_mut(batch) {
             self.watch.ran(batch, command, command + 1 == batch.len(), &mut **out);
@@ -844,7 +853,7 @@ impl<'a, 'm> Replies<'a, 'm> {
                 let mut read = || read_item(machine, batch, (&item, &argv), terms, &mut **out);
                 let is_long = runs_script(item.command)
                     || machine.is_long(item.command, item.db, (&argv, None), &mut self.work);
-                if let Err(refusal) = if is_long { give_way(read) } else { read() } {
+                if let Err(refusal) = if is_long { block_in_place(read) } else { read() } {
                     refuse(&mut **out, refusal);
                 }
                 self.watch.ran(batch, self.command, self.command + 1 == batch.len(), &mut **out);
@@ -857,7 +866,7 @@ impl<'a, 'm> Replies<'a, 'm> {
 }
 
 /// Applies an entry whose commands no client on this server has sent. It may still serve clients that wait for a key.
-struct Unanswered<'a, 'm>(NullSink, &'a mut Post<'m>, Trail<'a>);
+struct Unanswered<'a, 'm>(NullSink, &'a mut Wakeups<'m>, Trail<'a>);
 
 impl Clients for Unanswered<'_, '_> {
     fn reply_to(&mut self, waiter: u64) -> &mut dyn Sink {
@@ -879,7 +888,7 @@ impl Clients for Replies<'_, '_> {
     }
 }
 
-impl Witness for Unanswered<'_, '_> {
+impl ApplyObserver for Unanswered<'_, '_> {
     fn begins(&mut self, command: &'static Command, is_long: bool) {
         self.2.begins(command, is_long);
     }
@@ -891,17 +900,17 @@ impl Witness for Unanswered<'_, '_> {
     fn refused(&mut self, _: usize, _: Refusal) {}
 
     fn runner(&self) -> fn(&mut dyn FnMut()) {
-        |work| give_way(work)
+        |work| block_in_place(work)
     }
 }
 
-impl Witness for Replies<'_, '_> {
+impl ApplyObserver for Replies<'_, '_> {
     fn begins(&mut self, command: &'static Command, is_long: bool) {
         self.trail.begins(command, is_long);
     }
 
     fn sink(&mut self, _: usize, before: &ShardMachine) -> &mut dyn Sink {
-        self.note_time();
+        self.record_time();
         self.run_reads(before);
         self.running = Some((self.batch, self.command));
         self.command += 1;
@@ -923,9 +932,9 @@ impl Witness for Replies<'_, '_> {
         let argv = item.argv().expect("a batch holds what it packed itself");
         let mut slot = None;
         item.command.for_each_key(&argv, &mut |key| _ = slot.get_or_insert(slot_of(key)));
-        let patience = blocking::patience(item.command, &argv);
-        let served = self.post.mail().open(id, out.another());
-        out.waits(Waits { id, patience, slot: slot.unwrap_or_else(|| slot_of(b"")), served });
+        let timeout = blocking::timeout(item.command, &argv);
+        let served = self.post.blocked_clients().open(id, out.another());
+        out.waits(Waits { id, timeout, slot: slot.unwrap_or_else(|| slot_of(b"")), served });
     }
 
     fn decoded(&mut self) -> Option<Decoded> {
@@ -934,7 +943,7 @@ impl Witness for Replies<'_, '_> {
     }
 
     fn runner(&self) -> fn(&mut dyn FnMut()) {
-        |work| give_way(work)
+        |work| block_in_place(work)
     }
 }
 

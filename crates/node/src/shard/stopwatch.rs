@@ -36,12 +36,12 @@ impl Stopwatch {
         let together = std::mem::take(&mut self.waiting);
         let took = (now - since) / u32::try_from(together + 1).unwrap_or(u32::MAX);
         self.since = Some(now);
-        (n - together..=n).for_each(|n| tell_if_slow(batch, n, took, out));
+        (n - together..=n).for_each(|n| report_if_slow(batch, n, took, out));
     }
 }
 
 /// Reports a command to the sink if it ran for at least the sink's limit.
-fn tell_if_slow(batch: &Batch, n: usize, took: Duration, out: &mut dyn ReplySink) {
+fn report_if_slow(batch: &Batch, n: usize, took: Duration, out: &mut dyn ReplySink) {
     if out.slow_after().is_some_and(|after| took >= after) {
         let item = batch.item(n);
         let argv = item.argv().expect("a batch holds what it packed itself");

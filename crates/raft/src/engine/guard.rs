@@ -16,14 +16,14 @@ use super::{
     types::{NOBODY, Types, from_engine, position, record},
 };
 use crate::{
-    replica::{Event, Shared},
+    replica::{Event, ReplicaContext},
     wal::Record,
 };
 
 /// The log of a replica.
 pub(super) struct GuardedLog {
     store: LogStore,
-    shared: Arc<Shared>,
+    shared: Arc<ReplicaContext>,
     /// A truncation waits for the next append or purge. openraft truncates before it installs a snapshot, and may then drop acknowledged
     /// entries that only the snapshot replaces. They have to stay until the snapshot is on the disk.
     truncation: Option<Truncation>,
@@ -34,7 +34,7 @@ struct Truncation {
 }
 
 impl GuardedLog {
-    pub(super) fn new(shared: Arc<Shared>) -> GuardedLog {
+    pub(super) fn new(shared: Arc<ReplicaContext>) -> GuardedLog {
         GuardedLog { store: LogStore(shared.log.clone()), shared, truncation: None }
     }
 
@@ -66,16 +66,16 @@ impl RaftLogStorage<Types> for GuardedLog {
         let _voting = shared.ballots.begin();
         shared.lease.vote_saved(own);
         shared.machine.voted(own.term);
-        let promised = shared.promise.change(&own);
+        let promised = shared.follower_lease.change(&own);
         shared.checked(|state| state.vote(own))?;
         let follows = own.committed && own.replica != shared.me;
         if follows {
             // The request that brought this vote is about to be acknowledged.
-            shared.promise.accept(&own);
+            shared.follower_lease.accept(&own);
         } else if !own.committed {
             // An elected leader need not wait: it has the votes of a majority, whose promises were over.
             if !promised.is_zero() {
-                shared.until_stopped(shared.promise.is_over()).await?;
+                shared.until_stopped(shared.follower_lease.is_over()).await?;
             }
             if own.replica != NOBODY {
                 tracing::info!(group = shared.group.0, term = own.term, candidate = own.replica, "voted");
@@ -83,7 +83,7 @@ impl RaftLogStorage<Types> for GuardedLog {
         }
         shared.until_stopped(self.store.save_vote(vote)).await??;
         if follows {
-            shared.promise.follow(&own);
+            shared.follower_lease.follow(&own);
         }
         Ok(())
     }
@@ -109,7 +109,7 @@ impl RaftLogStorage<Types> for GuardedLog {
         let written = move |result: io::Result<()>| {
             shared.writing.fetch_sub(1, Ordering::Relaxed);
             match (&result, last) {
-                (Err(error), _) => shared.mailbox.tell(Event::Failed(error.to_string())),
+                (Err(error), _) => shared.mailbox.notify(Event::Failed(error.to_string())),
                 (Ok(()), Some(last)) if leads => {
                     shared.update(|state| state.matched(last.term, shared.me, last.index))
                 }

@@ -20,7 +20,7 @@ use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
 pub(crate) use self::runtime::Scope;
 use self::{guard::GuardedLog, network::Network, state_machine::StateMachine, types::Types};
-use crate::{replica::Shared, types::timing::Timing};
+use crate::{replica::ReplicaContext, types::timing::RaftTiming};
 
 /// openraft's handle of one replica.
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
@@ -35,24 +35,24 @@ const APPLY_QUEUE: u64 = 1 << 20;
 ///
 /// # Errors
 /// Why openraft refuses the log.
-pub(crate) async fn start(shared: &Arc<Shared>) -> Result<Raft, String> {
+pub(crate) async fn start(shared: &Arc<ReplicaContext>) -> Result<Raft, String> {
     let config = Arc::new(config(&shared.timing).validate().map_err(|error| error.to_string())?);
     let (log, machine) = (GuardedLog::new(shared.clone()), StateMachine(shared.clone()));
     let starting = Raft::new(shared.me, config, Network::new(shared.clone()), log, machine);
     shared.scope.run(starting).await.map_err(|fatal| fatal.to_string())
 }
 
-fn config(timing: &Timing) -> Config {
-    let patience = u64::try_from(answer_timeout(timing).as_millis()).unwrap_or(u64::MAX / 2);
+fn config(timing: &RaftTiming) -> Config {
+    let timeout = u64::try_from(answer_timeout(timing).as_millis()).unwrap_or(u64::MAX / 2);
     Config {
         cluster_name: "kvorum".to_owned(),
         enable_tick: false,
         enable_heartbeat: false,
         enable_elect: false,
         // Without ticks, these only say how long openraft waits for the answer to a heartbeat or a vote.
-        heartbeat_interval: patience,
-        election_timeout_min: patience + 1,
-        election_timeout_max: patience + 2,
+        heartbeat_interval: timeout,
+        election_timeout_min: timeout + 1,
+        election_timeout_max: timeout + 2,
         // Rule 7 of the lease.
         enable_leader_restore: Some(false),
         // `replica/lead.rs` asks for that, also when the leader stays as a learner.
@@ -67,6 +67,6 @@ fn config(timing: &Timing) -> Config {
 }
 
 /// Longest wait for a vote. A voter has to write it to the disk first, so this is more than a round trip.
-fn answer_timeout(timing: &Timing) -> Duration {
+fn answer_timeout(timing: &RaftTiming) -> Duration {
     2 * timing.election_max()
 }

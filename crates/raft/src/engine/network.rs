@@ -31,7 +31,7 @@ use super::{
     types::{SnapshotData, Types, from_engine, hearsay, log_id, position, to_engine},
 };
 use crate::{
-    replica::{Event, Shared},
+    replica::{Event, ReplicaContext},
     snapshot::{SendError, send},
     transport::Link,
     types::{Member, from_log_id, is_same_election, to_log_id},
@@ -42,13 +42,13 @@ const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration:
 
 /// Makes the clients of one replica.
 pub(super) struct Network {
-    shared: Arc<Shared>,
+    shared: Arc<ReplicaContext>,
     /// Numbers the streams of appends.
     streams: Arc<AtomicU64>,
 }
 
 impl Network {
-    pub(super) fn new(shared: Arc<Shared>) -> Network {
+    pub(super) fn new(shared: Arc<ReplicaContext>) -> Network {
         Network { shared, streams: Arc::default() }
     }
 }
@@ -65,7 +65,7 @@ impl RaftNetworkFactory<Types> for Network {
 /// Sends openraft's requests to one member.
 #[derive(Clone)]
 pub(super) struct Client {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<ReplicaContext>,
     pub(super) to: u64,
     pub(super) link: Arc<dyn Link>,
     streams: Arc<AtomicU64>,
@@ -153,7 +153,7 @@ impl RaftNetworkV2<Types> for Client {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let answer = self.ask(Request::PreVote, request, &option).await?;
-        if self.shared.promise.closed_for().is_zero() {
+        if self.shared.follower_lease.closed_for().is_zero() {
             Ok(answer)
         } else {
             Err(unreachable("the leader is back"))
@@ -231,7 +231,7 @@ impl RaftNetworkV2<Types> for Client {
                 "the replica that is to lead does not want to"
             ),
         }
-        shared.mailbox.tell(Event::Asked(from.term));
+        shared.mailbox.notify(Event::Asked(from.term));
         Ok(Ok(()))
     }
 

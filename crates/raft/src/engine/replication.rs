@@ -190,7 +190,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
             }
             (Some(Outcome::Conflict(_)), Some(previous)) => {
                 if shared.followers.lacks(term, to, previous.index, sent.moment).is_some() {
-                    shared.mailbox.tell(Event::Forgot);
+                    shared.mailbox.notify(Event::Forgot);
                 }
                 if shared.followers.has(term, to) >= Some(previous.index) {
                     return Err(unreachable("it lacks an entry that it has acknowledged"));

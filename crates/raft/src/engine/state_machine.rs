@@ -12,10 +12,10 @@ use openraft::{
 };
 
 use super::types::{SnapshotData, Types, log_id, record, snapshot, stored_membership};
-use crate::replica::Shared;
+use crate::replica::ReplicaContext;
 
 /// The machine of a replica.
-pub(crate) struct StateMachine(pub(super) Arc<Shared>);
+pub(crate) struct StateMachine(pub(super) Arc<ReplicaContext>);
 
 /// The snapshot that was the newest one when openraft asked.
 pub(crate) struct Newest(SnapshotData);
@@ -47,7 +47,7 @@ impl RaftStateMachine<Types> for StateMachine {
             let record = record(entry);
             // Locked for each entry, so that a snapshot can begin while entries keep coming. That also lets other tasks run.
             let mut applier = shared.applier.lock().await;
-            if shared.promise.has_ended() {
+            if shared.follower_lease.has_ended() {
                 return Err(io::Error::other("the replica has stopped"));
             }
             let applied = applier.apply(&record).await;

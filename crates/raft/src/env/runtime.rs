@@ -50,7 +50,7 @@ fn turn_in(interval: Duration, now: Duration, begin: Duration) -> Duration {
 
 /// Runs work that takes long or waits for the disk, and lets other tasks run meanwhile. Otherwise the tasks that this thread
 /// would run next have to wait: heartbeats and votes are among them, and there may be no other thread for them.
-pub fn give_way<R>(work: impl FnOnce() -> R) -> R {
+pub fn block_in_place<R>(work: impl FnOnce() -> R) -> R {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     if flavor.is_ok_and(|flavor| flavor == RuntimeFlavor::MultiThread) {
         tokio::task::block_in_place(work)
@@ -73,11 +73,11 @@ pub async fn blocking<T: Send + 'static>(
     }
 }
 
-/// Runs work that copies this many bytes, and [gives way](give_way) if they are megabytes. New memory is slow, because the kernel clears it
+/// Runs work that copies this many bytes, and [gives way](block_in_place) if they are megabytes. New memory is slow, because the kernel clears it
 /// first.
 #[inline]
 pub fn copying<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
-    if bytes > 1 << 20 { give_way(work) } else { work() }
+    if bytes > 1 << 20 { block_in_place(work) } else { work() }
 }
 
 /// Sleeps until the environment's clock shows `deadline`, or a little longer, together with the other tasks of this process.
@@ -136,7 +136,7 @@ mod tests {
                 let all = (0..3).all(|_| beats.blocking_recv().is_some());
                 (all, beats.is_empty())
             };
-            tokio::spawn(async move { give_way(work) }).await.unwrap()
+            tokio::spawn(async move { block_in_place(work) }).await.unwrap()
         });
         assert!(ended && beats);
     }

@@ -70,14 +70,14 @@ pub enum MembershipError {
 
 impl Group {
     /// Makes `target` the members of the group, all of them voters. Must be called on the leader. Takes as many steps as are
-    /// possible now, each with the time-out `patience`. An error says why it stopped, and another call continues there. Does
+    /// possible now, each with the time-out `timeout`. An error says why it stopped, and another call continues there. Does
     /// nothing when the members are already the requested ones.
     pub async fn set_members(
         &self,
         target: &BTreeMap<u64, Member>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), MembershipError> {
-        self.set_voters(target, &target.keys().copied().collect(), patience).await
+        self.set_voters(target, &target.keys().copied().collect(), timeout).await
     }
 
     /// Like [`Group::set_members`], but only the members in `wanted` vote.
@@ -85,7 +85,7 @@ impl Group {
         &'a self,
         target: &'a BTreeMap<u64, Member>,
         wanted: &'a BTreeSet<u64>,
-        patience: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'a, Result<(), MembershipError>> {
         Box::pin(async move {
             if wanted.is_empty() || !wanted.iter().all(|voter| target.contains_key(voter)) {
@@ -96,7 +96,7 @@ impl Group {
                 // An earlier change was interrupted in the joint configuration. It can only go on.
                 let voters = current.membership.voters.last().cloned().unwrap_or_default();
                 let members = current.membership.members.clone();
-                self.change(Membership { voters: vec![voters], members }, &current, patience).await?;
+                self.change(Membership { voters: vec![voters], members }, &current, timeout).await?;
                 current = self.current_members()?;
             }
             let (voters, members) = (current.membership.voters.clone(), &current.membership.members);
@@ -110,7 +110,7 @@ impl Group {
             let all = Arc::new(all);
             if all.len() > members.len() {
                 let with_learners = Membership { voters: voters.clone(), members: all.clone() };
-                self.change(with_learners, &current, patience).await?;
+                self.change(with_learners, &current, timeout).await?;
                 current = self.current_members()?;
             }
             let mut left = (*all).clone();
@@ -120,13 +120,13 @@ impl Group {
                 let old = voters.first().cloned().unwrap_or_default();
                 wanted.difference(&old).try_for_each(|replica| self.may_vote(*replica))?;
                 let joint = Membership { voters: vec![old, wanted.clone()], members: all.clone() };
-                self.change(joint, &current, patience).await?;
+                self.change(joint, &current, timeout).await?;
                 current = self.current_members()?;
             }
             if !is_voted || left.len() < all.len() {
                 // Without the former voters, and without the learners of an abandoned change.
                 let last = Membership { voters: vec![wanted.clone()], members: Arc::new(left) };
-                self.change(last, &current, patience).await?;
+                self.change(last, &current, timeout).await?;
             }
             Ok(())
         })
@@ -164,9 +164,9 @@ impl Group {
         &self,
         next: Membership,
         current: &StoredMembership,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), MembershipError> {
         let changing = self.inner().change_members(&next, current.at);
-        tokio::time::timeout(patience, changing).await.unwrap_or(Err(MembershipError::TimedOut))
+        tokio::time::timeout(timeout, changing).await.unwrap_or(Err(MembershipError::TimedOut))
     }
 }

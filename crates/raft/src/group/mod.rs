@@ -20,7 +20,7 @@ use tokio::{sync::watch, task::AbortHandle};
 use crate::{
     engine::types::Data,
     lease::NotLeased,
-    replica::{Outcome, Replica, State, heartbeats, outcome},
+    replica::{Outcome, RaftNode, State, heartbeats, outcome},
     snapshot::{Managed, SnapshotError, SnapshotStats, Snapshots},
     transport::{ENTRY_BYTES, Inbound},
     types::{Member, data_payload},
@@ -115,11 +115,11 @@ const TRANSFER_LAG: u64 = 128;
 /// leaders and start elections.
 #[derive(Clone)]
 pub struct Group {
-    shared: Arc<Shared>,
+    shared: Arc<GroupInner>,
 }
 
-struct Shared {
-    replica: Arc<Replica>,
+struct GroupInner {
+    replica: Arc<RaftNode>,
     managed: Arc<Managed>,
     snapshots: Arc<Snapshots>,
     inbound: Inbound,
@@ -128,17 +128,17 @@ struct Shared {
 
 impl Group {
     pub(crate) fn new(
-        replica: Arc<Replica>,
+        replica: Arc<RaftNode>,
         managed: Arc<Managed>,
         snapshots: Arc<Snapshots>,
         inbound: Inbound,
         tasks: Vec<AbortHandle>,
     ) -> Group {
         let tasks = Mutex::new(tasks);
-        Group { shared: Arc::new(Shared { replica, managed, snapshots, inbound, tasks }) }
+        Group { shared: Arc::new(GroupInner { replica, managed, snapshots, inbound, tasks }) }
     }
 
-    pub(crate) fn inner(&self) -> &Replica {
+    pub(crate) fn inner(&self) -> &RaftNode {
         &self.shared.replica
     }
 
@@ -301,7 +301,7 @@ impl Group {
     pub fn leader_heard(&self) -> Option<(Duration, Duration)> {
         let (shared, status) = (&self.inner().shared, self.inner().status().borrow().clone());
         status.leader.filter(|leader| *leader != shared.me)?;
-        shared.hearing.patience_with(status.term, &shared.timing)
+        shared.leader_contact.timeout_for(status.term, &shared.timing)
     }
 
     /// How long ago `replica` resigned as the leader and asked this replica to lead, because its entries reached no majority.
@@ -357,7 +357,7 @@ impl Group {
     }
 }
 
-impl Drop for Shared {
+impl Drop for GroupInner {
     fn drop(&mut self) {
         for task in self.tasks.lock().drain(..) {
             task.abort();

@@ -3,7 +3,7 @@
 pub mod metrics;
 pub(crate) mod offline;
 
-use crate::types::timing::Timing;
+use crate::types::timing::RaftTiming;
 use crate::wal::finish;
 use std::{io, sync::Arc, time::Duration};
 
@@ -15,22 +15,22 @@ use parking_lot::Mutex;
 use crate::{
     env::{clock::Environment, threads::Threads},
     group::Group,
-    lease::{Lease, follower::Promise},
+    lease::{Lease, follower::FollowerLease},
     replica::{
-        self, Begin, Memberships, Replica, election::Hearing, heartbeats::Heartbeats, progress::Followers,
-        reports::Reports,
+        self, Begin, Memberships, RaftNode, election::LeaderContact, heartbeats::Heartbeats,
+        progress::Followers, reports::Reports,
     },
     snapshot::{self, Managed, SnapshotConfig, SnapshotStore, Snapshots},
     state_machine::{Applier, Machine},
-    transport::{Acquaintance, Inbound, NoteTaker, PeerIncoming, PeerService, Transport},
+    transport::{Handshake, Inbound, NoteTaker, PeerIncoming, PeerService, Transport},
     types::{Payload, is_membership, saved_committed, saved_vote},
     wal::{GroupId, GroupLog, SyncMode, Wal},
 };
 
-impl Timing {
+impl RaftTiming {
     /// Checks that the intervals fit together.
     fn check(&self) -> Result<(), HostError> {
-        let Timing { heartbeat_ms, election_min_ms, election_max_ms, .. } = *self;
+        let RaftTiming { heartbeat_ms, election_min_ms, election_max_ms, .. } = *self;
         if 0 < heartbeat_ms && heartbeat_ms < election_min_ms && election_min_ms < election_max_ms {
             return Ok(());
         }
@@ -69,7 +69,7 @@ pub struct HostConfig {
     /// Id of the cluster; empty while it belongs to none.
     pub cluster: String,
     /// Raft's intervals, the same on all servers.
-    pub timing: Timing,
+    pub timing: RaftTiming,
     /// When snapshots are taken, and where they are stored: on the same disk as the log.
     pub snapshots: SnapshotConfig,
     /// The threads on which heartbeats and groups run.
@@ -112,11 +112,11 @@ const READ_BYTES: usize = 1 << 20;
 /// handles may be used from any runtime.
 #[derive(Clone)]
 pub struct Host {
-    shared: Arc<Shared>,
+    shared: Arc<HostInner>,
 }
 
-struct Shared {
-    timing: Timing,
+struct HostInner {
+    timing: RaftTiming,
     wal: Wal,
     transport: Arc<dyn Transport>,
     environment: Environment,
@@ -152,7 +152,7 @@ impl Host {
             let _there = config.threads.heartbeats.as_ref().map(tokio::runtime::Handle::enter);
             environment.spawn(heartbeats.run());
         }
-        let shared = Shared {
+        let shared = HostInner {
             timing: config.timing,
             wal,
             transport,
@@ -177,8 +177,8 @@ impl Host {
     }
 
     /// Sets the object that greets other servers and checks their greetings. Only the first call has an effect.
-    pub fn acquaint(&self, acquaintance: Arc<dyn Acquaintance>) {
-        self.shared.inbound.acquaint(acquaintance);
+    pub fn set_handshake(&self, handshake: Arc<dyn Handshake>) {
+        self.shared.inbound.set_handshake(handshake);
     }
 
     /// Sends a message to another server of the cluster and returns the reply. The message does not wait behind entries.
@@ -258,7 +258,7 @@ impl Host {
         me: u64,
         machine: Arc<dyn Machine>,
     ) -> Result<Group, HostError> {
-        let Shared { timing, wal, transport, environment, inbound, .. } = &*self.shared;
+        let HostInner { timing, wal, transport, environment, inbound, .. } = &*self.shared;
         let refused = |reason: String| HostError::Group { group, reason };
         let log = wal.group(group);
         let snapshot_config = &self.shared.snapshot_config;
@@ -275,8 +275,8 @@ impl Host {
         let broken = |error: io::Error| refused(error.to_string());
         let vote = saved_vote(&state).map_err(|error| broken(error.into()))?;
         let promised = state.vote.is_some() || state.last.is_some();
-        let promise = Promise::new(environment.clone(), timing.lease(), vote, promised);
-        vote.filter(|vote| vote.replica != me).inspect(|vote| promise.follow(vote));
+        let follower_lease = FollowerLease::new(environment.clone(), timing.lease(), vote, promised);
+        vote.filter(|vote| vote.replica != me).inspect(|vote| follower_lease.follow(vote));
         let committed =
             saved_committed(&state).map_err(|error| broken(error.into()))?.map_or(0, |last| last.index + 1);
         let applier = Applier::new(machine.clone(), snapshots.clone()).replay(log.clone(), committed);
@@ -286,7 +286,7 @@ impl Host {
         // no promise to another leader, and has no other voter to wait for.
         let is_alone = memberships.newest().membership.all_voters().iter().eq([&me]);
         if is_alone && vote.is_some_and(|vote| vote.replica == me) {
-            promise.release();
+            follower_lease.release();
         }
         let begin = Begin { vote, memberships, applied: applier.last() };
         let parts = replica::Parts {
@@ -299,14 +299,14 @@ impl Host {
             machine,
             snapshots,
             lease: Lease::new(me, timing.lease(), environment.clone()),
-            promise,
-            hearing: Hearing::new(environment.clone(), timing),
+            follower_lease,
+            leader_contact: LeaderContact::new(environment.clone(), timing),
             followers: Followers::default(),
             reports: Reports::new(environment.clone()),
             mailbox: Default::default(),
             committed: Default::default(),
         };
-        let (replica, tasks) = Replica::start(parts, begin, applier, receiver).await.map_err(refused)?;
+        let (replica, tasks) = RaftNode::start(parts, begin, applier, receiver).await.map_err(refused)?;
         let managed = Arc::new(Managed::new(replica.clone(), snapshot_config.clone()));
         self.shared.snapshots.insert(&managed);
         inbound.insert(replica.clone());
@@ -320,7 +320,7 @@ impl Host {
             if self.shared.opening.lock().contains(&group) || self.shared.inbound.contains(group.0) {
                 return Err(HostError::AlreadyOpen(group));
             }
-            let Shared { wal, environment, .. } = &*self.shared;
+            let HostInner { wal, environment, .. } = &*self.shared;
             let refused = |error: io::Error| HostError::Group { group, reason: error.to_string() };
             let config = &self.shared.snapshot_config;
             SnapshotStore::open(wal.disk(), config, group.0, environment.clone(), wal.space())

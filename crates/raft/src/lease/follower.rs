@@ -5,7 +5,7 @@
 //! the replica. So the promise has a small lock, under which a vote and an acknowledgement exclude each other:
 //!
 //! - While the promise holds, this replica saves no vote for another one, nor for itself. From the moment that it wants to, it
-//!   acknowledges the old leader no more ([`Promise::change`]).
+//!   acknowledges the old leader no more ([`FollowerLease::change`]).
 //! - A restarted replica does not know which leader it acknowledged, so it votes for no replica during one lease.
 //! - A leader that asks another replica to lead first ends its lease, and with it the promises.
 
@@ -17,7 +17,7 @@ use crate::{env::clock::Environment, types::Vote};
 
 /// The leader that a replica follows, and until when the replica votes for no other.
 #[derive(Debug)]
-pub(crate) struct Promise {
+pub(crate) struct FollowerLease {
     environment: Environment,
     lease: Duration,
     state: Mutex<State>,
@@ -41,14 +41,14 @@ struct State {
     ended: bool,
 }
 
-impl Promise {
+impl FollowerLease {
     /// `promised`: the replica may have acknowledged a leader before this start. A replica with an empty log and no vote has not.
     pub(crate) fn new(
         environment: Environment,
         lease: Duration,
         vote: Option<Vote>,
         promised: bool,
-    ) -> Promise {
+    ) -> FollowerLease {
         let now = environment.now();
         #[cfg(feature = "bugs")]
         let promised = promised && !kvorum_bugs::has(kvorum_bugs::Bug::LeaseWithoutRestartRule);
@@ -62,7 +62,7 @@ impl Promise {
             transfer: None,
             ended: false,
         };
-        Promise { environment, lease, state: Mutex::new(state) }
+        FollowerLease { environment, lease, state: Mutex::new(state) }
     }
 
     /// Called when a heartbeat of the leader with this vote arrives. If this replica follows that leader, promises it the next
@@ -180,16 +180,16 @@ mod tests {
         Vote { term, replica, committed, election: 0 }
     }
 
-    fn promise(promised: bool) -> (Arc<Hand>, Promise) {
+    fn follower_lease(promised: bool) -> (Arc<Hand>, FollowerLease) {
         let clock = Arc::new(Hand(AtomicU64::new(50)));
         let environment = Environment::simulated(clock.clone(), 0);
-        (clock, Promise::new(environment, LEASE, None, promised))
+        (clock, FollowerLease::new(environment, LEASE, None, promised))
     }
 
     #[test]
-    fn who_restarted_votes_for_nobody_during_one_lease() {
-        let (clock, restarted) = promise(true);
-        assert_eq!((restarted.closed_for(), promise(false).1.closed_for()), (LEASE, Duration::ZERO));
+    fn a_restarted_voter_grants_no_vote_during_one_lease() {
+        let (clock, restarted) = follower_lease(true);
+        assert_eq!((restarted.closed_for(), follower_lease(false).1.closed_for()), (LEASE, Duration::ZERO));
         clock.0.store(649, Ordering::Relaxed);
         assert_eq!(restarted.closed_for(), Duration::from_millis(1));
         clock.0.store(650, Ordering::Relaxed);
@@ -197,36 +197,36 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_acknowledged_by_who_follows_it_and_by_nobody_who_votes_for_another() {
-        let (clock, promise) = promise(false);
+    fn only_followers_that_vote_for_no_other_acknowledge_a_leader() {
+        let (clock, follower_lease) = follower_lease(false);
         let leader = vote(3, 1, true);
-        assert_eq!(promise.acknowledge(&leader), Err(None));
-        promise.follow(&leader);
-        assert_eq!(promise.acknowledge(&leader), Err(None), "its vote is not on the disk");
-        promise.change(&leader);
-        assert_eq!(promise.acknowledge(&leader), Err(Some(leader)), "nor is the write complete");
-        promise.follow(&leader);
+        assert_eq!(follower_lease.acknowledge(&leader), Err(None));
+        follower_lease.follow(&leader);
+        assert_eq!(follower_lease.acknowledge(&leader), Err(None), "its vote is not on the disk");
+        follower_lease.change(&leader);
+        assert_eq!(follower_lease.acknowledge(&leader), Err(Some(leader)), "nor is the write complete");
+        follower_lease.follow(&leader);
         clock.0.store(100, Ordering::Relaxed);
-        assert_eq!((promise.acknowledge(&leader), promise.closed_for()), (Ok(()), LEASE));
+        assert_eq!((follower_lease.acknowledge(&leader), follower_lease.closed_for()), (Ok(()), LEASE));
         let other = vote(4, 2, false);
         clock.0.store(200, Ordering::Relaxed);
-        promise.accept(&other);
-        assert_eq!(promise.change(&other), LEASE - Duration::from_millis(100), "it leads nobody here");
-        assert_eq!(promise.acknowledge(&leader), Err(Some(other)));
-        promise.follow(&leader);
-        assert_eq!(promise.acknowledge(&leader), Err(Some(other)), "late news of the disk");
+        follower_lease.accept(&other);
+        assert_eq!(follower_lease.change(&other), LEASE - Duration::from_millis(100), "it leads nobody here");
+        assert_eq!(follower_lease.acknowledge(&leader), Err(Some(other)));
+        follower_lease.follow(&leader);
+        assert_eq!(follower_lease.acknowledge(&leader), Err(Some(other)), "late news of the disk");
     }
 
     #[test]
     fn a_leader_whose_entries_are_accepted_has_the_promise_before_its_vote_is_on_disk() {
-        let (clock, promise) = promise(false);
+        let (clock, follower_lease) = follower_lease(false);
         let leader = vote(3, 1, true);
-        promise.change(&leader);
+        follower_lease.change(&leader);
         clock.0.store(100, Ordering::Relaxed);
-        promise.accept(&leader);
-        assert_eq!(promise.closed_for(), LEASE);
+        follower_lease.accept(&leader);
+        assert_eq!(follower_lease.closed_for(), LEASE);
         assert_eq!(
-            promise.acknowledge(&leader),
+            follower_lease.acknowledge(&leader),
             Err(Some(leader)),
             "the heartbeat would be answered at once"
         );
@@ -234,31 +234,31 @@ mod tests {
 
     #[test]
     fn a_leader_that_asks_another_one_to_lead_releases_its_voters() {
-        let (_, promise) = promise(false);
+        let (_, follower_lease) = follower_lease(false);
         let leader = vote(3, 1, true);
-        promise.change(&leader);
-        promise.follow(&leader);
-        promise.acknowledge(&leader).unwrap();
-        assert!(!promise.release_for(3), "that was a leader before this one");
-        assert!(promise.release_for(4));
-        assert_eq!(promise.change(&vote(4, 2, false)), Duration::ZERO);
-        assert_eq!(promise.closed_for(), LEASE, "for any other election");
-        assert_eq!(promise.acknowledge(&leader), Err(Some(vote(4, 2, false))));
+        follower_lease.change(&leader);
+        follower_lease.follow(&leader);
+        follower_lease.acknowledge(&leader).unwrap();
+        assert!(!follower_lease.release_for(3), "that was a leader before this one");
+        assert!(follower_lease.release_for(4));
+        assert_eq!(follower_lease.change(&vote(4, 2, false)), Duration::ZERO);
+        assert_eq!(follower_lease.closed_for(), LEASE, "for any other election");
+        assert_eq!(follower_lease.acknowledge(&leader), Err(Some(vote(4, 2, false))));
     }
 
     #[test]
     fn a_leader_is_one_since_its_own_start() {
-        let (clock, promise) = promise(true);
-        promise.change(&vote(3, 1, false));
-        assert_eq!(promise.leads(1), None);
+        let (clock, follower_lease) = follower_lease(true);
+        follower_lease.change(&vote(3, 1, false));
+        assert_eq!(follower_lease.leads(1), None);
         clock.0.store(70, Ordering::Relaxed);
-        promise.change(&vote(3, 1, true));
-        assert_eq!(promise.leads(1), Some((vote(3, 1, true), Duration::from_millis(70))));
-        assert_eq!(promise.leads(2), None);
-        promise.end();
-        assert_eq!(promise.leads(1), None);
+        follower_lease.change(&vote(3, 1, true));
+        assert_eq!(follower_lease.leads(1), Some((vote(3, 1, true), Duration::from_millis(70))));
+        assert_eq!(follower_lease.leads(2), None);
+        follower_lease.end();
+        assert_eq!(follower_lease.leads(1), None);
         let environment = Environment::simulated(clock, 0);
-        let restarted = Promise::new(environment, LEASE, Some(vote(3, 1, true)), true);
+        let restarted = FollowerLease::new(environment, LEASE, Some(vote(3, 1, true)), true);
         assert_eq!(restarted.leads(1), None, "a leader that starts again is a follower");
     }
 }

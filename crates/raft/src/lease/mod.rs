@@ -3,7 +3,7 @@
 //! A lease rests on [promises](crate::lease::follower) of voters: a voter that acknowledged the leader at time *t* votes for no other replica
 //! during one lease after *t*. The lease is as long as the longest election time-out. It is only safe together with these rules:
 //!
-//! 1. No vote within a lease after a start ([`promise`](crate::lease::follower)): a restarted voter no longer knows which leader it
+//! 1. No vote within a lease after a start ([`follower_lease`](crate::lease::follower)): a restarted voter no longer knows which leader it
 //!    acknowledged. So until one lease has passed, it neither answers vote and pre-vote requests nor starts an election. There
 //!    are two exceptions. It answers the vote requests of an election that the leader itself asked for (a leader transfer). And a
 //!    sole voter whose last vote was for itself need not wait. Thanks to this rule, the promise need not be on disk: once the
@@ -302,10 +302,10 @@ impl Lease {
         now <= heard.saturating_add(self.length)
     }
 
-    /// Waits until another request was acknowledged, or for `patience`.
-    pub(crate) async fn next_answer(&self, patience: Duration) {
+    /// Waits until another request was acknowledged, or for `timeout`.
+    pub(crate) async fn next_answer(&self, timeout: Duration) {
         // The caller checks again in both cases.
-        let _ = tokio::time::timeout(patience, self.answered.notified()).await;
+        let _ = tokio::time::timeout(timeout, self.answered.notified()).await;
     }
 
     /// Whether a majority acknowledged, in `term`, requests that were sent at `since` or later. `None` when this replica no
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_is_confirmed_by_what_was_sent_in_it_alone() {
+    fn a_round_is_confirmed_only_by_its_own_requests() {
         let ms = Duration::from_millis;
         let (_, lease) = leader();
         assert_eq!(lease.leads(), Some(5));
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_for_another_ends_the_lease_whatever_is_still_reported() {
+    fn a_vote_for_another_ends_the_lease_despite_later_reports() {
         for other in [vote(6, 2, false), vote(6, 2, true), vote(6, 1, false)] {
             let (_, lease) = leader();
             lease.renew(standing());

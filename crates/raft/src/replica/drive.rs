@@ -4,19 +4,19 @@ use std::{sync::Arc, time::Duration};
 
 use openraft_rt::WatchReceiver;
 
-use super::{Event, Replica, leader::Resignation};
+use super::{Event, RaftNode, leader::Resignation};
 use crate::env::runtime::Alarm;
 
 /// openraft ignores a wish for a snapshot while it handles an earlier one. So the wish is repeated after this time.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(1);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Replica {
+impl RaftNode {
     /// Runs until the replica has stopped.
     pub(super) async fn drive(self: Arc<Self>) {
         let shared = &self.shared;
         let (mut alarm, mut resignation) = (Alarm::default(), Resignation::default());
         let mut engine = self.raft.server_metrics();
-        while !shared.promise.has_ended() {
+        while !shared.follower_lease.has_ended() {
             let events = std::mem::take(&mut *shared.mailbox.events.lock());
             for event in events {
                 self.take(event).await;
@@ -68,7 +68,7 @@ impl Replica {
             if trigger.snapshot().await.is_err() {
                 return;
             }
-            let _ = tokio::time::timeout(SNAPSHOT_PATIENCE, known.changed()).await;
+            let _ = tokio::time::timeout(SNAPSHOT_TIMEOUT, known.changed()).await;
         }
         let _ = trigger.purge_log(upto).await;
     }

@@ -1,7 +1,7 @@
 //! Elections: when a follower has openraft start one, and which requests for votes reach openraft.
 //!
 //! When a leader falls silent, its followers start elections in an order that all of them know ([`turn`]), and each follower
-//! measures how long it has to wait. [`Hearing`] keeps the longest pause between two messages of the leader. A follower starts an
+//! measures how long it has to wait. [`LeaderContact`] keeps the longest pause between two messages of the leader. A follower starts an
 //! election after twice that pause, but not before the lease is over. On a quiet machine that is the lease; on a machine whose
 //! heartbeats are late, it is longer. A pause longer than the longest time-out does not count as normal for the leader: something
 //! was broken, or this server itself stood still.
@@ -19,11 +19,11 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use tracing::info;
 
-use super::{Parts, Replica};
+use super::{Parts, RaftNode};
 use crate::{
     engine::types::{Types, from_engine, log_id, position, to_engine},
     env::{clock::Environment, runtime::sleep_until},
-    types::{from_log_id, lateness, status::Role, timing::Timing, to_log_id},
+    types::{from_log_id, log_order, status::Role, timing::RaftTiming, to_log_id},
 };
 
 /// A pause is remembered for at least this long, and for at most twice as long.
@@ -41,10 +41,10 @@ const FAR: Duration = Duration::from_millis(200);
 
 /// The times at which a follower heard its leader.
 #[derive(Debug)]
-pub(crate) struct Hearing {
+pub(crate) struct LeaderContact {
     environment: Environment,
     /// Pauses longer than this are not remembered.
-    patience: Duration,
+    timeout: Duration,
     heard: Mutex<Heard>,
 }
 
@@ -59,10 +59,10 @@ struct Heard {
     since: Duration,
 }
 
-impl Hearing {
-    pub(crate) fn new(environment: Environment, timing: &Timing) -> Hearing {
-        let patience = longest_patience(timing);
-        Hearing { environment, patience, heard: Mutex::default() }
+impl LeaderContact {
+    pub(crate) fn new(environment: Environment, timing: &RaftTiming) -> LeaderContact {
+        let timeout = longest_timeout(timing);
+        LeaderContact { environment, timeout, heard: Mutex::default() }
     }
 
     /// Records a message from the leader of `term`. Called before the message waits for the disk.
@@ -79,7 +79,7 @@ impl Hearing {
             heard.longest = [Duration::ZERO, heard.longest[0]];
             heard.since = now;
         }
-        if pause <= self.patience {
+        if pause <= self.timeout {
             heard.longest[0] = heard.longest[0].max(pause);
         }
         heard.term = term;
@@ -94,9 +94,9 @@ impl Hearing {
     }
 
     /// When the last message of the leader of `term` arrived, and after how much silence the leader counts as lost.
-    pub(crate) fn patience_with(&self, term: u64, timing: &Timing) -> Option<(Duration, Duration)> {
+    pub(crate) fn timeout_for(&self, term: u64, timing: &RaftTiming) -> Option<(Duration, Duration)> {
         let (last, longest) = self.of(term)?;
-        Some((last, patience(timing, longest)))
+        Some((last, timeout(timing, longest)))
     }
 }
 
@@ -139,7 +139,7 @@ impl Drop for Ballot<'_> {
     }
 }
 
-impl Replica {
+impl RaftNode {
     /// Starts elections in time, until the replica has stopped.
     pub(super) async fn campaign(self: Arc<Self>) {
         let shared = &self.shared;
@@ -175,14 +175,15 @@ impl Replica {
                     // In a new term, another replica may have this one's vote, and needs a moment to lead.
                     let decided = random.filter(|(term, _)| *term == status.term);
                     let (_, due) = *random.insert(decided.unwrap_or_else(|| {
-                        let earliest = now.max(shared.promise.until()) + shared.promise.abstains_for();
+                        let earliest =
+                            now.max(shared.follower_lease.until()) + shared.follower_lease.abstains_for();
                         (status.term, earliest + shared.timing.turn() + self.jitter())
                     }));
                     due
                 }
             };
             let rests = stood.map_or(Duration::ZERO, |(at, rest)| at.max(shared.ballots.last()) + rest);
-            let due = due.max(shared.promise.until()).max(rests);
+            let due = due.max(shared.follower_lease.until()).max(rests);
             if due > now {
                 // Until shortly before an election is due, this task wakes up together with others; then its timer is exact.
                 let far = due - now > FAR;
@@ -204,7 +205,7 @@ impl Replica {
                 tokio::time::sleep(EXACT).await;
                 late = Duration::ZERO;
             } else {
-                self.tell_why();
+                self.log_cause();
                 shared.scope.end_leases();
                 // An error means that openraft has ended, which the status will show.
                 let _ = self.raft.trigger().elect(true).await;
@@ -220,8 +221,8 @@ impl Replica {
         let shared = &self.shared;
         let leader = status.leader.filter(|leader| *leader != shared.me)?;
         let turn = turn(shared.group.0, shared.me, leader, status.voters.iter().copied())?;
-        let (last, patience) = shared.hearing.patience_with(status.term, &shared.timing)?;
-        Some(last + patience + shared.timing.turn() * turn)
+        let (last, timeout) = shared.leader_contact.timeout_for(status.term, &shared.timing)?;
+        Some(last + timeout + shared.timing.turn() * turn)
     }
 
     /// A random time, so that replicas that lost their leader together do not all start an election at once.
@@ -230,9 +231,9 @@ impl Replica {
     }
 
     /// Logs why this replica starts an election.
-    fn tell_why(&self) {
+    fn log_cause(&self) {
         let status = self.status().borrow().clone();
-        let Some((last, longest)) = self.shared.hearing.of(status.term) else { return };
+        let Some((last, longest)) = self.shared.leader_contact.of(status.term) else { return };
         let silent_ms = self.shared.environment.now().saturating_sub(last).as_millis();
         let longest_pause_ms = longest.as_millis();
         info!(
@@ -253,8 +254,8 @@ impl Replica {
     /// Why there is no answer.
     pub(crate) async fn vote(&self, request: wire::VoteRequest) -> Result<wire::VoteReply, String> {
         // Rule 1 of the lease. An election that the leader itself asked for does not break the promise to that leader.
-        let is_transfer =
-            request.transfer && request.vote.is_some_and(|vote| self.shared.promise.release_for(vote.term));
+        let is_transfer = request.transfer
+            && request.vote.is_some_and(|vote| self.shared.follower_lease.release_for(vote.term));
         if !is_transfer {
             self.may_vote().await?;
         }
@@ -284,14 +285,14 @@ impl Replica {
 
     /// Waits until this replica may vote, or returns the reason why it may not.
     async fn may_vote(&self) -> Result<(), String> {
-        let Parts { lease, promise, .. } = &**self.shared;
+        let Parts { lease, follower_lease, .. } = &**self.shared;
         if lease.quorum_age().is_some_and(|age| age < lease.length()) {
             return Err("it leads, and a majority follows".to_owned());
         }
-        if promise.closed_for() <= NEARLY_OVER {
-            tokio::time::sleep(promise.closed_for()).await;
+        if follower_lease.closed_for() <= NEARLY_OVER {
+            tokio::time::sleep(follower_lease.closed_for()).await;
         }
-        match promise.closed_for() {
+        match follower_lease.closed_for() {
             Duration::ZERO => self.shared.scope.end_leases(),
             left => return Err(format!("promised: no vote for another one for {} ms", left.as_millis())),
         }
@@ -317,10 +318,10 @@ impl Replica {
             return Err("this replica follows another leader".to_owned());
         }
         let last = request.last.map(from_log_id).filter(|_| !request.stalled);
-        if lateness(shared.log.last()) < lateness(last) {
+        if log_order(shared.log.last()) < log_order(last) {
             return Err("this replica does not have all entries".to_owned());
         }
-        shared.promise.release_for(from.term.saturating_add(1));
+        shared.follower_lease.release_for(from.term.saturating_add(1));
         let (raft, request) =
             (self.raft.clone(), TransferLeaderRequest::new(to_engine(from), shared.me, last.map(log_id)));
         shared.environment.spawn(async move { _ = raft.handle_transfer_leader(request).await });
@@ -334,12 +335,12 @@ fn reply(answer: VoteResponse<Types>) -> wire::VoteReply {
 }
 
 /// After how much silence a leader counts as lost, given its longest pause so far.
-fn patience(timing: &Timing, longest: Duration) -> Duration {
-    (longest * 2).clamp(timing.lease(), longest_patience(timing))
+fn timeout(timing: &RaftTiming, longest: Duration) -> Duration {
+    (longest * 2).clamp(timing.lease(), longest_timeout(timing))
 }
 
 /// The longest silence that a follower puts up with.
-fn longest_patience(timing: &Timing) -> Duration {
+fn longest_timeout(timing: &RaftTiming) -> Duration {
     timing.lease() + timing.election_max()
 }
 
@@ -364,49 +365,53 @@ mod tests {
     }
 
     #[test]
-    fn patience_is_the_lease_where_signs_come_in_time_and_grows_with_their_pauses() {
-        let timing = Timing { election_max_ms: 500, ..Timing::default() };
+    fn the_election_timeout_is_the_lease_and_grows_with_the_pauses_of_heartbeats() {
+        let timing = RaftTiming { election_max_ms: 500, ..RaftTiming::default() };
         for (longest, silence) in
             [(0, 500), (110, 500), (250, 500), (300, 600), (450, 900), (800, 1000), (60_000, 1000)]
         {
-            assert_eq!(patience(&timing, ms(longest)), ms(silence), "{longest}");
+            assert_eq!(timeout(&timing, ms(longest)), ms(silence), "{longest}");
         }
     }
 
     #[test]
     fn pauses_are_those_of_one_leader_and_are_forgotten_after_a_while() {
         let clock = Arc::new(Hand::default());
-        let timing = Timing { election_max_ms: 500, ..Timing::default() };
-        let hearing = Hearing::new(Environment::simulated(clock.clone(), 0), &timing);
+        let timing = RaftTiming { election_max_ms: 500, ..RaftTiming::default() };
+        let leader_contact = LeaderContact::new(Environment::simulated(clock.clone(), 0), &timing);
         let sign = |at: u64, term: u64| {
             clock.0.store(at, Ordering::Relaxed);
-            hearing.sign(term);
+            leader_contact.sign(term);
         };
-        assert_eq!(hearing.of(0), None);
+        assert_eq!(leader_contact.of(0), None);
         sign(1000, 3);
         sign(1100, 3);
         sign(1450, 3);
         sign(1500, 3);
-        assert_eq!(hearing.of(3), Some((ms(1500), ms(350))));
-        assert_eq!(hearing.of(4), None, "nothing was heard of that one");
+        assert_eq!(leader_contact.of(3), Some((ms(1500), ms(350))));
+        assert_eq!(leader_contact.of(4), None, "nothing was heard of that one");
         sign(1600, 2);
-        assert_eq!(hearing.of(3), Some((ms(1500), ms(350))), "a deposed leader is none");
+        assert_eq!(leader_contact.of(3), Some((ms(1500), ms(350))), "a deposed leader is none");
         sign(9000, 4);
-        assert_eq!(hearing.of(4), Some((ms(9000), ms(350))), "the pause between two leaders is no leader's");
+        assert_eq!(
+            leader_contact.of(4),
+            Some((ms(9000), ms(350))),
+            "the pause between two leaders is no leader's"
+        );
         sign(10_001, 4);
         assert_eq!(
-            hearing.of(4),
+            leader_contact.of(4),
             Some((ms(10_001), ms(350))),
             "one that nobody would have waited for is no pause"
         );
         for second in 11..=60 {
             sign(second * 1000, 4);
         }
-        assert_eq!(hearing.of(4), Some((ms(60_000), ms(1000))));
+        assert_eq!(leader_contact.of(4), Some((ms(60_000), ms(1000))));
         for tenth in 601..=2000 {
             sign(tenth * 100, 4);
         }
-        assert_eq!(hearing.of(4), Some((ms(200_000), ms(100))));
+        assert_eq!(leader_contact.of(4), Some((ms(200_000), ms(100))));
     }
 
     #[test]

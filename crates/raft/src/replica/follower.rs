@@ -11,12 +11,12 @@ use kvorum_proto::raft::{self as wire, append_reply::Outcome};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::mpsc;
 
-use super::Replica;
+use super::RaftNode;
 use crate::{
     engine::types::{entry, from_engine, log_id, snapshot, to_engine},
     snapshot::SnapshotFile,
     transport::Asker,
-    types::{Append, Vote, answer, lateness, refused, to_log_id},
+    types::{Append, Vote, answer, log_order, refused, to_log_id},
     wal::{Position, Record},
 };
 
@@ -24,19 +24,19 @@ use crate::{
 const ANSWERS: usize = 1024;
 
 /// Why an offered snapshot is not needed.
-pub(crate) enum Judged {
+pub(crate) enum SnapshotVerdict {
     /// This replica has all its entries, and follows the leader with this vote.
     Contained(Vote),
     /// This replica has voted for another one since.
     HigherVote(Vote),
 }
 
-impl Replica {
+impl RaftNode {
     /// Handles a leader's request to append entries. The answer goes to `to` when they are written.
     pub(crate) fn append(&self, request: Append, to: Asker) {
-        self.shared.hearing.sign(request.vote.term);
+        self.shared.leader_contact.sign(request.vote.term);
         // Before openraft can accept it. For a new leader, that happens when its vote is saved.
-        self.shared.promise.accept(&request.vote);
+        self.shared.follower_lease.accept(&request.vote);
         if let Err(mpsc::error::SendError((_, to))) = self.appends.send((request, to)) {
             to.answer(refused(self.failure("stopped")));
         }
@@ -152,7 +152,11 @@ impl Replica {
     }
 
     /// Judges a snapshot that a leader offers. Returns an answer when it is not needed, and `None` when it is.
-    pub(crate) async fn judge_snapshot(&self, vote: &Vote, last: Position) -> Result<Option<Judged>, String> {
+    pub(crate) async fn check_snapshot(
+        &self,
+        vote: &Vote,
+        last: Position,
+    ) -> Result<Option<SnapshotVerdict>, String> {
         if last.term > vote.term
             || last.term == vote.term && last.leader > vote.election
             || last.index == u64::MAX
@@ -160,16 +164,16 @@ impl Replica {
             return Err("the snapshot is newer than its leader".to_owned());
         }
         if let Some(own) = self.follow(*vote).await? {
-            return Ok(Some(Judged::HigherVote(own)));
+            return Ok(Some(SnapshotVerdict::HigherVote(own)));
         }
         self.check_history(vote, std::iter::once(last))?;
         let committed = self.shared.read(super::State::committed);
         if last.index < committed {
-            return Ok(Some(Judged::Contained(*vote)));
+            return Ok(Some(SnapshotVerdict::Contained(*vote)));
         }
         match committed.checked_sub(1).and_then(|index| self.shared.log.position(index)) {
             // The terms of a log never fall.
-            Some(here) if lateness(Some(last)) < lateness(Some(here)) => {
+            Some(here) if log_order(Some(last)) < log_order(Some(here)) => {
                 Err(self.contradicted(vote, Position { index: here.index, ..last }))
             }
             _ => Ok(None),
@@ -183,8 +187,8 @@ impl Replica {
     /// Why the snapshot was not installed.
     pub(crate) async fn install(&self, vote: &Vote, file: Arc<SnapshotFile>) -> Result<Vote, String> {
         // The replica's state may have changed while the snapshot arrived.
-        let own = match self.judge_snapshot(vote, file.header.last).await? {
-            Some(Judged::Contained(own) | Judged::HigherVote(own)) => own,
+        let own = match self.check_snapshot(vote, file.header.last).await? {
+            Some(SnapshotVerdict::Contained(own) | SnapshotVerdict::HigherVote(own)) => own,
             None => {
                 let snapshot = snapshot(file).map_err(|error| error.to_string())?;
                 let answer = self.raft.install_full_snapshot(to_engine(*vote), snapshot).await;

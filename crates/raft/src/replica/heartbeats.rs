@@ -10,10 +10,10 @@
 //! [events](crate::replica::Event).
 //!
 //! A leader that no majority acknowledges would still keep the few followers that hear it from voting for another replica. So it
-//! sends no heartbeats in every second period of [`Timing::quorum_loss_probe_ms`].
+//! sends no heartbeats in every second period of [`RaftTiming::quorum_loss_probe_ms`].
 //!
 //! A server whose other threads hang must not seem alive: it sends no heartbeats for the groups of a runtime that has not answered for
-//! [`Timing::stall_ms`].
+//! [`RaftTiming::stall_ms`].
 //!
 //! `stall.rs` checks whether a leader that is alive can also replicate entries.
 
@@ -32,9 +32,9 @@ use tokio::runtime::Handle;
 use crate::{
     env::{clock::Environment, runtime::sleep_until},
     lease::nanos,
-    replica::{Event, Replica, progress, reports::LogReport},
+    replica::{Event, RaftNode, progress, reports::LogReport},
     transport::{Inbound, Link, Transport},
-    types::{Vote, from_log_id, timing::Timing, to_log_id},
+    types::{Vote, from_log_id, timing::RaftTiming, to_log_id},
 };
 
 /// Time between two checks that a runtime of groups still answers.
@@ -43,14 +43,14 @@ const PULSE_INTERVAL: Duration = Duration::from_secs(1);
 /// Sends the heartbeats of a server.
 pub(crate) struct Heartbeats {
     pub(crate) environment: Environment,
-    pub(crate) timing: Timing,
+    pub(crate) timing: RaftTiming,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) inbound: Inbound,
 }
 
 /// A heartbeat that waits for its answer.
 struct Sent {
-    leader: Arc<Replica>,
+    leader: Arc<RaftNode>,
     to: u64,
     vote: Vote,
     /// Entries before this one were known to be committed one interval ago.
@@ -64,12 +64,12 @@ impl Heartbeats {
     pub(crate) async fn run(self) {
         let interval = Duration::from_millis(self.timing.heartbeat_ms);
         let mut next = self.environment.now();
-        let patience = Duration::from_millis(self.timing.stall_ms);
+        let timeout = Duration::from_millis(self.timing.stall_ms);
         let groups = self.inbound.threads().groups.clone();
         let mut pulses: Vec<Pulse> = groups.iter().map(|groups| Pulse::new(groups.clone(), next)).collect();
         loop {
             let alive: Vec<bool> =
-                pulses.iter_mut().map(|pulse| pulse.feel(&self.environment, patience)).collect();
+                pulses.iter_mut().map(|pulse| pulse.feel(&self.environment, timeout)).collect();
             self.beat(&alive);
             next += interval;
             let now = self.environment.now();
@@ -89,7 +89,7 @@ impl Heartbeats {
             if alive.get(self.inbound.threads().place_of(shared.group.0)) == Some(&false) {
                 continue;
             }
-            let Some((vote, since)) = shared.promise.leads(shared.me) else { continue };
+            let Some((vote, since)) = shared.follower_lease.leads(shared.me) else { continue };
             let is_leaving = shared.lease.is_given_up(vote.term);
             if is_leaving || self.is_silent(now, since, shared.lease.quorum_age()) {
                 continue;
@@ -131,7 +131,7 @@ impl Pulse {
     }
 
     /// Whether the runtime has answered recently. Asks it about once a second.
-    fn feel(&mut self, environment: &Environment, patience: Duration) -> bool {
+    fn feel(&mut self, environment: &Environment, timeout: Duration) -> bool {
         let now = environment.now();
         if now >= self.asked + PULSE_INTERVAL {
             self.asked = now;
@@ -139,7 +139,7 @@ impl Pulse {
             self.groups.spawn(async move { last.store(nanos(environment.now()), Ordering::Relaxed) });
         }
         let silent = now.saturating_sub(Duration::from_nanos(self.last.load(Ordering::Relaxed)));
-        let is_lost = silent > patience + PULSE_INTERVAL;
+        let is_lost = silent > timeout + PULSE_INTERVAL;
         let was_lost = std::mem::replace(&mut self.was_lost, is_lost);
         if is_lost && !was_lost {
             tracing::error!(
@@ -152,7 +152,7 @@ impl Pulse {
 }
 
 /// The heartbeats of one leader, each with the server and the address that it goes to.
-fn beats_of(leader: &Arc<Replica>, vote: Vote, committed: u64, at: Duration) -> Vec<((u64, String), Sent)> {
+fn beats_of(leader: &Arc<RaftNode>, vote: Vote, committed: u64, at: Duration) -> Vec<((u64, String), Sent)> {
     let members = leader.status().borrow().members.clone();
     let others = members.iter().filter(|(to, _)| **to != leader.shared.me);
     let beat = |(to, member): (&u64, &crate::Member)| {
@@ -163,9 +163,9 @@ fn beats_of(leader: &Arc<Replica>, vote: Vote, committed: u64, at: Duration) -> 
 }
 
 /// Sends heartbeats of one leader at once, so that the members confirm that it still leads.
-pub(crate) fn confirm(leader: &Arc<Replica>) {
+pub(crate) fn confirm(leader: &Arc<RaftNode>) {
     let shared = &leader.shared;
-    let Some((vote, _)) = shared.promise.leads(shared.me) else { return };
+    let Some((vote, _)) = shared.follower_lease.leads(shared.me) else { return };
     let now = shared.environment.now();
     for ((server, addr), sent) in beats_of(leader, vote, 0, now) {
         let link = shared.transport.link(server, &addr);
@@ -174,12 +174,12 @@ pub(crate) fn confirm(leader: &Arc<Replica>) {
 }
 
 /// Sends the heartbeats for one server and processes the answers. An answer counts from the time at which the heartbeat was sent.
-async fn ask(link: Arc<dyn Link>, beats: Vec<Sent>, patience: Duration) {
+async fn ask(link: Arc<dyn Link>, beats: Vec<Sent>, timeout: Duration) {
     let beat =
         |sent: &Sent| peer::Beat { group: sent.leader.shared.group.0, to: sent.to, vote: Some(sent.vote) };
     let request = peer::Beats { beats: beats.iter().map(beat).collect() };
     let request = peer::ControlRequest { group: 0, to: 0, request: Some(Request::Beats(request)) };
-    let Ok(peer::ControlReply { reply: Some(Reply::Beats(answers)) }) = link.control(request, patience).await
+    let Ok(peer::ControlReply { reply: Some(Reply::Beats(answers)) }) = link.control(request, timeout).await
     else {
         return;
     };
@@ -195,7 +195,7 @@ impl Sent {
         if !answer.follows {
             shared.reports.lost(to);
             if answer.vote.is_some_and(|theirs| shared.outvoted(&self.vote, theirs).is_ok()) {
-                shared.mailbox.tell(Event::Outvoted);
+                shared.mailbox.notify(Event::Outvoted);
             }
             return;
         }
@@ -204,12 +204,12 @@ impl Sent {
         if shared.followers.lacks(term, to, first_lacking, self.moment).is_some()
             || shared.followers.forgot(term, to).is_some()
         {
-            return shared.mailbox.tell(Event::Forgot);
+            return shared.mailbox.notify(Event::Forgot);
         }
         shared.lease.acknowledged(term, to, self.at);
         shared.reports.heard(to, self.at, LogReport { received, writing: answer.writing });
         if answer.committed < self.committed {
-            shared.mailbox.tell(Event::Behind(to));
+            shared.mailbox.notify(Event::Behind(to));
         }
     }
 }
@@ -224,14 +224,14 @@ impl Inbound {
     }
 }
 
-impl Replica {
+impl RaftNode {
     fn answer_beat(&self, vote: &Vote) -> peer::BeatReply {
         let shared = &self.shared;
-        if shared.promise.has_ended() {
+        if shared.follower_lease.has_ended() {
             return peer::BeatReply::default();
         }
-        shared.hearing.sign(vote.term);
-        match shared.promise.acknowledge(vote) {
+        shared.leader_contact.sign(vote.term);
+        match shared.follower_lease.acknowledge(vote) {
             Ok(()) => peer::BeatReply {
                 here: true,
                 follows: true,
@@ -242,7 +242,7 @@ impl Replica {
             },
             Err(own) => {
                 if vote.committed {
-                    shared.mailbox.tell(Event::Led(*vote));
+                    shared.mailbox.notify(Event::Led(*vote));
                 }
                 peer::BeatReply { here: true, vote: own, ..Default::default() }
             }
@@ -259,7 +259,7 @@ mod tests {
     fn a_leader_without_a_majority_is_silent_every_other_time() {
         let heartbeats = Heartbeats {
             environment: Environment::real(),
-            timing: Timing::default(),
+            timing: RaftTiming::default(),
             transport: Arc::new(LocalNetwork::new().transport(1)),
             inbound: Inbound::default(),
         };

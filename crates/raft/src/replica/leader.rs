@@ -11,7 +11,7 @@ use openraft::{
 use openraft_rt::WatchReceiver;
 use tokio::sync::oneshot;
 
-use super::{Replica, State};
+use super::{RaftNode, State};
 use crate::{
     engine::types::{Data, NOBODY, Types, log_id, membership, to_engine},
     group::{InitializeError, membership::MembershipError},
@@ -50,7 +50,7 @@ pub(super) struct Resignation {
     is_transferring: bool,
 }
 
-impl Replica {
+impl RaftNode {
     /// Writes the first entry of a new group and starts an election, unless the group has begun already.
     pub(crate) async fn initialize(&self, members: BTreeMap<u64, Member>) -> Result<(), InitializeError> {
         match self.raft.initialize(members).await {

@@ -30,13 +30,13 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-pub(crate) use self::follower::Judged;
+pub(crate) use self::follower::SnapshotVerdict;
 pub(crate) use self::leader::{Outcome, outcome};
 pub(crate) use self::state::{Begin, Memberships, State};
 use crate::{
     engine::{self, Raft, Scope},
     env::clock::Environment,
-    lease::{Lease, follower::Promise},
+    lease::{Lease, follower::FollowerLease},
     replica::{progress::Followers, reports::Reports},
     snapshot::{Receiver, SnapshotStore},
     state_machine::{Applier, Machine},
@@ -44,11 +44,11 @@ use crate::{
     types::{
         Append, Vote,
         status::{GroupStats, Role, Status},
-        timing::Timing,
+        timing::RaftTiming,
     },
     wal::{GroupId, GroupLog},
 };
-use election::{Ballots, Hearing};
+use election::{Ballots, LeaderContact};
 
 /// What a replica works with. Other threads use these parts without its lock.
 pub(crate) struct Parts {
@@ -56,13 +56,13 @@ pub(crate) struct Parts {
     pub(crate) me: u64,
     pub(crate) log: GroupLog,
     pub(crate) environment: Environment,
-    pub(crate) timing: Timing,
+    pub(crate) timing: RaftTiming,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) machine: Arc<dyn Machine>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) lease: Lease,
-    pub(crate) promise: Promise,
-    pub(crate) hearing: Hearing,
+    pub(crate) follower_lease: FollowerLease,
+    pub(crate) leader_contact: LeaderContact,
     pub(crate) followers: Followers,
     pub(crate) reports: Reports,
     pub(crate) mailbox: Mailbox,
@@ -70,8 +70,8 @@ pub(crate) struct Parts {
     pub(crate) committed: AtomicU64,
 }
 
-/// The parts of a replica, and the facts that it publishes. openraft's storage and network have this, and not the [`Replica`].
-pub(crate) struct Shared {
+/// The parts of a replica, and the facts that it publishes. openraft's storage and network have this, and not the [`RaftNode`].
+pub(crate) struct ReplicaContext {
     parts: Arc<Parts>,
     pub(crate) scope: Arc<Scope>,
     pub(crate) applier: tokio::sync::Mutex<Applier>,
@@ -86,7 +86,7 @@ pub(crate) struct Shared {
     status: watch::Sender<Arc<Status>>,
 }
 
-impl Deref for Shared {
+impl Deref for ReplicaContext {
     type Target = Parts;
 
     fn deref(&self) -> &Parts {
@@ -94,7 +94,7 @@ impl Deref for Shared {
     }
 }
 
-impl Shared {
+impl ReplicaContext {
     /// Looks at the state.
     pub(crate) fn read<R>(&self, look: impl FnOnce(&State) -> R) -> R {
         look(&self.state.lock())
@@ -118,7 +118,7 @@ impl Shared {
         result
     }
 
-    /// Like [`Shared::update`], unless the replica has stopped. It stops if the change fails.
+    /// Like [`ReplicaContext::update`], unless the replica has stopped. It stops if the change fails.
     pub(crate) fn checked<R>(&self, change: impl FnOnce(&mut State) -> Result<R, String>) -> io::Result<R> {
         let result = self.update(|state| match state.failed().cloned() {
             Some(reason) => Err(reason),
@@ -202,7 +202,7 @@ pub(crate) struct Mailbox {
 
 impl Mailbox {
     /// Leaves an event, unless the same one waits. Never waits.
-    pub(crate) fn tell(&self, event: Event) {
+    pub(crate) fn notify(&self, event: Event) {
         let mut events = self.events.lock();
         if !events.contains(&event) {
             events.push(event);
@@ -213,8 +213,8 @@ impl Mailbox {
 }
 
 /// A replica on this server.
-pub(crate) struct Replica {
-    pub(crate) shared: Arc<Shared>,
+pub(crate) struct RaftNode {
+    pub(crate) shared: Arc<ReplicaContext>,
     raft: Raft,
     pub(crate) receiver: Arc<Receiver>,
     appends: mpsc::UnboundedSender<(Append, Asker)>,
@@ -222,7 +222,7 @@ pub(crate) struct Replica {
     pub(crate) told: AtomicU64,
 }
 
-impl Replica {
+impl RaftNode {
     /// Starts a replica that has applied what `applier` has applied. Returns it with the tasks that it needs.
     ///
     /// # Errors
@@ -232,9 +232,9 @@ impl Replica {
         begin: Begin,
         applier: Applier,
         receiver: Arc<Receiver>,
-    ) -> Result<(Arc<Replica>, Vec<tokio::task::AbortHandle>), String> {
+    ) -> Result<(Arc<RaftNode>, Vec<tokio::task::AbortHandle>), String> {
         let (environment, parts) = (parts.environment.clone(), Arc::new(parts));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ReplicaContext {
             scope: Scope::new(environment.clone()),
             applier: tokio::sync::Mutex::new(applier),
             ballots: Ballots::new(environment.clone()),
@@ -248,7 +248,7 @@ impl Replica {
         shared.update(|_| ());
         let raft = engine::start(&shared).await?;
         let (appends, arrived) = mpsc::unbounded_channel();
-        let replica = Arc::new(Replica { shared, raft, receiver, appends, told: AtomicU64::new(0) });
+        let replica = Arc::new(RaftNode { shared, raft, receiver, appends, told: AtomicU64::new(0) });
         let tasks = [
             environment.spawn(replica.clone().drive()),
             environment.spawn(replica.clone().answer_appends(arrived)),

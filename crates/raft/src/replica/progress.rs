@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_lacks_what_it_acknowledged_before_it_was_asked_forgot_it() {
+    fn a_follower_that_lacks_an_entry_it_acknowledged_earlier_has_lost_data() {
         let followers = Followers::default();
         let early = followers.now();
         followers.matched(5, 2, 10);

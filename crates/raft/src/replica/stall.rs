@@ -3,7 +3,7 @@
 //! Heartbeats have a connection of their own and do not wait for the disk. So they prove that a leader is alive, not that it can
 //! replicate: a firewall or a wrong MTU may drop large packets and let small ones pass. Followers therefore say in their answers
 //! to heartbeats which entries they have received ([`LogReport`]). When entries have waited for a majority for
-//! [`Timing::stall_ms`] and have not even arrived there, the leader asks a follower to start an election. This is Raft's
+//! [`RaftTiming::stall_ms`] and have not even arrived there, the leader asks a follower to start an election. This is Raft's
 //! leadership transfer with one difference: the follower need not have the whole log, because it cannot get it from this leader.
 //! Voters that have no more entries than the follower elect it. Entries that no majority has may be lost, as in every election,
 //! and their proposals end as [`Lost`](crate::ProposeError::Lost).
@@ -22,9 +22,9 @@ use kvorum_proto::{peer, raft as wire};
 use tracing::{info, warn};
 
 use crate::{
-    replica::Replica,
+    replica::RaftNode,
     types::{
-        lateness,
+        log_order,
         status::{Role, Status},
     },
     wal::Position,
@@ -44,13 +44,13 @@ const REST_TIMEOUTS: u32 = 6;
 /// How long the leader waits for an answer to its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-impl Replica {
+impl RaftNode {
     /// Watches this replica while it leads. Runs until it is dropped.
     pub(crate) async fn watch_stall(self: Arc<Self>) {
         let shared = &self.shared;
         let (timing, me) = (&shared.timing, shared.me);
         // A shorter delay is not a stall but a slow network.
-        let patience = Duration::from_millis(timing.stall_ms).max(2 * timing.lease());
+        let timeout = Duration::from_millis(timing.stall_ms).max(2 * timing.lease());
         let mut standstill = Standstill::default();
         let mut pauses = Pauses::default();
         let mut entries_wait = false;
@@ -69,7 +69,7 @@ impl Replica {
             let reports = shared.reports.fresh(timing.lease());
             let replication = Replication { me, status: &status, reports: &reports };
             let still_for = standstill.look(shared.environment.now(), &replication);
-            if still_for < pauses.next(patience) {
+            if still_for < pauses.next(timeout) {
                 continue;
             }
             let Some(successor) = replication.successor() else { continue };
@@ -80,7 +80,7 @@ impl Replica {
             standstill = Standstill::default();
             pauses.gave_way();
             // This replica has more entries than the others, so they would elect it again.
-            shared.promise.abstain(timing.election_max() * REST_TIMEOUTS);
+            shared.follower_lease.abstain(timing.election_max() * REST_TIMEOUTS);
             self.give_way(&status, successor, still_for).await;
         }
     }
@@ -89,7 +89,8 @@ impl Replica {
     async fn give_way(&self, status: &Status, to: u64, still_for: Duration) {
         let shared = &self.shared;
         let Some(member) = status.members.get(&to) else { return };
-        let Some((vote, _)) = shared.promise.leads(shared.me).filter(|(vote, _)| vote.term == status.term)
+        let Some((vote, _)) =
+            shared.follower_lease.leads(shared.me).filter(|(vote, _)| vote.term == status.term)
         else {
             return;
         };
@@ -139,7 +140,7 @@ impl Replication<'_> {
     /// the next one by id, so that each gets its turn if none does better than the one before.
     fn successor(&self) -> Option<u64> {
         let voters = || self.status.voters.iter().copied().filter(|voter| *voter != self.me);
-        let received = |voter: u64| self.reports.get(&voter).map(|report| lateness(report.received));
+        let received = |voter: u64| self.reports.get(&voter).map(|report| log_order(report.received));
         let is_electable = |voter: &u64| {
             let Some(own) = received(*voter) else { return false };
             self.is_majority(voters().filter_map(received).filter(|other| *other <= own).count())
@@ -175,7 +176,7 @@ impl Standstill {
         let lacking = replication.reports.iter().filter(|(replica, _)| !replication.has_next(**replica));
         let received: BTreeMap<_, _> = lacking.map(|(replica, report)| (*replica, report.received)).collect();
         let grew = received.iter().any(|(id, last)| {
-            self.received.get(id).is_some_and(|before| lateness(*last) > lateness(*before))
+            self.received.get(id).is_some_and(|before| log_order(*last) > log_order(*before))
         });
         if self.since.is_none() || status.committed != self.committed || grew {
             self.since = Some(now);
@@ -192,7 +193,7 @@ impl Standstill {
 #[derive(Default)]
 struct Pauses {
     /// How often it has resigned since then.
-    handed_over: u32,
+    transferred: u32,
     /// The term in which it leads, and the committed index when it became ready.
     leads: Option<(u64, u64)>,
 }
@@ -202,7 +203,7 @@ impl Pauses {
         match self.leads {
             // The first entry of a term is Raft's own.
             Some((term, committed)) if term == status.term && status.committed > committed => {
-                self.handed_over = 0;
+                self.transferred = 0;
             }
             Some((term, _)) if term == status.term => {}
             _ if status.ready => self.leads = Some((status.term, status.committed)),
@@ -211,11 +212,11 @@ impl Pauses {
     }
 
     fn gave_way(&mut self) {
-        self.handed_over += 1;
+        self.transferred += 1;
     }
 
     fn next(&self, first: Duration) -> Duration {
-        let factor = 1_u32.checked_shl(self.handed_over).unwrap_or(u32::MAX);
+        let factor = 1_u32.checked_shl(self.transferred).unwrap_or(u32::MAX);
         first.saturating_mul(factor).min(LONGEST_PAUSE.max(first))
     }
 }
@@ -317,7 +318,7 @@ mod tests {
             pauses.gave_way();
             assert_eq!(next(&pauses), seconds);
         }
-        pauses.handed_over = 40;
+        pauses.transferred = 40;
         assert_eq!(next(&pauses), 300);
         pauses.look(&leader(3));
         assert_eq!(next(&pauses), 300, "the first entry of a term is not the clients'");

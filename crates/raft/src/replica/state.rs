@@ -218,7 +218,7 @@ impl State {
     /// Stops for good: nothing of this replica counts from now on.
     pub(super) fn fail(&mut self, reason: String) {
         if self.failed.is_none() {
-            self.parts.promise.end();
+            self.parts.follower_lease.end();
             self.parts.lease.give_up(self.term());
             self.matched.clear();
             self.failed = Some(reason);

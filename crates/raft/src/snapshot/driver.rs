@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 
 use super::{SnapshotConfig, pace::Urgency};
 use crate::{
-    replica::{Event, Parts, Replica},
+    replica::{Event, Parts, RaftNode},
     wal::{GroupId, SpaceHandle},
 };
 
@@ -62,7 +62,7 @@ pub struct SnapshotStats {
 
 /// A replica whose snapshots are taken here.
 pub(crate) struct Managed {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<RaftNode>,
     pub(crate) config: SnapshotConfig,
     /// The size of the last snapshot that was built here, over the size that the machine had expected. 1 before the first one.
     correction: Mutex<f64>,
@@ -292,10 +292,10 @@ fn most_urgent(config: &SnapshotConfig, groups: &[Figures]) -> Option<(usize, Du
     for (at, figures) in groups.iter().enumerate().filter(|(_, figures)| !figures.failed) {
         let log_max = figures.log_max(config);
         // A newer snapshot would replace the one that is being sent, and the transfer would have to start again.
-        let patience = if figures.sending { 2.0 } else { 1.0 };
-        let log = figures.weight() as f64 / log_max.max(1) as f64 / patience;
-        let patience = if figures.awaited { 2.0 } else { patience };
-        let pinned = figures.pinned_bytes as f64 / pinned_max.max(1) as f64 / patience;
+        let timeout = if figures.sending { 2.0 } else { 1.0 };
+        let log = figures.weight() as f64 / log_max.max(1) as f64 / timeout;
+        let timeout = if figures.awaited { 2.0 } else { timeout };
+        let pinned = figures.pinned_bytes as f64 / pinned_max.max(1) as f64 / timeout;
         let (due, urgency) = match () {
             () if figures.damaged => (Due::Snapshot, f64::INFINITY),
             () if log >= 1.0 && log >= pinned => (Due::Snapshot, log),
@@ -324,7 +324,7 @@ fn most_freeing(groups: &[Figures], room: u64, worthwhile: u64) -> Option<usize>
 }
 
 impl Managed {
-    pub(crate) fn new(replica: Arc<Replica>, config: SnapshotConfig) -> Managed {
+    pub(crate) fn new(replica: Arc<RaftNode>, config: SnapshotConfig) -> Managed {
         Managed { replica, config, correction: Mutex::new(1.0), is_purge_held: AtomicBool::new(false) }
     }
 
@@ -440,7 +440,7 @@ impl Managed {
             upto = upto.min(needed.or(upto));
         }
         if let Some(upto) = upto.filter(|upto| self.purged() < Some(*upto)) {
-            self.replica.shared.mailbox.tell(Event::Purge(upto));
+            self.replica.shared.mailbox.notify(Event::Purge(upto));
         }
     }
 }
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_for_a_while_is_not_held_against_the_log() {
+    fn temporary_use_of_the_disk_is_not_held_against_the_log() {
         let passing =
             Figures { log_bytes: 599, passing_bytes: 500, pinned_bytes: 1500, ..Figures::default() };
         assert_eq!(most_urgent(&CONFIG(), &[passing]), None);
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_full_disk_it_counts_what_a_snapshot_frees() {
+    fn on_a_full_disk_the_space_that_a_snapshot_frees_counts() {
         let flushed = Figures { snapshot_bytes: 500, ..Figures::default() };
         let halved = Figures { snapshot_bytes: 2000, next_bytes: 1000, ..Figures::default() };
         let grown = Figures { snapshot_bytes: 1000, log_bytes: 300, next_bytes: 1300, ..Figures::default() };

@@ -16,7 +16,7 @@ use prost::Message;
 
 use crate::{
     env::disk::{DiskFile, read_exact_at},
-    types::{Membership, StoredMembership, lateness},
+    types::{Membership, StoredMembership, log_order},
     wal::Position,
 };
 
@@ -136,7 +136,7 @@ impl Header {
             }
             _ => return Err(damaged(72, "neither members nor none")),
         };
-        if lateness(membership.at) > lateness(Some(last)) {
+        if log_order(membership.at) > log_order(Some(last)) {
             return Err(damaged(48, "the members are newer than the state"));
         }
         let header = Header { group: u64_at(content, 8), id: u64_at(content, 16), last, membership };
@@ -154,7 +154,7 @@ pub(super) fn salted_crc(id: u64, offset: u64, bytes: &[u8]) -> u32 {
 }
 
 /// Called before each block with the length of the file so far. An error ends the writing.
-pub(super) type Gate<'a> = &'a mut (dyn FnMut(u64) -> io::Result<()> + Send);
+pub(super) type BlockHook<'a> = &'a mut (dyn FnMut(u64) -> io::Result<()> + Send);
 
 /// Writes a snapshot file from beginning to end. Syncs nothing.
 pub(super) struct BlockWriter<'a> {
@@ -167,7 +167,7 @@ pub(super) struct BlockWriter<'a> {
     block: Vec<u8>,
     content_bytes: u64,
     content_crc: u32,
-    gate: Gate<'a>,
+    gate: BlockHook<'a>,
 }
 
 impl<'a> BlockWriter<'a> {
@@ -175,7 +175,7 @@ impl<'a> BlockWriter<'a> {
         file: &'a dyn DiskFile,
         header: &Header,
         block_bytes: usize,
-        gate: Gate<'a>,
+        gate: BlockHook<'a>,
     ) -> io::Result<BlockWriter<'a>> {
         let bytes = header.encode()?;
         file.write_at(&bytes, 0)?;

@@ -22,9 +22,9 @@ use super::{
 use crate::{
     env::{
         disk::is_full,
-        runtime::{blocking, give_way},
+        runtime::{block_in_place, blocking},
     },
-    replica::{Judged, Replica},
+    replica::{RaftNode, SnapshotVerdict},
     types::{Vote, from_log_id},
     wal::{Position, finish},
 };
@@ -70,7 +70,7 @@ impl Receiver {
     }
 
     /// Answers a request of a leader. The caller must await the future to its end.
-    pub(crate) async fn answer(&self, replica: &Arc<Replica>, request: Request) -> peer::SnapshotReply {
+    pub(crate) async fn answer(&self, replica: &Arc<RaftNode>, request: Request) -> peer::SnapshotReply {
         let mut reply = match request {
             Request::Offer(offer) => self.offer(replica, offer).await,
             Request::Chunk(chunk) => self.chunk(chunk).await,
@@ -85,13 +85,13 @@ impl Receiver {
         peer::SnapshotReply { reply: Some(reply.unwrap_or_else(Reply::Refused)) }
     }
 
-    async fn offer(&self, replica: &Replica, offer: peer::SnapshotOffer) -> Result<Reply, String> {
+    async fn offer(&self, replica: &RaftNode, offer: peer::SnapshotOffer) -> Result<Reply, String> {
         let peer::SnapshotOffer { vote: Some(vote), last: Some(last), id, length } = offer else {
             return Err("malformed offer".to_owned());
         };
         let last = from_log_id(last);
         let mut state = self.state.lock().await;
-        if let Some(reply) = judge(replica, &vote, last).await? {
+        if let Some(reply) = evaluate(replica, &vote, last).await? {
             return Ok(reply);
         }
         if !SnapshotStore::is_plausible(length) {
@@ -109,7 +109,7 @@ impl Receiver {
         }
         let held = match &mut state.partial {
             Some(partial) if (partial.id, partial.last) == (id, last) && partial.held <= length => {
-                if let Err(error) = give_way(|| self.store.resume_partial(partial, length)) {
+                if let Err(error) = block_in_place(|| self.store.resume_partial(partial, length)) {
                     return declined(&error);
                 }
                 partial.held
@@ -160,7 +160,7 @@ impl Receiver {
         Ok(Reply::Held(held))
     }
 
-    async fn finish(&self, replica: &Arc<Replica>, id: u64) -> Result<Reply, String> {
+    async fn finish(&self, replica: &Arc<RaftNode>, id: u64) -> Result<Reply, String> {
         let mut outcome = {
             let mut state = self.state.lock().await;
             match &state.installing {
@@ -187,7 +187,7 @@ impl Receiver {
     fn begin_install(
         &self,
         state: &mut State,
-        replica: &Arc<Replica>,
+        replica: &Arc<RaftNode>,
         id: u64,
     ) -> Result<watch::Receiver<Option<Outcome>>, String> {
         let vote = state.vote.ok_or("this snapshot was not offered")?;
@@ -220,17 +220,17 @@ async fn append(store: &SnapshotStore, mut partial: Partial, content: Bytes) -> 
 }
 
 /// Checks an offered snapshot before any of it is here. Returns a reply when the snapshot is not needed, and `None` when it is.
-async fn judge(replica: &Replica, vote: &Vote, last: Position) -> Result<Option<Reply>, String> {
-    let judged = replica.judge_snapshot(vote, last).await?;
+async fn evaluate(replica: &RaftNode, vote: &Vote, last: Position) -> Result<Option<Reply>, String> {
+    let judged = replica.check_snapshot(vote, last).await?;
     Ok(judged.map(|judged| match judged {
-        Judged::Contained(own) => Reply::Installed(own),
-        Judged::HigherVote(own) => Reply::HigherVote(own),
+        SnapshotVerdict::Contained(own) => Reply::Installed(own),
+        SnapshotVerdict::HigherVote(own) => Reply::HigherVote(own),
     }))
 }
 
 async fn install(
     store: Arc<SnapshotStore>,
-    replica: &Replica,
+    replica: &RaftNode,
     vote: Vote,
     partial: Partial,
 ) -> Result<wire::Vote, String> {

@@ -51,7 +51,7 @@ pub(crate) async fn send(
     let transfer = Transfer { store, link, to, file };
     let result = transfer.run(vote).await;
     match &result {
-        Ok(_) => store.note_sending(to, None),
+        Ok(_) => store.record_sending(to, None),
         Err(SendError::Refused(_)) => transfer.check_own().await,
         Err(_) => {}
     }
@@ -110,7 +110,7 @@ impl Transfer<'_> {
     }
 
     async fn ask(&self, request: Request) -> Result<Reply, SendError> {
-        self.store.note_sending(self.to, Some(self.file.header.last.index));
+        self.store.record_sending(self.to, Some(self.file.header.last.index));
         let request =
             peer::SnapshotRequest { group: self.store.group(), to: self.to, request: Some(request) };
         let reply = self.link.snapshot(request, ANSWER_TIMEOUT).await?;
@@ -134,7 +134,7 @@ impl Transfer<'_> {
         let checked = blocking(self.store.environment(), move || file.verify()).await;
         if let Err(error) = checked {
             tracing::error!(group = self.store.group(), %error, "a snapshot that was to be sent is not intact; there will be another");
-            self.store.note_damage();
+            self.store.record_damage();
         }
     }
 }

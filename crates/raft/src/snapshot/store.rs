@@ -27,7 +27,7 @@ use crate::{
         disk::{Disk, DiskFile, in_dir},
     },
     state_machine::{Image, Machine, panic_text},
-    types::lateness,
+    types::log_order,
     wal::{Position, SpaceHandle},
 };
 
@@ -628,7 +628,7 @@ impl SnapshotStore {
         // A newer snapshot may have arrived from the leader meanwhile.
         if self
             .current()
-            .is_some_and(|current| lateness(Some(current.header.last)) > lateness(Some(header.last)))
+            .is_some_and(|current| log_order(Some(current.header.last)) > log_order(Some(header.last)))
         {
             return Err(io::Error::other("a newer snapshot was installed meanwhile"));
         }
@@ -682,7 +682,7 @@ impl SnapshotStore {
     }
 
     /// Records the size of an applied entry, how long it took, and the bytes that the state now holds only for a short time.
-    pub(crate) fn note_applied(&self, bytes: usize, took: Duration, passing_bytes: u64) {
+    pub(crate) fn record_applied(&self, bytes: usize, took: Duration, passing_bytes: u64) {
         self.passing_bytes.store(passing_bytes, Ordering::Relaxed);
         // Approximate size of an entry's record in the log, without its content.
         const RECORD_BYTES: u64 = 48;
@@ -694,7 +694,7 @@ impl SnapshotStore {
 
     /// Records that an entry is being applied. Called before any caller learns that it was applied: that caller may ask for a
     /// snapshot right away, and the snapshot has to contain the entry.
-    pub(crate) fn note_applying(&self, index: u64) {
+    pub(crate) fn record_applying(&self, index: u64) {
         self.applied_next.store(index + 1, Ordering::Relaxed);
     }
 
@@ -721,7 +721,7 @@ impl SnapshotStore {
     }
 
     /// Records that the newest snapshot was read and is not intact.
-    pub(super) fn note_damage(&self) {
+    pub(super) fn record_damage(&self) {
         self.damaged.store(true, Ordering::Relaxed);
     }
 
@@ -730,7 +730,7 @@ impl SnapshotStore {
     }
 
     /// Records that a transfer to replica `to` makes progress, or has ended when `index` is `None`.
-    pub(super) fn note_sending(&self, to: u64, index: Option<u64>) {
+    pub(super) fn record_sending(&self, to: u64, index: Option<u64>) {
         let now = self.environment.now();
         let mut sending = self.sending.lock();
         match index {

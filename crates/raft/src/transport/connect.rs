@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_look_up_that_hangs_holds_nobody_and_is_not_repeated() {
+    async fn a_look_up_that_hangs_blocks_no_caller_and_is_not_repeated() {
         let (connector, addresses, asked) = connector();
         let began = Instant::now();
         for _ in 0..3 {

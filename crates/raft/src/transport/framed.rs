@@ -56,9 +56,9 @@ pub(super) struct Connection {
 
 /// The sending half. Clones share it.
 #[derive(Clone)]
-pub(super) struct Outbox(Arc<Shared>);
+pub(super) struct Outbox(Arc<StreamState>);
 
-struct Shared {
+struct StreamState {
     socket: OwnedWriteHalf,
     sending: Mutex<Sending>,
     /// Wakes the connection's task, because there is something to write or the connection is over.
@@ -106,11 +106,11 @@ pub(super) async fn is_framed(stream: &TcpStream) -> io::Result<bool> {
     tokio::time::timeout(GREETING_TIMEOUT, looking).await?
 }
 
-/// Reads the greeting of a stream that [`is_framed`], and answers it with the result of `judge`, which may be a
+/// Reads the greeting of a stream that [`is_framed`], and answers it with the result of `evaluate`, which may be a
 /// refusal.
 pub(super) async fn accept(
     mut stream: TcpStream,
-    judge: impl FnOnce(&Open) -> Opened,
+    evaluate: impl FnOnce(&Open) -> Opened,
 ) -> Result<(Connection, Open), String> {
     let mut magic = [0; MAGIC.len()];
     let reading = tokio::time::timeout(GREETING_TIMEOUT, stream.read_exact(&mut magic));
@@ -123,7 +123,7 @@ pub(super) async fn accept(
         Lane::Unspecified => {
             Opened { refused: "neither for appends nor for control".to_owned(), ..Opened::default() }
         }
-        _ => judge(&open),
+        _ => evaluate(&open),
     };
     connection.outbox.push(&opened);
     if opened.refused.is_empty() { Ok((connection, open)) } else { Err(opened.refused) }
@@ -137,7 +137,8 @@ impl Connection {
             .little_endian()
             .max_frame_length(MESSAGE_BYTES)
             .new_codec();
-        let shared = Shared { socket, sending: Mutex::default(), work: Notify::new(), room: Notify::new() };
+        let shared =
+            StreamState { socket, sending: Mutex::default(), work: Notify::new(), room: Notify::new() };
         Connection {
             reader: FramedRead::with_capacity(read, codec, READ_BYTES),
             outbox: Outbox(Arc::new(shared)),
@@ -383,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_for_room_hears_that_the_connection_is_over() {
+    async fn a_sender_that_waits_for_room_hears_that_the_connection_is_over() {
         let (from, to) = pair().await;
         let outbox = from.outbox();
         let running = tokio::spawn(from.run(|_| Ok(())));

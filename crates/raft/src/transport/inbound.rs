@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::replies::Replies;
 use crate::{
     env::threads::Threads,
-    replica::Replica,
+    replica::RaftNode,
     transport::{APPEND_BYTES, Asker},
     types::{Append, refused},
 };
@@ -84,7 +84,7 @@ impl Identity {
 }
 
 /// The replicas on this server, by group and replica id.
-type Replicas = HashMap<(u64, u64), Arc<Replica>>;
+type Replicas = HashMap<(u64, u64), Arc<RaftNode>>;
 
 /// Answers a message from another server, or returns the reason for refusing it.
 pub type NoteTaker = Arc<dyn Fn(Bytes) -> Result<Bytes, String> + Send + Sync>;
@@ -104,7 +104,7 @@ pub enum MeetError {
 }
 
 /// Exchange of greetings between servers. Each server judges the other before any other message counts.
-pub trait Acquaintance: Send + Sync + 'static {
+pub trait Handshake: Send + Sync + 'static {
     /// The greeting of this server; empty while it belongs to no cluster.
     fn greeting(&self) -> Bytes;
 
@@ -125,7 +125,7 @@ pub struct Inbound {
     identity: Arc<Identity>,
     replicas: Arc<RwLock<Replicas>>,
     note_taker: Arc<OnceLock<NoteTaker>>,
-    acquaintance: Arc<OnceLock<Arc<dyn Acquaintance>>>,
+    handshake: Arc<OnceLock<Arc<dyn Handshake>>>,
     closed: watch::Sender<bool>,
     threads: Threads,
 }
@@ -151,25 +151,25 @@ impl Inbound {
     }
 
     /// Sets the judge of other servers. Only the first call has an effect.
-    pub(crate) fn acquaint(&self, acquaintance: Arc<dyn Acquaintance>) {
-        let _ = self.acquaintance.set(acquaintance);
+    pub(crate) fn set_handshake(&self, handshake: Arc<dyn Handshake>) {
+        let _ = self.handshake.set(handshake);
     }
 
-    /// See [`Acquaintance::greeting`].
+    /// See [`Handshake::greeting`].
     pub(crate) fn greeting(&self) -> Bytes {
-        self.acquaintance.get().map(|acquaintance| acquaintance.greeting()).unwrap_or_default()
+        self.handshake.get().map(|handshake| handshake.greeting()).unwrap_or_default()
     }
 
-    /// See [`Acquaintance::meet`].
+    /// See [`Handshake::meet`].
     pub(crate) fn meet(&self, server: u64, greeting: &Bytes) -> Result<(), MeetError> {
-        match self.acquaintance.get() {
-            Some(acquaintance) if server != 0 => acquaintance.meet(server, greeting),
+        match self.handshake.get() {
+            Some(handshake) if server != 0 => handshake.meet(server, greeting),
             _ => Ok(()),
         }
     }
 
     /// The answer to a server that connects.
-    pub(crate) fn judge(&self, open: &peer::Open) -> peer::Opened {
+    pub(crate) fn evaluate(&self, open: &peer::Open) -> peer::Opened {
         if let Err(refused) = self.identity.check(open.to, &open.cluster) {
             return peer::Opened { refused, ..Default::default() };
         }
@@ -188,14 +188,14 @@ impl Inbound {
         self.identity.until(|| !self.greeting().is_empty()).await;
     }
 
-    /// See [`Acquaintance::told`].
+    /// See [`Handshake::told`].
     pub(crate) fn told(&self, forgot: &str) {
-        if let Some(acquaintance) = self.acquaintance.get() {
-            acquaintance.told(forgot);
+        if let Some(handshake) = self.handshake.get() {
+            handshake.told(forgot);
         }
     }
 
-    pub(crate) fn insert(&self, replica: Arc<Replica>) {
+    pub(crate) fn insert(&self, replica: Arc<RaftNode>) {
         let id = (replica.shared.group.0, replica.shared.me);
         self.replicas.write().insert(id, replica);
     }
@@ -204,12 +204,12 @@ impl Inbound {
         self.replicas.write().remove(&(group, replica));
     }
 
-    pub(crate) fn drain(&self) -> Vec<Arc<Replica>> {
+    pub(crate) fn drain(&self) -> Vec<Arc<RaftNode>> {
         self.replicas.write().drain().map(|(_, replica)| replica).collect()
     }
 
     /// All replicas, ordered by group and replica id.
-    pub(crate) fn replicas(&self) -> Vec<Arc<Replica>> {
+    pub(crate) fn replicas(&self) -> Vec<Arc<RaftNode>> {
         let mut replicas: Vec<_> = self.replicas.read().values().cloned().collect();
         replicas.sort_unstable_by_key(|replica| (replica.shared.group, replica.shared.me));
         replicas
@@ -230,7 +230,7 @@ impl Inbound {
         let _ = self.closed.subscribe().wait_for(|closed| *closed).await;
     }
 
-    pub(crate) fn find(&self, group: u64, replica: u64) -> Option<Arc<Replica>> {
+    pub(crate) fn find(&self, group: u64, replica: u64) -> Option<Arc<RaftNode>> {
         self.replicas.read().get(&(group, replica)).cloned()
     }
 
@@ -277,7 +277,7 @@ impl Inbound {
 }
 
 async fn answer(
-    replica: &Arc<Replica>,
+    replica: &Arc<RaftNode>,
     request: peer::control_request::Request,
 ) -> Result<peer::control_reply::Reply, String> {
     use peer::{control_reply::Reply, control_request::Request};

@@ -125,7 +125,7 @@ async fn greet(stream: TcpStream, inbound: Inbound) -> Option<Greeted> {
         return Some(Greeted::Grpc(stream));
     }
     let unknown = inbound.greeting().is_empty();
-    match framed::accept(stream, |open| inbound.judge(open)).await {
+    match framed::accept(stream, |open| inbound.evaluate(open)).await {
         Ok((connection, open)) => Some(Greeted::Stream { connection, open, unknown }),
         Err(reason) => {
             tracing::debug!(reason, "a connection of a peer was refused");

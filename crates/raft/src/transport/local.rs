@@ -1,4 +1,4 @@
-//! Connects the hosts of one process in memory, under a [`Weather`]. Messages take time, overtake each other, arrive
+//! Connects the hosts of one process in memory, under a [`NetworkFaults`]. Messages take time, overtake each other, arrive
 //! twice or get lost. Connections break. Servers are frozen, or cut off in one direction or both. Bytes of snapshots
 //! change.
 //!
@@ -32,7 +32,7 @@ const QUEUE: usize = 128;
 
 /// The disturbances that messages are exposed to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Weather {
+pub struct NetworkFaults {
     /// Shortest time a message takes.
     pub shortest: Duration,
     /// Longest time; control requests overtake each other within it.
@@ -52,11 +52,11 @@ pub struct Weather {
 /// it is, as in the real world.
 #[derive(Clone, Default)]
 pub struct LocalNetwork {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct NetworkState {
     /// The hosts, each with the number of its start.
     hosts: Mutex<BTreeMap<u64, (Inbound, u64)>>,
     /// Numbers of addresses.
@@ -82,7 +82,7 @@ struct Shared {
 /// The weather and its random numbers (SplitMix64).
 #[derive(Default)]
 struct Sky {
-    weather: Weather,
+    faults: NetworkFaults,
     dice: u64,
 }
 
@@ -105,7 +105,7 @@ impl Sky {
     }
 
     fn delay(&mut self) -> Duration {
-        let Weather { shortest, longest, .. } = self.weather;
+        let NetworkFaults { shortest, longest, .. } = self.faults;
         let span = u64::try_from(longest.saturating_sub(shortest).as_micros()).unwrap_or(u64::MAX);
         if span == 0 { shortest } else { shortest + Duration::from_micros(self.roll() % span) }
     }
@@ -128,8 +128,8 @@ impl LocalNetwork {
     }
 
     /// Changes the weather; its randomness comes from `seed` from now on.
-    pub fn set_weather(&self, weather: Weather, seed: u64) {
-        *self.shared.sky.lock() = Sky { weather, dice: seed };
+    pub fn set_faults(&self, faults: NetworkFaults, seed: u64) {
+        *self.shared.sky.lock() = Sky { faults, dice: seed };
     }
 
     /// Cuts both directions between two servers.
@@ -201,7 +201,7 @@ impl LocalNetwork {
     }
 }
 
-impl Shared {
+impl NetworkState {
     fn changed(&self) {
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -265,7 +265,7 @@ impl Shared {
         self.passes(from, to)?;
         let (delay, lost) = {
             let mut sky = self.sky.lock();
-            let lost = sky.weather.lost_permille;
+            let lost = sky.faults.lost_permille;
             (sky.delay(), sky.happens(lost))
         };
         if !delay.is_zero() {
@@ -284,7 +284,7 @@ impl Shared {
 
     fn garble(&self, mut request: peer::SnapshotRequest) -> peer::SnapshotRequest {
         let mut sky = self.sky.lock();
-        let permille = sky.weather.garbled_permille;
+        let permille = sky.faults.garbled_permille;
         if let Some(peer::snapshot_request::Request::Chunk(chunk)) = &mut request.request
             && !chunk.content.is_empty()
             && sky.happens(permille)
@@ -318,7 +318,7 @@ impl Shared {
 
 /// Carries appends from one server to another, and their replies back, in order, until the connection breaks.
 struct Carrier {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
     from: u64,
     to: u64,
     /// The start of the receiver that this carrier is connected to.
@@ -326,11 +326,11 @@ struct Carrier {
 }
 
 /// Messages on their way in one direction, in order, each with the time of its arrival.
-struct Lane<T> {
+struct Pipe<T> {
     messages: VecDeque<(Instant, T)>,
 }
 
-impl<T> Lane<T> {
+impl<T> Pipe<T> {
     fn put(&mut self, delay: Duration, message: T) {
         let arrival = Instant::now() + delay;
         let arrival = self.messages.back().map_or(arrival, |(last, _)| arrival.max(*last));
@@ -354,7 +354,7 @@ impl Carrier {
     }
 
     /// Whether the next append gets stuck.
-    fn is_stuck(&self, out: &Lane<peer::Frame>) -> bool {
+    fn is_stuck(&self, out: &Pipe<peer::Frame>) -> bool {
         let next = out.messages.front();
         next.is_some_and(|(_, frame)| self.shared.drops(self.from, self.to, frame.encoded_len()))
     }
@@ -366,7 +366,7 @@ impl Carrier {
         // Ordered, because the senders learn of the end in this order.
         let mut pending: BTreeMap<u64, Answer> = BTreeMap::new();
         let mut number = 0;
-        let (mut out, mut back) = (Lane { messages: VecDeque::new() }, Lane { messages: VecDeque::new() });
+        let (mut out, mut back) = (Pipe { messages: VecDeque::new() }, Pipe { messages: VecDeque::new() });
         let mut held = self.shared.holds(self.from, self.to);
         loop {
             tokio::select! {
@@ -395,7 +395,7 @@ impl Carrier {
                     let Some((append, waiting)) = next else { return };
                     let delay = {
                         let mut sky = self.shared.sky.lock();
-                        let broken = sky.weather.broken_permille;
+                        let broken = sky.faults.broken_permille;
                         if sky.happens(broken) {
                             return;
                         }
@@ -441,7 +441,7 @@ impl Transport for LocalTransport {
 }
 
 struct LocalLink {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
     from: u64,
     to: u64,
     /// The server that the link is meant for. Another one may have its address now.
@@ -471,7 +471,7 @@ impl Link for LocalLink {
             shared.delivered.fetch_add(1, Ordering::Relaxed);
             let repeated = {
                 let mut sky = shared.sky.lock();
-                let permille = sky.weather.repeated_permille;
+                let permille = sky.faults.repeated_permille;
                 sky.happens(permille).then(|| sky.delay())
             };
             if let Some(later) = repeated {

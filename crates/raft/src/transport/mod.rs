@@ -30,9 +30,9 @@ use futures::future::BoxFuture;
 use kvorum_proto::{peer, raft};
 
 pub use connect::Connector;
-pub use inbound::{Acquaintance, Identity, Inbound, MeetError, NoteTaker};
+pub use inbound::{Handshake, Identity, Inbound, MeetError, NoteTaker};
 pub use listener::{GrpcStream, PeerIncoming, peer_port_files};
-pub use local::{LocalNetwork, LocalTransport, Weather};
+pub use local::{LocalNetwork, LocalTransport, NetworkFaults};
 pub use tcp::{PeerService, TcpConfig, TcpTransport};
 
 pub(crate) use replies::{Asker, Replies};

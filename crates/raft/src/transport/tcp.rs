@@ -219,13 +219,13 @@ struct TcpLink {
     /// Connects when it is first used, and again after it broke.
     snapshots: Option<Channel>,
     /// One for each thread of groups.
-    append: Vec<Arc<Lane<peer::Reply>>>,
-    control: Arc<Lane<peer::Answer>>,
+    append: Vec<Arc<StreamSender<peer::Reply>>>,
+    control: Arc<StreamSender<peer::Answer>>,
     keepers: Vec<AbortHandle>,
 }
 
 /// The sending end of a byte stream to a peer. `A` is the type of the answers on it.
-struct Lane<A: Answered> {
+struct StreamSender<A: Answered> {
     /// The thread whose groups use it.
     place: u32,
     state: watch::Sender<State>,
@@ -280,9 +280,9 @@ impl Answered for peer::Answer {
     }
 }
 
-impl<A: Answered> Lane<A> {
-    fn new(place: u32) -> Arc<Lane<A>> {
-        Arc::new(Lane {
+impl<A: Answered> StreamSender<A> {
+    fn new(place: u32) -> Arc<StreamSender<A>> {
+        Arc::new(StreamSender {
             place,
             state: watch::Sender::new(State::Connecting),
             pending: Mutex::default(),
@@ -310,7 +310,7 @@ impl<A: Answered> Lane<A> {
         }
     }
 
-    /// Like [`Lane::connection`], but waits for a running attempt to connect.
+    /// Like [`StreamSender::connection`], but waits for a running attempt to connect.
     async fn connected(&self) -> Result<Outbox, LinkError> {
         let mut state = self.state.subscribe();
         // Fails only when the sender is gone, and `self` holds it.
@@ -383,7 +383,8 @@ impl TcpLink {
             }
         };
         let threads = u32::try_from(target.inbound.threads().groups.len()).unwrap_or(1).max(1);
-        let (append, control): (Vec<_>, _) = ((0..threads).map(Lane::new).collect(), Lane::new(0));
+        let (append, control): (Vec<_>, _) =
+            ((0..threads).map(StreamSender::new).collect(), StreamSender::new(0));
         let mut keepers = vec![tokio::spawn(control.clone().keep_connected(target.clone())).abort_handle()];
         for lane in &append {
             keepers.push(tokio::spawn(lane.clone().keep_connected(target.clone())).abort_handle());
@@ -489,7 +490,7 @@ impl Link for TcpLink {
 
 /// Removes a control request when its answer is no longer awaited.
 struct Forget {
-    lane: Arc<Lane<peer::Answer>>,
+    lane: Arc<StreamSender<peer::Answer>>,
     number: u64,
 }
 
@@ -687,7 +688,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_meant_for_nobody_in_particular_ends_when_the_server_becomes_somebody_else() {
+    async fn an_unaddressed_connection_ends_when_the_server_changes_its_identity() {
         let served = Inbound::default();
         let (address, runs) = serve(&served);
         let inbound = Inbound::default();

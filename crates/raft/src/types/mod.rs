@@ -49,7 +49,7 @@ pub(crate) fn admits(own: Option<&Vote>, other: &Vote) -> bool {
 }
 
 /// Orders the ends of two logs: a voter votes only for a candidate whose log ends as late as its own or later.
-pub(crate) fn lateness(last: Option<Position>) -> Option<(u64, u64, u64)> {
+pub(crate) fn log_order(last: Option<Position>) -> Option<(u64, u64, u64)> {
     last.map(|Position { index, term, leader }| (term, leader, index))
 }
 

@@ -2,7 +2,7 @@
 
 /// Raft's intervals. The lease of a leader is the longest election time-out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Timing {
+pub struct RaftTiming {
     /// Milliseconds between heartbeats. Default 100.
     pub heartbeat_ms: u64,
     /// Shortest election time-out, which begins when the lease of the last leader is over, milliseconds. Default 150.
@@ -17,9 +17,9 @@ pub struct Timing {
     pub stall_ms: u64,
 }
 
-impl Default for Timing {
-    fn default() -> Timing {
-        Timing {
+impl Default for RaftTiming {
+    fn default() -> RaftTiming {
+        RaftTiming {
             heartbeat_ms: 100,
             election_min_ms: 150,
             election_max_ms: 500,

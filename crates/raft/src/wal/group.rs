@@ -48,7 +48,7 @@ const READ_BYTES: usize = 1 << 20;
 const APPEND_BYTES_MAX: usize = 1 << 30;
 
 /// State shared by all handles and the writer.
-pub(super) struct Shared {
+pub(super) struct WalState {
     pub(super) environment: Environment,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
@@ -84,7 +84,7 @@ pub(super) struct Counters {
     pub(super) copied_entries: AtomicU64,
 }
 
-impl Shared {
+impl WalState {
     pub(super) fn new(
         environment: Environment,
         disk: Arc<dyn Disk>,
@@ -93,9 +93,9 @@ impl Shared {
         head: Head,
         groups: HashMap<GroupId, Arc<Group>>,
         spares: Vec<u64>,
-    ) -> Shared {
+    ) -> WalState {
         let reserve = Reserve::new(disk.clone(), dir.clone(), &config, spares);
-        Shared {
+        WalState {
             queue: Queue::new(environment.clone(), config.queue_bytes, config.lazy_sync_interval),
             environment,
             disk,
@@ -299,7 +299,12 @@ impl Group {
     }
 
     /// The entry at `index`, if it is still stored at `place`.
-    pub(super) fn record_at(&self, shared: &Shared, index: u64, place: Stored) -> io::Result<Option<Record>> {
+    pub(super) fn record_at(
+        &self,
+        shared: &WalState,
+        index: u64,
+        place: Stored,
+    ) -> io::Result<Option<Record>> {
         let found = {
             let inner = self.inner.lock();
             let found = inner.slot(index) == Some(Slot::Stored(place));
@@ -389,7 +394,7 @@ impl Inner {
     fn truncate_from(&mut self, index: u64, freed: &mut Vec<Freed>) {
         while self.next_index().is_some_and(|next| next > index) {
             let Some(slot) = self.slots.pop_back() else { break };
-            note_freed(slot, freed);
+            record_freed(slot, freed);
             if let Some(record) = self.tail.pop_back() {
                 self.tail_bytes -= record.payload.len() + TAIL_RECORD_BYTES;
             }
@@ -407,7 +412,7 @@ impl Inner {
         }
         while !self.slots.is_empty() && self.first <= to.index {
             let slot = self.slots.pop_front().expect("just seen to be there");
-            note_freed(slot, freed);
+            record_freed(slot, freed);
             if self.tail.front().is_some_and(|record| record.index == self.first) {
                 self.drop_tail_front();
             }
@@ -443,7 +448,7 @@ impl Inner {
     }
 }
 
-fn note_freed(slot: Slot, freed: &mut Vec<Freed>) {
+fn record_freed(slot: Slot, freed: &mut Vec<Freed>) {
     let Slot::Stored(Stored { segment, size, .. }) = slot else { return };
     match freed.last_mut().filter(|freed| freed.segment == segment) {
         Some(freed) => freed.bytes += u64::from(size),
@@ -454,12 +459,12 @@ fn note_freed(slot: Slot, freed: &mut Vec<Freed>) {
 /// A group's handle to the log. Clones share the group.
 #[derive(Clone)]
 pub struct GroupLog {
-    shared: Arc<Shared>,
+    shared: Arc<WalState>,
     group: Arc<Group>,
 }
 
 impl GroupLog {
-    pub(super) fn new(shared: Arc<Shared>, group: GroupId) -> GroupLog {
+    pub(super) fn new(shared: Arc<WalState>, group: GroupId) -> GroupLog {
         let group = shared.group(group);
         GroupLog { shared, group }
     }
@@ -819,7 +824,7 @@ impl Request {
     }
 }
 
-impl Shared {
+impl WalState {
     /// Reads records of consecutive indexes from the segments.
     fn read_stored(&self, group: GroupId, first: u64, places: &[Stored]) -> io::Result<Vec<Record>> {
         let mut records = Vec::with_capacity(places.len());
@@ -835,7 +840,7 @@ impl Shared {
                 file.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the segment was dropped"))?;
             let span = (to.offset - from.offset + to.size) as usize;
             let read = || read_exact_at(&*file, span, from.offset.into());
-            let buf = Bytes::from(crate::give_way(read)?);
+            let buf = Bytes::from(crate::block_in_place(read)?);
             let salt = self.head.salt(from.segment);
             for place in places {
                 let start = (place.offset - from.offset) as usize;

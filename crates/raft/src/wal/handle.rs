@@ -1,6 +1,6 @@
 //! The handle of the log, and how it is opened and closed.
 
-use super::group::Shared;
+use super::group::WalState;
 use super::writer::{self, Writer};
 use super::{GroupId, GroupLog, Purpose, Recovery, Reserve, WalConfig, WalError, WalStats};
 use super::{frame, recovery};
@@ -17,13 +17,13 @@ use std::{
 /// The log of a server. Clones share it. Dropping the last one writes and syncs all queued requests and closes the log.
 #[derive(Clone)]
 pub struct Wal {
-    shared: Arc<Shared>,
+    shared: Arc<WalState>,
     closer: Arc<Closer>,
 }
 
 /// Disk space beside the log, for writing snapshots.
 #[derive(Clone)]
-pub(crate) struct SpaceHandle(pub(super) Arc<Shared>);
+pub(crate) struct SpaceHandle(pub(super) Arc<WalState>);
 
 impl SpaceHandle {
     pub(crate) fn reserve(&self) -> &Reserve {
@@ -58,7 +58,7 @@ impl SpaceHandle {
 
 /// Ends the writer thread when the last [`Wal`] is dropped.
 struct Closer {
-    shared: Arc<Shared>,
+    shared: Arc<WalState>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 

@@ -126,7 +126,7 @@ impl Head {
 
     /// Records a failed sync of the log: data that was acknowledged before it was synced may be lost, although it can
     /// still be read. Returns the error.
-    pub(super) fn note_failed_sync(&self, error: io::Error) -> io::Error {
+    pub(super) fn record_failed_sync(&self, error: io::Error) -> io::Error {
         if let Err(error) = self.set_forgot(format!("a sync of the log failed: {error}")) {
             tracing::error!(%error, "cannot note in the head of the log that entries may be lost");
         }

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use super::group::Shared;
+use super::group::WalState;
 use crate::env::{clock::Environment, disk::DiskFile};
 
 /// A successful sync: the last frame that it covered, and its duration.
@@ -48,7 +48,7 @@ impl Job {
 }
 
 impl LazySync {
-    pub(super) fn start(shared: Arc<Shared>) -> io::Result<LazySync> {
+    pub(super) fn start(shared: Arc<WalState>) -> io::Result<LazySync> {
         let (jobs, waiting) = channel::<Job>();
         let (finished, results) = channel();
         if shared.environment.is_simulated() {
@@ -74,7 +74,7 @@ impl LazySync {
     /// Starts a sync of all frames up to `sequence`, the last of which is in `file`. The thread must not be busy.
     pub(super) fn begin(
         &mut self,
-        shared: &Shared,
+        shared: &WalState,
         file: Arc<dyn DiskFile>,
         sequence: u64,
     ) -> io::Result<()> {

@@ -220,8 +220,8 @@ impl Queue {
             if until == Duration::MAX {
                 self.wake.notified().await;
             } else {
-                let patience = until.saturating_sub(self.environment.now());
-                let _woken_or_due = tokio::time::timeout(patience, self.wake.notified()).await;
+                let timeout = until.saturating_sub(self.environment.now());
+                let _woken_or_due = tokio::time::timeout(timeout, self.wake.notified()).await;
             }
         }
     }

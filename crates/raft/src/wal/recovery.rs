@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::{
     GroupId, Position, SpaceHandle, WalConfig, WalError,
     frame::{self, Content, FRAME_ALIGN, HEADER_BYTES, Header, PlacedRecord, Salt},
-    group::{Group, GroupLog, Inner, Shared, Stored},
+    group::{Group, GroupLog, Inner, Stored, WalState},
     head::Head,
     names::{FileKind, file_kind, file_name},
     segments::{Segment, Segments},
@@ -53,7 +53,7 @@ pub struct Repair {
 
 /// A recovered log, ready to be opened.
 pub(super) struct Recovered {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<WalState>,
     pub(super) segments: Segments,
     /// Number of the last frame of the log, which is on disk; 0 if there is none.
     pub(super) sequence: u64,
@@ -120,7 +120,8 @@ pub(super) fn recover(
     };
     let groups =
         groups.into_iter().map(|(id, state)| (id, Arc::new(Group::new(id, state.into_inner())))).collect();
-    let shared = Arc::new(Shared::new(environment, disk.clone(), dir.clone(), config, head, groups, spares));
+    let shared =
+        Arc::new(WalState::new(environment, disk.clone(), dir.clone(), config, head, groups, spares));
     *shared.files.write() = segments.files.iter().map(|(&id, segment)| (id, segment.file.clone())).collect();
     Ok(Recovered { shared, segments, sequence, report })
 }
@@ -151,7 +152,7 @@ fn open_head(environment: &Environment, disk: &dyn Disk, dir: &Path, exists: boo
 
 /// The log of a server that is not running, for reading only. Nothing on disk is changed.
 pub(crate) struct OfflineLog {
-    shared: Arc<Shared>,
+    shared: Arc<WalState>,
     /// Where the log is damaged. Anything behind that place is missing here.
     pub(crate) damage: Option<String>,
 }
@@ -210,7 +211,7 @@ impl OfflineLog {
         }
         let groups = replay.groups.into_iter();
         let groups = groups.map(|(id, state)| (id, Arc::new(Group::new(id, state.into_inner())))).collect();
-        let shared = Shared::new(
+        let shared = WalState::new(
             environment,
             disk.clone(),
             dir.clone(),
@@ -472,7 +473,7 @@ impl Scan<'_> {
             again.resize(usize_of(frame::write_end(end.offset) - end.unproven), 0);
             file.write_at(&again, end.unproven)?;
             // The kernel may have failed to write pages after the process died. It reports that here, and only once.
-            file.sync_data().map_err(|error| self.head.note_failed_sync(error))?;
+            file.sync_data().map_err(|error| self.head.record_failed_sync(error))?;
             file.len()
         };
         let active_bytes = mend().map_err(|error| self.io(&path, error))?;

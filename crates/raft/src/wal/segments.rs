@@ -1,11 +1,11 @@
 //! The segment files: names, creation, recycling, and how many bytes of each are still needed.
 //!
-//! The writer owns them. Readers get the files through [`Shared::files`].
+//! The writer owns them. Readers get the files through [`WalState::files`].
 
 use super::names::file_name;
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use super::{group::Shared, reserve::allocate};
+use super::{group::WalState, reserve::allocate};
 use crate::env::disk::{DiskFile, in_dir};
 
 /// A segment file of the log.
@@ -55,7 +55,7 @@ impl Segments {
 
     /// Makes the next segment, with room for at least `bytes`, the active one. Its name is durable when this returns.
     /// Returns `false` if there is no room on the disk; then nothing has changed.
-    pub(super) fn open_next(&mut self, shared: &Shared, bytes: u64) -> io::Result<bool> {
+    pub(super) fn open_next(&mut self, shared: &WalState, bytes: u64) -> io::Result<bool> {
         let id = self.active().map_or(1, |(id, _)| id + 1);
         let path = in_dir(&shared.dir, &file_name(id));
         let bytes = bytes.max(shared.config.segment_bytes);
@@ -82,7 +82,7 @@ impl Segments {
 
     /// Drops the segments below `oldest`. The log must already say durably that they no longer belong to it. Returns
     /// how many were dropped.
-    pub(super) fn drop_below(&mut self, shared: &Shared, oldest: u64) -> io::Result<u64> {
+    pub(super) fn drop_below(&mut self, shared: &WalState, oldest: u64) -> io::Result<u64> {
         let kept = self.files.split_off(&oldest);
         let dropped = std::mem::replace(&mut self.files, kept);
         let count = dropped.len() as u64;

@@ -10,7 +10,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use super::{group::Shared, reserve::Reserve};
+use super::{group::WalState, reserve::Reserve};
 use crate::env::disk::disk_full;
 
 /// The purpose of an entry that is about to be proposed.
@@ -73,7 +73,7 @@ impl Space {
     }
 }
 
-impl Shared {
+impl WalState {
     /// Refills the reserve and asks the file system for its free space.
     pub(super) fn look_at_space(&self) {
         let space = &self.space;

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use super::{
     GroupId, Position, Record, SyncMode,
     frame::{self, FrameBuilder, SMALL_RECORD_BYTES},
-    group::{Group, Shared, Stored},
+    group::{Group, Stored, WalState},
     lazy::{LazySync, Synced},
     queue::{Change, Next, Request},
     segments::Segments,
@@ -52,7 +52,7 @@ const SLOW_PAUSE_MAX: Duration = Duration::from_secs(1);
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
 pub(super) struct Writer {
-    shared: Arc<Shared>,
+    shared: Arc<WalState>,
     segments: Segments,
     /// Number of the last frame written.
     sequence: u64,
@@ -105,7 +105,7 @@ struct Placed {
 
 impl Writer {
     /// Continues a recovered log, which is completely on disk, or begins a new one.
-    pub(super) fn new(shared: Arc<Shared>, segments: Segments, sequence: u64) -> io::Result<Writer> {
+    pub(super) fn new(shared: Arc<WalState>, segments: Segments, sequence: u64) -> io::Result<Writer> {
         let hard = shared.live_groups().into_iter().map(|group| (group.id, Hard::of(&group))).collect();
         let oldest = segments.files.keys().next().copied().unwrap_or(1);
         let lazy = LazySync::start(shared.clone())?;
@@ -341,8 +341,8 @@ impl Writer {
             self.look_at_space();
         }
         let interval = self.shared.config.lazy_sync_interval;
-        if let Some(synced) = self.lazy.poll().map_err(|error| self.shared.head.note_failed_sync(error))? {
-            self.note_synced(&synced);
+        if let Some(synced) = self.lazy.poll().map_err(|error| self.shared.head.record_failed_sync(error))? {
+            self.record_synced(&synced);
         }
         if !self.lazy.is_busy() && self.lazy_due().is_some_and(|due| self.now() >= due) {
             let (file, sequence) = (self.active_file()?, self.sequence);
@@ -522,18 +522,18 @@ impl Writer {
 
     /// Syncs everything written so far.
     fn sync(&mut self) -> io::Result<()> {
-        if let Some(synced) = self.lazy.wait().map_err(|error| self.shared.head.note_failed_sync(error))? {
-            self.note_synced(&synced);
+        if let Some(synced) = self.lazy.wait().map_err(|error| self.shared.head.record_failed_sync(error))? {
+            self.record_synced(&synced);
         }
         let begun = self.now();
-        self.active_file()?.sync_data().map_err(|error| self.shared.head.note_failed_sync(error))?;
+        self.active_file()?.sync_data().map_err(|error| self.shared.head.record_failed_sync(error))?;
         let took = self.now().saturating_sub(begun);
-        self.note_synced(&Synced { sequence: self.sequence, took });
+        self.record_synced(&Synced { sequence: self.sequence, took });
         (self.lazy_since, self.covered) = (None, self.segments.offset);
         Ok(())
     }
 
-    fn note_synced(&mut self, &Synced { sequence, took }: &Synced) {
+    fn record_synced(&mut self, &Synced { sequence, took }: &Synced) {
         let us = micros(took);
         let counters = &self.shared.counters;
         counters.syncs.fetch_add(1, Ordering::Relaxed);
@@ -607,7 +607,7 @@ enum Step {
 }
 
 /// Writes until the queue is closed and empty, or until an error.
-pub(super) fn run(shared: &Arc<Shared>, writer: &Mutex<Writer>) {
+pub(super) fn run(shared: &Arc<WalState>, writer: &Mutex<Writer>) {
     let _fails_with_us = PanicGuard { shared: shared.clone() };
     loop {
         // The writer is not locked while this thread waits, so that callers can write in its place.
@@ -622,7 +622,7 @@ pub(super) fn run(shared: &Arc<Shared>, writer: &Mutex<Writer>) {
 }
 
 /// Like [`run`], as a task of a simulation.
-pub(super) async fn run_simulated(shared: Arc<Shared>, writer: Arc<Mutex<Writer>>) {
+pub(super) async fn run_simulated(shared: Arc<WalState>, writer: Arc<Mutex<Writer>>) {
     loop {
         let step = writer.lock().step();
         match step {
@@ -661,7 +661,7 @@ impl Drop for Writing {
 
 /// If the thread or a callback on it panics, fails all queued requests, so that no caller waits for ever.
 struct PanicGuard {
-    shared: Arc<Shared>,
+    shared: Arc<WalState>,
 }
 
 impl Drop for PanicGuard {

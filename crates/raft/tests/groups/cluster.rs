@@ -19,7 +19,7 @@ use kvorum_proto::{
 };
 use kvorum_raft::{
     Committed, Environment, Fatal, Group, GroupId, Host, HostConfig, Image, Local, LocalNetwork, Machine,
-    Member, Role, SnapshotConfig, Status, Threads, Timing, Transport,
+    Member, RaftTiming, Role, SnapshotConfig, Status, Threads, Transport,
     disk::MemoryDisk,
     wal::{Wal, WalConfig},
 };
@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 pub(crate) const GROUP: GroupId = GroupId(1);
 
 /// Longest wait for anything that should happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A machine that records the applied entries.
 #[derive(Default)]
@@ -147,7 +147,7 @@ pub(crate) struct Replica {
 impl Server {
     /// Starts a server on a disk, whose log may be empty or from an earlier start.
     pub(crate) fn start(id: u64, disk: &MemoryDisk, transport: Arc<dyn Transport>) -> Server {
-        Server::start_with(id, disk, transport, snapshot_config(), Timing::default())
+        Server::start_with(id, disk, transport, snapshot_config(), RaftTiming::default())
     }
 
     pub(crate) fn start_with(
@@ -155,7 +155,7 @@ impl Server {
         disk: &MemoryDisk,
         transport: Arc<dyn Transport>,
         snapshots: SnapshotConfig,
-        timing: Timing,
+        timing: RaftTiming,
     ) -> Server {
         let (wal, _) = Wal::open(Arc::new(disk.clone()), PathBuf::from("/wal"), wal_config()).unwrap();
         let config = HostConfig {
@@ -222,16 +222,16 @@ pub(crate) struct Cluster {
     pub(crate) network: LocalNetwork,
     pub(crate) disks: BTreeMap<u64, MemoryDisk>,
     pub(crate) servers: BTreeMap<u64, Server>,
-    timing: Timing,
+    timing: RaftTiming,
 }
 
 impl Cluster {
     /// Servers 1 to 3, without a group.
     pub(crate) fn new() -> Cluster {
-        Cluster::with_timing(Timing::default())
+        Cluster::with_timing(RaftTiming::default())
     }
 
-    fn with_timing(timing: Timing) -> Cluster {
+    fn with_timing(timing: RaftTiming) -> Cluster {
         let network = LocalNetwork::new();
         let disks = (1..=3).map(|id| (id, MemoryDisk::default())).collect();
         let mut cluster = Cluster { network, disks, servers: BTreeMap::new(), timing };
@@ -243,10 +243,10 @@ impl Cluster {
 
     /// Servers 1 to 3 with a replica each of [`GROUP`], which has a leader.
     pub(crate) async fn with_group() -> Cluster {
-        Cluster::with_group_and(Timing::default()).await
+        Cluster::with_group_and(RaftTiming::default()).await
     }
 
-    pub(crate) async fn with_group_and(timing: Timing) -> Cluster {
+    pub(crate) async fn with_group_and(timing: RaftTiming) -> Cluster {
         let mut cluster = Cluster::with_timing(timing);
         cluster.create(GROUP, 1).await;
         cluster.leader().await;
@@ -342,7 +342,7 @@ pub(crate) fn text(number: usize) -> Bytes {
 /// Proposes an entry and waits until it is applied on the proposer.
 pub(crate) async fn put(group: &Group, content: Bytes) {
     let proposal = group.propose(content, None).await.unwrap();
-    tokio::time::timeout(PATIENCE, proposal).await.expect("no outcome").unwrap();
+    tokio::time::timeout(TIMEOUT, proposal).await.expect("no outcome").unwrap();
 }
 
 pub(crate) fn local(value: impl Send + Sync + 'static) -> Option<Local> {
@@ -356,7 +356,7 @@ pub(crate) async fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>
         if let Some(answer) = ask() {
             return answer;
         }
-        assert!(begin.elapsed() < PATIENCE, "never came: {what}");
+        assert!(begin.elapsed() < TIMEOUT, "never came: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use kvorum_raft::{Group, ProposeError, ReadError};
 
-use crate::cluster::{Cluster, PATIENCE, eventually, put, text};
+use crate::cluster::{Cluster, TIMEOUT, eventually, put, text};
 
 /// Checks a group's lease continuously. Returns when the lease was last valid.
 fn watch_lease(group: Group, stop: Arc<AtomicBool>) -> std::thread::JoinHandle<Option<Instant>> {
@@ -66,14 +66,14 @@ async fn the_lease_of_a_leader_that_is_cut_off_ends_before_the_next_leader_answe
     assert_eq!(refused, Err(ProposeError::NotLeader { leader: None }));
 
     cluster.network.heal();
-    let outcome = tokio::time::timeout(PATIENCE, lost).await.expect("no outcome");
+    let outcome = tokio::time::timeout(TIMEOUT, lost).await.expect("no outcome");
     assert_eq!(outcome, Err(ProposeError::Lost));
     cluster.agree_on(2).await;
     assert_eq!(cluster.server(old).machine().contents(), [text(0), text(2)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minority_elects_nobody_and_disturbs_nobody_when_it_comes_back() {
+async fn a_minority_elects_no_leader_and_causes_no_election_when_it_returns() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
     let term = cluster.server(leader).status().term;

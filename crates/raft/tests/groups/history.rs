@@ -48,7 +48,7 @@ async fn fork_and_meet(same_term: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_committed_is_never_replaced() {
+async fn committed_entries_are_never_replaced() {
     fork_and_meet(false).await;
 }
 
@@ -58,7 +58,7 @@ async fn two_histories_of_one_term_do_not_mix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_lost_what_it_had_acknowledged_is_named_by_its_leader() {
+async fn a_follower_that_lost_acknowledged_entries_is_named_by_its_leader() {
     let mut cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
     let [forgetful, other] = cluster.others(leader)[..] else { panic!("three servers") };

@@ -11,7 +11,7 @@ use std::{
 
 use kvorum_raft::{Group, Member, MembershipError, Role, disk::MemoryDisk};
 
-use crate::cluster::{Cluster, GROUP, PATIENCE, Recorder, Server, eventually, members, put, text};
+use crate::cluster::{Cluster, GROUP, Recorder, Server, TIMEOUT, eventually, members, put, text};
 
 const STEP: Duration = Duration::from_secs(2);
 
@@ -42,7 +42,7 @@ async fn drive(cluster: &Cluster, among: &[u64], target: &BTreeMap<u64, Member>)
             Ok(()) => return met,
             Err(error) => met.push(error),
         }
-        assert!(begin.elapsed() < PATIENCE, "{met:?}");
+        assert!(begin.elapsed() < TIMEOUT, "{met:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -110,7 +110,7 @@ async fn a_replica_is_replaced_while_clients_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn asking_for_what_is_changes_nothing() {
+async fn asking_for_the_present_state_changes_nothing() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.server(cluster.leader().await);
     let last = leader.status().last;
@@ -125,7 +125,7 @@ async fn asking_for_what_is_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_becomes_a_voter_before_it_has_the_log() {
+async fn no_replica_becomes_a_voter_before_it_has_the_log() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
     let gone = cluster.others(leader)[0];
@@ -139,7 +139,7 @@ async fn nobody_becomes_a_voter_before_it_has_the_log() {
         let begin = Instant::now();
         let refused = loop {
             let refused = cluster.server(leader).group().set_members(&target, STEP).await;
-            if !refused.as_ref().is_err_and(is_passing) || begin.elapsed() > PATIENCE {
+            if !refused.as_ref().is_err_and(is_passing) || begin.elapsed() > TIMEOUT {
                 break refused;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -172,7 +172,7 @@ async fn a_leader_that_is_removed_hands_over_and_is_quiet() {
                 || matches!(error, MembershipError::Lagging { .. } | MembershipError::Silent { .. }),
             "{error:?}"
         );
-        assert!(begin.elapsed() < PATIENCE);
+        assert!(begin.elapsed() < TIMEOUT);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let new = cluster.leader_among(&rest).await;
@@ -189,7 +189,7 @@ async fn a_leader_that_is_removed_hands_over_and_is_quiet() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_follower_disturbs_nobody() {
+async fn a_removed_follower_causes_no_election() {
     let mut cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
     let gone = cluster.others(leader)[0];

@@ -5,7 +5,7 @@ use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 use bytes::Bytes;
 use kvorum_raft::{ENTRY_BYTES, GroupId, HostError, NotLeased, ProposeError, SyncMode};
 
-use crate::cluster::{Cluster, GROUP, PATIENCE, Recorder, eventually, local, members, put, text};
+use crate::cluster::{Cluster, GROUP, Recorder, TIMEOUT, eventually, local, members, put, text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_replicas_apply_in_order() {
@@ -125,7 +125,7 @@ async fn a_machine_that_fails_or_panics_stops_its_replica_and_no_other() {
         let leader = cluster.server(1);
         put(leader.group(), text(0)).await;
         let outcome = leader.group().propose(Bytes::from_static(poison.as_bytes()), None).await.unwrap();
-        let outcome = tokio::time::timeout(PATIENCE, outcome).await.expect("no outcome");
+        let outcome = tokio::time::timeout(TIMEOUT, outcome).await.expect("no outcome");
         assert_eq!(outcome, Err(ProposeError::Lost));
         let reason = eventually("the replica has failed", || leader.status().failed.clone()).await;
         assert!(reason.contains("told to"), "{reason}");

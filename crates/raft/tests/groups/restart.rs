@@ -6,9 +6,9 @@ use kvorum_proto::{
     peer::{control_reply::Reply, control_request::Request},
     raft::{LogId, Vote, VoteRequest},
 };
-use kvorum_raft::{ProposeError, Timing};
+use kvorum_raft::{ProposeError, RaftTiming};
 
-use crate::cluster::{Cluster, GROUP, PATIENCE, eventually, members, put, text};
+use crate::cluster::{Cluster, GROUP, TIMEOUT, eventually, members, put, text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_start_applies_the_whole_log_once() {
@@ -48,7 +48,7 @@ async fn a_restarted_leader_leads_no_more_and_its_proposals_are_lost() {
     cluster.network.isolate(old);
     let lost = cluster.server(old).group().propose(text(1), None).await.unwrap();
     cluster.stop(old).await;
-    let outcome = tokio::time::timeout(PATIENCE, lost).await.expect("no outcome");
+    let outcome = tokio::time::timeout(TIMEOUT, lost).await.expect("no outcome");
     assert_eq!(outcome, Err(ProposeError::Lost));
     cluster.network.heal();
     let server = cluster.start(old);
@@ -86,7 +86,7 @@ async fn a_restarted_voter_is_silent_for_one_lease_unless_the_leader_asks() {
     for _ in 0..3 {
         let vote = cluster.ask(1, Request::Vote(candidate(term + 1, last, false))).await;
         let pre_vote = cluster.ask(1, Request::PreVote(candidate(term + 1, last, false))).await;
-        if started.elapsed() < Timing::default().lease() {
+        if started.elapsed() < RaftTiming::default().lease() {
             assert!(matches!(&vote, Reply::Silent(reason) if reason.contains("promised")), "{vote:?}");
             assert!(matches!(pre_vote, Reply::Silent(_)), "{pre_vote:?}");
         }
@@ -94,13 +94,13 @@ async fn a_restarted_voter_is_silent_for_one_lease_unless_the_leader_asks() {
     }
     let transfer = cluster.ask(1, Request::Vote(candidate(term + 1, last, true))).await;
     assert!(matches!(&transfer, Reply::Vote(reply) if reply.granted), "{transfer:?}");
-    tokio::time::sleep(Timing::default().lease()).await;
+    tokio::time::sleep(RaftTiming::default().lease()).await;
     let pre_vote = cluster.ask(1, Request::PreVote(candidate(term + 2, last, false))).await;
     assert!(matches!(&pre_vote, Reply::PreVote(reply) if reply.granted), "{pre_vote:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restarted_voters_elect_nobody_within_one_lease() {
+async fn restarted_voters_elect_no_leader_within_one_lease() {
     let mut cluster = Cluster::with_group().await;
     let term = cluster.server(cluster.leader().await).status().term;
     for id in 1..=3 {
@@ -115,7 +115,7 @@ async fn restarted_voters_elect_nobody_within_one_lease() {
         cluster.servers.values().any(|server| server.status().term > term).then_some(asked_at)
     })
     .await;
-    assert!(first_campaign - started >= Timing::default().lease(), "{:?}", first_campaign - started);
+    assert!(first_campaign - started >= RaftTiming::default().lease(), "{:?}", first_campaign - started);
     cluster.leader().await;
     println!("a leader {:?} after the start", started.elapsed());
 }
@@ -124,7 +124,7 @@ async fn restarted_voters_elect_nobody_within_one_lease() {
 async fn a_new_group_elects_at_once() {
     let begin = Instant::now();
     Cluster::with_group().await;
-    assert!(begin.elapsed() < Timing::default().lease() * 2, "{:?}", begin.elapsed());
+    assert!(begin.elapsed() < RaftTiming::default().lease() * 2, "{:?}", begin.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -139,7 +139,7 @@ async fn a_sole_replica_leads_again_at_once() {
     let started = Instant::now();
     cluster.leader_among(&[1]).await;
     println!("led again {:?} after the start", started.elapsed());
-    assert!(started.elapsed() < Timing::default().lease(), "{:?}", started.elapsed());
+    assert!(started.elapsed() < RaftTiming::default().lease(), "{:?}", started.elapsed());
     assert_eq!(cluster.server(1).machine().contents(), [text(0)]);
     put(cluster.server(1).group(), text(1)).await;
 }

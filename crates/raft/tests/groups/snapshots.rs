@@ -14,9 +14,9 @@ use kvorum_proto::{
     },
     raft::{LogId, Vote},
 };
-use kvorum_raft::{GroupId, HostError, SnapshotConfig, SnapshotError, Transport, Weather, disk::Disk};
+use kvorum_raft::{GroupId, HostError, NetworkFaults, SnapshotConfig, SnapshotError, Transport, disk::Disk};
 
-use crate::cluster::{Cluster, GROUP, PATIENCE, eventually, members, put, snapshot_config, text};
+use crate::cluster::{Cluster, GROUP, TIMEOUT, eventually, members, put, snapshot_config, text};
 
 /// Files of the group's directory on a server's disk.
 fn files(cluster: &Cluster, server: u64) -> Vec<PathBuf> {
@@ -47,9 +47,9 @@ async fn fill(cluster: &Cluster, server: u64, entries: std::ops::Range<usize>, b
     }
 }
 
-fn slow() -> Weather {
+fn slow() -> NetworkFaults {
     let (shortest, longest) = (Duration::from_millis(2), Duration::from_millis(3));
-    Weather { shortest, longest, ..Weather::default() }
+    NetworkFaults { shortest, longest, ..NetworkFaults::default() }
 }
 
 /// A cluster whose server `away` was cut off while the leader got `entries` entries of `bytes`, took a snapshot and purged its log.
@@ -158,7 +158,7 @@ async fn installed(cluster: &Cluster, server: u64) {
 
 /// Lets the transfer to `away` begin, and interrupts it when a part has arrived.
 async fn interrupt(cluster: &Cluster, leader: u64, away: u64) -> u64 {
-    cluster.network.set_weather(slow(), 1);
+    cluster.network.set_faults(slow(), 1);
     cluster.network.heal();
     let whole = cluster.server(leader).group().snapshot_stats().bytes;
     let received = eventually("a part", || {
@@ -180,7 +180,7 @@ async fn an_interrupted_transfer_goes_on_where_it_was() {
     let first = cluster.server(away).group().snapshot_stats().received_bytes;
     cluster.stop(away).await;
     assert!(files(&cluster, away).iter().any(|path| path.to_string_lossy().ends_with(".part")));
-    cluster.network.set_weather(Weather::default(), 1);
+    cluster.network.set_faults(NetworkFaults::default(), 1);
     cluster.start(away).open(GROUP).await;
     cluster.network.heal();
     cluster.agree_on(200).await;
@@ -196,7 +196,7 @@ async fn an_interrupted_transfer_goes_on_where_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_received_in_vain_is_removed() {
+async fn an_unneeded_transfer_is_removed() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
     fill(&cluster, leader, 0..10, 50).await;
@@ -229,7 +229,7 @@ async fn a_new_leader_begins_its_own_transfer() {
     .await;
     interrupt(&cluster, leader, away).await;
     cluster.stop(leader).await;
-    cluster.network.set_weather(Weather::default(), 1);
+    cluster.network.set_faults(NetworkFaults::default(), 1);
     cluster.network.heal();
     assert_eq!(cluster.leader_among(&[other, away]).await, other);
     fill(&cluster, other, 200..210, 100).await;
@@ -240,7 +240,7 @@ async fn a_new_leader_begins_its_own_transfer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_replica_has_is_not_taken_from_it_by_an_older_snapshot() {
+async fn an_older_snapshot_takes_no_entry_from_a_replica() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
     fill(&cluster, leader, 0..50, 50).await;
@@ -485,8 +485,8 @@ async fn the_log_stays_short_by_itself_and_keeps_a_tail() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_calm_snapshot_hurries_when_somebody_waits_for_another() {
-    // At its calm speed, this snapshot would take twice the patience.
+async fn a_slow_snapshot_hurries_when_another_one_is_awaited() {
+    // At its calm speed, this snapshot would take twice the time-out.
     let cluster = alone(SnapshotConfig { log_bytes: 160 << 20, ..snapshot_config() }, &[GROUP]).await;
     fill(&cluster, 1, 0..160, 1 << 20).await;
     let is_writing = || files(&cluster, 1).iter().any(|file| file.ends_with("build.tmp"));
@@ -494,7 +494,7 @@ async fn a_calm_snapshot_hurries_when_somebody_waits_for_another() {
     let group = cluster.server(1).group();
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert_eq!(group.snapshot_stats().built, 0);
-    tokio::time::timeout(PATIENCE, group.snapshot()).await.expect("it has not hurried").unwrap();
+    tokio::time::timeout(TIMEOUT, group.snapshot()).await.expect("it has not hurried").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

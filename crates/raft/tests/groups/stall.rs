@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_raft::{Group, ProposeError, Timing};
+use kvorum_raft::{Group, ProposeError, RaftTiming};
 
-use crate::cluster::{Cluster, PATIENCE, put, text};
+use crate::cluster::{Cluster, TIMEOUT, put, text};
 
 /// Leaders resign sooner than by default, so that tests need not wait.
-fn timing() -> Timing {
-    Timing { stall_ms: 800, ..Timing::default() }
+fn timing() -> RaftTiming {
+    RaftTiming { stall_ms: 800, ..RaftTiming::default() }
 }
 
 /// An entry that is too large for a network that drops large packets.
@@ -35,7 +35,7 @@ async fn a_leader_whose_entries_reach_no_majority_hands_over() {
     let begin = Instant::now();
     let lost = cluster.server(old).group().propose(large(), None).await.unwrap();
     let behind = cluster.server(old).group().propose(text(1), None).await.unwrap();
-    let lost = tokio::time::timeout(PATIENCE, lost).await.expect("no outcome");
+    let lost = tokio::time::timeout(TIMEOUT, lost).await.expect("no outcome");
     assert_eq!(lost, Err(ProposeError::Lost));
     assert_eq!(behind.await, Err(ProposeError::Lost));
     let new = cluster.leader_among(&cluster.others(old)).await;
@@ -50,7 +50,7 @@ async fn a_leader_whose_entries_reach_no_majority_hands_over() {
 /// The replica that was asked to lead gets no vote at first. The old leader has the most entries, so it would win the next
 /// election.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_handed_over_leaves_the_next_attempt_to_others() {
+async fn a_leader_that_resigned_leaves_the_next_attempt_to_others() {
     let cluster = Cluster::with_group_and(timing()).await;
     let old = cluster.leader().await;
     put(cluster.server(old).group(), text(0)).await;
@@ -80,7 +80,7 @@ async fn a_leader_that_handed_over_leaves_the_next_attempt_to_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_nobody_could_replace_stays_and_goes_on_when_the_network_is_whole() {
+async fn a_leader_without_a_successor_stays_and_goes_on_when_the_network_heals() {
     let cluster = Cluster::with_group_and(timing()).await;
     let leader = cluster.leader().await;
     put(cluster.server(leader).group(), text(0)).await;

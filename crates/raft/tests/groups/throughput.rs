@@ -8,10 +8,10 @@ use std::{
 use bytes::Bytes;
 use kvorum_raft::{Group, Proposal, ProposeError};
 
-use crate::cluster::{Cluster, PATIENCE, put, text};
+use crate::cluster::{Cluster, TIMEOUT, put, text};
 
 async fn settle(group: &Group, proposal: Proposal, content: &Bytes) {
-    match tokio::time::timeout(PATIENCE, proposal).await.expect("no outcome") {
+    match tokio::time::timeout(TIMEOUT, proposal).await.expect("no outcome") {
         Ok(_) => {}
         // The machine was too busy for heartbeats. The error is definite, so the entry can be proposed again.
         Err(ProposeError::NotLeader { leader: None }) => {

@@ -28,7 +28,7 @@ async fn leadership_goes_to_the_target_and_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_known_to_lead_has_heard_of_its_own_vote() {
+async fn a_known_leader_has_recorded_its_own_vote() {
     let cluster = Cluster::with_group().await;
     let mut leader = cluster.leader().await;
     for round in 0..10 {

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use kvorum_raft::{
     Committed, Environment, Fatal, Group, GroupId, Host, HostConfig, HostError, Image, LocalNetwork, Machine,
-    Member, SnapshotConfig, Timing, TokioClock,
+    Member, RaftTiming, SnapshotConfig, TokioClock,
     disk::{Disk, DiskFile, MemoryDisk},
     wal::{Wal, WalConfig, WalError},
 };
@@ -24,7 +24,7 @@ pub(crate) const GROUP: GroupId = GroupId(1);
 pub(crate) const DIR: &str = "/snapshots/group-0000000000000001";
 
 /// Longest wait, in simulated time.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a future in simulated time.
 pub(crate) fn simulate<T>(future: impl Future<Output = T>) -> T {
@@ -257,7 +257,7 @@ impl Server {
         network: &LocalNetwork,
         settings: Settings,
     ) -> Result<Server, NotStarted> {
-        Server::start_with(id, disk, network, settings, Timing::default()).await
+        Server::start_with(id, disk, network, settings, RaftTiming::default()).await
     }
 
     /// Starts a server whose election time-outs are so long that it never leads.
@@ -268,11 +268,11 @@ impl Server {
         settings: Settings,
     ) -> Result<Server, NotStarted> {
         let (election_min_ms, election_max_ms) = (300_000, 600_000);
-        let timing = Timing {
+        let timing = RaftTiming {
             election_min_ms,
             election_max_ms,
             quorum_loss_probe_ms: 2 * election_max_ms,
-            ..Timing::default()
+            ..RaftTiming::default()
         };
         Server::start_with(id, disk, network, settings, timing).await
     }
@@ -282,7 +282,7 @@ impl Server {
         disk: &Watched,
         network: &LocalNetwork,
         settings: Settings,
-        timing: Timing,
+        timing: RaftTiming,
     ) -> Result<Server, NotStarted> {
         let environment = Environment::simulated(Arc::new(TokioClock::new()), 7 + id);
         let config = WalConfig {
@@ -312,7 +312,7 @@ impl Server {
     /// Proposes an entry and waits until it is applied; `false` after any error.
     pub(crate) async fn put(&self, content: Bytes) -> bool {
         let Ok(proposal) = self.group.propose(content, None).await else { return false };
-        matches!(tokio::time::timeout(PATIENCE, proposal).await, Ok(Ok(_)))
+        matches!(tokio::time::timeout(TIMEOUT, proposal).await, Ok(Ok(_)))
     }
 
     pub(crate) fn failed(&self) -> bool {
@@ -323,7 +323,7 @@ impl Server {
     pub(crate) async fn leads(&self) -> bool {
         let mut status = self.group.status();
         let ready = status.wait_for(|status| status.ready || status.failed.is_some());
-        matches!(tokio::time::timeout(PATIENCE, ready).await, Ok(Ok(status)) if status.ready)
+        matches!(tokio::time::timeout(TIMEOUT, ready).await, Ok(Ok(status)) if status.ready)
     }
 
     /// Stops the process in order.
@@ -356,7 +356,7 @@ pub(crate) fn entry(number: usize, bytes: usize) -> Bytes {
 
 /// Waits in simulated time until `condition` holds.
 pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    for _ in 0..PATIENCE.as_millis() / 5 {
+    for _ in 0..TIMEOUT.as_millis() / 5 {
         if condition() {
             return;
         }

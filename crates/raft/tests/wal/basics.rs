@@ -11,7 +11,7 @@ use kvorum_raft::{
 use crate::support::{Ack, Sync, at, open, open_with, plain, record, records, small};
 
 #[test]
-fn what_was_saved_is_there_after_a_restart() {
+fn saved_state_is_there_after_a_restart() {
     let disk = MemoryDisk::default();
     let before = {
         let wal = open(&disk);
@@ -42,7 +42,7 @@ fn what_was_saved_is_there_after_a_restart() {
 }
 
 #[test]
-fn what_was_appended_before_it_settled_is_on_disk() {
+fn entries_appended_before_it_settled_are_on_disk() {
     let disk = MemoryDisk::default();
     let (wal, _) = open_with(&disk, small()).unwrap();
     let group = wal.group(GroupId(1));
@@ -159,7 +159,7 @@ fn an_entry_that_is_waited_for_stays_in_memory() {
 }
 
 #[test]
-fn what_a_follower_lacks_stays_in_memory_up_to_eight_shares() {
+fn entries_that_a_follower_lacks_stay_in_memory_up_to_eight_shares() {
     const RECORD_BYTES: usize = 4 << 10;
     let disk = MemoryDisk::default();
     let config = WalConfig { segment_bytes: 64 << 20, tail_bytes: 64 << 10, batch_bytes: 1 << 20, ..small() };

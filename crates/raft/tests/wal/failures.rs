@@ -73,7 +73,7 @@ async fn a_failed_late_sync_is_noticed_at_once() {
 }
 
 #[test]
-fn a_log_that_lost_what_it_had_acknowledged_says_so_until_that_is_noted() {
+fn a_log_reports_lost_acknowledged_entries_until_that_is_recorded() {
     let disk = MemoryDisk::default();
     let interval = Duration::from_millis(5);
     let (wal, _) = open_with(&disk, WalConfig { lazy_sync_interval: interval, ..small() }).unwrap();
@@ -274,7 +274,7 @@ fn a_log_is_opened_and_votes_on_a_full_disk() {
 }
 
 #[test]
-fn what_must_be_written_waits_for_room_when_there_is_no_reserve() {
+fn a_required_write_waits_for_room_when_there_is_no_reserve() {
     let disk = MemoryDisk::with_capacity(20 << 10);
     let wal = open(&disk);
     let log = wal.group(ONE);
@@ -372,7 +372,7 @@ fn groups_are_served_in_turn_and_callbacks_come_in_order() {
 }
 
 #[test]
-fn one_sync_serves_everybody_who_waits() {
+fn one_sync_serves_all_waiting_requests() {
     let disk = MemoryDisk::default();
     let (wal, _) =
         open_with(&disk, WalConfig { segment_bytes: 1 << 20, batch_bytes: 1 << 20, ..small() }).unwrap();

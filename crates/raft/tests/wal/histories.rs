@@ -24,7 +24,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_log_is_what_was_called_after_any_number_of_restarts(
+    fn a_log_matches_its_calls_after_any_number_of_restarts(
         parts in prop::collection::vec((any_history(0..60, GROUPS), any::<bool>()), 1..4),
         lazy in any::<bool>(),
     ) {

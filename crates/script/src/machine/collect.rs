@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn the_collector_keeps_what_scripts_use() {
+    fn the_collector_keeps_objects_in_use() {
         let show = include_str!("../../tests/data/show.lua");
         let scripts = include_str!("../../tests/data/scripts.txt").lines().map(str::to_owned);
         let random = (1..=300).map(|seed| show.replace("CODE", &Programs::new(seed).program()));

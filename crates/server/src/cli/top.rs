@@ -233,7 +233,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_view_says_what_is_wrong_first_and_cannot_change_the_terminal() {
+    fn the_view_shows_problems_first_and_cannot_change_the_terminal() {
         let mut overview = json!({
             "now_ms": 60_000, "server": 1, "cluster": {"id": "c", "mode": "cluster", "durability": "none"},
             "problems": [{"level": "bad", "title": "Shard 0 has no leader\u{1b}[2J", "since_ms": 50_000, "means": "Wait.",

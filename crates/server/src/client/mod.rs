@@ -6,7 +6,7 @@ pub(crate) mod session;
 pub(crate) mod tracking;
 pub(crate) mod watches;
 
-use crate::client::monitor::Feed;
+use crate::client::monitor::Outbox;
 use crate::client::pubsub::Kind;
 use crate::client::tracking::Tracked;
 use crate::port::admission::OutputLimit;
@@ -63,7 +63,7 @@ pub(crate) struct Client {
     /// Measured by the connection in each turn.
     pub(crate) meters: Meters,
     /// Lines that MONITOR still has to send to this client.
-    pub(crate) feed: Feed,
+    pub(crate) feed: Outbox,
     /// It is disconnected because its feed was full.
     pub(crate) is_flooded: Flag,
     /// Since when the waiting replies have exceeded the soft limit.
@@ -169,7 +169,7 @@ impl Clients {
             subscriptions: Default::default(),
             profile: Mutex::default(),
             meters: Meters::default(),
-            feed: Feed::default(),
+            feed: Outbox::default(),
             names: Mutex::default(),
             subscription_bytes: AtomicUsize::new(0),
             is_flooded: Flag::default(),
@@ -240,7 +240,7 @@ impl Client {
     /// Puts a message into the client's feed. Disconnects the client if more than `most` bytes would wait there.
     pub(crate) fn send(&self, message: &[u8], most: usize) {
         if self.feed.push(message, most) {
-            self.tell();
+            self.notify();
         } else {
             self.is_flooded.set(true);
             self.kill();
@@ -266,7 +266,7 @@ impl Client {
     }
 
     /// Sets the numbers of channels and patterns that the client subscribed to.
-    pub(crate) fn note_subscriptions(&self, channels: usize, patterns: usize) {
+    pub(crate) fn record_subscriptions(&self, channels: usize, patterns: usize) {
         self.subscriptions[0].store(channels, Ordering::Relaxed);
         self.subscriptions[1].store(patterns, Ordering::Relaxed);
     }
@@ -339,7 +339,7 @@ impl Client {
     }
 
     /// Wakes the connection's task, because state that it shares with others has changed.
-    pub(crate) fn tell(&self) {
+    pub(crate) fn notify(&self) {
         self.told.notify_one();
     }
 
@@ -349,7 +349,7 @@ impl Client {
     }
 
     /// Notes that the client sent bytes or took replies.
-    pub(crate) fn note_active(&self, now: Instant) {
+    pub(crate) fn record_active(&self, now: Instant) {
         let age = now.saturating_duration_since(self.created);
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         self.meters.active_ms.store(age, Ordering::Relaxed);
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_connection_measures_is_shown() {
+    fn the_meters_of_a_connection_are_shown() {
         let clients = Clients::default();
         let address: SocketAddr = "127.0.0.1:9".parse().unwrap();
         let client = clients.enter(address, address, 3);
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_waits_is_unblocked_and_once() {
+    fn only_a_blocked_client_is_unblocked_and_once() {
         let clients = Clients::default();
         let address: SocketAddr = "127.0.0.1:9".parse().unwrap();
         let client = clients.enter(address, address, 3);
@@ -510,7 +510,7 @@ mod tests {
         std::thread::sleep(Duration::from_millis(20));
         let now = Instant::now();
         assert!(client.idle(now) >= Duration::from_millis(20));
-        client.note_active(Instant::now());
+        client.record_active(Instant::now());
         assert!(client.idle(Instant::now()) < Duration::from_millis(20));
     }
 }

@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Bytes that may wait in the feed of a monitor.
-pub(crate) const FEED_BYTES: usize = 4 * 1024 * 1024;
+pub(crate) const OUTBOX_BYTES: usize = 4 * 1024 * 1024;
 
 /// Lines that wait to be sent to one monitor, and messages for one subscriber.
 #[derive(Debug, Default)]
-pub(crate) struct Feed(Mutex<(Vec<u8>, Charge)>);
+pub(crate) struct Outbox(Mutex<(Vec<u8>, Charge)>);
 
-impl Feed {
+impl Outbox {
     /// Counts the feed against what all clients may take.
     pub(crate) fn limit(&self, allowance: &Arc<Allowance>) {
         self.0.lock().1.against(allowance);
@@ -85,15 +85,15 @@ impl Monitors {
     }
 
     /// Adds a command that `client` runs to all feeds. Returns how many monitors were too slow and are disconnected.
-    pub(crate) fn tell(&self, client: &Client, db: u16, command: &Command, args: Args<'_>) -> u64 {
+    pub(crate) fn notify(&self, client: &Client, db: u16, command: &Command, args: Args<'_>) -> u64 {
         if command.flags.has(Flags::ADMIN) || command.flags.has(Flags::SKIP_MONITOR) {
             return 0;
         }
         let line = line(client, db, command, args);
         let mut cut = 0;
         for monitor in self.live.lock().iter() {
-            if monitor.feed.push(&line, FEED_BYTES) {
-                monitor.tell();
+            if monitor.feed.push(&line, OUTBOX_BYTES) {
+                monitor.notify();
             } else if !monitor.is_killed() {
                 monitor.kill();
                 cut += 1;
@@ -150,7 +150,7 @@ mod tests {
         monitors.enter(&monitor);
         assert!(!monitors.is_empty());
         let command = lookup(words[0]).unwrap().resolve(words).unwrap();
-        assert_eq!(monitors.tell(&client, 2, command, words), 0);
+        assert_eq!(monitors.notify(&client, 2, command, words), 0);
         monitors.leave(&monitor);
         assert!(monitors.is_empty());
         let line = String::from_utf8(monitor.feed.take()).unwrap();
@@ -188,17 +188,17 @@ mod tests {
         let (slow, quick) = (clients.enter(address, address, 3), clients.enter(address, address, 4));
         monitors.enter(&slow);
         monitors.enter(&quick);
-        let value = vec![b'x'; FEED_BYTES / 4];
+        let value = vec![b'x'; OUTBOX_BYTES / 4];
         let set: &[&[u8]] = &[b"SET", b"k", &value];
         let cut: u64 = (0..10)
             .map(|_| {
-                let cut = monitors.tell(&quick, 0, lookup(b"set").unwrap(), set);
+                let cut = monitors.notify(&quick, 0, lookup(b"set").unwrap(), set);
                 quick.feed.take();
                 cut
             })
             .sum();
         assert!(slow.is_killed() && !quick.is_killed());
         assert_eq!(cut, 1);
-        assert!(slow.feed.len() <= FEED_BYTES);
+        assert!(slow.feed.len() <= OUTBOX_BYTES);
     }
 }

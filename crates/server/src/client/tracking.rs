@@ -91,7 +91,7 @@ struct Table {
 }
 
 /// Bytes of messages that may wait for a client; the default for subscribers.
-const FEED_BYTES: usize = 32 << 20;
+const OUTBOX_BYTES: usize = 32 << 20;
 /// Most keys that are remembered. Redis's `tracking-table-max-keys`.
 const MOST_KEYS: usize = 1_000_000;
 /// Most memory of these keys and their readers.
@@ -178,7 +178,7 @@ impl Tracking {
                 && let Some((oldest, readers)) = table.readers.pop_first()
             {
                 table.bytes -= entry_bytes(&oldest, &readers);
-                table.tell(&readers, Some(&[&oldest]));
+                table.notify(&readers, Some(&[&oldest]));
             }
             let readers = table.readers.entry(key.to_vec()).or_default();
             let name_bytes = if readers.is_empty() { key.len() } else { 0 };
@@ -202,7 +202,7 @@ impl Tracking {
             let Some(mut readers) = table.readers.remove(key) else { continue };
             table.bytes -= entry_bytes(key, &readers);
             let others = readers.iter().copied().filter(|id| id != author || !table.skips_own(*id)).collect();
-            table.tell(&others, Some(&[key]));
+            table.notify(&others, Some(&[key]));
             // A read that is on its way may return the new value, and the next change concerns it.
             readers.retain(|id| table.is_reading(*id));
             if !readers.is_empty() {
@@ -257,7 +257,7 @@ impl Table {
         wishes.is_some_and(|wishes| wishes.no_loop)
     }
 
-    fn tell(&self, readers: &BTreeSet<u64>, keys: Option<&[&[u8]]>) {
+    fn notify(&self, readers: &BTreeSet<u64>, keys: Option<&[&[u8]]>) {
         readers.iter().filter_map(|id| self.clients.get(id)).for_each(|client| self.send(client, keys));
     }
 
@@ -314,7 +314,7 @@ fn broken(client: &Client, receiver: u64) {
 }
 
 fn push(receiver: &Client, message: &RespSink) {
-    receiver.send(message.bytes(), FEED_BYTES);
+    receiver.send(message.bytes(), OUTBOX_BYTES);
 }
 
 /// The wishes of a client that already has some.

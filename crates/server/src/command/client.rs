@@ -227,7 +227,7 @@ fn reply(Call { session, args, out, .. }: Call<'_>) -> Answer {
 }
 
 fn unpause(Call { place, out, .. }: Call<'_>) -> Answer {
-    place.port.gate.open(Holder::Pause);
+    place.port.pause.open(Holder::Pause);
     out.ok();
     DONE
 }
@@ -458,7 +458,7 @@ fn pause(Call { args, place, out, .. }: Call<'_>) -> Answer {
     // Redis adds the time to the current time. If the sum is too large, the pause ends at once.
     let now_ms = u64::try_from(wall_time().as_millis()).unwrap_or(u64::MAX);
     if millis <= i64::MAX.unsigned_abs().saturating_sub(now_ms) {
-        place.port.gate.close(Holder::Pause, what, Duration::from_millis(millis));
+        place.port.pause.close(Holder::Pause, what, Duration::from_millis(millis));
     }
     out.ok();
     DONE

@@ -87,7 +87,7 @@ const HELP: &[&str] = &[
 fn sleep(Call { args, place, .. }: Call<'_>) -> Answer {
     let seconds = std::str::from_utf8(args[2]).ok().and_then(|text| text.parse().ok()).unwrap_or(0.0);
     let duration = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-    place.port.gate.close(Holder::Sleep, Held::Requests, duration);
+    place.port.pause.close(Holder::Sleep, Held::Requests, duration);
     let slept = async move {
         tokio::time::sleep(duration).await;
         reply(|out| out.ok())

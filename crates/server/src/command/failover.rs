@@ -6,10 +6,10 @@
 
 use super::replication::others;
 use super::{Answer, Call, Later, in_order, integer, reply, serve};
-use crate::port::backend::Replica;
+use crate::port::backend::Backend;
 use kvorum_cluster::{Mode, ReplicaId};
 use kvorum_keyspace::{Command, Error, Sink};
-use kvorum_node::HandoverError;
+use kvorum_node::LeaderTransferError;
 
 pub(super) static COMMANDS: &[Command] = &[serve("failover", -1, &in_order(failover))
     .flags("admin noscript stale")
@@ -30,15 +30,15 @@ enum Asked {
 
 impl Asked {
     /// The error reply when the transfer failed.
-    fn refusal(self, why: &HandoverError) -> String {
+    fn refusal(self, why: &LeaderTransferError) -> String {
         let text = match (self, why) {
-            (Asked::ByFailover { .. }, HandoverError::InProgress) => "FAILOVER already in progress.",
-            (Asked::ByFailover { .. }, HandoverError::NoLeader) => NOT_ON_A_REPLICA,
-            (Asked::ByFailover { named: true }, HandoverError::NotReady) => {
+            (Asked::ByFailover { .. }, LeaderTransferError::InProgress) => "FAILOVER already in progress.",
+            (Asked::ByFailover { .. }, LeaderTransferError::NoLeader) => NOT_ON_A_REPLICA,
+            (Asked::ByFailover { named: true }, LeaderTransferError::NotReady) => {
                 "FAILOVER target replica is not online."
             }
-            (Asked::ByFailover { .. }, HandoverError::NoHeir) => NO_REPLICAS,
-            (Asked::ByClusterFailover, HandoverError::NoLeader) => MASTER_DOWN,
+            (Asked::ByFailover { .. }, LeaderTransferError::NoTarget) => NO_REPLICAS,
+            (Asked::ByClusterFailover, LeaderTransferError::NoLeader) => MASTER_DOWN,
             (_, why) => return format!("ERR the lead was not handed over: {why}"),
         };
         format!("ERR {text}")
@@ -110,7 +110,7 @@ fn failover(Call { args, place, .. }: Call<'_>) -> Answer {
             Some(found.ok_or(Error::new("ERR FAILOVER target HOST and PORT is not a replica."))?.id)
         }
     };
-    hand_over(replica, to, Asked::ByFailover { named: to.is_some() })
+    transfer_leadership(replica, to, Asked::ByFailover { named: to.is_some() })
 }
 
 /// CLUSTER FAILOVER, sent to the replica that is to lead.
@@ -125,12 +125,12 @@ pub(super) fn cluster_failover(Call { args, place, .. }: Call<'_>) -> Answer {
         return Err(Error::new("ERR You should send CLUSTER FAILOVER to a replica"));
     }
     let replica = place.replica.ok_or(Error::new("ERR I'm a replica but my master is unknown to me"))?;
-    hand_over(replica, Some(replica.id()), Asked::ByClusterFailover)
+    transfer_leadership(replica, Some(replica.id()), Asked::ByClusterFailover)
 }
 
 /// Replies `OK` when the other replica leads, or the reason why it does not.
-fn hand_over(replica: &dyn Replica, to: Option<ReplicaId>, asked: Asked) -> Answer {
-    let handover = replica.hand_over(to);
+fn transfer_leadership(replica: &dyn Backend, to: Option<ReplicaId>, asked: Asked) -> Answer {
+    let handover = replica.transfer_leadership(to);
     let outcome = async move {
         let outcome = handover.await.map_err(|why| asked.refusal(&why));
         reply(move |out| match outcome {
@@ -146,18 +146,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn why_a_handover_failed_is_said_in_the_words_of_the_command() {
-        let said = |asked: Asked, why: HandoverError| asked.refusal(&why);
+    fn a_failed_transfer_is_explained_in_the_words_of_the_command() {
+        let said = |asked: Asked, why: LeaderTransferError| asked.refusal(&why);
         let named = Asked::ByFailover { named: true };
-        assert_eq!(said(named, HandoverError::NotReady), "ERR FAILOVER target replica is not online.");
-        assert_eq!(said(named, HandoverError::InProgress), "ERR FAILOVER already in progress.");
+        assert_eq!(said(named, LeaderTransferError::NotReady), "ERR FAILOVER target replica is not online.");
+        assert_eq!(said(named, LeaderTransferError::InProgress), "ERR FAILOVER already in progress.");
         let any = Asked::ByFailover { named: false };
-        assert_eq!(said(any, HandoverError::NoHeir), "ERR FAILOVER requires connected replicas.");
+        assert_eq!(said(any, LeaderTransferError::NoTarget), "ERR FAILOVER requires connected replicas.");
         assert!(
-            said(Asked::ByClusterFailover, HandoverError::NoLeader)
+            said(Asked::ByClusterFailover, LeaderTransferError::NoLeader)
                 .starts_with("ERR Master is down or failed")
         );
         let lags = "ERR the lead was not handed over: that replica cannot take over now";
-        assert_eq!(said(Asked::ByClusterFailover, HandoverError::NotReady), lags);
+        assert_eq!(said(Asked::ByClusterFailover, LeaderTransferError::NotReady), lags);
     }
 }

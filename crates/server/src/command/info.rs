@@ -11,7 +11,7 @@ use crate::client::pubsub::Kind;
 use crate::stats::process;
 use crate::{
     port::{
-        Place, Port, REDIS_VERSION,
+        Port, PortContext, REDIS_VERSION,
         backend::{KeyspaceCounts, KeyspaceFacts, Standing},
     },
     stats::clock::wall_time,
@@ -52,7 +52,7 @@ const SECTIONS: [(&str, bool, Section); 14] = [
 
 /// The data from which the sections are formatted.
 struct Facts<'a> {
-    place: Place<'a>,
+    place: PortContext<'a>,
     keyspace: KeyspaceFacts,
     counts: KeyspaceCounts,
     standing: Standing,
@@ -81,7 +81,7 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, sentinel: &str) -> String
     const SECTIONS: [(&str, bool, Section); 4] =
         [("server", true, server), ("clients", true, clients), ("stats", true, stats), ("cpu", true, cpu)];
     let facts = Facts {
-        place: Place { port, replica: None },
+        place: PortContext { port, replica: None },
         keyspace: KeyspaceFacts::default(),
         counts: KeyspaceCounts::default(),
         standing: Standing::default(),

@@ -2,7 +2,7 @@
 
 use super::{Answer, Call, DONE, help, in_order, serve, table};
 use crate::stats::latency::{COMMAND, FAST_COMMAND, WAL_SYNC};
-use crate::{port::Place, stats::clock::wall_time};
+use crate::{port::PortContext, stats::clock::wall_time};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use std::fmt::Write;
 
@@ -135,7 +135,7 @@ fn histogram(Call { args, place, out, .. }: Call<'_>) -> Answer {
 }
 
 /// LATENCY DOCTOR. The first lines are Redis's; the advice is about this server.
-fn report(place: Place<'_>) -> String {
+fn report(place: PortContext<'_>) -> String {
     let settings = &place.port.settings;
     let threshold = settings.latency_threshold();
     let all = place.port.latency.all();

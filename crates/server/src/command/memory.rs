@@ -1,7 +1,7 @@
 //! MEMORY: the memory of a key, of this port's data and clients, and of the process.
 
 use super::{Answer, Call, DONE, help, in_order, serve};
-use crate::port::Place;
+use crate::port::PortContext;
 use crate::port::backend::DatabaseFacts;
 use crate::stats::process;
 use kvorum_keyspace::{Command, Run, Sink, command::memory::USAGE};
@@ -68,7 +68,7 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn of(place: Place<'_>) -> Memory {
+    pub(super) fn of(place: PortContext<'_>) -> Memory {
         let keyspace = place.replica.map(|replica| replica.keyspace()).unwrap_or_default();
         let (dataset, clients) = (keyspace.used_bytes, place.port.clients.memory_bytes());
         let peak = place.port.stats.peak(dataset + clients);

@@ -29,10 +29,10 @@ pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use kvorum_keyspace::command::integer;
 pub(crate) use later::{Later, Reply, UNBLOCKED, reply};
 pub(crate) use pubsub::{not_for_subscribers, runs_for_subscribers};
-pub(crate) use transaction::{refused_in_block, runs_in_block};
+pub(crate) use transaction::{refused_in_multi, runs_in_multi};
 
 use crate::client::session::Session;
-use crate::port::Place;
+use crate::port::PortContext;
 use crate::resp::RespSink;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::transaction::Transaction;
@@ -46,7 +46,7 @@ pub(crate) struct Call<'a> {
     pub(crate) command: &'static Command,
     /// The arguments, the name included. Their number fits the command's arity.
     pub(crate) args: Args<'a>,
-    pub(crate) place: Place<'a>,
+    pub(crate) place: PortContext<'a>,
     pub(crate) out: &'a mut RespSink,
 }
 

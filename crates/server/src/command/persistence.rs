@@ -2,7 +2,7 @@
 //! says. These commands write a snapshot of the shard behind the port, after which the older part of the log can be removed.
 
 use super::{Answer, Call, DONE, Later, in_order, reply, serve};
-use crate::port::Place;
+use crate::port::PortContext;
 use kvorum_keyspace::{Command, Error, Sink};
 use std::sync::Arc;
 use tokio::task::JoinHandle;
@@ -60,7 +60,7 @@ pub(super) fn save(Call { place, out, .. }: Call<'_>) -> Answer {
 }
 
 /// Writes a snapshot. It is completed even if the connection ends. `None` when there is no replica, and so nothing to write.
-fn snapshot(place: Place<'_>) -> Option<JoinHandle<bool>> {
+fn snapshot(place: PortContext<'_>) -> Option<JoinHandle<bool>> {
     let (saves, port) = (Arc::clone(&place.port.saves), place.port.number);
     let Some(replica) = place.replica else {
         saves.end(Some(0));

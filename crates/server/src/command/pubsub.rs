@@ -3,7 +3,7 @@
 use super::{Answer, Call, DONE, at_once, in_order, serve};
 use crate::client::Client;
 use crate::client::pubsub::Kind;
-use crate::port::Place;
+use crate::port::PortContext;
 use crate::port::route;
 use crate::resp::RespSink;
 use bytes::Bytes;
@@ -120,7 +120,7 @@ pub(crate) fn not_for_subscribers(command: &Command) -> Error {
     ))
 }
 
-impl Place<'_> {
+impl PortContext<'_> {
     /// Sends a message to all subscribers of the cluster. Returns how many of them this server has.
     pub(crate) fn publish(&self, publication: &Publication) -> usize {
         if let Some(replica) = self.replica {
@@ -147,7 +147,7 @@ fn spublish(call: Call<'_>) -> Answer {
 }
 
 /// Checks that the shard behind the port has the slot of these channels.
-fn check_shard(place: Place<'_>, channels: Args<'_>) -> Result<(), Error> {
+fn check_shard(place: PortContext<'_>, channels: Args<'_>) -> Result<(), Error> {
     let Some(replica) = place.replica else { return Ok(()) };
     let view = replica.view();
     let Some(slot) = channels.first().map(|channel| slot_of(channel)) else { return Ok(()) };

@@ -98,19 +98,19 @@ fn wait(Call { args, place, out, .. }: Call<'_>) -> Answer {
     }
     let replicas = integer(args[1])?;
     let replicas = usize::try_from(replicas).unwrap_or(0);
-    let patience = patience(args[2])?;
+    let timeout = parse_timeout(args[2])?;
     let Some(replica) = place.replica else {
         out.int(0);
         return DONE;
     };
-    let count = |patience| {
-        let count = replica.wait_replicas(replicas, patience);
+    let count = |timeout| {
+        let count = replica.wait_replicas(replicas, timeout);
         async move {
             let count = count.await;
             reply(move |out| out.count(count))
         }
     };
-    until(patience, count)
+    until(timeout, count)
 }
 
 fn waitaof(Call { args, place, out, .. }: Call<'_>) -> Answer {
@@ -120,7 +120,7 @@ fn waitaof(Call { args, place, out, .. }: Call<'_>) -> Answer {
     };
     let replicas = integer(args[2]).ok().and_then(|replicas| usize::try_from(replicas).ok());
     let replicas = replicas.ok_or(Error::new("ERR value is out of range, must be positive"))?;
-    let patience = patience(args[3])?;
+    let timeout = parse_timeout(args[3])?;
     if !place.is_master() {
         return Err(Error::new(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and \
@@ -133,8 +133,8 @@ fn waitaof(Call { args, place, out, .. }: Call<'_>) -> Answer {
         out.int(0);
         return DONE;
     };
-    let count = |patience| {
-        let count = replica.wait_on_disk(local, replicas, patience);
+    let count = |timeout| {
+        let count = replica.wait_on_disk(local, replicas, timeout);
         async move {
             let (local, replicas) = count.await;
             reply(move |out| {
@@ -144,20 +144,20 @@ fn waitaof(Call { args, place, out, .. }: Call<'_>) -> Answer {
             })
         }
     };
-    until(patience, count)
+    until(timeout, count)
 }
 
 /// Replies with the count when it is high enough, after the time-out, or after CLIENT UNBLOCK.
 fn until<F: Future<Output = Reply> + Send + 'static>(
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     count: impl Fn(Option<Duration>) -> F,
 ) -> Answer {
-    let later = Later::new(count(patience)).unblocked_with(count(Some(Duration::ZERO)));
-    Later { ends_with_client: patience.is_none(), ..later }.answer()
+    let later = Later::new(count(timeout)).unblocked_with(count(Some(Duration::ZERO)));
+    Later { ends_with_client: timeout.is_none(), ..later }.answer()
 }
 
 /// Parses a time-out in milliseconds; 0 for none.
-fn patience(text: &[u8]) -> Result<Option<Duration>, Error> {
+fn parse_timeout(text: &[u8]) -> Result<Option<Duration>, Error> {
     let timeout = integer(text).map_err(|_| Error::new("ERR timeout is not an integer or out of range"))?;
     let timeout = u64::try_from(timeout).map_err(|_| Error::new("ERR timeout is negative"))?;
     Ok((timeout > 0).then(|| Duration::from_millis(timeout)))

@@ -4,7 +4,7 @@
 //! replies take their places.
 
 use super::{Answer, Call, DONE, Next, at_once, in_order, serve};
-use crate::client::session::{Block, Session};
+use crate::client::session::{Multi, Session};
 use crate::resp::RespSink;
 use futures::FutureExt;
 use kvorum_keyspace::command::transaction::Transaction;
@@ -40,12 +40,12 @@ const ABORTED: Error = Error::new("EXECABORT Transaction discarded because of pr
 const NOT_INSIDE: Error = Error::new("ERR Command not allowed inside a transaction");
 
 /// Whether a command runs at once even after MULTI.
-pub(crate) fn runs_in_block(command: &Command) -> bool {
+pub(crate) fn runs_in_multi(command: &Command) -> bool {
     matches!(command.name, "multi" | "exec" | "discard" | "quit" | "reset")
 }
 
 /// Why a command cannot wait for EXEC.
-pub(crate) fn refused_in_block(command: &Command) -> Option<Error> {
+pub(crate) fn refused_in_multi(command: &Command) -> Option<Error> {
     match command.name {
         "watch" => Some(WATCH_INSIDE),
         name if name.ends_with("subscribe") => Some(NOT_INSIDE),
@@ -55,18 +55,18 @@ pub(crate) fn refused_in_block(command: &Command) -> Option<Error> {
 }
 
 fn multi(Call { session, out, .. }: Call<'_>) -> Answer {
-    if session.block.is_some() {
+    if session.multi.is_some() {
         return Err(NESTED);
     }
-    session.block = Some(Block::default());
+    session.multi = Some(Multi::default());
     out.ok();
     DONE
 }
 
 fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
-    let block = session.block.take().ok_or(Error::new("ERR EXEC without MULTI"))?;
+    let multi = session.multi.take().ok_or(Error::new("ERR EXEC without MULTI"))?;
     let watches = std::mem::take(&mut session.watches);
-    if block.failed {
+    if multi.failed {
         return Err(ABORTED);
     }
     let Some(watched) = watches.into_guards(|key| place.has_key(key)) else {
@@ -77,7 +77,7 @@ fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
     let mut transaction = Transaction::default();
     watched.iter().for_each(|watched| transaction.watch(watched));
     let (mut replies, mut needs_data) = (Vec::new(), !watched.is_empty());
-    for (command, args) in &block.commands {
+    for (command, args) in &multi.commands {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         if let Run::Read(_) | Run::Write(_) = command.run {
             needs_data = true;
@@ -112,7 +112,7 @@ fn answer(
     session: &mut Session,
     command: &'static Command,
     args: Args<'_>,
-    place: crate::port::Place<'_>,
+    place: crate::port::PortContext<'_>,
     out: &mut RespSink,
 ) {
     match super::run(Call { session, command, args, place, out }) {
@@ -130,7 +130,7 @@ fn answer(
 }
 
 fn discard(Call { session, out, .. }: Call<'_>) -> Answer {
-    session.block.take().ok_or(Error::new("ERR DISCARD without MULTI"))?;
+    session.multi.take().ok_or(Error::new("ERR DISCARD without MULTI"))?;
     session.forget_watched();
     out.ok();
     DONE

@@ -14,7 +14,7 @@ pub(super) const SPARE_SINKS: usize = 4;
 
 /// Settings that all commands of one batch share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Terms {
+pub(super) struct BatchOptions {
     pub(super) db: u16,
     pub(super) readonly: bool,
     pub(super) muted: bool,
@@ -22,7 +22,7 @@ pub(super) struct Terms {
     /// CLIENT NO-TOUCH: reads do not count as a use of their keys.
     pub(super) no_touch: bool,
     /// Which replica runs it.
-    pub(super) way: Way,
+    pub(super) executor: Executor,
 }
 
 /// Whether an earlier write of the connection may still run, although it was answered.
@@ -39,7 +39,7 @@ pub(super) enum Order {
 /// A batch that still takes commands.
 #[derive(Debug)]
 pub(super) struct Open {
-    pub(super) terms: Terms,
+    pub(super) options: BatchOptions,
     /// When the first command arrived.
     pub(super) arrived: Instant,
     pub(super) batch: Batch,
@@ -50,7 +50,7 @@ pub(super) struct Open {
 #[derive(Debug, Default)]
 pub(super) struct Commands(SmallVec<[(&'static Command, usize); 4]>);
 
-impl Terms {
+impl BatchOptions {
     /// An empty batch for commands with these settings.
     pub(super) fn batch(self) -> Batch {
         let mut batch = Batch::new();
@@ -103,7 +103,7 @@ pub(super) enum Dispatched {
         ran: bool,
     },
     /// A batch that found no leader: none of its commands ran.
-    Returned { batch: Batch, terms: Terms, arrived: Instant },
+    Returned { batch: Batch, options: BatchOptions, arrived: Instant },
     /// Keeps the place of an entry whose outcome is being processed.
     Settling,
 }
@@ -111,7 +111,7 @@ pub(super) enum Dispatched {
 pub(super) struct Running {
     pub(super) work: Work,
     pub(super) commands: Commands,
-    pub(super) terms: Terms,
+    pub(super) options: BatchOptions,
     pub(super) bytes: usize,
     /// When the first request arrived.
     pub(super) arrived: Instant,
@@ -126,25 +126,32 @@ pub(super) enum Work {
     Later(Later),
 }
 
-impl<R: Replica, S: Socket> Connection<R, S> {
-    pub(super) async fn add_to_batch(&mut self, command: &'static Command, args: Args<'_>, terms: Terms) {
+impl<R: Backend, S: Socket> Connection<R, S> {
+    pub(super) async fn add_to_batch(
+        &mut self,
+        command: &'static Command,
+        args: Args<'_>,
+        options: BatchOptions,
+    ) {
         let limit = (UNSENT_BYTES / self.reply_bytes.max(1)).clamp(1, BATCH_COMMANDS);
         let bytes: usize = args.iter().map(|arg| arg.len()).sum();
         let full = self.open.as_ref().is_some_and(|open| {
-            open.terms != terms || open.batch.len() >= limit || open.batch.size_bytes() + bytes > BATCH_BYTES
+            open.options != options
+                || open.batch.len() >= limit
+                || open.batch.size_bytes() + bytes > BATCH_BYTES
         });
         if full {
             self.close_batch().await;
             if !self.deferred.is_empty() {
-                return self.defer_command(command, args, terms);
+                return self.defer_command(command, args, options);
             }
         }
         let open = self.open.get_or_insert_with(|| {
-            let mut batch = terms.batch();
+            let mut batch = options.batch();
             batch.reserve(self.unread.min(RESERVED_BYTES));
-            Open { terms, arrived: self.arrived, batch, commands: Commands::default() }
+            Open { options, arrived: self.arrived, batch, commands: Commands::default() }
         });
-        open.batch.push(command, terms.db, args);
+        open.batch.push(command, options.db, args);
         open.commands.push(command);
         if open.batch.size_bytes() > BATCH_BYTES {
             // Dispatched at once, so that the bytes in flight are known before the next request is handled.
@@ -161,27 +168,27 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         self.arrived = arrived;
     }
 
-    async fn dispatch(&mut self, Open { terms, arrived, mut batch, commands }: Open) {
+    async fn dispatch(&mut self, Open { options, arrived, mut batch, commands }: Open) {
         let Some(replica) = self.replica.clone() else { return };
-        if batch.writes() == 0 && self.queue.is_empty() && terms.way != Way::Forward {
-            return self.read(&replica, batch, commands, terms).await;
+        if batch.writes() == 0 && self.queue.is_empty() && options.executor != Executor::Forward {
+            return self.read(&replica, batch, commands, options).await;
         }
-        if terms.way != Way::Leads && !self.queue.is_empty() {
+        if options.executor != Executor::Leads && !self.queue.is_empty() {
             // Waits for its turn, because the leader could not tell in which order this server sent the batches.
-            return self.defer_batch(batch, terms);
+            return self.defer_batch(batch, options);
         }
         if self.order == Order::Lost && batch.writes() > 0 {
-            let out = self.refuse(&batch, dispatch::CLUSTER_DOWN, terms);
+            let out = self.refuse(&batch, route::CLUSTER_DOWN, options);
             return self.queue.push_back(Dispatched::Done { out, ran: false });
         }
         if self.queue.is_empty() && self.order == Order::Settled {
             batch.comes_next();
         }
         let bytes = batch.size_bytes();
-        let out = self.sink(terms.protocol);
-        let mut work: Pin<Box<dyn Future<Output = _> + Send>> = match terms.way {
-            Way::Forward => Box::pin(replica.forward(terms.db, batch, out)),
-            Way::Leads | Way::Stale => Box::pin(replica.submit(batch, out)),
+        let out = self.sink(options.protocol);
+        let mut work: Pin<Box<dyn Future<Output = _> + Send>> = match options.executor {
+            Executor::Forward => Box::pin(replica.forward(options.db, batch, out)),
+            Executor::Leads | Executor::Stale => Box::pin(replica.submit(batch, out)),
         };
         let since = clock::now();
         self.batches_in_flight += 1;
@@ -193,7 +200,8 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             // Clients that waited for a key get their replies before the one that served them, as in Redis.
             tokio::task::yield_now().await;
         }
-        let running = Running { work: Work::Batch(work), commands, terms, bytes, arrived, since, slow: None };
+        let running =
+            Running { work: Work::Batch(work), commands, options, bytes, arrived, since, slow: None };
         let dispatched = match first {
             Poll::Pending => Dispatched::Running(running),
             Poll::Ready(outcome) => self.settle(running, outcome),
@@ -202,15 +210,21 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     }
 
     /// Runs a batch of reads directly. No earlier request is pending, so the replies go right behind the others.
-    pub(super) async fn read(&mut self, replica: &R, batch: Batch, commands: Commands, terms: Terms) {
+    pub(super) async fn read(
+        &mut self,
+        replica: &R,
+        batch: Batch,
+        commands: Commands,
+        options: BatchOptions,
+    ) {
         let since = clock::now();
-        self.out.set_protocol(terms.protocol);
+        self.out.set_protocol(options.protocol);
         self.out.watch_for_slow(self.shared.port.settings.slow_after());
         self.out.take_at_most(Some(UNSENT_BYTES));
         self.out.belongs_to(self.client.id, &self.shared.port.channels);
         self.out.reset_counts();
         let mark = self.out.mark();
-        let read = if terms.way == Way::Stale {
+        let read = if options.executor == Executor::Stale {
             replica.read_stale(&batch, &mut self.out).await
         } else {
             replica.read(&batch, &mut self.out).await
@@ -223,25 +237,25 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                 let done = self.out.replies();
                 if done < commands.len() {
                     // The replies are large. The remaining commands run when the client has taken these replies.
-                    let mut rest = terms.batch();
+                    let mut rest = options.batch();
                     for (command, args) in batch.commands().skip(done) {
-                        rest.push(command, terms.db, &args);
+                        rest.push(command, options.db, &args);
                     }
-                    self.defer_batch(rest, terms);
+                    self.defer_batch(rest, options);
                     commands.truncate(done);
                 }
             }
             Err(ReadError::NotLeader) => {
-                self.defer_batch(batch, terms);
+                self.defer_batch(batch, options);
                 // Held since the read began, because asking the majority in vain took time already.
                 return self.hold(since);
             }
             Err(ReadError::TooStale) => {
-                (0..commands.len()).for_each(|_| self.out.error(dispatch::MASTER_DOWN.as_bytes()));
+                (0..commands.len()).for_each(|_| self.out.error(route::MASTER_DOWN.as_bytes()));
             }
         }
         let mut out = std::mem::take(&mut self.out);
-        self.account(&mut out, mark, &commands, terms, (self.arrived, since));
+        self.account(&mut out, mark, &commands, options, (self.arrived, since));
         self.out = out;
     }
 
@@ -258,9 +272,9 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                         && self.shared.port.settings.slow_after().is_some_and(|after| elapsed >= after)
                     {
                         slow.took = elapsed;
-                        self.shared.port.note_slow(slow, &self.client);
+                        self.shared.port.record_slow(slow, &self.client);
                     }
-                    let mut out = Box::new(RespSink::new(running.terms.protocol));
+                    let mut out = Box::new(RespSink::new(running.options.protocol));
                     reply(&mut out);
                     Ok(out)
                 }),
@@ -299,7 +313,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             failure => failure,
         };
         let waited = matches!(&running.work, Work::Later(later) if later.is_idle);
-        let Running { commands, terms, bytes, mut arrived, mut since, .. } = running;
+        let Running { commands, options, bytes, mut arrived, mut since, .. } = running;
         if waited {
             // The time of a wait does not count as the time of the command.
             arrived = clock::now();
@@ -320,18 +334,18 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                 }
                 (out, true)
             }
-            Err(Failure::NotLeader(batch)) => return Dispatched::Returned { batch, terms, arrived },
+            Err(Failure::NotLeader(batch)) => return Dispatched::Returned { batch, options, arrived },
             Err(Failure::Unknown) => {
-                self.order = if terms.way == Way::Forward { Order::Lost } else { Order::InLog };
+                self.order = if options.executor == Executor::Forward { Order::Lost } else { Order::InLog };
                 self.finishing |= self.order == Order::Lost;
                 let unknown = &self.shared.port.stats.unknown_outcomes;
                 unknown.fetch_add(commands.len() as u64, Ordering::Relaxed);
-                (self.errors(commands.len(), dispatch::UNKNOWN, terms), true)
+                (self.errors(commands.len(), route::UNKNOWN, options), true)
             }
-            Err(Failure::Refused(text)) => (self.errors(commands.len(), &text, terms), false),
+            Err(Failure::Refused(text)) => (self.errors(commands.len(), &text, options), false),
         };
         self.has_leader();
-        self.account(&mut out, 0, &commands, terms, (arrived, since));
+        self.account(&mut out, 0, &commands, options, (arrived, since));
         Dispatched::Done { out, ran }
     }
 
@@ -342,7 +356,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         out: &mut RespSink,
         mark: usize,
         commands: &Commands,
-        terms: Terms,
+        options: BatchOptions,
         (arrived, since): (Instant, Instant),
     ) {
         let total = commands.len().max(1);
@@ -352,7 +366,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         {
             // The view of this turn may be older than the reply.
             let view = replica.view();
-            out.resolve_unserved(|slot| dispatch::redirection(&view, replica.id(), slot));
+            out.resolve_unserved(|slot| route::redirection(&view, replica.id(), slot));
         }
         let elapsed = clock::since(since);
         let tracked = self.shared.port.settings.latency_tracking.get();
@@ -371,7 +385,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             place(&self.shared, &self.replica).publish(&publication);
         }
         for slow in out.take_slow() {
-            self.shared.port.note_slow(slow, &self.client);
+            self.shared.port.record_slow(slow, &self.client);
         }
         for (index, text) in out.errors() {
             if let Some(command) = commands.get(index) {
@@ -380,8 +394,8 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             count_error(&self.shared.port.stats, text);
         }
         let bytes = out.bytes().len() - mark;
-        self.note_reply_bytes(bytes / total);
-        if terms.muted {
+        self.record_reply_bytes(bytes / total);
+        if options.muted {
             out.mute_since(mark);
         }
     }
@@ -406,15 +420,15 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         let mut deferred = VecDeque::new();
         for (index, dispatched) in std::mem::take(&mut self.queue).into_iter().enumerate() {
             match dispatched {
-                Dispatched::Returned { batch, terms, .. } if ran_last.is_some_and(|last| index < last) => {
-                    let out = self.refuse(&batch, dispatch::CLUSTER_DOWN, terms);
+                Dispatched::Returned { batch, options, .. } if ran_last.is_some_and(|last| index < last) => {
+                    let out = self.refuse(&batch, route::CLUSTER_DOWN, options);
                     self.take_replies(out);
                 }
-                Dispatched::Returned { batch, terms, arrived } => {
+                Dispatched::Returned { batch, options, arrived } => {
                     if deferred.is_empty() {
                         self.deferred_arrived = arrived;
                     }
-                    deferred.push_back(Deferred::Batch { batch, terms });
+                    deferred.push_back(Deferred::Batch { batch, options });
                 }
                 Dispatched::Done { out, .. } if deferred.is_empty() => self.take_replies(out),
                 Dispatched::Done { out, .. } => deferred.push_back(Deferred::Reply(out)),
@@ -429,19 +443,19 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     }
 
     /// The same error for each of `commands` commands.
-    pub(super) fn errors(&mut self, commands: usize, text: &str, terms: Terms) -> Box<RespSink> {
-        let mut out = self.sink(terms.protocol);
+    pub(super) fn errors(&mut self, commands: usize, text: &str, options: BatchOptions) -> Box<RespSink> {
+        let mut out = self.sink(options.protocol);
         (0..commands).for_each(|_| out.error(text.as_bytes()));
         out
     }
 
     /// The replies to a batch that will not run.
-    pub(super) fn refuse(&mut self, batch: &Batch, text: &str, terms: Terms) -> Box<RespSink> {
+    pub(super) fn refuse(&mut self, batch: &Batch, text: &str, options: BatchOptions) -> Box<RespSink> {
         for (command, _) in batch.commands() {
             self.tally.reject(command);
             count_error(&self.shared.port.stats, text.as_bytes());
         }
-        self.errors(if terms.muted { 0 } else { batch.len() }, text, terms)
+        self.errors(if options.muted { 0 } else { batch.len() }, text, options)
     }
 
     /// Appends replies that are next in order.

@@ -8,7 +8,7 @@ use super::Connection;
 use super::batch::{Running, Work};
 use crate::command::{Later, Reply, UNBLOCKED, reply};
 use crate::connection::Socket;
-use crate::port::backend::{Replica, own};
+use crate::port::backend::{Backend, own};
 use crate::port::route::{READ_ONLY, UNKNOWN, to_leader};
 use kvorum_cluster::Mode;
 use kvorum_keyspace::{Sink, Slot};
@@ -21,13 +21,13 @@ use tokio::sync::oneshot;
 const DOUBT: Duration = Duration::from_secs(3);
 
 /// Ends the wait when the connection is gone, so that no element goes to a client that has left.
-struct Guard<R: Replica> {
+struct Guard<R: Backend> {
     replica: Arc<R>,
     waiter: u64,
     waits: bool,
 }
 
-impl<R: Replica> Drop for Guard<R> {
+impl<R: Backend> Drop for Guard<R> {
     fn drop(&mut self) {
         if self.waits
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
@@ -37,7 +37,7 @@ impl<R: Replica> Drop for Guard<R> {
     }
 }
 
-impl<R: Replica, S: Socket> Connection<R, S> {
+impl<R: Backend, S: Socket> Connection<R, S> {
     /// Continues a command that has found nothing and waits.
     pub(super) fn wait(&self, running: Running, waiter: Waiter) -> Running {
         let Some(replica) = self.replica.clone() else { return running };
@@ -51,15 +51,15 @@ impl<R: Replica, S: Socket> Connection<R, S> {
 }
 
 /// Waits for the reply, the time-out or CLIENT UNBLOCK.
-async fn outcome<R: Replica>(
+async fn outcome<R: Backend>(
     mut waiter: Waiter,
     slot: Option<Slot>,
     unblocked: oneshot::Receiver<bool>,
     mut guard: Guard<R>,
 ) -> Reply {
     let time_out = async {
-        match waiter.patience {
-            Some(patience) => tokio::time::sleep(patience).await,
+        match waiter.timeout {
+            Some(timeout) => tokio::time::sleep(timeout).await,
             None => std::future::pending().await,
         }
     };
@@ -82,7 +82,7 @@ async fn outcome<R: Replica>(
 }
 
 /// Waits until this server knows a leader of the shard that has the slot, so that the client is not redirected in vain.
-async fn new_leader(replica: &dyn Replica, slot: Slot) {
+async fn new_leader(replica: &dyn Backend, slot: Slot) {
     loop {
         let changed = replica.leadership_changes();
         let view = replica.view();
@@ -95,7 +95,7 @@ async fn new_leader(replica: &dyn Replica, slot: Slot) {
 }
 
 /// The reply to a command that was served or has lost its leader; `None` when nobody knows. `slot` is set in cluster mode.
-async fn answer(served: Option<Served>, slot: Option<Slot>, replica: &dyn Replica) -> Reply {
+async fn answer(served: Option<Served>, slot: Option<Slot>, replica: &dyn Backend) -> Reply {
     match (served, slot) {
         (Some(Served::Reply(sink)), _) => {
             let sink = own(sink);

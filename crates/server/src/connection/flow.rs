@@ -9,9 +9,9 @@ pub(super) const READ_AHEAD_BYTES: usize = 256 * 1024;
 /// The largest request of a client that has not authenticated.
 pub(super) const STRANGER_REQUEST_BYTES: u64 = 1024 * 1024;
 /// How long a client may take to read its last replies before the connection closes.
-pub(super) const GOODBYE_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl<R: Replica, S: Socket> Connection<R, S> {
+impl<R: Backend, S: Socket> Connection<R, S> {
     /// Writes as many replies as the client takes, and returns whether there were any. Drops replies that the client can no longer take.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> bool {
         if self.out.is_cut() {
@@ -37,7 +37,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                 Poll::Ready(Ok(written)) => {
                     self.sent += written;
                     self.client.meters.written_bytes.fetch_add(written as u64, Ordering::Relaxed);
-                    self.client.note_active(clock::now());
+                    self.client.record_active(clock::now());
                     let stats = &self.shared.port.stats;
                     stats.output_bytes.fetch_add(written as u64, Ordering::Relaxed);
                     stats.writes.fetch_add(1, Ordering::Relaxed);
@@ -51,13 +51,13 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             self.out.clear();
         }
         if progress {
-            self.note_buffers();
+            self.record_buffers();
         }
         progress
     }
 
     /// Publishes the sizes of the buffers, for CLIENT LIST and the metrics.
-    pub(super) fn note_buffers(&self) {
+    pub(super) fn record_buffers(&self) {
         let meters = &self.client.meters;
         let (input, unsent) = (self.decoder.pending_bytes(), self.unsent());
         meters.input_bytes.store(input, Ordering::Relaxed);
@@ -69,13 +69,13 @@ impl<R: Replica, S: Socket> Connection<R, S> {
 
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         let allowed = if self.has_unsent() { self.unread_allowed() } else { READ_AHEAD_BYTES };
-        let ahead = !self.may_look() && self.unread < allowed;
+        let ahead = !self.may_handle_request() && self.unread < allowed;
         if self.read_closed || self.finishing || !(self.wants_bytes || ahead) {
             return Ok(false);
         }
         let now = clock::now();
-        if self.newcomer.must_wait(now)
-            && !(self.stream.poll_readable(cx)?.is_ready() && self.newcomer.poll_through(cx).is_ready())
+        if self.permit.must_wait(now)
+            && !(self.stream.poll_readable(cx)?.is_ready() && self.permit.poll_through(cx).is_ready())
         {
             return Ok(false);
         }
@@ -83,7 +83,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         let read = pin!(self.stream.read_buf(buffer));
         let Poll::Ready(read) = read.poll(cx) else {
             // There is nothing to read, so the next connection in the crowd may have this place.
-            drop(self.newcomer.take_place());
+            drop(self.permit.take_place());
             return Ok(false);
         };
         // After a reset, as after an orderly end, there is nothing more to read, and the client takes no replies.
@@ -98,8 +98,8 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             self.wants_bytes = false;
         }
         self.client.meters.read_bytes.fetch_add(read as u64, Ordering::Relaxed);
-        self.client.note_active(now);
-        self.newcomer.heard(now);
+        self.client.record_active(now);
+        self.permit.heard(now);
         let stats = &self.shared.port.stats;
         stats.input_bytes.fetch_add(read as u64, Ordering::Relaxed);
         stats.reads.fetch_add(1, Ordering::Relaxed);
@@ -120,7 +120,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
 
     /// Counts the requests against what all clients may take. Returns whether they fit.
     pub(super) fn charge_requests(&mut self) -> bool {
-        let queued = self.session.block.as_ref().map_or(0, |block| block.bytes);
+        let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
         // A buffer that grows leaves its old memory to the allocator for a while.
         self.requests.set(2 * (self.decoder.cost() + self.bytes_in_flight + queued))
     }
@@ -158,7 +158,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             let _ = self.poll_write(cx);
             if self.out.bytes().is_empty() { Poll::Ready(()) } else { Poll::Pending }
         });
-        tokio::time::timeout(GOODBYE_PATIENCE, written).await?;
+        tokio::time::timeout(GOODBYE_TIMEOUT, written).await?;
         if self.write_closed { Ok(()) } else { self.stream.shutdown().await }
     }
 }

@@ -11,13 +11,13 @@ pub(super) enum Hold {
     /// The shard has no leader. The client has been held since then.
     Leaderless(Instant),
     /// The port's gate is closed (CLIENT PAUSE, DEBUG SLEEP).
-    Gate,
+    Pause,
 }
 
 /// An entry of `deferred`, which waits until all earlier requests are answered.
 pub(super) enum Deferred {
     /// A batch to be routed, possibly not for the first time.
-    Batch { batch: Batch, terms: Terms },
+    Batch { batch: Batch, options: BatchOptions },
     /// A request to be handled again.
     Request { args: Vec<Vec<u8>>, muted: bool },
     /// A finished reply behind another entry that waits.
@@ -35,7 +35,7 @@ impl Deferred {
     }
 }
 
-impl<R: Replica, S: Socket> Connection<R, S> {
+impl<R: Backend, S: Socket> Connection<R, S> {
     /// Whether the entries of `deferred` may be processed now.
     pub(super) fn may_take_up_deferred(&self) -> bool {
         !self.deferred.is_empty() && self.queue.is_empty() && self.retry.is_none() && self.may_take_replies()
@@ -46,11 +46,11 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         if !self.may_take_up_deferred() {
             return;
         }
-        if !self.draining && self.is_out_of_patience() {
+        if !self.draining && self.has_timed_out() {
             // Checked before the batch is routed again, because a leader without a majority accepts a batch and returns it only later.
             self.give_up_hold();
         }
-        self.held.take_if(|held| *held == Hold::Gate);
+        self.held.take_if(|held| *held == Hold::Pause);
         self.arrived = self.room_since.map_or(self.deferred_arrived, |room| room.max(self.deferred_arrived));
         let mut rest = std::mem::take(&mut self.deferred);
         while self.deferred.is_empty()
@@ -70,34 +70,34 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                 Deferred::Request { args, muted } => {
                     let args: SmallVec<[&[u8]; 8]> = args.iter().map(Vec::as_slice).collect();
                     self.session.resume(muted);
-                    self.look(&args).await;
+                    self.handle_request(&args).await;
                 }
-                Deferred::Batch { batch, terms } if !self.draining && self.gate_holds(&batch).is_some() => {
+                Deferred::Batch { batch, options } if !self.draining && self.is_paused(&batch).is_some() => {
                     self.close_batch().await;
-                    let until = self.gate_holds(&batch);
-                    self.defer_batch(batch, terms);
+                    let until = self.is_paused(&batch);
+                    self.defer_batch(batch, options);
                     if let Some(until) = until
                         && self.retry.is_none()
                     {
-                        self.hold_by_gate(until);
+                        self.hold_for_pause(until);
                     }
                 }
-                Deferred::Batch { batch, terms } => {
+                Deferred::Batch { batch, options } => {
                     for (command, args) in batch.commands() {
                         if !self.may_take_replies() {
                             // The client must take some replies before more are produced.
                             self.close_batch().await;
-                            self.defer_command(command, &args, terms);
+                            self.defer_command(command, &args, options);
                             continue;
                         }
-                        self.run_command(command, &args, terms).await;
+                        self.run_command(command, &args, options).await;
                     }
                 }
             }
         }
         self.close_batch().await;
         self.deferred.append(&mut rest);
-        if self.retry.is_some() && (self.draining || self.is_out_of_patience()) {
+        if self.retry.is_some() && (self.draining || self.has_timed_out()) {
             self.give_up_hold();
         }
         if self.retry.is_none() && self.deferred.is_empty() && self.queue.is_empty() {
@@ -110,15 +110,15 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         self.held.take_if(|held| matches!(held, Hold::Leaderless(_)));
     }
 
-    pub(super) fn is_out_of_patience(&self) -> bool {
+    pub(super) fn has_timed_out(&self) -> bool {
         let settings = &self.shared.port.settings;
-        let mut patience = settings.failover_hold();
+        let mut timeout = settings.failover_hold();
         if self.is_cut_off() {
             // No leader can be elected on this side of the partition, and the other side may already serve the client.
             // So the client waits no longer than an election takes.
-            patience = patience.min(Duration::from_millis(settings.start.election_timeout_max_ms));
+            timeout = timeout.min(Duration::from_millis(settings.start.election_timeout_max_ms));
         }
-        matches!(self.held, Some(Hold::Leaderless(since)) if clock::since(since) >= patience)
+        matches!(self.held, Some(Hold::Leaderless(since)) if clock::since(since) >= timeout)
     }
 
     /// Whether this server reaches too few others for its shard to have a leader among them.
@@ -134,7 +134,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         // Requests that are not batched yet stay in `deferred` and get a hold time of their own.
         while let Some(Deferred::Batch { .. } | Deferred::Reply(_)) = self.deferred.front() {
             let out = match self.deferred.pop_front() {
-                Some(Deferred::Batch { batch, terms }) => self.refuse(&batch, dispatch::CLUSTER_DOWN, terms),
+                Some(Deferred::Batch { batch, options }) => self.refuse(&batch, route::CLUSTER_DOWN, options),
                 Some(Deferred::Reply(out)) => out,
                 _ => break,
             };
@@ -163,28 +163,28 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         self.close_batch().await;
         if self.draining && self.deferred.is_empty() {
             // The port closes, so a held client gets an error.
-            count_error(&self.shared.port.stats, dispatch::CLUSTER_DOWN.as_bytes());
+            count_error(&self.shared.port.stats, route::CLUSTER_DOWN.as_bytes());
             return self.reply(|session, _, out| {
                 if !session.is_muted() {
-                    out.error(dispatch::CLUSTER_DOWN.as_bytes());
+                    out.error(route::CLUSTER_DOWN.as_bytes());
                 }
             });
         }
         let first = self.deferred.is_empty();
         self.defer_request(args);
         if first {
-            self.hold_by_gate(until);
+            self.hold_for_pause(until);
         }
     }
 
-    fn hold_by_gate(&mut self, until: Instant) {
-        self.held = Some(Hold::Gate);
-        self.retry = Some(Box::pin(self.shared.port.gate.changed(until)));
+    fn hold_for_pause(&mut self, until: Instant) {
+        self.held = Some(Hold::Pause);
+        self.retry = Some(Box::pin(self.shared.port.pause.changed(until)));
     }
 
     /// Until when the gate holds a command of this batch, if it does.
-    fn gate_holds(&self, batch: &Batch) -> Option<Instant> {
-        batch.commands().find_map(|(command, _)| self.shared.port.gate.holds(Some(command)))
+    fn is_paused(&self, batch: &Batch) -> Option<Instant> {
+        batch.commands().find_map(|(command, _)| self.shared.port.pause.holds(Some(command)))
     }
 
     /// Appends an entry to `deferred`.
@@ -195,20 +195,20 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         self.deferred.push_back(deferred);
     }
 
-    pub(super) fn defer_batch(&mut self, batch: Batch, terms: Terms) {
-        self.defer(Deferred::Batch { batch, terms: Terms { way: Way::Leads, ..terms } });
+    pub(super) fn defer_batch(&mut self, batch: Batch, options: BatchOptions) {
+        self.defer(Deferred::Batch { batch, options: BatchOptions { executor: Executor::Leads, ..options } });
     }
 
-    pub(super) fn defer_command(&mut self, command: &'static Command, args: Args<'_>, terms: Terms) {
-        let terms = Terms { way: Way::Leads, ..terms };
-        if let Some(Deferred::Batch { batch, terms: same }) = self.deferred.back_mut()
-            && *same == terms
+    pub(super) fn defer_command(&mut self, command: &'static Command, args: Args<'_>, options: BatchOptions) {
+        let options = BatchOptions { executor: Executor::Leads, ..options };
+        if let Some(Deferred::Batch { batch, options: same }) = self.deferred.back_mut()
+            && *same == options
         {
-            return batch.push(command, terms.db, args);
+            return batch.push(command, options.db, args);
         }
-        let mut batch = terms.batch();
-        batch.push(command, terms.db, args);
-        self.defer(Deferred::Batch { batch, terms });
+        let mut batch = options.batch();
+        batch.push(command, options.db, args);
+        self.defer(Deferred::Batch { batch, options });
     }
 
     pub(super) fn defer_request(&mut self, args: Args<'_>) {

@@ -4,10 +4,10 @@
 //! queue and are not lost.
 
 use crate::client::Client;
-use crate::connection::{self, Shared};
+use crate::connection::{self, PortState};
 use crate::port::Port;
 use crate::port::admission::Refusal;
-use crate::port::backend::Replica;
+use crate::port::backend::Backend;
 use crate::stats::SAMPLE_INTERVAL;
 use futures::FutureExt;
 use kvorum_node::next_turn;
@@ -26,7 +26,7 @@ use tracing::{error, warn};
 /// Pause after a failed accept. Most likely the process has no file descriptor left, and only closing connections or time can help.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long connections may take to finish when the server stops.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Length of the kernel's queue of connections to accept, so that a burst of them is not refused.
 const BACKLOG: u32 = 4096;
 /// Connections accepted before other tasks run.
@@ -52,34 +52,34 @@ pub(crate) fn open(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Accepts connections of a data port until `stopped` closes, then waits for them to finish.
-pub(crate) async fn listen<R: Replica>(
+pub(crate) async fn listen<R: Backend>(
     listener: TcpListener,
-    shared: Arc<Shared<R>>,
+    shared: Arc<PortState<R>>,
     stopped: watch::Receiver<()>,
 ) {
     let (mut refused, mut refusals_told) = (0, Instant::now());
-    let look = |now: Instant| {
+    let handle_request = |now: Instant| {
         if let Some(replica) = shared.replica() {
             shared.port.saves.observe(replica.snapshots().built, || replica.keyspace().sequence);
         }
         end_unread(&shared, now);
         if now.duration_since(refusals_told) >= REFUSAL_INTERVAL {
             refusals_told = now;
-            tell_refusals(&shared.port, &mut refused);
+            report_refusals(&shared.port, &mut refused);
         }
     };
     let serve = |stream, client| connection::serve(Arc::clone(&shared), stream, client);
-    accept_until((listener, stopped), &shared.port, &shared.draining, serve, look).await;
+    accept_until((listener, stopped), &shared.port, &shared.draining, serve, handle_request).await;
 }
 
 /// Accepts connections of a port until `stopped` closes, and spawns what `serve` returns for each. Then it sets
-/// `draining` and waits for the connections to finish. It calls `look` regularly.
+/// `draining` and waits for the connections to finish. It calls `handle_request` regularly.
 pub(crate) async fn accept_until<C>(
     (listener, mut stopped): (TcpListener, watch::Receiver<()>),
     port: &Port,
     draining: &AtomicBool,
     serve: impl Fn(TcpStream, Arc<Client>) -> C,
-    mut look: impl FnMut(Instant),
+    mut handle_request: impl FnMut(Instant),
 ) where
     C: Future<Output = ()> + Send + 'static,
 {
@@ -117,7 +117,7 @@ pub(crate) async fn accept_until<C>(
                 let now = Instant::now();
                 port.stats.sample(now);
                 end_idle(port, now);
-                look(now);
+                handle_request(now);
                 let is_empty = connections.is_empty();
                 sample.reset_at(next_turn(if is_empty { EMPTY_INTERVAL } else { SAMPLE_INTERVAL }));
             }
@@ -125,20 +125,20 @@ pub(crate) async fn accept_until<C>(
     }
     drop(listener);
     draining.store(true, Ordering::Release);
-    port.clients.all().iter().for_each(|client| client.tell());
+    port.clients.all().iter().for_each(|client| client.notify());
     let drained = async {
         while let Some(ended) = connections.join_next().await {
             report(ended);
         }
     };
-    if tokio::time::timeout(DRAIN_PATIENCE, drained).await.is_err() {
+    if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
         let left = port.clients.len();
         warn!(port = port.number, left, "some connections do not finish and are cut");
     }
 }
 
 /// Logs how many clients were refused since the last time.
-fn tell_refusals(port: &Port, told: &mut u64) {
+fn report_refusals(port: &Port, told: &mut u64) {
     let counts: Vec<(Refusal, u64)> = port.limits.refused().filter(|(_, count)| *count > 0).collect();
     let total = counts.iter().map(|(_, count)| count).sum();
     if total > *told {
@@ -195,7 +195,7 @@ fn end_idle(port: &Port, now: Instant) {
 }
 
 /// Disconnects clients that leave too much unread for too long: the soft limit of `client-output-buffer-limit`.
-fn end_unread<R: Replica>(shared: &Shared<R>, now: Instant) {
+fn end_unread<R: Backend>(shared: &PortState<R>, now: Instant) {
     let limits = &shared.port.settings.client_output_buffer_limit;
     let (normal, subscribers) = (limits.normal(), limits.pubsub());
     if normal.soft_bytes == 0 && subscribers.soft_bytes == 0 {
@@ -228,7 +228,7 @@ mod tests {
     async fn every_connection_has_its_options_as_they_are_set_when_it_is_let_in() {
         let listener = open(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = listener.local_addr().unwrap();
-        let shared = Shared::<Scripted>::new(port());
+        let shared = PortState::<Scripted>::new(port());
         for keepalive_s in [300, 60, 2, 0] {
             let _client = TcpStream::connect(address).await.unwrap();
             let (stream, peer) = listener.accept().await.unwrap();

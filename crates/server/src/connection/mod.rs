@@ -34,7 +34,7 @@ mod socket;
 mod tests;
 
 use self::arrivals::Arrivals;
-use self::batch::{Commands, Dispatched, Open, Order, Running, Terms, Work};
+use self::batch::{BatchOptions, Commands, Dispatched, Open, Order, Running, Work};
 use self::hold::{Deferred, Hold};
 use self::promotion::Promotion;
 use self::socket::Socket;
@@ -42,17 +42,17 @@ use crate::client::Client;
 use crate::client::session::{Action, Session};
 use crate::command::{Later, Next};
 use crate::port::allowance::Charge;
-use crate::port::backend::{Failure, Replica};
-use crate::port::last_led::{Noted, Reign};
+use crate::port::backend::{Backend, Failure};
+use crate::port::last_led::{LastLed, Noted};
 use crate::port::memory::Occupant;
-use crate::port::route::{self, Course, Way};
-use crate::port::throttle::Newcomer;
-use crate::port::{Place, Port};
-use crate::resp::{Limits, Protocol, RequestDecoder, RespSink};
+use crate::port::route::{self, Decision, Executor};
+use crate::port::throttle::ThrottlePermit;
+use crate::port::{Port, PortContext};
+use crate::resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use crate::stats::clock;
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{Tally, count_error};
-use kvorum_cluster::{Footing, Mode, ReplicaId, View};
+use kvorum_cluster::{ExpectedRole, Mode, ReplicaId, View};
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Args, Command, Flags, Run, Sink};
 use kvorum_node::{Batch, ReadError, ReplySink};
@@ -101,7 +101,7 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(1);
 const SHARED_SINK_BYTES: usize = 16 * 1024;
 
 /// The replica and the closing state that a port shares with its connections.
-pub(crate) struct Shared<R> {
+pub(crate) struct PortState<R> {
     /// The port.
     pub(crate) port: Arc<Port>,
     /// The replica behind the port, once there is one. It may be replaced by another one.
@@ -109,17 +109,17 @@ pub(crate) struct Shared<R> {
     /// Set when the port closes: connections finish the requests that they have, and end.
     pub(crate) draining: AtomicBool,
     /// When the replica of a standalone cluster last led.
-    reign: Reign,
+    last_led: LastLed,
 }
 
-impl<R> Shared<R> {
+impl<R> PortState<R> {
     /// A port without a replica yet.
-    pub(crate) fn new(port: Port) -> Shared<R> {
-        Shared {
+    pub(crate) fn new(port: Port) -> PortState<R> {
+        PortState {
             port: Arc::new(port),
             replica: RwLock::default(),
             draining: AtomicBool::new(false),
-            reign: Reign::default(),
+            last_led: LastLed::default(),
         }
     }
 
@@ -130,10 +130,10 @@ impl<R> Shared<R> {
 
     /// Notes whether the replica leads according to a view of a standalone cluster, and returns it. When the replica is
     /// no longer the leader, this wakes all connections, so that those without requests notice it, too.
-    pub(crate) fn note_leader(&self, view: &View, replica: ReplicaId) -> bool {
-        let noted = self.reign.note(view, replica);
+    pub(crate) fn record_leader(&self, view: &View, replica: ReplicaId) -> bool {
+        let noted = self.last_led.note(view, replica);
         if noted == Noted::Deposed {
-            self.port.clients.all().iter().for_each(|client| client.tell());
+            self.port.clients.all().iter().for_each(|client| client.notify());
         }
         noted == Noted::Leads
     }
@@ -144,26 +144,26 @@ impl<R> Shared<R> {
     }
 }
 
-impl<R: Replica> Occupant for Shared<R> {
+impl<R: Backend> Occupant for PortState<R> {
     fn used_bytes(&self) -> u64 {
         let data = self.replica().map_or(0, |replica| replica.keyspace().used_bytes);
         data + self.port.clients.memory_bytes()
     }
 }
 
-fn place<'a, R: Replica>(shared: &'a Shared<R>, replica: &'a Option<Arc<R>>) -> Place<'a> {
-    Place { port: &shared.port, replica: replica.as_deref().map(|replica| replica as &dyn Replica) }
+fn place<'a, R: Backend>(shared: &'a PortState<R>, replica: &'a Option<Arc<R>>) -> PortContext<'a> {
+    PortContext { port: &shared.port, replica: replica.as_deref().map(|replica| replica as &dyn Backend) }
 }
 
 /// A connection and the requests that it works on.
 struct Connection<R, S> {
-    shared: Arc<Shared<R>>,
+    shared: Arc<PortState<R>>,
     /// The replica behind the port, as of this turn.
     replica: Option<Arc<R>>,
     client: Arc<Client>,
     stream: S,
     /// Limits how many new or long idle connections run at the same time.
-    newcomer: Newcomer,
+    permit: ThrottlePermit,
     session: Session,
     decoder: RequestDecoder,
     /// The decoder has no complete request left.
@@ -224,7 +224,7 @@ struct Connection<R, S> {
 }
 
 /// Removes a client from the port's lists, however its connection ended.
-struct Registration<R>(Arc<Shared<R>>, Arc<Client>);
+struct Registration<R>(Arc<PortState<R>>, Arc<Client>);
 
 impl<R> Drop for Registration<R> {
     fn drop(&mut self) {
@@ -236,13 +236,13 @@ impl<R> Drop for Registration<R> {
 }
 
 /// Serves one client until it leaves, is disconnected, or the port closes.
-pub(crate) async fn serve<R: Replica>(shared: Arc<Shared<R>>, stream: impl Socket, client: Arc<Client>) {
+pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl Socket, client: Arc<Client>) {
     let _registration = Registration(Arc::clone(&shared), Arc::clone(&client));
     let now = clock::now();
     let mut connection = Connection {
         session: Session::new(Arc::clone(&client), &shared.port),
         replica: shared.replica(),
-        newcomer: Newcomer::new(&shared.port.crowd),
+        permit: ThrottlePermit::new(&shared.port.throttle),
         shared: Arc::clone(&shared),
         client: Arc::clone(&client),
         stream,
@@ -288,14 +288,14 @@ pub(crate) async fn serve<R: Replica>(shared: Arc<Shared<R>>, stream: impl Socke
     connection.tally.flush(&shared.port.stats);
 }
 
-impl<R: Replica, S: Socket> Connection<R, S> {
+impl<R: Backend, S: Socket> Connection<R, S> {
     async fn run(&mut self) -> io::Result<()> {
         let client = Arc::clone(&self.client);
         let mut told = pin!(client.told());
         loop {
             let mut turn_is_over = self.take_turn().await;
-            self.note_turn();
-            self.note_rest();
+            self.record_turn();
+            self.record_rest();
             // Replies that the client can take at once do not count, as in Redis, which writes replies before it measures them.
             if self.is_over_hard_limit() {
                 // The written replies made room, so there may be more to do.
@@ -348,7 +348,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
 
     /// Runs one turn. The next new or long idle connection may start its turn as soon as this one ends or waits for something.
     async fn take_turn(&mut self) -> bool {
-        let mut place = self.newcomer.take_place();
+        let mut place = self.permit.take_place();
         let mut turn = pin!(self.turn());
         poll_fn(|cx| {
             let turned = turn.as_mut().poll(cx);
@@ -380,7 +380,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             progress = true;
         }
         // Written replies matter only to requests that waited for room, and to a connection that ends with the last reply.
-        let waits = !self.may_look() || self.read_closed || self.client.feed.len() > 0;
+        let waits = !self.may_handle_request() || self.read_closed || self.client.feed.len() > 0;
         let full = !self.may_take_replies();
         if self.poll_write(cx) && waits {
             progress = true;
@@ -401,13 +401,13 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     async fn turn(&mut self) -> bool {
         self.replica = self.shared.replica();
         if std::mem::take(&mut self.publishes) {
-            while self.replica.as_deref().is_some_and(Replica::publishing_lags) {
+            while self.replica.as_deref().is_some_and(Backend::publishing_lags) {
                 tokio::time::sleep(PUBLISH_PAUSE).await;
             }
         }
         self.out.limit(self.sent.saturating_add(self.reply_limit()), &self.shared.port.allowance);
-        self.view = self.replica.as_deref().map(Replica::view);
-        self.note_leader();
+        self.view = self.replica.as_deref().map(Backend::view);
+        self.record_leader();
         self.advance();
         self.take_up_deferred().await;
         if self.queue.is_empty() && self.deferred.is_empty() {
@@ -418,12 +418,12 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         let mut requests = 0;
         loop {
             self.unread = decoder.pending_bytes();
-            if requests >= TURN_REQUESTS || self.wants_bytes || !self.may_look() {
+            if requests >= TURN_REQUESTS || self.wants_bytes || !self.may_handle_request() {
                 break;
             }
             self.arrived = self.arrivals.of(self.unread).max(self.room_since).unwrap_or(self.arrived);
             // Computed for each request, because the one before may have authenticated the client.
-            let limits = Limits {
+            let limits = RequestLimits {
                 bulk_bytes: self.shared.port.settings.proto_max_bulk_len.get().0,
                 stranger: self.session.lacks_password(&self.shared.port),
             };
@@ -431,7 +431,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                 Ok(Some(args)) => {
                     requests += 1;
                     self.session.begin();
-                    self.look(&args).await;
+                    self.handle_request(&args).await;
                 }
                 Ok(None) => self.wants_bytes = true,
                 Err(error) => {
@@ -451,7 +451,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         self.take_feed();
         // Batches that completed at once may have made room for more.
         self.advance();
-        !self.wants_bytes && self.may_look() || self.may_take_up_deferred()
+        !self.wants_bytes && self.may_handle_request() || self.may_take_up_deferred()
     }
 
     /// Takes messages for the client. They stand behind the replies to all requests that were dispatched, because they may concern a value that one
@@ -479,21 +479,21 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     }
 
     /// Notes whether this replica leads. In standalone mode, that decides how the client is served.
-    fn note_leader(&mut self) {
+    fn record_leader(&mut self) {
         let (Some(view), Some(replica)) = (&self.view, &self.replica) else { return };
         if view.topology.mode == Mode::Cluster {
             return;
         }
-        let leads = self.shared.note_leader(view, replica.id());
+        let leads = self.shared.record_leader(view, replica.id());
         // A client that connected shortly after the leadership ended may have been told that this replica leads.
         let led_lately =
-            || self.shared.reign.ended().is_some_and(|ended| self.client.created < ended + LED_LATELY);
+            || self.shared.last_led.ended().is_some_and(|ended| self.client.created < ended + LED_LATELY);
         self.led = leads || self.led || led_lately();
         self.guest = self.led && !leads;
     }
 
     /// After a turn: starts the timer after which an idle forwarded client is disconnected.
-    fn note_rest(&mut self) {
+    fn record_rest(&mut self) {
         self.leave = (self.guest && self.is_at_rest()).then(|| {
             // Spread over time, because each client will ask for the leader and connect there.
             let spread = Duration::from_millis(self.client.id % LEAVE_SPREAD_MS);
@@ -511,7 +511,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     }
 
     /// Whether the next request may be handled.
-    fn may_look(&self) -> bool {
+    fn may_handle_request(&self) -> bool {
         !self.finishing
             && !self.out.is_cut()
             && !self.awaits_last()
@@ -602,7 +602,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     }
 
     /// Updates the statistics, and what CLIENT LIST shows of this connection.
-    fn note_turn(&mut self) {
+    fn record_turn(&mut self) {
         let commands = self.tally.flush(&self.shared.port.stats);
         let command = std::mem::take(&mut self.last_command);
         if !command.is_empty() {
@@ -610,29 +610,29 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         }
         let deferred = self.deferred.iter().map(Deferred::bytes).sum::<usize>();
         let waits = self.later_replies().any(Later::can_be_unblocked);
-        let is_blocked = self.later_replies().next().is_some() || matches!(self.held, Some(Hold::Gate));
+        let is_blocked = self.later_replies().next().is_some() || matches!(self.held, Some(Hold::Pause));
         let meters = &self.client.meters;
         meters.commands.fetch_add(commands, Ordering::Relaxed);
         meters.argument_bytes.store(deferred + self.bytes_in_flight, Ordering::Relaxed);
-        let block = self.session.block.as_ref();
-        meters.queued.store(block.map_or(0, |block| block.commands.len() + 1), Ordering::Relaxed);
+        let multi = self.session.multi.as_ref();
+        meters.queued.store(multi.map_or(0, |multi| multi.commands.len() + 1), Ordering::Relaxed);
         meters
             .transaction_bytes
-            .store(block.map_or(0, |block| block.bytes) + self.session.watches.bytes(), Ordering::Relaxed);
+            .store(multi.map_or(0, |multi| multi.bytes) + self.session.watches.bytes(), Ordering::Relaxed);
         meters.waits.store(waits, Ordering::Release);
         meters.blocked.store(is_blocked, Ordering::Relaxed);
         self.charge_requests();
-        self.note_buffers();
+        self.record_buffers();
     }
 
     /// Handles one request. The session already knows whether the client wants its reply.
-    async fn look(&mut self, args: Args<'_>) {
-        if let Some(until) = self.shared.port.gate.holds(None) {
+    async fn handle_request(&mut self, args: Args<'_>) {
+        if let Some(until) = self.shared.port.pause.holds(None) {
             return self.hold_request(args, until).await;
         }
         let action = self.session.on_request(args, &self.shared.port);
         if let Action::Run(command) | Action::Serve { command, .. } = &action
-            && let Some(until) = self.shared.port.gate.holds(Some(self.session.heaviest(command)))
+            && let Some(until) = self.shared.port.pause.holds(Some(self.session.heaviest(command)))
         {
             self.last_command = command.name;
             return self.hold_request(args, until).await;
@@ -648,16 +648,16 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         };
         match action {
             Action::Run(command) => {
-                let terms = self.terms();
+                let options = self.options();
                 self.last_command = command.name;
                 if !self.shared.port.tracking.is_empty() {
                     self.shared.port.tracking.runs(&self.client, command, args);
                 }
                 // Monitors are told here and not in `run_command`, which runs again when a batch is routed again.
-                if !self.shared.port.monitors.is_empty() && !self.is_refused(command, args, terms) {
-                    self.tell_monitors(command, args);
+                if !self.shared.port.monitors.is_empty() && !self.is_refused(command, args, options) {
+                    self.notify_monitors(command, args);
                 }
-                self.run_command(command, args, terms).await;
+                self.run_command(command, args, options).await;
             }
             Action::Serve { command, in_order } => {
                 self.close_batch().await;
@@ -674,7 +674,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                     if !self.shared.port.tracking.is_empty() {
                         self.shared.port.tracking.runs(&self.client, command, &args);
                     }
-                    self.run_command(command, &args, self.terms()).await;
+                    self.run_command(command, &args, self.options()).await;
                 }
             }
             Action::Queue(command) => {
@@ -697,7 +697,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                 if let Some(command) = command {
                     self.tally.reject(command);
                 }
-                self.session.note_refusal(command);
+                self.session.record_refusal(command);
                 count_error(&self.shared.port.stats, error.text());
                 let muted = self.session.is_muted();
                 if !muted {
@@ -709,13 +709,13 @@ impl<R: Replica, S: Socket> Connection<R, S> {
 
     /// Keeps a command for EXEC, unless it is known already that it cannot run here.
     fn queue_command(&mut self, command: &'static Command, args: Args<'_>) {
-        let waiting = self.session.block.as_ref().map_or(0, |block| block.bytes);
+        let waiting = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
         let is_data = matches!(command.run, Run::Read(_) | Run::Write(_));
         let refusal = match (&self.replica, &self.view) {
             _ if waiting as u64 > self.request_limit() => Some(TOO_LARGE.to_owned()),
             (Some(replica), Some(view)) if is_data => {
-                match route::course(view, replica.id(), command, args, self.footing(self.terms())) {
-                    Course::Refused(text) => Some(text),
+                match route::decide(view, replica.id(), command, args, self.expected_role(self.options())) {
+                    Decision::Refused(text) => Some(text),
                     _ => None,
                 }
             }
@@ -724,13 +724,13 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         match &refusal {
             Some(text) => {
                 self.tally.reject(command);
-                self.session.note_refusal(Some(command));
+                self.session.record_refusal(Some(command));
                 count_error(&self.shared.port.stats, text.as_bytes());
             }
             None => {
                 self.session.queue(command, args);
                 if !self.shared.port.monitors.is_empty() {
-                    self.tell_monitors(command, args);
+                    self.notify_monitors(command, args);
                 }
             }
         }
@@ -743,67 +743,72 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     }
 
     /// How the client uses this replica, which decides about redirects.
-    fn footing(&self, terms: Terms) -> Footing {
-        match (self.led, terms.readonly) {
-            (_, true) => Footing::Follower,
-            (true, false) => Footing::Leader,
-            (false, false) => Footing::Any,
+    fn expected_role(&self, options: BatchOptions) -> ExpectedRole {
+        match (self.led, options.readonly) {
+            (_, true) => ExpectedRole::Follower,
+            (true, false) => ExpectedRole::Leader,
+            (false, false) => ExpectedRole::Any,
         }
     }
 
     /// Whether a command would be answered with an error, as far as is known now.
-    fn is_refused(&self, command: &Command, args: Args<'_>, terms: Terms) -> bool {
+    fn is_refused(&self, command: &Command, args: Args<'_>, options: BatchOptions) -> bool {
         let (Some(replica), Some(view)) = (&self.replica, &self.view) else { return false };
-        matches!(route::course(view, replica.id(), command, args, self.footing(terms)), Course::Refused(_))
+        matches!(
+            route::decide(view, replica.id(), command, args, self.expected_role(options)),
+            Decision::Refused(_)
+        )
     }
 
     /// Routes a keyspace command: adds it to the batch, holds it, or answers with an error.
-    async fn run_command(&mut self, command: &'static Command, args: Args<'_>, terms: Terms) {
+    async fn run_command(&mut self, command: &'static Command, args: Args<'_>, options: BatchOptions) {
         if !self.deferred.is_empty() {
-            return self.defer_command(command, args, terms);
+            return self.defer_command(command, args, options);
         }
         let (Some(replica), Some(view)) = (&self.replica, &self.view) else {
             return self.reply(|_, _, out| {
-                if !terms.muted {
+                if !options.muted {
                     route::without_cluster(command, args, out);
                 }
             });
         };
-        let course = route::course(view, replica.id(), command, args, self.footing(terms));
-        if !matches!(course, Course::Refused(_)) {
+        let decide = route::decide(view, replica.id(), command, args, self.expected_role(options));
+        if !matches!(decide, Decision::Refused(_)) {
             self.promotion.takes(command);
         }
-        let refusal = match course {
+        let refusal = match decide {
             // The route may differ from an earlier attempt: a command that could not be forwarded may run here now, or the reverse.
             // The reply of a command that waits would come too late for a call between servers.
-            Course::Run(Way::Forward) if command.flags.has(Flags::BLOCKING) => {
+            Decision::Run(Executor::Forward) if command.flags.has(Flags::BLOCKING) => {
                 Some(route::READ_ONLY.to_owned())
             }
-            Course::Run(way) if command.flags.has(Flags::BLOCKING) => {
+            Decision::Run(executor) if command.flags.has(Flags::BLOCKING) => {
                 // Nothing behind it runs before its reply is there, so it goes alone.
                 self.close_batch().await;
                 if !self.deferred.is_empty() {
-                    return self.defer_command(command, args, terms);
+                    return self.defer_command(command, args, options);
                 }
-                self.add_to_batch(command, args, Terms { way, ..terms }).await;
+                self.add_to_batch(command, args, BatchOptions { executor, ..options }).await;
                 return self.close_batch().await;
             }
-            Course::Run(way) => return self.add_to_batch(command, args, Terms { way, ..terms }).await,
-            Course::Hold => None,
-            Course::Refused(text) => Some(text),
+            Decision::Run(executor) => {
+                return self.add_to_batch(command, args, BatchOptions { executor, ..options }).await;
+            }
+            Decision::Hold => None,
+            Decision::Refused(text) => Some(text),
         };
         self.close_batch().await;
         match refusal {
             Some(text) if self.deferred.is_empty() => {
                 self.tally.reject(command);
                 count_error(&self.shared.port.stats, text.as_bytes());
-                if !terms.muted {
+                if !options.muted {
                     self.reply(|_, _, out| out.error(text.as_bytes()));
                 }
             }
-            Some(_) => self.defer_command(command, args, terms),
+            Some(_) => self.defer_command(command, args, options),
             None => {
-                self.defer_command(command, args, terms);
+                self.defer_command(command, args, options);
                 self.hold(clock::now());
             }
         }
@@ -833,11 +838,11 @@ impl<R: Replica, S: Socket> Connection<R, S> {
                 self.tally.latency(command, 1, elapsed + since.saturating_duration_since(self.arrived));
             }
             if settings.slow_after().is_some_and(|after| elapsed >= after) {
-                self.shared.port.note_slow(SlowCommand::new(command, args, elapsed), &self.client);
+                self.shared.port.record_slow(SlowCommand::new(command, args, elapsed), &self.client);
             }
         }
         if !self.shared.port.monitors.is_empty() {
-            self.tell_monitors(command, args);
+            self.notify_monitors(command, args);
         }
         if let Some(error) = failed {
             self.tally.fail(command);
@@ -879,9 +884,9 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         }
     }
 
-    fn tell_monitors(&self, command: &'static Command, args: Args<'_>) {
+    fn notify_monitors(&self, command: &'static Command, args: Args<'_>) {
         let port = &self.shared.port;
-        let cut = port.monitors.tell(&self.client, self.client.db(), command, args);
+        let cut = port.monitors.notify(&self.client, self.client.db(), command, args);
         if cut > 0 {
             port.stats.output_limit_disconnections.fetch_add(cut, Ordering::Relaxed);
             warn!(port = port.number, cut, "monitors that did not keep up were disconnected");
@@ -894,7 +899,7 @@ impl<R: Replica, S: Socket> Connection<R, S> {
         self.queue.push_back(Dispatched::Running(Running {
             work: Work::Later(later),
             commands,
-            terms: self.terms(),
+            options: self.options(),
             bytes: 0,
             arrived: self.arrived,
             since: clock::now(),
@@ -903,21 +908,21 @@ impl<R: Replica, S: Socket> Connection<R, S> {
     }
 
     /// The client's settings for a request that is handled now.
-    fn terms(&self) -> Terms {
-        Terms {
+    fn options(&self) -> BatchOptions {
+        BatchOptions {
             db: self.client.db(),
             readonly: self.client.readonly.is_on(),
             muted: self.session.is_muted(),
             protocol: self.client.protocol(),
             no_touch: self.client.no_touch.is_on(),
-            way: Way::Leads,
+            executor: Executor::Leads,
         }
     }
 
     /// Writes a reply behind everything dispatched so far.
-    fn reply<T>(&mut self, write: impl FnOnce(&mut Session, Place<'_>, &mut RespSink) -> T) -> T {
+    fn reply<T>(&mut self, write: impl FnOnce(&mut Session, PortContext<'_>, &mut RespSink) -> T) -> T {
         let protocol = self.client.protocol();
-        let write = |session: &mut Session, place: Place<'_>, out: &mut RespSink| {
+        let write = |session: &mut Session, place: PortContext<'_>, out: &mut RespSink| {
             out.set_protocol(protocol);
             let mark = out.bytes().len();
             (write(session, place, out), out.bytes().len().saturating_sub(mark))
@@ -939,12 +944,12 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             }
             written
         };
-        self.note_reply_bytes(bytes);
+        self.record_reply_bytes(bytes);
         result
     }
 
     /// Updates the recent size of a reply.
-    fn note_reply_bytes(&mut self, bytes: usize) {
+    fn record_reply_bytes(&mut self, bytes: usize) {
         self.reply_bytes = bytes.max((3 * self.reply_bytes + bytes) / 4);
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct Promotion {
 
 impl Promotion {
     /// The state of a new connection.
-    pub(super) fn new(place: Place<'_>) -> Promotion {
+    pub(super) fn new(place: PortContext<'_>) -> Promotion {
         let since = place.port.promotions.load(Ordering::Acquire);
         let is_elected =
             || place.replica.is_some_and(|replica| replica.standing().leader == Some(replica.id().0));
@@ -37,7 +37,7 @@ impl Promotion {
     }
 
     /// A command that the session answers is about to run.
-    pub(super) fn serves(&mut self, command: &Command, place: Place<'_>) {
+    pub(super) fn serves(&mut self, command: &Command, place: PortContext<'_>) {
         if matches!(command.name, "info" | "role" | "cluster|nodes") {
             self.since = place.port.promotions.load(Ordering::Acquire);
             self.belief = if place.is_master() { Belief::Leads } else { Belief::WasTold };
@@ -56,7 +56,7 @@ impl Promotion {
     }
 }
 
-impl<R: Replica, S: Socket> Connection<R, S> {
+impl<R: Backend, S: Socket> Connection<R, S> {
     /// Whether the connection has to close now, because its replica has begun to lead.
     pub(super) fn is_dismissed(&mut self) -> bool {
         let port = &self.shared.port;
@@ -75,6 +75,6 @@ impl<R: Replica, S: Socket> Connection<R, S> {
             self.promotion.since = port.promotions.load(Ordering::Acquire);
             return false;
         }
-        !self.finishing && self.is_at_rest() && self.session.block.is_none() && self.unsent() == 0
+        !self.finishing && self.is_at_rest() && self.session.multi.is_none() && self.unsent() == 0
     }
 }

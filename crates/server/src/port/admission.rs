@@ -1,7 +1,7 @@
 //! Limits on connections: protects the many clients of a port from one that opens too many.
 //!
 //! Contract: no IO and no clock. A decision depends on the rules, the current connections and the given time. Every
-//! connection that was [admitted](Limits::admit) [leaves](Limits::leave) once. Memory is bounded by the number of
+//! connection that was [admitted](ConnectionLimits::admit) [leaves](ConnectionLimits::leave) once. Memory is bounded by the number of
 //! connections, and by the addresses that connected within the last second or so.
 //!
 //! - `maxclients` counts all connections. The last few of them (`maxclients-reserve`) are for trusted addresses, so
@@ -354,7 +354,7 @@ impl Refusal {
 
 /// Counts the connections of a port by everything that limits them.
 #[derive(Debug, Default)]
-pub(crate) struct Limits {
+pub(crate) struct ConnectionLimits {
     state: Mutex<State>,
     refused: [AtomicU64; Refusal::ALL.len()],
 }
@@ -427,8 +427,8 @@ fn client_of(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Limits {
-    /// Admits a connection, or says why not. An admitted connection counts until [`Limits::leave`].
+impl ConnectionLimits {
+    /// Admits a connection, or says why not. An admitted connection counts until [`ConnectionLimits::leave`].
     pub(crate) fn admit(
         &self,
         rules: &Rules,
@@ -567,7 +567,7 @@ mod tests {
 
     /// How many of `tries` connections from an address are admitted, and the result of the last one.
     fn come(
-        limits: &Limits,
+        limits: &ConnectionLimits,
         rules: &Rules,
         from: &str,
         tries: usize,
@@ -580,7 +580,7 @@ mod tests {
 
     #[test]
     fn the_last_connections_are_for_operators() {
-        let (limits, rules, now) = (Limits::default(), rules(), Instant::now());
+        let (limits, rules, now) = (ConnectionLimits::default(), rules(), Instant::now());
         assert_eq!(come(&limits, &rules, "10.0.0.1", 2_000, now), (990, Err(Refusal::Full)));
         assert_eq!(come(&limits, &rules, "127.0.0.2", 1, now), (0, Err(Refusal::Full)));
         assert_eq!(come(&limits, &rules, "127.0.0.1", 9, now), (9, Ok(())));
@@ -589,14 +589,14 @@ mod tests {
         assert_eq!(come(&limits, &rules, "10.0.0.1", 1, now), (0, Err(Refusal::Full)));
         assert_eq!(come(&limits, &rules, "::1", 2, now), (1, Err(Refusal::Full)));
         // With few connections there is no reserve, and `maxclients` is the exact limit.
-        let few = Limits::default();
+        let few = ConnectionLimits::default();
         let admitted = (0..20).filter(|_| few.admit(&rules, 10, address("10.0.0.1"), now).is_ok()).count();
         assert_eq!(admitted, 10);
     }
 
     #[test]
     fn an_address_has_its_quota() {
-        let (limits, now) = (Limits::default(), Instant::now());
+        let (limits, now) = (ConnectionLimits::default(), Instant::now());
         let rules = Rules { per_address: Quota::Percent(2), ..rules() };
         assert_eq!(come(&limits, &rules, "10.0.0.1", 30, now), (20, Err(Refusal::Address)));
         assert_eq!(come(&limits, &rules, "10.0.0.2", 20, now), (20, Ok(())));
@@ -615,7 +615,7 @@ mod tests {
 
     #[test]
     fn a_name_has_its_quota_wherever_it_comes_from() {
-        let limits = Limits::default();
+        let limits = ConnectionLimits::default();
         let rules = Rules { per_name: Quota::Count(2), ..rules() };
         let rename = |old: &[u8], new: &[u8]| limits.rename(&rules, MAXCLIENTS, old, new);
         assert_eq!((rename(b"", b"web"), rename(b"", b"web")), (Ok(()), Ok(())));
@@ -637,7 +637,7 @@ mod tests {
 
     #[test]
     fn new_connections_have_a_rate() {
-        let (limits, start) = (Limits::default(), Instant::now());
+        let (limits, start) = (ConnectionLimits::default(), Instant::now());
         let rules = Rules { accept_rate: 100, accept_rate_per_address: 10, ..rules() };
         assert_eq!(come(&limits, &rules, "10.0.0.1", 50, start), (10, Err(Refusal::AddressRate)));
         for n in 2..=10 {
@@ -656,7 +656,7 @@ mod tests {
 
     #[test]
     fn addresses_that_went_are_forgotten() {
-        let (limits, start) = (Limits::default(), Instant::now());
+        let (limits, start) = (ConnectionLimits::default(), Instant::now());
         let rules = Rules { accept_rate_per_address: 1, ..rules() };
         for n in 0..100_000u32 {
             let address = IpAddr::from(n.to_be_bytes());
@@ -667,7 +667,7 @@ mod tests {
         let left = limits.state.lock().addresses.len();
         assert!(left <= 4 * REMEMBERED_ADDRESSES, "{left}");
         // Without a rate, an address is forgotten with its last connection.
-        let limits = Limits::default();
+        let limits = ConnectionLimits::default();
         limits.admit(&Rules::default(), MAXCLIENTS, address("10.0.0.1"), start).unwrap();
         limits.leave(address("10.0.0.1"), b"");
         assert!(limits.state.lock().addresses.is_empty());

@@ -183,7 +183,7 @@ mod tests {
     };
 
     #[test]
-    fn clients_get_what_the_server_does_not_need() {
+    fn clients_get_the_files_that_the_server_does_not_need() {
         let shares = SMALL.shares();
         assert_eq!(
             (shares.connections, shares.client_bytes, shares.request_bytes),
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn large_buffers_share_what_the_data_leave() {
+    fn large_buffers_share_the_memory_that_the_data_leave() {
         let allowance = Arc::new(Allowance::default());
         allowance.set(Shares { spare_bytes: 16 * MB, ..SMALL.shares() });
         let raised = |mb: usize| {

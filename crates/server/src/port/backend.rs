@@ -10,8 +10,8 @@ use futures::future::BoxFuture;
 use kvorum_cluster::{Durability, ReplicaId, View};
 use kvorum_keyspace::Slot;
 use kvorum_node::{
-    Batch, ForwardError, HandoverError, Node, Publication, ReadError, ReplySink, Role, Shard, SnapshotStats,
-    SubmitError,
+    Batch, ForwardError, LeaderTransferError, Node, Publication, ReadError, ReplySink, Role, Shard,
+    SnapshotStats, SubmitError,
 };
 use std::any::Any;
 use std::borrow::Cow;
@@ -94,8 +94,8 @@ pub(crate) struct KeyspaceCounts {
 
 /// The replica behind a port. The methods without a future answer quickly.
 ///
-/// Commands of the server get it as `dyn Replica`. Only connections run batches, so those methods need no `dyn`.
-pub(crate) trait Replica: Send + Sync + 'static {
+/// Commands of the server get it as `dyn Backend`. Only connections run batches, so those methods need no `dyn`.
+pub(crate) trait Backend: Send + Sync + 'static {
     /// This server's view of the cluster.
     fn view(&self) -> Arc<View>;
 
@@ -121,7 +121,7 @@ pub(crate) trait Replica: Send + Sync + 'static {
     fn set_active_expire(&self, on: bool);
 
     /// Waits until this many followers have everything that is applied here, or until the time-out. Returns how many have it.
-    fn wait_replicas(&self, replicas: usize, patience: Option<Duration>) -> BoxFuture<'static, usize>;
+    fn wait_replicas(&self, replicas: usize, timeout: Option<Duration>) -> BoxFuture<'static, usize>;
 
     /// Waits until everything applied here is on the disks of this many followers and, if `local`, on this server's
     /// disk, or until the time-out. Returns whether it is on this server's disk, and on how many followers' disks.
@@ -129,14 +129,17 @@ pub(crate) trait Replica: Send + Sync + 'static {
         &self,
         local: bool,
         replicas: usize,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> BoxFuture<'static, (bool, usize)>;
 
     /// Writes a snapshot of everything applied here. Returns the number of changes to the data that it has at least.
     fn save(&self) -> BoxFuture<'static, Result<u64, String>>;
 
     /// Transfers the leadership of the shard to that replica, or to the follower that lags least.
-    fn hand_over(&self, to: Option<ReplicaId>) -> BoxFuture<'static, Result<(), HandoverError>>;
+    fn transfer_leadership(
+        &self,
+        to: Option<ReplicaId>,
+    ) -> BoxFuture<'static, Result<(), LeaderTransferError>>;
 
     /// Changes settings of the whole cluster: all of them, or none.
     fn change_settings(&self, settings: BTreeMap<String, i64>) -> BoxFuture<'static, Result<(), String>>;
@@ -195,20 +198,20 @@ pub(crate) trait Replica: Send + Sync + 'static {
 
 /// The node's replica of a shard.
 #[derive(Clone)]
-pub(crate) struct NodeReplica {
+pub(crate) struct NodeBackend {
     node: Node,
     shard: Shard,
     view: watch::Receiver<Option<Arc<View>>>,
 }
 
-impl NodeReplica {
+impl NodeBackend {
     /// The node must have a view of its cluster. It has one as soon as it has replicas.
-    pub(crate) fn new(node: &Node, shard: Shard) -> NodeReplica {
-        NodeReplica { node: node.clone(), shard, view: node.views() }
+    pub(crate) fn new(node: &Node, shard: Shard) -> NodeBackend {
+        NodeBackend { node: node.clone(), shard, view: node.views() }
     }
 }
 
-impl Replica for NodeReplica {
+impl Backend for NodeBackend {
     fn view(&self) -> Arc<View> {
         self.view.borrow().clone().expect("a replica is opened by the view that names it, and views stay")
     }
@@ -336,21 +339,21 @@ impl Replica for NodeReplica {
         async move { shard.stop_waiting(waiter).await }.boxed()
     }
 
-    fn wait_replicas(&self, replicas: usize, patience: Option<Duration>) -> BoxFuture<'static, usize> {
+    fn wait_replicas(&self, replicas: usize, timeout: Option<Duration>) -> BoxFuture<'static, usize> {
         let shard = self.shard.clone();
-        async move { shard.wait_replicas(replicas, patience).await }.boxed()
+        async move { shard.wait_replicas(replicas, timeout).await }.boxed()
     }
 
     fn wait_on_disk(
         &self,
         local: bool,
         replicas: usize,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> BoxFuture<'static, (bool, usize)> {
         let shard = self.shard.clone();
         // With durability `none`, written entries count as synced, as with Redis's `appendfsync no`.
         let synced = self.view().topology.durability != Durability::QuorumMemory;
-        async move { shard.wait_on_disk((local, replicas), synced, patience).await }.boxed()
+        async move { shard.wait_on_disk((local, replicas), synced, timeout).await }.boxed()
     }
 
     fn save(&self) -> BoxFuture<'static, Result<u64, String>> {
@@ -363,7 +366,10 @@ impl Replica for NodeReplica {
         .boxed()
     }
 
-    fn hand_over(&self, to: Option<ReplicaId>) -> BoxFuture<'static, Result<(), HandoverError>> {
+    fn transfer_leadership(
+        &self,
+        to: Option<ReplicaId>,
+    ) -> BoxFuture<'static, Result<(), LeaderTransferError>> {
         let (node, shard) = (self.node.clone(), self.shard.id());
         async move { node.transfer(shard, to).await.map(drop) }.boxed()
     }

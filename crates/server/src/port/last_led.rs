@@ -10,7 +10,7 @@ use std::time::Instant;
 /// When a replica last led, as noted by the connections. Each connection notes what its own view says before it acts on
 /// that view. If a separate task did this, it could be too late for a client that connects at that very moment.
 #[derive(Debug, Default)]
-pub(crate) struct Reign {
+pub(crate) struct LastLed {
     /// The last term in which the replica led; 0 for none.
     term: AtomicU64,
     ended: Mutex<Ended>,
@@ -34,7 +34,7 @@ pub(crate) enum Noted {
     Follows,
 }
 
-impl Reign {
+impl LastLed {
     /// Notes a view, which may be older than one that was noted before.
     pub(crate) fn note(&self, view: &View, replica: ReplicaId) -> Noted {
         let Some((shard, _)) = view.topology.replica(replica) else { return Noted::Follows };
@@ -64,38 +64,38 @@ impl Reign {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::port::backend::Replica;
+    use crate::port::backend::Backend;
     use crate::testing::Scripted;
     use kvorum_cluster::Mode;
 
     #[test]
-    fn the_end_of_each_reign_is_noted_once_and_by_whoever_looks_first() {
+    fn the_end_of_each_leadership_is_recorded_once_by_the_first_caller() {
         let replica = Scripted::leading(Mode::Standalone);
         let (first, me) = (replica.view(), replica.id());
-        let reign = Reign::default();
+        let last_led = LastLed::default();
         replica.depose(0, 2);
         let vacant = replica.view();
-        assert_eq!(reign.note(&vacant, me), Noted::Follows, "it never led");
-        assert_eq!(reign.ended(), None);
-        assert_eq!(reign.note(&first, me), Noted::Leads);
-        assert_eq!(reign.note(&vacant, me), Noted::Deposed);
-        let ended = reign.ended().unwrap();
+        assert_eq!(last_led.note(&vacant, me), Noted::Follows, "it never led");
+        assert_eq!(last_led.ended(), None);
+        assert_eq!(last_led.note(&first, me), Noted::Leads);
+        assert_eq!(last_led.note(&vacant, me), Noted::Deposed);
+        let ended = last_led.ended().unwrap();
         // A connection with an older view.
-        assert_eq!(reign.note(&first, me), Noted::Leads);
+        assert_eq!(last_led.note(&first, me), Noted::Leads);
         replica.elect(0, 2, 2);
-        assert_eq!(reign.note(&replica.view(), me), Noted::Follows);
-        assert_eq!(reign.ended(), Some(ended));
+        assert_eq!(last_led.note(&replica.view(), me), Noted::Follows);
+        assert_eq!(last_led.ended(), Some(ended));
 
         replica.elect(0, 3, 1);
-        assert_eq!(reign.note(&replica.view(), me), Noted::Leads);
+        assert_eq!(last_led.note(&replica.view(), me), Noted::Leads);
         assert_eq!(
-            reign.note(&vacant, me),
+            last_led.note(&vacant, me),
             Noted::Follows,
             "a view from before says nothing about this reign"
         );
-        assert_eq!(reign.ended(), Some(ended));
+        assert_eq!(last_led.ended(), Some(ended));
         replica.elect(0, 4, 2);
-        assert_eq!(reign.note(&replica.view(), me), Noted::Deposed);
-        assert!(reign.ended().unwrap() >= ended);
+        assert_eq!(last_led.note(&replica.view(), me), Noted::Deposed);
+        assert!(last_led.ended().unwrap() >= ended);
     }
 }

@@ -20,21 +20,21 @@ use crate::client::monitor::Monitors;
 use crate::client::pubsub::Channels;
 use crate::client::tracking::Tracking;
 use crate::client::{Client, Clients};
-use crate::port::admission::{Limits, Refusal};
+use crate::port::admission::{ConnectionLimits, Refusal};
 use crate::port::allowance::Allowance;
-use crate::port::backend::Replica;
+use crate::port::backend::Backend;
 use crate::port::memory::AllPorts;
-use crate::port::pause::Gate;
+use crate::port::pause::Pause;
 use crate::port::saves::Saves;
 use crate::port::shutdown::Control;
-use crate::port::throttle::Crowd;
+use crate::port::throttle::Throttle;
 use crate::settings::Settings;
 use crate::stats::PortStats;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
 use crate::stats::slowlog::{SlowCommand, SlowLog};
 use kvorum_cluster::{Mode, ShownRole};
 use kvorum_keyspace::{Effect, Flags, slot_of};
-use kvorum_node::{Audience, Publication};
+use kvorum_node::{ChangeListener, Publication};
 use std::hash::{BuildHasher, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -67,11 +67,11 @@ pub(crate) struct Port {
     /// The subscribers, shared by all ports of the server.
     pub(crate) channels: Arc<Channels>,
     /// Limits on connections.
-    pub(crate) limits: Limits,
+    pub(crate) limits: ConnectionLimits,
     /// Holds commands for CLIENT PAUSE and DEBUG SLEEP.
-    pub(crate) gate: Gate,
+    pub(crate) pause: Pause,
     /// Limits how many new or long idle connections run at the same time.
-    pub(crate) crowd: Crowd,
+    pub(crate) throttle: Throttle,
     pub(crate) slowlog: SlowLog,
     pub(crate) latency: LatencyMonitor,
     pub(crate) saves: Arc<Saves>,
@@ -105,9 +105,9 @@ impl Port {
             monitors: Monitors::default(),
             channels: Arc::default(),
             tracking: Tracking::default(),
-            limits: Limits::default(),
-            gate: Gate::default(),
-            crowd: Crowd::default(),
+            limits: ConnectionLimits::default(),
+            pause: Pause::default(),
+            throttle: Throttle::default(),
             slowlog: SlowLog::default(),
             latency: LatencyMonitor::default(),
             saves: Arc::default(),
@@ -139,11 +139,11 @@ impl Port {
 
     /// Sends a message to the subscribers of this server; returns how many there are.
     pub(crate) fn publish_here(&self, publication: &Publication) -> usize {
-        self.channels.publish(publication, feed_limit(&self.settings), None)
+        self.channels.publish(publication, outbox_limit(&self.settings), None)
     }
 
     /// Notes a command that ran for long enough to enter the slow log or to be a latency event.
-    pub(crate) fn note_slow(&self, slow: SlowCommand, client: &Client) {
+    pub(crate) fn record_slow(&self, slow: SlowCommand, client: &Client) {
         let event = if slow.command.flags.has(Flags::FAST) { FAST_COMMAND } else { COMMAND };
         self.latency.observe(event, slow.took, self.settings.latency_threshold());
         if self.settings.slowlog_slower_than().is_some_and(|least| slow.took >= least) {
@@ -153,19 +153,19 @@ impl Port {
 }
 
 /// Bytes of messages that may wait for one subscriber.
-pub(crate) fn feed_limit(settings: &Settings) -> usize {
+pub(crate) fn outbox_limit(settings: &Settings) -> usize {
     match settings.client_output_buffer_limit.pubsub().hard_bytes {
         0 => usize::MAX,
         bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
     }
 }
 
-impl Audience for Port {
+impl ChangeListener for Port {
     fn is_there(&self) -> bool {
         !self.tracking.is_empty() || self.settings.notify_keyspace_events.get().0 != 0
     }
 
-    fn tell(&self, effects: Vec<Effect>) {
+    fn notify(&self, effects: Vec<Effect>) {
         self.tracking.changed(&effects);
         self.notify(&effects);
     }
@@ -176,18 +176,18 @@ impl Audience for Port {
 
     fn promoted(&self) {
         self.promotions.fetch_add(1, Ordering::AcqRel);
-        self.clients.all().iter().for_each(|client| client.tell());
+        self.clients.all().iter().for_each(|client| client.notify());
     }
 }
 
 /// A port and the replica behind it. There is no replica while the server belongs to no cluster.
 #[derive(Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct PortContext<'a> {
     pub(crate) port: &'a Port,
-    pub(crate) replica: Option<&'a dyn Replica>,
+    pub(crate) replica: Option<&'a dyn Backend>,
 }
 
-impl Place<'_> {
+impl PortContext<'_> {
     /// The mode of the cluster. A server without a cluster looks like an empty node of a Redis Cluster.
     pub(crate) fn mode(&self) -> Mode {
         self.replica.map_or(Mode::Cluster, |replica| replica.view().topology.mode)

@@ -46,16 +46,16 @@ impl Port {
                 Bytes::from([format!("__key{kind}@{}__:", effect.db).as_bytes(), last].concat())
             };
             if wants(b'K') {
-                self.tell_own(channel("space", &key), name.clone());
+                self.report_own(channel("space", &key), name.clone());
             }
             if wants(b'E') {
-                self.tell_own(channel("event", &name), key);
+                self.report_own(channel("event", &name), key);
             }
         }
     }
 
-    fn tell_own(&self, channel: Bytes, message: Bytes) {
+    fn report_own(&self, channel: Bytes, message: Bytes) {
         let publication = Publication { channel, message, sharded: false };
-        self.channels.publish(&publication, crate::port::feed_limit(&self.settings), Some(self.number));
+        self.channels.publish(&publication, crate::port::outbox_limit(&self.settings), Some(self.number));
     }
 }

@@ -1,9 +1,9 @@
 //! A port's gate decides which commands may run now, and which are held until later.
 //!
 //! CLIENT PAUSE and DEBUG SLEEP are built on it:
-//! - [`Gate::close`] holds a class of commands, on all connections, until a given time. Each [`Holder`] closes the gate
+//! - [`Pause::close`] holds a class of commands, on all connections, until a given time. Each [`Holder`] closes the gate
 //!   independently of the other, and the strictest class counts.
-//! - Connections ask [`Gate::holds`] before each command. A connection keeps a held request and handles none behind it.
+//! - Connections ask [`Pause::holds`] before each command. A connection keeps a held request and handles none behind it.
 //!   So a held client costs only the memory of its requests, and no request is refused.
 //! - A command that takes time itself closes the gate and returns [`Next::Sleep`](crate::command::Next::Sleep). Its
 //!   reply comes when the time is over, and the requests behind it run in order afterwards.
@@ -45,7 +45,7 @@ struct Closing {
 
 /// Holds commands of all connections of a port.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct Pause {
     /// The strictest class in `closings`, 0 for none. It is not updated when a closing expires, so it may be too strict.
     strictest: AtomicU8,
     /// One for each holder.
@@ -53,13 +53,13 @@ pub(crate) struct Gate {
     changes: watch::Sender<()>,
 }
 
-impl Default for Gate {
-    fn default() -> Gate {
-        Gate { strictest: AtomicU8::new(0), closings: Mutex::default(), changes: watch::Sender::new(()) }
+impl Default for Pause {
+    fn default() -> Pause {
+        Pause { strictest: AtomicU8::new(0), closings: Mutex::default(), changes: watch::Sender::new(()) }
     }
 }
 
-impl Gate {
+impl Pause {
     /// Holds `what` for `duration`. As with CLIENT PAUSE, a holder that closes the gate again makes it neither less strict nor shorter.
     pub(crate) fn close(&self, holder: Holder, what: Held, duration: Duration) {
         // Bounds durations that `Instant` cannot represent.
@@ -140,9 +140,9 @@ mod tests {
     const LONG: Duration = Duration::from_secs(100);
 
     /// Whether a write, a read and an unparsed request are held.
-    fn held(gate: &Gate) -> [bool; 3] {
+    fn held(pause: &Pause) -> [bool; 3] {
         let held = |command: Option<&str>| {
-            gate.holds(command.map(|name| lookup(name.as_bytes()).unwrap())).is_some()
+            pause.holds(command.map(|name| lookup(name.as_bytes()).unwrap())).is_some()
         };
         [held(Some("set")), held(Some("ping")), held(None)]
     }
@@ -154,43 +154,43 @@ mod tests {
             (Held::Commands, [true, true, false]),
             (Held::Requests, [true, true, true]),
         ] {
-            let gate = Gate::default();
-            assert_eq!(held(&gate), [false; 3]);
-            gate.close(Holder::Pause, what, LONG);
-            assert_eq!(held(&gate), expected, "{what:?}");
-            assert!(gate.holds(lookup(b"eval")).is_some(), "a script may write");
-            gate.open(Holder::Sleep);
-            assert_eq!(held(&gate), expected, "the other holder has nothing to open");
-            gate.open(Holder::Pause);
-            assert_eq!(held(&gate), [false; 3]);
+            let pause = Pause::default();
+            assert_eq!(held(&pause), [false; 3]);
+            pause.close(Holder::Pause, what, LONG);
+            assert_eq!(held(&pause), expected, "{what:?}");
+            assert!(pause.holds(lookup(b"eval")).is_some(), "a script may write");
+            pause.open(Holder::Sleep);
+            assert_eq!(held(&pause), expected, "the other holder has nothing to open");
+            pause.open(Holder::Pause);
+            assert_eq!(held(&pause), [false; 3]);
         }
     }
 
     #[test]
     fn closing_again_makes_it_neither_shorter_nor_less_strict() {
-        let gate = Gate::default();
-        gate.close(Holder::Pause, Held::Commands, LONG);
-        let until = gate.holds(lookup(b"get"));
-        gate.close(Holder::Pause, Held::Writes, Duration::from_secs(1));
-        assert_eq!(gate.holds(lookup(b"get")), until);
-        gate.close(Holder::Pause, Held::Writes, 2 * LONG);
-        assert!(gate.holds(lookup(b"get")) > until);
-        gate.close(Holder::Pause, Held::Requests, Duration::MAX);
-        assert_eq!(held(&gate), [true; 3]);
+        let pause = Pause::default();
+        pause.close(Holder::Pause, Held::Commands, LONG);
+        let until = pause.holds(lookup(b"get"));
+        pause.close(Holder::Pause, Held::Writes, Duration::from_secs(1));
+        assert_eq!(pause.holds(lookup(b"get")), until);
+        pause.close(Holder::Pause, Held::Writes, 2 * LONG);
+        assert!(pause.holds(lookup(b"get")) > until);
+        pause.close(Holder::Pause, Held::Requests, Duration::MAX);
+        assert_eq!(held(&pause), [true; 3]);
     }
 
     #[tokio::test]
     async fn it_opens_by_itself_and_by_hand() {
-        let gate = Gate::default();
-        gate.close(Holder::Sleep, Held::Requests, Duration::from_millis(20));
-        let until = gate.holds(None).unwrap();
-        gate.changed(until).await;
+        let pause = Pause::default();
+        pause.close(Holder::Sleep, Held::Requests, Duration::from_millis(20));
+        let until = pause.holds(None).unwrap();
+        pause.changed(until).await;
         assert!(Instant::now() >= until);
-        assert_eq!(held(&gate), [false; 3]);
-        gate.close(Holder::Pause, Held::Commands, LONG);
-        let opened = gate.changed(gate.holds(lookup(b"get")).unwrap());
-        gate.open(Holder::Pause);
+        assert_eq!(held(&pause), [false; 3]);
+        pause.close(Holder::Pause, Held::Commands, LONG);
+        let opened = pause.changed(pause.holds(lookup(b"get")).unwrap());
+        pause.open(Holder::Pause);
         tokio::time::timeout(LONG / 10, opened).await.unwrap();
-        assert_eq!(held(&gate), [false; 3]);
+        assert_eq!(held(&pause), [false; 3]);
     }
 }

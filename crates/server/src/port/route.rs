@@ -1,6 +1,6 @@
 //! Decides where a command runs, and gives the error reply of a command that does not run.
 
-use kvorum_cluster::{Footing, Intent, Mode, ReplicaId, Route, View, route};
+use kvorum_cluster::{ExpectedRole, Intent, Mode, ReplicaId, Route, View, route};
 use kvorum_keyspace::{Args, Command, Keyspace, Run, Settings, Sink, Slot, slot_of};
 use smallvec::SmallVec;
 use std::sync::LazyLock;
@@ -22,9 +22,9 @@ pub(crate) const UNKNOWN: &str = "UNKNOWN the outcome is not known: the leader c
 
 /// How to handle a keyspace command.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Course {
+pub(crate) enum Decision {
     /// Run it.
-    Run(Way),
+    Run(Executor),
     /// Hold the client until there is a leader.
     Hold,
     /// Answer with this error.
@@ -33,7 +33,7 @@ pub(crate) enum Course {
 
 /// Which replica runs a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Way {
+pub(crate) enum Executor {
     /// This replica, which leads.
     Leads,
     /// This replica, a follower, from its own state.
@@ -43,32 +43,34 @@ pub(crate) enum Way {
 }
 
 /// Routes a keyspace command that arrived at replica `me`.
-pub(crate) fn course(
+pub(crate) fn decide(
     view: &View,
     me: ReplicaId,
     command: &Command,
     args: Args<'_>,
-    footing: Footing,
-) -> Course {
+    expected_role: ExpectedRole,
+) -> Decision {
     let mut slots: SmallVec<[Slot; 8]> = SmallVec::new();
     if view.topology.mode == Mode::Cluster {
         command.for_each_key(args, &mut |key| slots.push(slot_of(key)));
     }
     let intent = if command.is_write() { Intent::Write } else { Intent::Read };
-    match route(view, me, slots.into_iter(), intent, footing) {
+    match route(view, me, slots.into_iter(), intent, expected_role) {
         Route::Local => match refused_in_cluster(view, command, args) {
-            Some(error) => Course::Refused(error),
-            None => Course::Run(Way::Leads),
+            Some(error) => Decision::Refused(error),
+            None => Decision::Run(Executor::Leads),
         },
-        Route::Stale => Course::Run(Way::Stale),
-        Route::Hold => Course::Hold,
-        Route::Forward => Course::Run(Way::Forward),
-        Route::Moved { slot, host, port } => Course::Refused(moved(slot, &host, port)),
-        Route::CrossSlot => Course::Refused(CROSS_SLOT.to_owned()),
-        Route::NotServed => Course::Refused(NOT_SERVED.to_owned()),
+        Route::Stale => Decision::Run(Executor::Stale),
+        Route::Hold => Decision::Hold,
+        Route::Forward => Decision::Run(Executor::Forward),
+        Route::Moved { slot, host, port } => Decision::Refused(moved(slot, &host, port)),
+        Route::CrossSlot => Decision::Refused(CROSS_SLOT.to_owned()),
+        Route::NotServed => Decision::Refused(NOT_SERVED.to_owned()),
         // Clients of a cluster send such commands to each node, and a replica of Redis accepts them.
-        Route::ReadOnly if command.tips.contains("request_policy:all_nodes") => Course::Run(Way::Forward),
-        Route::ReadOnly => Course::Refused(READ_ONLY.to_owned()),
+        Route::ReadOnly if command.tips.contains("request_policy:all_nodes") => {
+            Decision::Run(Executor::Forward)
+        }
+        Route::ReadOnly => Decision::Refused(READ_ONLY.to_owned()),
     }
 }
 

@@ -2,7 +2,7 @@
 //! while, take their first turn a few at a time.
 //!
 //! If a thousand such connections became active at once, the next request of any other client would stand behind all of
-//! them in the runtime's queue. So a [`Newcomer`] waits at the port's [`Crowd`] until it is let through, in the order
+//! them in the runtime's queue. So a [`ThrottlePermit`] waits at the port's [`Throttle`] until it is let through, in the order
 //! of arrival. A connection that sent something a moment ago does not wait. Waiting costs neither a read nor a buffer,
 //! because the bytes stay in the kernel.
 //!
@@ -23,36 +23,36 @@ const SILENCE: Duration = Duration::from_secs(1);
 
 /// The queue of a port for new and long idle connections.
 #[derive(Clone, Debug)]
-pub(crate) struct Crowd(Arc<Semaphore>);
+pub(crate) struct Throttle(Arc<Semaphore>);
 
-impl Default for Crowd {
-    fn default() -> Crowd {
-        Crowd(Arc::new(Semaphore::new(THROUGH)))
+impl Default for Throttle {
+    fn default() -> Throttle {
+        Throttle(Arc::new(Semaphore::new(THROUGH)))
     }
 }
 
 /// One connection's place in the queue.
-pub(crate) struct Newcomer {
-    crowd: PollSemaphore,
+pub(crate) struct ThrottlePermit {
+    throttle: PollSemaphore,
     /// When the connection last sent something.
     heard: Option<Instant>,
     through: Option<OwnedSemaphorePermit>,
 }
 
-impl Newcomer {
+impl ThrottlePermit {
     /// The place of a newly accepted connection.
-    pub(crate) fn new(crowd: &Crowd) -> Newcomer {
-        Newcomer { crowd: PollSemaphore::new(Arc::clone(&crowd.0)), heard: None, through: None }
+    pub(crate) fn new(throttle: &Throttle) -> ThrottlePermit {
+        ThrottlePermit { throttle: PollSemaphore::new(Arc::clone(&throttle.0)), heard: None, through: None }
     }
 
-    /// Whether the connection has to be [let through](Newcomer::poll_through) before the server reads from it.
+    /// Whether the connection has to be [let through](ThrottlePermit::poll_through) before the server reads from it.
     pub(crate) fn must_wait(&self, now: Instant) -> bool {
         self.through.is_none() && self.heard.is_none_or(|heard| now.duration_since(heard) >= SILENCE)
     }
 
-    /// Ready when the connection is let through. It keeps its place until [`Newcomer::take_place`].
+    /// Ready when the connection is let through. It keeps its place until [`ThrottlePermit::take_place`].
     pub(crate) fn poll_through(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.crowd.poll_acquire(cx).map(|permit| self.through = permit)
+        self.throttle.poll_acquire(cx).map(|permit| self.through = permit)
     }
 
     /// Notes that the connection sent something.
@@ -74,19 +74,20 @@ mod tests {
 
     #[test]
     fn a_few_pass_at_a_time_in_their_order_and_those_heard_of_late_pass_by() {
-        let crowd = Crowd::default();
+        let throttle = Throttle::default();
         let now = Instant::now();
         let mut cx = Context::from_waker(Waker::noop());
-        let mut newcomers: Vec<Newcomer> = (0..THROUGH + 2).map(|_| Newcomer::new(&crowd)).collect();
+        let mut permits: Vec<ThrottlePermit> =
+            (0..THROUGH + 2).map(|_| ThrottlePermit::new(&throttle)).collect();
         let passed: Vec<bool> =
-            newcomers.iter_mut().map(|newcomer| newcomer.poll_through(&mut cx).is_ready()).collect();
+            permits.iter_mut().map(|permit| permit.poll_through(&mut cx).is_ready()).collect();
         assert_eq!(passed.iter().filter(|passed| **passed).count(), THROUGH);
         assert!(passed[..THROUGH].iter().all(|passed| *passed));
-        drop(newcomers[3].take_place());
-        assert!(newcomers[THROUGH + 1].poll_through(&mut cx).is_pending());
-        assert!(newcomers[THROUGH].poll_through(&mut cx).is_ready());
+        drop(permits[3].take_place());
+        assert!(permits[THROUGH + 1].poll_through(&mut cx).is_pending());
+        assert!(permits[THROUGH].poll_through(&mut cx).is_ready());
 
-        let known = &mut newcomers[3];
+        let known = &mut permits[3];
         assert!(known.must_wait(now));
         known.heard(now);
         assert!(!known.must_wait(now + SILENCE / 2));
@@ -94,15 +95,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_goes_makes_way() {
-        let crowd = Crowd::default();
-        let mut newcomers: Vec<Newcomer> = (0..THROUGH + 1).map(|_| Newcomer::new(&crowd)).collect();
-        for newcomer in &mut newcomers[..THROUGH] {
-            poll_fn(|cx| newcomer.poll_through(cx)).await;
+    async fn a_dropped_permit_admits_the_next_connection() {
+        let throttle = Throttle::default();
+        let mut permits: Vec<ThrottlePermit> =
+            (0..THROUGH + 1).map(|_| ThrottlePermit::new(&throttle)).collect();
+        for permit in &mut permits[..THROUGH] {
+            poll_fn(|cx| permit.poll_through(cx)).await;
         }
-        let mut last = newcomers.pop().unwrap();
+        let mut last = permits.pop().unwrap();
         let waiting = tokio::spawn(async move { poll_fn(|cx| last.poll_through(cx)).await });
-        drop(newcomers);
+        drop(permits);
         tokio::time::timeout(Duration::from_secs(10), waiting).await.unwrap().unwrap();
     }
 }

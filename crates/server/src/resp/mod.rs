@@ -10,4 +10,4 @@ mod reply;
 mod request;
 
 pub(crate) use reply::{Protocol, RespSink};
-pub(crate) use request::{Limits, RequestDecoder};
+pub(crate) use request::{RequestDecoder, RequestLimits};

@@ -63,7 +63,7 @@ pub(crate) struct RespSink {
     /// Messages that transactions and scripts publish.
     publications: Vec<Publication>,
     /// The subscribers of this server.
-    audience: Option<Arc<Channels>>,
+    subscribers: Option<Arc<Channels>>,
     /// The number of the client.
     author: u64,
     /// Set when the command waits for a key.
@@ -152,7 +152,7 @@ impl RespSink {
     /// Sets the client, and the subscribers of this server, whose number is the reply to PUBLISH in a transaction.
     pub(crate) fn belongs_to(&mut self, client: u64, channels: &Arc<Channels>) {
         self.author = client;
-        self.audience.get_or_insert_with(|| Arc::clone(channels));
+        self.subscribers.get_or_insert_with(|| Arc::clone(channels));
     }
 
     /// Takes the messages that are to be published.
@@ -452,7 +452,7 @@ impl Sink for RespSink {
     fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> usize {
         let bytes = Bytes::copy_from_slice;
         self.publications.push(Publication { channel: bytes(channel), message: bytes(message), sharded });
-        self.audience.as_ref().map_or(0, |channels| channels.receivers(channel, sharded))
+        self.subscribers.as_ref().map_or(0, |channels| channels.receivers(channel, sharded))
     }
 
     fn author(&self) -> u64 {
@@ -642,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_back_was_never_there() {
+    fn undone_changes_leave_no_trace() {
         let mut sink = RespSink::new(Protocol::Resp3);
         sink.int(1);
         let mark = sink.mark();

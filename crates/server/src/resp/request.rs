@@ -59,7 +59,7 @@ const UNBALANCED_QUOTES: ProtocolError =
 
 /// How much a client may send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct RequestLimits {
     /// The largest argument.
     pub(crate) bulk_bytes: u64,
     /// Whether the client still has to authenticate; its requests must be small.
@@ -168,7 +168,7 @@ impl RequestDecoder {
 
     /// The next complete request, which has at least one argument; `None` if more bytes are needed. After an error, the
     /// decoder must not be used again.
-    pub(crate) fn next(&mut self, limits: Limits) -> Result<Option<ArgVec<'_>>, ProtocolError> {
+    pub(crate) fn next(&mut self, limits: RequestLimits) -> Result<Option<ArgVec<'_>>, ProtocolError> {
         // Those of the request before.
         if matches!(self.scan.expects, Expects::Request) {
             self.arguments.clear();
@@ -230,7 +230,7 @@ impl RequestDecoder {
     }
 
     /// Scans the next arguments as far as they are complete and not long: the fast way for nearly all of them. Returns how many are missing.
-    fn scan_short(&mut self, mut missing: usize, limits: Limits) -> usize {
+    fn scan_short(&mut self, mut missing: usize, limits: RequestLimits) -> usize {
         while missing > 0
             && let Some((bytes, header)) = short_number(b'$', &self.buffer[self.scan.at..])
             && bytes as u64 <= limits.bulk_bytes.min(MAX_STRANGER_BULK_BYTES)
@@ -247,7 +247,7 @@ impl RequestDecoder {
     }
 
     /// Scans `*<count>` and its line break.
-    fn scan_count(&mut self, limits: Limits) -> Result<Option<usize>, ProtocolError> {
+    fn scan_count(&mut self, limits: RequestLimits) -> Result<Option<usize>, ProtocolError> {
         if let Some((count, header)) = short_number(b'*', &self.buffer[self.scan.at..])
             && i64::try_from(count).is_ok_and(|count| count <= MAX_STRANGER_ARGUMENTS)
         {
@@ -270,7 +270,7 @@ impl RequestDecoder {
     }
 
     /// Scans `$<length>` and its line break.
-    fn scan_length(&mut self, limits: Limits) -> Result<Option<usize>, ProtocolError> {
+    fn scan_length(&mut self, limits: RequestLimits) -> Result<Option<usize>, ProtocolError> {
         let Some(digits) = self.header(TOO_BIG_LENGTH)? else { return Ok(None) };
         let kind = self.buffer[self.scan.at];
         if kind != b'$' {
@@ -370,7 +370,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const LIMITS: Limits = Limits { bulk_bytes: 512 << 20, stranger: false };
+    const LIMITS: RequestLimits = RequestLimits { bulk_bytes: 512 << 20, stranger: false };
 
     /// All requests in `bytes`, decoded in pieces of `step`, and the error that ended them.
     fn decode(bytes: &[u8], step: usize) -> (Vec<Vec<Vec<u8>>>, Option<String>) {
@@ -457,12 +457,13 @@ mod tests {
     }
 
     #[test]
-    fn who_has_not_authenticated_sends_small_requests() {
+    fn an_unauthenticated_client_may_send_only_small_requests() {
         let of = |bytes: &[u8]| {
             let mut decoder = RequestDecoder::default();
             decoder.buffer(bytes.len()).extend_from_slice(bytes);
-            let stranger =
-                decoder.next(Limits { stranger: true, ..LIMITS }).map(|args| args.map(|args| args.len()));
+            let stranger = decoder
+                .next(RequestLimits { stranger: true, ..LIMITS })
+                .map(|args| args.map(|args| args.len()));
             stranger.map_err(|error| String::from_utf8_lossy(error.text()).into_owned())
         };
         assert_eq!(of(b"*10\r\n$1\r\n"), Ok(None));
@@ -557,7 +558,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_encoded_comes_back_however_it_is_cut(requests in requests(), step in 1usize..40) {
+        fn encoded_requests_come_back_however_they_are_cut(requests in requests(), step in 1usize..40) {
             let (decoded, error) = decode(&encode(&requests), step);
             prop_assert_eq!(error, None);
             prop_assert_eq!(decoded, requests);

@@ -1,6 +1,6 @@
 //! One connection of the Sentinel port: reads requests, writes replies and events, and waits for leader transfers.
 
-use super::scene::{Scene, Tunables};
+use super::scene::{SentinelView, Tunables};
 use super::session::{Session, Step, Surroundings};
 use crate::client::Client;
 use crate::port::Port;
@@ -8,7 +8,7 @@ use crate::resp::RespSink;
 use crate::stats::count_error;
 use futures::future::BoxFuture;
 use kvorum_cluster::ReplicaId;
-use kvorum_node::{HandoverError, Node, TimelineEvent};
+use kvorum_node::{LeaderTransferError, Node, TimelineEvent};
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
@@ -30,10 +30,10 @@ const UNSENT_BYTES: usize = 1 << 20;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a client may take to read its last replies.
-const GOODBYE_PATIENCE: Duration = Duration::from_secs(5);
+const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// State that all connections of the port share.
-pub(crate) struct Shared {
+pub(crate) struct SentinelState {
     pub(crate) port: Port,
     /// The port number that clients know, if it is a different one.
     pub(super) announced: Option<u16>,
@@ -43,7 +43,7 @@ pub(crate) struct Shared {
 }
 
 struct Connection {
-    shared: Arc<Shared>,
+    shared: Arc<SentinelState>,
     client: Arc<Client>,
     stream: TcpStream,
     session: Session,
@@ -61,13 +61,13 @@ type Work = BoxFuture<'static, Outcome>;
 /// The result of a command that takes time.
 enum Outcome {
     /// SENTINEL FAILOVER.
-    Handover(Result<ReplicaId, HandoverError>),
+    Handover(Result<ReplicaId, LeaderTransferError>),
     /// A client cancelled the shutdown that this client had asked for.
     Withdrawn,
 }
 
 /// Removes a client from the port's lists, however its connection ended.
-struct Registration(Arc<Shared>, Arc<Client>);
+struct Registration(Arc<SentinelState>, Arc<Client>);
 
 impl Drop for Registration {
     fn drop(&mut self) {
@@ -76,7 +76,7 @@ impl Drop for Registration {
 }
 
 /// Serves one client until it leaves, is disconnected, or the port closes.
-pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, client: Arc<Client>) {
+pub(super) async fn serve(shared: Arc<SentinelState>, stream: TcpStream, client: Arc<Client>) {
     let _registration = Registration(Arc::clone(&shared), Arc::clone(&client));
     let mut connection = Connection {
         session: Session::new(Arc::clone(&client), &shared.port),
@@ -112,7 +112,7 @@ impl Connection {
                 return self.stream.shutdown().await;
             }
             if self.step == Step::Close
-                && closing_since.get_or_insert_with(Instant::now).elapsed() > GOODBYE_PATIENCE
+                && closing_since.get_or_insert_with(Instant::now).elapsed() > GOODBYE_TIMEOUT
             {
                 return Ok(());
             }
@@ -169,7 +169,7 @@ impl Connection {
                 stats.input_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
                 stats.reads.fetch_add(1, Ordering::Relaxed);
                 self.client.meters.read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-                self.client.note_active(Instant::now());
+                self.client.record_active(Instant::now());
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(true),
             Err(error) => return Err(error),
@@ -193,9 +193,9 @@ impl Connection {
             id: &id,
             announced_port: shared.announced,
             tunables: &shared.tunables,
-            scene: &|| Scene::of(&shared.node),
+            scene: &|| SentinelView::of(&shared.node),
             publish: &|master, event, payload| {
-                shared.node.tell_listeners(master.shard.id, master.name(), event, payload);
+                shared.node.notify_listeners(master.shard.id, master.name(), event, payload);
             },
         };
         self.step = self.session.turn(&around, &mut self.out);

@@ -1,6 +1,6 @@
 //! The listener of the Sentinel port.
 
-use super::connection::{self, Shared};
+use super::connection::{self, SentinelState};
 use super::scene::Tunables;
 use crate::connection::listener::accept_until;
 use crate::port::Port;
@@ -14,7 +14,7 @@ use tracing::error;
 
 /// An open Sentinel port.
 pub(crate) struct SentinelPort {
-    shared: Arc<Shared>,
+    shared: Arc<SentinelState>,
     /// Dropping it closes the port.
     stop: watch::Sender<()>,
     task: JoinHandle<()>,
@@ -22,7 +22,7 @@ pub(crate) struct SentinelPort {
 
 /// Serves clients of this listener. `announced` is the port number that clients know, if it is a different one.
 pub(crate) fn open(listener: TcpListener, port: Port, announced: Option<u16>, node: Node) -> SentinelPort {
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(SentinelState {
         port,
         announced,
         node,
@@ -40,7 +40,7 @@ pub(crate) fn open(listener: TcpListener, port: Port, announced: Option<u16>, no
 
 impl SentinelPort {
     /// The state that the connections share, for metrics.
-    pub(crate) fn shared(&self) -> Arc<Shared> {
+    pub(crate) fn shared(&self) -> Arc<SentinelState> {
         Arc::clone(&self.shared)
     }
 

@@ -1,7 +1,7 @@
 //! The Sentinel port: to clients of Redis Sentinel, every server is a Sentinel, and every shard is a master that it monitors.
 //!
 //! Such a client asks any Sentinel for the master's address, connects there, and subscribes to events about a new
-//! master. Here the answers come from Raft: [`Scene`] is this server's current view of the cluster in Sentinel's terms,
+//! master. Here the answers come from Raft: [`SentinelView`] is this server's current view of the cluster in Sentinel's terms,
 //! and [`Session`](session::Session) answers commands from it, without IO. Events come from the node's failover timeline.
 //!
 //! SENTINEL has a port of its own. A data port answers it with an error, because clients treat a server that answers it
@@ -21,5 +21,5 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use connection::Shared;
+pub(crate) use connection::SentinelState;
 pub(crate) use listener::{SentinelPort, open};

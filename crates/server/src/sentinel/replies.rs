@@ -1,6 +1,6 @@
 //! The descriptions of masters, replicas and Sentinels, with Redis Sentinel's fields in its order.
 
-use super::scene::{Master, Scene, Tunables, millis};
+use super::scene::{Master, SentinelView, Tunables, millis};
 use crate::resp::RespSink;
 use kvorum_cluster::{Address, Replica, ServerId};
 use kvorum_keyspace::Sink;
@@ -42,7 +42,7 @@ struct Head<'a> {
 }
 
 impl Head<'_> {
-    fn fields(self, scene: &Scene) -> Fields {
+    fn fields(self, scene: &SentinelView) -> Fields {
         let heard_ms = scene.heard_ms(self.server);
         let mut flags = Vec::new();
         if self.subjectively_down {
@@ -83,8 +83,8 @@ pub(super) fn master(master: Master<'_>, tunables: &Tunables, out: &mut RespSink
     let scene = master.scene;
     let tuned = tunables.of(master.shard.id);
     let mut flags = vec!["master"];
-    let handed_over = scene.handed_over.contains(&master.shard.id);
-    if handed_over {
+    let transferred = scene.transferred.contains(&master.shard.id);
+    if transferred {
         flags.push("failover_in_progress");
     }
     let server = master.replica.server;
@@ -100,7 +100,7 @@ pub(super) fn master(master: Master<'_>, tunables: &Tunables, out: &mut RespSink
         down_after_ms: tuned.down_after_ms.unwrap_or(millis(scene.silent_after)),
     };
     let mut fields = head.fields(scene);
-    if handed_over {
+    if transferred {
         // Redis has this field before `last-ping-sent`.
         let at = fields.0.iter().position(|(name, _)| *name == "last-ping-sent").unwrap_or(0);
         fields.0.insert(at, ("failover-state", "wait_promotion".to_owned()));
@@ -185,7 +185,7 @@ pub(super) fn sentinel(
 }
 
 /// The fields of INFO's section `sentinel`.
-pub(super) fn info(scene: Option<&Scene>) -> String {
+pub(super) fn info(scene: Option<&SentinelView>) -> String {
     let masters: Vec<Master<'_>> = scene.map(|scene| scene.masters().collect()).unwrap_or_default();
     let mut text = format!(
         "sentinel_masters:{}\r\nsentinel_tilt:0\r\nsentinel_tilt_since_seconds:-1\r\nsentinel_running_scripts:0\r\n\

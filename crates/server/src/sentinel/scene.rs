@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The state of the cluster as this server knows it at one moment.
 #[derive(Clone, Debug)]
-pub(crate) struct Scene {
+pub(crate) struct SentinelView {
     pub(crate) names: MasterNames,
     pub(crate) view: Arc<View>,
     pub(crate) me: ServerId,
@@ -20,14 +20,14 @@ pub(crate) struct Scene {
     /// How long each shard has had its leader.
     pub(crate) led_for: BTreeMap<ShardId, Duration>,
     /// Shards whose leadership this server is transferring.
-    pub(crate) handed_over: BTreeSet<ShardId>,
+    pub(crate) transferred: BTreeSet<ShardId>,
     /// A server that has been silent for this long counts as down.
     pub(crate) silent_after: Duration,
 }
 
-impl Scene {
+impl SentinelView {
     /// The current state; `None` while the node belongs to no cluster.
-    pub(crate) fn of(node: &Node) -> Option<Scene> {
+    pub(crate) fn of(node: &Node) -> Option<SentinelView> {
         let view = node.view()?;
         let me = node.server().server_id?;
         let mut offsets = BTreeMap::new();
@@ -37,13 +37,13 @@ impl Scene {
             offsets.insert(shard.replica(), status.applied);
         }
         let ids = || view.topology.shards.iter().map(|shard| shard.id);
-        Some(Scene {
+        Some(SentinelView {
             names: MasterNames::new(&node.config().master_name),
             me,
             peers: node.peers(),
             offsets,
             led_for: ids().map(|id| (id, node.led_for(id))).collect(),
-            handed_over: ids().filter(|id| node.is_handing_over(*id)).collect(),
+            transferred: ids().filter(|id| node.is_transferring(*id)).collect(),
             silent_after: Duration::from_millis(node.config().timing.election_max_ms),
             view,
         })
@@ -111,7 +111,7 @@ impl Scene {
 /// One shard as a monitored master.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Master<'a> {
-    pub(crate) scene: &'a Scene,
+    pub(crate) scene: &'a SentinelView,
     pub(crate) shard: &'a Shard,
     pub(crate) replica: &'a Replica,
     /// Whether the shard has ever had a known leader.

@@ -4,17 +4,17 @@
 //! the protocol and the name. This module handles subscriptions and SENTINEL.
 
 use super::replies;
-use super::scene::{Master, Scene, Tunables};
+use super::scene::{Master, SentinelView, Tunables};
 use super::table::table;
 use crate::client::Client;
 use crate::client::session::{self, NO_AUTH};
 use crate::command::{Next, info, integer};
-use crate::port::{Place, Port};
-use crate::resp::{Limits, Protocol, RequestDecoder, RespSink};
+use crate::port::{Port, PortContext};
+use crate::resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::introspect;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Sink, glob, unknown_command};
-use kvorum_node::{HandoverError, TimelineEvent};
+use kvorum_node::{LeaderTransferError, TimelineEvent};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub(super) struct Surroundings<'a> {
     pub(super) announced_port: Option<u16>,
     pub(super) tunables: &'a Tunables,
     /// This server's current view of the cluster; `None` while it belongs to no cluster.
-    pub(super) scene: &'a dyn Fn() -> Option<Scene>,
+    pub(super) scene: &'a dyn Fn() -> Option<SentinelView>,
     /// Sends an event about a client's change to the subscribers of this server: the master, the event's name, and its payload.
     pub(super) publish: &'a dyn Fn(Master<'_>, &str, String),
 }
@@ -122,8 +122,10 @@ impl Session {
         let mut decoder = std::mem::take(&mut self.decoder);
         let mut step = Step::Again;
         for _ in 0..TURN_REQUESTS {
-            let limits =
-                Limits { bulk_bytes: REQUEST_BYTES as u64, stranger: self.inner.lacks_password(around.port) };
+            let limits = RequestLimits {
+                bulk_bytes: REQUEST_BYTES as u64,
+                stranger: self.inner.lacks_password(around.port),
+            };
             step = match decoder.next(limits) {
                 Ok(Some(args)) => {
                     let mark = out.bytes().len();
@@ -203,7 +205,7 @@ impl Session {
             "reset" => {
                 self.channels.clear();
                 self.patterns.clear();
-                self.note_subscriptions();
+                self.record_subscriptions();
                 self.inner.reset(around.port);
                 out.set_protocol(Protocol::Resp2);
                 out.simple("RESET");
@@ -233,7 +235,7 @@ impl Session {
                 return Err(Error::owned(format!("ERR CLIENT {name} is not supported by a Sentinel")));
             }
             _ => {
-                let place = Place { port: around.port, replica: None };
+                let place = PortContext { port: around.port, replica: None };
                 return Ok(match self.inner.serve(command, args, place, out) {
                     Next::Close => Step::Close,
                     Next::Later(_) => Step::Shutdown,
@@ -258,7 +260,7 @@ impl Session {
             out.bulk(name);
             out.count(self.subscriptions());
         }
-        self.note_subscriptions();
+        self.record_subscriptions();
         Ok(())
     }
 
@@ -280,7 +282,7 @@ impl Session {
             out.bulk(&name);
             out.count(self.subscriptions());
         }
-        self.note_subscriptions();
+        self.record_subscriptions();
     }
 
     fn names(&mut self, kind: Kind) -> &mut BTreeSet<Vec<u8>> {
@@ -291,8 +293,8 @@ impl Session {
     }
 
     /// Updates what CLIENT LIST shows.
-    fn note_subscriptions(&self) {
-        self.client.note_subscriptions(self.channels.len(), self.patterns.len());
+    fn record_subscriptions(&self) {
+        self.client.record_subscriptions(self.channels.len(), self.patterns.len());
     }
 
     /// Writes an event if the client subscribed to it.
@@ -321,21 +323,21 @@ impl Session {
     }
 
     /// Writes the reply to SENTINEL FAILOVER.
-    pub(super) fn failed_over<R>(&self, outcome: Result<R, HandoverError>, out: &mut RespSink) {
+    pub(super) fn failed_over<R>(&self, outcome: Result<R, LeaderTransferError>, out: &mut RespSink) {
         out.set_protocol(self.client.protocol());
         if self.inner.is_muted() {
             return;
         }
         match outcome {
             Ok(_) => out.ok(),
-            Err(HandoverError::InProgress) => out.error(b"INPROG Failover already in progress"),
+            Err(LeaderTransferError::InProgress) => out.error(b"INPROG Failover already in progress"),
             // An election is a failover in progress, too.
-            Err(HandoverError::NoLeader) => out.error(b"INPROG Failover already in progress"),
-            Err(HandoverError::NoHeir | HandoverError::NotReady) => {
+            Err(LeaderTransferError::NoLeader) => out.error(b"INPROG Failover already in progress"),
+            Err(LeaderTransferError::NoTarget | LeaderTransferError::NotReady) => {
                 out.error(b"NOGOODSLAVE No suitable replica to promote");
             }
-            Err(HandoverError::NoSuchShard) => out.error(NO_SUCH_MASTER.text()),
-            Err(HandoverError::Failed(why)) => {
+            Err(LeaderTransferError::NoSuchShard) => out.error(NO_SUCH_MASTER.text()),
+            Err(LeaderTransferError::Failed(why)) => {
                 out.error(format!("ERR the lead was not handed over: {why}").as_bytes());
             }
         }
@@ -387,7 +389,7 @@ impl Session {
             "ckquorum" => check_quorum(master(args[2])?, out)?,
             "failover" => {
                 let master = master(args[2])?;
-                if master.scene.handed_over.contains(&master.shard.id) {
+                if master.scene.transferred.contains(&master.shard.id) {
                     return Err(Error::new("INPROG Failover already in progress"));
                 }
                 return Ok(Step::Failover(master.shard.id));
@@ -413,7 +415,7 @@ impl Session {
                 out.ok();
             }
             "reset" => {
-                let masters = scene.into_iter().flat_map(Scene::masters);
+                let masters = scene.into_iter().flat_map(SentinelView::masters);
                 let matching =
                     masters.filter(|master| glob::matches(args[2], master.name().as_bytes(), true));
                 out.count(matching.count());
@@ -461,8 +463,9 @@ fn is_for_subscribers(command: &Command) -> bool {
     names.contains(&command.name)
 }
 
-fn role(scene: Option<&Scene>, out: &mut RespSink) {
-    let names: Vec<String> = scene.into_iter().flat_map(Scene::masters).map(|master| master.name()).collect();
+fn role(scene: Option<&SentinelView>, out: &mut RespSink) {
+    let names: Vec<String> =
+        scene.into_iter().flat_map(SentinelView::masters).map(|master| master.name()).collect();
     out.array(2);
     out.bulk(b"sentinel");
     out.array(names.len());
@@ -470,13 +473,13 @@ fn role(scene: Option<&Scene>, out: &mut RespSink) {
 }
 
 /// SENTINEL IS-MASTER-DOWN-BY-ADDR ip port epoch runid. Raft elects the leaders, so this never returns a vote.
-fn is_master_down(args: Args<'_>, scene: Option<&Scene>, out: &mut RespSink) -> Outcome {
+fn is_master_down(args: Args<'_>, scene: Option<&SentinelView>, out: &mut RespSink) -> Outcome {
     let (port, _epoch) = (integer(args[3])?, integer(args[4])?);
     let is_there = |master: &Master<'_>| {
         let (host, its_port) = master.address();
         host.as_bytes() == args[2] && i64::from(its_port) == port
     };
-    let found = scene.into_iter().flat_map(Scene::masters).find(is_there);
+    let found = scene.into_iter().flat_map(SentinelView::masters).find(is_there);
     out.array(3);
     out.int(i64::from(found.is_some_and(|master| master.is_subjectively_down())));
     out.bulk(b"*");
@@ -498,7 +501,7 @@ fn check_quorum(master: Master<'_>, out: &mut RespSink) -> Outcome {
 }
 
 /// SENTINEL MONITOR name ip port quorum: makes Redis's checks, then refuses.
-fn monitor(args: Args<'_>, scene: Option<&Scene>) -> Result<Step, Error> {
+fn monitor(args: Args<'_>, scene: Option<&SentinelView>) -> Result<Step, Error> {
     let number = |text: &[u8]| integer(text).ok();
     let quorum = number(args[5]).ok_or(Error::new("ERR Invalid quorum"))?;
     let port = number(args[4]).ok_or(Error::new("ERR Invalid port"))?;
@@ -634,7 +637,7 @@ fn config(args: Args<'_>, announced_port: Option<u16>, out: &mut RespSink) -> Ou
 }
 
 /// SENTINEL INFO-CACHE name …: the cache is empty, because servers do not ask each other for INFO.
-fn info_cache(args: Args<'_>, scene: Option<&Scene>, out: &mut RespSink) {
+fn info_cache(args: Args<'_>, scene: Option<&SentinelView>, out: &mut RespSink) {
     let masters: Vec<Master<'_>> =
         args[2..].iter().filter_map(|name| scene.and_then(|scene| scene.master(name))).collect();
     out.map(masters.len());
@@ -667,7 +670,7 @@ fn simulate_failure(args: Args<'_>, out: &mut RespSink) -> Outcome {
 }
 
 /// SENTINEL DEBUG: Redis Sentinel's timers, with values where this server has something similar.
-fn debug(args: Args<'_>, scene: Option<&Scene>, out: &mut RespSink) -> Outcome {
+fn debug(args: Args<'_>, scene: Option<&SentinelView>, out: &mut RespSink) -> Outcome {
     if let Some(option) = args.get(2) {
         return Err(Error::quoting(
             "ERR Unknown option or number of arguments for SENTINEL DEBUG '",

@@ -1,32 +1,32 @@
 //! A session of the Sentinel port without a server, for tests and fuzzers.
 
-use super::scene::{Scene, Tunables};
+use super::scene::{SentinelView, Tunables};
 use super::session::{Session, Step, Surroundings};
-use crate::port::backend::Replica;
+use crate::port::backend::Backend;
 use crate::resp::RespSink;
 use crate::settings::password::Password;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{MasterNames, Mode, ReplicaId, SentinelId, ServerId, ShardId};
-use kvorum_node::{HandoverError, Peer, TimelineEvent};
+use kvorum_node::{LeaderTransferError, Peer, TimelineEvent};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// The scripted cluster as server 1 sees it.
-pub(super) fn scene(replica: &Scripted) -> Scene {
+pub(super) fn scene(replica: &Scripted) -> SentinelView {
     let view = replica.view();
     let peers = view.topology.servers.keys().map(|id| {
         let sentinel = SentinelId { id: format!("{:040x}", id.0), port: 26_378 + id.0 as u16 };
         (*id, Peer { sentinel, heard: Some(Duration::from_millis(70)) })
     });
-    Scene {
+    SentinelView {
         names: MasterNames::default(),
         me: ServerId(1),
         peers: peers.collect(),
         offsets: BTreeMap::from([(ReplicaId(2), 850)]),
         led_for: BTreeMap::from([(ShardId(0), Duration::from_secs(5))]),
-        handed_over: BTreeSet::new(),
+        transferred: BTreeSet::new(),
         silent_after: Duration::from_millis(600),
         view,
     }
@@ -86,7 +86,9 @@ pub(crate) fn converse<'a>(
         loop {
             match session.turn(&around, &mut out) {
                 Step::Again => {}
-                Step::Failover(_) => session.failed_over(Err::<(), _>(HandoverError::NoHeir), &mut out),
+                Step::Failover(_) => {
+                    session.failed_over(Err::<(), _>(LeaderTransferError::NoTarget), &mut out)
+                }
                 Step::Shutdown => session.shutdown_withdrawn(&mut out),
                 Step::Close => break 'conversation,
                 Step::Read if session.is_flooded() => {

@@ -1,7 +1,7 @@
 //! Conversations of clients with the Sentinel port, without sockets. Except for addresses and times, the replies are
 //! those of a Redis Sentinel 7.0.15 to the same requests.
 
-use super::scene::{Scene, Tunables};
+use super::scene::{SentinelView, Tunables};
 use super::session::{Session, Step, Surroundings};
 use super::testing::scene;
 use crate::port::Port;
@@ -9,14 +9,14 @@ use crate::resp::RespSink;
 use crate::settings::password::Password;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{Mode, ServerId, ShardId, View};
-use kvorum_node::HandoverError;
+use kvorum_node::LeaderTransferError;
 use std::cell::RefCell;
 use std::sync::Arc;
 
 struct Conversation {
     port: Port,
     session: Session,
-    scene: Option<Scene>,
+    scene: Option<SentinelView>,
     tunables: Tunables,
     announced_port: Option<u16>,
     /// Events that the server's subscribers got.
@@ -201,7 +201,7 @@ fn replicas_and_sentinels_have_the_fields_of_redis_in_its_order() {
 }
 
 #[test]
-fn who_is_silent_is_down() {
+fn a_silent_server_is_down() {
     let mut client = Conversation::one_shard();
     client.silence(&[2]);
     let replicas = client.words("SENTINEL REPLICAS mymaster");
@@ -229,7 +229,7 @@ fn who_is_silent_is_down() {
 }
 
 #[test]
-fn what_is_wrong_is_said_in_the_words_of_redis() {
+fn errors_have_the_texts_of_redis() {
     let mut client = Conversation::one_shard();
     let unknown = "ERR unknown command";
     client.expect_errors(&[
@@ -359,7 +359,7 @@ fn command_speaks_of_the_commands_of_a_sentinel() {
 }
 
 #[test]
-fn what_is_set_is_remembered_and_shown() {
+fn a_changed_setting_is_remembered_and_shown() {
     let mut client = Conversation::one_shard();
     client.expect(
         "SENTINEL SET mymaster down-after-milliseconds 5000 failover-timeout 60000 parallel-syncs 2 quorum 2 auth-pass x",
@@ -377,7 +377,7 @@ fn what_is_set_is_remembered_and_shown() {
 }
 
 #[test]
-fn what_is_set_is_told() {
+fn a_changed_setting_is_reported() {
     let mut client = Conversation::one_shard();
     client.expect("SENTINEL SET mymaster Failover-Timeout 60000 auth-pass secret quorum 2", "+OK\r\n");
     client.expect(
@@ -445,7 +445,7 @@ fn subscriptions_in_resp3() {
 }
 
 #[test]
-fn events_go_to_those_who_subscribed() {
+fn events_go_to_their_subscribers() {
     let mut client = Conversation::one_shard();
     assert_eq!(client.publish("+sdown", "x"), "");
     client.say("SUBSCRIBE +switch-master\nPSUBSCRIBE +s*");
@@ -484,21 +484,27 @@ fn a_password_of_the_server_is_one_of_the_sentinel() {
 }
 
 #[test]
-fn a_failover_is_carried_out_by_whoever_runs_the_session() {
+fn a_failover_is_carried_out_by_the_caller_of_the_session() {
     let mut client = Conversation::three_shards();
     assert_eq!(client.say("SENTINEL FAILOVER shard-1\nPING"), "");
     assert_eq!(client.last, Step::Failover(ShardId(1)));
-    let reply = |client: &Conversation, outcome: Result<(), HandoverError>| {
+    let reply = |client: &Conversation, outcome: Result<(), LeaderTransferError>| {
         let mut out = RespSink::default();
         client.session.failed_over(outcome, &mut out);
         String::from_utf8_lossy(out.bytes()).into_owned()
     };
     assert_eq!(reply(&client, Ok(())), "+OK\r\n");
-    assert_eq!(reply(&client, Err(HandoverError::NoHeir)), "-NOGOODSLAVE No suitable replica to promote\r\n");
-    assert_eq!(reply(&client, Err(HandoverError::InProgress)), "-INPROG Failover already in progress\r\n");
+    assert_eq!(
+        reply(&client, Err(LeaderTransferError::NoTarget)),
+        "-NOGOODSLAVE No suitable replica to promote\r\n"
+    );
+    assert_eq!(
+        reply(&client, Err(LeaderTransferError::InProgress)),
+        "-INPROG Failover already in progress\r\n"
+    );
     // The request behind it is answered now.
     assert_eq!(client.send(b""), "+PONG\r\n");
-    client.scene.as_mut().unwrap().handed_over.insert(ShardId(1));
+    client.scene.as_mut().unwrap().transferred.insert(ShardId(1));
     client.expect_errors(&[("SENTINEL FAILOVER shard-1", "INPROG Failover already in progress")]);
     let said = client.words("SENTINEL MASTER shard-1");
     assert!(said.contains(
@@ -507,7 +513,7 @@ fn a_failover_is_carried_out_by_whoever_runs_the_session() {
 }
 
 #[test]
-fn what_a_client_may_send_and_subscribe_to_has_bounds() {
+fn requests_and_subscriptions_have_bounds() {
     let mut client = Conversation::one_shard();
     let error = "-ERR Protocol error: invalid bulk length\r\n";
     assert_eq!(client.send(b"*1\r\n$1048577\r\n"), error);

@@ -6,7 +6,7 @@
 use super::file::{self, Line};
 use super::live::{out_of_range, parse_number};
 use super::{Change, Config, ROWS, Row, Settings, redis};
-use crate::port::Place;
+use crate::port::PortContext;
 use crate::settings::units::parse_bytes;
 use kvorum_cluster::{ClusterSetting, SETTINGS, Unit};
 use kvorum_keyspace::{Args, Error, Outcome, Sink, glob};
@@ -51,7 +51,7 @@ fn find(name: &[u8]) -> Option<(String, Shown)> {
 }
 
 impl Shown {
-    fn value(self, place: Place<'_>) -> Vec<u8> {
+    fn value(self, place: PortContext<'_>) -> Vec<u8> {
         match self {
             Shown::Own(row) => (row.shown)(&place.port.settings),
             Shown::Cluster(setting) => place.setting(setting.name).to_string().into_bytes(),
@@ -60,7 +60,7 @@ impl Shown {
     }
 
     /// Parses a new value, or returns Redis's error text.
-    fn parse(self, text: &[u8], place: Place<'_>) -> Result<Effect, String> {
+    fn parse(self, text: &[u8], place: PortContext<'_>) -> Result<Effect, String> {
         let is_same = match self {
             Shown::Own(Row { field, live: Some(live), range, .. }) => {
                 let most = place.port.allowance.most_connections();
@@ -106,7 +106,7 @@ impl Shown {
 
 /// CONFIG GET: names and values of the settings that match one of the patterns. A setting that was named without
 /// wildcards is shown as the client wrote it.
-pub(crate) fn get(place: Place<'_>, patterns: &[&[u8]], out: &mut dyn Sink) {
+pub(crate) fn get(place: PortContext<'_>, patterns: &[&[u8]], out: &mut dyn Sink) {
     let mut shown: Vec<(Vec<u8>, Shown)> = Vec::new();
     let mut seen = BTreeSet::new();
     for pattern in patterns {
@@ -132,7 +132,7 @@ pub(crate) fn get(place: Place<'_>, patterns: &[&[u8]], out: &mut dyn Sink) {
 }
 
 /// CONFIG SET: changes all of the settings or none. Returns those of the whole cluster, which the caller has to change.
-pub(crate) fn set(place: Place<'_>, pairs: Args<'_>) -> Result<BTreeMap<String, i64>, Error> {
+pub(crate) fn set(place: PortContext<'_>, pairs: Args<'_>) -> Result<BTreeMap<String, i64>, Error> {
     if !pairs.len().is_multiple_of(2) {
         return Err(Error::SYNTAX);
     }
@@ -178,7 +178,7 @@ pub(crate) enum Extent {
 }
 
 /// CONFIG REWRITE: writes the settings that CONFIG SET can change to the configuration file, under the same names.
-pub(crate) fn rewrite(place: Place<'_>, extent: Extent) -> Outcome {
+pub(crate) fn rewrite(place: PortContext<'_>, extent: Extent) -> Outcome {
     let settings = &place.port.settings;
     let Some(path) = &settings.file else {
         return Err(Error::new("ERR The server is running without a config file"));

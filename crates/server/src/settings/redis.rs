@@ -3,7 +3,7 @@
 //! Every value is true of this server. Settings of Redis that have no meaning here are not shown.
 
 use super::live::{parse_flag, parse_number};
-use crate::port::Place;
+use crate::port::PortContext;
 use kvorum_cluster::{Durability, Mode};
 
 /// A setting of Redis.
@@ -11,7 +11,7 @@ pub(super) struct Row {
     pub(super) name: &'static str,
     /// The format of a new value, if Redis can change the setting at run time. CONFIG SET then accepts the current value.
     pub(super) form: Option<Form>,
-    pub(super) value: fn(Place<'_>) -> String,
+    pub(super) value: fn(PortContext<'_>) -> String,
 }
 
 /// The format of a value.
@@ -22,11 +22,11 @@ pub(super) enum Form {
     Text,
 }
 
-const fn only(name: &'static str, form: Form, value: fn(Place<'_>) -> String) -> Row {
+const fn only(name: &'static str, form: Form, value: fn(PortContext<'_>) -> String) -> Row {
     Row { name, form: Some(form), value }
 }
 
-const fn fixed(name: &'static str, value: fn(Place<'_>) -> String) -> Row {
+const fn fixed(name: &'static str, value: fn(PortContext<'_>) -> String) -> Row {
     Row { name, form: None, value }
 }
 
@@ -98,12 +98,12 @@ fn no() -> String {
     "no".to_owned()
 }
 
-fn durability(place: Place<'_>) -> Option<Durability> {
+fn durability(place: PortContext<'_>) -> Option<Durability> {
     place.replica.map(|replica| replica.view().topology.durability)
 }
 
 /// Replicas of the shard behind the port.
-fn replicas(place: Place<'_>) -> usize {
+fn replicas(place: PortContext<'_>) -> usize {
     place.replica.map_or(0, |replica| {
         replica.view().topology.replica(replica.id()).map_or(0, |(shard, _)| shard.replicas.len())
     })

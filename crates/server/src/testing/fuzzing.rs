@@ -5,9 +5,9 @@
 
 use crate::client::session::{Action, Session};
 use crate::command::Next;
-use crate::port::Place;
-use crate::port::backend::Replica;
-use crate::resp::{Limits, Protocol, RequestDecoder, RespSink};
+use crate::port::PortContext;
+use crate::port::backend::Backend;
+use crate::resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use crate::sentinel::testing as sentinel;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::Mode;
@@ -39,7 +39,7 @@ struct Decoded {
 /// keeps much more memory than its input takes.
 pub fn decode(bytes: &[u8]) {
     let Some((&choice, bytes)) = bytes.split_first() else { return };
-    let limits = Limits { bulk_bytes: MAX_BULK_BYTES, stranger: choice & 1 == 1 };
+    let limits = RequestLimits { bulk_bytes: MAX_BULK_BYTES, stranger: choice & 1 == 1 };
     let whole = decoded([bytes].into_iter(), limits);
     let piece = usize::from(choice >> 1) + 2;
     let sizes = [1, piece, piece * piece];
@@ -49,7 +49,7 @@ pub fn decode(bytes: &[u8]) {
     }
 }
 
-fn decoded<'a>(pieces: impl Iterator<Item = &'a [u8]>, limits: Limits) -> Decoded {
+fn decoded<'a>(pieces: impl Iterator<Item = &'a [u8]>, limits: RequestLimits) -> Decoded {
     let mut decoder = RequestDecoder::default();
     let mut decoded = Decoded { requests: Vec::new(), error: None };
     let mut given = 0;
@@ -97,11 +97,11 @@ pub fn converse(bytes: &[u8]) -> Vec<u8> {
     let port = port();
     let loopback = |port| (std::net::Ipv4Addr::LOCALHOST, port).into();
     let mut session = Session::new(port.clients.enter(loopback(50_000), loopback(7_000), 0), &port);
-    let place = Place { port: &port, replica: Some(&replica as &dyn Replica) };
+    let place = PortContext { port: &port, replica: Some(&replica as &dyn Backend) };
     let (mut decoder, mut replies) = (RequestDecoder::default(), Vec::new());
     decoder.buffer(bytes.len()).extend_from_slice(bytes);
     for _ in 0..MAX_REQUESTS {
-        let limits = Limits { bulk_bytes: MAX_BULK_BYTES, stranger: session.lacks_password(&port) };
+        let limits = RequestLimits { bulk_bytes: MAX_BULK_BYTES, stranger: session.lacks_password(&port) };
         let args = match decoder.next(limits) {
             Ok(Some(args)) => args,
             Ok(None) => break,

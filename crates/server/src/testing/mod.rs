@@ -11,7 +11,7 @@ pub mod fuzzing;
 pub mod simulation;
 
 use crate::port::Port;
-use crate::port::backend::{DatabaseFacts, Failure, KeyspaceFacts, Replica, Standing};
+use crate::port::backend::{Backend, DatabaseFacts, Failure, KeyspaceFacts, Standing};
 use crate::port::shutdown::Control;
 use crate::resp::RespSink;
 use crate::settings::{Config, Settings};
@@ -22,7 +22,7 @@ use kvorum_cluster::{
     place,
 };
 use kvorum_keyspace::{Keyspace, Run, Sink, Slot};
-use kvorum_node::{Batch, HandoverError, Publication, ReadError, ReplySink, SnapshotStats};
+use kvorum_node::{Batch, LeaderTransferError, Publication, ReadError, ReplySink, SnapshotStats};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -81,7 +81,7 @@ impl Scripted {
                 .zip(servers)
                 .map(|(n, id)| {
                     let host = format!("10.0.0.{n}");
-                    let (peer, hex, tenure) = (None, None, kvorum_cluster::Tenure::Settled);
+                    let (peer, hex, tenure) = (None, None, kvorum_cluster::ServerState::Settled);
                     (id, Server { id, host, base_port: 7000, peer, up: true, hex, tenure })
                 })
                 .collect(),
@@ -183,19 +183,19 @@ impl Scripted {
     }
 
     /// Notes what a command asks for. Without a time-out to wait for, it asks in advance, for CLIENT UNBLOCK.
-    fn wish(&self, patience: Option<Duration>, text: impl FnOnce() -> String) {
-        if patience != Some(Duration::ZERO) {
+    fn wish(&self, timeout: Option<Duration>, text: impl FnOnce() -> String) {
+        if timeout != Some(Duration::ZERO) {
             *self.0.wish.lock() = Some(text());
         }
     }
 
     /// How many followers have everything, with [`wait_for_ever`](Scripted::wait_for_ever) only after the time-out.
-    fn others(&self, replicas: usize, patience: Option<Duration>) -> BoxFuture<'static, usize> {
+    fn others(&self, replicas: usize, timeout: Option<Duration>) -> BoxFuture<'static, usize> {
         let late = self.0.followers_are_late.load(Ordering::Relaxed);
         async move {
-            match (late, patience) {
+            match (late, timeout) {
                 (false, _) => {}
-                (true, Some(patience)) => tokio::time::sleep(patience).await,
+                (true, Some(timeout)) => tokio::time::sleep(timeout).await,
                 (true, None) => std::future::pending().await,
             }
             replicas.min(2)
@@ -233,7 +233,7 @@ impl Scripted {
     }
 }
 
-impl Replica for Scripted {
+impl Backend for Scripted {
     fn view(&self) -> Arc<View> {
         self.0.view.borrow().clone()
     }
@@ -369,24 +369,21 @@ impl Replica for Scripted {
         }
     }
 
-    fn wait_replicas(&self, replicas: usize, patience: Option<Duration>) -> BoxFuture<'static, usize> {
-        self.wish(patience, || {
-            format!("wait {replicas} {:?}", patience.map(|patience| patience.as_millis()))
-        });
-        self.others(replicas, patience)
+    fn wait_replicas(&self, replicas: usize, timeout: Option<Duration>) -> BoxFuture<'static, usize> {
+        self.wish(timeout, || format!("wait {replicas} {:?}", timeout.map(|timeout| timeout.as_millis())));
+        self.others(replicas, timeout)
     }
 
     fn wait_on_disk(
         &self,
         local: bool,
         replicas: usize,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> BoxFuture<'static, (bool, usize)> {
-        let wish = || {
-            format!("wait for disks {local} {replicas} {:?}", patience.map(|patience| patience.as_millis()))
-        };
-        self.wish(patience, wish);
-        let others = self.others(replicas, patience);
+        let wish =
+            || format!("wait for disks {local} {replicas} {:?}", timeout.map(|timeout| timeout.as_millis()));
+        self.wish(timeout, wish);
+        let others = self.others(replicas, timeout);
         async move { (local, others.await) }.boxed()
     }
 
@@ -395,11 +392,15 @@ impl Replica for Scripted {
         std::future::ready(Ok(0)).boxed()
     }
 
-    fn hand_over(&self, to: Option<ReplicaId>) -> BoxFuture<'static, Result<(), HandoverError>> {
+    fn transfer_leadership(
+        &self,
+        to: Option<ReplicaId>,
+    ) -> BoxFuture<'static, Result<(), LeaderTransferError>> {
         self.wish(None, || to.map_or_else(|| "hand over".to_owned(), |to| format!("hand over to {to}")));
-        let heir = to.map_or(2, |to| to.0);
-        self.0.log.lock().push(format!("hand over to {heir}"));
-        std::future::ready(if heir == 2 { Ok(()) } else { Err(HandoverError::NotReady) }).boxed()
+        let transfer_target = to.map_or(2, |to| to.0);
+        self.0.log.lock().push(format!("hand over to {transfer_target}"));
+        std::future::ready(if transfer_target == 2 { Ok(()) } else { Err(LeaderTransferError::NotReady) })
+            .boxed()
     }
 
     fn change_settings(&self, settings: BTreeMap<String, i64>) -> BoxFuture<'static, Result<(), String>> {

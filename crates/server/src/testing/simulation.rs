@@ -1,8 +1,8 @@
 //! Client ports without sockets, for the simulation of whole clusters.
 
 use crate::client::pubsub::Channels;
-use crate::connection::{self, Shared};
-use crate::port::backend::NodeReplica;
+use crate::connection::{self, PortState};
+use crate::port::backend::NodeBackend;
 use crate::serve::occupy;
 use crate::stats::clock;
 use crate::testing::port;
@@ -21,7 +21,7 @@ pub struct ClientPorts(Arc<Ports>);
 struct Ports {
     node: Node,
     channels: Arc<Channels>,
-    open: Mutex<BTreeMap<ShardId, Arc<Shared<NodeReplica>>>>,
+    open: Mutex<BTreeMap<ShardId, Arc<PortState<NodeBackend>>>>,
 }
 
 impl ClientPorts {
@@ -52,7 +52,7 @@ impl ClientPorts {
 }
 
 impl Ports {
-    fn of(&self, number: u16) -> Option<Arc<Shared<NodeReplica>>> {
+    fn of(&self, number: u16) -> Option<Arc<PortState<NodeBackend>>> {
         let id = ShardId(number.checked_sub(self.node.config().base_port)?);
         let shard = self.node.shard(id)?;
         let mut open = self.open.lock();
@@ -62,7 +62,7 @@ impl Ports {
             port.channels = Arc::clone(&self.channels);
             // The slow log depends on the machine's clock, so it would make runs differ.
             port.settings.slowlog_log_slower_than.set(-1);
-            Arc::new(Shared::new(port))
+            Arc::new(PortState::new(port))
         });
         occupy(shared, &self.node, &shard);
         Some(Arc::clone(shared))

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Server {
     pub(crate) node: Node,
@@ -46,7 +46,7 @@ impl Server {
     /// Ends it; its ports are there for the next one.
     pub(crate) async fn stop(self) -> PortBlock {
         drop(self.stop);
-        tokio::time::timeout(PATIENCE, self.task).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, self.task).await.unwrap().unwrap();
         self.node.shutdown().await;
         self.ports
     }

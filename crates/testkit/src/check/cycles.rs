@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_real_time_orders_what_does_not_overlap() {
+    fn real_time_orders_operations_that_do_not_overlap() {
         let times = [Some((0, Some(1))), Some((2, Some(3))), Some((4, None)), None];
         let mut dependencies = Dependencies::in_time(&times);
         assert!(names(&dependencies).is_empty());

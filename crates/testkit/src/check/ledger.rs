@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_nobody_read_is_no_pass() {
+    fn a_key_that_was_never_read_is_no_pass() {
         assert!(!ledger().audit(&BTreeMap::new()).is_clean());
     }
 

@@ -43,7 +43,7 @@ impl Elements {
     ///
     /// # Panics
     /// When it was added before: elements are unique.
-    pub fn note_added(&mut self, element: &str, outcome: &Outcome) {
+    pub fn record_added(&mut self, element: &str, outcome: &Outcome) {
         let element_now = Element { added: Told::by(outcome), removed: None };
         let before = self.elements.insert(element.to_owned(), element_now);
         assert!(before.is_none(), "{element} was added twice");
@@ -53,7 +53,7 @@ impl Elements {
     ///
     /// # Panics
     /// When its addition was not acknowledged, or it was removed before, because nothing could be checked then.
-    pub fn note_removed(&mut self, element: &str, outcome: &Outcome) {
+    pub fn record_removed(&mut self, element: &str, outcome: &Outcome) {
         let known = self.elements.get_mut(element).filter(|known| known.added == Told::Done);
         let known = known.unwrap_or_else(|| panic!("{element} was not there to be removed"));
         assert!(known.removed.is_none(), "{element} was removed twice");
@@ -76,10 +76,10 @@ impl Elements {
     }
 
     /// Checks the whole set as it was read at the end; `found` has an element as often as the read returned it.
-    pub fn judge<'a>(&self, found: impl IntoIterator<Item = &'a str>) -> Judgement {
+    pub fn evaluate<'a>(&self, found: impl IntoIterator<Item = &'a str>) -> CheckResult {
         let mut times: BTreeMap<&str, u32> = BTreeMap::new();
         found.into_iter().for_each(|element| *times.entry(element).or_default() += 1);
-        let mut judgement = Judgement { elements: self.elements.len(), ..Judgement::default() };
+        let mut judgement = CheckResult { elements: self.elements.len(), ..CheckResult::default() };
         for (name, element) in &self.elements {
             let is_there = times.contains_key(name.as_str());
             match (element.added, element.removed) {
@@ -103,7 +103,7 @@ impl Elements {
 
 /// The result of the check.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Judgement {
+pub struct CheckResult {
     /// Number of checked elements.
     pub elements: usize,
     /// Elements that were acknowledged, were not removed, and are missing.
@@ -116,16 +116,16 @@ pub struct Judgement {
     pub doubled: Vec<String>,
 }
 
-impl Judgement {
+impl CheckResult {
     /// Whether the check found no problem.
     pub fn is_clean(&self) -> bool {
         [&self.lost, &self.resurrected, &self.invented, &self.doubled].iter().all(|wrong| wrong.is_empty())
     }
 }
 
-impl fmt::Display for Judgement {
+impl fmt::Display for CheckResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Judgement { elements, lost, resurrected, invented, doubled } = self;
+        let CheckResult { elements, lost, resurrected, invented, doubled } = self;
         write!(f, "{elements} elements")?;
         for (what, which) in
             [("lost", lost), ("resurrected", resurrected), ("invented", invented), ("doubled", doubled)]
@@ -151,13 +151,13 @@ mod tests {
         let unknown = Outcome::Unknown(String::new());
         let mut elements = Elements::default();
         for name in ["kept", "gone", "maybe-gone", "still"] {
-            elements.note_added(name, &ok);
+            elements.record_added(name, &ok);
         }
-        elements.note_added("perhaps", &unknown);
-        elements.note_added("never", &refused);
-        elements.note_removed("gone", &ok);
-        elements.note_removed("maybe-gone", &unknown);
-        elements.note_removed("still", &refused);
+        elements.record_added("perhaps", &unknown);
+        elements.record_added("never", &refused);
+        elements.record_removed("gone", &ok);
+        elements.record_removed("maybe-gone", &unknown);
+        elements.record_removed("still", &refused);
         elements
     }
 
@@ -169,37 +169,37 @@ mod tests {
             &["kept", "still", "perhaps"],
             &["perhaps", "still", "maybe-gone", "kept"],
         ] {
-            let judgement = elements().judge(found.iter().copied());
+            let judgement = elements().evaluate(found.iter().copied());
             assert!(judgement.is_clean(), "{judgement}");
         }
     }
 
     #[test]
     fn a_lost_element_is_caught() {
-        assert_eq!(elements().judge(["still"]).lost, ["kept"]);
-        assert_eq!(elements().judge(["kept"]).lost, ["still"], "its removal was refused");
+        assert_eq!(elements().evaluate(["still"]).lost, ["kept"]);
+        assert_eq!(elements().evaluate(["kept"]).lost, ["still"], "its removal was refused");
     }
 
     #[test]
     fn a_removed_element_that_is_back_is_caught() {
-        assert_eq!(elements().judge(["kept", "still", "gone"]).resurrected, ["gone"]);
+        assert_eq!(elements().evaluate(["kept", "still", "gone"]).resurrected, ["gone"]);
     }
 
     #[test]
     fn a_refused_element_and_one_from_nowhere_are_caught() {
-        assert_eq!(elements().judge(["kept", "still", "never"]).invented, ["never"]);
-        assert_eq!(elements().judge(["kept", "still", "stranger"]).invented, ["stranger"]);
+        assert_eq!(elements().evaluate(["kept", "still", "never"]).invented, ["never"]);
+        assert_eq!(elements().evaluate(["kept", "still", "stranger"]).invented, ["stranger"]);
     }
 
     #[test]
     fn an_element_that_is_there_twice_is_caught() {
-        assert_eq!(elements().judge(["kept", "still", "kept"]).doubled, ["kept"]);
+        assert_eq!(elements().evaluate(["kept", "still", "kept"]).doubled, ["kept"]);
     }
 
     #[test]
     #[should_panic(expected = "not there to be removed")]
-    fn only_what_is_certainly_there_is_removed() {
+    fn only_elements_that_certainly_exist_are_removed() {
         let unknown = Outcome::Unknown(String::new());
-        elements().note_removed("perhaps", &unknown);
+        elements().record_removed("perhaps", &unknown);
     }
 }

@@ -11,7 +11,7 @@ use crate::client::connection::encode;
 use crate::client::reply::Reply;
 
 /// Time-out for a reply.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection.
 #[derive(Debug)]
@@ -30,8 +30,8 @@ impl Plain {
     pub fn open(addr: impl ToSocketAddrs) -> io::Result<Plain> {
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(Plain { stream, received: Vec::new(), used: 0 })
     }
 
@@ -47,7 +47,7 @@ impl Plain {
     ///
     /// # Errors
     /// `UnexpectedEof` when the server closed the connection, `InvalidData` when it sent bytes that are not RESP,
-    /// `WouldBlock` when no reply arrived within [`PATIENCE`].
+    /// `WouldBlock` when no reply arrived within [`TIMEOUT`].
     pub fn receive(&mut self) -> io::Result<Reply> {
         let mut chunk = vec![0; 64 * 1024];
         loop {
@@ -85,7 +85,7 @@ impl Plain {
     pub fn receive_within(&mut self, limit: Duration) -> io::Result<Option<Reply>> {
         self.stream.set_read_timeout(Some(limit))?;
         let received = self.receive();
-        self.stream.set_read_timeout(Some(PATIENCE))?;
+        self.stream.set_read_timeout(Some(TIMEOUT))?;
         match received {
             Ok(reply) => Ok(Some(reply)),
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => Ok(None),

@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_resp_is_an_error() {
+    async fn malformed_resp_is_an_error() {
         let mut connection = served(b"HTTP/1.1 400 Bad Request\r\n\r\n", 1000).await;
         assert_eq!(connection.receive().await.unwrap_err().kind(), io::ErrorKind::InvalidData);
     }

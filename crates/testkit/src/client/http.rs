@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Longest time for a response.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A response.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,7 +39,7 @@ pub async fn send(addr: &str, request: &[u8]) -> Result<Response> {
         }
         Ok::<_, std::io::Error>(bytes)
     };
-    let bytes = tokio::time::timeout(PATIENCE, answered).await.context("no answer")??;
+    let bytes = tokio::time::timeout(TIMEOUT, answered).await.context("no answer")??;
     let text = String::from_utf8(bytes).context("an answer is text")?;
     let (head, body) = text.split_once("\r\n\r\n").with_context(|| format!("{text:?} is no answer"))?;
     let status = head.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_a_little_wrong_is_found() {
+    fn small_errors_are_found() {
         for (from, to) in [
             ("h_count 2\n", "h_count 2"),
             ("x=\"2\"", "x=\"1\""),

@@ -79,16 +79,16 @@ impl fmt::Display for Outcome {
 
 /// The time-outs of a client.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct Timeouts {
     /// For one reply. After it the command is `Unknown`.
     pub reply: Duration,
     /// For a command that is refused repeatedly, over all attempts. After it the command is `Refused`.
     pub command: Duration,
 }
 
-impl Default for Patience {
-    fn default() -> Patience {
-        Patience { reply: Duration::from_secs(10), command: Duration::from_secs(20) }
+impl Default for Timeouts {
+    fn default() -> Timeouts {
+        Timeouts { reply: Duration::from_secs(10), command: Duration::from_secs(20) }
     }
 }
 
@@ -130,7 +130,7 @@ impl Network for Tcp {
 pub struct Client {
     network: Arc<dyn Network>,
     seeds: Vec<String>,
-    patience: Patience,
+    timeout: Timeouts,
     blocked: Blocked,
     owners: Vec<Option<String>>,
     connections: HashMap<String, Connection>,
@@ -234,7 +234,7 @@ fn usable(connection: Option<Connection>) -> Option<Connection> {
 }
 
 /// Time-out for a reply of a Sentinel. After it the client asks the next one.
-const SENTINEL_PATIENCE: Duration = Duration::from_millis(200);
+const SENTINEL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Time during which the client avoids an address that did not answer.
 const PASSED_OVER: Duration = Duration::from_secs(5);
@@ -247,7 +247,7 @@ impl Client {
         Client {
             network: Arc::new(Tcp),
             seeds,
-            patience: Patience::default(),
+            timeout: Timeouts::default(),
             blocked: Blocked::default(),
             owners: vec![None; SLOTS.into()],
             connections: HashMap::new(),
@@ -273,8 +273,8 @@ impl Client {
     }
 
     /// The same client with other time-outs.
-    pub fn with_patience(mut self, patience: Patience) -> Client {
-        self.patience = patience;
+    pub fn with_timeouts(mut self, timeout: Timeouts) -> Client {
+        self.timeout = timeout;
         self
     }
 
@@ -285,8 +285,8 @@ impl Client {
     }
 
     /// Its time-outs.
-    pub fn patience(&self) -> Patience {
-        self.patience
+    pub fn timeout(&self) -> Timeouts {
+        self.timeout
     }
 
     /// Number of refused attempts, also of commands that succeeded later: by the error's first word, or `no connection`. Redirects to another
@@ -295,7 +295,7 @@ impl Client {
         &self.refusals
     }
 
-    fn note_refusal(&mut self, why: &str) {
+    fn record_refusal(&mut self, why: &str) {
         let code = why.split(' ').next().unwrap_or_default();
         let kind = match code {
             "MOVED" | "ASK" => return,
@@ -340,7 +340,7 @@ impl Client {
     async fn ask_slots(&mut self) -> Result<Vec<SlotRange>, String> {
         let seed = self.any_seed();
         let learned = async { cluster_slots(&mut self.open(&seed).await?).await };
-        match tokio::time::timeout(self.patience.reply, learned).await {
+        match tokio::time::timeout(self.timeout.reply, learned).await {
             Ok(learned) => learned.map_err(|e| format!("{seed}: {e}")),
             Err(_) => {
                 self.forget(&seed);
@@ -384,7 +384,7 @@ impl Client {
             _ => {
                 let opened = async {
                     let mut connection = self.open(&addr).await?;
-                    connection.call_within(self.patience.reply, &["READONLY"]).await?;
+                    connection.call_within(self.timeout.reply, &["READONLY"]).await?;
                     io::Result::Ok(connection)
                 };
                 match opened.await {
@@ -393,7 +393,7 @@ impl Client {
                 }
             }
         };
-        match connection.call_within(self.patience.reply, argv).await {
+        match connection.call_within(self.timeout.reply, argv).await {
             Ok(reply) => {
                 self.readers.insert(addr, connection);
                 Outcome::of_reply(reply)
@@ -404,7 +404,7 @@ impl Client {
 
     async fn run(&mut self, slot: u16, job: &Job<'_>) -> Outcome {
         let slot = usize::from(slot);
-        let deadline = Instant::now() + self.patience.command;
+        let deadline = Instant::now() + self.timeout.command;
         let mut pause = Duration::from_millis(2);
         loop {
             let addr = match &self.owners[slot] {
@@ -418,7 +418,7 @@ impl Client {
                 Outcome::Refused(why) => why,
                 certain => return certain,
             };
-            self.note_refusal(&why);
+            self.record_refusal(&why);
             let moved = why.strip_prefix("MOVED ").and_then(|rest| rest.split_once(' '));
             if let Some((moved_slot, to)) = moved {
                 // Redis writes IPv6 addresses without brackets here.
@@ -456,7 +456,7 @@ impl Client {
                 Err(e) => return Outcome::Refused(format!("connecting to {addr}: {e}")),
             },
         };
-        match job.run(&mut connection, self.patience.reply).await {
+        match job.run(&mut connection, self.timeout.reply).await {
             Ok(outcome) => {
                 self.connections.insert(addr.to_owned(), connection);
                 outcome
@@ -494,11 +494,11 @@ impl Client {
             let asking = async {
                 let mut connection = self.open(sentinel).await.ok()?;
                 let argv = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", master];
-                let reply = connection.call_within(SENTINEL_PATIENCE, &argv).await.ok()?;
+                let reply = connection.call_within(SENTINEL_TIMEOUT, &argv).await.ok()?;
                 let parts = reply.items()?;
                 Some(join(&parts.first()?.text()?, parts.get(1)?.text()?))
             };
-            if let Ok(Some(addr)) = tokio::time::timeout(SENTINEL_PATIENCE, asking).await {
+            if let Ok(Some(addr)) = tokio::time::timeout(SENTINEL_TIMEOUT, asking).await {
                 return Some(addr);
             }
         }
@@ -570,7 +570,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     fn impatient(addr: String) -> Client {
-        Client::new([addr]).with_patience(Patience {
+        Client::new([addr]).with_timeouts(Timeouts {
             reply: Duration::from_millis(200),
             command: Duration::from_millis(100),
         })
@@ -641,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn who_did_not_answer_is_passed_over_with_its_host_if_there_are_others() {
+    fn a_silent_address_is_skipped_with_its_host_if_there_are_others() {
         let seeds = ["a:1", "a:2", "b:1", "b:2"].map(str::to_owned);
         let mut client = Client::new(seeds);
         client.forget("a:1");
@@ -656,7 +656,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_sentinel_is_asked_who_the_master_is() {
+    async fn a_sentinel_is_asked_for_the_master() {
         let master = server(vec!["+OK\r\n".to_owned()]).await;
         let (host, port) = master.rsplit_once(':').unwrap();
         let told = format!("*2\r\n${}\r\n{host}\r\n${}\r\n{port}\r\n", host.len(), port.len());
@@ -676,7 +676,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_out_of_reach_is_not_asked() {
+    async fn an_unreachable_server_is_not_asked() {
         let addr = server(vec!["+OK\r\n".to_owned(), "+OK\r\n".to_owned()]).await;
         let blocked = Blocked::default();
         let mut client = impatient(addr.clone()).with_blocked(blocked.clone());
@@ -696,7 +696,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refusals_are_retried_while_patience_lasts() {
+    async fn refusals_are_retried_until_the_timeout() {
         let down = "-CLUSTERDOWN The cluster is down\r\n".to_owned();
         let addr = server(vec![down.clone(), down, "+OK\r\n".to_owned()]).await;
         let mut client = impatient(addr);

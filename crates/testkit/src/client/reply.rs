@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_resp_is_refused() {
+    fn malformed_resp_is_refused() {
         for bytes in
             [&b"HTTP/1.1\r\n"[..], b":x\r\n", b"$-2\r\n", b"$1\r\nabc", b"+a\n", b"#x\r\n", b"=3\r\nabc\r\n"]
         {
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_flat_is_what_resp2_says() {
+    fn a_flattened_reply_equals_that_of_resp2() {
         let map = Reply::Map(vec![(Reply::Bulk(b"k".to_vec()), Reply::Set(vec![Reply::Boolean(false)]))]);
         let flat = Reply::Array(vec![Reply::Bulk(b"k".to_vec()), Reply::Array(vec![Reply::Int(0)])]);
         assert_eq!(map.clone().flat(), flat);

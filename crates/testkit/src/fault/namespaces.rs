@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_receiver_drops_what_is_cut_and_loses_of_the_rest() {
+    fn the_receiver_drops_cut_links_and_loses_packets_of_the_rest() {
         let address = |number| format!("10.0.0.{number}");
         assert_eq!(rules(1, 3, &[], 0, address), "*filter\n:INPUT ACCEPT\nCOMMIT\n");
         assert_eq!(

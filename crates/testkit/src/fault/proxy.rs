@@ -29,7 +29,7 @@ const PIECES: usize = 64;
 
 /// The state of one direction between two servers.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-struct Weather {
+struct NetworkFaults {
     cut: bool,
     delay: Duration,
     /// Changes when connections must break.
@@ -40,7 +40,7 @@ struct Weather {
 #[derive(Debug)]
 pub struct Proxies {
     /// For each ordered pair of servers, the state of the direction from the first to the second.
-    directions: BTreeMap<(u16, u16), watch::Sender<Weather>>,
+    directions: BTreeMap<(u16, u16), watch::Sender<NetworkFaults>>,
     listeners: BTreeMap<(u16, u16), SocketAddr>,
     runtime: Option<Runtime>,
 }
@@ -57,8 +57,8 @@ impl Proxies {
             .enable_all()
             .build()
             .context("starting the proxies")?;
-        let directions: BTreeMap<(u16, u16), watch::Sender<Weather>> =
-            pairs(map).map(|pair| (pair, watch::Sender::new(Weather::default()))).collect();
+        let directions: BTreeMap<(u16, u16), watch::Sender<NetworkFaults>> =
+            pairs(map).map(|pair| (pair, watch::Sender::new(NetworkFaults::default()))).collect();
         let mut listeners = BTreeMap::new();
         for (from, to) in pairs(map) {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").context("listening")?;
@@ -91,11 +91,11 @@ impl Proxies {
                 for pair in pairs {
                     let direction =
                         self.directions.get(pair).with_context(|| format!("no servers {pair:?}"))?;
-                    direction.send_modify(|weather| weather.cut = true);
+                    direction.send_modify(|faults| faults.cut = true);
                 }
             }
-            Fault::Delay(delay) => self.all(|weather| weather.delay = *delay),
-            Fault::Reset => self.all(|weather| weather.resets += 1),
+            Fault::Delay(delay) => self.all(|faults| faults.delay = *delay),
+            Fault::Reset => self.all(|faults| faults.resets += 1),
             other => bail!("proxies cannot do {other:?}"),
         }
         Ok(())
@@ -103,10 +103,10 @@ impl Proxies {
 
     /// Ends all faults.
     pub fn heal(&mut self) {
-        self.all(|weather| *weather = Weather { resets: weather.resets, ..Weather::default() });
+        self.all(|faults| *faults = NetworkFaults { resets: faults.resets, ..NetworkFaults::default() });
     }
 
-    fn all(&self, change: impl Fn(&mut Weather)) {
+    fn all(&self, change: impl Fn(&mut NetworkFaults)) {
         self.directions.values().for_each(|direction| direction.send_modify(&change));
     }
 }
@@ -123,30 +123,30 @@ impl Drop for Proxies {
 async fn relay(
     client: TcpStream,
     target: String,
-    mut there: watch::Receiver<Weather>,
-    mut back: watch::Receiver<Weather>,
+    mut there: watch::Receiver<NetworkFaults>,
+    mut back: watch::Receiver<NetworkFaults>,
 ) {
     let resets = (there.borrow().resets, back.borrow().resets);
     let reset = {
         let (mut there, mut back) = (there.clone(), back.clone());
         async move {
             tokio::select! {
-                _ = there.wait_for(|weather| weather.resets != resets.0) => {}
-                _ = back.wait_for(|weather| weather.resets != resets.1) => {}
+                _ = there.wait_for(|faults| faults.resets != resets.0) => {}
+                _ = back.wait_for(|faults| faults.resets != resets.1) => {}
             }
         }
     };
     let relayed = async {
         loop {
-            if there.wait_for(|weather| !weather.cut).await.is_err() {
+            if there.wait_for(|faults| !faults.cut).await.is_err() {
                 return;
             }
-            let Ok(weather) = back.wait_for(|weather| !weather.cut).await.map(|weather| *weather) else {
+            let Ok(faults) = back.wait_for(|faults| !faults.cut).await.map(|faults| *faults) else {
                 return;
             };
             let clear = !there.borrow().cut;
             if clear {
-                tokio::time::sleep(weather.delay).await;
+                tokio::time::sleep(faults.delay).await;
                 break;
             }
         }
@@ -165,9 +165,9 @@ async fn relay(
 }
 
 /// Forwards bytes in one direction until the source ends, then closes the target.
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, weather: watch::Receiver<Weather>) {
+async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, faults: watch::Receiver<NetworkFaults>) {
     let (pieces, mut waiting) = mpsc::channel::<(Instant, Bytes)>(PIECES);
-    let arrivals = weather.clone();
+    let arrivals = faults.clone();
     let reads = async move {
         let mut buffer = vec![0; PIECE_BYTES];
         while let Ok(count) = from.read(&mut buffer).await {
@@ -179,11 +179,11 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, weather: watch::
             }
         }
     };
-    let mut gate = weather;
+    let mut gate = faults;
     let writes = async move {
         while let Some((due, piece)) = waiting.recv().await {
             tokio::time::sleep_until(due).await;
-            if gate.wait_for(|weather| !weather.cut).await.is_err() || piece.is_empty() {
+            if gate.wait_for(|faults| !faults.cut).await.is_err() || piece.is_empty() {
                 break;
             }
             if to.write_all(&piece).await.is_err() {
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_reset_breaks_what_is_open_and_nothing_else() {
+    async fn a_reset_breaks_only_open_connections() {
         let (mut proxies, address) = network().await;
         let mut stream = TcpStream::connect(address).await.unwrap();
         assert_eq!(ask(&mut stream, 1).await, Some(2));

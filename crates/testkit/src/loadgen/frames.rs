@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_refused() {
+    fn a_malformed_reply_is_refused() {
         for bytes in ["OK\r\n", "$x\r\n", "%1\r\n", "*99999999999999999999\r\n"] {
             let fed = Frames::default().feed(bytes.as_bytes());
             assert!(matches!(fed, Err(Fault::Malformed(_))), "{bytes:?}: {fed:?}");

@@ -2,7 +2,7 @@
 //!
 //! It has a few threads (by default one), each with an epoll instance and its share of the connections. The bytes of the requests are
 //! prepared; only the numbers of the keys change ([`template`]). Of the replies only the ends are searched ([`frames`]). Durations are
-//! counted in buckets ([`histogram`]). Any error reply, a closed connection, or [`PATIENCE`] without a reply ends the run.
+//! counted in buckets ([`histogram`]). Any error reply, a closed connection, or [`TIMEOUT`] without a reply ends the run.
 //!
 //! | [`Pace`] | a request is sent | its duration counts from |
 //! |---|---|---|
@@ -43,8 +43,8 @@ use schedule::Schedule;
 use template::{MOST_KEYS, Pipeline, Template, key};
 
 /// Longest time without a reply while some are outstanding.
-pub const PATIENCE: Duration = Duration::from_secs(20);
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Events that are taken from epoll at a time, and bytes that are read at a time.
 const EVENTS: usize = 64;
 const READ_BYTES: usize = 64 * 1024;
@@ -271,7 +271,7 @@ impl Line {
             Pace::Counted(requests) => (random, requests),
             Pace::Closed { .. } | Pace::Open { .. } => (random, usize::MAX),
         };
-        let socket = TcpStream::connect_timeout(&target.addr, CONNECT_PATIENCE)
+        let socket = TcpStream::connect_timeout(&target.addr, CONNECT_TIMEOUT)
             .with_context(|| format!("connecting to {}", target.addr))?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
@@ -399,8 +399,8 @@ impl<'a> Worker<'a> {
             }
             let silent_ns = self.now_ns().saturating_sub(self.last_reply_ns);
             ensure!(
-                self.owed == 0 || silent_ns < nanos(PATIENCE),
-                "{} replies are owed, and none came for {PATIENCE:?}",
+                self.owed == 0 || silent_ns < nanos(TIMEOUT),
+                "{} replies are owed, and none came for {TIMEOUT:?}",
                 self.owed
             );
         }

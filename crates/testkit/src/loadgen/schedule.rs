@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_late_finds_all_of_them_with_the_times_they_had() {
+    fn a_late_reader_finds_all_events_with_their_times() {
         let (mut late, mut punctual) = (Schedule::new(3_000), Schedule::new(3_000));
         let mut times = Vec::new();
         for now in (0..=1_000_000_000).step_by(100_000) {

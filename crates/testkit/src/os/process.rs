@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn who_computes_takes_processor_time() {
+    fn a_busy_process_takes_processor_time() {
         let (me, before) = (std::process::id(), cpu_time(std::process::id()).unwrap());
         let mut sum = 0u64;
         let began = std::time::Instant::now();

@@ -343,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_there_after_a_stop_and_a_start() {
+    fn writes_are_there_after_a_stop_and_a_start() {
         for arguments in [&["--save", "3600", "1"][..], &["--appendonly", "yes"]] {
             let mut redis = Redis::start(arguments).unwrap();
             assert!(redis.start_again("k", 3).is_err(), "it runs already");

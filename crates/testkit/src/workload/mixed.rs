@@ -43,13 +43,13 @@ const OWN_KEYS: usize = 4;
 pub struct Load {
     name: String,
     shard: u16,
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     /// They end when this is dropped.
     tasks: JoinSet<Books>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct LoadState {
     stop: AtomicBool,
     recorder: Recorder,
     registers: Vec<String>,
@@ -98,7 +98,7 @@ impl Load {
         let wanted = |slot| slots.iter().any(|&(first, last)| (first..=last).contains(&slot));
         let keys =
             |what: &str, count| (0..count).map(|n| key_in(&format!("{name}:{what}"), n, wanted)).collect();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LoadState {
             stop: AtomicBool::new(false),
             recorder: Recorder::default(),
             registers: keys("register", REGISTERS),
@@ -178,7 +178,7 @@ impl Load {
 struct Worker {
     number: usize,
     client: Client,
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     random: Random,
     books: Books,
     /// Keys that only this client writes, with their versions.
@@ -274,12 +274,12 @@ impl Worker {
             let element = self.kept.swap_remove(at);
             let (_, outcome) = self.call(true, &["DEL", &element]).await;
             assert_ne!(outcome, Outcome::Ok(Value::Integer(0)), "{element} was lost before it was removed");
-            self.books.elements.note_removed(&element, &outcome);
+            self.books.elements.record_removed(&element, &outcome);
         } else {
             self.made += 1;
             let element = format!("{}{}:{}", self.shared.element, self.number, self.made);
             let (_, outcome) = self.call(true, &["SET", &element, "1"]).await;
-            self.books.elements.note_added(&element, &outcome);
+            self.books.elements.record_added(&element, &outcome);
             if matches!(outcome, Outcome::Ok(_)) {
                 self.kept.push(element);
             }
@@ -304,7 +304,7 @@ fn number(value: &Value) -> Option<u64> {
 pub struct Evidence {
     name: String,
     shard: u16,
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     books: Books,
 }
 
@@ -318,7 +318,7 @@ impl Evidence {
     ///
     /// # Errors
     /// With the violation. A history that is not linearizable is written to a file.
-    pub async fn judge(&self, map: &Map) -> Result<String> {
+    pub async fn evaluate(&self, map: &Map) -> Result<String> {
         let Books { ledger, elements, increments, calls } = &self.books;
         let history = self.shared.recorder.history();
         let verdict = register::check(&history);
@@ -340,7 +340,7 @@ impl Evidence {
             }
         }
         let found = self.elements(map).await?;
-        let judgement = elements.judge(found.iter().map(String::as_str));
+        let judgement = elements.evaluate(found.iter().map(String::as_str));
         ensure!(judgement.is_clean(), "{}: {judgement}", self.name);
         let unknown = calls.iter().filter(|call| matches!(call.outcome, Outcome::Unknown(_))).count();
         let refused = calls.iter().filter(|call| matches!(call.outcome, Outcome::Refused(_))).count();

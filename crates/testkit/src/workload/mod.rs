@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use crate::check::history::{Action, Ending, Recorder};
 use crate::check::ledger::Ledger;
 use crate::client::connection::Value;
-use crate::client::{Client, Outcome, Patience};
+use crate::client::{Client, Outcome, Timeouts};
 use crate::random::Random;
 
 /// Number of keys that each writer uses at a time.
@@ -121,8 +121,8 @@ async fn write_until(
     wanted: impl Fn(u16) -> bool,
 ) -> Ledger {
     // A short time-out, so that a writer notices soon that it must stop, even when its writes are refused repeatedly.
-    let patience = Patience { command: Duration::from_millis(500), ..client.patience() };
-    let mut client = client.with_patience(patience);
+    let timeout = Timeouts { command: Duration::from_millis(500), ..client.timeout() };
+    let mut client = client.with_timeouts(timeout);
     let mut ledger = Ledger::default();
     let mut made = 0;
     let mut fresh = || {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::client::addresses::{Map, wait};
-use crate::client::{Blocked, Client, Outcome, Patience};
+use crate::client::{Blocked, Client, Outcome, Timeouts};
 use crate::fault::{Fault, Nemesis};
 use crate::random::Random;
 use crate::workload::mixed::{Call, Evidence, Load};
@@ -55,14 +55,14 @@ pub async fn cut_off(
     let slots = map.slots_of(&everyone, shard).await?;
 
     // A definite error is a result here, so the clients retry only briefly.
-    let patience =
-        Patience { reply: promises.hold + promises.lasts + LIMIT, command: Duration::from_millis(100) };
+    let timeout =
+        Timeouts { reply: promises.hold + promises.lasts + LIMIT, command: Duration::from_millis(100) };
     let others = || everyone.iter().filter(|n| **n != victim).flat_map(|n| map.addrs_of(*n));
     let (few_blocked, many_blocked) = (Blocked::default(), Blocked::default());
     few_blocked.set(others());
     let few = (0..CLIENTS).map(|_| Client::new(map.addrs_of(victim)).with_blocked(few_blocked.clone()));
     let many = (0..CLIENTS).map(|_| map.client().with_blocked(many_blocked.clone()));
-    let clients = few.chain(many).map(|client| client.with_patience(patience)).collect();
+    let clients = few.chain(many).map(|client| client.with_timeouts(timeout)).collect();
     let load = Load::start(name, shard, slots, clients, random);
     load.progress(500, LIMIT).await?;
 
@@ -82,7 +82,7 @@ pub async fn cut_off(
     let resumed =
         served_again(calls, cut_ns).with_context(|| format!("{name}: the majority did not serve"))?;
     let few = few_are_told_the_truth(calls, cut_ns, healed_ns, promises).with_context(|| name.to_owned())?;
-    let judged = evidence.judge(&map).await?;
+    let judged = evidence.evaluate(&map).await?;
     settled(bed).await?;
     eprintln!(
         "{name}: server {victim}, leader of shard {shard}, cut off for {:?} (in {:?}); the others served after {resumed:?}; \
@@ -156,8 +156,8 @@ pub async fn harm(
     let shard = random.below(map.shards().into()) as u16;
     let slots = map.slots_of(&everyone, shard).await?;
     // A frozen server does not answer, so a client leaves it only after its own time-out.
-    let patience = Patience { reply: Duration::from_secs(2), command: Duration::from_secs(1) };
-    let clients = (0..2 * CLIENTS).map(|_| map.client().with_patience(patience)).collect();
+    let timeout = Timeouts { reply: Duration::from_secs(2), command: Duration::from_secs(1) };
+    let clients = (0..2 * CLIENTS).map(|_| map.client().with_timeouts(timeout)).collect();
     let load = Load::start(name, shard, slots, clients, random);
     for fault in faults {
         load.progress(200, LIMIT).await?;
@@ -173,7 +173,7 @@ pub async fn harm(
     }
     load.progress(200, LIMIT).await?;
     let evidence: Evidence = load.stop().await;
-    eprintln!("{name}: {}", evidence.judge(&map).await?);
+    eprintln!("{name}: {}", evidence.evaluate(&map).await?);
     settled(bed).await
 }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     /// A cut at 1 s, healed at 7 s; the calls of the clients that can reach only the leader, and one more call.
-    fn judge(more: Call) -> Result<String> {
+    fn evaluate(more: Call) -> Result<String> {
         let mut calls: Vec<Call> = (0..CLIENTS).map(|n| call(n, true, 2000, 3000, refused())).collect();
         calls.push(call(0, false, 1100, 1101, Outcome::Ok(Value::Null)));
         calls.push(call(0, true, 1200, 6200, Outcome::Unknown("UNKNOWN".to_owned())));
@@ -213,24 +213,24 @@ mod tests {
 
     #[test]
     fn a_leader_without_majority_may_read_for_a_lease_and_leave_writes_unknown() {
-        judge(call(1, true, 6500, 7500, Outcome::Ok(Value::ok()))).unwrap();
+        evaluate(call(1, true, 6500, 7500, Outcome::Ok(Value::ok()))).unwrap();
     }
 
     #[test]
     fn a_confirmed_write_a_late_read_and_an_unknown_outcome_after_the_lease_are_caught() {
-        let confirmed = judge(call(1, true, 1100, 1200, Outcome::Ok(Value::ok()))).unwrap_err();
+        let confirmed = evaluate(call(1, true, 1100, 1200, Outcome::Ok(Value::ok()))).unwrap_err();
         assert!(confirmed.to_string().contains("was confirmed"), "{confirmed}");
         for outcome in [Outcome::Ok(Value::Null), Outcome::Unknown(String::new())] {
-            let late = judge(call(1, false, 2500, 2600, outcome)).unwrap_err();
+            let late = evaluate(call(1, false, 2500, 2600, outcome)).unwrap_err();
             assert!(late.to_string().contains("should be refused"), "{late}");
         }
     }
 
     #[test]
     fn a_slow_refusal_and_one_that_never_came_are_caught() {
-        let slow = judge(call(1, false, 2500, 5000, refused())).unwrap_err();
+        let slow = evaluate(call(1, false, 2500, 5000, refused())).unwrap_err();
         assert!(slow.to_string().contains("took"), "{slow}");
-        let never = judge(call(1, false, 2500, 7100, refused())).unwrap_err();
+        let never = evaluate(call(1, false, 2500, 7100, refused())).unwrap_err();
         assert!(never.to_string().contains("no answer"), "{never}");
     }
 

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_without_what_belongs_to_this_machine() {
+    fn the_command_without_local_paths() {
         let words =
             ["bench", "cluster", "--append", "--bin", "/a/b/kvorum", "--bin=/a/kvorum", "--rounds", "5"];
         let line = command_line(words.into_iter().map(str::to_owned));

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_leads_and_in_which_term() {
+    fn leaders_and_their_terms() {
         let status = |role: &str| {
             let text = format!(
                 r#"{{"shards":[{{"id":0,"term":7,"replicas":[{{"id":1,"addr":"h:1","role":"{role}"}},{{"id":2,"addr":"h:2","role":"follower"}}]}}]}}"#

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::client::blocking::{PATIENCE, Plain};
+use kvorum_testkit::client::blocking::{Plain, TIMEOUT};
 use kvorum_testkit::client::connection::encode;
 use kvorum_testkit::loadgen::histogram::Histogram;
 use kvorum_testkit::os::process::resident_bytes;
@@ -160,7 +160,7 @@ fn info(control: &mut Plain, name: &str) -> Result<u64> {
 }
 
 fn until(control: &mut Plain, name: &str, value: usize) -> Result<()> {
-    let deadline = Instant::now() + 3 * PATIENCE;
+    let deadline = Instant::now() + 3 * TIMEOUT;
     loop {
         let now = info(control, name)?;
         if now == value as u64 {
@@ -174,7 +174,7 @@ fn until(control: &mut Plain, name: &str, value: usize) -> Result<()> {
 fn connect(addr: &str) -> Result<TcpStream> {
     let stream = TcpStream::connect(addr)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     Ok(stream)
 }
 

@@ -29,7 +29,7 @@ const LIMIT: Duration = Duration::from_secs(40);
 
 /// Largest accepted interruption after a failover, and after a planned leader transfer.
 const FAILOVER_BAR: Duration = Duration::from_secs(1);
-const HANDOVER_BAR: Duration = Duration::from_millis(100);
+const TRANSFER_BAR: Duration = Duration::from_millis(100);
 /// Largest accepted additional gap for shards with another leader.
 const OTHERS_BAR: Duration = Duration::from_millis(100);
 
@@ -121,7 +121,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         (harm.to_string(), curves.collect())
     });
     println!("{}", availability::save(&panels.collect::<Vec<_>>())?.display());
-    judge(&args.harms, &rows)
+    evaluate(&args.harms, &rows)
 }
 
 /// Causes one fault in one system and records the effects.
@@ -219,7 +219,7 @@ fn table(harms: &[Harm], systems: &[System], rows: &[Vec<Row>]) -> String {
 }
 
 /// The limits apply only to Kvorum, which is the first system.
-fn judge(harms: &[Harm], rows: &[Vec<Row>]) -> Result<()> {
+fn evaluate(harms: &[Harm], rows: &[Vec<Row>]) -> Result<()> {
     let mut missed = Vec::new();
     for (harm, row) in harms.iter().zip(rows).filter_map(|(harm, of_harm)| Some((harm, of_harm.first()?))) {
         let middle = |numbers: &[f64]| median(&mut numbers.to_vec()).1;
@@ -234,7 +234,7 @@ fn judge(harms: &[Harm], rows: &[Vec<Row>]) -> Result<()> {
         let recovery = middle(&row.recovery_ms);
         if *harm == Harm::Handover {
             let worst = median(&mut row.recovery_ms.clone()).2;
-            expect(worst <= ms(HANDOVER_BAR), format!("the longest gap is {worst:.0} ms"));
+            expect(worst <= ms(TRANSFER_BAR), format!("the longest gap is {worst:.0} ms"));
             expect(row.errors.is_empty(), format!("clients saw {:?}", row.errors));
         } else {
             expect(recovery <= ms(FAILOVER_BAR), format!("writes resume after {recovery:.0} ms"));

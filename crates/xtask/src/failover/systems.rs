@@ -109,12 +109,12 @@ impl System {
             Harm::Kill => Fault::Kill(server),
             Harm::Pause => Fault::Freeze(server),
             Harm::Cut => Fault::split(bed.map(), &[server]),
-            Harm::Handover => return self.hand_over(server, shard),
+            Harm::Handover => return self.transfer_leadership(server, shard),
         };
         bed.inflict(&fault)
     }
 
-    fn hand_over(&self, server: u16, shard: usize) -> Result<()> {
+    fn transfer_leadership(&self, server: u16, shard: usize) -> Result<()> {
         match self {
             System::Kvorum(cluster) => cluster.handover(shard as u16),
             System::RedisCluster(redises) => {
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_counts_is_the_first_election_of_each_shard_and_the_last_of_those() {
+    fn the_latest_first_election_of_the_shards_counts() {
         let event = |at_ms: u64, shard: u64, event: &str| serde_json::json!({"at_ms": at_ms, "shard": shard, "event": event});
         let events = serde_json::json!([
             event(900, 0, "+switch-master"),

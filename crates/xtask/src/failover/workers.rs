@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use kvorum_testkit::client::connection::Value;
 use kvorum_testkit::client::slots::key_in;
-use kvorum_testkit::client::{Client, Outcome, Patience};
+use kvorum_testkit::client::{Client, Outcome, Timeouts};
 use kvorum_testkit::random::Random;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -21,7 +21,7 @@ const WORKERS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(2);
 /// Time-out for a reply, after which the client leaves a server that does not answer.
 const REPLY: Duration = Duration::from_millis(150);
-const PATIENCE: Patience = Patience { reply: REPLY, command: Duration::from_secs(30) };
+const TIMEOUT: Timeouts = Timeouts { reply: REPLY, command: Duration::from_secs(30) };
 
 /// The key that a client writes at the moment, and its last acknowledged version.
 type Current = Arc<Mutex<(String, u64)>>;
@@ -79,7 +79,7 @@ impl Workers {
                     name,
                     slots: slots.clone(),
                     number,
-                    client: client().with_patience(PATIENCE),
+                    client: client().with_timeouts(TIMEOUT),
                     currents: currents.clone(),
                     made: 0,
                     random: random.fork(),

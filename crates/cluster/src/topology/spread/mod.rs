@@ -1,6 +1,6 @@
 //! The next steps that bring every replica to the right server, when servers join, leave or are lost.
 //!
-//! Contract: pure functions of the topology. The topology contains the goal (the [`Tenure`] of each server, and the
+//! Contract: pure functions of the topology. The topology contains the goal (the [`ServerState`] of each server, and the
 //! wanted number of replicas per shard) and the progress. The driver takes the first step that is possible, has it
 //! entered in the meta log, and asks again. So it does not matter which server drives, or drove before. The steps come
 //! to an end. Then no replica is joining or leaving, and a leaving server has no replica that could be on another
@@ -9,7 +9,7 @@
 //! Out of scope: whether a step is safe at this moment (for example, whether the shard has a leader other than the lost
 //! replica), and how much data it copies. All replicas count alike.
 
-use crate::{MetaCommand, Replica, ReplicaId, ServerId, Shard, ShardId, Stage, Tenure, Topology};
+use crate::{MetaCommand, Replica, ReplicaId, ServerId, ServerState, Shard, ShardId, Stage, Topology};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Largest number of voting members in the meta group.
@@ -82,7 +82,7 @@ impl Step {
             Step::Add { shard, server } => MetaCommand::AddReplica { shard, server, id_seed },
             Step::Retire { shard, replica } => MetaCommand::RetireReplica { shard, replica },
             Step::Prefer { shard, replica } => MetaCommand::Prefer { shard, replica },
-            Step::Settle(server) => MetaCommand::SetTenure { server, tenure: Tenure::Settled },
+            Step::Settle(server) => MetaCommand::SetTenure { server, tenure: ServerState::Settled },
             Step::Remove(server) => MetaCommand::RemoveServer { server },
         }
     }
@@ -110,7 +110,7 @@ pub fn due(topology: &Topology, at_a_time: usize) -> Vec<Step> {
     if under_way < 2 * at_a_time {
         steps.extend(parting(topology, &load));
         steps.extend(counted(topology, &load));
-        let settling = topology.servers.values().filter(|server| server.tenure == Tenure::Settling);
+        let settling = topology.servers.values().filter(|server| server.tenure == ServerState::Settling);
         let settling: Vec<ServerId> = settling.filter(|server| server.up).map(|server| server.id).collect();
         if !settling.is_empty() && steps.is_empty() {
             match levelling(topology, &load).or_else(|| preferring(topology)) {
@@ -136,7 +136,7 @@ pub fn cannot_leave(topology: &Topology, server: ServerId, with_fewer: bool) -> 
     }
     let goes = |replica: &&Replica| {
         let tenure = tenure(topology, replica);
-        replica.server == server || matches!(tenure, Tenure::Leaving | Tenure::LeavingWithFewer)
+        replica.server == server || matches!(tenure, ServerState::Leaving | ServerState::LeavingWithFewer)
     };
     let mut homeless = topology.shards.iter().filter(|shard| {
         // Other leaving servers, and replicas on their way to this server, need places too.
@@ -175,7 +175,7 @@ pub fn cannot_remove(topology: &Topology, server: ServerId) -> Option<String> {
 /// replace it.
 pub fn meta_voters(topology: &Topology, now: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
     let stays = |id: &ServerId| topology.server(*id).filter(|server| !server.tenure.is_parting());
-    let away = |id: &ServerId| stays(id).is_some_and(|server| server.tenure == Tenure::Away);
+    let away = |id: &ServerId| stays(id).is_some_and(|server| server.tenure == ServerState::Away);
     let present = now.iter().copied().filter(|id| stays(id).is_some() && !away(id));
     let others = topology.servers.values().filter(|server| !now.contains(&server.id));
     let others = others.filter(|server| server.up && server.tenure.takes_replicas()).map(|server| server.id);
@@ -211,8 +211,8 @@ impl Load {
     }
 }
 
-fn tenure(topology: &Topology, replica: &Replica) -> Tenure {
-    topology.server(replica.server).map_or(Tenure::Settled, |server| server.tenure)
+fn tenure(topology: &Topology, replica: &Replica) -> ServerState {
+    topology.server(replica.server).map_or(ServerState::Settled, |server| server.tenure)
 }
 
 /// Whether no replica of a shard is joining or leaving.
@@ -225,8 +225,11 @@ fn lost(topology: &Topology, load: &Load) -> Vec<Step> {
     let mut steps = Vec::new();
     for shard in &topology.shards {
         let on_lost = |replica: &&Replica| match tenure(topology, replica) {
-            Tenure::Away | Tenure::Gone => true,
-            Tenure::Settled | Tenure::Settling | Tenure::Leaving | Tenure::LeavingWithFewer => false,
+            ServerState::Away | ServerState::Gone => true,
+            ServerState::Settled
+            | ServerState::Settling
+            | ServerState::Leaving
+            | ServerState::LeavingWithFewer => false,
         };
         for replica in shard.replicas.iter().filter(on_lost) {
             let others_settled =
@@ -237,7 +240,9 @@ fn lost(topology: &Topology, load: &Load) -> Vec<Step> {
                 (_, Some(server)) if others_settled || !replica.stage.has_arrived() => {
                     steps.push(Step::Replace { shard: shard_id, old, server });
                 }
-                (_, None) if tenure(topology, replica) == Tenure::Gone && shard.members().count() > 1 => {
+                (_, None)
+                    if tenure(topology, replica) == ServerState::Gone && shard.members().count() > 1 =>
+                {
                     steps.push(Step::Drop { shard: shard_id, replica: old });
                 }
                 _ => {}
@@ -252,9 +257,9 @@ fn parting(topology: &Topology, load: &Load) -> Vec<Step> {
     let mut steps = Vec::new();
     for shard in topology.shards.iter().filter(|shard| is_quiet(shard)) {
         let leaving = shard.replicas.iter().find_map(|replica| match tenure(topology, replica) {
-            Tenure::Leaving => Some((replica, false)),
-            Tenure::LeavingWithFewer => Some((replica, true)),
-            Tenure::Settled | Tenure::Settling | Tenure::Away | Tenure::Gone => None,
+            ServerState::Leaving => Some((replica, false)),
+            ServerState::LeavingWithFewer => Some((replica, true)),
+            ServerState::Settled | ServerState::Settling | ServerState::Away | ServerState::Gone => None,
         });
         let Some((replica, with_fewer)) = leaving else { continue };
         match load.place_for(shard) {

@@ -35,7 +35,7 @@ fn after(topology: &Topology, command: &MetaCommand) -> Topology {
         .unwrap_or(topology.clone())
 }
 
-fn joined(topology: &Topology, tenure: Tenure) -> Topology {
+fn joined(topology: &Topology, tenure: ServerState) -> Topology {
     let id = topology.last_server().0 + 1;
     let add = MetaCommand::AddServer {
         hex: format!("{id:040x}"),
@@ -49,7 +49,7 @@ fn joined(topology: &Topology, tenure: Tenure) -> Topology {
     after(&topology, &MetaCommand::ServerUp { server: ServerId(id), up: true })
 }
 
-fn with_tenure(topology: &Topology, server: u64, tenure: Tenure) -> Topology {
+fn with_tenure(topology: &Topology, server: u64, tenure: ServerState) -> Topology {
     after(topology, &MetaCommand::SetTenure { server: ServerId(server), tenure })
 }
 
@@ -113,81 +113,81 @@ fn moves(steps: &[Step]) -> usize {
 
 #[test]
 fn a_fourth_server_gets_its_share_by_two_moves() {
-    let (topology, steps) = driven(joined(&created(3, 3, 3), Tenure::Settling));
+    let (topology, steps) = driven(joined(&created(3, 3, 3), ServerState::Settling));
     assert_eq!(moves(&steps), 2, "{steps:?}");
     assert_balanced(&topology);
-    assert_eq!(topology.server(ServerId(4)).unwrap().tenure, Tenure::Settled);
+    assert_eq!(topology.server(ServerId(4)).unwrap().tenure, ServerState::Settled);
     assert_eq!(topology.replicas_on(ServerId(4)).count(), 2);
 }
 
 #[test]
 fn nothing_moves_to_a_server_that_settled_by_itself() {
-    let (topology, steps) = driven(joined(&created(3, 3, 3), Tenure::Settled));
+    let (topology, steps) = driven(joined(&created(3, 3, 3), ServerState::Settled));
     assert_eq!((steps, topology.replicas_on(ServerId(4)).count()), (vec![], 0));
 }
 
 #[test]
-fn who_leaves_leaves_nothing_behind() {
-    let four = driven(joined(&created(3, 3, 3), Tenure::Settling)).0;
+fn a_closed_connection_leaves_nothing_behind() {
+    let four = driven(joined(&created(3, 3, 3), ServerState::Settling)).0;
     assert_eq!(cannot_leave(&four, ServerId(1), false), None);
-    let (topology, steps) = driven(with_tenure(&four, 1, Tenure::Leaving));
+    let (topology, steps) = driven(with_tenure(&four, 1, ServerState::Leaving));
     assert_eq!(topology.server(ServerId(1)), None);
     assert!(topology.shards.iter().all(|shard| shard.replicas.len() == 3), "{topology:?}");
     assert!(moves(&steps) <= 3);
     assert_eq!(topology.last_server(), ServerId(4));
     // The highest id is not reused either.
-    let (topology, _) = driven(with_tenure(&four, 4, Tenure::Leaving));
+    let (topology, _) = driven(with_tenure(&four, 4, ServerState::Leaving));
     assert_eq!((topology.servers.len(), topology.last_server()), (3, ServerId(4)));
-    assert_eq!(joined(&topology, Tenure::Settled).last_server(), ServerId(5));
+    assert_eq!(joined(&topology, ServerState::Settled).last_server(), ServerId(5));
 }
 
 #[test]
-fn who_has_no_other_place_stays_unless_fewer_will_do() {
+fn a_replica_without_another_place_stays_unless_fewer_will_do() {
     let three = created(3, 3, 3);
     assert!(cannot_leave(&three, ServerId(1), false).unwrap().contains("3 replicas of shard 0"));
     assert_eq!(cannot_leave(&three, ServerId(1), true), None);
-    let (two, _) = driven(with_tenure(&three, 1, Tenure::LeavingWithFewer));
+    let (two, _) = driven(with_tenure(&three, 1, ServerState::LeavingWithFewer));
     assert!(
         two.servers.len() == 2 && two.shards.iter().all(|shard| shard.replicas.len() == 2 && shard.changed)
     );
-    let (one, _) = driven(with_tenure(&two, 2, Tenure::LeavingWithFewer));
+    let (one, _) = driven(with_tenure(&two, 2, ServerState::LeavingWithFewer));
     assert!(one.servers.len() == 1 && one.shards.iter().all(|shard| shard.replicas.len() == 1));
     assert!(cannot_leave(&one, ServerId(3), true).unwrap().contains("last server"));
 }
 
 #[test]
 fn two_do_not_leave_for_one_place() {
-    let four = joined(&created(3, 3, 3), Tenure::Settled);
+    let four = joined(&created(3, 3, 3), ServerState::Settled);
     assert_eq!(cannot_leave(&four, ServerId(1), false), None);
-    let leaving = with_tenure(&four, 1, Tenure::Leaving);
+    let leaving = with_tenure(&four, 1, ServerState::Leaving);
     assert!(cannot_leave(&leaving, ServerId(2), false).is_some());
     // The second request was proposed before the first one was applied.
-    let second = MetaCommand::SetTenure { server: ServerId(2), tenure: Tenure::Leaving };
+    let second = MetaCommand::SetTenure { server: ServerId(2), tenure: ServerState::Leaving };
     assert!(matches!(second.applied_to(&leaving), Err(crate::MetaRefusal::CannotLeave(ServerId(2), _))));
     assert_eq!(cannot_leave(&leaving, ServerId(1), false), None, "asked again");
     assert!(cannot_leave(&leaving, ServerId(4), false).is_some(), "it is the place");
 }
 
 #[test]
-fn who_is_away_is_made_up_for_where_there_is_room() {
-    let away = |topology: &Topology| with_tenure(&down(topology, 2), 2, Tenure::Away);
+fn an_absent_server_is_replaced_where_there_is_room() {
+    let away = |topology: &Topology| with_tenure(&down(topology, 2), 2, ServerState::Away);
     assert_eq!(due(&away(&created(3, 3, 3)), 2), [], "there is no other server");
-    let four = joined(&created(3, 3, 3), Tenure::Settled);
+    let four = joined(&created(3, 3, 3), ServerState::Settled);
     let (topology, steps) = driven(away(&four));
     assert_eq!((moves(&steps), steps.len()), (3, 3), "{steps:?}");
     assert_eq!(topology.replicas_on(ServerId(2)).count(), 0);
     assert!(topology.server(ServerId(2)).is_some());
     // The server is back, and can get replicas again.
     let back = after(&topology, &MetaCommand::ServerUp { server: ServerId(2), up: true });
-    let (topology, _) = driven(with_tenure(&back, 2, Tenure::Settling));
+    let (topology, _) = driven(with_tenure(&back, 2, ServerState::Settling));
     assert_balanced(&topology);
 }
 
 #[test]
-fn who_is_gone_is_made_up_for_or_given_up() {
-    let gone = |topology: &Topology| with_tenure(&down(topology, 2), 2, Tenure::Gone);
+fn a_lost_server_is_replaced_or_given_up() {
+    let gone = |topology: &Topology| with_tenure(&down(topology, 2), 2, ServerState::Gone);
     assert_eq!(cannot_remove(&down(&created(3, 3, 3), 2), ServerId(2)), None);
-    let (three, _) = driven(gone(&joined(&created(3, 3, 3), Tenure::Settled)));
+    let (three, _) = driven(gone(&joined(&created(3, 3, 3), ServerState::Settled)));
     assert!(three.servers.len() == 3 && three.shards.iter().all(|shard| shard.replicas.len() == 3));
     let (two, _) = driven(gone(&created(3, 3, 3)));
     assert!(two.servers.len() == 2 && two.shards.iter().all(|shard| shard.replicas.len() == 2));
@@ -200,7 +200,7 @@ fn who_is_gone_is_made_up_for_or_given_up() {
 fn a_cluster_grows_from_one_server_to_three() {
     let mut topology = created(1, 3, 1);
     for _ in 0..2 {
-        topology = driven(joined(&topology, Tenure::Settling)).0;
+        topology = driven(joined(&topology, ServerState::Settling)).0;
     }
     let (topology, steps) = driven(after(&topology, &MetaCommand::WantReplicas { replicas: 3 }));
     assert!(topology.shards.iter().all(|shard| shard.replicas.len() == 3), "{steps:?}");
@@ -210,7 +210,7 @@ fn a_cluster_grows_from_one_server_to_three() {
 
 #[test]
 fn a_replica_that_moves_keeps_the_place_of_the_old_one_until_it_has_arrived() {
-    let topology = joined(&created(3, 1, 3), Tenure::Settled);
+    let topology = joined(&created(3, 1, 3), ServerState::Settled);
     let command =
         MetaCommand::MoveReplica { shard: ShardId(0), old: ReplicaId(1), server: ServerId(4), id_seed: 9 };
     let moving = after(&topology, &command);
@@ -229,23 +229,23 @@ fn a_replica_that_moves_keeps_the_place_of_the_old_one_until_it_has_arrived() {
 
 #[test]
 fn replicas_on_their_way_whose_servers_are_lost_are_not_waited_for() {
-    let topology = joined(&joined(&created(3, 1, 3), Tenure::Settled), Tenure::Settled);
+    let topology = joined(&joined(&created(3, 1, 3), ServerState::Settled), ServerState::Settled);
     let command =
         MetaCommand::MoveReplica { shard: ShardId(0), old: ReplicaId(1), server: ServerId(4), id_seed: 9 };
     let moving = after(&topology, &command);
-    let incoming_lost = with_tenure(&down(&moving, 4), 4, Tenure::Away);
+    let incoming_lost = with_tenure(&down(&moving, 4), 4, ServerState::Away);
     let replaced = Step::Replace { shard: ShardId(0), old: ReplicaId(4), server: ServerId(5) };
     assert_eq!(due(&incoming_lost, 1), [replaced]);
     let again = after(&incoming_lost, &replaced.command(1));
     assert_eq!(again.shards[0].replicas[0].stage, Stage::Incoming);
-    let outgoing_lost = with_tenure(&down(&moving, 1), 1, Tenure::Gone);
+    let outgoing_lost = with_tenure(&down(&moving, 1), 1, ServerState::Gone);
     assert_eq!(due(&outgoing_lost, 1)[0], Step::Drop { shard: ShardId(0), replica: ReplicaId(1) });
     assert_eq!(driven(outgoing_lost).0.shards[0].replicas.len(), 3);
 }
 
 #[test]
-fn a_shard_without_anybody_who_has_its_data_is_refused() {
-    let topology = joined(&created(1, 1, 1), Tenure::Settled);
+fn a_shard_without_a_copy_of_its_data_is_refused() {
+    let topology = joined(&created(1, 1, 1), ServerState::Settled);
     let command =
         MetaCommand::MoveReplica { shard: ShardId(0), old: ReplicaId(1), server: ServerId(2), id_seed: 9 };
     let moving = after(&topology, &command);
@@ -259,7 +259,7 @@ fn a_shard_without_anybody_who_has_its_data_is_refused() {
         refused(&topology, MetaCommand::RemoveServer { server: ServerId(2) }),
         "it is not on its way out"
     );
-    let leaving = with_tenure(&topology, 1, Tenure::Leaving);
+    let leaving = with_tenure(&topology, 1, ServerState::Leaving);
     assert!(refused(&leaving, MetaCommand::RemoveServer { server: ServerId(1) }), "it has a replica");
 }
 
@@ -268,24 +268,24 @@ fn the_meta_group_has_an_odd_number_of_voters_that_stay() {
     let ids = |ids: &[u64]| ids.iter().map(|&id| ServerId(id)).collect::<BTreeSet<_>>();
     let three = created(3, 1, 3);
     assert_eq!(meta_voters(&three, &ids(&[1, 2, 3])), ids(&[1, 2, 3]));
-    let four = joined(&three, Tenure::Settled);
+    let four = joined(&three, ServerState::Settled);
     assert_eq!(meta_voters(&four, &ids(&[1, 2, 3])), ids(&[1, 2, 3]));
-    let five = joined(&four, Tenure::Settled);
+    let five = joined(&four, ServerState::Settled);
     assert_eq!(meta_voters(&five, &ids(&[1, 2, 3])), ids(&[1, 2, 3, 4, 5]));
-    let seven = joined(&joined(&five, Tenure::Settled), Tenure::Settled);
+    let seven = joined(&joined(&five, ServerState::Settled), ServerState::Settled);
     assert_eq!(meta_voters(&seven, &ids(&[2, 3, 5, 6, 7])), ids(&[2, 3, 5, 6, 7]));
     // A server that is down does not become a voter.
     assert_eq!(meta_voters(&down(&five, 5), &ids(&[1, 2, 3])), ids(&[1, 2, 3]));
     // A server that is down for a moment stays. A leaving server goes. A server that is away goes if another one can
     // replace it.
     assert_eq!(meta_voters(&down(&four, 1), &ids(&[1, 2, 3])), ids(&[1, 2, 3]));
-    assert_eq!(meta_voters(&with_tenure(&four, 1, Tenure::Leaving), &ids(&[1, 2, 3])), ids(&[2, 3, 4]));
+    assert_eq!(meta_voters(&with_tenure(&four, 1, ServerState::Leaving), &ids(&[1, 2, 3])), ids(&[2, 3, 4]));
     assert_eq!(
-        meta_voters(&with_tenure(&three, 1, Tenure::LeavingWithFewer), &ids(&[1, 2, 3])),
+        meta_voters(&with_tenure(&three, 1, ServerState::LeavingWithFewer), &ids(&[1, 2, 3])),
         ids(&[2, 3])
     );
-    assert_eq!(meta_voters(&with_tenure(&four, 1, Tenure::Away), &ids(&[1, 2, 3])), ids(&[2, 3, 4]));
-    assert_eq!(meta_voters(&with_tenure(&three, 1, Tenure::Away), &ids(&[1, 2, 3])), ids(&[1, 2, 3]));
+    assert_eq!(meta_voters(&with_tenure(&four, 1, ServerState::Away), &ids(&[1, 2, 3])), ids(&[2, 3, 4]));
+    assert_eq!(meta_voters(&with_tenure(&three, 1, ServerState::Away), &ids(&[1, 2, 3])), ids(&[1, 2, 3]));
     // An earlier version could make this many voters.
     assert_eq!(meta_voters(&created(4, 1, 3), &ids(&[1, 2, 3, 4])), ids(&[1, 2, 3]));
 }
@@ -308,7 +308,7 @@ proptest! {
             let held = topology.replicas_on(server).count();
             let (next, steps) = match event {
                 0 | 1 => {
-                    let (next, steps) = driven(joined(&topology, Tenure::Settling));
+                    let (next, steps) = driven(joined(&topology, ServerState::Settling));
                     assert_balanced(&next);
                     let all = next.all_replicas().count();
                     prop_assert!(moves(&steps) <= all, "{steps:?}");
@@ -319,7 +319,7 @@ proptest! {
                     if cannot_leave(&topology, server, fewer).is_some() {
                         continue;
                     }
-                    let tenure = if fewer { Tenure::LeavingWithFewer } else { Tenure::Leaving };
+                    let tenure = if fewer { ServerState::LeavingWithFewer } else { ServerState::Leaving };
                     let (next, steps) = driven(with_tenure(&topology, server.0, tenure));
                     prop_assert!(next.server(server).is_none(), "{steps:?}");
                     prop_assert!(moves(&steps) <= held);
@@ -330,24 +330,24 @@ proptest! {
                     if cannot_remove(&fallen, server).is_some() || ids.len() == 1 {
                         continue;
                     }
-                    let (next, steps) = driven(with_tenure(&fallen, server.0, Tenure::Gone));
+                    let (next, steps) = driven(with_tenure(&fallen, server.0, ServerState::Gone));
                     prop_assert!(next.server(server).is_none(), "{steps:?}");
                     prop_assert!(moves(&steps) <= held);
                     (next, steps)
                 }
                 4 => {
-                    let fallen = with_tenure(&down(&topology, server.0), server.0, Tenure::Away);
+                    let fallen = with_tenure(&down(&topology, server.0), server.0, ServerState::Away);
                     if cannot_remove(&fallen, server).is_some() {
                         continue;
                     }
                     let (next, steps) = driven(fallen);
                     prop_assert_eq!(moves(&steps), steps.len());
                     let back = after(&next, &MetaCommand::ServerUp { server, up: true });
-                    (with_tenure(&back, server.0, Tenure::Settled), steps)
+                    (with_tenure(&back, server.0, ServerState::Settled), steps)
                 }
                 _ => {
                     let all = topology.servers.keys().fold(topology.clone(), |topology, server| {
-                        with_tenure(&topology, server.0, Tenure::Settling)
+                        with_tenure(&topology, server.0, ServerState::Settling)
                     });
                     let (next, steps) = driven(all);
                     assert_balanced(&next);

@@ -6,7 +6,7 @@ use crate::{
     command::{Command, work::SHORT},
     error::until_zero,
     slot::{hash_tag, slot_of},
-    value::{Form, Member, ValueRef, big_endian, built_size, double, list, sorted_set::ordered},
+    value::{Encoding, Member, ValueRef, big_endian, built_size, double, list, sorted_set::ordered},
 };
 use std::ops::Range;
 
@@ -265,11 +265,11 @@ pub(super) fn sort(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) 
         let reader = writer.reader();
         let found = sorted(&reader, args[1], &options)?;
         let texts = || found.iter().map(|value| value.as_deref().unwrap_or_default());
-        writer.admit_result(destination, built_size(Form::List, texts().map(<[u8]>::len)))?;
+        writer.admit_result(destination, built_size(Encoding::List, texts().map(<[u8]>::len)))?;
         (found.len(), list::build(texts()))
     };
     let key = writer.key(destination);
-    writer.named("sortstore").put_result(key, Form::List, data);
+    writer.named("sortstore").put_result(key, Encoding::List, data);
     out.count(len);
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
     value::{
-        Data, Fields, Form, LongDouble, Moment, ValueRef,
+        Data, Encoding, Fields, LongDouble, Moment, ValueRef,
         hash::{self, Life},
     },
 };
@@ -123,7 +123,7 @@ fn of_record(record: Option<Record<'_>>) -> Result<Fields<'_>, Error> {
 }
 
 /// Fails when the value that a command changes is no hash.
-fn check_type(form: Option<Form>, data: &Data) -> Outcome {
+fn check_type(form: Option<Encoding>, data: &Data) -> Outcome {
     ValueRef::of_data(form, data).map_or(Ok(()), |value| value.hash().map(drop))
 }
 

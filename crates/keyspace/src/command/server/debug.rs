@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_in_a_cluster_stays_in_one_slot() {
+    fn commands_for_a_cluster_stay_in_one_slot() {
         let long = |tag: &str| ["x".repeat(124), tag.to_owned()].concat().into_bytes();
         for prefix in [&b"{t}"[..], b"{t}key", b"a{t}b", b"{t}a\0b", &long("{t}"), b"{{}"] {
             assert!(keeps_its_slot(prefix), "{}", prefix.escape_ascii());

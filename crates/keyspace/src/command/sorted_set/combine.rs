@@ -4,7 +4,7 @@ use super::reply;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
-    value::{Form, Member, Members, Rules, Scored, ValueRef, built_size, double, set, sorted_set},
+    value::{Encoding, Member, Members, Rules, Scored, ValueRef, built_size, double, set, sorted_set},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -254,7 +254,7 @@ fn store(
         let members = combination.sorted(operation);
         writer.admit_result(
             args[1],
-            built_size(Form::SortedSet, members.iter().map(|(member, _)| member.len())),
+            built_size(Encoding::SortedSet, members.iter().map(|(member, _)| member.len())),
         )?;
         let entries = members.iter().map(|(member, score)| (&**member, *score));
         (members.len(), sorted_set::build(entries, writer.rules()))

@@ -10,7 +10,7 @@ use crate::{
     },
     value::{
         Scored, double,
-        geo::{Area, Place, Shape},
+        geo::{Area, Point, Shape},
         sorted_set,
     },
 };
@@ -118,10 +118,10 @@ fn stores(args: Args<'_>, from: usize) -> usize {
 }
 
 /// A longitude and a latitude in front of other arguments.
-fn place<'a>(args: Args<'a>) -> Result<Place, Error> {
+fn place<'a>(args: Args<'a>) -> Result<Point, Error> {
     let float = |text: &[u8]| double::parse(text).ok_or(Error::NOT_A_FLOAT);
-    let place = Place { longitude: float(args[0])?, latitude: float(args[1])? };
-    let Place { longitude, latitude } = place;
+    let place = Point { longitude: float(args[0])?, latitude: float(args[1])? };
+    let Point { longitude, latitude } = place;
     let invalid =
         || Error::owned(format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}"));
     if place.is_valid() { Ok(place) } else { Err(invalid()) }
@@ -192,7 +192,7 @@ fn geodist(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
         _ => return Err(Error::SYNTAX),
     };
     let members = read_sorted_set(reader, args[1])?;
-    let place = |member: &[u8]| members.score(member).map(Place::of_score);
+    let place = |member: &[u8]| members.score(member).map(Point::of_score);
     match place(args[2]).zip(place(args[3])) {
         Some((a, b)) => distance(a.distance(b) / unit, out),
         None => out.null(),
@@ -204,7 +204,7 @@ fn distance(distance: f64, out: &mut dyn Sink) {
     out.bulk(format!("{distance:.4}").as_bytes());
 }
 
-fn coordinates(place: Place, out: &mut dyn Sink) {
+fn coordinates(place: Point, out: &mut dyn Sink) {
     out.array(2);
     for degrees in [place.longitude, place.latitude] {
         let text = format!("{degrees:.17}");
@@ -216,7 +216,7 @@ fn geohash(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let members = read_sorted_set(reader, args[1])?;
     out.array(args.len() - 2);
     for member in &args[2..] {
-        let hash = members.score(member).map(|score| Place::of_score(score).geohash());
+        let hash = members.score(member).map(|score| Point::of_score(score).geohash());
         out.bulk_or_null(hash.as_ref().map(<[u8; 11]>::as_slice));
     }
     Ok(())
@@ -227,7 +227,7 @@ fn geopos(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     out.array(args.len() - 2);
     for member in &args[2..] {
         match members.score(member) {
-            Some(score) => coordinates(Place::of_score(score), out),
+            Some(score) => coordinates(Point::of_score(score), out),
             None => out.null_array(),
         }
     }
@@ -254,7 +254,7 @@ enum Order {
 /// The arguments of a search.
 #[derive(Default)]
 struct Search<'a> {
-    centre: Option<Place>,
+    centre: Option<Point>,
     shape: Option<Shape>,
     /// Metres in the unit of the shape; distances are returned in this unit.
     unit: f64,
@@ -274,7 +274,7 @@ struct Search<'a> {
 struct Found<'a> {
     member: &'a [u8],
     score: f64,
-    place: Place,
+    place: Point,
     /// In metres.
     distance: f64,
 }
@@ -284,7 +284,7 @@ impl<'a> Search<'a> {
     fn parse(args: Args<'a>, form: Form, members: Option<Scored<'_>>) -> Result<Search<'a>, Error> {
         let place_of = |member: &[u8]| {
             let Some(members) = members else { return Ok(None) };
-            let place = members.score(member).map(Place::of_score);
+            let place = members.score(member).map(Point::of_score);
             if place.is_some() {
                 Ok(place)
             } else {
@@ -410,7 +410,7 @@ impl<'a> Search<'a> {
         let Some((centre, shape)) = self.centre.zip(self.shape) else { return Vec::new() };
         let area = Area { centre, shape };
         let inside = |(member, score): (&'m [u8], f64)| {
-            let place = Place::of_score(score);
+            let place = Point::of_score(score);
             let distance = area.distance_inside(place)?;
             Some(Found { member, score, place, distance })
         };
@@ -472,7 +472,8 @@ fn store(writer: &mut Writer<'_>, args: Args<'_>, form: Form, out: &mut dyn Sink
             return Ok(());
         };
         let lens = found.iter().map(|one| one.member.len());
-        writer.admit_result(destination, crate::value::built_size(crate::value::Form::SortedSet, lens))?;
+        writer
+            .admit_result(destination, crate::value::built_size(crate::value::Encoding::SortedSet, lens))?;
         let score = |one: &Found<'_>| if has_distances { one.distance / search.unit } else { one.score };
         let entries = found.iter().map(|one| (one.member, score(one)));
         (destination, found.len(), sorted_set::build(entries, writer.rules()))

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
-    value::{Data, Form, Scored, ValueRef, double, sorted_set},
+    value::{Data, Encoding, Scored, ValueRef, double, sorted_set},
 };
 use range::By;
 use smallvec::SmallVec;
@@ -233,9 +233,9 @@ fn of_record(record: Option<Record<'_>>) -> Result<Option<Scored<'_>>, Error> {
 }
 
 /// The sorted set that a command changes, and its form.
-fn of_data(form: Option<Form>, data: &Data) -> Result<(Scored<'_>, Form), Error> {
+fn of_data(form: Option<Encoding>, data: &Data) -> Result<(Scored<'_>, Encoding), Error> {
     let members = ValueRef::of_data(form, data).map(|value| value.sorted_set()).transpose()?;
-    Ok((members.unwrap_or_default(), form.unwrap_or(Form::SmallSortedSet)))
+    Ok((members.unwrap_or_default(), form.unwrap_or(Encoding::SmallSortedSet)))
 }
 
 fn read_sorted_set<'a>(reader: &'a Reader<'_>, key: &[u8]) -> Result<Scored<'a>, Error> {

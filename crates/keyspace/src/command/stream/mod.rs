@@ -16,7 +16,7 @@ use crate::{
     argv::ArgVec,
     error::until_zero,
     value::{
-        Form,
+        Encoding,
         stream::{self, Entry, Id, Kept, Stream},
     },
 };
@@ -146,7 +146,7 @@ fn change<T>(
     let (key, mut result) = (writer.key(name), None);
     writer.change(key, event, detail, |data, _| {
         result = Some(edit(stream::edit(data)));
-        Form::Stream
+        Encoding::Stream
     });
     result.expect("a change calls its function")
 }

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
-    value::{Data, Form, LongDouble, MAX_STRING_BYTES, reserve},
+    value::{Data, Encoding, LongDouble, MAX_STRING_BYTES, reserve},
 };
 use compare::Comparison;
 
@@ -365,7 +365,7 @@ fn append(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
     }
     writer.keyspace().admit_extension(len - args[2].len(), len)?;
     // Redis keeps a string `raw` once it was changed in place.
-    let form = if exists { Form::Edited } else { Form::Whole };
+    let form = if exists { Encoding::Edited } else { Encoding::Whole };
     writer.change(key, "append", &[args[2]], |value, _| {
         reserve(value.flat_mut(), len);
         value.flat_mut().extend_from_slice(args[2]);
@@ -426,7 +426,7 @@ fn incrbyfloat(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
     };
     let new = old.add(float(args[2])?);
     let text = new.decimal().ok_or(Error::new("ERR increment would produce NaN or Infinity"))?;
-    writer.named("incrbyfloat").put_as(key, Form::Text, Data::Flat(text.as_bytes().to_vec()), deadline);
+    writer.named("incrbyfloat").put_as(key, Encoding::Text, Data::Flat(text.as_bytes().to_vec()), deadline);
     out.bulk(text.as_bytes());
     Ok(())
 }

@@ -4,7 +4,7 @@ use super::{STRING_TOO_LONG, number};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     value::{
-        Form, MAX_STRING_BYTES, extend_to,
+        Encoding, MAX_STRING_BYTES, extend_to,
         lcs::{Lcs, Match},
     },
 };
@@ -30,7 +30,7 @@ pub(super) fn setrange(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Si
         let old = old.flat_mut();
         extend_to(old, end);
         old[start..end].copy_from_slice(value);
-        Form::Edited
+        Encoding::Edited
     });
     out.count(end.max(len));
     Ok(())

@@ -11,11 +11,11 @@ mod access;
 mod chunks;
 mod segment;
 
-use crate::value::{Big, Form};
+use crate::value::{Big, Encoding};
 pub use access::AccessClock;
 pub use segment::Record;
+pub(crate) use segment::{KeyTimes, NewRecord, ValueMut};
 use segment::{MAX_RECORDS, Segment};
-pub(crate) use segment::{NewRecord, Timing, ValueMut};
 use siphasher::sip::SipHasher13;
 use smallvec::SmallVec;
 use triomphe::Arc;
@@ -60,7 +60,7 @@ pub(crate) struct Entry<'a> {
 impl Entry<'_> {
     /// The form, the deadline and the value. Counts as a use of the key.
     #[inline]
-    pub(crate) fn open(&mut self, now_ms: u64) -> (Form, Option<u64>, ValueMut<'_>) {
+    pub(crate) fn open(&mut self, now_ms: u64) -> (Encoding, Option<u64>, ValueMut<'_>) {
         self.segment.open(self.cell, now_ms)
     }
 
@@ -71,7 +71,7 @@ impl Entry<'_> {
 
     /// Gives the key another form and sequence, after its value was changed in place.
     #[inline]
-    pub(crate) fn stamp(self, form: Form, sequence: u64) {
+    pub(crate) fn stamp(self, form: Encoding, sequence: u64) {
         self.segment.stamp(self.cell, form, sequence);
     }
 }
@@ -140,7 +140,7 @@ impl Table {
     }
 
     /// Gives an existing key another sequence and deadline.
-    pub(crate) fn retime(&mut self, keys: &Hash, key: &[u8], hash: u64, timing: Timing) {
+    pub(crate) fn retime(&mut self, keys: &Hash, key: &[u8], hash: u64, timing: KeyTimes) {
         let segment = self.root.segment_mut(keys, hash, 0, false);
         let cell = segment.find(key, hash).expect("the caller has seen the key");
         segment.retime(cell, segment.record(cell).form, timing);

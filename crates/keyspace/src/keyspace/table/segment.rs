@@ -14,7 +14,7 @@ use super::{
     access::AccessClock,
     chunks::{Chunks, Place},
 };
-use crate::value::{Big, Content, Form, MAX_PACKED as MAX_INLINE, NewValue, ValueRef};
+use crate::value::{Big, Content, Encoding, MAX_PACKED as MAX_INLINE, NewValue, ValueRef};
 use triomphe::Arc;
 
 /// Number of records at which a segment is full and is split.
@@ -42,7 +42,7 @@ pub struct Record<'a> {
     /// The same, when it lies outside the record.
     pub(crate) big: Option<&'a Big>,
     /// The form of the value, which OBJECT ENCODING depends on.
-    pub form: Form,
+    pub form: Encoding,
     /// Change sequence of the last change.
     pub sequence: u64,
     /// When the key expires, in milliseconds since the epoch; `None` when never.
@@ -62,7 +62,7 @@ pub(crate) enum ValueMut<'a> {
 #[derive(Debug)]
 pub(crate) struct NewRecord<'a> {
     pub(crate) value: NewValue<'a>,
-    pub(crate) form: Form,
+    pub(crate) form: Encoding,
     pub(crate) sequence: u64,
     pub(crate) deadline_ms: Option<u64>,
     /// The time at which the key is used, milliseconds since the epoch.
@@ -87,7 +87,7 @@ impl Record<'_> {
 
     /// The reference count that Redis would show. Redis shares small integers.
     pub fn refcount(&self) -> i64 {
-        if self.form == Form::Whole && self.value.is_shared() { i64::from(i32::MAX) } else { 1 }
+        if self.form == Encoding::Whole && self.value.is_shared() { i64::from(i32::MAX) } else { 1 }
     }
 }
 
@@ -109,7 +109,7 @@ struct Cell {
 
 /// The sequence and the deadline of a record.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Timing {
+pub(crate) struct KeyTimes {
     pub(crate) sequence: u64,
     pub(crate) deadline_ms: Option<u64>,
 }
@@ -128,8 +128,8 @@ struct Parts<'a> {
     key: Option<&'a [u8]>,
     /// `None` when the value lies outside.
     value: Option<&'a [u8]>,
-    form: Form,
-    timing: Timing,
+    form: Encoding,
+    timing: KeyTimes,
     /// Number of the outside part.
     outside: Option<usize>,
 }
@@ -191,7 +191,7 @@ impl Segment {
         let inline = key.len() <= MAX_INLINE;
         let outside = Outside { key: (!inline).then(|| Arc::new(key.to_vec())), value: value_outside };
         let outside = (outside.key.is_some() || outside.value.is_some()).then(|| self.add_outside(outside));
-        let timing = Timing { sequence: record.sequence, deadline_ms: record.deadline_ms };
+        let timing = KeyTimes { sequence: record.sequence, deadline_ms: record.deadline_ms };
         let parts = Parts { key: inline.then_some(key), value, form: record.form, timing, outside };
         let place = self.add_record(&parts);
         self.add_cell(tag_of(hash), Cell { place, used: AccessClock::at(record.now_ms) });
@@ -207,7 +207,7 @@ impl Segment {
     /// Gives an existing key another value, sequence and deadline.
     pub(super) fn replace(&mut self, cell: usize, record: NewRecord<'_>) {
         let (value, value_outside) = place(record.value);
-        let timing = Timing { sequence: record.sequence, deadline_ms: record.deadline_ms };
+        let timing = KeyTimes { sequence: record.sequence, deadline_ms: record.deadline_ms };
         let Cell { place, ref used } = self.cells[cell];
         used.touch(record.now_ms);
         let bytes = self.chunks.at(place);
@@ -247,7 +247,7 @@ impl Segment {
     }
 
     /// Gives a key another sequence, deadline and form; its value stays unchanged in its place.
-    pub(super) fn retime(&mut self, cell: usize, form: Form, timing: Timing) {
+    pub(super) fn retime(&mut self, cell: usize, form: Encoding, timing: KeyTimes) {
         let place = self.cells[cell].place;
         let bytes = self.chunks.at_mut(place);
         let head = bytes[0];
@@ -294,7 +294,7 @@ impl Segment {
 
     /// The form, the deadline and the value of a key that is about to change. Counts as a use of the key.
     #[inline]
-    pub(super) fn open(&mut self, cell: usize, now_ms: u64) -> (Form, Option<u64>, ValueMut<'_>) {
+    pub(super) fn open(&mut self, cell: usize, now_ms: u64) -> (Encoding, Option<u64>, ValueMut<'_>) {
         let Cell { place, used } = &self.cells[cell];
         used.touch(now_ms);
         let (form, deadline_ms, packed, outside) = read(self.chunks.at(*place));
@@ -304,7 +304,7 @@ impl Segment {
 
     /// Gives a key another form and sequence.
     #[inline]
-    pub(super) fn stamp(&mut self, cell: usize, form: Form, sequence: u64) {
+    pub(super) fn stamp(&mut self, cell: usize, form: Encoding, sequence: u64) {
         let bytes = self.chunks.at_mut(self.cells[cell].place);
         bytes[0] = bytes[0] & !FORM | form as u8;
         write_sequence(bytes, sequence);
@@ -409,7 +409,7 @@ impl Segment {
 
 /// Of the record that begins here: the form, the deadline, the value, and the number of the outside part if the value lies there.
 #[inline(always)]
-fn read(bytes: &[u8]) -> (Form, Option<u64>, &[u8], Option<usize>) {
+fn read(bytes: &[u8]) -> (Encoding, Option<u64>, &[u8], Option<usize>) {
     let (head, value_at) = (bytes[0], KEY_AT + usize::from(bytes[KEY_LEN_AT]));
     let (value, mut tail) = bytes[value_at..].split_at(usize::from(bytes[VALUE_LEN_AT]));
     let deadline_ms = (head & HAS_DEADLINE != 0).then(|| {
@@ -419,7 +419,7 @@ fn read(bytes: &[u8]) -> (Form, Option<u64>, &[u8], Option<usize>) {
     });
     let outside =
         (head & VALUE_OUTSIDE != 0).then(|| u32::from_le_bytes(array(&tail[..OUTSIDE_BYTES])) as usize);
-    (Form::from_number(head & FORM).expect("written by this code"), deadline_ms, value, outside)
+    (Encoding::from_number(head & FORM).expect("written by this code"), deadline_ms, value, outside)
 }
 
 fn tag_of(hash: u64) -> u8 {
@@ -440,8 +440,8 @@ fn write_head(
     bytes: &mut [u8],
     key_outside: bool,
     value_len: Option<usize>,
-    form: Form,
-    Timing { sequence, deadline_ms }: Timing,
+    form: Encoding,
+    KeyTimes { sequence, deadline_ms }: KeyTimes,
 ) {
     let mut head = form as u8;
     if deadline_ms.is_some() {
@@ -601,7 +601,7 @@ mod tests {
                         let value = vec![sequence as u8; len];
                         let record = NewRecord {
                             value: NewValue::Bytes(&value),
-                            form: Form::Whole,
+                            form: Encoding::Whole,
                             sequence,
                             deadline_ms,
                             now_ms: 0,
@@ -617,7 +617,7 @@ mod tests {
                         let cell = segment.find(&name, hash.of(&name));
                         prop_assert_eq!(cell.is_some(), model.contains_key(&name));
                         if let Some(cell) = cell {
-                            segment.retime(cell, Form::Whole, Timing { sequence, deadline_ms });
+                            segment.retime(cell, Encoding::Whole, KeyTimes { sequence, deadline_ms });
                             let record = model.get_mut(&name).unwrap();
                             (record.1, record.2) = (sequence, deadline_ms);
                         }

@@ -343,7 +343,7 @@ mod tests {
     use super::*;
     use crate::{
         rdb,
-        value::{Form, Rules, ValueRef},
+        value::{Encoding, Rules, ValueRef},
     };
     use proptest::{collection::vec, prelude::*};
 
@@ -390,7 +390,7 @@ mod tests {
     /// The stream in a dump.
     fn restored(dump: &[u8]) -> Stream {
         let (form, mut data) = rdb::restore(dump, &Rules::new([1; 16]), u64::MAX).unwrap();
-        assert_eq!(form, Form::Stream);
+        assert_eq!(form, Encoding::Stream);
         edit(&mut data).clone()
     }
 
@@ -442,7 +442,7 @@ mod tests {
             prop_assert_eq!(&content(stream.entries.range_back(from, to)), &part);
             // Built again, the stream also goes on in the same way.
             let again = rebuilt(&texts(&stream)).unwrap();
-            let dump = rdb::dump(ValueRef::Stream(&stream), Form::Stream, &crate::Limits::default());
+            let dump = rdb::dump(ValueRef::Stream(&stream), Encoding::Stream, &crate::EncodingLimits::default());
             for mut copy in [again, restored(&dump)] {
                 prop_assert_eq!(texts(&copy), texts(&stream));
                 prop_assert_eq!((copy.size(), copy.entries.first()), (stream.size(), stream.entries.first()));
@@ -482,7 +482,7 @@ mod tests {
                     prop_assert_eq!(group.len_of(number), group.owned(number, Id::MIN).count());
                 }
             }
-            let dump = rdb::dump(ValueRef::Stream(&stream), Form::Stream, &crate::Limits::default());
+            let dump = rdb::dump(ValueRef::Stream(&stream), Encoding::Stream, &crate::EncodingLimits::default());
             for copy in [rebuilt(&texts(&stream)).unwrap(), restored(&dump)] {
                 prop_assert_eq!(texts(&copy), texts(&stream));
                 prop_assert_eq!(copy.size(), stream.size());

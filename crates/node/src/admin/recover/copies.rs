@@ -7,7 +7,7 @@
 use super::{Cut, DIVERGED, OldDirectory, RecoveredShard};
 use crate::data_dir::set_aside::ASIDE;
 use crate::shard::state::Frozen;
-use kvorum_cluster::{Configure, Loading, ReplicaId, ServerId, Shard, ShardMachine, Topology, Unwitnessed};
+use kvorum_cluster::{Configure, Loading, ReplicaId, ServerId, Shard, ShardMachine, Topology, Unobserved};
 use kvorum_keyspace::Purpose;
 use kvorum_raft::wal::GroupId;
 use kvorum_raft::{Committed, Fatal, GroupCopy, Image, Machine, Reached, Replayed};
@@ -209,7 +209,7 @@ impl Machine for OldShard {
         let mut machine = self.machine.lock();
         let applied = match self.skipped.contains(&index) {
             true => machine.advance(index, term),
-            false => machine.apply(index, term, data, &mut Unwitnessed),
+            false => machine.apply(index, term, data, &mut Unobserved),
         };
         applied.map_err(|error| Fatal(error.to_string()))
     }

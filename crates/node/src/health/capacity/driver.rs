@@ -23,7 +23,7 @@ impl Node {
         if self.0.memory_short.swap(is_short, Ordering::Relaxed) != is_short
             && let Some(me) = self.server().server_id
         {
-            self.0.rooms.learn(me, self.room(), self.now());
+            self.0.capacity.learn(me, self.room(), self.now());
         }
     }
 
@@ -42,7 +42,7 @@ impl Node {
         if self.server().server_id == Some(server) {
             self.is_disk_full()
         } else {
-            self.0.rooms.is_full(server)
+            self.0.capacity.is_full(server)
         }
     }
 
@@ -61,12 +61,12 @@ impl Node {
     async fn leave_for_room(&self, shard: &Shard) {
         let status = shard.status();
         let server = |replica: &u64| status.members.get(replica).map(|member| ServerId(member.server));
-        let target = self.heir(&status, shard.replica());
+        let target = self.transfer_target(&status, shard.replica());
         let Some(target) = target.filter(|to| server(to).is_some_and(|to| !self.has_full_disk(to))) else {
             return;
         };
-        let Some(_place) = self.0.handovers.begin(shard.id()) else { return };
-        self.note_transfer(shard.id(), TransferReason::DiskFull);
+        let Some(_place) = self.0.transfers.begin(shard.id()) else { return };
+        self.record_transfer(shard.id(), TransferReason::DiskFull);
         match shard.group().transfer_leader(target).await {
             Ok(()) => info!(shard = shard.id().0, target, "the disk is full: leadership handed over"),
             Err(error) => {

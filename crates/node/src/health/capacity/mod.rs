@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The last announcement of each server about its disk, including this server.
 #[derive(Default)]
-pub(crate) struct Rooms {
+pub(crate) struct Capacity {
     told: Mutex<BTreeMap<ServerId, Told>>,
     /// Whether at least one disk is full.
     any_full: AtomicBool,
@@ -40,7 +40,7 @@ struct Told {
     room: Room,
 }
 
-impl Rooms {
+impl Capacity {
     /// Records what a server announced.
     pub(crate) fn learn(&self, server: ServerId, room: Room, now: Duration) {
         let mut told = self.told.lock();
@@ -104,35 +104,35 @@ mod tests {
 
     #[test]
     fn data_do_not_grow_when_half_of_the_voters_are_short_of_memory() {
-        let (rooms, group) = (Rooms::default(), Arc::new(group(&[1, 2, 3])));
-        let is_full = || rooms.is_memory_short(|| Arc::clone(&group));
+        let (capacity, group) = (Capacity::default(), Arc::new(group(&[1, 2, 3])));
+        let is_full = || capacity.is_memory_short(|| Arc::clone(&group));
         assert!(!is_full());
         for (server, full) in [(1, false), (3, true)] {
-            rooms.learn(ServerId(server), Room { disk_full: false, memory_short: true }, Duration::ZERO);
+            capacity.learn(ServerId(server), Room { disk_full: false, memory_short: true }, Duration::ZERO);
             assert_eq!(is_full(), full, "server {server} has hardly any left, too");
         }
-        rooms.learn(ServerId(1), Room::default(), Duration::ZERO);
+        capacity.learn(ServerId(1), Room::default(), Duration::ZERO);
         assert!(!is_full());
     }
 
     #[test]
     fn data_grows_where_a_majority_has_room() {
-        let (rooms, group) = (Rooms::default(), group(&[1, 2, 3]));
+        let (capacity, group) = (Capacity::default(), group(&[1, 2, 3]));
         let now = Duration::from_secs(100);
-        assert!(rooms.may_grow(&group, now), "nothing is known yet");
+        assert!(capacity.may_grow(&group, now), "nothing is known yet");
         for server in 1..=3 {
-            rooms.learn(ServerId(server), disk(server == 2), now);
+            capacity.learn(ServerId(server), disk(server == 2), now);
         }
-        assert!(rooms.may_grow(&group, now), "one of three is full");
-        rooms.learn(ServerId(1), disk(false), now + DOWN_AFTER);
-        assert!(!rooms.may_grow(&group, now + DOWN_AFTER), "another is not heard any more");
-        rooms.learn(ServerId(3), disk(true), now);
-        assert!(!rooms.may_grow(&group, now), "two are full");
-        assert!(rooms.is_full(ServerId(2)) && !rooms.is_full(ServerId(1)));
-        rooms.learn(ServerId(2), disk(false), now);
-        rooms.learn(ServerId(3), disk(false), now);
+        assert!(capacity.may_grow(&group, now), "one of three is full");
+        capacity.learn(ServerId(1), disk(false), now + DOWN_AFTER);
+        assert!(!capacity.may_grow(&group, now + DOWN_AFTER), "another is not heard any more");
+        capacity.learn(ServerId(3), disk(true), now);
+        assert!(!capacity.may_grow(&group, now), "two are full");
+        assert!(capacity.is_full(ServerId(2)) && !capacity.is_full(ServerId(1)));
+        capacity.learn(ServerId(2), disk(false), now);
+        capacity.learn(ServerId(3), disk(false), now);
         assert!(
-            rooms.may_grow(&group, now + DOWN_AFTER),
+            capacity.may_grow(&group, now + DOWN_AFTER),
             "no disk is full: who is there is for others to say"
         );
     }

@@ -58,17 +58,17 @@ impl Node {
     }
 
     /// Compares the replicas on this server with the others of their shards, and stops those with wrong data.
-    pub(crate) fn judge_replicas(&self) {
+    pub(crate) fn check_replicas(&self) {
         if let Some(view) = self.view() {
             self.0.checks.forget_others(|replica| view.topology.replica(replica).is_some());
         }
         let shards = self.shards().borrow().clone();
         for shard in shards.into_values().filter(|shard| shard.wrong().is_none()) {
-            self.judge(shard);
+            self.evaluate(shard);
         }
     }
 
-    fn judge(&self, shard: Shard) {
+    fn evaluate(&self, shard: Shard) {
         let (status, me) = (shard.status(), shard.replica());
         let voters: BTreeSet<ReplicaId> = status.voters.iter().copied().map(ReplicaId).collect();
         let notes = self.0.checks.of(status.members.keys().copied(), (me, shard.notes()));
@@ -106,7 +106,7 @@ impl Node {
 
     /// Transfers the leadership of a condemned replica and shuts the replica down.
     async fn take_out(self, shard: Shard) {
-        self.hand_over_shard(&shard).await;
+        self.transfer_shard(&shard).await;
         shard.group().shutdown().await;
     }
 }

@@ -6,11 +6,11 @@ use crate::{AdminClient, Batch, CreateCluster, Node, NodeConfig, Shard, SubmitEr
 use kvorum_cluster::{Durability, FEATURE_LEVEL, Mode, ServerId, ShardId};
 use kvorum_keyspace::{Command, lookup};
 use kvorum_proto::admin::TopologyNote;
-use kvorum_testkit::ports::PortBlock;
+use kvorum_testkit::os::ports::PortBlock;
 use std::time::{Duration, Instant};
 
 /// Time-out for everything that these tests wait for.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Cluster {
     nodes: Vec<Node>,
@@ -60,7 +60,7 @@ impl Cluster {
 
     /// Runs a command on the current leader, again and again until it has a reply.
     async fn run(&self, line: &str) -> String {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while Instant::now() < end {
             let leader = self.leader(None).await;
             if let Some(reply) = run(&leader, line).await {
@@ -78,7 +78,7 @@ impl Cluster {
 }
 
 async fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while Instant::now() < end {
         if let Some(found) = look() {
             return found;

@@ -45,7 +45,7 @@ impl Node {
 
     /// Publishes an action of a client to the listeners of the feed only. The timeline does not keep it, because
     /// frequent actions of clients must not displace events about leaders.
-    pub fn tell_listeners(&self, shard: ShardId, master: String, event: &str, payload: String) {
+    pub fn notify_listeners(&self, shard: ShardId, master: String, event: &str, payload: String) {
         self.0.timeline.publish(Arc::new(TimelineEvent {
             id: 0,
             at_ms: self.wall_ms(),
@@ -107,7 +107,7 @@ impl Node {
             }
             let Some(current) = views.borrow_and_update().clone() else { continue };
             let mut view = Arc::clone(&current);
-            self.note_awake();
+            self.record_awake();
             let peers = self.peers();
             // After its own start, this server has not heard from all others yet: they are neither silent nor suspect.
             // And a server may have been heard since the view was made.
@@ -140,7 +140,7 @@ impl Node {
                 if ["+monitor", "+switch-master"].contains(&event.name) {
                     self.0.timeline.led_since.lock().insert(event.shard.0, self.now());
                 }
-                self.0.timeline.tell(self.wall_ms(), event);
+                self.0.timeline.notify(self.wall_ms(), event);
             }
         }
     }

@@ -59,7 +59,7 @@ impl Default for Timeline {
 }
 
 impl Timeline {
-    fn tell(&self, at_ms: u64, event: FailoverEvent) {
+    fn notify(&self, at_ms: u64, event: FailoverEvent) {
         let mut kept = self.kept.lock();
         let event = Arc::new(TimelineEvent {
             id: kept.back().map_or(0, |last| last.id) + 1,
@@ -169,7 +169,7 @@ mod tests {
         let timeline = Timeline::default();
         let mut feed = timeline.feed.subscribe();
         for n in 1..=TIMELINE_LENGTH + 5 {
-            timeline.tell(7, event(&n.to_string()));
+            timeline.notify(7, event(&n.to_string()));
         }
         let kept = timeline.kept.lock();
         assert_eq!(kept.len(), TIMELINE_LENGTH);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_tell_is_shown_only_if_it_looks_like_it() {
+    fn reports_of_peers_are_shown_only_if_well_formed() {
         let introductions = Introductions::default();
         let (server, hex) = (ServerId(2), "0123456789abcdef0123456789abcdef01234567");
         for (told, port, kept) in [(hex, Some(26379), hex), ("a b", Some(70_000), ""), ("", None, "")] {

@@ -9,7 +9,7 @@ use kvorum_cluster::ShardId;
 
 /// Why a leadership was not transferred. Servers send each other these texts, so the texts must not change.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum HandoverError {
+pub enum LeaderTransferError {
     /// The cluster has no shard with this number.
     #[error("there is no such shard")]
     NoSuchShard,
@@ -18,7 +18,7 @@ pub enum HandoverError {
     NoLeader,
     /// No other replica was heard lately and has enough of the log, or too few were heard to elect a leader.
     #[error("no other replica can take over now")]
-    NoHeir,
+    NoTarget,
     /// The requested replica was not heard lately, lags, or is not a voter of the shard.
     #[error("that replica cannot take over now")]
     NotReady,
@@ -30,28 +30,28 @@ pub enum HandoverError {
     Failed(String),
 }
 
-impl HandoverError {
+impl LeaderTransferError {
     /// Converts the error text of another server back into the error.
-    fn from_words(words: String) -> HandoverError {
+    fn from_words(words: String) -> LeaderTransferError {
         let known = [
-            HandoverError::NoSuchShard,
-            HandoverError::NoLeader,
-            HandoverError::NoHeir,
-            HandoverError::NotReady,
-            HandoverError::InProgress,
+            LeaderTransferError::NoSuchShard,
+            LeaderTransferError::NoLeader,
+            LeaderTransferError::NoTarget,
+            LeaderTransferError::NotReady,
+            LeaderTransferError::InProgress,
         ];
         let meant = known.into_iter().find(|error| error.to_string() == words);
-        meant.unwrap_or(HandoverError::Failed(words))
+        meant.unwrap_or(LeaderTransferError::Failed(words))
     }
 }
 
 /// The shards whose leadership is being transferred.
 #[derive(Default)]
-pub(crate) struct Handovers(parking_lot::Mutex<std::collections::BTreeSet<ShardId>>);
+pub(crate) struct LeaderTransfers(parking_lot::Mutex<std::collections::BTreeSet<ShardId>>);
 
-pub(crate) struct Begun<'a>(&'a Handovers, ShardId);
+pub(crate) struct Begun<'a>(&'a LeaderTransfers, ShardId);
 
-impl Handovers {
+impl LeaderTransfers {
     pub(crate) fn begin(&self, shard: ShardId) -> Option<Begun<'_>> {
         // Create the guard only for the first transfer, because dropping a guard removes the shard from the set.
         let is_first = self.0.lock().insert(shard);
@@ -70,27 +70,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_of_another_server_mean_what_they_say() {
+    fn error_texts_of_another_server_keep_their_meaning() {
         for error in [
-            HandoverError::NoSuchShard,
-            HandoverError::NoLeader,
-            HandoverError::NoHeir,
-            HandoverError::NotReady,
-            HandoverError::InProgress,
-            HandoverError::Failed("the disk is on fire".to_owned()),
+            LeaderTransferError::NoSuchShard,
+            LeaderTransferError::NoLeader,
+            LeaderTransferError::NoTarget,
+            LeaderTransferError::NotReady,
+            LeaderTransferError::InProgress,
+            LeaderTransferError::Failed("the disk is on fire".to_owned()),
         ] {
-            assert_eq!(HandoverError::from_words(error.to_string()), error);
+            assert_eq!(LeaderTransferError::from_words(error.to_string()), error);
         }
     }
 
     #[test]
-    fn one_handover_of_a_shard_at_a_time() {
-        let handovers = Handovers::default();
-        let begun = handovers.begin(ShardId(1));
-        assert!(begun.is_some() && handovers.begin(ShardId(1)).is_none());
-        assert!(handovers.begin(ShardId(1)).is_none(), "one that was refused ends nothing");
-        assert!(handovers.begin(ShardId(2)).is_some());
+    fn one_leader_transfer_of_a_shard_at_a_time() {
+        let transfers = LeaderTransfers::default();
+        let begun = transfers.begin(ShardId(1));
+        assert!(begun.is_some() && transfers.begin(ShardId(1)).is_none());
+        assert!(transfers.begin(ShardId(1)).is_none(), "one that was refused ends nothing");
+        assert!(transfers.begin(ShardId(2)).is_some());
         drop(begun);
-        assert!(handovers.begin(ShardId(1)).is_some());
+        assert!(transfers.begin(ShardId(1)).is_some());
     }
 }

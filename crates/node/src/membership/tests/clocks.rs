@@ -3,7 +3,7 @@
 use super::*;
 use crate::Batch;
 use kvorum_keyspace::lookup;
-use kvorum_raft::Weather;
+use kvorum_raft::NetworkFaults;
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -20,7 +20,7 @@ impl Town {
 
     /// The leader's reply to a read, as soon as there is one. So the test notices a leader that answers before its clock is right.
     async fn read(&self, line: &str) -> i64 {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while Instant::now() < end {
             for shard in self.running() {
                 let mut out = Text::default();
@@ -98,7 +98,7 @@ impl Town {
 }
 
 #[tokio::test(start_paused = true)]
-async fn time_counts_while_nobody_writes_whoever_leads_afterwards() {
+async fn time_counts_without_writes_for_every_later_leader() {
     let mut town = Town::new(Durability::QuorumFsync).await;
     let until = town.set_expiring().await;
     sleep(Duration::from_secs(20)).await;
@@ -208,7 +208,7 @@ async fn expired_keys_go_as_fast_as_others_come() {
     const BATCH: usize = 100;
     let town = Town::new(Durability::QuorumFsync).await;
     let delay = Duration::from_millis(5);
-    town.network.set_weather(Weather { shortest: delay, longest: delay, ..Weather::default() }, 1);
+    town.network.set_faults(NetworkFaults { shortest: delay, longest: delay, ..NetworkFaults::default() }, 1);
     // More batches wait than entries can be in flight, so there is never room for an entry that only removes keys.
     let end = Instant::now() + Duration::from_secs(1);
     let town = &town;

@@ -12,7 +12,7 @@ impl Town {
 
     /// The leader's replies to a pipeline. The test fails if an outcome is indefinite.
     async fn run(&self, lines: &[&str]) -> String {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while Instant::now() < end {
             let Some(shard) = (1..=3).filter_map(|server| self.shard(server)).find(Shard::serves) else {
                 sleep(Duration::from_millis(5)).await;
@@ -37,7 +37,7 @@ impl Town {
 
     /// Waits until writes that grow the data are accepted, or until they are refused.
     async fn until_growth_is(&self, possible: bool) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while (self.run(&["SET probe x"]).await == "OK") != possible {
             assert!(Instant::now() < end, "data may still grow: {}", !possible);
             sleep(Duration::from_millis(100)).await;

@@ -2,7 +2,7 @@
 //! and how clients are served.
 
 use super::*;
-use crate::{Audience, ForwardError, ReadError, ReplySink, SubmitError};
+use crate::{ChangeListener, ForwardError, ReadError, ReplySink, SubmitError};
 use bytes::Bytes;
 use kvorum_cluster::{ShownRole, View};
 use kvorum_keyspace::Effect;
@@ -21,7 +21,7 @@ impl Town {
     }
 
     /// Transfers a shard's leadership to the replica on a server, and waits until all servers know it.
-    async fn hand_over(&self, shard: ShardId, to: u64) {
+    async fn transfer_leadership(&self, shard: ShardId, to: u64) {
         let leader = eventually("a leader", || {
             let serves = |server: &u64| self.node(*server).shard(shard).is_some_and(|shard| shard.serves());
             (1..=3).find(serves)
@@ -105,7 +105,7 @@ async fn leaderships_spread_over_the_servers_that_are_left() {
     let mut town = Town::of(Durability::QuorumFsync, 3).await;
     sleep(Duration::from_secs(1)).await;
     for shard in 0..3 {
-        town.hand_over(ShardId(shard), 1).await;
+        town.transfer_leadership(ShardId(shard), 1).await;
     }
     town.kill(3);
     sleep(Duration::from_secs(5)).await;
@@ -120,7 +120,7 @@ async fn leaderships_spread_over_the_servers_that_are_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_cannot_replicate_hands_over_and_only_what_was_proposed_is_in_doubt() {
+async fn a_leader_that_cannot_replicate_resigns_and_only_its_proposals_are_in_doubt() {
     let town = Town::new(Durability::QuorumFsync).await;
     let leader = town.leader(&[1, 2, 3]).await;
     for other in (1..=3).filter(|other| *other != leader) {
@@ -191,7 +191,7 @@ async fn a_leader_that_loses_its_followers_goes_on_with_stale_reads() {
     let second = town.leader(&others).await;
     let other = others.into_iter().find(|server| *server != second).unwrap();
     sleep(2 * bound).await;
-    town.hand_over(SHARD, other).await;
+    town.transfer_leadership(SHARD, other).await;
     let former = town.shard(second).unwrap();
     assert_eq!(former.read_stale(&batch("GET key:1"), &mut Text::default()).await, Ok(()));
 }
@@ -200,12 +200,12 @@ async fn a_leader_that_loses_its_followers_goes_on_with_stale_reads() {
 #[derive(Default)]
 struct Losses(AtomicUsize);
 
-impl Audience for Losses {
+impl ChangeListener for Losses {
     fn is_there(&self) -> bool {
         true
     }
 
-    fn tell(&self, _effects: Vec<Effect>) {}
+    fn notify(&self, _effects: Vec<Effect>) {}
 
     fn lost(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
@@ -217,7 +217,7 @@ async fn clients_of_a_leader_that_is_cut_off_learn_that_they_miss_changes() {
     let town = Town::new(Durability::QuorumFsync).await;
     let leader = town.leader(&[1, 2, 3]).await;
     let losses = Arc::new(Losses::default());
-    town.shard(leader).unwrap().set_audience(Arc::clone(&losses) as Arc<dyn Audience>);
+    town.shard(leader).unwrap().set_change_listener(Arc::clone(&losses) as Arc<dyn ChangeListener>);
     sleep(Duration::from_secs(5)).await;
     assert_eq!(losses.0.load(Ordering::Relaxed), 0);
     town.isolate(leader);

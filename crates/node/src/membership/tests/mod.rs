@@ -9,8 +9,8 @@ mod upgrade;
 
 use crate::shard::testing::{Text, batch};
 use crate::{
-    Answer, Call, CallError, Contact, HandoverError, Node, NodeConfig, Platform, Role, Shard, TimeSource,
-    WalConfig,
+    Answer, Call, CallError, LeaderTransferError, Node, NodeConfig, PeerRpc, Platform, Role, Shard,
+    TimeSource, WalConfig,
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 const SHARD: ShardId = ShardId(0);
 
 /// Time-out, in simulated time, for everything that these tests wait for.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Monotonic time is the runtime's. Wall time follows it, shifted by the error of the wall clock.
 struct Time {
@@ -49,19 +49,19 @@ impl TimeSource for Time {
 
 type Nodes = Arc<Mutex<BTreeMap<u64, (Node, Environment)>>>;
 
-struct LocalContact {
+struct LocalPeerRpc {
     from: u64,
     network: LocalNetwork,
     nodes: Nodes,
 }
 
-impl Contact for LocalContact {
+impl PeerRpc for LocalPeerRpc {
     fn call(
         &self,
         to: ServerId,
         addr: &str,
         call: Call,
-        patience: Duration,
+        time_limit: Duration,
     ) -> BoxFuture<'static, Result<Answer, CallError>> {
         let (from, network, nodes) = (self.from, self.network.clone(), Arc::clone(&self.nodes));
         // The address decides which server answers.
@@ -76,7 +76,7 @@ impl Contact for LocalContact {
             network.travel(to, from).await.map_err(|error| error.to_string())?;
             Ok(answer)
         };
-        timeout(patience, exchange).map(|answer| answer.unwrap_or_else(|_| Err("no answer".into()))).boxed()
+        timeout(time_limit, exchange).map(|answer| answer.unwrap_or_else(|_| Err("no answer".into()))).boxed()
     }
 }
 
@@ -175,7 +175,7 @@ impl Town {
         let platform = Platform {
             disk: Arc::new(machine.disk.clone()),
             transport: Arc::new(self.network.transport(server)),
-            contact: Arc::new(LocalContact {
+            peer_rpc: Arc::new(LocalPeerRpc {
                 from: server,
                 network: self.network.clone(),
                 nodes: Arc::clone(&self.nodes),
@@ -293,7 +293,7 @@ impl Town {
 
     /// Writes a key again and again until the write is acknowledged.
     async fn must_set(&self, key: usize) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while !self.set(key).await {
             assert!(Instant::now() < end, "key {key} cannot be written");
             sleep(Duration::from_millis(20)).await;
@@ -301,7 +301,7 @@ impl Town {
     }
 
     async fn get(&self, key: usize) -> String {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while Instant::now() < end {
             for shard in self.replicas_for(key) {
                 let mut out = Text::default();
@@ -366,7 +366,7 @@ fn host(server: u64) -> String {
 }
 
 async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = look() {
             return found;
@@ -393,7 +393,7 @@ async fn a_server_that_lost_power_comes_back_under_a_new_id() {
         town.start(lost).await;
         // Until a membership entry in the log makes it a voter, the replica is a learner and has never voted.
         let mut seen = BTreeSet::new();
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while town.placed().values().any(|(_, stage)| *stage != Stage::Founder)
             || town.replica(lost).is_none()
         {
@@ -429,7 +429,7 @@ async fn a_server_that_lost_power_comes_back_under_a_new_id() {
 /// The write is on two of three replicas, and one of them loses it. That one must not form a majority with the replica
 /// that never had the write.
 #[tokio::test(start_paused = true)]
-async fn who_lost_its_log_does_not_help_to_elect_who_never_had_it() {
+async fn a_voter_that_lost_its_log_does_not_elect_a_replica_that_never_had_it() {
     let mut town = Town::new(Durability::QuorumMemory).await;
     let leader = town.leader(&[1, 2, 3]).await;
     let (lost, behind) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -539,7 +539,7 @@ async fn everybody_killed_or_stopped_loses_nothing_and_keeps_its_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_synced_logs_nobody_is_replaced() {
+async fn with_synced_logs_no_replica_is_replaced() {
     let mut town = Town::new(Durability::QuorumFsync).await;
     for key in 0..30 {
         town.must_set(key).await;
@@ -591,7 +591,7 @@ async fn a_replacement_that_is_interrupted_goes_on() {
 
 /// A server that cannot reach the others after a power loss still knows after a restart that its log is in doubt.
 #[tokio::test(start_paused = true)]
-async fn a_doubt_outlives_restarts_until_somebody_can_be_asked() {
+async fn a_doubt_outlives_restarts_until_a_peer_can_be_asked() {
     let mut town = Town::new(Durability::QuorumMemory).await;
     let lost = town.leader(&[1, 2, 3]).await % 3 + 1;
     town.must_set(0).await;
@@ -628,7 +628,7 @@ async fn no_more_than_a_minority_is_replaced_at_a_time() {
             .unwrap();
     }
     let mut most = 0;
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while town.placed().values().filter(|(_, stage)| *stage == Stage::Member).count() < 2 {
         most = most.max(town.placed().values().filter(|(_, stage)| *stage == Stage::Joining).count());
         assert!(Instant::now() < end, "{:?}", town.placed());
@@ -686,7 +686,7 @@ async fn a_replica_that_finds_its_log_damaged_while_it_runs_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_polls_an_empty_queue_writes_nothing() {
+async fn polling_an_empty_queue_writes_nothing() {
     let town = Town::new(Durability::QuorumFsync).await;
     town.must_set(0).await;
     let shard = town.shard(town.leader(&[1, 2, 3]).await).unwrap();
@@ -712,12 +712,12 @@ async fn who_polls_an_empty_queue_writes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_is_handed_over_whoever_is_asked() {
+async fn any_server_accepts_a_leader_transfer() {
     let town = Town::new(Durability::QuorumFsync).await;
     for key in 0..6 {
         town.must_set(key).await;
     }
-    let hand_over = async |asked: u64, to: Option<u64>| {
+    let transfer_leadership = async |asked: u64, to: Option<u64>| {
         let node = town.node(asked);
         node.transfer(SHARD, to.map(ReplicaId)).await.map(|replica| replica.0)
     };
@@ -725,7 +725,7 @@ async fn a_shard_is_handed_over_whoever_is_asked() {
     sleep(Duration::from_secs(2)).await;
     for asked in [1, 2, 3] {
         let before = town.leader(&[1, 2, 3]).await;
-        let replica = hand_over(asked, None).await.unwrap();
+        let replica = transfer_leadership(asked, None).await.unwrap();
         let after = eventually("another leader", || {
             (1..=3).find(|&server| server != before && town.shard(server).is_some_and(|shard| shard.serves()))
         })
@@ -736,18 +736,26 @@ async fn a_shard_is_handed_over_whoever_is_asked() {
         sleep(Duration::from_secs(2)).await;
     }
     let leader = town.leader(&[1, 2, 3]).await;
-    let [heir, other] = [1, 2, 3].into_iter().filter(|server| *server != leader).collect::<Vec<_>>()[..]
+    let [transfer_target, other] =
+        [1, 2, 3].into_iter().filter(|server| *server != leader).collect::<Vec<_>>()[..]
     else {
         panic!("there are three servers")
     };
-    assert_eq!(hand_over(other, town.replica(leader)).await, Ok(town.replica(leader).unwrap()), "so it is");
-    assert_eq!(hand_over(other, town.replica(heir)).await, Ok(town.replica(heir).unwrap()));
-    assert_eq!(hand_over(other, Some(999)).await, Err(HandoverError::NotReady));
     assert_eq!(
-        town.node(heir).transfer(ShardId(7), None).await.map(|replica| replica.0),
-        Err(HandoverError::NoSuchShard)
+        transfer_leadership(other, town.replica(leader)).await,
+        Ok(town.replica(leader).unwrap()),
+        "so it is"
     );
-    // Check the timelines of all servers: the last switch in each is to the heir.
+    assert_eq!(
+        transfer_leadership(other, town.replica(transfer_target)).await,
+        Ok(town.replica(transfer_target).unwrap())
+    );
+    assert_eq!(transfer_leadership(other, Some(999)).await, Err(LeaderTransferError::NotReady));
+    assert_eq!(
+        town.node(transfer_target).transfer(ShardId(7), None).await.map(|replica| replica.0),
+        Err(LeaderTransferError::NoSuchShard)
+    );
+    // Check the timelines of all servers: the last switch in each is to the transfer target.
     sleep(Duration::from_secs(2)).await;
     for server in 1..=3 {
         let timeline = town.node(server).timeline();
@@ -756,15 +764,15 @@ async fn a_shard_is_handed_over_whoever_is_asked() {
         let last = switches.last().unwrap();
         assert_eq!(
             last.payload,
-            format!("mymaster {} 7000 {} 7000", host(leader), host(heir)),
+            format!("mymaster {} 7000 {} 7000", host(leader), host(transfer_target)),
             "server {server}"
         );
         assert!(!timeline.iter().any(|event| event.event.ends_with("down")), "server {server}: {timeline:?}");
     }
     // First no other replica can take over. Then the shard has no leader any more.
-    town.isolate(heir);
+    town.isolate(transfer_target);
     sleep(Duration::from_secs(1)).await;
-    let left = hand_over(heir, None).await;
-    assert!(matches!(left, Err(HandoverError::NoHeir | HandoverError::NoLeader)), "{left:?}");
+    let left = transfer_leadership(transfer_target, None).await;
+    assert!(matches!(left, Err(LeaderTransferError::NoTarget | LeaderTransferError::NoLeader)), "{left:?}");
     town.all_are_there(0..9).await;
 }

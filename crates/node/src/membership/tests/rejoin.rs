@@ -50,7 +50,7 @@ impl Town {
 
     /// Waits until a machine's server has another number than `old`, and the cluster has settled with these servers.
     async fn renewed(&mut self, machine: u64, old: u64, servers: &[u64]) -> u64 {
-        let end = Instant::now() + 3 * PATIENCE;
+        let end = Instant::now() + 3 * TIMEOUT;
         loop {
             self.tend().await;
             let number = self.node(machine).server().server_id.map(|id| id.0);
@@ -78,8 +78,8 @@ impl Town {
     }
 
     /// Checks for this long that none of these servers leads the shard, because each lacks acknowledged writes.
-    async fn nobody_serves_for(&mut self, servers: [u64; 2], patience: Duration) {
-        let end = Instant::now() + patience;
+    async fn nobody_serves_for(&mut self, servers: [u64; 2], timeout: Duration) {
+        let end = Instant::now() + timeout;
         while Instant::now() < end {
             self.tend().await;
             for server in servers {
@@ -171,7 +171,7 @@ async fn a_log_that_is_gone_does_not_help_to_elect_a_server_that_lacks_writes() 
 
 /// Servers are killed in turn at random moments while one is renewed, including leaders of the meta group.
 #[tokio::test(start_paused = true)]
-async fn a_renewal_that_is_interrupted_goes_on() {
+async fn an_interrupted_rejoin_goes_on() {
     let mut town = Town::new(Durability::QuorumFsync).await;
     let mut key = 0;
     for round in 0..6 {
@@ -192,7 +192,7 @@ async fn a_renewal_that_is_interrupted_goes_on() {
         }
         let servers: Vec<u64> = town.topology().servers.keys().map(|server| server.0).collect();
         assert_eq!(servers.len(), 3);
-        let end = Instant::now() + 3 * PATIENCE;
+        let end = Instant::now() + 3 * TIMEOUT;
         while town.node(machine).server().server_id.is_none_or(|id| id.0 == old) {
             assert!(Instant::now() < end, "machine {machine} is not taken in again");
             town.tend().await;
@@ -205,7 +205,7 @@ async fn a_renewal_that_is_interrupted_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_old_directory_of_a_renewed_server_is_set_aside_when_it_comes_back() {
+async fn the_old_directory_of_a_rejoined_server_is_set_aside_when_it_comes_back() {
     let mut town = Town::new(Durability::QuorumFsync).await;
     for key in 0..20 {
         town.must_set(key).await;
@@ -298,7 +298,7 @@ async fn a_server_whose_log_failed_does_not_trust_it_afterwards() {
         let disk = &town.machines[&lost].disk;
         disk.inject(fault);
         let (node, _) = town.process(lost);
-        let failure = timeout(PATIENCE, node.failure()).await.unwrap();
+        let failure = timeout(TIMEOUT, node.failure()).await.unwrap();
         assert!(matches!(failure, Failure::Log(_)), "{failure}");
         town.stop_process(lost);
         let machine = town.machines.get_mut(&lost).unwrap();
@@ -313,7 +313,7 @@ async fn a_server_whose_log_failed_does_not_trust_it_afterwards() {
         town.start(behind).await;
         town.nobody_serves_for([lost, behind], Duration::from_secs(10)).await;
         town.network.heal();
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while town.placed().keys().all(|replica| *replica <= 3) {
             assert!(Instant::now() < end, "not replaced");
             town.tend().await;

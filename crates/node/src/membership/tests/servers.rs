@@ -1,7 +1,7 @@
 //! Servers that join and leave.
 
 use super::*;
-use kvorum_cluster::{Tenure, Topology};
+use kvorum_cluster::{ServerState, Topology};
 use kvorum_proto::admin::change_request::Change;
 
 impl Town {
@@ -62,7 +62,7 @@ impl Town {
     /// Waits until the cluster has exactly these `servers`, each shard has `replicas`, no replica is moving, and each
     /// server has exactly the replicas that the topology places on it.
     pub(super) async fn settled(&self, servers: &[u64], replicas: usize) {
-        let end = Instant::now() + 3 * PATIENCE;
+        let end = Instant::now() + 3 * TIMEOUT;
         while let Some(why) = self.unsettled(servers, replicas) {
             assert!(Instant::now() < end, "{why}: {:?}", self.topology().layout());
             sleep(Duration::from_millis(20)).await;
@@ -74,7 +74,7 @@ impl Town {
         if !topology.servers.keys().map(|server| server.0).eq(servers.iter().copied()) {
             return Some(format!("not the servers {servers:?}"));
         }
-        if topology.servers.values().any(|server| server.tenure == Tenure::Settling) {
+        if topology.servers.values().any(|server| server.tenure == ServerState::Settling) {
             return Some("a server still settles in".to_owned());
         }
         for shard in &topology.shards {
@@ -168,7 +168,7 @@ async fn a_server_joins_gets_its_share_and_another_leaves() {
 
 /// The server that leaves leads all shards, and perhaps the meta group. Writes are refused only for a short time.
 #[tokio::test(start_paused = true)]
-async fn each_server_may_leave_whatever_it_leads() {
+async fn each_server_may_leave_while_it_leads() {
     let mut town = Town::new(Durability::QuorumFsync).await;
     town.must_set(0).await;
     let mut servers = vec![1, 2, 3];
@@ -288,11 +288,11 @@ async fn a_server_that_stays_away_is_made_up_for_and_takes_part_again() {
     })
     .await;
     town.all_are_there(0..21).await;
-    assert_eq!(town.topology().server(ServerId(away)).unwrap().tenure, Tenure::Away);
+    assert_eq!(town.topology().server(ServerId(away)).unwrap().tenure, ServerState::Away);
     // The server is back. It deletes the replica that was replaced.
     town.start(away).await;
     eventually("it is back", || {
-        (town.topology().server(ServerId(away)).unwrap().tenure == Tenure::Settled).then_some(())
+        (town.topology().server(ServerId(away)).unwrap().tenure == ServerState::Settled).then_some(())
     })
     .await;
     town.settled(&[1, 2, 3, 4], 3).await;
@@ -311,7 +311,7 @@ async fn a_server_that_stays_away_is_made_up_for_and_takes_part_again() {
 }
 
 async fn eventually_joined(town: &Town, number: u64) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while let Err(why) = town.join(1, number, false).await {
         assert!(Instant::now() < end, "{why}");
         sleep(Duration::from_millis(100)).await;
@@ -397,7 +397,7 @@ async fn leaderships_return_to_the_preferred_leaders_when_all_is_well() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_that_takes_too_much_memory_refuses_what_may_grow_it() {
+async fn a_shard_over_its_memory_refuses_commands_that_may_grow_it() {
     let town = Town::new(Durability::QuorumFsync).await;
     let leader = town.leader(&[1, 2, 3]).await;
     let shard = town.shard(leader).unwrap();

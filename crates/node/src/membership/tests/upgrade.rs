@@ -88,7 +88,7 @@ async fn a_server_that_missed_the_finish_and_went_back_is_refused_until_it_is_up
     assert_eq!(town.node(3).active_level(), BASE_LEVEL, "it gets no entry");
     assert!(!town.topology().server(ServerId(3)).unwrap().up);
     let greeting = rpc::Greeting::default();
-    let refused = town.node(1).judge_version(ServerId(3), Some(&greeting)).unwrap_err();
+    let refused = town.node(1).check_version(ServerId(3), Some(&greeting)).unwrap_err();
     assert!(
         refused.starts_with("server 3 runs version 0.1.0 (b194e70), which cannot work with version 0."),
         "{refused}"
@@ -102,7 +102,7 @@ async fn a_server_that_missed_the_finish_and_went_back_is_refused_until_it_is_up
 #[tokio::test(start_paused = true)]
 async fn the_first_release_is_refused_at_every_level() {
     let town = Town::of_level_1().await;
-    let refused = town.node(1).judge_version(ServerId(2), None).unwrap_err();
+    let refused = town.node(1).check_version(ServerId(2), None).unwrap_err();
     assert!(refused.contains("0.1.0 (ae6f4dd)") && refused.contains("kvorum migrate"), "{refused}");
-    town.node(1).judge_version(ServerId(2), Some(&rpc::Greeting::default())).expect("the release of level 1");
+    town.node(1).check_version(ServerId(2), Some(&rpc::Greeting::default())).expect("the release of level 1");
 }

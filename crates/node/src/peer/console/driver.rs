@@ -31,7 +31,7 @@ impl Node {
         let view = self.view().ok_or("this server belongs to no cluster")?;
         let addr = view.topology.server(server).ok_or("there is no such server")?.peer_addr();
         let request = rpc::ConsoleRequest { cluster_id: view.topology.cluster_id.clone(), question };
-        match self.contact().call(server, &addr, Call::Console(request), timeout).await? {
+        match self.peer_rpc().call(server, &addr, Call::Console(request), timeout).await? {
             Answer::Console(reply) => Ok(reply.answer),
             _ => Err("an answer to another question".into()),
         }
@@ -49,7 +49,7 @@ impl Node {
     }
 
     /// Notes why this server is about to transfer the leadership of a shard.
-    pub(crate) fn note_transfer(&self, shard: ShardId, reason: TransferReason) {
+    pub(crate) fn record_transfer(&self, shard: ShardId, reason: TransferReason) {
         self.0.console.transfers.lock().insert(shard, (self.now(), reason));
     }
 

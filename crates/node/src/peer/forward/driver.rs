@@ -19,7 +19,7 @@ const TRAVEL: Duration = Duration::from_secs(1);
 impl Node {
     /// Sets the handler for batches that other servers forward. Only the first call has an effect.
     pub fn run_forwarded(&self, host: Arc<dyn RunsForwarded>) {
-        let _ = self.0.host_of_guests.set(host);
+        let _ = self.0.forward_handler.set(host);
     }
 
     /// Has the leader of a shard run a batch for one database.
@@ -54,9 +54,9 @@ impl Node {
             untouching: !batch.touches(),
             commands: Bytes::copy_from_slice(batch.packed()),
         };
-        let patience = self.config().write_timeout + TRAVEL;
+        let timeout = self.config().write_timeout + TRAVEL;
         let answer =
-            self.contact().call(server.id, &server.peer_addr(), Call::Forward(request), patience).await;
+            self.peer_rpc().call(server.id, &server.peer_addr(), Call::Forward(request), timeout).await;
         match answer {
             Ok(Answer::Forward(reply)) => match reply.outcome {
                 Some(Outcome::Replies(replies)) if replies.count as usize == batch.len() => {
@@ -86,7 +86,9 @@ impl Node {
         }
         let shard = u16::try_from(request.shard).ok().and_then(|id| self.shard(ShardId(id)));
         let shard = shard.filter(|shard| shard.replica() == ReplicaId(request.replica));
-        let (Some(shard), Some(host)) = (shard, self.0.host_of_guests.get()) else { return Ok(not_leader()) };
+        let (Some(shard), Some(host)) = (shard, self.0.forward_handler.get()) else {
+            return Ok(not_leader());
+        };
         let database = u16::try_from(request.database).map_err(|_| "no such database".to_owned())?;
         if self.view().is_none_or(|view| database >= view.topology.databases) {
             return Err("no such database".to_owned());

@@ -71,7 +71,7 @@ impl Node {
     }
 
     /// Records that this server is running. Returns when its last stall ended.
-    pub(crate) fn note_awake(&self) -> Duration {
+    pub(crate) fn record_awake(&self) -> Duration {
         let now = self.now();
         let mut checks = self.0.heard.checks.lock();
         if now.saturating_sub(checks.last) > STALL {
@@ -82,8 +82,8 @@ impl Node {
     }
 
     /// Decides which servers are alive, from all evidence of this server.
-    pub(crate) fn judge_liveness(&self, me: ServerId, topology: &Topology, leaders: &Leaders) -> Liveness {
-        let listening_since = self.note_awake();
+    pub(crate) fn check_liveness(&self, me: ServerId, topology: &Topology, leaders: &Leaders) -> Liveness {
+        let listening_since = self.record_awake();
         let shards: Vec<Shard> = self.shards().borrow().values().cloned().collect();
         let mut heartbeats = BTreeMap::new();
         for shard in &shards {
@@ -112,7 +112,7 @@ impl Node {
             silent_after: self.silence(),
             lost_after: DOWN_AFTER,
         };
-        evidence.judge(topology, leaders)
+        evidence.evaluate(topology, leaders)
     }
 
     /// Records the servers that a Raft group shows to be alive: the leader's server by its heartbeats, and the

@@ -1,6 +1,6 @@
 //! Sends published messages to all servers.
 
-use super::{Lane, LaneState, Publication};
+use super::{PeerQueue, PeerQueueState, Publication};
 use crate::node::Node;
 use crate::peer::rpc::Call;
 use kvorum_cluster::ServerId;
@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tracing::warn;
 
 /// Bytes of messages that may wait for a server that does not answer.
-const LANE_BYTES: usize = 64 << 20;
+const QUEUE_BYTES: usize = 64 << 20;
 
 /// Publishers wait while more than this waits for a server that answers.
 const LAG_BYTES: usize = 8 << 20;
@@ -24,8 +24,8 @@ const MESSAGE_BYTES: usize = 128;
 /// Messages travel together up to this size.
 const TOGETHER_BYTES: usize = 1 << 20;
 
-/// A server that takes longer misses the messages. It gets as long again for each [`LANE_BYTES`].
-const PATIENCE: Duration = Duration::from_secs(2);
+/// A server that takes longer misses the messages. It gets as long again for each [`QUEUE_BYTES`].
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 fn size(publication: &Publication) -> usize {
     MESSAGE_BYTES + publication.channel.len() + publication.message.len()
@@ -41,20 +41,20 @@ impl Node {
     pub fn publish(&self, publication: &Publication) {
         let Some(view) = self.view() else { return };
         let own = self.server().server_id;
-        let mut lanes = self.0.publisher.lanes.lock();
-        lanes.retain(|id, _| view.topology.server(*id).is_some());
+        let mut queues = self.0.publisher.queues.lock();
+        queues.retain(|id, _| view.topology.server(*id).is_some());
         for server in view.topology.servers.values().filter(|server| Some(server.id) != own) {
-            let lane = lanes.entry(server.id).or_insert_with(|| self.open_lane(server.id));
-            let LaneState { bytes, is_failing } = &*lane.state;
-            if is_failing.load(Ordering::Relaxed) && bytes.load(Ordering::Relaxed) > LANE_BYTES {
+            let queue = queues.entry(server.id).or_insert_with(|| self.open_queue(server.id));
+            let PeerQueueState { bytes, is_failing } = &*queue.state;
+            if is_failing.load(Ordering::Relaxed) && bytes.load(Ordering::Relaxed) > QUEUE_BYTES {
                 self.0.publisher.lost.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
             bytes.fetch_add(size(publication), Ordering::Relaxed);
             // Fails only when the node has stopped.
-            let _ = lane.queue.send(publication.clone());
+            let _ = queue.queue.send(publication.clone());
         }
-        self.note_lag(&lanes);
+        self.record_lag(&queues);
     }
 
     /// Whether publishers should wait, because the other servers have not taken their earlier messages yet.
@@ -67,17 +67,17 @@ impl Node {
         self.0.publisher.lost.load(Ordering::Relaxed)
     }
 
-    fn note_lag(&self, lanes: &BTreeMap<ServerId, Lane>) {
-        let lags = |lane: &Lane| {
-            !lane.state.is_failing.load(Ordering::Relaxed)
-                && lane.state.bytes.load(Ordering::Relaxed) > LAG_BYTES
+    fn record_lag(&self, queues: &BTreeMap<ServerId, PeerQueue>) {
+        let lags = |queue: &PeerQueue| {
+            !queue.state.is_failing.load(Ordering::Relaxed)
+                && queue.state.bytes.load(Ordering::Relaxed) > LAG_BYTES
         };
-        self.0.publisher.lags.store(lanes.values().any(lags), Ordering::Relaxed);
+        self.0.publisher.lags.store(queues.values().any(lags), Ordering::Relaxed);
     }
 
-    fn open_lane(&self, to: ServerId) -> Lane {
+    fn open_queue(&self, to: ServerId) -> PeerQueue {
         let (queue, mut messages) = mpsc::unbounded_channel::<Publication>();
-        let state = Arc::new(LaneState::default());
+        let state = Arc::new(PeerQueueState::default());
         let (own, node) = (Arc::clone(&state), Arc::downgrade(&self.0));
         tokio::spawn(async move {
             let mut held = None;
@@ -114,10 +114,10 @@ impl Node {
                 }
                 own.is_failing.store(sent.is_err(), Ordering::Relaxed);
                 own.bytes.fetch_sub(bytes, Ordering::Relaxed);
-                node.note_lag(&node.0.publisher.lanes.lock());
+                node.record_lag(&node.0.publisher.queues.lock());
             }
         });
-        Lane { queue, state }
+        PeerQueue { queue, state }
     }
 
     async fn send_publications(
@@ -136,8 +136,8 @@ impl Node {
             life: self.0.running.greeting().life,
             number: self.0.publisher.sent.fetch_add(1, Ordering::Relaxed) + 1,
         };
-        let patience = PATIENCE * (1 + bytes / LANE_BYTES) as u32;
-        self.contact().call(to, &server.peer_addr(), Call::Publish(request), patience).await?;
+        let timeout = TIMEOUT * (1 + bytes / QUEUE_BYTES) as u32;
+        self.peer_rpc().call(to, &server.peer_addr(), Call::Publish(request), timeout).await?;
         Ok(())
     }
 

@@ -41,7 +41,7 @@ impl From<rpc::Publication> for Publication {
 /// The lanes to the other servers, and the receiver of their messages.
 #[derive(Default)]
 pub(crate) struct Publisher {
-    lanes: Mutex<BTreeMap<ServerId, Lane>>,
+    queues: Mutex<BTreeMap<ServerId, PeerQueue>>,
     /// Number of requests to other servers so far.
     sent: AtomicU64,
     /// Number of messages that may not have reached a server, once for each server.
@@ -53,13 +53,13 @@ pub(crate) struct Publisher {
     heard: Mutex<BTreeMap<u64, (u64, u64)>>,
 }
 
-pub(crate) struct Lane {
+pub(crate) struct PeerQueue {
     queue: mpsc::UnboundedSender<Publication>,
-    state: Arc<LaneState>,
+    state: Arc<PeerQueueState>,
 }
 
 #[derive(Default)]
-struct LaneState {
+struct PeerQueueState {
     /// Memory of the messages that wait.
     bytes: AtomicUsize,
     /// The server did not answer the last request.

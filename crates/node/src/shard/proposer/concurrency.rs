@@ -11,7 +11,7 @@ use tokio::task;
 /// While clients take turns, one of this many batches looks for others that it could share an entry with.
 const LOOK_OF: u32 = 128;
 
-pub(crate) struct Company {
+pub(crate) struct Concurrency {
     proposer: Arc<Proposer>,
     last: Mutex<Last>,
 }
@@ -25,9 +25,9 @@ struct Last {
     turns: u32,
 }
 
-impl Company {
-    pub(crate) fn new(proposer: Arc<Proposer>) -> Company {
-        Company { proposer, last: Mutex::default() }
+impl Concurrency {
+    pub(crate) fn new(proposer: Arc<Proposer>) -> Concurrency {
+        Concurrency { proposer, last: Mutex::default() }
     }
 
     /// Whether other clients probably submit batches together with the one that the current task submits now.

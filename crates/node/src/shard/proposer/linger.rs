@@ -7,7 +7,7 @@
 //!
 //! It waits only when the wait is short compared with a write. So it needs entries that several batches share ([`FEW`])
 //! and that are slow ([`SLOW`]), because the machine is busy or the disk or the network is slow. It never waits longer
-//! than [`PATIENCE`]. This module is pure: it uses no clock and no IO.
+//! than [`TIMEOUT`]. This module is pure: it uses no clock and no IO.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ const FEW: usize = 4;
 const SLOW: Duration = Duration::from_millis(1);
 
 /// The longest wait. Timers are not more exact than this.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The newest entry, and the number of batches to wait for.
 #[derive(Debug, Default)]
-pub(crate) struct Gathering {
+pub(crate) struct Linger {
     /// Number of batches in the newest entry, and when it was proposed.
     newest: usize,
     proposed: Duration,
@@ -30,20 +30,20 @@ pub(crate) struct Gathering {
     expected: usize,
 }
 
-impl Gathering {
+impl Linger {
     /// Whether the `waiting` batches may be proposed while `in_flight` entries are in flight.
     pub(crate) fn is_over(&self, waiting: usize, in_flight: usize) -> bool {
         if in_flight == 0 { waiting >= self.expected } else { self.newest < FEW || waiting >= self.newest }
     }
 
-    /// Whether the proposer waits. It does so for at most [`PATIENCE`].
+    /// Whether the proposer waits. It does so for at most [`TIMEOUT`].
     pub(crate) fn is_on(&self) -> bool {
         self.expected > 0
     }
 
     /// An entry with this many batches was proposed.
     pub(crate) fn proposed(&mut self, batches: usize, now: Duration) {
-        *self = Gathering { newest: batches, proposed: now, expected: 0 };
+        *self = Linger { newest: batches, proposed: now, expected: 0 };
     }
 
     /// The newest entry has an outcome, and no entry is in flight any more. Returns whether a wait begins.
@@ -71,43 +71,43 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn settled(batches: usize, took: Duration, waiting: usize) -> Gathering {
-        let mut gathering = Gathering::default();
-        gathering.proposed(batches, ms(100));
-        gathering.settled(waiting, ms(100) + took);
-        gathering
+    fn settled(batches: usize, took: Duration, waiting: usize) -> Linger {
+        let mut linger = Linger::default();
+        linger.proposed(batches, ms(100));
+        linger.settled(waiting, ms(100) + took);
+        linger
     }
 
     #[test]
-    fn those_who_were_answered_are_waited_for_together_with_those_who_wait() {
-        let mut gathering = settled(16, ms(2), 8);
-        assert!(gathering.is_on());
-        assert!(!gathering.is_over(20, 0));
-        assert!(gathering.is_over(21, 0), "an eighth may be late");
-        gathering.proposed(21, ms(103));
-        assert!(!gathering.is_on());
-        gathering.settled(0, ms(105));
-        gathering.give_up();
-        assert!(gathering.is_over(1, 0) && !gathering.is_on());
+    fn an_entry_lingers_for_answered_and_waiting_clients_together() {
+        let mut linger = settled(16, ms(2), 8);
+        assert!(linger.is_on());
+        assert!(!linger.is_over(20, 0));
+        assert!(linger.is_over(21, 0), "an eighth may be late");
+        linger.proposed(21, ms(103));
+        assert!(!linger.is_on());
+        linger.settled(0, ms(105));
+        linger.give_up();
+        assert!(linger.is_over(1, 0) && !linger.is_on());
     }
 
     #[test]
-    fn nobody_waits_where_it_would_be_much_of_what_a_write_takes() {
-        for gathering in
-            [settled(3, ms(20), 0), settled(40, ms(1) - Duration::from_nanos(1), 40), Gathering::default()]
+    fn fast_writes_do_not_linger() {
+        for linger in
+            [settled(3, ms(20), 0), settled(40, ms(1) - Duration::from_nanos(1), 40), Linger::default()]
         {
-            assert!(!gathering.is_on());
-            assert!(gathering.is_over(1, 0), "{gathering:?}");
+            assert!(!linger.is_on());
+            assert!(linger.is_over(1, 0), "{linger:?}");
         }
     }
 
     #[test]
     fn an_entry_joins_those_in_flight_when_it_is_worth_it() {
-        let mut gathering = Gathering::default();
-        gathering.proposed(1, ms(1));
-        assert!(gathering.is_over(1, 1), "a lone client has not to wait for another");
-        gathering.proposed(10, ms(1));
-        assert!(!gathering.is_over(9, 1));
-        assert!(gathering.is_over(10, 1));
+        let mut linger = Linger::default();
+        linger.proposed(1, ms(1));
+        assert!(linger.is_over(1, 1), "a lone client has not to wait for another");
+        linger.proposed(10, ms(1));
+        assert!(!linger.is_over(9, 1));
+        assert!(linger.is_over(10, 1));
     }
 }

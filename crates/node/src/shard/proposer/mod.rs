@@ -1,6 +1,6 @@
 //! Turns waiting batches into Raft entries. Each replica has one proposer task. It joins all waiting batches into one
 //! entry and keeps a few entries in flight. It also proposes ticks, when keys are due or the log's clock is old, and
-//! the configuration of a new shard. [`Gathering`](crate::shard::proposer::linger::Gathering) decides when it waits for more batches.
+//! the configuration of a new shard. [`Linger`](crate::shard::proposer::linger::Linger) decides when it waits for more batches.
 //!
 //! Order: batches are proposed in the order of their submission. Only a batch with a large write is overtaken while
 //! that write is [uploaded](crate::shard::proposer::upload). Reads between writes run at their place when the entry is applied. Batches
@@ -13,12 +13,12 @@ pub(crate) mod submission;
 mod upload;
 
 use crate::config::ReadMode;
-use crate::health::capacity::Rooms;
+use crate::health::capacity::Capacity;
 use crate::shard::batch::Batch;
-use crate::shard::proposer::linger::{Gathering, PATIENCE};
+use crate::shard::proposer::linger::{Linger, TIMEOUT};
 use crate::shard::proposer::submission::{Submission, Upload};
 use crate::shard::proposer::upload::{UploadError, Uploader};
-use crate::shard::state::{Pending, Replica, local};
+use crate::shard::state::{Pending, ShardState, local};
 use crate::views::Views;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -83,7 +83,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Everything that the proposer of one replica works with.
 pub(crate) struct Proposer {
     pub(crate) group: Group,
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<ShardState>,
     pub(crate) wal: Wal,
     /// Source of the clock and of the seeds of entries.
     pub(crate) environment: Environment,
@@ -94,12 +94,12 @@ pub(crate) struct Proposer {
     /// Version of the last topology whose settings the shard has.
     pub(crate) settled: AtomicU64,
     /// The servers that have room on their disks.
-    pub(crate) rooms: Arc<Rooms>,
+    pub(crate) capacity: Arc<Capacity>,
     /// Writes larger than this are uploaded in chunks of this many bytes.
     pub(crate) chunk_bytes: usize,
     pub(crate) read_mode: ReadMode,
     /// Time-out of a chunk.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
     /// Number of entries since the last one with batches of several clients.
     pub(crate) unshared: AtomicU32,
 }
@@ -127,7 +127,7 @@ impl Uploads {
 }
 
 /// The header of an entry that this leader proposes now.
-pub(crate) fn header(replica: &Replica, environment: &Environment) -> Header {
+pub(crate) fn header(replica: &ShardState, environment: &Environment) -> Header {
     Header {
         feature_level: replica.active_level(),
         clock_ms: replica.clock.now_ms(),
@@ -157,8 +157,8 @@ impl Proposer {
         let mut tick_in_flight = false;
         let mut is_quiet = false;
         let mut checked = self.environment.now();
-        let mut gathering = Gathering::default();
-        let mut patience = pin!(tokio::time::sleep(Duration::ZERO));
+        let mut linger = Linger::default();
+        let mut timeout = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             let leads = self.leads();
             let may_tick = leads && in_flight.len() < ENTRIES_IN_FLIGHT && !tick_in_flight;
@@ -175,11 +175,11 @@ impl Proposer {
                     if std::mem::take(&mut is_quiet) {
                         due.reset_at(self.environment.next_turn(TICK_INTERVAL));
                     }
-                    if in_flight.is_empty() && gathering.settled(waiting.len(), self.environment.now()) {
-                        patience.set(tokio::time::sleep(PATIENCE));
+                    if in_flight.is_empty() && linger.settled(waiting.len(), self.environment.now()) {
+                        timeout.set(tokio::time::sleep(TIMEOUT));
                     }
                 }
-                () = patience.as_mut(), if gathering.is_on() => gathering.give_up(),
+                () = timeout.as_mut(), if linger.is_on() => linger.give_up(),
                 received = submissions.recv_many(&mut waiting, QUEUE_BATCHES), if waiting.len() < QUEUE_BATCHES => {
                     if received == 0 {
                         break;
@@ -247,7 +247,7 @@ impl Proposer {
             }
             self.begin_uploads(&mut uploads, &mut waiting);
             let must_wait =
-                in_flight.len() >= ENTRIES_IN_FLIGHT || !gathering.is_over(waiting.len(), in_flight.len());
+                in_flight.len() >= ENTRIES_IN_FLIGHT || !linger.is_over(waiting.len(), in_flight.len());
             if !in_flight.is_empty() && must_wait && self.lost_majority() {
                 // Entries in flight may still be committed. The batches behind them were never proposed, so they get a definite error.
                 waiting.drain(..).for_each(Submission::not_leader);
@@ -262,13 +262,13 @@ impl Proposer {
                         break;
                     }
                 }
-                if !gathering.is_over(waiting.len(), in_flight.len()) {
+                if !linger.is_over(waiting.len(), in_flight.len()) {
                     break;
                 }
                 let rest = waiting.split_off(entry_length(&waiting));
                 let submissions = std::mem::replace(&mut waiting, rest);
-                gathering.proposed(submissions.len(), self.environment.now());
-                self.note_clients(submissions.len());
+                linger.proposed(submissions.len(), self.environment.now());
+                self.record_clients(submissions.len());
                 self.propose(&mut in_flight, submissions).await;
             }
         }
@@ -298,7 +298,7 @@ impl Proposer {
                 wal: self.wal.clone(),
                 environment: self.environment.clone(),
                 chunk_bytes: self.chunk_bytes,
-                patience: self.patience,
+                timeout: self.timeout,
             };
             uploads.running = Some(Box::pin(uploader.run(submission)));
             return;
@@ -347,7 +347,7 @@ impl Proposer {
         self.unshared.load(Ordering::Relaxed) < UNSHARED
     }
 
-    fn note_clients(&self, batches: usize) {
+    fn record_clients(&self, batches: usize) {
         let unshared = if batches > 1 { 0 } else { self.unshared.load(Ordering::Relaxed).saturating_add(1) };
         self.unshared.store(unshared, Ordering::Relaxed);
     }
@@ -369,7 +369,7 @@ impl Proposer {
         }
         #[cfg(feature = "bugs")]
         if kvorum_bugs::has(kvorum_bugs::Bug::ChangesToldEarly) {
-            self.replica.tell_early(&submissions);
+            self.replica.notify_early(&submissions);
         }
         let full = !self.may_grow();
         submissions.iter_mut().for_each(|submission| submission.refuse_growth(full));
@@ -454,14 +454,14 @@ impl Proposer {
     /// Whether the data may grow: this server and enough others have room on their disks.
     fn may_grow(&self) -> bool {
         self.wal.admit(Purpose::Growth, 0).is_ok()
-            && self.rooms.may_grow(&self.group.status().borrow(), self.environment.now())
+            && self.capacity.may_grow(&self.group.status().borrow(), self.environment.now())
     }
 
     /// Whether all commands of an entry that may grow the data are refused. From level 2 on, the replicas apply the budget to each command.
     fn is_out_of_memory(&self, header: &Header) -> bool {
         let most = header.budget.max_memory.min(header.budget.ceiling);
         header.feature_level == BASE_LEVEL && self.replica.used_bytes() > most
-            || self.rooms.is_memory_short(|| self.group.status().borrow().clone())
+            || self.capacity.is_memory_short(|| self.group.status().borrow().clone())
     }
 
     /// Whether there is memory for the large write of a batch. Each replica holds it twice: as a command, and as data.
@@ -480,11 +480,11 @@ impl Proposer {
 
     /// The commands that end the waits of clients that have gone, packed. Usually the connection has ended such a wait, but it may have failed to.
     fn abandoned(&self) -> Vec<Vec<u8>> {
-        let mut abandoned = self.replica.mail.abandoned();
+        let mut abandoned = self.replica.blocked_clients.abandoned();
         if !abandoned.is_empty() {
             abandoned.retain(|waiter| {
                 let waits = self.replica.with(|machine| machine.keyspace().is_waiting(*waiter));
-                waits || !self.replica.mail.close(*waiter)
+                waits || !self.replica.blocked_clients.close(*waiter)
             });
         }
         let packed = abandoned.iter().map(|waiter| {

@@ -10,7 +10,7 @@ use crate::shard::proposer::{
     header,
     submission::{ReplySender, Submission},
 };
-use crate::shard::state::Replica;
+use crate::shard::state::ShardState;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::{CHUNKED_BYTES_MAX, EntryBuilder};
@@ -30,12 +30,12 @@ const OVERHEAD_BYTES: usize = 96;
 #[derive(Clone)]
 pub(crate) struct Uploader {
     pub(crate) group: Group,
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<ShardState>,
     pub(crate) wal: Wal,
     pub(crate) environment: Environment,
     pub(crate) chunk_bytes: usize,
     /// Time-out of a chunk.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// Why a write was not uploaded. All these errors are definite.
@@ -111,7 +111,7 @@ impl Uploader {
                 // Without durability a chunk is committed at once, so nothing else here lets other tasks run.
                 tokio::task::yield_now().await;
             }
-            match tokio::time::timeout(self.patience, in_flight.next()).await {
+            match tokio::time::timeout(self.timeout, in_flight.next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(Ok(_))) => {}
                 Ok(Some(Err(_))) | Err(_) => return Err(UploadError::NotLeader),

@@ -19,7 +19,7 @@ use prost::Message;
 
 use super::types::{Types, entry, from_engine, log_id, position, record, to_engine};
 use crate::{
-    env::runtime::give_way,
+    env::runtime::block_in_place,
     state_machine::{APPLY_BYTES, missing},
     transport::FRAME_BYTES,
     types::{from_log_id, saved_committed, saved_vote, to_log_id},
@@ -43,7 +43,7 @@ impl LogStore {
         let start = range.start;
         let records = match self.0.read_recent(range.clone(), max_bytes) {
             Some(recent) => recent,
-            None => give_way(|| self.0.read(range, max_bytes))?,
+            None => block_in_place(|| self.0.read(range, max_bytes))?,
         };
         if records.first().is_some_and(|record| record.index != start) {
             return Ok(Vec::new());

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use self::report::{Limits, Node, Report};
+use self::report::{Node, Report, ReportLimits};
 use super::resp::{Reply, RespClient};
 use kvorum_cluster::Address;
 
@@ -57,23 +57,23 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 async fn ask_all(args: &Args, password: Option<&str>) -> Result<Report> {
-    let patience = Duration::from_millis(args.timeout_ms);
+    let time_limit = Duration::from_millis(args.timeout_ms);
     let addresses =
-        if args.only { args.connect.clone() } else { members(&args.connect, password, patience).await? };
+        if args.only { args.connect.clone() } else { members(&args.connect, password, time_limit).await? };
     let measure = Duration::from_millis(args.measure_ms);
     let asked = addresses.iter().map(|address| async move {
-        let answer = ask(address, password, measure, patience).await;
+        let answer = ask(address, password, measure, time_limit).await;
         (address.clone(), answer.map_err(|error| format!("{error:#}")))
     });
     Ok(Report::new(join_all(asked).await))
 }
 
 /// Returns the addresses of all nodes of the clusters that the named nodes belong to.
-async fn members(named: &[String], password: Option<&str>, patience: Duration) -> Result<Vec<String>> {
+async fn members(named: &[String], password: Option<&str>, time_limit: Duration) -> Result<Vec<String>> {
     let mut addresses: Vec<String> = Vec::new();
     let mut last = None;
     for address in named {
-        let asked = timeout(patience, async {
+        let asked = timeout(time_limit, async {
             RespClient::connect(address, password).await?.ask(&["CLUSTER", "NODES"]).await
         });
         let named: Address = address.parse()?;
@@ -96,7 +96,7 @@ async fn members(named: &[String], password: Option<&str>, patience: Duration) -
                 continue;
             }
             Err(_) => {
-                last = Some(format!("no answer within {patience:?}"));
+                last = Some(format!("no answer within {time_limit:?}"));
                 continue;
             }
         };
@@ -112,20 +112,20 @@ async fn members(named: &[String], password: Option<&str>, patience: Duration) -
     }
 }
 
-async fn ask(address: &str, password: Option<&str>, measure: Duration, patience: Duration) -> Result<Node> {
-    let late = || format!("no answer within {patience:?}");
-    let connected = timeout(patience, RespClient::connect(address, password));
+async fn ask(address: &str, password: Option<&str>, measure: Duration, time_limit: Duration) -> Result<Node> {
+    let late = || format!("no answer within {time_limit:?}");
+    let connected = timeout(time_limit, RespClient::connect(address, password));
     let mut client = connected.await.with_context(late)??;
     let limits = ["CONFIG", "GET", "maxclients", "maxclients-per-name", "maxclients-per-address"];
-    let limits = match timeout(patience, client.ask(&limits)).await.with_context(late)?? {
-        Reply::Array(pairs) => Limits::from(&pairs),
-        _ => Limits::default(),
+    let limits = match timeout(time_limit, client.ask(&limits)).await.with_context(late)?? {
+        Reply::Array(pairs) => ReportLimits::from(&pairs),
+        _ => ReportLimits::default(),
     };
     let list = ["CLIENT", "LIST"];
     let start = Instant::now();
-    let before = timeout(patience, client.text(&list)).await.with_context(late)??;
+    let before = timeout(time_limit, client.text(&list)).await.with_context(late)??;
     tokio::time::sleep(measure).await;
-    let now = timeout(patience, client.text(&list)).await.with_context(late)??;
-    let me = timeout(patience, client.text(&["CLIENT", "ID"])).await.with_context(late)??;
+    let now = timeout(time_limit, client.text(&list)).await.with_context(late)??;
+    let me = timeout(time_limit, client.text(&["CLIENT", "ID"])).await.with_context(late)??;
     Ok(Node::new(limits, &before, &now, start.elapsed(), me.parse().unwrap_or(0)))
 }

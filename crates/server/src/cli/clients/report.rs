@@ -26,15 +26,15 @@ const UNREAD_BYTES: u64 = 1_000_000;
 
 /// Limits of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Limits {
+pub(super) struct ReportLimits {
     maxclients: Option<u64>,
     per_name: Option<u64>,
     per_address: Option<u64>,
 }
 
-impl Limits {
+impl ReportLimits {
     /// From the answer to CONFIG GET.
-    pub(super) fn from(pairs: &[Reply]) -> Limits {
+    pub(super) fn from(pairs: &[Reply]) -> ReportLimits {
         let find = |name: &str| {
             pairs.chunks(2).find_map(|pair| match pair {
                 [Reply::Text(key), Reply::Text(value)] if key == name => Some(value.as_str()),
@@ -49,7 +49,7 @@ impl Limits {
                 None => text.parse().ok().filter(|count| *count > 0),
             }
         };
-        Limits {
+        ReportLimits {
             maxclients,
             per_name: quota("maxclients-per-name"),
             per_address: quota("maxclients-per-address"),
@@ -126,13 +126,13 @@ impl Connection {
 /// What a node said.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Node {
-    limits: Limits,
+    limits: ReportLimits,
     connections: Vec<Connection>,
 }
 
 impl Node {
     /// From two lists, `elapsed` apart; the asking connection `me` is left out.
-    pub(super) fn new(limits: Limits, before: &str, now: &str, elapsed: Duration, me: u64) -> Node {
+    pub(super) fn new(limits: ReportLimits, before: &str, now: &str, elapsed: Duration, me: u64) -> Node {
         let before: BTreeMap<u64, u64> = before
             .lines()
             .filter_map(Connection::parse)
@@ -262,7 +262,9 @@ impl Report {
         for (address, answer) in answers {
             let (node, error) = match answer {
                 Ok(node) => (node, None),
-                Err(error) => (Node { limits: Limits::default(), connections: Vec::new() }, Some(error)),
+                Err(error) => {
+                    (Node { limits: ReportLimits::default(), connections: Vec::new() }, Some(error))
+                }
             };
             report.findings.extend(findings(&address, &node));
             report.nodes.push(NodeRow {
@@ -434,11 +436,11 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
         )
     }
 
-    fn limits(maxclients: u64) -> Limits {
-        Limits { maxclients: Some(maxclients), per_name: None, per_address: None }
+    fn limits(maxclients: u64) -> ReportLimits {
+        ReportLimits { maxclients: Some(maxclients), per_name: None, per_address: None }
     }
 
-    fn report(limits: Limits, lines: &str) -> Report {
+    fn report(limits: ReportLimits, lines: &str) -> Report {
         let node = Node::new(limits, lines, lines, SECOND, 0);
         Report::new(vec![("db:7100".to_owned(), Ok(node))])
     }
@@ -516,7 +518,7 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
     fn a_leak_of_seconds_is_seen_by_its_size() {
         let leak: String = (0..900).map(|n| line(n + 1, "job", 3, 3, 2)).collect();
         let other: String = (900..905).map(|n| line(n + 1, "batch", 30, 0, 400)).collect();
-        let limits = Limits { maxclients: Some(1_000), per_name: Some(900), per_address: Some(2_000) };
+        let limits = ReportLimits { maxclients: Some(1_000), per_name: Some(900), per_address: Some(2_000) };
         let found = report(limits, &(leak + &other));
         assert_eq!(kinds(&found), ["leak", "near-limit", "near-limit"]);
         assert_eq!(found.findings[0].name.as_deref(), Some("job"));
@@ -528,7 +530,7 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
     }
 
     #[test]
-    fn who_does_not_read_is_named() {
+    fn a_client_that_does_not_read_is_named() {
         let line = line(1, "slow", 10, 1, 100).replace(" omem=0 ", " omem=30000000 ");
         let found = report(limits(10_000), &line);
         assert_eq!(kinds(&found), ["unread"]);
@@ -543,9 +545,9 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
         let text = |text: &str| Reply::Text(text.to_owned());
         let pairs =
             ["maxclients", "1000", "maxclients-per-name", "90%", "maxclients-per-address", "0"].map(text);
-        let expected = Limits { maxclients: Some(1_000), per_name: Some(900), per_address: None };
-        assert_eq!(Limits::from(&pairs), expected);
-        assert_eq!(Limits::from(&["maxclients", "7"].map(text)), limits(7));
+        let expected = ReportLimits { maxclients: Some(1_000), per_name: Some(900), per_address: None };
+        assert_eq!(ReportLimits::from(&pairs), expected);
+        assert_eq!(ReportLimits::from(&["maxclients", "7"].map(text)), limits(7));
         let nodes = "a 10.0.0.1:7100@7198,host myself,master - 0 0 1 connected 0-1\n\
                      b :7101@7199 slave a 0 0 1 connected\nc :0@0 slave,noaddr a 0 0 1 disconnected\nx\n";
         assert_eq!(addresses(nodes, "db"), ["10.0.0.1:7100", "db:7101"]);

@@ -11,7 +11,9 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_cluster::{Address, Durability, Mode, ParseAddressError, ReplicaId, ServerId, ShardId, Tenure};
+use kvorum_cluster::{
+    Address, Durability, Mode, ParseAddressError, ReplicaId, ServerId, ServerState, ShardId,
+};
 use kvorum_node::{AdminClient, Build, ClusterStatus, CreateCluster, Created, ShardStatus};
 use serde::Serialize;
 
@@ -226,7 +228,7 @@ pub(crate) struct ServerRow {
     pub(crate) up: bool,
     /// `settled`; `settling` while it gets its share of replicas; `leaving` or `leaving-with-fewer`; `away` when it has been down so long that its
     /// replicas are replaced on other servers; `gone` when an operator removed it.
-    pub(crate) tenure: Tenure,
+    pub(crate) tenure: ServerState,
     /// Whether its disk is full, so that its data cannot grow.
     pub(crate) disk_full: bool,
     /// The program that it runs, or ran last; `None` when that is not known.
@@ -371,7 +373,7 @@ async fn handover(args: &HandoverArgs) -> Result<String> {
     let overview = overview(&args.server).await?;
     let shard = overview.shards.iter().find(|shard| shard.id == args.shard);
     let shard = shard.with_context(|| format!("there is no shard {}", args.shard))?;
-    let target = shard.heir(args.to.as_deref())?;
+    let target = shard.transfer_target(args.to.as_deref())?;
     let leader = shard.leader_addr().with_context(|| format!("shard {} has no leader now", shard.id))?;
     if target.addr == leader {
         return Ok(target.addr.clone());
@@ -388,7 +390,7 @@ async fn prefer(args: &HandoverArgs) -> Result<String> {
     let overview = overview(&args.server).await?;
     let shard = overview.shards.iter().find(|shard| shard.id == args.shard);
     let shard = shard.with_context(|| format!("there is no shard {}", args.shard))?;
-    let target = shard.heir(args.to.as_deref())?;
+    let target = shard.transfer_target(args.to.as_deref())?;
     AdminClient::connect(&args.server).await?.prefer(ShardId(shard.id), ReplicaId(target.id)).await?;
     Ok(target.addr.clone())
 }
@@ -452,7 +454,7 @@ impl ShardRow {
     }
 
     /// The replica at `addr`; without an address, the follower that lags least.
-    fn heir(&self, addr: Option<&str>) -> Result<&ReplicaRow> {
+    fn transfer_target(&self, addr: Option<&str>) -> Result<&ReplicaRow> {
         match addr {
             Some(addr) => {
                 let wanted = addr.parse::<Address>().context("--to")?.to_string();
@@ -461,8 +463,8 @@ impl ShardRow {
             }
             None => {
                 let followers = self.replicas.iter().filter(|replica| replica.role == "follower");
-                let heir = followers.min_by_key(|replica| replica.lag.unwrap_or(u64::MAX));
-                heir.with_context(|| format!("shard {} has no follower that could lead", self.id))
+                let transfer_target = followers.min_by_key(|replica| replica.lag.unwrap_or(u64::MAX));
+                transfer_target.with_context(|| format!("shard {} has no follower that could lead", self.id))
             }
         }
     }
@@ -486,12 +488,12 @@ fn table(overview: &Overview) -> String {
             (false, _) => "down",
         };
         let state = match s.tenure {
-            Tenure::Settled => up.to_owned(),
-            Tenure::Settling => format!("{up}, gets its share"),
-            Tenure::Leaving => format!("{up}, leaves"),
-            Tenure::LeavingWithFewer => format!("{up}, leaves with fewer replicas"),
-            Tenure::Away => format!("{up}, away: its replicas are made anew elsewhere"),
-            Tenure::Gone => format!("{up}, gone for good"),
+            ServerState::Settled => up.to_owned(),
+            ServerState::Settling => format!("{up}, gets its share"),
+            ServerState::Leaving => format!("{up}, leaves"),
+            ServerState::LeavingWithFewer => format!("{up}, leaves with fewer replicas"),
+            ServerState::Away => format!("{up}, away: its replicas are made anew elsewhere"),
+            ServerState::Gone => format!("{up}, gone for good"),
         };
         let version = s.build.as_ref().map_or("-".to_owned(), Build::to_string);
         [s.id.to_string(), Address::new(&s.host, s.base_port).into(), state, version].to_vec()
@@ -705,7 +707,7 @@ mod tests {
             host: format!("10.0.0.{id}"),
             base_port: 7100,
             up,
-            tenure: Tenure::Settled,
+            tenure: ServerState::Settled,
             disk_full: false,
             build: up.then(|| Build { version: "0.2.0".to_owned(), commit: "0a1b2c3".to_owned(), level: 2 }),
         };
@@ -754,9 +756,9 @@ shard  slots       term  replica        role         applied  lag
     }
 
     #[test]
-    fn the_table_shows_who_goes_and_what_is_still_to_be_moved() {
+    fn the_table_shows_leaving_servers_and_pending_moves() {
         let mut status = status();
-        status.servers[0].tenure = Tenure::Leaving;
+        status.servers[0].tenure = ServerState::Leaving;
         status.servers[1].disk_full = true;
         status.to_do = vec!["replica 1 of shard 1 is still to leave server 1".to_owned()];
         let text = table(&Overview::from(status));
@@ -775,14 +777,14 @@ shard  slots       term  replica        role         applied  lag
     }
 
     #[test]
-    fn the_heir_is_who_was_named_or_the_follower_that_lags_least() {
+    fn the_transfer_target_is_the_named_follower_or_the_one_that_lags_least() {
         let mut shard = Overview::from(status()).shards.remove(0);
-        let heir = |shard: &ShardRow, to| shard.heir(to).map(|replica| replica.id).ok();
-        assert_eq!(heir(&shard, None), Some(1));
-        assert_eq!(heir(&shard, Some("10.0.0.3:7101")), Some(3));
-        assert_eq!(heir(&shard, Some("10.0.0.9:7101")), None);
+        let transfer_target = |shard: &ShardRow, to| shard.transfer_target(to).map(|replica| replica.id).ok();
+        assert_eq!(transfer_target(&shard, None), Some(1));
+        assert_eq!(transfer_target(&shard, Some("10.0.0.3:7101")), Some(3));
+        assert_eq!(transfer_target(&shard, Some("10.0.0.9:7101")), None);
         shard.replicas[0].role = "unreachable".to_owned();
-        assert_eq!(heir(&shard, None), None);
+        assert_eq!(transfer_target(&shard, None), None);
     }
 
     #[test]

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_report_says_how_old_the_data_are_and_what_may_be_missing() {
+    fn the_report_gives_the_age_of_the_data_and_possible_losses() {
         let whole = RecoveredShard { absent: Vec::new(), is_complete: true, ..shard(1) };
         let lost = RecoveredShard { from: None, clock_ms: 0, keys: 0, ..shard(2) };
         let found = Recovery {

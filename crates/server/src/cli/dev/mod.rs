@@ -33,10 +33,10 @@ use super::server::signals::StopSignals;
 /// How often the servers are asked whether they are ready.
 const POLL: Duration = Duration::from_millis(50);
 /// How often a message says why the cluster is not ready yet.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// When every shard serves clients, `kvorum dev` waits at most this long for the remaining running servers to join.
-const COMPLETE_PATIENCE: Duration = Duration::from_secs(30);
+const COMPLETE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `kvorum dev`.
 #[derive(Debug, clap::Args)]
@@ -166,10 +166,10 @@ async fn bring_up(
     dir: &Path,
     (exists, ended): (&Cell<bool>, &RefCell<BTreeSet<u16>>),
 ) -> Result<Overview> {
-    let mut say_at = Instant::now() + PATIENCE;
+    let mut say_at = Instant::now() + TIMEOUT;
     let mut waiting_for = |what: &str| {
         if Instant::now() >= say_at {
-            say_at = Instant::now() + PATIENCE;
+            say_at = Instant::now() + TIMEOUT;
             say(format!("kvorum: still waiting: {what}\n"));
         }
     };
@@ -212,7 +212,7 @@ async fn bring_up(
             Ok(overview) => {
                 let runs = |server: &&PlannedServer| !ended.borrow().contains(&server.number);
                 let missing = servers.iter().filter(runs).find(|server| !overview.is_up(&server.peer_addr()));
-                let complete_by = *complete_by.get_or_insert_with(|| Instant::now() + COMPLETE_PATIENCE);
+                let complete_by = *complete_by.get_or_insert_with(|| Instant::now() + COMPLETE_TIMEOUT);
                 match missing {
                     Some(server) if Instant::now() < complete_by => {
                         waiting_for(&format!("server {} is not in the cluster yet", server.number));

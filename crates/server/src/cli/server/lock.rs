@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_is_refused_and_told_who_is_first() {
+    fn a_second_process_is_refused_with_the_pid_of_the_first() {
         let dir = tempfile::tempdir().unwrap();
         let first = DirLock::take(dir.path(), "server").unwrap();
         let error = DirLock::take(dir.path(), "server").unwrap_err().to_string();

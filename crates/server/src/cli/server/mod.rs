@@ -150,7 +150,7 @@ async fn serve(config: Config, file: Option<PathBuf>) -> Result<Ended> {
         }
         // Transfer the leaderships while clients are still served, so that clients are redirected instead of disconnected.
         tokio::select! {
-            () = node.hand_over() => if control.commit(asked) { break (None, false) },
+            () = node.transfer_leadership() => if control.commit(asked) { break (None, false) },
             _ = &mut clients => break (None, true),
             () = control.withdrawn(), if asked => {}
             () = stop.received() => {

@@ -11,10 +11,10 @@ mod tests;
 use crate::client::Client;
 use crate::client::watches::Watches;
 use crate::command::{
-    self, Call, DEBUG_NOT_ALLOWED, Next, is_in_order, lookup, not_for_subscribers, refused_in_block,
-    runs_for_subscribers, runs_in_block,
+    self, Call, DEBUG_NOT_ALLOWED, Next, is_in_order, lookup, not_for_subscribers, refused_in_multi,
+    runs_for_subscribers, runs_in_multi,
 };
-use crate::port::{Place, Port};
+use crate::port::{Port, PortContext};
 use crate::resp::{Protocol, RespSink};
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Run, Sink, unknown_command};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) struct Session {
     /// Whether the client wants no reply to the current request.
     pub(crate) muted: bool,
     /// The commands since MULTI.
-    pub(crate) block: Option<Block>,
+    pub(crate) multi: Option<Multi>,
     /// The keys that the next EXEC depends on.
     pub(crate) watches: Watches,
     pub(crate) client: Arc<Client>,
@@ -46,7 +46,7 @@ pub(crate) struct Session {
 
 /// The commands that wait for EXEC.
 #[derive(Debug, Default)]
-pub(crate) struct Block {
+pub(crate) struct Multi {
     pub(crate) commands: Vec<(&'static Command, Vec<Vec<u8>>)>,
     /// Their memory.
     pub(crate) bytes: usize,
@@ -96,7 +96,7 @@ impl Session {
             replies: Replies::On,
             refused: false,
             muted: false,
-            block: None,
+            multi: None,
             watches: Watches::default(),
             client,
         }
@@ -167,8 +167,8 @@ impl Session {
         {
             return Action::Refuse { command: Some(command), error: not_for_subscribers(command) };
         }
-        if self.block.is_some() && !runs_in_block(command) {
-            return match refused_in_block(command) {
+        if self.multi.is_some() && !runs_in_multi(command) {
+            return match refused_in_multi(command) {
                 Some(error) => Action::Refuse { command: Some(command), error },
                 None => Action::Queue(command),
             };
@@ -187,38 +187,38 @@ impl Session {
 
     /// Whether a command that waits for EXEC must run after the replies to all earlier requests.
     fn queues_in_order(&self) -> bool {
-        let queued = self.block.iter().flat_map(|block| &block.commands);
+        let queued = self.multi.iter().flat_map(|multi| &multi.commands);
         queued.map(|(command, _)| command).any(|command| is_in_order(command))
     }
 
     /// The command that decides whether a request has to wait: for EXEC, a write among the commands that it runs.
     pub(crate) fn heaviest(&self, command: &'static Command) -> &'static Command {
-        let queued = self.block.iter().filter(|_| command.name == "exec").flat_map(|block| &block.commands);
+        let queued = self.multi.iter().filter(|_| command.name == "exec").flat_map(|multi| &multi.commands);
         queued.map(|(queued, _)| *queued).find(|queued| queued.is_write()).unwrap_or(command)
     }
 
     /// Keeps a command for EXEC.
     pub(crate) fn queue(&mut self, command: &'static Command, args: Args<'_>) {
-        if let Some(block) = &mut self.block {
+        if let Some(multi) = &mut self.multi {
             /// Memory of an argument beside its bytes, and of a command beside its arguments.
             const OVERHEAD_BYTES: usize = 32;
-            block.bytes += OVERHEAD_BYTES + args.iter().map(|arg| OVERHEAD_BYTES + arg.len()).sum::<usize>();
-            block.commands.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
+            multi.bytes += OVERHEAD_BYTES + args.iter().map(|arg| OVERHEAD_BYTES + arg.len()).sum::<usize>();
+            multi.commands.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
         }
     }
 
     /// A request was refused. If it came after MULTI, EXEC runs nothing.
-    pub(crate) fn note_refusal(&mut self, command: Option<&'static Command>) {
+    pub(crate) fn record_refusal(&mut self, command: Option<&'static Command>) {
         if command.is_some_and(|command| command.name == "exec") {
-            self.block = None;
+            self.multi = None;
             self.forget_watched();
             return;
         }
         // MULTI and WATCH answer errors there without consequences.
         let is_harmless = command.is_some_and(|command| matches!(command.name, "multi" | "watch"));
-        if let Some(block) = self.block.as_mut().filter(|_| !is_harmless) {
-            block.failed = true;
-            block.commands = Vec::new();
+        if let Some(multi) = self.multi.as_mut().filter(|_| !is_harmless) {
+            multi.failed = true;
+            multi.commands = Vec::new();
         }
     }
 
@@ -232,7 +232,7 @@ impl Session {
         &mut self,
         command: &'static Command,
         args: Args<'_>,
-        place: Place<'_>,
+        place: PortContext<'_>,
         out: &mut RespSink,
     ) -> Next {
         match command::run(Call { session: self, command, args, place, out }) {
@@ -263,7 +263,7 @@ impl Session {
         self.authenticated = !port.settings.requirepass.is_set();
         self.replies = Replies::On;
         self.muted = false;
-        self.block = None;
+        self.multi = None;
         self.forget_watched();
         // An empty name is never refused.
         let _ = self.set_name(b"", port);

@@ -4,9 +4,9 @@
 use super::{Action, Session};
 use crate::command::Next;
 use crate::command::lookup;
-use crate::port::backend::Replica;
-use crate::port::{Place, Port};
-use crate::resp::{Limits, RequestDecoder, RespSink};
+use crate::port::backend::Backend;
+use crate::port::{Port, PortContext};
+use crate::resp::{RequestDecoder, RequestLimits, RespSink};
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{Mode, ServerId, ShardId};
 use kvorum_keyspace::Sink;
@@ -47,12 +47,12 @@ impl Conversation {
         decoder.buffer(1).push(b'\n');
         let mut replies = String::new();
         let _inside = self.runtime.enter();
-        let limits = Limits { bulk_bytes: 512 << 20, stranger: false };
+        let limits = RequestLimits { bulk_bytes: 512 << 20, stranger: false };
         while let Some(args) = decoder.next(limits).unwrap() {
             let mut out = RespSink::new(self.session.client.protocol());
-            let place = Place {
+            let place = PortContext {
                 port: &self.port,
-                replica: self.replica.as_ref().map(|replica| replica as &dyn Replica),
+                replica: self.replica.as_ref().map(|replica| replica as &dyn Backend),
             };
             self.session.begin();
             let next = match self.session.on_request(&args, &self.port) {
@@ -67,7 +67,7 @@ impl Conversation {
                     Next::Continue
                 }
                 Action::Refuse { command, error } => {
-                    self.session.note_refusal(command);
+                    self.session.record_refusal(command);
                     out.error(error.text());
                     Next::Continue
                 }
@@ -273,7 +273,7 @@ fn a_client_without_the_password_gets_nowhere() {
 }
 
 #[test]
-fn nobody_has_to_give_a_password_that_was_taken_away() {
+fn a_removed_password_is_not_required() {
     let mut client = Conversation::standalone();
     client.expect("CONFIG SET requirepass secret\nRESET\nPING", &format!("+OK\r\n+RESET\r\n{NO_AUTH}"));
     client.port.settings.requirepass.set(crate::Password::default());
@@ -284,7 +284,7 @@ fn nobody_has_to_give_a_password_that_was_taken_away() {
 }
 
 #[test]
-fn tracking_is_off_and_nobody_waits_at_first() {
+fn tracking_is_off_and_no_client_is_blocked_at_first() {
     let mut client = Conversation::standalone();
     client.expect("CLIENT GETREDIR\nCLIENT TRACKING OFF", ":-1\r\n+OK\r\n");
     client.expect(
@@ -307,17 +307,17 @@ fn pauses_close_the_gate_of_the_port() {
     let set = lookup(b"set");
     let ping = lookup(b"ping");
     client.expect("CLIENT PAUSE 100000 WRITE", "+OK\r\n");
-    assert!(client.port.gate.holds(set).is_some() && client.port.gate.holds(ping).is_none());
+    assert!(client.port.pause.holds(set).is_some() && client.port.pause.holds(ping).is_none());
     client.expect("CLIENT UNPAUSE", "+OK\r\n");
-    assert!(client.port.gate.holds(set).is_none());
+    assert!(client.port.pause.holds(set).is_none());
     client.expect("CLIENT PAUSE 100000", "+OK\r\n");
-    assert!(client.port.gate.holds(ping).is_some() && client.port.gate.holds(None).is_none());
+    assert!(client.port.pause.holds(ping).is_some() && client.port.pause.holds(None).is_none());
     client.expect("CLIENT UNPAUSE", "+OK\r\n");
     // As in Redis: a pause whose end does not fit into an integer has no effect.
     client.expect("CLIENT PAUSE 9223372036854775807\nCLIENT PAUSE 0", "+OK\r\n+OK\r\n");
-    assert!(client.port.gate.holds(set).is_none());
+    assert!(client.port.pause.holds(set).is_none());
     client.expect("DEBUG SLEEP 1.5\nDEBUG SLEEP -1\nDEBUG SLEEP x", "<later>\r\n<later>\r\n<later>\r\n");
-    assert!(client.port.gate.holds(None).is_some());
+    assert!(client.port.pause.holds(None).is_some());
 }
 
 #[test]
@@ -336,7 +336,7 @@ fn a_monitor_keeps_off_the_keyspace_until_it_resets() {
 }
 
 #[test]
-fn what_a_browser_says_is_not_answered() {
+fn an_http_request_is_not_answered() {
     Conversation::standalone().expect("POST / HTTP/1.1", "<close>");
     Conversation::standalone().expect("host: example.org", "<close>");
 }
@@ -452,7 +452,7 @@ fn errors_are_those_of_redis() {
 }
 
 #[test]
-fn what_changes_a_cluster_names_the_command_to_use_instead() {
+fn commands_that_change_a_cluster_name_the_one_to_use_instead() {
     let mut client = Conversation::cluster();
     for subcommand in [
         "ADDSLOTS 1",
@@ -748,13 +748,14 @@ fn replication_is_not_for_clients_to_decide() {
             "ERR FAILOVER with force option requires both a timeout and target HOST and IP.",
         ),
     ]);
-    let heir = client.replica.as_ref().unwrap().view().topology.shards[0].replica_on(ServerId(2)).unwrap().id;
+    let transfer_target =
+        client.replica.as_ref().unwrap().view().topology.shards[0].replica_on(ServerId(2)).unwrap().id;
     let topology = Arc::clone(&client.replica.as_ref().unwrap().view().topology);
-    let (host, port) = topology.address(heir).unwrap();
+    let (host, port) = topology.address(transfer_target).unwrap();
     client.expect("FAILOVER\nFAILOVER TIMEOUT 100", "<hand over>\r\n<hand over>\r\n");
     client.expect(
         &format!("FAILOVER TO {host} {port} FORCE TIMEOUT 100"),
-        &format!("<hand over to {heir}>\r\n"),
+        &format!("<hand over to {transfer_target}>\r\n"),
     );
     client.replica.as_ref().unwrap().elect(0, 2, 3);
     client.expect_errors(&[("FAILOVER", "ERR FAILOVER is not valid when server is a replica.")]);

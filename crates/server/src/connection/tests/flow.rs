@@ -17,7 +17,7 @@ async fn half_a_connection_still_gets_its_replies() {
     let mut client = server.client().await;
     client.send(&"GET bar\r\n".repeat(30)).await;
     client.0.shutdown().await.unwrap();
-    tokio::time::sleep(GOODBYE_PATIENCE + SILENCE).await;
+    tokio::time::sleep(GOODBYE_TIMEOUT + SILENCE).await;
     for _ in 0..30 {
         client.expect(&format!("$1000000\r\n{}\r\n", "x".repeat(1_000_000))).await;
     }
@@ -42,7 +42,7 @@ async fn a_large_pipeline_is_answered_and_others_have_their_turn() {
     }
     let reply = "+OK\r\n$5\r\n12345\r\n";
     let mut got = vec![0; reply.len() * COMMANDS];
-    tokio::time::timeout(6 * PATIENCE, read.read_exact(&mut got)).await.unwrap().unwrap();
+    tokio::time::timeout(6 * TIMEOUT, read.read_exact(&mut got)).await.unwrap().unwrap();
     assert!(got == reply.repeat(COMMANDS).as_bytes());
     greedy = Client(read.reunite(writer.await.unwrap()).unwrap());
     greedy.send("PING\r\n").await;
@@ -86,7 +86,7 @@ async fn a_client_may_write_everything_before_it_reads() {
     let value = "x".repeat(1_000_000);
     let requests =
         format!("GET bar\r\n*3\r\n$3\r\nSET\r\n$3\r\nbar\r\n$1000000\r\n{value}\r\n").repeat(ROUNDS);
-    tokio::time::timeout(PATIENCE, client.0.write_all(requests.as_bytes()))
+    tokio::time::timeout(TIMEOUT, client.0.write_all(requests.as_bytes()))
         .await
         .expect("it is read")
         .unwrap();
@@ -106,7 +106,7 @@ async fn replies_pile_up_when_requests_have_no_room_to_wait() {
     let mut client = server.client().await;
     let value = "x".repeat(1_000_000);
     let requests = format!("*2\r\n$4\r\nECHO\r\n$1000000\r\n{value}\r\n").repeat(ROUNDS);
-    tokio::time::timeout(PATIENCE, client.0.write_all(requests.as_bytes()))
+    tokio::time::timeout(TIMEOUT, client.0.write_all(requests.as_bytes()))
         .await
         .expect("it is read")
         .unwrap();
@@ -119,19 +119,19 @@ async fn replies_pile_up_when_requests_have_no_room_to_wait() {
 
 /// A client may leave small replies unread. These are more than the kernel's buffers take.
 #[tokio::test]
-async fn writes_run_though_nobody_reads_their_replies() {
+async fn writes_run_though_their_replies_are_not_read() {
     const WRITES: usize = 200_000;
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let mut client = server.client().await;
     let requests = format!("SET bar {} GET\r\n", "x".repeat(50)).repeat(WRITES);
-    let written = tokio::time::timeout(6 * PATIENCE, client.0.write_all(requests.as_bytes()));
+    let written = tokio::time::timeout(6 * TIMEOUT, client.0.write_all(requests.as_bytes()));
     written.await.expect("it is read").unwrap();
     let ran = &server.shared.port.stats.commands_processed;
     until("all of them run", || ran.load(Ordering::Relaxed) == WRITES as u64).await;
 }
 
 #[tokio::test]
-async fn what_was_sent_before_the_end_runs_though_nobody_reads_the_replies() {
+async fn requests_sent_before_the_end_run_though_their_replies_are_not_read() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
     with_large_value(&server).await;
@@ -194,7 +194,7 @@ async fn replies_do_not_pile_up_behind_a_write_that_is_pending() {
     assert!(decide.send(Step::Run).is_ok());
     let reply = format!("$20000\r\n{}\r\n", "x".repeat(20_000));
     let mut got = vec![0; 5 + 2_000 * reply.len()];
-    tokio::time::timeout(PATIENCE, read.read_exact(&mut got)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, read.read_exact(&mut got)).await.unwrap().unwrap();
     assert!(got == format!("+OK\r\n{}", reply.repeat(2_000)).as_bytes());
     writer.await.unwrap();
 }
@@ -210,7 +210,7 @@ async fn a_monitor_that_does_not_read_is_cut_off() {
     let start = Instant::now();
     let stats = &server.shared.port.stats;
     while stats.output_limit_disconnections.load(Ordering::Relaxed) == 0 {
-        assert!(start.elapsed() < PATIENCE, "{}", described(&server, 1));
+        assert!(start.elapsed() < TIMEOUT, "{}", described(&server, 1));
         client.send(&echo).await;
         client.expect(&reply).await;
     }
@@ -262,7 +262,7 @@ async fn flood(client: &mut Client, request: &str, times: usize) {
 }
 
 #[tokio::test]
-async fn who_does_not_read_costs_little_and_loses_nothing() {
+async fn a_client_that_does_not_read_costs_little_and_loses_nothing() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     with_large_value(&server).await;
     let mut client = server.client().await;
@@ -289,7 +289,7 @@ async fn who_does_not_read_costs_little_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn a_hard_limit_ends_who_does_not_read() {
+async fn a_hard_limit_disconnects_a_client_that_does_not_read() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     with_large_value(&server).await;
     let stats = &server.shared.port.stats;
@@ -312,7 +312,7 @@ async fn a_hard_limit_ends_who_does_not_read() {
 }
 
 #[tokio::test]
-async fn a_soft_limit_has_patience() {
+async fn a_soft_limit_may_be_exceeded_for_its_time() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     with_large_value(&server).await;
     let stats = &server.shared.port.stats;

@@ -15,7 +15,7 @@ async fn a_connection_goes_on_with_the_replica_that_is_behind_the_port_now() {
 }
 
 #[tokio::test]
-async fn what_is_sent_during_an_election_waits_and_then_runs_in_order() {
+async fn requests_during_an_election_wait_and_then_run_in_order() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
     let server = Server::start(Some(&replica)).await;
@@ -28,7 +28,7 @@ async fn what_is_sent_during_an_election_waits_and_then_runs_in_order() {
 }
 
 #[tokio::test]
-async fn who_waited_is_sent_to_the_new_leader() {
+async fn a_held_client_is_sent_to_the_new_leader() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
     let server = Server::start(Some(&replica)).await;
@@ -79,7 +79,7 @@ async fn holding_ends_at_a_leader_without_a_majority_too() {
 
 /// The server cannot elect a leader, so clients should look for another server.
 #[tokio::test]
-async fn a_server_that_is_cut_off_holds_nobody_for_longer_than_an_election() {
+async fn a_server_that_is_cut_off_holds_no_client_for_longer_than_an_election() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
     server.shared.port.settings.failover_hold_ms.set(60_000);
@@ -220,7 +220,7 @@ async fn followers_pass_scripts_on_to_their_leader() {
 }
 
 #[tokio::test]
-async fn who_came_to_the_leader_of_a_standalone_cluster_is_served_by_the_next_one() {
+async fn a_client_of_a_standalone_leader_is_served_by_the_next_one() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
     let mut client = server.client().await;
@@ -263,7 +263,7 @@ async fn who_came_to_the_leader_of_a_standalone_cluster_is_served_by_the_next_on
 }
 
 #[tokio::test]
-async fn who_came_to_the_leader_does_not_read_the_past_of_a_deposed_one() {
+async fn a_client_of_a_deposed_leader_reads_no_stale_data() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
     let mut client = server.client().await;
@@ -281,7 +281,7 @@ async fn who_came_to_the_leader_does_not_read_the_past_of_a_deposed_one() {
 }
 
 #[tokio::test]
-async fn who_came_to_a_deposed_leader_is_let_go_when_it_has_nothing_to_do() {
+async fn an_idle_client_of_a_deposed_leader_is_disconnected() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
     let (mut idle, mut busy) = (server.client().await, server.client().await);
@@ -298,7 +298,7 @@ async fn who_came_to_a_deposed_leader_is_let_go_when_it_has_nothing_to_do() {
     let began = Instant::now();
     let ending = tokio::spawn(async move { idle.expect_end().await });
     while !ending.is_finished() {
-        assert!(began.elapsed() < PATIENCE, "an idle client stays");
+        assert!(began.elapsed() < TIMEOUT, "an idle client stays");
         tokio::time::sleep(Duration::from_millis(50)).await;
         busy.send("GET bar\r\n").await;
         busy.expect("$1\r\n2\r\n").await;
@@ -317,7 +317,7 @@ async fn who_came_to_a_deposed_leader_is_let_go_when_it_has_nothing_to_do() {
 }
 
 #[tokio::test]
-async fn who_is_held_when_the_port_closes_is_told() {
+async fn a_held_client_gets_an_error_when_the_port_closes() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
     let Server { shared, address, stop, task } = Server::start(Some(&replica)).await;
@@ -327,7 +327,7 @@ async fn who_is_held_when_the_port_closes_is_told() {
     drop(stop);
     client.expect(DOWN).await;
     client.expect_end().await;
-    tokio::time::timeout(PATIENCE, task).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -381,7 +381,7 @@ async fn a_pause_of_everything_ends_by_itself() {
 }
 
 #[tokio::test]
-async fn who_is_paused_when_the_port_closes_is_told() {
+async fn a_paused_client_gets_an_error_when_the_port_closes() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let (mut admin, mut client) = (server.client().await, server.client().await);
     admin.send("CLIENT PAUSE 60000\r\n").await;
@@ -391,5 +391,5 @@ async fn who_is_paused_when_the_port_closes_is_told() {
     drop(server.stop);
     client.expect(&DOWN.repeat(2)).await;
     client.expect_end().await;
-    tokio::time::timeout(PATIENCE, server.task).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, server.task).await.unwrap().unwrap();
 }

@@ -7,8 +7,8 @@ mod memory;
 mod order;
 mod promotion;
 
-use crate::connection::Shared;
-use crate::connection::flow::GOODBYE_PATIENCE;
+use crate::connection::PortState;
+use crate::connection::flow::GOODBYE_TIMEOUT;
 use crate::connection::listener::listen;
 use crate::testing::{Scripted, Step, port};
 use kvorum_cluster::Mode;
@@ -23,13 +23,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// Time-out for everything that should happen.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which a test concludes that nothing happens.
 const SILENCE: Duration = Duration::from_millis(100);
 
 /// A port in front of a replica.
 struct Server {
-    shared: Arc<Shared<Scripted>>,
+    shared: Arc<PortState<Scripted>>,
     address: SocketAddr,
     stop: watch::Sender<()>,
     task: JoinHandle<()>,
@@ -37,7 +37,7 @@ struct Server {
 
 impl Server {
     async fn start(replica: Option<&Scripted>) -> Server {
-        let shared = Arc::new(Shared::new(port()));
+        let shared = Arc::new(PortState::new(port()));
         if let Some(replica) = replica {
             shared.set_replica(replica.clone());
         }
@@ -74,7 +74,7 @@ impl Client {
     /// Checks that exactly these bytes follow.
     async fn expect(&mut self, replies: &str) {
         let mut got = vec![0; replies.len()];
-        let read = tokio::time::timeout(PATIENCE, self.0.read_exact(&mut got)).await;
+        let read = tokio::time::timeout(TIMEOUT, self.0.read_exact(&mut got)).await;
         let got = String::from_utf8_lossy(&got).into_owned();
         assert!(read.is_ok(), "expected {replies:?}, got {got:?} so far");
         read.unwrap().unwrap();
@@ -89,7 +89,7 @@ impl Client {
 
     async fn expect_end(&mut self) {
         let mut rest = Vec::new();
-        let read = tokio::time::timeout(PATIENCE, self.0.read_to_end(&mut rest)).await.unwrap();
+        let read = tokio::time::timeout(TIMEOUT, self.0.read_to_end(&mut rest)).await.unwrap();
         // A reset ends the connection, too.
         assert!(rest.is_empty() && !matches!(read, Ok(1..)), "{:?}", String::from_utf8_lossy(&rest));
     }
@@ -98,7 +98,7 @@ impl Client {
 async fn until(what: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "{what}");
+        assert!(start.elapsed() < TIMEOUT, "{what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -106,7 +106,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 const DOWN: &str = "-CLUSTERDOWN The cluster is down\r\n";
 
 #[tokio::test]
-async fn who_asked_for_a_shutdown_waits_until_it_is_called_off_or_the_port_closes() {
+async fn shutdown_blocks_its_client_until_it_is_aborted_or_the_port_closes() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let (mut client, mut other) = (server.client().await, server.client().await);
     client.send("SET bar 1\r\nSHUTDOWN\r\nGET bar\r\n").await;
@@ -122,7 +122,7 @@ async fn who_asked_for_a_shutdown_waits_until_it_is_called_off_or_the_port_close
     server.shared.port.control.commit(false);
     drop(server.stop);
     other.expect_end().await;
-    tokio::time::timeout(PATIENCE, server.task).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, server.task).await.unwrap().unwrap();
 }
 
 /// StackExchange.Redis sends its whole handshake at once. A missing reply would shift all later ones.
@@ -148,7 +148,7 @@ async fn a_wrong_password_within_a_pipeline_costs_no_reply() {
 }
 
 #[tokio::test]
-async fn who_has_not_authenticated_sends_small_requests() {
+async fn an_unauthenticated_client_may_send_only_small_requests() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     server.shared.port.settings.requirepass.set("secret".parse().unwrap());
     let mut client = server.client().await;
@@ -182,7 +182,7 @@ async fn replies_can_be_turned_off() {
 }
 
 #[tokio::test]
-async fn hello_switches_the_protocol_of_what_follows() {
+async fn hello_switches_the_protocol_of_later_replies() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
     let decide = replica.expect_later();
@@ -261,7 +261,7 @@ async fn clients_can_be_killed() {
 }
 
 #[tokio::test]
-async fn stopping_finishes_what_was_sent() {
+async fn stopping_finishes_the_requests_that_were_sent() {
     let replica = Scripted::leading(Mode::Cluster);
     let Server { shared, address, stop, task } = Server::start(Some(&replica)).await;
     let decide = replica.expect_later();
@@ -275,7 +275,7 @@ async fn stopping_finishes_what_was_sent() {
     assert!(decide.send(Step::Run).is_ok());
     busy.expect("+OK\r\n$1\r\n1\r\n").await;
     busy.expect_end().await;
-    tokio::time::timeout(PATIENCE, task).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, task).await.unwrap().unwrap();
     assert!(TcpStream::connect(address).await.is_err(), "nobody listens any more");
 }
 
@@ -340,7 +340,7 @@ fn described(server: &Server, id: u64) -> String {
 }
 
 #[tokio::test]
-async fn who_sleeps_is_answered_when_it_wakes_and_the_port_stands_still_meanwhile() {
+async fn debug_sleep_is_answered_at_its_end_and_pauses_the_port_meanwhile() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let (mut sleeper, mut client) = (server.client().await, server.client().await);
     let start = Instant::now();
@@ -386,7 +386,7 @@ async fn a_wait_can_be_ended_by_others() {
 }
 
 #[tokio::test]
-async fn monitors_see_what_runs() {
+async fn monitors_see_the_commands_that_run() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let (mut monitor, mut client) = (server.client().await, server.client().await);
     monitor.send("MONITOR\r\n").await;
@@ -401,7 +401,7 @@ async fn monitors_see_what_runs() {
     let mut seen = String::new();
     while !seen.contains("ECHO") {
         let mut bytes = [0; 1024];
-        let read = tokio::time::timeout(PATIENCE, monitor.0.read(&mut bytes)).await.unwrap().unwrap();
+        let read = tokio::time::timeout(TIMEOUT, monitor.0.read(&mut bytes)).await.unwrap().unwrap();
         seen += std::str::from_utf8(&bytes[..read]).unwrap();
     }
     let shown: Vec<&str> = seen.lines().map(|line| line.split_once(' ').unwrap().1).collect();
@@ -419,7 +419,7 @@ async fn monitors_see_what_runs() {
 }
 
 #[tokio::test]
-async fn who_is_refused_is_told_why_and_operators_still_get_in() {
+async fn a_refused_client_gets_the_reason_and_operators_still_get_in() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let port = &server.shared.port;
     port.settings.maxclients.set(200);
@@ -475,7 +475,7 @@ async fn who_is_refused_is_told_why_and_operators_still_get_in() {
     let mut told = String::new();
     while told.is_empty() {
         // On a slow machine, more than a second may pass between two connections.
-        assert!(start.elapsed() < PATIENCE, "none is refused");
+        assert!(start.elapsed() < TIMEOUT, "none is refused");
         let mut client = stranger(&server, 6).await;
         let mut bytes = [0; 256];
         if let Ok(read) = tokio::time::timeout(SILENCE, client.0.read(&mut bytes)).await {
@@ -498,7 +498,7 @@ async fn who_is_refused_is_told_why_and_operators_still_get_in() {
 }
 
 #[tokio::test]
-async fn who_waits_or_watches_is_not_idle() {
+async fn a_blocked_or_monitoring_client_is_not_idle() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.wait_for_ever();
     let server = Server::start(Some(&replica)).await;
@@ -542,7 +542,7 @@ async fn a_redirect_aborts_a_transaction() {
 
 /// The latency of a command begins when its bytes arrive.
 #[tokio::test]
-async fn latencies_include_what_a_client_waited_behind_others() {
+async fn latencies_include_the_wait_behind_other_clients() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let mut client = server.client().await;
     client.send("SET bar 1\r\n").await;

@@ -115,7 +115,7 @@ async fn invariant_order(seed: u64) {
     let mut read = tokio::io::BufReader::new(read);
     let mut acknowledged = 0;
     for (n, request) in (1..).zip(&requests) {
-        let reply = tokio::time::timeout(PATIENCE, one_reply(&mut read)).await;
+        let reply = tokio::time::timeout(TIMEOUT, one_reply(&mut read)).await;
         let reply = reply.unwrap_or_else(|_| panic!("seed {seed}: no reply to request {n}"));
         let logged = replica.log().contains(&request.trim().to_owned());
         match (&request[..4], reply.as_str()) {
@@ -157,7 +157,7 @@ async fn one_reply(read: &mut (impl tokio::io::AsyncBufRead + Unpin)) -> String 
 }
 
 #[tokio::test]
-async fn order_holds_whatever_happens() {
+async fn order_holds_under_every_fault() {
     for seed in 0..40 {
         invariant_order(seed).await;
     }
@@ -184,7 +184,7 @@ async fn each_reply_is_in_the_protocol_of_its_moment() {
     let mut rest = Vec::new();
     while !rest.ends_with(b"$8\r\nprefixes\r\n*0\r\n") {
         let mut bytes = [0; 1024];
-        let read = tokio::time::timeout(PATIENCE, client.0.read(&mut bytes)).await.unwrap().unwrap();
+        let read = tokio::time::timeout(TIMEOUT, client.0.read(&mut bytes)).await.unwrap().unwrap();
         rest.extend_from_slice(&bytes[..read]);
     }
     let rest = String::from_utf8(rest).unwrap();

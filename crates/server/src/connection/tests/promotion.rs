@@ -1,7 +1,7 @@
 //! Connections to a follower that begins to lead.
 
 use super::*;
-use kvorum_node::Audience;
+use kvorum_node::ChangeListener;
 
 /// A follower, and a function that promotes it.
 async fn follower(mode: Mode) -> (Server, impl Fn(&Server)) {

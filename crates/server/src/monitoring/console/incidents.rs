@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_server_and_its_leaders_are_one_incident_whoever_saw_it() {
+    fn a_killed_server_and_its_leaders_are_one_incident_for_every_observer() {
         let all = notes(&[
             (2, 100_600, leader(0, 5, 1, 2, 600, Some(Why::Lost))),
             (3, 100_750, leader(0, 5, 1, 2, 750, Some(Why::Lost))),

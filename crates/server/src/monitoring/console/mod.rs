@@ -18,8 +18,8 @@ mod problems;
 mod samples;
 mod watch;
 
-use crate::connection::Shared;
-use crate::port::backend::NodeReplica;
+use crate::connection::PortState;
+use crate::port::backend::NodeBackend;
 use crate::settings::Settings;
 use crate::stats::process;
 use crate::{port::Port, stats::clock::wall_time};
@@ -34,7 +34,7 @@ use kvorum_cluster::{ServerId, ShardId, View};
 use kvorum_node::{AnswersConsole, Node, next_turn};
 use overview::{ClusterRow, Overview, PortReport, ReplicaReport, Report};
 use parking_lot::{Mutex, RwLock};
-use problems::{FirstSeen, Scene};
+use problems::{FirstSeen, Observations};
 use samples::{SAMPLES, STEP_MS, Sample, Sampler};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -73,7 +73,7 @@ const LEAKS_MS: u64 = 1_000;
 const SETTLE_MS: u64 = 1_000;
 
 /// The open client ports by shard.
-pub(crate) type OpenPorts = Arc<RwLock<BTreeMap<ShardId, Arc<Shared<NodeReplica>>>>>;
+pub(crate) type OpenPorts = Arc<RwLock<BTreeMap<ShardId, Arc<PortState<NodeBackend>>>>>;
 
 /// The console of a server.
 pub(crate) struct Console {
@@ -482,7 +482,7 @@ impl Console {
         }
         let stopped = Console::stopped(notes);
         let hold_ms = self.settings.failover_hold_ms.get();
-        let scene = Scene { me, servers: &servers, shards: &shards, hold_ms, stopped: &stopped };
+        let scene = Observations { me, servers: &servers, shards: &shards, hold_ms, stopped: &stopped };
         let problems = {
             let (seen, over) = &mut *self.seen.lock();
             let had = !seen.is_empty();

@@ -48,7 +48,7 @@ fn remedy(text: impl Into<String>, command: Option<String>) -> Remedy {
 }
 
 /// The input of the rules.
-pub(super) struct Scene<'a> {
+pub(super) struct Observations<'a> {
     pub(super) me: u64,
     pub(super) servers: &'a [ServerRow],
     pub(super) shards: &'a [ShardRow],
@@ -62,7 +62,7 @@ pub(super) struct Scene<'a> {
 pub(super) type FirstSeen = BTreeMap<String, u64>;
 
 /// All problems, the worst first.
-pub(super) fn problems(scene: &Scene<'_>, now_ms: u64, seen: &mut FirstSeen) -> Vec<Problem> {
+pub(super) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSeen) -> Vec<Problem> {
     let mut found = leaderless(scene);
     found.extend(down(scene));
     found.extend(servers(scene));
@@ -90,7 +90,7 @@ fn found(
     (Problem { level, title, since_ms: 0, means: means.into(), remedies }, since)
 }
 
-fn leaderless(scene: &Scene<'_>) -> Vec<Found> {
+fn leaderless(scene: &Observations<'_>) -> Vec<Found> {
     let down: BTreeSet<u64> =
         scene.servers.iter().filter(|server| !server.up).map(|server| server.id).collect();
     let is_down = |server: u64| down.contains(&server);
@@ -140,7 +140,7 @@ fn leaderless(scene: &Scene<'_>) -> Vec<Found> {
     vec![found(Level::Bad, title, since, means, remedies)]
 }
 
-fn down(scene: &Scene<'_>) -> Vec<Found> {
+fn down(scene: &Observations<'_>) -> Vec<Found> {
     let down = scene.servers.iter().filter(|server| !server.up);
     let is_up = |id: u64| scene.servers.iter().any(|server| server.id == id && server.up);
     // Whether a shard that is led now stops when one more of its replicas is lost.
@@ -178,7 +178,7 @@ fn down(scene: &Scene<'_>) -> Vec<Found> {
     all.collect()
 }
 
-fn servers(scene: &Scene<'_>) -> Vec<Found> {
+fn servers(scene: &Observations<'_>) -> Vec<Found> {
     let mut all = Vec::new();
     let full: BTreeSet<u64> =
         scene.servers.iter().filter(|server| server.disk_full).map(|server| server.id).collect();
@@ -262,7 +262,7 @@ fn port_of(address: &str) -> &str {
     address.rsplit_once(':').map_or("", |(_, port)| port)
 }
 
-fn replicas(scene: &Scene<'_>) -> Vec<Found> {
+fn replicas(scene: &Observations<'_>) -> Vec<Found> {
     let mut all = Vec::new();
     for (shard, replica) in
         scene.shards.iter().flat_map(|shard| shard.replicas.iter().map(move |one| (shard, one)))
@@ -326,7 +326,7 @@ mod tests {
 
     fn found_in((servers, shards): &(Vec<ServerRow>, Vec<ShardRow>), stopped: &[u64]) -> Vec<Problem> {
         let stopped = stopped.iter().copied().collect();
-        let scene = Scene { me: 1, servers, shards, hold_ms: 5_000, stopped: &stopped };
+        let scene = Observations { me: 1, servers, shards, hold_ms: 5_000, stopped: &stopped };
         problems(&scene, 9_000, &mut FirstSeen::new())
     }
 
@@ -368,8 +368,13 @@ mod tests {
         let mut seen = FirstSeen::new();
         let stopped = BTreeSet::new();
         let mut look = |cluster: &(Vec<ServerRow>, Vec<ShardRow>), now| {
-            let scene =
-                Scene { me: 1, servers: &cluster.0, shards: &cluster.1, hold_ms: 5_000, stopped: &stopped };
+            let scene = Observations {
+                me: 1,
+                servers: &cluster.0,
+                shards: &cluster.1,
+                hold_ms: 5_000,
+                stopped: &stopped,
+            };
             problems(&scene, now, &mut seen)
                 .into_iter()
                 .map(|problem| (problem.title, problem.since_ms))

@@ -39,7 +39,7 @@ const CONNECTIONS: usize = 64;
 /// Requests of pages at a time.
 const PAGE_REQUESTS: usize = 32;
 /// A client has this long to send its request.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection lives no longer than this.
 const LIFETIME: Duration = Duration::from_secs(15);
 /// The largest request head.
@@ -98,7 +98,7 @@ pub(crate) trait Subject: Send + Sync + 'static {
 }
 
 /// A connection, and whether its request has arrived.
-struct Guest {
+struct HttpClient {
     task: AbortHandle,
     has_asked: Arc<AtomicBool>,
 }
@@ -129,16 +129,16 @@ pub(crate) fn start(address: SocketAddr, subject: Arc<dyn Subject>) -> io::Resul
 async fn serve(listener: TcpListener, subject: Arc<dyn Subject>) {
     let pages = Arc::new(Semaphore::new(PAGE_REQUESTS));
     let mut connections = JoinSet::new();
-    let mut guests: VecDeque<Guest> = VecDeque::new();
+    let mut clients: VecDeque<HttpClient> = VecDeque::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    guests.retain(|guest| !guest.task.is_finished());
-                    if guests.len() >= CONNECTIONS {
-                        let silent = guests.iter().position(|guest| !guest.has_asked.load(Ordering::Relaxed));
+                    clients.retain(|client| !client.task.is_finished());
+                    if clients.len() >= CONNECTIONS {
+                        let silent = clients.iter().position(|client| !client.has_asked.load(Ordering::Relaxed));
                         // Without room the connection is closed, which tells a probe as much as a time-out would.
-                        let Some(silent) = silent.and_then(|at| guests.remove(at)) else { continue };
+                        let Some(silent) = silent.and_then(|at| clients.remove(at)) else { continue };
                         silent.task.abort();
                     }
                     let has_asked = Arc::new(AtomicBool::new(false));
@@ -148,7 +148,7 @@ async fn serve(listener: TcpListener, subject: Arc<dyn Subject>) {
                             debug!("an HTTP connection took too long");
                         }
                     });
-                    guests.push_back(Guest { task, has_asked });
+                    clients.push_back(HttpClient { task, has_asked });
                 }
                 Err(error) => {
                     warn!(%error, "cannot accept an HTTP connection");
@@ -174,7 +174,7 @@ async fn answer(
     let served = http1::Builder::new()
         .keep_alive(false)
         .timer(TokioTimer::new())
-        .header_read_timeout(REQUEST_PATIENCE)
+        .header_read_timeout(REQUEST_TIMEOUT)
         .max_buf_size(HEAD_BYTES)
         .serve_connection(TokioIo::new(stream), service)
         .await;

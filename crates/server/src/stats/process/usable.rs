@@ -13,7 +13,7 @@ const FILLED_PER_MICROSECOND: u64 = 4_000;
 const UNUSED_ADDRESS_BYTES: u64 = 128 << 20;
 
 /// The limits of the kernel, read once.
-struct Limits {
+struct KernelLimits {
     machine: u64,
     /// Only if it is tighter than the machine.
     cgroup: Option<Cgroup>,
@@ -21,11 +21,11 @@ struct Limits {
     address_space: Option<u64>,
 }
 
-static LIMITS: LazyLock<Limits> = LazyLock::new(|| {
+static LIMITS: LazyLock<KernelLimits> = LazyLock::new(|| {
     // Without /proc there is no limit that could be known.
     let machine = Some(total_memory_bytes()).filter(|bytes| *bytes > 0).unwrap_or(1 << 60);
     let cgroup = Cgroup::find(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
-    Limits {
+    KernelLimits {
         machine,
         cgroup: cgroup.filter(|group| group.limit < machine),
         address_space: getrlimit(Resource::As).current,

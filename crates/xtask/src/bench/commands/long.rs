@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::{Value, encode, words};
-use kvorum_testkit::loadgen::PATIENCE;
+use kvorum_testkit::loadgen::TIMEOUT;
 use kvorum_testkit::loadgen::frames::Frames;
 use kvorum_testkit::loadgen::template::MOST_KEYS;
 use kvorum_testkit::{Connection, Shape};
@@ -204,7 +204,7 @@ impl Client {
     fn open(addr: SocketAddr) -> Result<Client> {
         let socket = TcpStream::connect(addr)?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         Ok(Client { socket, incoming: vec![0; 64 << 10] })
     }
 

@@ -28,7 +28,7 @@ const QUEUE: usize = 8;
 const SLOW: Duration = Duration::from_secs(60);
 
 /// Longest wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// After so many failures of a store, a server keeps no history until it starts again.
 const FAILURES: u32 = 3;
@@ -93,13 +93,13 @@ type Job = Box<dyn FnOnce(&mut Store) -> store::Result<()> + Send>;
 
 /// The history of a server.
 pub(super) struct History {
-    place: Place,
+    place: Location,
     worker: Mutex<Option<Worker>>,
 }
 
 /// Where a store lies, and what it is for.
 #[derive(Clone)]
-struct Place {
+struct Location {
     dir: PathBuf,
     cluster_id: String,
     days: u64,
@@ -123,7 +123,7 @@ struct State {
 impl History {
     /// Opens the history in a data directory, in the background. With 0 `days` there is none.
     pub(super) fn open(data_dir: &Path, cluster_id: &str, days: u64) -> History {
-        History::at(Place {
+        History::at(Location {
             dir: data_dir.join("history"),
             cluster_id: cluster_id.to_owned(),
             days,
@@ -131,7 +131,7 @@ impl History {
         })
     }
 
-    fn at(place: Place) -> History {
+    fn at(place: Location) -> History {
         History { worker: Mutex::new(Worker::start(&place, 0)), place }
     }
 
@@ -162,7 +162,7 @@ impl History {
         let (tell, answer) = oneshot::channel();
         let job: Job = Box::new(move |store| job(store).map(|result| _ = tell.send(result)));
         self.worker.lock().as_ref()?.jobs.try_send(job).ok()?;
-        tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()
+        tokio::time::timeout(TIMEOUT, answer).await.ok()?.ok()
     }
 
     /// A thread that hangs cannot be ended. It is left to itself, and another one moves its store aside.
@@ -179,7 +179,7 @@ impl History {
 
 impl Worker {
     /// After a failure, it begins with a new store.
-    fn start(place: &Place, failures: u32) -> Option<Worker> {
+    fn start(place: &Location, failures: u32) -> Option<Worker> {
         if place.days == 0 || failures >= FAILURES {
             return None;
         }
@@ -199,7 +199,7 @@ impl Worker {
     }
 }
 
-impl Place {
+impl Location {
     fn work(&self, jobs: &Receiver<Job>, state: &Mutex<State>) {
         let mut open = None;
         for job in jobs {

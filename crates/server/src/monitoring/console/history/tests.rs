@@ -69,7 +69,7 @@ async fn a_store_that_cannot_be_used_is_moved_aside() {
 #[tokio::test]
 async fn a_store_that_panics_or_grows_is_given_up_in_the_end() {
     let dir = tempfile::tempdir().unwrap();
-    let history = History::at(Place {
+    let history = History::at(Location {
         dir: dir.path().join("history"),
         cluster_id: "a".to_owned(),
         days: 7,
@@ -84,7 +84,7 @@ async fn a_store_that_panics_or_grows_is_given_up_in_the_end() {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_store_that_hangs() {
+async fn no_caller_waits_for_a_store_that_hangs() {
     let dir = tempfile::tempdir().unwrap();
     let history = History::open(dir.path(), "a", 7);
     assert!(history.write(news(START_MS), START_MS).await);
