@@ -19,9 +19,9 @@ mod stats;
 #[cfg(any(test, feature = "fuzzing", feature = "simulation"))]
 mod testing;
 
-pub use port::admission::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
 pub use port::shutdown::Control;
 pub use serve::{ServeError, serve};
+pub use settings::limits::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
 pub use settings::password::Password;
 pub use settings::units::Bytes;
 pub use settings::{

@@ -657,7 +657,7 @@ impl ShardMachine {
             let clock_ms = self.clock_ms;
             #[cfg(feature = "bugs")]
             let clock_ms = match kvorum_bugs::has(kvorum_bugs::Bug::LocalClockInScripts) {
-                true if command.group == "scripting" => kvorum_bugs::local_clock_ms(),
+                true if command.is_scripting() => kvorum_bugs::local_clock_ms(),
                 _ => clock_ms,
             };
             let mut writer = self.keyspace.writer(db, clock_ms, seed).within(context);

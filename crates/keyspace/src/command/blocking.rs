@@ -5,7 +5,7 @@
 //! [`stop`], which stands in the log like the others. So a client gets either an element or the end of its time, never both.
 
 use super::{Command, Run, number};
-use crate::{Args, Error, Outcome, Sink, Writer};
+use crate::{Args, Error, Flags, Outcome, Sink, Writer};
 use std::time::Duration;
 
 /// The name in the log of the command that ends a wait.
@@ -32,13 +32,11 @@ fn stop_waiting(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> 
 
 /// How long a command wants to wait; `None` for ever.
 pub fn timeout(command: &Command, args: Args<'_>) -> Option<Duration> {
-    let milliseconds = match command.name {
-        "blmpop" | "bzmpop" => seconds(args[1], 0).ok()?,
-        "xread" | "xreadgroup" => {
-            let option = args.windows(2).find(|pair| pair[0].eq_ignore_ascii_case(b"block"))?;
-            number::parse(option[1])?
-        }
-        _ => seconds(args[args.len() - 1], 0).ok()?,
+    let milliseconds = if command.flags.has(Flags::TIMEOUT_OPTION) {
+        let option = args.windows(2).find(|pair| pair[0].eq_ignore_ascii_case(b"block"))?;
+        number::parse(option[1])?
+    } else {
+        seconds(args[if command.flags.has(Flags::TIMEOUT_FIRST) { 1 } else { args.len() - 1 }], 0).ok()?
     };
     u64::try_from(milliseconds).ok().filter(|&time| time > 0).map(Duration::from_millis)
 }

@@ -1,11 +1,14 @@
 //! The flags of a command.
 
-/// Redis's command flags: what a command may do, and when it is allowed.
+/// What a command may do, and when it is allowed: Redis's flags, and others that COMMAND does not show.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Flags(u32);
+pub struct Flags(u64);
 
-/// Names as COMMAND shows them, in Redis's order. The position of a name is the bit of its flag.
-const NAMES: [&str; 19] = [
+/// Number of Redis's flags.
+const SHOWN: usize = 19;
+
+/// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
+const NAMES: [&str; 37] = [
     "write",
     "readonly",
     "denyoom",
@@ -25,6 +28,24 @@ const NAMES: [&str; 19] = [
     "no_multi",
     "movablekeys",
     "allow_busy",
+    "runs_in_multi",
+    "begins_transaction",
+    "runs_transaction",
+    "watches",
+    "for_subscribers",
+    "subscription",
+    "publishes",
+    "sharded",
+    "shows_role",
+    "protected",
+    "per_replica",
+    "reads_group",
+    "payload",
+    "timeout_first",
+    "timeout_option",
+    "calls_function",
+    "kills_script",
+    "kills_function",
 ];
 
 impl Flags {
@@ -57,6 +78,43 @@ impl Flags {
     /// Takes keys, but also works without any.
     pub const NO_MANDATORY_KEYS: Flags = Flags::of("no_mandatory_keys");
 
+    /// Runs at once after MULTI, and is not queued.
+    pub const RUNS_IN_MULTI: Flags = Flags::of("runs_in_multi");
+    /// Begins a transaction.
+    pub const BEGINS_TRANSACTION: Flags = Flags::of("begins_transaction");
+    /// Runs the queued commands.
+    pub const RUNS_TRANSACTION: Flags = Flags::of("runs_transaction");
+    /// Makes the next transaction depend on its keys.
+    pub const WATCHES: Flags = Flags::of("watches");
+    /// Allowed for a client that has subscriptions and speaks RESP2.
+    pub const FOR_SUBSCRIBERS: Flags = Flags::of("for_subscribers");
+    /// Begins or ends subscriptions.
+    pub const SUBSCRIPTION: Flags = Flags::of("subscription");
+    /// Sends a message to a channel.
+    pub const PUBLISHES: Flags = Flags::of("publishes");
+    /// Its channel belongs to a slot.
+    pub const SHARDED: Flags = Flags::of("sharded");
+    /// Tells the client whether the replica leads.
+    pub const SHOWS_ROLE: Flags = Flags::of("shows_role");
+    /// Needs `enable-debug-command`.
+    pub const PROTECTED: Flags = Flags::of("protected");
+    /// Its reply differs between replicas, so a script that writes may not call it.
+    pub const PER_REPLICA: Flags = Flags::of("per_replica");
+    /// Reads a stream for a consumer group.
+    pub const READS_GROUP: Flags = Flags::of("reads_group");
+    /// Has a payload of DUMP.
+    pub const PAYLOAD: Flags = Flags::of("payload");
+    /// Its time-out is the first argument, not the last.
+    pub const TIMEOUT_FIRST: Flags = Flags::of("timeout_first");
+    /// Its time-out follows the option BLOCK.
+    pub const TIMEOUT_OPTION: Flags = Flags::of("timeout_option");
+    /// Calls a function, not a script.
+    pub const CALLS_FUNCTION: Flags = Flags::of("calls_function");
+    /// Ends running scripts.
+    pub const KILLS_SCRIPT: Flags = Flags::of("kills_script");
+    /// Ends running functions.
+    pub const KILLS_FUNCTION: Flags = Flags::of("kills_function");
+
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {
         let (words, mut flags, mut begin) = (words.as_bytes(), 0, 0);
@@ -88,7 +146,12 @@ impl Flags {
 
     /// Names as COMMAND shows them, in Redis's order.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        NAMES.into_iter().enumerate().filter(move |(bit, _)| self.0 & 1 << bit != 0).map(|(_, name)| name)
+        NAMES
+            .into_iter()
+            .take(SHOWN)
+            .enumerate()
+            .filter(move |(bit, _)| self.0 & 1 << bit != 0)
+            .map(|(_, name)| name)
     }
 }
 

@@ -126,7 +126,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("source destination timeout:double")
         .about("list", "2.2.0", "Moves the last element of a list to the head of another, or waits for one"),
     write("blmpop", -5, blmpop)
-        .flags("blocking movablekeys")
+        .flags("blocking movablekeys timeout_first")
         .keys(&[counted(2, "RW access delete")])
         .work(Work::COUNT_OR_FEW)
         .usage("timeout:double numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")

@@ -56,6 +56,8 @@ pub struct Command {
     pub key_in_options: Option<FindKey>,
     /// For a write: the row of the command that does the same when these arguments change nothing.
     pub reads_as: Option<fn(Args<'_>) -> Option<&'static Command>>,
+    /// Whether an argument is a password, or the user name next to one. MONITOR and the slow log hide those.
+    pub secret: Option<fn(Args<'_>, usize) -> bool>,
     /// The arguments after the name, in the notation of [`usage`].
     pub usage: &'static str,
     /// Group of COMMAND DOCS (`string`, `generic`, `connection`, …).
@@ -205,6 +207,7 @@ impl Command {
             access_with: None,
             key_in_options: None,
             reads_as: None,
+            secret: None,
             usage: "",
             group: "",
             since: "",
@@ -252,6 +255,12 @@ impl Command {
     /// Sets [`Command::reads_as`].
     const fn reads_as(mut self, row: fn(Args<'_>) -> Option<&'static Command>) -> Command {
         self.reads_as = Some(row);
+        self
+    }
+
+    /// Sets [`Command::secret`].
+    pub const fn secret(mut self, is_secret: fn(Args<'_>, usize) -> bool) -> Command {
+        self.secret = Some(is_secret);
         self
     }
 
@@ -396,8 +405,13 @@ impl Command {
     /// Whether a write changes nothing, and always gives the same reply, when none of its keys exists.
     pub fn needs_keys(&self) -> bool {
         let may_create = self.flags.has(Flags::DENYOOM) || self.flags.has(Flags::BLOCKING);
-        let does_more = self.transaction || self.refused_in_cluster.is_some() || self.group == "scripting";
+        let does_more = self.transaction || self.refused_in_cluster.is_some() || self.is_scripting();
         self.is_write() && !may_create && !self.keys.is_empty() && !does_more
+    }
+
+    /// Whether the command runs a script or a function, or is about them.
+    pub fn is_scripting(&self) -> bool {
+        self.group == "scripting"
     }
 
     /// Whether the command reads the keyspace and changes nothing.
@@ -417,7 +431,7 @@ impl Command {
         ACL_CATEGORIES.into_iter().filter(move |category| {
             let flagged = match *category {
                 "write" => self.flags.has(Flags::WRITE),
-                "read" => self.flags.has(Flags::READONLY) && self.group != "scripting",
+                "read" => self.flags.has(Flags::READONLY) && !self.is_scripting(),
                 "admin" | "dangerous" => self.flags.has(Flags::ADMIN),
                 "pubsub" => self.flags.has(Flags::PUBSUB),
                 "fast" => self.flags.has(Flags::FAST),

@@ -18,14 +18,17 @@ use crate::{
 
 /// WATCH. Its effect reaches the client's session through [`Sink::watched`].
 pub(super) static COMMANDS: &[Command] = &[Command::new("watch", -2, Run::Read(watch))
-    .flags("noscript loading stale fast allow_busy")
+    .flags("noscript loading stale fast allow_busy watches")
     .keys(&[super::keys(1, -1, 1, "RO")])
     .usage("key [key ...]")
     .about("transactions", "2.2.0", "Lets the next EXEC fail if a key changes before it")];
 
 /// The rows of a transaction: without writes, with writes, and with writes that may need more memory. The name in the log tells which.
 static ROWS: [(&[u8], Command); 3] = [
-    (b"exec-reads", Command::new("exec", -2, Run::Read(run_reads)).transaction()),
+    (
+        b"exec-reads",
+        Command::new("exec", -2, Run::Read(run_reads)).flags("runs_in_multi runs_transaction").transaction(),
+    ),
     (b"exec-writes", Command::new("exec", -2, Run::Write(run)).flags("write").transaction()),
     (b"exec-grows", Command::new("exec", -2, Run::Write(run)).flags("write denyoom").transaction()),
 ];

@@ -70,7 +70,7 @@ impl Waiter {
     }
 
     fn reads_group(&self) -> bool {
-        self.command.name == "xreadgroup"
+        self.command.flags.has(Flags::READS_GROUP)
     }
 
     /// Calls `f` with each key that the command waits for.

@@ -5,7 +5,7 @@
 //! Contract: a command has the same reply and the same effect with its decoded payload as without it.
 
 use crate::{
-    Args, Command, Keyspace,
+    Args, Command, Flags, Keyspace,
     rdb::{self, DumpError},
     value::{Data, Encoding, Rules},
 };
@@ -29,7 +29,7 @@ pub struct Decoded {
 impl Command {
     /// Whether the command has a payload for a [`Decoder`].
     pub fn has_payload(&self) -> bool {
-        matches!(self.name, "restore" | "restore-asking")
+        self.flags.has(Flags::PAYLOAD)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The connections of one port, for CLIENT LIST, CLIENT KILL and the like.
 
 pub(crate) mod monitor;
+pub(crate) mod outcome;
 pub(crate) mod pubsub;
 pub(crate) mod session;
 pub(crate) mod tracking;
@@ -9,8 +10,8 @@ pub(crate) mod watches;
 use crate::client::monitor::Outbox;
 use crate::client::pubsub::Kind;
 use crate::client::tracking::Tracked;
-use crate::port::admission::OutputLimit;
 use crate::resp::Protocol;
+use crate::settings::limits::OutputLimit;
 use crate::stats::clock;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

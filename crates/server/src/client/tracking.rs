@@ -166,7 +166,7 @@ impl Tracking {
             Some(wanted) => wanted,
             None => !wishes.opt_in,
         };
-        let reads = command.is_read() || command.transaction || command.group == "scripting";
+        let reads = command.is_read() || command.transaction || command.is_scripting();
         if !reads || wishes.broadcast || !wants {
             return;
         }

@@ -12,11 +12,11 @@ const PLAIN: &str = "noscript loading stale";
 pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Container)
     .about("server", "6.0.0", "Users and their permissions")
     .subcommands(&[
-        serve("acl|deluser", -3, &at_once(deluser)).flags(ADMIN).usage("username [username ...]").about(
-            "server",
-            "6.0.0",
-            "There is no user to remove",
-        ),
+        serve("acl|deluser", -3, &at_once(deluser))
+            .secret(|_, n| n >= 2)
+            .flags(ADMIN)
+            .usage("username [username ...]")
+            .about("server", "6.0.0", "There is no user to remove"),
         serve("acl|load", 2, &at_once(no_file)).flags(ADMIN).about(
             "server",
             "6.0.0",
@@ -38,21 +38,21 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
             "6.0.0",
             "The names of the users",
         ),
-        serve("acl|setuser", -3, &at_once(setuser)).flags(ADMIN).usage("username [rule [rule ...]]").about(
-            "server",
-            "6.0.0",
-            "Refused: there are no other users yet",
-        ),
+        serve("acl|setuser", -3, &at_once(setuser))
+            .secret(|_, n| n >= 2)
+            .flags(ADMIN)
+            .usage("username [rule [rule ...]]")
+            .about("server", "6.0.0", "Refused: there are no other users yet"),
         serve("acl|whoami", 2, &at_once(whoami)).flags(PLAIN).about(
             "server",
             "6.0.0",
             "The user of the connection",
         ),
-        serve("acl|getuser", 3, &at_once(getuser)).flags(ADMIN).usage("username").about(
-            "server",
-            "6.0.0",
-            "The permissions of a user",
-        ),
+        serve("acl|getuser", 3, &at_once(getuser))
+            .secret(|_, n| n >= 2)
+            .flags(ADMIN)
+            .usage("username")
+            .about("server", "6.0.0", "The permissions of a user"),
         serve("acl|cat", -2, &at_once(cat)).flags(PLAIN).usage("[categoryname]").about(
             "server",
             "6.0.0",

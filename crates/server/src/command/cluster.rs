@@ -45,7 +45,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             "Id of the node",
         ),
         serve("cluster|nodes", 2, &in_order(nodes).in_cluster())
-            .flags("stale")
+            .flags("stale shows_role")
             .tips("nondeterministic_output")
             .about("cluster", "3.0.0", "Lists the nodes and their slots as text"),
         serve("cluster|replicas", 3, &in_order(replicas).in_cluster())

@@ -13,6 +13,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Conta
             .usage("pattern:string [pattern:string ...]")
             .about("server", "2.0.0", "Lists settings that match patterns"),
         serve("config|set", -4, &in_order(set))
+            .secret(super::secrets::of_config_set)
             .flags("admin noscript loading stale")
             .tips("request_policy:all_nodes response_policy:all_succeeded")
             .usage("parameter value [parameter value ...]")

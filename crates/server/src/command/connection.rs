@@ -9,7 +9,7 @@ use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
 
 pub(super) static COMMANDS: &[Command] = &[
     serve("ping", -1, &at_once(ping))
-        .flags("fast")
+        .flags("fast for_subscribers")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[message]")
         .about("connection", "1.0.0", "Answers PONG or the given text"),
@@ -19,10 +19,12 @@ pub(super) static COMMANDS: &[Command] = &[
         "Answers the given text",
     ),
     serve("hello", -1, &at_once(hello))
+        .secret(super::secrets::of_hello)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[protover [AUTH username password] [SETNAME clientname]]")
         .about("connection", "6.0.0", "Introduces the client, logs it in and selects the protocol"),
     serve("auth", -2, &at_once(auth))
+        .secret(|_, n| n > 0)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[username] password")
         .about("connection", "1.0.0", "Logs a client in"),
@@ -31,16 +33,12 @@ pub(super) static COMMANDS: &[Command] = &[
         "1.0.0",
         "Selects the database of the connection",
     ),
-    serve("quit", -1, &at_once(quit)).flags("noscript loading stale fast no_auth allow_busy").about(
-        "connection",
-        "1.0.0",
-        "Closes the connection",
-    ),
-    serve("reset", 1, &at_once(reset)).flags("noscript loading stale fast no_auth allow_busy").about(
-        "connection",
-        "6.2.0",
-        "Resets the state of the connection",
-    ),
+    serve("quit", -1, &at_once(quit))
+        .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
+        .about("connection", "1.0.0", "Closes the connection"),
+    serve("reset", 1, &at_once(reset))
+        .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
+        .about("connection", "6.2.0", "Resets the state of the connection"),
     serve("monitor", 1, &at_once(monitor)).flags("admin noscript loading stale").about(
         "server",
         "1.0.0",

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tracing::info;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("debug", -2, Run::Container)
-    .flags("admin noscript loading stale")
+    .flags("admin noscript loading stale protected")
     .about("server", "1.0.0", "Tools for test suites")
     .internal()
     .opaque()

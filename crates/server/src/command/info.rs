@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[serve("info", -1, &in_order(info))
-    .flags("loading stale")
+    .flags("loading stale shows_role")
     .categories("dangerous")
     .tips("nondeterministic_output request_policy:all_shards response_policy:special")
     .usage("[section [section ...]]")

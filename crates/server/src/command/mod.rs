@@ -18,6 +18,7 @@ mod memory;
 mod persistence;
 mod pubsub;
 mod replication;
+mod secrets;
 mod server;
 mod slowlog;
 #[cfg(test)]
@@ -28,8 +29,8 @@ pub(crate) use client::check_name;
 pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use kvorum_keyspace::command::integer;
 pub(crate) use later::{Later, Reply, UNBLOCKED, reply};
-pub(crate) use pubsub::{not_for_subscribers, runs_for_subscribers};
-pub(crate) use transaction::{refused_in_multi, runs_in_multi};
+pub(crate) use pubsub::not_for_subscribers;
+pub(crate) use transaction::refused_in_multi;
 
 use crate::client::session::Session;
 use crate::port::PortContext;

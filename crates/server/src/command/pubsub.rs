@@ -9,7 +9,7 @@ use crate::resp::RespSink;
 use bytes::Bytes;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::{KeySpec, key, keys};
-use kvorum_keyspace::{Args, Command, Error, Run, Sink, slot_of};
+use kvorum_keyspace::{Args, Command, Error, Flags, Run, Sink, slot_of};
 use kvorum_node::Publication;
 use std::sync::Arc;
 
@@ -18,39 +18,37 @@ const CHANNELS: &[KeySpec] = &[keys(1, -1, 1, "not_key")];
 
 pub(super) static COMMANDS: &[Command] = &[
     serve("publish", 3, &in_order(publish))
-        .flags("pubsub loading stale fast")
+        .flags("pubsub loading stale fast publishes")
         .usage("channel message")
         .about("pubsub", "2.0.0", "Sends a message to the subscribers of a channel"),
     serve("spublish", 3, &in_order(spublish))
-        .flags("pubsub loading stale fast")
+        .flags("pubsub loading stale fast publishes sharded")
         .keys(CHANNEL)
         .usage("shardchannel message")
         .about("pubsub", "7.0.0", "Sends a message to the subscribers of a channel of a shard"),
-    subscribing("subscribe", -2, &at_once(subscribe)).usage("channel [channel ...]").about(
-        "pubsub",
-        "2.0.0",
-        "Subscribes to channels",
-    ),
-    subscribing("psubscribe", -2, &at_once(psubscribe)).usage("pattern [pattern ...]").about(
-        "pubsub",
-        "2.0.0",
-        "Subscribes to channels that match patterns",
-    ),
+    subscribing("subscribe", -2, &at_once(subscribe))
+        .flags("for_subscribers subscription")
+        .usage("channel [channel ...]")
+        .about("pubsub", "2.0.0", "Subscribes to channels"),
+    subscribing("psubscribe", -2, &at_once(psubscribe))
+        .flags("for_subscribers subscription")
+        .usage("pattern [pattern ...]")
+        .about("pubsub", "2.0.0", "Subscribes to channels that match patterns"),
     subscribing("ssubscribe", -2, &at_once(ssubscribe))
+        .flags("for_subscribers subscription")
         .keys(CHANNELS)
         .usage("shardchannel [shardchannel ...]")
         .about("pubsub", "7.0.0", "Subscribes to channels of a shard"),
-    subscribing("unsubscribe", -1, &at_once(unsubscribe)).usage("[channel [channel ...]]").about(
-        "pubsub",
-        "2.0.0",
-        "Ends subscriptions to channels",
-    ),
-    subscribing("punsubscribe", -1, &at_once(punsubscribe)).usage("[pattern [pattern ...]]").about(
-        "pubsub",
-        "2.0.0",
-        "Ends subscriptions to patterns",
-    ),
+    subscribing("unsubscribe", -1, &at_once(unsubscribe))
+        .flags("for_subscribers subscription")
+        .usage("[channel [channel ...]]")
+        .about("pubsub", "2.0.0", "Ends subscriptions to channels"),
+    subscribing("punsubscribe", -1, &at_once(punsubscribe))
+        .flags("for_subscribers subscription")
+        .usage("[pattern [pattern ...]]")
+        .about("pubsub", "2.0.0", "Ends subscriptions to patterns"),
     subscribing("sunsubscribe", -1, &at_once(sunsubscribe))
+        .flags("for_subscribers subscription")
         .keys(CHANNELS)
         .usage("[shardchannel [shardchannel ...]]")
         .about("pubsub", "7.0.0", "Ends subscriptions to channels of a shard"),
@@ -107,12 +105,7 @@ const HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
-/// Whether a client that has subscriptions and speaks RESP2 may run this command.
-pub(crate) fn runs_for_subscribers(command: &Command) -> bool {
-    command.name.ends_with("subscribe") || matches!(command.name, "ping" | "quit" | "reset")
-}
-
-/// The error for other commands of such a client.
+/// The error for a command that a client with subscriptions may not run in RESP2.
 pub(crate) fn not_for_subscribers(command: &Command) -> Error {
     Error::owned(format!(
         "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
@@ -133,7 +126,11 @@ impl PortContext<'_> {
 /// The message of PUBLISH or SPUBLISH.
 fn publication(command: &Command, args: Args<'_>) -> Publication {
     let bytes = Bytes::copy_from_slice;
-    Publication { channel: bytes(args[1]), message: bytes(args[2]), sharded: command.name == "spublish" }
+    Publication {
+        channel: bytes(args[1]),
+        message: bytes(args[2]),
+        sharded: command.flags.has(Flags::SHARDED),
+    }
 }
 
 fn publish(Call { command, args, place, out, .. }: Call<'_>) -> Answer {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[
     serve("role", 1, &in_order(role))
-        .flags("noscript loading stale fast")
+        .flags("noscript loading stale fast shows_role")
         .categories("admin dangerous")
         .about("server", "2.8.12", "Role of the server, and its replicas or its master"),
     serve("replicaof", 3, &at_once(replicaof))

@@ -269,3 +269,42 @@ fn each_command_of_others_exists_or_has_a_reason() {
     }
     assert!(wrong.is_empty(), "neither here nor missing, or both: {wrong:#?}");
 }
+
+/// A property of a command stands in its row, so that a new command needs no changes elsewhere.
+#[test]
+fn no_code_compares_the_name_of_a_command() {
+    // Tables that find a function or a counter by a name, and the frozen costs of scripts.
+    let allowed = ["sentinel/session.rs", "monitoring/metrics.rs", "script/host.rs"];
+    let mut pending: Vec<_> = ["keyspace", "cluster", "node", "server"]
+        .map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"))
+        .into();
+    let (mut files, mut found) = (0, Vec::new());
+    while let Some(path) = pending.pop() {
+        if path.file_stem().is_some_and(|stem| stem == "tests" || stem == "testing") {
+            continue;
+        }
+        if path.is_dir() {
+            pending.extend(std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if !allowed.iter().any(|file| path.ends_with(file)) {
+            files += 1;
+            let text = std::fs::read_to_string(&path).unwrap();
+            let compares = |line: &&str| {
+                let patterns = [
+                    "# == \"",
+                    "# != \"",
+                    "match #",
+                    "matches!(#",
+                    "contains(&#",
+                    "#.ends_with",
+                    "#.starts_with",
+                ];
+                let fields = ["command.name", "command.group"];
+                fields
+                    .iter()
+                    .any(|field| patterns.iter().any(|pattern| line.contains(&pattern.replace('#', field))))
+            };
+            found.extend(text.lines().filter(compares).map(|line| format!("{}: {line}", path.display())));
+        }
+    }
+    assert!(files > 100 && found.is_empty(), "{files} files: {found:#?}");
+}

@@ -8,24 +8,18 @@ use crate::client::session::{Multi, Session};
 use crate::resp::RespSink;
 use futures::FutureExt;
 use kvorum_keyspace::command::transaction::Transaction;
-use kvorum_keyspace::{Args, Command, Error, Run, Sink};
+use kvorum_keyspace::{Args, Command, Error, Flags, Run, Sink};
 
 pub(super) static COMMANDS: &[Command] = &[
-    serve("multi", 1, &at_once(multi)).flags("noscript loading stale fast allow_busy").about(
-        "transactions",
-        "1.2.0",
-        "Begins a transaction",
-    ),
-    serve("exec", 1, &at_once(exec)).flags("noscript loading stale skip_slowlog").about(
-        "transactions",
-        "1.2.0",
-        "Runs a transaction",
-    ),
-    serve("discard", 1, &at_once(discard)).flags("noscript loading stale fast allow_busy").about(
-        "transactions",
-        "2.0.0",
-        "Discards a transaction",
-    ),
+    serve("multi", 1, &at_once(multi))
+        .flags("noscript loading stale fast allow_busy runs_in_multi begins_transaction")
+        .about("transactions", "1.2.0", "Begins a transaction"),
+    serve("exec", 1, &at_once(exec))
+        .flags("noscript loading stale skip_slowlog runs_in_multi runs_transaction")
+        .about("transactions", "1.2.0", "Runs a transaction"),
+    serve("discard", 1, &at_once(discard))
+        .flags("noscript loading stale fast allow_busy runs_in_multi")
+        .about("transactions", "2.0.0", "Discards a transaction"),
     serve("unwatch", 1, &in_order(unwatch)).flags("noscript loading stale fast allow_busy").about(
         "transactions",
         "2.2.0",
@@ -39,19 +33,12 @@ const ABORTED: Error = Error::new("EXECABORT Transaction discarded because of pr
 /// The reply to a command that cannot answer at once.
 const NOT_INSIDE: Error = Error::new("ERR Command not allowed inside a transaction");
 
-/// Whether a command runs at once even after MULTI.
-pub(crate) fn runs_in_multi(command: &Command) -> bool {
-    matches!(command.name, "multi" | "exec" | "discard" | "quit" | "reset")
-}
-
 /// Why a command cannot wait for EXEC.
 pub(crate) fn refused_in_multi(command: &Command) -> Option<Error> {
-    match command.name {
-        "watch" => Some(WATCH_INSIDE),
-        name if name.ends_with("subscribe") => Some(NOT_INSIDE),
-        _ if command.flags.has(kvorum_keyspace::Flags::NO_MULTI) => Some(NOT_INSIDE),
-        _ => None,
+    if command.flags.has(Flags::WATCHES) {
+        return Some(WATCH_INSIDE);
     }
+    (command.flags.has(Flags::SUBSCRIPTION) || command.flags.has(Flags::NO_MULTI)).then_some(NOT_INSIDE)
 }
 
 fn multi(Call { session, out, .. }: Call<'_>) -> Answer {
@@ -84,9 +71,9 @@ fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
             transaction.push(command, session.client.db(), &args);
             continue;
         }
-        if matches!(command.name, "publish" | "spublish") {
+        if command.flags.has(Flags::PUBLISHES) {
             needs_data = true;
-            transaction.publish(args[1], args[2], command.name == "spublish");
+            transaction.publish(args[1], args[2], command.flags.has(Flags::SHARDED));
             continue;
         }
         let mut reply = RespSink::new(session.client.protocol());

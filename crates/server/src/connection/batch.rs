@@ -98,7 +98,7 @@ pub(super) enum Dispatched {
     Running(Running),
     /// Its replies.
     Done {
-        out: Box<RespSink>,
+        out: Box<BatchOutcome>,
         /// Whether these are the replies of a batch that ran or may have run.
         ran: bool,
     },
@@ -122,7 +122,7 @@ pub(super) struct Running {
 }
 
 pub(super) enum Work {
-    Batch(Pin<Box<dyn Future<Output = Result<Box<RespSink>, Failure>> + Send>>),
+    Batch(Pin<Box<dyn Future<Output = Result<Box<BatchOutcome>, Failure>> + Send>>),
     Later(Later),
 }
 
@@ -274,7 +274,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                         slow.took = elapsed;
                         self.shared.port.record_slow(slow, &self.client);
                     }
-                    let mut out = Box::new(RespSink::new(running.options.protocol));
+                    let mut out = Box::new(BatchOutcome::new(running.options.protocol));
                     reply(&mut out);
                     Ok(out)
                 }),
@@ -304,7 +304,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     /// Processes the outcome of a batch.
-    pub(super) fn settle(&mut self, running: Running, outcome: Result<Box<RespSink>, Failure>) -> Dispatched {
+    pub(super) fn settle(
+        &mut self,
+        running: Running,
+        outcome: Result<Box<BatchOutcome>, Failure>,
+    ) -> Dispatched {
         let outcome = match outcome {
             Ok(mut out) => match out.take_waiter() {
                 Some(waiter) => return Dispatched::Running(self.wait(running, waiter)),
@@ -353,7 +357,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// first request arrived, `since` when the batch was dispatched.
     pub(super) fn account(
         &mut self,
-        out: &mut RespSink,
+        out: &mut BatchOutcome,
         mark: usize,
         commands: &Commands,
         options: BatchOptions,
@@ -443,14 +447,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     /// The same error for each of `commands` commands.
-    pub(super) fn errors(&mut self, commands: usize, text: &str, options: BatchOptions) -> Box<RespSink> {
+    pub(super) fn errors(&mut self, commands: usize, text: &str, options: BatchOptions) -> Box<BatchOutcome> {
         let mut out = self.sink(options.protocol);
         (0..commands).for_each(|_| out.error(text.as_bytes()));
         out
     }
 
     /// The replies to a batch that will not run.
-    pub(super) fn refuse(&mut self, batch: &Batch, text: &str, options: BatchOptions) -> Box<RespSink> {
+    pub(super) fn refuse(&mut self, batch: &Batch, text: &str, options: BatchOptions) -> Box<BatchOutcome> {
         for (command, _) in batch.commands() {
             self.tally.reject(command);
             count_error(&self.shared.port.stats, text.as_bytes());
@@ -459,7 +463,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     /// Appends replies that are next in order.
-    pub(super) fn take_replies(&mut self, mut out: Box<RespSink>) {
+    pub(super) fn take_replies(&mut self, mut out: Box<BatchOutcome>) {
         self.out.append(&mut out);
         if self.spare.len() < SPARE_SINKS {
             out.clear();
@@ -468,10 +472,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     /// An empty sink.
-    pub(super) fn sink(&mut self, protocol: Protocol) -> Box<RespSink> {
+    pub(super) fn sink(&mut self, protocol: Protocol) -> Box<BatchOutcome> {
         let mut out = self.spare.pop().unwrap_or_default();
         out.set_protocol(protocol);
-        out.limit(self.reply_limit(), &self.shared.port.allowance);
+        out.limit(self.reply_limit(), || self.shared.port.allowance.meter());
         out.watch_for_slow(self.shared.port.settings.slow_after());
         out.belongs_to(self.client.id, &self.shared.port.channels);
         out

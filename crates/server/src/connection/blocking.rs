@@ -99,7 +99,7 @@ async fn answer(served: Option<Served>, slot: Option<Slot>, replica: &dyn Backen
     match (served, slot) {
         (Some(Served::Reply(sink)), _) => {
             let sink = own(sink);
-            reply(move |out| *out = *sink)
+            reply(move |out| *out = sink.into_sink())
         }
         (Some(Served::Not), Some(slot)) => {
             let _ = tokio::time::timeout(DOUBT, new_leader(replica, slot)).await;

@@ -21,7 +21,7 @@ pub(super) enum Deferred {
     /// A request to be handled again.
     Request { args: Vec<Vec<u8>>, muted: bool },
     /// A finished reply behind another entry that waits.
-    Reply(Box<RespSink>),
+    Reply(Box<BatchOutcome>),
 }
 
 impl Deferred {

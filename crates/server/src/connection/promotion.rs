@@ -38,7 +38,7 @@ impl Promotion {
 
     /// A command that the session answers is about to run.
     pub(super) fn serves(&mut self, command: &Command, place: PortContext<'_>) {
-        if matches!(command.name, "info" | "role" | "cluster|nodes") {
+        if command.flags.has(Flags::SHOWS_ROLE) {
             self.since = place.port.promotions.load(Ordering::Acquire);
             self.belief = if place.is_master() { Belief::Leads } else { Belief::WasTold };
         }
@@ -49,7 +49,7 @@ impl Promotion {
     pub(super) fn takes(&mut self, command: &Command) {
         if self.belief != Belief::Leads
             && command.is_write()
-            && (self.belief == Belief::Follows || command.group != "scripting")
+            && (self.belief == Belief::Follows || !command.is_scripting())
         {
             self.belief = Belief::Leads;
         }

@@ -3,6 +3,7 @@
 //!
 //! The limits are [set](Allowance::set) anew several times a second. Until then there are none.
 
+use crate::resp::BufferMeter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -159,6 +160,23 @@ impl Charge {
         if let Some(allowance) = self.allowance.as_ref().filter(|_| self.bytes > 0) {
             allowance.charged_bytes.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
         }
+    }
+}
+
+impl Allowance {
+    /// A meter that counts a buffer of replies against this allowance.
+    pub(crate) fn meter(self: &Arc<Self>) -> Box<dyn BufferMeter> {
+        Box::new(Charge { allowance: Some(Arc::clone(self)), bytes: 0 })
+    }
+}
+
+impl BufferMeter for Charge {
+    fn raise(&mut self, bytes: usize) -> bool {
+        Charge::raise(self, bytes)
+    }
+
+    fn release(&mut self) {
+        Charge::release(self);
     }
 }
 

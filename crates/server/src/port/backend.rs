@@ -3,8 +3,8 @@
 //! It is a trait with two implementations: the node's replica, and a scripted one with which tests of connections cause
 //! failures and delays.
 
+use crate::client::outcome::BatchOutcome;
 use crate::port::route;
-use crate::resp::RespSink;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Durability, ReplicaId, View};
@@ -148,7 +148,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
     fn leadership_changes(&self) -> BoxFuture<'static, ()>;
 
     /// Runs reads on the leader; they are linearizable. On an error, `out` is unchanged.
-    fn read(&self, batch: &Batch, out: &mut RespSink) -> impl Future<Output = Result<(), ReadError>> + Send
+    fn read(
+        &self,
+        batch: &Batch,
+        out: &mut BatchOutcome,
+    ) -> impl Future<Output = Result<(), ReadError>> + Send
     where
         Self: Sized;
 
@@ -156,7 +160,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
     fn read_stale(
         &self,
         batch: &Batch,
-        out: &mut RespSink,
+        out: &mut BatchOutcome,
     ) -> impl Future<Output = Result<(), ReadError>> + Send
     where
         Self: Sized;
@@ -165,8 +169,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
     fn submit(
         &self,
         batch: Batch,
-        out: Box<RespSink>,
-    ) -> impl Future<Output = Result<Box<RespSink>, Failure>> + Send + 'static
+        out: Box<BatchOutcome>,
+    ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static
     where
         Self: Sized;
 
@@ -190,8 +194,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
         &self,
         db: u16,
         batch: Batch,
-        out: Box<RespSink>,
-    ) -> impl Future<Output = Result<Box<RespSink>, Failure>> + Send + 'static
+        out: Box<BatchOutcome>,
+    ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static
     where
         Self: Sized;
 }
@@ -280,19 +284,19 @@ impl Backend for NodeBackend {
         self.shard.set_active_expire(on);
     }
 
-    async fn read(&self, batch: &Batch, out: &mut RespSink) -> Result<(), ReadError> {
+    async fn read(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
         self.shard.read(batch, out).await
     }
 
-    async fn read_stale(&self, batch: &Batch, out: &mut RespSink) -> Result<(), ReadError> {
+    async fn read_stale(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
         self.shard.read_stale(batch, out).await
     }
 
     fn submit(
         &self,
         batch: Batch,
-        out: Box<RespSink>,
-    ) -> impl Future<Output = Result<Box<RespSink>, Failure>> + Send + 'static {
+        out: Box<BatchOutcome>,
+    ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static {
         submit(self.shard.clone(), batch, out)
     }
 
@@ -300,14 +304,14 @@ impl Backend for NodeBackend {
         &self,
         db: u16,
         batch: Batch,
-        mut out: Box<RespSink>,
-    ) -> impl Future<Output = Result<Box<RespSink>, Failure>> + Send + 'static {
+        mut out: Box<BatchOutcome>,
+    ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static {
         let (node, shard) = (self.node.clone(), self.shard.id());
         async move {
             let protocol = out.protocol().number().unsigned_abs() as u32;
             match node.forward(shard, db, protocol, batch).await {
                 Ok(replies) => {
-                    out.replies_of_another(&replies);
+                    out.append_forwarded(&replies);
                     Ok(out)
                 }
                 Err(ForwardError::NotLeader(batch)) => Err(Failure::NotLeader(batch)),
@@ -393,7 +397,11 @@ impl Backend for NodeBackend {
 }
 
 /// Submits a batch to the log of a shard.
-pub(crate) async fn submit(shard: Shard, batch: Batch, out: Box<RespSink>) -> Result<Box<RespSink>, Failure> {
+pub(crate) async fn submit(
+    shard: Shard,
+    batch: Batch,
+    out: Box<BatchOutcome>,
+) -> Result<Box<BatchOutcome>, Failure> {
     let refused = |text: &'static str| Err(Failure::Refused(text.into()));
     match shard.submit(batch, out).await {
         Ok(out) => Ok(own(out)),
@@ -415,6 +423,6 @@ pub(crate) async fn submit(shard: Shard, batch: Batch, out: Box<RespSink>) -> Re
 }
 
 /// The sink that the connection submitted with a batch.
-pub(crate) fn own(out: Box<dyn ReplySink>) -> Box<RespSink> {
+pub(crate) fn own(out: Box<dyn ReplySink>) -> Box<BatchOutcome> {
     (out as Box<dyn Any>).downcast().expect("a batch comes back with the sink it went with")
 }

@@ -1,9 +1,10 @@
 //! Runs commands that other servers forward for their clients (see [`Node::forward`]).
 
+use crate::client::outcome::BatchOutcome;
 use crate::port::allowance::Allowance;
 use crate::port::backend::{self, Failure};
 use crate::port::route;
-use crate::resp::{Protocol, RespSink};
+use crate::resp::Protocol;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_node::{Batch, ForwardError, ForwardedReplies, Node, ReadError, RunsForwarded, Shard};
@@ -26,15 +27,19 @@ impl RunsForwarded for Host {
     ) -> BoxFuture<'static, Result<ForwardedReplies, ForwardError>> {
         let protocol = if protocol == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
         let runtime = shard.runtime().clone();
-        let mut out = Box::new(RespSink::new(protocol));
+        let mut out = Box::new(BatchOutcome::new(protocol));
         // The replies are copied once more on their way.
-        out.limit(usize::try_from(self.0.reply_bytes(false) / 2).unwrap_or(usize::MAX), &self.0);
+        out.limit(usize::try_from(self.0.reply_bytes(false) / 2).unwrap_or(usize::MAX), || self.0.meter());
         let running = runtime.spawn(run(shard, batch, out));
         running.map(|ran| ran.unwrap_or(Err(ForwardError::Unknown))).boxed()
     }
 }
 
-async fn run(shard: Shard, batch: Batch, mut out: Box<RespSink>) -> Result<ForwardedReplies, ForwardError> {
+async fn run(
+    shard: Shard,
+    batch: Batch,
+    mut out: Box<BatchOutcome>,
+) -> Result<ForwardedReplies, ForwardError> {
     let writes = batch.writes() > 0;
     let ran = if writes {
         backend::submit(shard, batch, out).await
@@ -52,7 +57,7 @@ async fn run(shard: Shard, batch: Batch, mut out: Box<RespSink>) -> Result<Forwa
         Ok(mut out) => {
             // In a standalone cluster, the only shard has all slots.
             out.resolve_unserved(|_| route::NOT_SERVED.to_owned());
-            Ok(out.take_for_another())
+            Ok(out.take_forwarded())
         }
         Err(Failure::NotLeader(batch)) => Err(ForwardError::NotLeader(batch)),
         Err(Failure::Unknown) => Err(ForwardError::Unknown),
@@ -67,7 +72,7 @@ mod tests {
 
     #[test]
     fn replies_arrive_as_they_were_written() {
-        let mut written = RespSink::new(Protocol::Resp3);
+        let mut written = BatchOutcome::new(Protocol::Resp3);
         written.int(7);
         written.error(b"ERR no");
         written.array(2);
@@ -76,9 +81,9 @@ mod tests {
         written.null();
         written.error(b"LAST one");
         let expected = [b"+OK\r\n", written.bytes()].concat();
-        let mut out = RespSink::new(Protocol::Resp3);
+        let mut out = BatchOutcome::new(Protocol::Resp3);
         out.ok();
-        out.replies_of_another(&written.take_for_another());
+        out.append_forwarded(&written.take_forwarded());
         assert_eq!(out.bytes(), expected);
         assert_eq!(out.replies(), 6);
         let errors: Vec<_> = out.errors().collect();
@@ -94,8 +99,8 @@ mod tests {
             publications: Vec::new(),
             watched: Vec::new(),
         };
-        let mut out = RespSink::new(Protocol::Resp2);
-        out.replies_of_another(&replies);
+        let mut out = BatchOutcome::new(Protocol::Resp2);
+        out.append_forwarded(&replies);
         assert_eq!(out.errors().count(), 2);
     }
 }

@@ -9,5 +9,5 @@ mod inline;
 mod reply;
 mod request;
 
-pub(crate) use reply::{Protocol, RespSink};
+pub(crate) use reply::{BufferMeter, Protocol, RespSink};
 pub(crate) use request::{RequestDecoder, RequestLimits};

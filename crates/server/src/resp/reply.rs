@@ -1,16 +1,7 @@
 //! Encodes replies into bytes.
 
-use crate::client::pubsub::Channels;
-use crate::port::allowance::{Allowance, Charge};
-use crate::stats::slowlog::SlowCommand;
-use bytes::Bytes;
-use kvorum_keyspace::Watched;
-use kvorum_keyspace::format_double;
-use kvorum_keyspace::{Args, Command, Severity, Sink, Slot};
-use kvorum_node::{ForwardedReplies, Publication, ReplySink, Waiter};
-use std::sync::Arc;
-use std::time::Duration;
-use tracing::{debug, info, warn};
+use kvorum_keyspace::{Sink, Slot, format_double};
+use std::fmt::Debug;
 
 /// The version of RESP that a client uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -32,6 +23,15 @@ impl Protocol {
     }
 }
 
+/// Counts the memory of a large buffer.
+pub(crate) trait BufferMeter: Debug + Send + Sync {
+    /// The buffer is to grow to this size. Returns whether it may.
+    fn raise(&mut self, bytes: usize) -> bool;
+
+    /// The buffer was freed.
+    fn release(&mut self);
+}
+
 /// Encodes replies into one buffer and counts them.
 ///
 /// A reply is counted when its last part is written. An error inside an array is not counted as an error.
@@ -42,7 +42,7 @@ pub(crate) struct RespSink {
     bytes: Vec<u8>,
     /// Most bytes of the buffer, if there is a limit.
     most_bytes: Option<usize>,
-    charge: Charge,
+    meter: Option<Box<dyn BufferMeter>>,
     is_cut: bool,
     protocol: Protocol,
     /// Parts that are still missing from the reply being written.
@@ -52,26 +52,10 @@ pub(crate) struct RespSink {
     errors: Vec<(usize, usize)>,
     /// Placeholders for redirects: where each one starts, and the slot.
     unserved: Vec<(usize, Slot)>,
-    /// Commands that run for at least this long are noted in `slow`.
-    slow_after: Option<Duration>,
     /// The sink is full when it has this many bytes; 0 for never.
     full_at: usize,
-    /// Slow commands.
-    slow: Vec<SlowCommand>,
-    /// Keys that the client watches.
-    watched: Vec<Watched>,
-    /// Messages that transactions and scripts publish.
-    publications: Vec<Publication>,
-    /// The subscribers of this server.
-    subscribers: Option<Arc<Channels>>,
-    /// The number of the client.
-    author: u64,
-    /// Set when the command waits for a key.
-    waiter: Option<Waiter>,
 }
 
-/// Room for the usual reply to a client that waits for a key.
-const WAITING_BYTES: usize = 64;
 /// An empty buffer larger than this is freed.
 const KEEP_BYTES: usize = 64 * 1024;
 /// More than the bytes around a text, and than a number takes.
@@ -85,14 +69,14 @@ impl RespSink {
         RespSink { protocol, ..RespSink::default() }
     }
 
+    /// An empty sink with room for this many bytes.
+    pub(crate) fn with_capacity(protocol: Protocol, bytes: usize) -> RespSink {
+        RespSink { bytes: Vec::with_capacity(bytes), ..RespSink::new(protocol) }
+    }
+
     /// Sets the version for the next replies.
     pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
-    }
-
-    /// From now on notes commands that run for at least this long; `None` for none.
-    pub(crate) fn watch_for_slow(&mut self, slow_after: Option<Duration>) {
-        self.slow_after = slow_after;
     }
 
     /// Makes the sink full after this many more bytes; `None` for never.
@@ -100,10 +84,10 @@ impl RespSink {
         self.full_at = bytes.map_or(0, |bytes| self.bytes.len() + bytes);
     }
 
-    /// Limits the buffer, and counts it against what all clients may take when it gets large.
-    pub(crate) fn limit(&mut self, most_bytes: usize, allowance: &Arc<Allowance>) {
+    /// Limits the buffer. The first call also gives it a meter.
+    pub(crate) fn limit(&mut self, most_bytes: usize, meter: impl FnOnce() -> Box<dyn BufferMeter>) {
         self.most_bytes = Some(most_bytes);
-        self.charge.against(allowance);
+        self.meter.get_or_insert_with(meter);
     }
 
     /// Whether replies were dropped, because they were too large.
@@ -133,36 +117,10 @@ impl RespSink {
         // While the buffer grows, the old one exists, too.
         let wanted = (len + bytes).max((capacity + capacity / 2).min(self.most_bytes.unwrap_or(usize::MAX)));
         let fits = self.admits(bytes)
-            && self.charge.raise(wanted + len)
+            && self.meter.as_mut().is_none_or(|meter| meter.raise(wanted + len))
             && self.bytes.try_reserve_exact(wanted - len).is_ok();
         self.is_cut = !fits;
         fits
-    }
-
-    /// Takes the slow commands noted so far.
-    pub(crate) fn take_slow(&mut self) -> Vec<SlowCommand> {
-        std::mem::take(&mut self.slow)
-    }
-
-    /// Takes the keys that WATCH has named.
-    pub(crate) fn take_watched(&mut self) -> Vec<Watched> {
-        std::mem::take(&mut self.watched)
-    }
-
-    /// Sets the client, and the subscribers of this server, whose number is the reply to PUBLISH in a transaction.
-    pub(crate) fn belongs_to(&mut self, client: u64, channels: &Arc<Channels>) {
-        self.author = client;
-        self.subscribers.get_or_insert_with(|| Arc::clone(channels));
-    }
-
-    /// Takes the messages that are to be published.
-    pub(crate) fn take_publications(&mut self) -> Vec<Publication> {
-        std::mem::take(&mut self.publications)
-    }
-
-    /// Takes the wait of the command, if it waits for a key. Then there is no reply yet.
-    pub(crate) fn take_waiter(&mut self) -> Option<Waiter> {
-        self.waiter.take()
     }
 
     /// The bytes encoded so far.
@@ -190,15 +148,12 @@ impl RespSink {
     pub(crate) fn clear(&mut self) {
         if self.bytes.capacity() > KEEP_BYTES {
             self.bytes = Vec::new();
-            self.charge.release();
+            self.meter.iter_mut().for_each(|meter| meter.release());
         }
         self.is_cut = false;
         self.bytes.clear();
         self.missing = 0;
         self.unserved.clear();
-        self.slow.clear();
-        self.watched.clear();
-        self.publications.clear();
         self.reset_counts();
     }
 
@@ -206,7 +161,7 @@ impl RespSink {
     pub(crate) fn append(&mut self, other: &mut RespSink) {
         if self.bytes.is_empty() {
             std::mem::swap(&mut self.bytes, &mut other.bytes);
-            std::mem::swap(&mut self.charge, &mut other.charge);
+            std::mem::swap(&mut self.meter, &mut other.meter);
         } else {
             self.append_raw(&other.bytes);
         }
@@ -265,27 +220,19 @@ impl RespSink {
         self.header(if self.protocol == Protocol::Resp3 { b'>' } else { b'*' }, len);
     }
 
-    /// Takes the replies out of this sink, with their counts, for another one.
-    pub(crate) fn take_for_another(&mut self) -> ForwardedReplies {
-        ForwardedReplies {
-            encoded: std::mem::take(&mut self.bytes).into(),
-            count: std::mem::take(&mut self.replies),
-            errors: std::mem::take(&mut self.errors),
-            publications: std::mem::take(&mut self.publications),
-            watched: std::mem::take(&mut self.watched),
-        }
+    /// Takes the bytes out of this sink, with the number of replies and the places of errors.
+    pub(crate) fn take_counted(&mut self) -> (Vec<u8>, usize, Vec<(usize, usize)>) {
+        (std::mem::take(&mut self.bytes), std::mem::take(&mut self.replies), std::mem::take(&mut self.errors))
     }
 
-    /// Appends replies that another sink has encoded, with their counts.
-    pub(crate) fn replies_of_another(&mut self, other: &ForwardedReplies) {
+    /// Appends replies that were [taken](RespSink::take_counted) from another sink.
+    pub(crate) fn append_counted(&mut self, bytes: &[u8], count: usize, errors: &[(usize, usize)]) {
         let (replies, start) = (self.replies, self.bytes.len());
-        let places = other.errors.iter();
-        self.errors
-            .extend(places.map(|(reply, at)| (replies.saturating_add(*reply), start.saturating_add(*at))));
-        self.replies += other.count;
-        self.publications.extend(other.publications.iter().cloned());
-        self.watched.extend(other.watched.iter().cloned());
-        self.append_raw(&other.encoded);
+        self.errors.extend(
+            errors.iter().map(|(reply, at)| (replies.saturating_add(*reply), start.saturating_add(*at))),
+        );
+        self.replies += count;
+        self.append_raw(bytes);
     }
 
     fn part(&mut self) {
@@ -449,25 +396,6 @@ impl Sink for RespSink {
         }
     }
 
-    fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> usize {
-        let bytes = Bytes::copy_from_slice;
-        self.publications.push(Publication { channel: bytes(channel), message: bytes(message), sharded });
-        self.subscribers.as_ref().map_or(0, |channels| channels.receivers(channel, sharded))
-    }
-
-    fn author(&self) -> u64 {
-        self.author
-    }
-
-    fn log(&mut self, severity: Severity, text: &[u8]) {
-        let text = String::from_utf8_lossy(text);
-        match severity {
-            Severity::Debug | Severity::Verbose => debug!(%text, "a script says"),
-            Severity::Notice => info!(%text, "a script says"),
-            Severity::Warning => warn!(%text, "a script says"),
-        }
-    }
-
     fn double(&mut self, value: f64) {
         self.decimal(&format_double(value));
     }
@@ -510,58 +438,35 @@ impl Sink for RespSink {
         self.part();
         self.append_raw(reply);
     }
-
-    fn watched(&mut self, watched: Watched) {
-        self.watched.push(watched);
-    }
 }
 
-impl ReplySink for RespSink {
-    fn not_served(&mut self, slot: Slot) {
+impl RespSink {
+    /// Writes a placeholder for the redirect of a slot.
+    pub(crate) fn not_served(&mut self, slot: Slot) {
         self.errors.push((self.replies, self.bytes.len()));
         self.unserved.push((self.bytes.len(), slot));
         self.part();
         self.bytes.extend_from_slice(PLACEHOLDER);
     }
 
-    fn mark(&self) -> usize {
+    /// The place behind the bytes so far.
+    pub(crate) fn mark(&self) -> usize {
         self.bytes.len()
     }
 
-    /// `mark` must have been taken between replies.
-    fn rewind(&mut self, mark: usize) {
+    /// Removes the replies since `mark`, which must have been taken between replies.
+    pub(crate) fn rewind(&mut self, mark: usize) {
         let errors_kept = self.errors.iter().take_while(|(_, at)| *at < mark).count();
         self.errors.truncate(errors_kept);
         self.unserved.retain(|(at, _)| *at < mark);
         self.replies = self.replies.saturating_sub(count_replies(&self.bytes[mark..]));
         self.missing = 0;
         self.bytes.truncate(mark);
-        // The commands will run again.
-        self.slow.clear();
-        self.watched.clear();
-        self.publications.clear();
     }
 
-    fn another(&self) -> Box<dyn ReplySink> {
-        // While the client waits there is time to reserve memory for its reply.
-        let bytes = Vec::with_capacity(WAITING_BYTES);
-        Box::new(RespSink { bytes, author: self.author, ..RespSink::new(self.protocol) })
-    }
-
-    fn waits(&mut self, waiter: Waiter) {
-        self.waiter = Some(waiter);
-    }
-
-    fn is_full(&self) -> bool {
+    /// Whether further commands should wait until the client has taken these replies.
+    pub(crate) fn is_full(&self) -> bool {
         self.is_cut || self.full_at > 0 && self.bytes.len() >= self.full_at
-    }
-
-    fn slow_after(&self) -> Option<Duration> {
-        self.slow_after
-    }
-
-    fn slow(&mut self, command: &'static Command, args: Args<'_>, took: Duration) {
-        self.slow.push(SlowCommand::new(command, args, took));
     }
 }
 

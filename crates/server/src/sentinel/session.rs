@@ -7,13 +7,13 @@ use super::replies;
 use super::scene::{Master, SentinelView, Tunables};
 use super::table::table;
 use crate::client::Client;
-use crate::client::session::{self, NO_AUTH};
-use crate::command::{Next, info, integer};
+use crate::client::session::{self, Action};
+use crate::command::{Next, info, integer, not_for_subscribers};
 use crate::port::{Port, PortContext};
 use crate::resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::introspect;
-use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Sink, glob, unknown_command};
+use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Sink, glob};
 use kvorum_node::{LeaderTransferError, TimelineEvent};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -152,12 +152,13 @@ impl Session {
     }
 
     fn on_request(&mut self, args: Args<'_>, around: &Surroundings<'_>, out: &mut RespSink) -> Step {
-        // A browser that was tricked into connecting sends these words.
-        if args[0].eq_ignore_ascii_case(b"post") || args[0].eq_ignore_ascii_case(b"host:") {
-            return Step::Close;
-        }
         out.set_protocol(self.client.protocol());
-        match self.try_request(args, around, out) {
+        let command = match self.inner.admit(table(), args, around.port) {
+            Ok(command) => Ok(command),
+            Err(Action::Refuse { error, .. }) => Err(error),
+            Err(_) => return Step::Close,
+        };
+        match command.and_then(|command| self.run(command, args, around, out)) {
             Ok(step) => step,
             Err(error) => {
                 out.error(error.text());
@@ -166,25 +167,17 @@ impl Session {
         }
     }
 
-    fn try_request(
+    fn run(
         &mut self,
+        command: &'static Command,
         args: Args<'_>,
         around: &Surroundings<'_>,
         out: &mut RespSink,
     ) -> Result<Step, Error> {
-        let top = table().lookup(args[0]).ok_or_else(|| unknown_command(args))?;
-        let command = top.resolve(args)?;
-        command.check_arity(args)?;
-        if self.inner.lacks_password(around.port) && !command.flags.has(Flags::NO_AUTH) {
-            return Err(NO_AUTH);
-        }
         self.client.update(|profile| profile.command = command.name);
         let silenced = self.is_subscriber() && self.client.protocol() == Protocol::Resp2;
-        if silenced && !is_for_subscribers(command) {
-            return Err(Error::owned(format!(
-                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-                command.name
-            )));
+        if silenced && !command.flags.has(Flags::FOR_SUBSCRIBERS) {
+            return Err(not_for_subscribers(command));
         }
         self.commands += 1;
         match command.name {
@@ -455,12 +448,6 @@ impl Kind {
             Kind::Pattern => b"punsubscribe",
         }
     }
-}
-
-/// Commands that a subscriber may send in RESP2, where events arrive between replies.
-fn is_for_subscribers(command: &Command) -> bool {
-    let names = ["ping", "subscribe", "psubscribe", "unsubscribe", "punsubscribe", "quit", "reset"];
-    names.contains(&command.name)
 }
 
 fn role(scene: Option<&SentinelView>, out: &mut RespSink) {

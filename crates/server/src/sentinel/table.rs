@@ -24,7 +24,10 @@ const fn row(name: &'static str, arity: i8) -> Command {
 }
 
 const fn pubsub(name: &'static str, arity: i8, usage: &'static str, summary: &'static str) -> Command {
-    row(name, arity).flags("pubsub noscript loading stale").usage(usage).about("pubsub", "2.0.0", summary)
+    row(name, arity)
+        .flags("pubsub noscript loading stale for_subscribers")
+        .usage(usage)
+        .about("pubsub", "2.0.0", summary)
 }
 
 const fn of_sentinel(name: &'static str, arity: i8, since: &'static str, summary: &'static str) -> Command {

@@ -3,7 +3,7 @@
 //! Connections read some settings with each command, so numbers are atomic and need no lock.
 
 use super::EventClasses;
-use crate::port::admission::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
+use crate::settings::limits::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
 use crate::settings::password::{Password, RequirePass};
 use crate::settings::units::{Bytes, parse_bytes};
 use parking_lot::RwLock;

@@ -10,6 +10,7 @@
 mod commands;
 pub(crate) mod event_classes;
 mod file;
+pub(crate) mod limits;
 mod live;
 pub(crate) mod password;
 mod redis;
@@ -26,7 +27,8 @@ pub use types::{
     ServerMemory,
 };
 
-use crate::port::admission::{MemoryLimit, Networks, OutputLimits, Quota, Rules};
+use self::limits::{MemoryLimit, Networks, OutputLimits, Quota};
+use crate::port::admission::Rules;
 use crate::settings::password::Password;
 use crate::settings::units::Bytes;
 use kvorum_node::{Build, LEADER_CALM, NodeConfig, SnapshotConfig, Timing, WalConfig};

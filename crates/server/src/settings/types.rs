@@ -1,7 +1,7 @@
 //! Types of settings that only the configuration has.
 
 use super::{HTTP_PORT_OFFSET, Value};
-use crate::port::admission::MemoryLimit;
+use crate::settings::limits::MemoryLimit;
 use crate::stats::process::usable_memory_bytes;
 use clap::ValueEnum;
 use kvorum_cluster::{Address, ParseAddressError};

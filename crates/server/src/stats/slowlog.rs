@@ -54,38 +54,7 @@ fn cut(arg: &[u8]) -> Vec<u8> {
 
 /// Whether an argument is a password, or the user name next to one.
 pub(crate) fn is_secret(command: &Command, args: Args<'_>, n: usize) -> bool {
-    const SECRET_SETTINGS: [&[u8]; 4] = [b"requirepass", b"masterauth", b"masteruser", b"tls-key-file-pass"];
-    match command.name {
-        "auth" => n > 0,
-        "hello" => is_login_of_hello(args, n),
-        "config|set" => {
-            n >= 3 && n % 2 == 1 && SECRET_SETTINGS.iter().any(|name| args[n - 1].eq_ignore_ascii_case(name))
-        }
-        "migrate" => {
-            let is = |at: usize, word: &[u8]| args[at].eq_ignore_ascii_case(word);
-            n > 5 && (is(n - 1, b"auth") || is(n - 1, b"auth2") || n > 6 && is(n - 2, b"auth2"))
-        }
-        "acl|setuser" | "acl|deluser" | "acl|getuser" => n >= 2,
-        _ => false,
-    }
-}
-
-/// HELLO [protover [AUTH user password] [SETNAME name]]
-fn is_login_of_hello(args: Args<'_>, index: usize) -> bool {
-    let mut at = 2;
-    while let Some(option) = args.get(at) {
-        if option.eq_ignore_ascii_case(b"auth") {
-            if (at + 1..=at + 2).contains(&index) {
-                return true;
-            }
-            at += 3;
-        } else if option.eq_ignore_ascii_case(b"setname") {
-            at += 2;
-        } else {
-            return false;
-        }
-    }
-    false
+    command.secret.is_some_and(|is_secret| is_secret(args, n))
 }
 
 /// An entry of the slow log.

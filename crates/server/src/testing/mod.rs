@@ -10,10 +10,10 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod simulation;
 
+use crate::client::outcome::BatchOutcome;
 use crate::port::Port;
 use crate::port::backend::{Backend, DatabaseFacts, Failure, KeyspaceFacts, Standing};
 use crate::port::shutdown::Control;
-use crate::resp::RespSink;
 use crate::settings::{Config, Settings};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -214,7 +214,7 @@ impl Scripted {
     }
 
     /// Runs a batch at once.
-    pub(crate) fn run(&self, batch: &Batch, out: &mut RespSink) {
+    pub(crate) fn run(&self, batch: &Batch, out: &mut BatchOutcome) {
         const NOW_MS: u64 = 1_700_000_000_000;
         let mut keyspace = self.0.keyspace.lock();
         for (command, args) in batch.commands() {
@@ -305,7 +305,7 @@ impl Backend for Scripted {
 
     fn set_active_expire(&self, _: bool) {}
 
-    async fn read(&self, batch: &Batch, out: &mut RespSink) -> Result<(), ReadError> {
+    async fn read(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
         let fate = self.0.reads.lock().pop_front();
         match fate {
             Some(error) => {
@@ -322,15 +322,15 @@ impl Backend for Scripted {
         }
     }
 
-    async fn read_stale(&self, batch: &Batch, out: &mut RespSink) -> Result<(), ReadError> {
+    async fn read_stale(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
         self.read(batch, out).await
     }
 
     fn submit(
         &self,
         batch: Batch,
-        mut out: Box<RespSink>,
-    ) -> impl Future<Output = Result<Box<RespSink>, Failure>> + Send + 'static {
+        mut out: Box<BatchOutcome>,
+    ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static {
         let replica = self.clone();
         async move {
             let step = replica.0.steps.lock().pop_front().unwrap_or(Step::Run);
@@ -359,8 +359,8 @@ impl Backend for Scripted {
         &self,
         db: u16,
         batch: Batch,
-        out: Box<RespSink>,
-    ) -> impl Future<Output = Result<Box<RespSink>, Failure>> + Send + 'static {
+        out: Box<BatchOutcome>,
+    ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static {
         let (replica, running) = (self.clone(), self.submit(batch, out));
         async move {
             let ran = running.await?;

@@ -120,14 +120,12 @@ pub(super) static COMMANDS: &[Command] =
             .tips("nondeterministic_output")
             .usage("key")
             .about("generic", "2.6.0", "Returns a value as bytes for RESTORE"),
-        write("restore", -4, dump::restore)
-            .flags("denyoom")
+        write("restore", -4, dump::restore).flags("denyoom payload")
             .keys(&[key(1, "OW update")])
             .categories("dangerous keyspace").work(Work::Other(|_, args| args[3].len() / 4))
             .usage("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
             .about("generic", "2.6.0", "Creates a key from the bytes of DUMP"),
-        write("restore-asking", -4, dump::restore)
-            .flags("denyoom asking")
+        write("restore-asking", -4, dump::restore).flags("denyoom asking payload")
             .keys(&[key(1, "OW update")])
             .categories("dangerous keyspace")
             .internal().work(Work::Other(|_, args| args[3].len() / 4))

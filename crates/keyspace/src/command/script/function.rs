@@ -12,12 +12,13 @@ use kvorum_script::Library;
 use std::sync::Arc;
 
 pub(super) const FCALL: Command = Command::new("fcall", -3, Run::Write(fcall))
+    .flags("calls_function")
     .flags(FLAGS)
     .keys(&[counted(2, "RW access update")])
     .usage("function numkeys [key [key ...]] [arg [arg ...]]")
     .about("scripting", "7.0.0", "Calls a function");
 pub(super) const FCALL_RO: Command = Command::new("fcall_ro", -3, Run::Read(fcall_ro))
-    .flags("readonly")
+    .flags("readonly calls_function")
     .flags(FLAGS)
     .keys(&[counted(2, "RO access")])
     .usage("function numkeys [key [key ...]] [arg [arg ...]]")
@@ -50,7 +51,7 @@ pub(super) const FUNCTION: Command = Command::new("function", -2, Run::Container
             .usage("[REPLACE] function-code")
             .about("scripting", "7.0.0", "Adds a library"),
         subcommand("function|kill", 2, Run::Read(kill))
-            .flags("allow_busy")
+            .flags("allow_busy kills_function")
             .tips("request_policy:all_shards response_policy:one_succeeded")
             .about("scripting", "7.0.0", "Ends long functions that only read"),
         Command::new("function|help", 2, Run::Read(help)).flags("loading stale").about(

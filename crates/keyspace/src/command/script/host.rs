@@ -178,7 +178,7 @@ impl<'d, 'k> Commands<'d, 'k> {
                 reader.with_db(db, |reader| run(reader, args, &mut collector))
             }
             (Run::Read(run), Data::Writes(writer)) => {
-                if ["object|freq", "object|idletime"].contains(&command.name) {
+                if command.flags.has(Flags::PER_REPLICA) {
                     return Err(OF_ONE_SERVER);
                 }
                 writer.with_db(db, |writer| {
@@ -332,6 +332,7 @@ enum Cost {
 }
 
 impl Cost {
+    /// The costs decide replies, so they are frozen here, and do not follow changes of the rows.
     fn of(command: &Command) -> Cost {
         match command.name {
             _ if command.flags.has(Flags::FAST) => Cost::Arguments,

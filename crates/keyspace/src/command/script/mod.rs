@@ -73,7 +73,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 "There is no debugger: only NO is accepted",
             ),
             subcommand("script|kill", 2, Run::Read(kill))
-                .flags("allow_busy")
+                .flags("allow_busy kills_script")
                 .tips("request_policy:all_shards response_policy:one_succeeded")
                 .about("scripting", "2.6.0", "Ends long scripts that only read"),
         ]),

@@ -29,7 +29,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("index1 index2")
         .about("server", "4.0.0", "Swaps two databases"),
     Command::new("memory", -2, Run::Container).subcommands(&[memory::USAGE]),
-    Command::new("debug", -2, Run::Container).opaque().subcommands(&[
+    Command::new("debug", -2, Run::Container).flags("protected").opaque().subcommands(&[
         debug::DIGEST,
         debug::DIGEST_VALUE,
         debug::OBJECT,

@@ -162,7 +162,7 @@ pub(super) static COMMANDS: &[Command] = &[
             "Removes and returns the member with the highest score, or waits for one",
         ),
     write("bzmpop", -5, bzmpop)
-        .flags("blocking movablekeys")
+        .flags("blocking movablekeys timeout_first")
         .keys(&[counted(2, "RW access delete")])
         .work(Work::COUNT_OR_FEW)
         .usage("timeout:double numkeys key [key ...] <MIN | MAX> [COUNT count]")

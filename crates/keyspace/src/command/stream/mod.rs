@@ -108,14 +108,14 @@ pub(super) static COMMANDS: &[Command] = &[
 const XREAD: Command = Command { run: Run::Write(read::xread_or_wait), ..XREAD_NOW };
 /// Without BLOCK.
 const XREAD_NOW: Command = reading("xread", -4, read::xread)
-    .flags("movablekeys")
+    .flags("movablekeys timeout_option")
     .keys(&[streams(1)])
     .work(Work::COUNT_OR_ALL)
     .usage("[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]")
     .about("stream", "5.0.0", "Returns the entries after an id, from several streams");
 const XREADGROUP: Command = XREADGROUP_NOW;
 const XREADGROUP_NOW: Command = write("xreadgroup", -7, read::xreadgroup)
-    .flags("movablekeys")
+    .flags("movablekeys reads_group timeout_option")
     .keys(&[streams(4)])
     .work(Work::COUNT_OR_ALL)
     .usage(

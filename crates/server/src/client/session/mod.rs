@@ -3,7 +3,7 @@
 //! Contract: [`Session::on_request`] decides what to do with a request. If it is a command of this crate, [`Session::serve`] runs it. Commands
 //! that show the data or the cluster must run after everything before them has been answered ([`Action::Serve`]'s `in_order`).
 //!
-//! Left out: users (there is one, `default`), subscriptions.
+//! Left out: users (there is one, `default`).
 
 #[cfg(test)]
 mod tests;
@@ -11,15 +11,15 @@ mod tests;
 use crate::client::Client;
 use crate::client::watches::Watches;
 use crate::command::{
-    self, Call, DEBUG_NOT_ALLOWED, Next, is_in_order, lookup, not_for_subscribers, refused_in_multi,
-    runs_for_subscribers, runs_in_multi,
+    self, Call, DEBUG_NOT_ALLOWED, Next, is_in_order, not_for_subscribers, refused_in_multi,
 };
 use crate::port::{Port, PortContext};
 use crate::resp::{Protocol, RespSink};
+use kvorum_keyspace::command::Table;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Run, Sink, unknown_command};
 use std::sync::Arc;
 
-pub(crate) const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
+const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
 /// Such an EXEC ends the transaction, like any other that is refused.
 const EXEC_ARITY: Error =
     Error::new("EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command");
@@ -135,39 +135,54 @@ impl Session {
         !self.authenticated && port.settings.requirepass.is_set()
     }
 
-    /// Decides what to do with a request. `args` is not empty.
-    pub(crate) fn on_request(&self, args: Args<'_>, port: &Port) -> Action {
+    /// The first step of every request, on every kind of port: finds its command in the port's table, and checks its arguments and the
+    /// client's password. `args` is not empty. Fails with [`Action::Refuse`] or [`Action::Close`].
+    #[inline]
+    pub(crate) fn admit(
+        &self,
+        table: &Table,
+        args: Args<'_>,
+        port: &Port,
+    ) -> Result<&'static Command, Action> {
         // A browser that was tricked into connecting sends these words. Redis looks for the same ones.
         if args[0].eq_ignore_ascii_case(b"post") || args[0].eq_ignore_ascii_case(b"host:") {
-            return Action::Close;
+            return Err(Action::Close);
         }
-        let Some(top) = lookup(args[0]) else {
-            return Action::Refuse { command: None, error: unknown_command(args) };
+        let found = table.lookup(args[0]).ok_or_else(|| unknown_command(args));
+        let (top, command) = found
+            .and_then(|top| Ok((top, top.resolve(args)?)))
+            .map_err(|error| Action::Refuse { command: None, error })?;
+        let error = match command.check_arity(args) {
+            Err(_) if command.flags.has(Flags::RUNS_TRANSACTION) => EXEC_ARITY,
+            Err(error) => error,
+            Ok(()) if self.lacks_password(port) && !command.flags.has(Flags::NO_AUTH) => NO_AUTH,
+            Ok(())
+                if top.flags.has(Flags::PROTECTED)
+                    && !port.settings.start.enable_debug_command.allows(self.client.peer.ip()) =>
+            {
+                DEBUG_NOT_ALLOWED
+            }
+            Ok(()) => return Ok(command),
         };
-        let command = match top.resolve(args) {
+        Err(Action::Refuse { command: Some(command), error })
+    }
+
+    /// Decides what to do with a request on a data port. `args` is not empty.
+    pub(crate) fn on_request(&self, args: Args<'_>, port: &Port) -> Action {
+        let command = match self.admit(command::table(), args, port) {
             Ok(command) => command,
-            Err(error) => return Action::Refuse { command: None, error },
+            Err(refusal) => return refusal,
         };
-        if let Err(error) = command.check_arity(args) {
-            let error = if command.name == "exec" { EXEC_ARITY } else { error };
-            return Action::Refuse { command: Some(command), error };
-        }
-        if self.lacks_password(port) && !command.flags.has(Flags::NO_AUTH) {
-            return Action::Refuse { command: Some(command), error: NO_AUTH };
-        }
         if self.client.monitors.is_on() && matches!(command.run, Run::Read(_) | Run::Write(_)) {
             return Action::Refuse { command: Some(command), error: MONITOR_ON_KEYSPACE };
         }
-        if top.name == "debug" && !port.settings.start.enable_debug_command.allows(self.client.peer.ip()) {
-            return Action::Refuse { command: Some(command), error: DEBUG_NOT_ALLOWED };
-        }
         if self.client.is_subscriber()
             && self.client.protocol() == Protocol::Resp2
-            && !runs_for_subscribers(command)
+            && !command.flags.has(Flags::FOR_SUBSCRIBERS)
         {
             return Action::Refuse { command: Some(command), error: not_for_subscribers(command) };
         }
-        if self.multi.is_some() && !runs_in_multi(command) {
+        if self.multi.is_some() && !command.flags.has(Flags::RUNS_IN_MULTI) {
             return match refused_in_multi(command) {
                 Some(error) => Action::Refuse { command: Some(command), error },
                 None => Action::Queue(command),
@@ -177,7 +192,7 @@ impl Session {
             Run::Read(_) | Run::Write(_) => Action::Run(command),
             Run::Server(_) | Run::Container => {
                 // EXEC needs the results of WATCH, and may run commands that need their order.
-                let is_exec = command.name == "exec";
+                let is_exec = command.flags.has(Flags::RUNS_TRANSACTION);
                 let in_order =
                     is_in_order(command) || is_exec && (!self.watches.is_empty() || self.queues_in_order());
                 Action::Serve { command, in_order }
@@ -193,7 +208,11 @@ impl Session {
 
     /// The command that decides whether a request has to wait: for EXEC, a write among the commands that it runs.
     pub(crate) fn heaviest(&self, command: &'static Command) -> &'static Command {
-        let queued = self.multi.iter().filter(|_| command.name == "exec").flat_map(|multi| &multi.commands);
+        let queued = self
+            .multi
+            .iter()
+            .filter(|_| command.flags.has(Flags::RUNS_TRANSACTION))
+            .flat_map(|multi| &multi.commands);
         queued.map(|(queued, _)| *queued).find(|queued| queued.is_write()).unwrap_or(command)
     }
 
@@ -209,13 +228,15 @@ impl Session {
 
     /// A request was refused. If it came after MULTI, EXEC runs nothing.
     pub(crate) fn record_refusal(&mut self, command: Option<&'static Command>) {
-        if command.is_some_and(|command| command.name == "exec") {
+        if command.is_some_and(|command| command.flags.has(Flags::RUNS_TRANSACTION)) {
             self.multi = None;
             self.forget_watched();
             return;
         }
         // MULTI and WATCH answer errors there without consequences.
-        let is_harmless = command.is_some_and(|command| matches!(command.name, "multi" | "watch"));
+        let is_harmless = command.is_some_and(|command| {
+            command.flags.has(Flags::BEGINS_TRANSACTION) || command.flags.has(Flags::WATCHES)
+        });
         if let Some(multi) = self.multi.as_mut().filter(|_| !is_harmless) {
             multi.failed = true;
             multi.commands = Vec::new();

@@ -2,6 +2,7 @@
 //! client. The replies are those of a Redis 7.0.15, if it has the command.
 
 use super::{Action, Session};
+use crate::client::outcome::BatchOutcome;
 use crate::command::Next;
 use crate::command::lookup;
 use crate::port::backend::Backend;
@@ -801,7 +802,7 @@ fn a_reload_takes_nothing_back() {
     let replica = client.replica.clone().unwrap();
     let mut batch = Batch::default();
     batch.push(lookup(b"SET").unwrap(), 0, &[b"SET", b"k", b"v"]);
-    replica.run(&batch, &mut RespSink::default());
+    replica.run(&batch, &mut BatchOutcome::default());
     client.expect(
         "DEBUG RELOAD\nDEBUG RELOAD MERGE NOFLUSH\nDEBUG LOADAOF x\nDEBUG RELOAD NOSAVE",
         "<save>\r\n<save>\r\n<save>\r\n-ERR DEBUG RELOAD NOSAVE is not supported after changes: what was acknowledged is not \
@@ -907,7 +908,7 @@ fn info_says_how_long_keys_live_on_average() {
         batch.push(lookup(b"SET").unwrap(), 0, &args);
     }
     batch.push(lookup(b"SET").unwrap(), 0, &[b"SET", b"c", b"v"]);
-    client.replica.clone().unwrap().run(&batch, &mut RespSink::default());
+    client.replica.clone().unwrap().run(&batch, &mut BatchOutcome::default());
     let info = client.say("INFO keyspace");
     let (_, average) = info.split_once("db0:keys=3,expires=2,avg_ttl=").unwrap();
     let average: u64 = average.trim_end().parse().unwrap();
