@@ -47,7 +47,7 @@ impl Program {
         Ok(Program { name, process, input, lines, read: 0 })
     }
 
-    /// Starts a Python program of this lane, or an example.
+    /// Starts a Python program of this suite, or an example.
     fn python(name: &'static str, arguments: &[&str], addresses: &[String]) -> Result<Program> {
         let mut python = Command::new(binary::python()?);
         python.args(arguments).args(addresses).current_dir(workspace());

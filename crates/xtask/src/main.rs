@@ -1,52 +1,14 @@
-//! Project tasks: `cargo xtask <task>`.
-//!
-//! | task | content |
-//! |---|---|
-//! | `ci` | format, clippy, docs, then `test`: all checks that must pass before a change is submitted |
-//! | `test` | all tests, including those of the built binary, with the minutes of each lane |
-//! | `prepare` | installs the tools that the tests need beside Rust: Redis's programs, Python with redis-py |
-//! | `bench cluster`, `bench server` | throughput compared with a real Redis, in one interleaved run |
-//! | `bench latency` | latency of writes at a fixed rate, compared in the same way |
-//! | `bench waiting` | clients that wait for a key or for a message, compared in the same way |
-//! | `bench memory`, `bench restart` | bytes per key, seconds for a start, compared in the same way |
-//! | `bench sessions` | processor time of a page view with a session of ASP.NET, compared in the same way |
-//! | `bench idle` | processor time of an idle cluster |
-//! | `bench console` | the cost of open pages of the web console |
-//! | `bench snapshot` | how much longer commands take while a snapshot is written |
-//! | `image` | the container image of the static program |
-//! | `bench burst`, `bench leak` | the effect of very many connections on an established client |
-//! | `chaos` | random faults in a cluster of containers |
-//! | `upgrade` | workloads while a cluster of the previous release is upgraded, goes back, and is upgraded again |
-//! | `soak all` | all random tests for hours: simulations, faults in real clusters, crashes, commands and bytes |
-//! | `soak handover` | planned leader transfers with redis-py and redis-rs |
-//! | `soak calm` | a nearly idle cluster on a busy machine, without an error or an election |
-//! | `soak load` | full load for a long time, without an error or an election |
-//! | `fuzz differential` | random commands on a cluster and on a real Redis |
-//! | `fuzz bytes` | random bytes for the request decoder and the session |
-//! | `failover` | the effect on clients of a killed, paused or cut-off leader and of a leader transfer, beside Redis Cluster and Sentinel |
+//! Project tasks: `cargo xtask <task>`. Measurements and long tests are in the package `kvorum-bench`, which this program starts.
 
-#![allow(clippy::print_stdout, reason = "a task talks to the person who runs it")]
-
-mod bench;
-mod chaos;
-mod failover;
-mod fuzz;
-mod lanes;
-mod release;
-mod soak;
-mod storm;
-mod tools;
-mod upgrade;
-
+use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use kvorum_testkit::cluster::image;
-use tokio::signal::unix::{SignalKind, signal};
+use kvorum_xtask::{cargo, suites};
 
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask", arg_required_else_help = true)]
+#[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
     task: Task,
@@ -54,109 +16,34 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Format check, clippy, docs, then `test`
+    /// Format, linters and docs, then `test`
     Ci,
-    /// All tests: prepares, builds the binary once, runs all lanes and prints the minutes of each
-    Test(lanes::Args),
+    /// All tests: installs their tools, builds them, runs all suites and prints the minutes of each
+    Test(suites::Args),
     /// Installs the tools that the tests need, or prints how to install them
     Prepare,
-    /// Builds the static program and its container image, for deploy/docker/docker-compose.yml
-    Image(ImageArgs),
+    /// Builds the static program and its container image
+    Image(Passed),
     /// Performance measurements
-    #[command(subcommand)]
-    Bench(Bench),
-    /// Lanes that run for a longer time
-    #[command(subcommand)]
-    Soak(Soak),
+    Bench(Passed),
+    /// Tests that run for a longer time
+    Soak(Passed),
     /// Tests with random input
-    #[command(subcommand)]
-    Fuzz(Fuzz),
-    /// Random faults in a cluster of containers, started from the compose files of this repository; needs root
-    Chaos(chaos::Args),
-    /// Builds the previous release from the git history, and runs workloads while its servers are upgraded one by one
-    Upgrade(upgrade::Args),
-    /// Kills, pauses and cuts off leaders and transfers their leadership, compared with Redis Cluster and Sentinel; fails when a write is lost, a
-    /// read is stale, or writes resume too late
-    Failover(failover::Args),
+    Fuzz(Passed),
+    /// Random faults in a cluster of containers; needs root
+    Chaos(Passed),
+    /// Runs workloads while servers of the previous release are upgraded one by one
+    Upgrade(Passed),
+    /// The effect of a lost leader on clients, beside Redis Cluster and Sentinel
+    Failover(Passed),
 }
 
+/// Arguments that `kvorum-bench` reads.
 #[derive(Debug, clap::Args)]
-struct ImageArgs {
-    /// Name of the image
-    #[arg(long, default_value = "kvorum:latest")]
-    tag: String,
-    /// Cargo profile to build the program with
-    #[arg(long, default_value = "dist")]
-    profile: String,
-    /// Base image; scratch is empty
-    #[arg(long, default_value = "scratch")]
-    base: String,
-}
-
-#[derive(Debug, Subcommand)]
-enum Bench {
-    /// SET and GET on a cluster of three servers, as ratios to a single redis-server in the same run
-    Cluster(bench::cluster::Args),
-    /// SET and GET over 1 to 1,000 connections, compared with a redis-server and a Redis Cluster in the same run
-    Connections(bench::scaling::Args),
-    /// SET and GET on three servers with 1 to 64 shards, compared with a redis-server and a Redis Cluster in the same run
-    Shards(bench::scaling::Args),
-    /// The string tests of redis-benchmark on one server without durability, as ratios to a redis-server in the same run
-    Server(bench::server::Args),
-    /// Latency of SETs at a fixed rate, counted from their due time, compared with a redis-server in the same run
-    Latency(bench::latency::Args),
-    /// Resident bytes per key with a million small keys, compared with a redis-server in the same run
-    Memory(bench::memory::Args),
-    /// Memory for each element of collections
-    Elements(bench::elements::Args),
-    /// Processor time of commands of each kind and on collections of each size, and the delays that long commands cause
-    Commands(bench::commands::Args),
-    /// Times from LPUSH to the reply of BLPOP and from PUBLISH to a thousand subscribers, and the cost of 10,000 clients that wait
-    Waiting(bench::waiting::Args),
-    /// Processor time of a page view with a session of ASP.NET, compared with a redis-server in the same run
-    Sessions(bench::sessions::Args),
-    /// Time of a start with a million keys, compared with a redis-server in the same run
-    Restart(bench::restart::Args),
-    /// Processor time of a cluster without requests; fails above 1 % of a core per server with 3 shards, 2 % with 64
-    Idle(bench::idle::Args),
-    /// Ten open pages of the web console; fails when they take 1 % of a core on a server, or the p99 of other clients grows by more than 5 %
-    Console(bench::console::Args),
-    /// GET and SET at a fixed rate while a shard writes a snapshot; fails when the 99th percentile grows too much
-    Snapshot(bench::snapshot::Args),
-    /// A thousand connections at once, and ten thousand a second; fails when an established client's p99 is more than three times its quiet value
-    Burst(storm::Args),
-    /// A client that opens connections until it is refused; fails when another client's p99 doubles, or no other client can connect
-    Leak(storm::Args),
-}
-
-#[derive(Debug, Subcommand)]
-enum Soak {
-    /// All random tests, one after the other; continues where it was interrupted
-    All(soak::Args),
-    /// Planned leader transfers with the cluster clients of redis-py and redis-rs; fails when an application sees an error
-    Handover(HandoverArgs),
-    /// Full load of SET and GET; fails when a reply is an error, or a leader or a term changes
-    Load(bench::soak::Args),
-    /// A nearly idle cluster on a busy machine, with KEYS over three million keys and bulk loads; fails in the same cases
-    Calm(bench::calm::Args),
-}
-
-#[derive(Debug, clap::Args)]
-struct HandoverArgs {
-    /// Duration, in minutes
-    #[arg(long, default_value_t = 5)]
-    minutes: u64,
-    /// Time between two leader transfers, in seconds
-    #[arg(long, default_value_t = 10)]
-    every_seconds: u64,
-}
-
-#[derive(Debug, Subcommand)]
-enum Fuzz {
-    /// Random commands on a cluster and on a real Redis; fails with a small script when the replies differ
-    Differential(fuzz::Differential),
-    /// Random bytes for the request decoder and the session, by libFuzzer; fails when a property does not hold
-    Bytes(fuzz::Bytes),
+#[command(disable_help_flag = true)]
+struct Passed {
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    arguments: Vec<String>,
 }
 
 fn main() -> ExitCode {
@@ -171,59 +58,14 @@ fn main() -> ExitCode {
 
 fn run(task: Task) -> Result<()> {
     match task {
-        Task::Ci => lanes::ci(),
-        Task::Test(args) => lanes::test(&args),
-        Task::Prepare => tools::prepare(&lanes::END_TO_END).map(drop),
-        Task::Image(args) => image(&args),
-        Task::Bench(Bench::Cluster(args)) => block_on(bench::cluster::run(&args)),
-        Task::Bench(Bench::Connections(args)) => block_on(bench::scaling::connections(&args)),
-        Task::Bench(Bench::Shards(args)) => block_on(bench::scaling::shards(&args)),
-        Task::Bench(Bench::Server(args)) => block_on(bench::server::run(&args)),
-        Task::Bench(Bench::Latency(args)) => block_on(bench::latency::run(&args)),
-        Task::Bench(Bench::Memory(args)) => block_on(bench::memory::run(&args)),
-        Task::Bench(Bench::Elements(args)) => block_on(bench::elements::run(&args)),
-        Task::Bench(Bench::Commands(args)) => block_on(bench::commands::run(&args)),
-        Task::Bench(Bench::Waiting(args)) => block_on(bench::waiting::run(&args)),
-        Task::Bench(Bench::Sessions(args)) => block_on(bench::sessions::run(&args)),
-        Task::Bench(Bench::Restart(args)) => block_on(bench::restart::run(&args)),
-        Task::Bench(Bench::Idle(args)) => block_on(bench::idle::run(&args)),
-        Task::Bench(Bench::Console(args)) => block_on(bench::console::run(&args)),
-        Task::Bench(Bench::Snapshot(args)) => block_on(bench::snapshot::run(&args)),
-        Task::Bench(Bench::Burst(args)) => block_on(storm::burst_bar(&args)),
-        Task::Bench(Bench::Leak(args)) => block_on(storm::leak_bar(&args)),
-        Task::Chaos(args) => chaos::run(&args),
-        Task::Upgrade(args) => upgrade::run(&args),
-        Task::Soak(Soak::All(args)) => soak::run(&args),
-        Task::Soak(Soak::Handover(args)) => lanes::soak(
-            "handover",
-            &[("KVORUM_SECONDS", args.minutes * 60), ("KVORUM_EVERY_SECONDS", args.every_seconds)],
-        ),
-        Task::Soak(Soak::Load(args)) => block_on(bench::soak::run(&args)),
-        Task::Soak(Soak::Calm(args)) => block_on(bench::calm::run(&args)),
-        Task::Fuzz(Fuzz::Differential(args)) => block_on(fuzz::differential(&args)),
-        Task::Fuzz(Fuzz::Bytes(args)) => fuzz::bytes(&args),
-        Task::Failover(args) => block_on(failover::run(&args)),
-    }
-}
-
-fn image(args: &ImageArgs) -> Result<()> {
-    let program = image::build_static(&args.profile)?;
-    image::make(&program, &args.tag, &args.base)?;
-    println!("made the image {}", args.tag);
-    Ok(())
-}
-
-/// Runs the task on this thread, because server processes end when the thread that started them ends. An interrupt drops the task, with all its
-/// processes and directories.
-fn block_on(task: impl Future<Output = Result<()>>) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(async {
-        let (mut interrupt, mut terminate) =
-            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        tokio::select! {
-            result = task => result,
-            _ = interrupt.recv() => bail!("interrupted"),
-            _ = terminate.recv() => bail!("terminated"),
+        Task::Ci => suites::ci(),
+        Task::Test(args) => suites::test(&args),
+        Task::Prepare => suites::prepare_all(),
+        _ => {
+            let mut bench = cargo::command(&["run", "--quiet", "--package", "kvorum-bench", "--"]);
+            // Paths among the arguments are those of the caller's directory.
+            bench.current_dir(std::env::current_dir()?).args(std::env::args_os().skip(1));
+            Err(bench.exec()).context("starting cargo")
         }
-    })
+    }
 }

@@ -1,0 +1,54 @@
+//! `bench idle`: the processor time of a cluster without requests.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::redis::oracle::Redis;
+use kvorum_testkit::{Cluster, Shape};
+
+use crate::harness::figures::Busy;
+use crate::harness::program::Program;
+use crate::harness::report::Table;
+
+/// Time for the work that a new cluster still has to do.
+const SETTLE: Duration = Duration::from_secs(5);
+/// Numbers of shards, each with the largest accepted processor time of a server in percent of a core.
+const BARS: [(u16, f64); 2] = [(3, 1.0), (64, 2.0)];
+
+/// Arguments of `cargo xtask bench idle`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Duration of each measurement, in seconds
+    #[arg(long, default_value_t = 20)]
+    seconds: u64,
+    #[command(flatten)]
+    program: Program,
+}
+
+/// Runs the measurements, prints the result, and fails when one is too high.
+pub(crate) async fn run(args: &Args) -> Result<()> {
+    ensure!((5..=600).contains(&args.seconds), "--seconds must be in 5..=600");
+    let program = args.program.get()?;
+    let mut table = Table::new(["three servers", "percent of a core for each", "Redis"]);
+    let mut misses = Vec::new();
+    for (shards, bar) in BARS {
+        let redis = Redis::start(&[])?;
+        let cluster = Cluster::start_program(&program, Shape { shards, ..Shape::default() }).await?;
+        let servers = cluster.numbers().map(|number| cluster.pid(number).context("a server runs"));
+        let pids = std::iter::once(Ok(redis.pid())).chain(servers).collect::<Result<Vec<_>>>()?;
+        tokio::time::sleep(SETTLE).await;
+        let busy = Busy::since_now(&pids)?;
+        tokio::time::sleep(Duration::from_secs(args.seconds)).await;
+        let mut servers = busy.percents()?;
+        let redis = servers.remove(0);
+        let shown: Vec<String> = servers.iter().map(|percent| format!("{percent:.2}")).collect();
+        table.row([format!("{shards} shards"), shown.join(", "), format!("{redis:.2}")]);
+        if servers.iter().any(|percent| *percent > bar) {
+            misses.push(format!("more than {bar} % with {shards} shards"));
+        }
+    }
+    println!("No clients, {} s for each; {}\n", args.seconds, args.program);
+    println!("{table}");
+    ensure!(misses.is_empty(), "idle servers take {}", misses.join(", and "));
+    Ok(())
+}

@@ -1,0 +1,195 @@
+//! Measurements and long tests of Kvorum. `cargo xtask` starts this program for every task but `ci`, `test` and `prepare`.
+
+#![allow(clippy::print_stdout, reason = "a task talks to the person who runs it")]
+
+mod chaos;
+mod failover;
+mod footprint;
+mod fuzz;
+mod harness;
+mod release;
+mod scenario;
+mod soak;
+mod throughput;
+mod upgrade;
+
+use std::process::ExitCode;
+
+use anyhow::{Result, bail};
+use clap::{Parser, Subcommand};
+use kvorum_testkit::cluster::image;
+use tokio::signal::unix::{SignalKind, signal};
+
+#[derive(Debug, Parser)]
+#[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
+struct Cli {
+    #[command(subcommand)]
+    task: Task,
+}
+
+#[derive(Debug, Subcommand)]
+enum Task {
+    /// Builds the static program and its container image, for deploy/docker/docker-compose.yml
+    Image(ImageArgs),
+    /// Performance measurements
+    #[command(subcommand)]
+    Bench(Bench),
+    /// Tests that run for a longer time
+    #[command(subcommand)]
+    Soak(Soak),
+    /// Tests with random input
+    #[command(subcommand)]
+    Fuzz(Fuzz),
+    /// Random faults in a cluster of containers, started from the compose files of this repository; needs root
+    Chaos(chaos::Args),
+    /// Builds the previous release from the git history, and runs workloads while its servers are upgraded one by one
+    Upgrade(upgrade::Args),
+    /// Kills, pauses and cuts off leaders and transfers their leadership, compared with Redis Cluster and Sentinel; fails when a write is lost, a
+    /// read is stale, or writes resume too late
+    Failover(failover::Args),
+}
+
+#[derive(Debug, clap::Args)]
+struct ImageArgs {
+    /// Name of the image
+    #[arg(long, default_value = "kvorum:latest")]
+    tag: String,
+    /// Cargo profile to build the program with
+    #[arg(long, default_value = "dist")]
+    profile: String,
+    /// Base image; scratch is empty
+    #[arg(long, default_value = "scratch")]
+    base: String,
+}
+
+#[derive(Debug, Subcommand)]
+enum Bench {
+    /// SET and GET on a cluster of three servers, as ratios to a single redis-server in the same run
+    Cluster(throughput::cluster::Args),
+    /// SET and GET over 1 to 1,000 connections, compared with a redis-server and a Redis Cluster in the same run
+    Connections(throughput::scaling::Args),
+    /// SET and GET on three servers with 1 to 64 shards, compared with a redis-server and a Redis Cluster in the same run
+    Shards(throughput::scaling::Args),
+    /// The string tests of redis-benchmark on one server without durability, as ratios to a redis-server in the same run
+    Server(throughput::server::Args),
+    /// Latency of SETs at a fixed rate, counted from their due time, compared with a redis-server in the same run
+    Latency(throughput::latency::Args),
+    /// Resident bytes per key with a million small keys, compared with a redis-server in the same run
+    Memory(footprint::memory::Args),
+    /// Memory for each element of collections
+    Elements(footprint::elements::Args),
+    /// Processor time of commands of each kind and on collections of each size, and the delays that long commands cause
+    Commands(throughput::commands::Args),
+    /// Times from LPUSH to the reply of BLPOP and from PUBLISH to a thousand subscribers, and the cost of 10,000 clients that wait
+    Waiting(scenario::waiting::Args),
+    /// Processor time of a page view with a session of ASP.NET, compared with a redis-server in the same run
+    Sessions(scenario::sessions::Args),
+    /// Time of a start with a million keys, compared with a redis-server in the same run
+    Restart(footprint::restart::Args),
+    /// Processor time of a cluster without requests; fails above 1 % of a core per server with 3 shards, 2 % with 64
+    Idle(footprint::idle::Args),
+    /// Ten open pages of the web console; fails when they take 1 % of a core on a server, or the p99 of other clients grows by more than 5 %
+    Console(scenario::console::Args),
+    /// GET and SET at a fixed rate while a shard writes a snapshot; fails when the 99th percentile grows too much
+    Snapshot(scenario::snapshot::Args),
+    /// A thousand connections at once, and ten thousand a second; fails when an established client's p99 is more than three times its quiet value
+    Burst(scenario::connections::Args),
+    /// A client that opens connections until it is refused; fails when another client's p99 doubles, or no other client can connect
+    Leak(scenario::connections::Args),
+}
+
+#[derive(Debug, Subcommand)]
+enum Soak {
+    /// All random tests, one after the other; continues where it was interrupted
+    All(soak::all::Args),
+    /// Planned leader transfers with the cluster clients of redis-py and redis-rs; fails when an application sees an error
+    Handover(HandoverArgs),
+    /// Full load of SET and GET; fails when a reply is an error, or a leader or a term changes
+    Load(soak::load::Args),
+    /// A nearly idle cluster on a busy machine, with KEYS over three million keys and bulk loads; fails in the same cases
+    Calm(soak::calm::Args),
+}
+
+#[derive(Debug, clap::Args)]
+struct HandoverArgs {
+    /// Duration, in minutes
+    #[arg(long, default_value_t = 5)]
+    minutes: u64,
+    /// Time between two leader transfers, in seconds
+    #[arg(long, default_value_t = 10)]
+    every_seconds: u64,
+}
+
+#[derive(Debug, Subcommand)]
+enum Fuzz {
+    /// Random commands on a cluster and on a real Redis; fails with a small script when the replies differ
+    Differential(fuzz::Differential),
+    /// Random bytes for the request decoder and the session, by libFuzzer; fails when a property does not hold
+    Bytes(fuzz::Bytes),
+}
+
+fn main() -> ExitCode {
+    match run(Cli::parse().task) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("xtask: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(task: Task) -> Result<()> {
+    match task {
+        Task::Image(args) => image(&args),
+        Task::Bench(Bench::Cluster(args)) => block_on(throughput::cluster::run(&args)),
+        Task::Bench(Bench::Connections(args)) => block_on(throughput::scaling::connections(&args)),
+        Task::Bench(Bench::Shards(args)) => block_on(throughput::scaling::shards(&args)),
+        Task::Bench(Bench::Server(args)) => block_on(throughput::server::run(&args)),
+        Task::Bench(Bench::Latency(args)) => block_on(throughput::latency::run(&args)),
+        Task::Bench(Bench::Memory(args)) => block_on(footprint::memory::run(&args)),
+        Task::Bench(Bench::Elements(args)) => block_on(footprint::elements::run(&args)),
+        Task::Bench(Bench::Commands(args)) => block_on(throughput::commands::run(&args)),
+        Task::Bench(Bench::Waiting(args)) => block_on(scenario::waiting::run(&args)),
+        Task::Bench(Bench::Sessions(args)) => block_on(scenario::sessions::run(&args)),
+        Task::Bench(Bench::Restart(args)) => block_on(footprint::restart::run(&args)),
+        Task::Bench(Bench::Idle(args)) => block_on(footprint::idle::run(&args)),
+        Task::Bench(Bench::Console(args)) => block_on(scenario::console::run(&args)),
+        Task::Bench(Bench::Snapshot(args)) => block_on(scenario::snapshot::run(&args)),
+        Task::Bench(Bench::Burst(args)) => block_on(scenario::connections::burst_bar(&args)),
+        Task::Bench(Bench::Leak(args)) => block_on(scenario::connections::leak_bar(&args)),
+        Task::Chaos(args) => chaos::run(&args),
+        Task::Upgrade(args) => upgrade::run(&args),
+        Task::Soak(Soak::All(args)) => soak::all::run(&args),
+        Task::Soak(Soak::Handover(args)) => kvorum_xtask::suites::soak(
+            "handover",
+            &[("KVORUM_SECONDS", args.minutes * 60), ("KVORUM_EVERY_SECONDS", args.every_seconds)],
+        ),
+        Task::Soak(Soak::Load(args)) => block_on(soak::load::run(&args)),
+        Task::Soak(Soak::Calm(args)) => block_on(soak::calm::run(&args)),
+        Task::Fuzz(Fuzz::Differential(args)) => block_on(fuzz::differential(&args)),
+        Task::Fuzz(Fuzz::Bytes(args)) => fuzz::bytes(&args),
+        Task::Failover(args) => block_on(failover::run(&args)),
+    }
+}
+
+fn image(args: &ImageArgs) -> Result<()> {
+    let program = image::build_static(&args.profile)?;
+    image::make(&program, &args.tag, &args.base)?;
+    println!("made the image {}", args.tag);
+    Ok(())
+}
+
+/// Runs the task on this thread, because server processes end when the thread that started them ends. An interrupt drops the task, with all its
+/// processes and directories.
+fn block_on(task: impl Future<Output = Result<()>>) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    runtime.block_on(async {
+        let (mut interrupt, mut terminate) =
+            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        tokio::select! {
+            result = task => result,
+            _ = interrupt.recv() => bail!("interrupted"),
+            _ = terminate.recv() => bail!("terminated"),
+        }
+    })
+}

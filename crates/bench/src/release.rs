@@ -1,0 +1,40 @@
+//! Builds the programs of releases from the git history.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::os::binary::{target_dir, workspace};
+
+/// The last release that can run in one cluster with this version.
+pub(crate) const PREVIOUS: &str = "b194e70";
+
+/// The program of a commit, in the profile `release`. It is built once, and kept below `target/releases`.
+pub(crate) fn program(commit: &str) -> Result<PathBuf> {
+    let releases = target_dir().join("releases");
+    let program = releases.join(format!("kvorum-{commit}"));
+    if program.is_file() {
+        return Ok(program);
+    }
+    // Outside of this workspace, whose cargo configuration must not count.
+    let source = tempfile::tempdir()?;
+    let mut archive = Command::new("git")
+        .args(["archive", commit])
+        .current_dir(workspace())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let files = archive.stdout.take().context("git has no output")?;
+    let unpacked = Command::new("tar").arg("-x").current_dir(&source).stdin(files).status()?;
+    ensure!(
+        archive.wait()?.success() && unpacked.success(),
+        "commit {commit} is not in the history: `git fetch --unshallow`"
+    );
+    let mut build = Command::new(kvorum_xtask::cargo::program());
+    build.args(["build", "--release", "--locked", "--bin", "kvorum"]).env_remove("CARGO_TARGET_DIR");
+    ensure!(build.current_dir(&source).status()?.success(), "commit {commit} cannot be built");
+    std::fs::create_dir_all(&releases)?;
+    let unfinished = program.with_extension("tmp");
+    std::fs::copy(source.path().join("target/release/kvorum"), &unfinished)?;
+    std::fs::rename(unfinished, &program)?;
+    Ok(program)
+}

@@ -1,0 +1,5 @@
+//! Tests that run for minutes or hours.
+
+pub(crate) mod all;
+pub(crate) mod calm;
+pub(crate) mod load;

@@ -1,0 +1,37 @@
+//! `upgrade`: workloads on a cluster of the previous release, while it is upgraded to this version.
+
+use anyhow::{Context, Result, ensure};
+
+use crate::release;
+use kvorum_xtask::cargo;
+
+/// Arguments of `cargo xtask upgrade`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The commit that the servers run at first
+    #[arg(long, default_value = release::PREVIOUS)]
+    from: String,
+    /// Kinds of load, as `cargo run -p kvorum-jepsen -- list` shows them, or `all`
+    #[arg(long, default_value = "register,set,append,bank,queue,lock,functions,expiry")]
+    workload: String,
+    /// Kinds of faults between the steps; they need `--minutes 2` or more
+    #[arg(long)]
+    faults: Option<String>,
+    /// Duration of each load, in minutes, without the time of the steps
+    #[arg(long, default_value_t = 0.3)]
+    minutes: f64,
+}
+
+/// Builds both programs, and runs the test program on them.
+pub(crate) fn run(args: &Args) -> Result<()> {
+    let earlier = release::program(&args.from)?;
+    let mut test =
+        cargo::command(&["run", "-p", "kvorum-jepsen", "--", "test", "--workload", &args.workload]);
+    test.args(["--minutes", &args.minutes.to_string(), "--upgrade-from"]).arg(earlier);
+    test.args(args.faults.iter().flat_map(|faults| ["--faults", faults]));
+    ensure!(
+        test.status().context("starting cargo")?.success(),
+        "a promise was broken, or there is no verdict"
+    );
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! The workspace, and commands of cargo in it.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+pub(crate) fn workspace() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("this crate lies two folders below the root")
+}
+
+pub(crate) fn target_dir() -> PathBuf {
+    workspace().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
+/// The cargo that has started this program.
+pub fn program() -> OsString {
+    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
+}
+
+/// A command of cargo in the workspace.
+pub fn command(arguments: &[&str]) -> Command {
+    let mut command = in_workspace(&program());
+    command.args(arguments);
+    command
+}
+
+pub(crate) fn in_workspace(program: &OsStr) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(workspace());
+    // The text of an error says enough, and would be lost among the hundred lines of its backtrace.
+    command.env("RUST_LIB_BACKTRACE", "0");
+    command
+}
+
+/// Runs a command that builds. Returns its executables by the names of their targets; the unit tests of libraries and programs are left out.
+pub(crate) fn build(arguments: &[&str]) -> Result<BTreeMap<String, PathBuf>> {
+    let (task, rest) = arguments.split_at(1);
+    let mut build =
+        command(&[task, &["--locked", "--message-format=json-render-diagnostics"], rest].concat());
+    let output = build.stderr(Stdio::inherit()).output().context("starting cargo")?;
+    ensure!(output.status.success(), "cargo {} failed", arguments.join(" "));
+    let executable = |line: &str| {
+        let message: Value = serde_json::from_str(line).ok()?;
+        let target = &message["target"];
+        let is_wanted = message["profile"]["test"] == false || target["kind"][0] == "test";
+        is_wanted.then_some((target["name"].as_str()?.to_owned(), message["executable"].as_str()?.into()))
+    };
+    Ok(String::from_utf8_lossy(&output.stdout).lines().filter_map(executable).collect())
+}

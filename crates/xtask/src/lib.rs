@@ -1,0 +1,9 @@
+//! The gate of the project: checks, tests, and the tools that they need. The package `kvorum-bench` uses parts of it.
+
+#![allow(clippy::print_stdout, reason = "a task talks to the person who runs it")]
+
+pub mod cargo;
+mod linters;
+pub mod prepare;
+pub mod report;
+pub mod suites;
