@@ -1,0 +1,405 @@
+//! Applies entries and snapshots to a shard's state. On a leader, applying an entry also answers the batches that the
+//! entry was made of.
+
+use super::ShardState;
+use super::read::{read_item, refuse, runs_script};
+use crate::data_dir::applying::Trail;
+use crate::shard::blocked::Waiter as Waits;
+use crate::shard::blocked::Wakeups;
+use crate::shard::proposer::submission::Submission;
+use crate::shard::stopwatch::Stopwatch;
+use bytes::Bytes;
+use kvorum_cluster::{ApplyObserver, Loading, Refusal, ShardMachine, ShardSnapshot};
+use kvorum_keyspace::command::blocking;
+use kvorum_keyspace::{Clients, Command, Decoded, Garbage, NullSink, Purpose, Sink, slot_of};
+use kvorum_raft::{Committed, Fatal, Image, Local, Machine, block_in_place};
+use parking_lot::Mutex;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// Data that take longer to free are so large that their memory is returned to the system at once. Otherwise the thread of a shard would do
+/// that later, while its clients wait.
+const LONG_FREEING: Duration = Duration::from_millis(5);
+
+/// Data of this size are dropped before a snapshot is loaded in their place, because both may not fit.
+const DROPPED_FIRST_BYTES: u64 = 16 << 20;
+
+/// The batches that became one entry. They travel with the entry, in memory only, and are answered exactly once: by
+/// apply with their replies, or by the proposer with an error.
+pub(crate) struct Pending(Mutex<Option<Vec<Submission>>>);
+
+impl Pending {
+    pub(crate) fn new(submissions: Vec<Submission>) -> Arc<Pending> {
+        Arc::new(Pending(Mutex::new(Some(submissions))))
+    }
+
+    /// Takes the batches. The caller has to answer them.
+    pub(crate) fn take(&self) -> Option<Vec<Submission>> {
+        self.0.lock().take()
+    }
+}
+
+impl Machine for ShardState {
+    fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
+        self.apply_now(entry)
+    }
+
+    fn blank(&self, index: u64, term: u64) {
+        let mut machine = self.machine.write();
+        if term > machine.term() {
+            self.blocked_clients.return_all();
+            self.notify_of_loss();
+        }
+        machine.advance(index, term).expect("Raft hands entries over in order");
+        if let Some(observer) = &self.observer {
+            observer.applied(self.id, (index, term), None, &machine);
+        }
+        self.assembling_bytes.store(machine.assembling_bytes(), Ordering::Relaxed);
+        self.term.store(term, Ordering::Relaxed);
+        self.clock.entered(term);
+    }
+
+    /// A client that another server redirects here must not be redirected back to the former leader. So this server
+    /// forgets the leader of earlier terms as soon as it votes.
+    fn voted(&self, term: u64) {
+        self.views.learn_vacancy(self.id.0, term);
+    }
+
+    fn passing_bytes(&self) -> u64 {
+        self.assembling_bytes.load(Ordering::Relaxed)
+    }
+
+    fn snapshot_bytes(&self) -> u64 {
+        self.used_bytes()
+    }
+
+    fn snapshot(&self) -> Box<dyn Image> {
+        Box::new(Frozen(self.with(ShardMachine::snapshot)))
+    }
+
+    fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
+        if let Some(reason) = self.wrong() {
+            return Err(Fatal(reason.to_owned()));
+        }
+        let loading = Loading::begin(content).map_err(|error| self.refuse(error))?;
+        if self.with(|machine| loading.contradicts(machine)) {
+            self.contradicted();
+            return Err(Fatal(
+                "it has another history: voters have forgotten what they acknowledged".to_owned(),
+            ));
+        }
+        if self.used_bytes() > DROPPED_FIRST_BYTES {
+            self.configured.store(false, Ordering::Release);
+            let old = std::mem::take(&mut *self.machine.write());
+            drop(old);
+            kvorum_allocator::release();
+        }
+        let restored = loading.finish(Purpose::Load).map_err(|error| self.refuse(error))?;
+        let after = After::of(&restored);
+        let replaced = {
+            let mut machine = self.machine.write();
+            let replaced = std::mem::replace(&mut *machine, restored);
+            if let Some(observer) = &self.observer {
+                observer.restored(self.id, &machine);
+            }
+            replaced
+        };
+        self.blocked_clients.lose_all();
+        self.notify_of_loss();
+        self.applied(after);
+        // This may free all of the old data, so it happens outside the lock: readers do not wait for it.
+        drop(replaced);
+        Ok(())
+    }
+
+    fn check(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
+        let checked = Loading::begin(content).and_then(|loading| loading.finish(Purpose::Check));
+        checked.map(drop).map_err(|error| Fatal(error.to_string()))
+    }
+
+    fn contradicted(&self) {
+        self.diverged.store(true, Ordering::Relaxed);
+    }
+}
+
+impl ShardState {
+    fn apply_now(&self, entry: Committed<'_>) -> Result<(), Fatal> {
+        let pending = entry.local.and_then(|local| Arc::clone(local).downcast::<Pending>().ok());
+        let mut submissions = pending.and_then(|pending| pending.take());
+        let mut machine = self.machine.write();
+        let change_listener = self.change_listener.get().filter(|change_listener| change_listener.is_there());
+        #[cfg(feature = "bugs")]
+        let change_listener =
+            change_listener.filter(|_| !kvorum_bugs::has(kvorum_bugs::Bug::ChangesToldEarly));
+        machine.keep_effects(change_listener.is_some());
+        let data: &Bytes = entry.data;
+        let mut post = Wakeups::new(&self.blocked_clients);
+        let trail = self.applying.entry(self.id.0, entry.index);
+        match &mut submissions {
+            None => machine.apply(entry.index, entry.term, data, &mut Unanswered(NullSink, &mut post, trail)),
+            Some(submissions) => {
+                let mut replies = Replies::new(submissions, &mut post, trail);
+                let outcome = machine.apply(entry.index, entry.term, data, &mut replies);
+                replies.record_time();
+                if outcome.is_ok() {
+                    replies.run_reads(&machine);
+                }
+                outcome
+            }
+        }
+        .map_err(|error| self.refuse(error))?;
+        if let Some(observer) = &self.observer {
+            observer.applied(self.id, (entry.index, entry.term), Some(data), &machine);
+        }
+        let after = After::of(&machine);
+        let garbage = machine.take_garbage();
+        let effects = machine.take_effects();
+        drop(machine);
+        self.applied(after);
+        if let Some(change_listener) = change_listener
+            && !effects.is_empty()
+        {
+            change_listener.notify(effects);
+        }
+        for submission in submissions.into_iter().flatten() {
+            submission.answered();
+        }
+        // The task that is woken last runs first, so clients that waited get their replies before the one that served them.
+        post.send();
+        if let Some(garbage) = garbage {
+            free(garbage);
+        }
+        Ok(())
+    }
+
+    fn applied(&self, after: After) {
+        self.clock.observe(after.term, after.clock_ms);
+        self.next_deadline_ms.store(after.next_deadline_ms, Ordering::Relaxed);
+        self.level.store(after.level, Ordering::Relaxed);
+        self.term.store(after.term, Ordering::Relaxed);
+        self.used_bytes.store(after.used_bytes, Ordering::Relaxed);
+        self.applied_clock_ms.store(after.clock_ms, Ordering::SeqCst);
+        self.assembling_bytes.store(after.assembling_bytes, Ordering::Relaxed);
+        if after.configured && !self.is_configured() {
+            self.configured.store(true, Ordering::Release);
+        }
+        if self.clock_waiters.load(Ordering::SeqCst) > 0 {
+            self.clock_moved.notify_waiters();
+        }
+    }
+
+    fn refuse(&self, reason: impl ToString) -> Fatal {
+        self.refused.store(true, Ordering::Relaxed);
+        Fatal(reason.to_string())
+    }
+}
+
+/// Frees removed data on a thread for which no client waits.
+fn free(garbage: Garbage) {
+    match Handle::try_current() {
+        Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
+            runtime.spawn_blocking(|| {
+                let began = Instant::now();
+                drop(garbage);
+                if began.elapsed() > LONG_FREEING {
+                    kvorum_allocator::release();
+                }
+            });
+        }
+        _ => drop(garbage),
+    }
+}
+
+/// The values of a machine's state that are copied out of the lock after an entry.
+struct After {
+    term: u64,
+    level: u16,
+    clock_ms: u64,
+    next_deadline_ms: u64,
+    used_bytes: u64,
+    configured: bool,
+    assembling_bytes: u64,
+}
+
+impl After {
+    fn of(machine: &ShardMachine) -> After {
+        After {
+            term: machine.term(),
+            level: machine.level(),
+            clock_ms: machine.clock_ms(),
+            next_deadline_ms: machine.next_deadline().unwrap_or(u64::MAX),
+            used_bytes: machine.keyspace().used_memory(),
+            configured: machine.configured().is_some(),
+            assembling_bytes: machine.assembling_bytes(),
+        }
+    }
+}
+
+/// The shard's state at one position of its log.
+pub(crate) struct Frozen(pub(crate) ShardSnapshot);
+
+impl Image for Frozen {
+    fn write(self: Box<Self>, out: &mut dyn io::Write) -> io::Result<()> {
+        self.0.write(out)
+    }
+}
+
+/// Passes the entry's replies to the batches that it was made of, and runs the reads of the batches at their places.
+struct Replies<'a, 'm> {
+    submissions: &'a mut [Submission],
+    post: &'a mut Wakeups<'m>,
+    trail: Trail<'a>,
+    /// The position of the next command: the batch, and the command in it.
+    batch: usize,
+    command: usize,
+    null: NullSink,
+    watch: Stopwatch,
+    /// The write that is running: the batch, and the command in it.
+    running: Option<(usize, usize)>,
+    /// That of the reads, for [`ShardMachine::is_long`].
+    work: usize,
+}
+
+impl<'a, 'm> Replies<'a, 'm> {
+    fn new(
+        submissions: &'a mut [Submission],
+        post: &'a mut Wakeups<'m>,
+        trail: Trail<'a>,
+    ) -> Replies<'a, 'm> {
+        let watch = Stopwatch::start(submissions.iter().find_map(|submission| submission.out.slow_after()));
+        Replies {
+            submissions,
+            post,
+            trail,
+            batch: 0,
+            command: 0,
+            null: NullSink,
+            watch,
+            running: None,
+            work: 0,
+        }
+    }
+
+    /// The write before has ended.
+    fn record_time(&mut self) {
+        let Some((batch, command)) = self.running.take() else { return };
+        if let Some(Submission { batch, out, .. }) = self.submissions.get_mut(batch) {
+            self.watch.ran(batch, command, command + 1 == batch.len(), &mut **out);
+        }
+    }
+
+    /// Runs the reads before the next write that is in the log.
+    fn run_reads(&mut self, machine: &ShardMachine) {
+        while let Some(submission) = self.submissions.get_mut(self.batch) {
+            let Submission { batch, out, .. } = submission;
+            while self.command < batch.len() {
+                if batch.logs(self.command) {
+                    return;
+                }
+                let terms = machine.terms(machine.clock_ms());
+                let item = batch.item(self.command);
+                let argv = item.argv().expect("a batch holds what it packed itself");
+                let mut read = || read_item(machine, batch, (&item, &argv), terms, &mut **out);
+                let is_long = runs_script(item.command)
+                    || machine.is_long(item.command, item.db, (&argv, None), &mut self.work);
+                if let Err(refusal) = if is_long { block_in_place(read) } else { read() } {
+                    refuse(&mut **out, refusal);
+                }
+                self.watch.ran(batch, self.command, self.command + 1 == batch.len(), &mut **out);
+                self.command += 1;
+            }
+            self.batch += 1;
+            self.command = 0;
+        }
+    }
+}
+
+/// Applies an entry whose commands no client on this server has sent. It may still serve clients that wait for a key.
+struct Unanswered<'a, 'm>(NullSink, &'a mut Wakeups<'m>, Trail<'a>);
+
+impl Clients for Unanswered<'_, '_> {
+    fn reply_to(&mut self, waiter: u64) -> &mut dyn Sink {
+        self.1.reply_to(waiter)
+    }
+
+    fn served(&mut self, waiter: u64) {
+        self.1.served(waiter);
+    }
+}
+
+impl Clients for Replies<'_, '_> {
+    fn reply_to(&mut self, waiter: u64) -> &mut dyn Sink {
+        self.post.reply_to(waiter)
+    }
+
+    fn served(&mut self, waiter: u64) {
+        self.post.served(waiter);
+    }
+}
+
+impl ApplyObserver for Unanswered<'_, '_> {
+    fn begins(&mut self, command: &'static Command, is_long: bool) {
+        self.2.begins(command, is_long);
+    }
+
+    fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
+        &mut self.0
+    }
+
+    fn refused(&mut self, _: usize, _: Refusal) {}
+
+    fn runner(&self) -> fn(&mut dyn FnMut()) {
+        |work| block_in_place(work)
+    }
+}
+
+impl ApplyObserver for Replies<'_, '_> {
+    fn begins(&mut self, command: &'static Command, is_long: bool) {
+        self.trail.begins(command, is_long);
+    }
+
+    fn sink(&mut self, _: usize, before: &ShardMachine) -> &mut dyn Sink {
+        self.record_time();
+        self.run_reads(before);
+        self.running = Some((self.batch, self.command));
+        self.command += 1;
+        match self.submissions.get_mut(self.batch) {
+            Some(submission) => &mut *submission.out,
+            None => &mut self.null,
+        }
+    }
+
+    fn refused(&mut self, _: usize, refusal: Refusal) {
+        if let Some(submission) = self.submissions.get_mut(self.batch) {
+            refuse(&mut *submission.out, refusal);
+        }
+    }
+
+    fn waits(&mut self, _: usize, id: u64) {
+        let Some(Submission { batch, out, .. }) = self.submissions.get_mut(self.batch) else { return };
+        let item = batch.item(self.command - 1);
+        let argv = item.argv().expect("a batch holds what it packed itself");
+        let mut slot = None;
+        item.command.for_each_key(&argv, &mut |key| _ = slot.get_or_insert(slot_of(key)));
+        let timeout = blocking::timeout(item.command, &argv);
+        let served = self.post.blocked_clients().open(id, out.another());
+        out.waits(Waits { id, timeout, slot: slot.unwrap_or_else(|| slot_of(b"")), served });
+    }
+
+    fn decoded(&mut self) -> Option<Decoded> {
+        // An entry has at most one uploaded write.
+        self.submissions.iter_mut().find_map(Submission::take_decoded)
+    }
+
+    fn runner(&self) -> fn(&mut dyn FnMut()) {
+        |work| block_in_place(work)
+    }
+}
+
+/// The handle that travels with an entry, so that apply can answer the entry's batches.
+pub(crate) fn local(pending: &Arc<Pending>) -> Local {
+    Arc::clone(pending) as Local
+}

@@ -1,0 +1,281 @@
+//! The state of one shard's replica on this server: a deterministic state machine under a lock. Raft's state-machine
+//! worker applies entries to it ([`apply`]), and connections read from it ([`read`]).
+
+mod apply;
+mod read;
+
+pub(crate) use apply::{Frozen, Pending, local};
+pub(crate) use read::Waiting;
+
+use crate::data_dir::applying::Applying;
+use crate::platform::Observer;
+use crate::shard::blocked::BlockedClients;
+use crate::shard::clock::LogClock;
+use crate::shard::lock::StateLock;
+use crate::shard::long_scripts::LongScripts;
+#[cfg(feature = "bugs")]
+use crate::shard::proposer::submission::Submission;
+use crate::views::Views;
+use kvorum_cluster::{BASE_LEVEL, ReplicaId, ShardId, ShardMachine, Topology};
+use kvorum_keyspace::{Budget, Effect};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Notify;
+
+/// Those who want to know of changes of data.
+pub trait ChangeListener: Send + Sync {
+    /// Whether anybody wants to know.
+    fn is_there(&self) -> bool;
+
+    /// These changes are visible now.
+    fn notify(&self, effects: Vec<Effect>);
+
+    /// This leader has lost its lease, another leader begins, or the data come from another server. Changes may have been missed.
+    fn lost(&self);
+
+    /// This replica has won an election. Called before other servers name it as the leader, and again when it begins to serve.
+    fn promoted(&self) {}
+}
+
+/// State and clock of one replica.
+pub(crate) struct ShardState {
+    machine: StateLock<ShardMachine>,
+    /// Held during a long read. Each takes a thread and much memory, so a shard runs one at a time.
+    long_read: tokio::sync::Mutex<()>,
+    pub(crate) clock: LogClock,
+    /// Copy of the machine's clock for tasks that wait for it.
+    applied_clock_ms: AtomicU64,
+    /// Copy of the machine's earliest deadline; `u64::MAX` when no key has one.
+    next_deadline_ms: AtomicU64,
+    /// Copy of the machine's feature level.
+    level: AtomicU16,
+    /// Copy of the memory that the data take.
+    used_bytes: AtomicU64,
+    /// The [ceiling](Budget::ceiling) and the [room](Budget::room) for the entries that this replica proposes.
+    memory: (AtomicU64, AtomicU64),
+    /// Copy of the machine's term.
+    term: AtomicU64,
+    /// Bytes of a large write of which some chunks have arrived.
+    assembling_bytes: AtomicU64,
+    clock_waiters: AtomicU64,
+    clock_moved: Notify,
+    /// Signalled when a reader meets a key that has expired by the leader's clock but not by the log's.
+    pub(crate) tick_wanted: Notify,
+    /// Signalled when this replica begins to lead and its clock is set.
+    pub(crate) leads: Notify,
+    configured: AtomicBool,
+    /// The commands that wait for a key.
+    pub(crate) blocked_clients: BlockedClients,
+    long_scripts: LongScripts,
+    pub(crate) change_listener: OnceLock<Arc<dyn ChangeListener>>,
+    /// Whether ticks remove expired keys.
+    active_expire: AtomicBool,
+    /// Why the replica stopped serving; set once.
+    wrong: OnceLock<String>,
+    /// The replica stopped at an entry or a snapshot that this version does not accept.
+    refused: AtomicBool,
+    /// The replica has applied entries that its group does not have.
+    diverged: AtomicBool,
+    applying: Applying,
+    id: (ShardId, ReplicaId),
+    views: Arc<Views>,
+    observer: Option<Arc<dyn Observer>>,
+}
+
+impl ShardState {
+    pub(crate) fn new(
+        id: (ShardId, ReplicaId),
+        clock: LogClock,
+        views: Arc<Views>,
+        applying: Applying,
+        observer: Option<Arc<dyn Observer>>,
+    ) -> Arc<ShardState> {
+        Arc::new(ShardState {
+            id,
+            views,
+            observer,
+            machine: StateLock::default(),
+            long_read: tokio::sync::Mutex::default(),
+            clock,
+            applied_clock_ms: AtomicU64::new(0),
+            next_deadline_ms: AtomicU64::new(u64::MAX),
+            level: AtomicU16::new(BASE_LEVEL),
+            used_bytes: AtomicU64::new(0),
+            memory: (AtomicU64::new(u64::MAX), AtomicU64::new(u64::MAX)),
+            term: AtomicU64::new(0),
+            assembling_bytes: AtomicU64::new(0),
+            clock_waiters: AtomicU64::new(0),
+            clock_moved: Notify::new(),
+            tick_wanted: Notify::new(),
+            leads: Notify::new(),
+            configured: AtomicBool::new(false),
+            blocked_clients: BlockedClients::default(),
+            long_scripts: LongScripts::default(),
+            change_listener: OnceLock::new(),
+            active_expire: AtomicBool::new(true),
+            wrong: OnceLock::new(),
+            refused: AtomicBool::new(false),
+            diverged: AtomicBool::new(false),
+            applying,
+        })
+    }
+
+    /// Tells those who want to know of changes that some may have been missed.
+    pub(crate) fn notify_of_loss(&self) {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::MissedChangesUntold) {
+            return;
+        }
+        self.change_listener.get().into_iter().for_each(|change_listener| change_listener.lost());
+    }
+
+    /// Tells of changes that are only proposed.
+    #[cfg(feature = "bugs")]
+    pub(crate) fn notify_early(&self, submissions: &[Submission]) {
+        let Some(change_listener) =
+            self.change_listener.get().filter(|change_listener| change_listener.is_there())
+        else {
+            return;
+        };
+        let mut effects = Vec::new();
+        for item in submissions.iter().flat_map(Submission::writes) {
+            let argv = item.argv().expect("a batch holds what it packed itself");
+            item.command.for_each_key(&argv, &mut |key| {
+                effects.push(Effect { db: item.db, event: "set", key: key.to_vec(), author: 0 });
+            });
+        }
+        change_listener.notify(effects);
+    }
+
+    /// Reads the state under its lock. `look` must be short. While a long write has the lock, other tasks run.
+    pub(crate) fn with<R>(&self, look: impl FnOnce(&ShardMachine) -> R) -> R {
+        look(&self.machine.read())
+    }
+
+    /// Whether the replica has applied the shard's configuration and may serve.
+    pub(crate) fn is_configured(&self) -> bool {
+        self.configured.load(Ordering::Acquire) && self.wrong.get().is_none()
+    }
+
+    /// Whether the replica has applied the settings of the whole cluster that this topology has.
+    pub(crate) fn has_settings_of(&self, topology: &Topology) -> bool {
+        let settings = topology.settings_in_shards();
+        self.with(|machine| machine.configured().is_some_and(|configured| configured.settings == settings))
+    }
+
+    /// Sets whether the ticks that this replica proposes remove expired keys.
+    pub(crate) fn set_active_expire(&self, on: bool) {
+        self.active_expire.store(on, Ordering::Relaxed);
+    }
+
+    /// Whether the ticks that this replica proposes remove expired keys.
+    pub(crate) fn expires_actively(&self) -> bool {
+        self.active_expire.load(Ordering::Relaxed)
+    }
+
+    /// Whether a tick at `now_ms` would remove a key.
+    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
+        self.expires_actively() && self.next_deadline_ms.load(Ordering::Relaxed) <= now_ms
+    }
+
+    /// The feature level of the entries that this replica has applied.
+    pub(crate) fn level(&self) -> u16 {
+        self.level.load(Ordering::Relaxed)
+    }
+
+    /// The feature level of the next entry: the cluster's, which the shard may know before this server does.
+    pub(crate) fn active_level(&self) -> u16 {
+        self.level().max(self.views.level())
+    }
+
+    /// Bytes that the data take.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sets what `server-memory` allows the shard.
+    pub(crate) fn limit_memory(&self, ceiling: u64, room: u64) {
+        self.memory.0.store(ceiling, Ordering::Relaxed);
+        self.memory.1.store(room, Ordering::Relaxed);
+    }
+
+    /// The budget of the next entry.
+    pub(crate) fn budget(&self) -> Budget {
+        let (ceiling, room) = (self.memory.0.load(Ordering::Relaxed), self.memory.1.load(Ordering::Relaxed));
+        Budget { max_memory: self.views.max_memory(), ceiling, room }
+    }
+
+    /// The term of the last entry that this replica has applied.
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(Ordering::Relaxed)
+    }
+
+    /// Whether the last tick reached its limit of keys and left expired ones.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.is_due(self.applied_clock_ms())
+    }
+
+    /// The log's clock.
+    pub(crate) fn applied_clock_ms(&self) -> u64 {
+        self.applied_clock_ms.load(Ordering::Relaxed)
+    }
+
+    /// Stops serving for good, because the state is wrong. After this returns, no client reads the state and no entry is applied.
+    pub(crate) fn condemn(&self, reason: String) {
+        let _ = self.wrong.set(reason);
+        self.machine.write().stop();
+    }
+
+    /// Changes the state without an entry in the log. `change` gets its persisted form.
+    #[cfg(test)]
+    pub(crate) fn tamper(&self, change: impl FnOnce(&mut Vec<u8>)) {
+        let mut machine = self.machine.write();
+        let mut dump = machine.snapshot().dump();
+        change(&mut dump);
+        *machine = ShardMachine::restore(&mut dump.as_slice()).unwrap();
+    }
+
+    /// Why the replica was condemned, if it was.
+    pub(crate) fn wrong(&self) -> Option<&str> {
+        self.wrong.get().map(String::as_str)
+    }
+
+    /// Whether the replica stopped at an entry or a snapshot that this version does not accept. A new replica would stop there, too.
+    pub(crate) fn has_refused(&self) -> bool {
+        self.refused.load(Ordering::Relaxed)
+    }
+
+    /// Whether the replica has applied entries that its group does not have.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.diverged.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the log's clock has reached `clock_ms`. Makes the proposer propose a tick for it.
+    pub(crate) async fn clock_reaches(&self, clock_ms: u64) {
+        let _waiter = Waiter::of(&self.clock_waiters);
+        loop {
+            let moved = self.clock_moved.notified();
+            if self.applied_clock_ms.load(Ordering::SeqCst) >= clock_ms {
+                break;
+            }
+            self.tick_wanted.notify_one();
+            moved.await;
+        }
+    }
+}
+
+/// Counts a waiting task for as long as it lives, also when the wait is cancelled.
+struct Waiter<'a>(&'a AtomicU64);
+
+impl<'a> Waiter<'a> {
+    fn of(waiters: &'a AtomicU64) -> Waiter<'a> {
+        waiters.fetch_add(1, Ordering::SeqCst);
+        Waiter(waiters)
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}

@@ -1,0 +1,296 @@
+//! Runs reads on a shard's state. Short reads share the lock. Long reads and scripts run on a copy of the state, so that
+//! no write waits for them.
+
+use super::ShardState;
+use crate::shard::batch::{Batch, BatchItem, ReplySink};
+use crate::shard::long_scripts::{Found, kills};
+use crate::shard::stopwatch::Stopwatch;
+use kvorum_cluster::{ReadTerms, Refusal, ShardMachine};
+use kvorum_keyspace::command::transaction::refused;
+use kvorum_keyspace::{Args, Command, Demand, Keys, argv};
+use kvorum_raft::block_in_place;
+use parking_lot::RwLockReadGuard;
+use std::ops::Range;
+use std::time::Duration;
+
+/// Longer than any read holds the lock, and most commands in the log.
+const LONG_WAIT: Duration = Duration::from_millis(100);
+
+/// Number of commands whose data are fetched from memory together.
+const FETCHED: usize = 16;
+
+/// Number of commands that are read under one hold of the lock. Apply waits for at most this many reads.
+const READ_SLICE: usize = 64;
+
+impl ShardState {
+    /// Runs the reads of `batch` from command `from` on. `Err` names the command that has to wait, and the time that
+    /// the log's clock has to reach for it. The reply of that command is not in `out`.
+    pub(crate) async fn read(
+        &self,
+        batch: &Batch,
+        mut from: usize,
+        now_ms: impl Fn(&ShardMachine) -> u64,
+        out: &mut dyn ReplySink,
+    ) -> Result<(), Waiting> {
+        loop {
+            match self.read_at_once(batch, from, &now_ms, out) {
+                Ok(()) => return Ok(()),
+                Err(Pause::Clock(waiting)) => return Err(waiting),
+                Err(Pause::Locked(n)) => {
+                    self.machine.unlocked().await;
+                    from = n;
+                }
+                Err(Pause::Long(n)) => {
+                    let _turn = self.long_read.lock().await;
+                    self.read_frozen(batch, n, &now_ms, out)?;
+                    if out.is_full() {
+                        return Ok(());
+                    }
+                    from = n + 1;
+                }
+            }
+        }
+    }
+
+    /// Like [`read`](Self::read), up to the first command that cannot run at once.
+    pub(crate) fn read_at_once(
+        &self,
+        batch: &Batch,
+        from: usize,
+        now_ms: impl Fn(&ShardMachine) -> u64,
+        out: &mut dyn ReplySink,
+    ) -> Result<(), Pause> {
+        let (mut next, mut work) = (from, 0);
+        while next < batch.len() {
+            // A script may run for a second, so other commands do not share its hold of the lock.
+            let end = batch.len().min(next + READ_SLICE);
+            let end = (next..end).find(|&n| runs_script(batch.command(n))).unwrap_or(end);
+            let lock = || self.machine.try_read().ok_or(Pause::Locked(next));
+            if end > next {
+                let machine = lock()?;
+                read_slice(&machine, batch, next..end, (now_ms(&machine), &mut work), out)?;
+            } else if let Some(functions) = kills(batch.command(next)) {
+                self.kill_scripts(functions, batch, next, &now_ms, out)?;
+            } else {
+                self.read_script(lock()?, batch, next, &now_ms, out)?;
+            }
+            if out.is_full() {
+                break;
+            }
+            next = end.max(next + 1);
+        }
+        Ok(())
+    }
+
+    /// Answers a batch of writes that have nothing to change. Returns false, with `out` as it was, when there is something to change, or an
+    /// entry is being applied.
+    pub(crate) fn answer_idle(&self, batch: &Batch, out: &mut dyn ReplySink) -> bool {
+        let start = out.mark();
+        let writes = batch
+            .iter()
+            .map(|item| (item.db, item.command, item.argv().expect("a batch holds what it packed itself")));
+        let is_idle = self.machine.try_read().is_some_and(|machine| machine.answer_idle(writes, out));
+        if !is_idle {
+            out.rewind(start);
+        }
+        is_idle
+    }
+
+    /// Runs a read that may take seconds on a copy of the state, so that no write and no other client waits for it.
+    fn read_frozen(
+        &self,
+        batch: &Batch,
+        n: usize,
+        now_ms: impl Fn(&ShardMachine) -> u64,
+        out: &mut dyn ReplySink,
+    ) -> Result<(), Waiting> {
+        let machine = self.with(ShardMachine::frozen);
+        let terms = machine.terms(now_ms(&machine));
+        let command = batch.command(n);
+        let script = runs_script(command).then(|| self.long_scripts.add(command));
+        let demand = || script.as_ref().map_or(Demand::Continue, |script| script.demand());
+        let mut watch = Stopwatch::start(out.slow_after());
+        let outcome = block_in_place(|| {
+            let outcome = read_one(&machine, batch, n, ReadTerms { demand: Some(&demand), ..terms }, out);
+            drop(machine);
+            outcome
+        });
+        answered(outcome, n, out)?;
+        watch.ran(batch, n, true, out);
+        Ok(())
+    }
+
+    /// Runs a script that only reads. After some milliseconds it begins again on a copy of the state: then no write and no other client waits
+    /// for it, and a client can kill it.
+    fn read_script(
+        &self,
+        machine: RwLockReadGuard<'_, ShardMachine>,
+        batch: &Batch,
+        n: usize,
+        now_ms: impl Fn(&ShardMachine) -> u64,
+        out: &mut dyn ReplySink,
+    ) -> Result<(), Waiting> {
+        let mut watch = Stopwatch::start(out.slow_after());
+        let terms = ReadTerms { demand: Some(&|| Demand::Stop), ..machine.terms(now_ms(&machine)) };
+        let outcome = block_in_place(|| read_one(&machine, batch, n, terms, out));
+        drop(machine);
+        if outcome == Err(Refusal::Stopped) {
+            return self.read_frozen(batch, n, now_ms, out);
+        }
+        answered(outcome, n, out)?;
+        watch.ran(batch, n, true, out);
+        Ok(())
+    }
+
+    /// Answers SCRIPT KILL, or FUNCTION KILL if `functions` is set.
+    fn kill_scripts(
+        &self,
+        functions: bool,
+        batch: &Batch,
+        n: usize,
+        now_ms: impl Fn(&ShardMachine) -> u64,
+        out: &mut dyn ReplySink,
+    ) -> Result<(), Waiting> {
+        match self.long_scripts.kill(functions) {
+            Found::Killed => out.ok(),
+            Found::Functions => out.error(BUSY_FUNCTION),
+            Found::Scripts => out.error(BUSY_SCRIPT),
+            Found::Nothing => match self.machine.read_within(LONG_WAIT) {
+                Some(machine) => {
+                    let terms = machine.terms(now_ms(&machine));
+                    answered(read_one(&machine, batch, n, terms, out), n, out)?;
+                }
+                // A command in the log changes the state. One that takes so long is a script, or looks like one to clients.
+                None => out.error(UNKILLABLE),
+            },
+        }
+        Ok(())
+    }
+}
+
+/// A read that waits for the log's clock.
+pub(crate) struct Waiting {
+    /// Index of the command in its batch.
+    pub(crate) command: usize,
+    /// Milliseconds the log's clock has to reach.
+    pub(crate) clock_ms: u64,
+}
+
+/// Why a read cannot run at once. The numbers are indexes in its batch.
+pub(crate) enum Pause {
+    Clock(Waiting),
+    /// A change has the lock.
+    Locked(usize),
+    /// The read would hold up other tasks.
+    Long(usize),
+}
+
+impl From<Waiting> for Pause {
+    fn from(waiting: Waiting) -> Pause {
+        Pause::Clock(waiting)
+    }
+}
+
+/// Fetches the data of several reads from memory together, and returns their keys. A single read needs neither.
+fn fetch<'a>(machine: &ShardMachine, batch: &'a Batch, reads: Range<usize>) -> Keys<'a> {
+    if reads.len() < 2 {
+        return Keys::new();
+    }
+    let item = |n| batch.item(reads.start + n);
+    let keys = (0..reads.len()).map(item).map(|item| Some((item.db, argv::argument(item.packed, 1)?)));
+    machine
+        .keyspace()
+        .fetch(keys, false, |n, index| argv::argument(item(n).packed, index).unwrap_or_default())
+}
+
+/// Whether a command runs a script or a function, or is about them.
+pub(super) fn runs_script(command: &Command) -> bool {
+    command.group == "scripting"
+}
+
+/// Runs reads under one hold of the lock, until `out` is full. `work` is that of [`ShardMachine::is_long`].
+fn read_slice(
+    machine: &ShardMachine,
+    batch: &Batch,
+    reads: Range<usize>,
+    (now_ms, work): (u64, &mut usize),
+    out: &mut dyn ReplySink,
+) -> Result<(), Pause> {
+    let terms = machine.terms(now_ms);
+    let mut watch = Stopwatch::start(out.slow_after());
+    let mut keys = Keys::new();
+    for n in reads.clone() {
+        let at = (n - reads.start) % FETCHED;
+        if at == 0 {
+            keys = fetch(machine, batch, n..reads.end.min(n + FETCHED));
+        }
+        let (item, key) = (batch.item(n), keys.get(at).copied().flatten());
+        let argv = item.argv().expect("a batch holds what it packed itself");
+        if machine.is_long(item.command, item.db, (&argv, key), work) {
+            return Err(Pause::Long(n));
+        }
+        answered(read_item(machine, batch, (&item, &argv), ReadTerms { key, ..terms }, out), n, out)?;
+        watch.ran(batch, n, n + 1 == reads.end || out.is_full(), out);
+        if out.is_full() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn read_one(
+    machine: &ShardMachine,
+    batch: &Batch,
+    n: usize,
+    terms: ReadTerms<'_>,
+    out: &mut dyn ReplySink,
+) -> Result<(), Refusal> {
+    let item = batch.item(n);
+    read_item(machine, batch, (&item, &item.argv().expect("a batch holds what it packed itself")), terms, out)
+}
+
+#[inline]
+pub(super) fn read_item(
+    machine: &ShardMachine,
+    batch: &Batch,
+    (item, args): (&BatchItem<'_>, Args<'_>),
+    terms: ReadTerms<'_>,
+    out: &mut dyn ReplySink,
+) -> Result<(), Refusal> {
+    if item.refused {
+        out.error(&refused(item.command, NO_ROOM));
+        return Ok(());
+    }
+    machine.read_on(ReadTerms { touches: batch.touches(), ..terms }, item.db, item.command, args, out)
+}
+
+/// Answers a read that was refused, unless it has to wait.
+fn answered(outcome: Result<(), Refusal>, n: usize, out: &mut dyn ReplySink) -> Result<(), Waiting> {
+    match outcome {
+        Ok(()) => {}
+        Err(Refusal::WaitForClock(clock_ms)) => return Err(Waiting { command: n, clock_ms }),
+        Err(refusal) => refuse(out, refusal),
+    }
+    Ok(())
+}
+
+/// The reply to a command that may grow the data while there is no room on the disks.
+const NO_ROOM: &[u8] = b"MISCONF The disk is full. Commands that may grow the data set are disabled.";
+
+const BUSY_SCRIPT: &[u8] =
+    b"BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
+const BUSY_FUNCTION: &[u8] =
+    b"BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
+const UNKILLABLE: &[u8] = b"UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot be killed.";
+
+/// Writes the reply to a command that the state machine refused.
+pub(super) fn refuse(out: &mut dyn ReplySink, refusal: Refusal) {
+    match refusal {
+        Refusal::NotOwner(slot) => out.not_served(slot),
+        Refusal::NotConfigured => out.error(b"CLUSTERDOWN The cluster is down"),
+        // A definite error, after which clients try again by themselves.
+        Refusal::Incomplete => out.error(b"TRYAGAIN The leader changed while the command was on its way"),
+        Refusal::WaitForClock(_) => unreachable!("a read at the log's own clock waits for nothing"),
+        Refusal::Stopped => unreachable!("a stopped script begins again"),
+    }
+}
