@@ -119,6 +119,9 @@ impl NodeConfig {
 /// How long the cluster has to be healthy and unchanged before a leadership returns to the preferred leader.
 pub const LEADER_CALM: Duration = Duration::from_secs(15);
 
+/// How often a server announces to the others which shards it leads. The announcement also shows that the server is alive.
+pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The leader of the meta group marks a server as down when no message of it arrived for this long.
 pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(2);
 

@@ -16,12 +16,12 @@ mod data_dir;
 mod error;
 mod health;
 mod leadership;
+mod local;
 mod membership;
 mod node;
 mod peer;
 mod platform;
 mod shard;
-mod views;
 
 pub use admin::recover::{Cut, RecoverError, RecoveredShard, Recovery, recover};
 pub use admin::{
@@ -41,9 +41,10 @@ pub use kvorum_raft::wal::WalConfig;
 pub use kvorum_raft::{Role, Status, copying, next_turn, peer_port_files};
 pub use kvorum_raft::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use leadership::timeline::{Peer, TIMELINE_LENGTH, TimelineEvent};
-pub use leadership::transfer::LeaderTransferError;
-pub use node::{Node, ServerIdentity};
-pub use peer::console::{AnswersConsole, TransferReason};
+pub use leadership::transfer::{LeaderTransferError, TransferReason};
+pub use local::ServerIdentity;
+pub use node::Node;
+pub use peer::console::AnswersConsole;
 pub use peer::forward::{ForwardError, ForwardedReplies, RunsForwarded};
 pub use peer::publish::Publication;
 pub use peer::rpc::{Answer, Call, CallError, PeerRpc};

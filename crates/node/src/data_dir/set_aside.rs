@@ -6,7 +6,7 @@
 //! Its data are *set aside*: moved unchanged to `set-aside/`, which has the layout of a data directory. The server
 //! continues with an empty directory. That directory belongs to no cluster, but `renewal.json` names the former one.
 //! The leader of the meta group finds the server at its address and takes it in under a new number
-//! (`membership/renewals.rs`). The old data are not needed after that and are removed.
+//! (`membership/rejoin.rs`). The old data are not needed after that and are removed.
 //!
 //! Contract: the loss is recorded durably before anything is moved, and each start completes unfinished steps, so a
 //! crash between two steps does no harm. No data are removed before the cluster has given up the old server. The data

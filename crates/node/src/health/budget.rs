@@ -1,11 +1,12 @@
 //! Divides `server-memory` among the shards. Each server announces its memory for data and the sizes of its replicas. A shard may grow as far
 //! as the smallest of its voters allows, also while that one is down, because it has to hold the data again.
 
-use crate::node::Node;
+use crate::local::shards::Shards;
 use kvorum_cluster::{ServerId, ShardId};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Accounted bytes of each shard.
@@ -13,6 +14,7 @@ type Sizes = BTreeMap<ShardId, u64>;
 
 /// The memory of this server and of the others.
 pub(crate) struct Budgets {
+    shards: Arc<Shards>,
     /// Bytes for the data of this server; `u64::MAX` for no limit.
     own: AtomicU64,
     /// The memory for data and the replicas of each other server that has a limit.
@@ -20,8 +22,8 @@ pub(crate) struct Budgets {
 }
 
 impl Budgets {
-    pub(crate) fn new(own: u64) -> Budgets {
-        Budgets { own: AtomicU64::new(own), others: Mutex::default() }
+    pub(crate) fn new(shards: Arc<Shards>, own: u64) -> Budgets {
+        Budgets { shards, own: AtomicU64::new(own), others: Mutex::default() }
     }
 
     /// Records what a server announced.
@@ -30,6 +32,42 @@ impl Budgets {
         let Some(rpc::Holdings { memory, shards }) = holdings else { return drop(others.remove(&server)) };
         let sizes = shards.iter().filter_map(|(id, bytes)| Some((ShardId(u16::try_from(*id).ok()?), *bytes)));
         others.insert(server, (*memory, sizes.collect()));
+    }
+
+    /// Sets the bytes for the data of this server; `u64::MAX` for no limit.
+    pub(crate) fn set_data_memory(&self, bytes: u64) {
+        if self.own.swap(bytes, Ordering::Relaxed) != bytes {
+            self.divide_memory();
+        }
+    }
+
+    /// The announcement of this server.
+    pub(crate) fn holdings(&self) -> Option<rpc::Holdings> {
+        let memory = Some(self.own.load(Ordering::Relaxed)).filter(|memory| *memory < u64::MAX)?;
+        let shards = self.shards.sizes().into_iter().map(|(id, bytes)| (id.0.into(), bytes));
+        Some(rpc::Holdings { memory, shards: shards.collect() })
+    }
+
+    /// Gives each replica here the limits for the entries that it proposes.
+    pub(crate) fn divide_memory(&self) {
+        let (own, sizes) = (self.own.load(Ordering::Relaxed), self.shards.sizes());
+        let all: u64 = sizes.values().sum();
+        // The sizes here are newer than those of a server that lags or is down.
+        let total = |there: &Sizes| {
+            there.iter().map(|(id, bytes)| *sizes.get(id).unwrap_or(bytes)).fold(0, u64::saturating_add)
+        };
+        let others: BTreeMap<u64, (u64, u64)> = {
+            let others = self.others.lock();
+            others.iter().map(|(server, (memory, there))| (server.0, (*memory, total(there)))).collect()
+        };
+        for shard in self.shards.all() {
+            let (status, used) = (shard.status(), sizes.get(&shard.id()).copied().unwrap_or(0));
+            let voters =
+                status.voters.iter().filter_map(|voter| others.get(&status.members.get(voter)?.server));
+            let ceilings = voters.map(|&(memory, all)| ceiling(memory, all.max(used), used));
+            let ceiling = ceilings.fold(ceiling(own, all, used), u64::min);
+            shard.limit_memory(ceiling, room(ceiling, used, all, sizes.len().max(1)));
+        }
     }
 }
 
@@ -50,48 +88,6 @@ fn room(ceiling: u64, used: u64, all: u64, replicas: usize) -> u64 {
     let even = 1.0 / replicas as f64;
     let by_size = if all == 0 { even } else { used as f64 / all as f64 };
     used + (free as f64 * f64::midpoint(even, by_size)) as u64
-}
-
-impl Node {
-    /// Sets the bytes for the data of this server; `u64::MAX` for no limit.
-    pub fn set_data_memory(&self, bytes: u64) {
-        if self.0.budgets.own.swap(bytes, Ordering::Relaxed) != bytes {
-            self.divide_memory();
-        }
-    }
-
-    fn sizes(&self) -> Sizes {
-        self.0.shards.borrow().iter().map(|(id, shard)| (*id, shard.used_bytes())).collect()
-    }
-
-    /// The announcement of this server.
-    pub(crate) fn holdings(&self) -> Option<rpc::Holdings> {
-        let memory = Some(self.0.budgets.own.load(Ordering::Relaxed)).filter(|memory| *memory < u64::MAX)?;
-        let shards = self.sizes().into_iter().map(|(id, bytes)| (id.0.into(), bytes));
-        Some(rpc::Holdings { memory, shards: shards.collect() })
-    }
-
-    /// Gives each replica here the limits for the entries that it proposes.
-    pub(crate) fn divide_memory(&self) {
-        let (own, sizes) = (self.0.budgets.own.load(Ordering::Relaxed), self.sizes());
-        let all: u64 = sizes.values().sum();
-        // The sizes here are newer than those of a server that lags or is down.
-        let total = |there: &Sizes| {
-            there.iter().map(|(id, bytes)| *sizes.get(id).unwrap_or(bytes)).fold(0, u64::saturating_add)
-        };
-        let others: BTreeMap<u64, (u64, u64)> = {
-            let others = self.0.budgets.others.lock();
-            others.iter().map(|(server, (memory, there))| (server.0, (*memory, total(there)))).collect()
-        };
-        for shard in self.shards_here() {
-            let (status, used) = (shard.status(), sizes.get(&shard.id()).copied().unwrap_or(0));
-            let voters =
-                status.voters.iter().filter_map(|voter| others.get(&status.members.get(voter)?.server));
-            let ceilings = voters.map(|&(memory, all)| ceiling(memory, all.max(used), used));
-            let ceiling = ceilings.fold(ceiling(own, all, used), u64::min);
-            shard.limit_memory(ceiling, room(ceiling, used, all, sizes.len().max(1)));
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,66 +1,66 @@
 //! Metrics of a server below its client ports: the log, the replicas of shards, and the replica of the meta group.
 
-use crate::node::Node;
-use kvorum_raft::Group;
-use kvorum_raft::metrics::{self, Metrics};
-use std::time::Duration;
+use crate::local::shards::Shards;
+use crate::local::views::Views;
+use crate::peer::publish::Publisher;
+use kvorum_raft::metrics::Metrics;
+use kvorum_raft::wal::Wal;
+use kvorum_raft::{Group, metrics};
 
-impl Node {
-    /// The longest time that a sync of the log took since the last call.
-    pub fn longest_sync(&self) -> Duration {
-        self.0.wal.longest_sync()
-    }
-
-    /// Reports the current values of all metrics. The label `shard` is the shard's number, or `meta` for the meta group.
-    pub fn metrics(&self, out: &mut dyn Metrics) {
-        metrics::wal(&self.0.wal.stats(), out);
-        out.counter(
-            "kvorum_pubsub_messages_lost_total",
-            "Published messages that may not have reached another server, once for each such server.",
+/// Reports the current values of all metrics. The label `shard` is the shard's number, or `meta` for the meta group.
+pub(crate) fn report(
+    wal: &Wal,
+    views: &Views,
+    shards: &Shards,
+    publisher: &Publisher,
+    out: &mut dyn Metrics,
+) {
+    metrics::wal(&wal.stats(), out);
+    out.counter(
+        "kvorum_pubsub_messages_lost_total",
+        "Published messages that may not have reached another server, once for each such server.",
+        &[],
+        publisher.lost_publications() as f64,
+    );
+    if let Some(view) = views.current() {
+        let version = view.topology.version;
+        out.gauge(
+            "kvorum_topology_version",
+            "Version of the topology that the server knows.",
             &[],
-            self.lost_publications() as f64,
+            version as f64,
         );
-        if let Some(view) = self.view() {
-            let version = view.topology.version;
+    }
+    for (id, shard) in shards.by_id() {
+        let id = id.0.to_string();
+        let labels = [("shard", id.as_str())];
+        group(&labels, shard.group(), out);
+        let serves = f64::from(u8::from(shard.serves_for_sure()));
+        out.gauge(
+            "kvorum_shard_serves",
+            "1 while the replica leads and serves its shard, with a majority behind it.",
+            &labels,
+            serves,
+        );
+        if let Some(limit) = shard.memory_limit() {
             out.gauge(
-                "kvorum_topology_version",
-                "Version of the topology that the server knows.",
-                &[],
-                version as f64,
-            );
-        }
-        let shards = self.shards().borrow().clone();
-        for (id, shard) in shards {
-            let id = id.0.to_string();
-            let labels = [("shard", id.as_str())];
-            group(&labels, shard.group(), out);
-            let serves = f64::from(u8::from(shard.serves_for_sure()));
-            out.gauge(
-                "kvorum_shard_serves",
-                "1 while the replica leads and serves its shard, with a majority behind it.",
-                &labels,
-                serves,
-            );
-            if let Some(limit) = shard.memory_limit() {
-                out.gauge(
                     "kvorum_memory_limit_bytes",
                     "Bytes above which the data do not grow: maxmemory, or what server-memory leaves to the shard.",
                     &labels,
                     limit as f64,
                 );
-            }
-            if let Some(age) = shard.data_age() {
-                out.gauge(
+        }
+        if let Some(age) = shard.data_age() {
+            out.gauge(
                     "kvorum_replica_data_age_seconds",
                     "How long ago the leader had what the replica has; on the leader, how long it has been without a lease.",
                     &labels,
                     age.as_secs_f64(),
                 );
-            }
         }
-        if let Some(meta) = self.meta_group() {
-            group(&[("shard", "meta")], &meta, out);
-        }
+    }
+    if let Some(meta) = shards.meta_group() {
+        group(&[("shard", "meta")], &meta, out);
     }
 }
 

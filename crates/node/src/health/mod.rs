@@ -1,7 +1,8 @@
-//! Whether this server and its replicas are fit: equal data, free memory and disk, readiness, metrics.
+//! Whether this server and its replicas are fit: equal data, free memory and disk, a working log, readiness, metrics.
 
 pub(crate) mod budget;
 pub(crate) mod capacity;
 pub(crate) mod divergence;
-mod metrics;
-mod ready;
+pub(crate) mod log;
+pub(crate) mod metrics;
+pub(crate) mod ready;

@@ -1,36 +1,37 @@
 //! Whether a server is ready, for load balancers, and for rolling restarts that wait before they stop the next server.
 
-use crate::node::Node;
+use crate::local::LocalServer;
+use crate::local::shards::Shards;
+use crate::local::views::Views;
 use crate::shard::Shard;
+use kvorum_raft::wal::Wal;
 
 /// A replica is not ready while it has more committed entries than this still to apply.
 const LAG_ENTRIES: u64 = 1024;
 
-impl Node {
-    /// Why this server is not ready; empty when it is ready. A ready server belongs to a cluster. Each of its replicas
-    /// is open, knows its leader and has applied nearly all committed entries.
-    pub fn unready(&self) -> Vec<String> {
-        if let Some(reason) = self.wal_failure() {
-            return vec![format!("the log failed: {reason}")];
-        }
-        let (Some(me), Some(view)) = (self.server().server_id, self.view()) else {
-            return vec!["the server belongs to no cluster".to_owned()];
-        };
-        let shards = self.shards().borrow().clone();
-        let mut reasons = Vec::new();
-        for spec in &view.topology.shards {
-            let Some(replica) = spec.replicas.iter().find(|replica| replica.server == me) else { continue };
-            let why = match shards.get(&spec.id).filter(|shard| shard.replica() == replica.id) {
-                Some(shard) => shard.unready().or_else(|| {
-                    let is_lost = view.is_leaderless(spec.id);
-                    is_lost.then(|| "no majority of its replicas follows a leader".to_owned())
-                }),
-                None => Some("its replica is not open".to_owned()),
-            };
-            reasons.extend(why.map(|why| format!("shard {}: {why}", spec.id.0)));
-        }
-        reasons
+/// Why this server is not ready; empty when it is ready. A ready server belongs to a cluster. Each of its replicas
+/// is open, knows its leader and has applied nearly all committed entries.
+pub(crate) fn unready(local: &LocalServer, wal: &Wal, views: &Views, shards: &Shards) -> Vec<String> {
+    if let Some(reason) = wal.failure() {
+        return vec![format!("the log failed: {reason}")];
     }
+    let (Some(me), Some(view)) = (local.identity().server_id, views.current()) else {
+        return vec!["the server belongs to no cluster".to_owned()];
+    };
+    let shards = shards.by_id();
+    let mut reasons = Vec::new();
+    for spec in &view.topology.shards {
+        let Some(replica) = spec.replicas.iter().find(|replica| replica.server == me) else { continue };
+        let why = match shards.get(&spec.id).filter(|shard| shard.replica() == replica.id) {
+            Some(shard) => shard.unready().or_else(|| {
+                let is_lost = view.is_leaderless(spec.id);
+                is_lost.then(|| "no majority of its replicas follows a leader".to_owned())
+            }),
+            None => Some("its replica is not open".to_owned()),
+        };
+        reasons.extend(why.map(|why| format!("shard {}: {why}", spec.id.0)));
+    }
+    reasons
 }
 
 impl Shard {

@@ -13,9 +13,15 @@
 //! just returned, whose disk is full, or that could not replicate when it led last. This module does not choose the
 //! preferred leaders.
 
-use crate::peer::console::TransferReason;
+use crate::config::DOWN_AFTER;
+use crate::health::capacity::Resources;
+use crate::leadership::timeline::Failovers;
+use crate::leadership::transfer::{LeaderTransfers, TransferReason};
+use crate::local::LocalServer;
+use crate::local::shards::Shards;
+use crate::local::views::Views;
+use crate::peer::liveness::Peers;
 use crate::shard::Shard;
-use crate::{config::DOWN_AFTER, node::Node};
 use kvorum_cluster::{Replica, ReplicaId, ServerId, ShardId, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,34 +40,46 @@ const STABLE: Duration = Duration::from_secs(1);
 /// A replica that could not replicate as leader is given no leadership for this long.
 const STALLED: Duration = Duration::from_secs(600);
 
-impl Node {
-    pub(crate) async fn balance_leaders(self, me: ServerId) {
-        let Some(calm) = self.config().leader_balance else { return };
+/// The job that balances leaderships.
+pub(crate) struct LeaderBalance {
+    pub(crate) local: Arc<LocalServer>,
+    pub(crate) views: Arc<Views>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) resources: Arc<Resources>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) transfers: Arc<LeaderTransfers>,
+    pub(crate) failovers: Arc<Failovers>,
+}
+
+impl LeaderBalance {
+    /// Transfers leaderships until the server stops. Returns at once when balancing is turned off.
+    pub(crate) async fn run(self, me: ServerId) {
+        let Some(calm) = self.local.config().leader_balance else { return };
         let mut turn = tokio::time::interval(TURN);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut seen: Option<Arc<View>> = None;
-        let mut since = self.now();
+        let mut since = self.local.now();
         // When each server was last found missing.
         let mut missing: BTreeMap<ServerId, Duration> = BTreeMap::new();
         loop {
             turn.tick().await;
-            let Some(view) = self.view() else { continue };
-            let now = self.now();
+            let Some(view) = self.views.current() else { continue };
+            let now = self.local.now();
             let others = view.topology.servers.values().filter(|server| server.id != me);
-            let gone = others.filter(|server| !server.up || !self.heard_within(server.id, DOWN_AFTER));
+            let gone = others.filter(|server| !server.up || !self.peers.heard_within(server.id, DOWN_AFTER));
             missing.extend(gone.map(|server| (server.id, now)));
             missing.retain(|_, last| now.saturating_sub(*last) < calm);
             self.share_leaderships(me, &missing.keys().copied().collect()).await;
             let news = seen.as_ref().is_none_or(|seen| **seen != *view);
             if news || !self.all_are_well(&view) {
-                (seen, since) = (Some(view), self.now());
+                (seen, since) = (Some(view), self.local.now());
                 continue;
             }
-            if self.now().saturating_sub(since) < calm {
+            if self.local.now().saturating_sub(since) < calm {
                 continue;
             }
             let Some((placed, preferred)) = view.out_of_place() else { continue };
-            let Some(shard) = self.shard(placed.id).filter(Shard::serves_for_sure) else { continue };
+            let Some(shard) = self.shards.get(placed.id).filter(Shard::serves_for_sure) else { continue };
             if shard.lags_behind() || !shard.is_fit(preferred) {
                 continue;
             }
@@ -72,24 +90,24 @@ impl Node {
                     "leadership returned to the preferred leader"
                 );
             }
-            since = self.now();
+            since = self.local.now();
         }
     }
 
     /// Transfers the surplus leaderships of this server while other servers are missing, one after the other.
     async fn share_leaderships(&self, me: ServerId, missing: &BTreeSet<ServerId>) {
-        let Some(view) = self.view() else { return };
-        let is_stable = |shard: ShardId| view.is_leaderless(shard) || self.led_for(shard) >= STABLE;
+        let Some(view) = self.views.current() else { return };
+        let is_stable = |shard: ShardId| view.is_leaderless(shard) || self.failovers.led_for(shard) >= STABLE;
         if !view.topology.shards.iter().all(|shard| is_stable(shard.id)) {
             return;
         }
         let is_fit = |placed: &kvorum_cluster::Shard, to: &Replica| {
-            let shard = self.shard(placed.id).filter(Shard::serves_for_sure);
-            shard.is_some_and(|shard| shard.is_fit(to)) && !self.has_full_disk(to.server)
+            let shard = self.shards.get(placed.id).filter(Shard::serves_for_sure);
+            shard.is_some_and(|shard| shard.is_fit(to)) && !self.resources.has_full_disk(to.server)
         };
-        while let Some(view) = self.view() {
+        while let Some(view) = self.views.current() {
             let Some((placed, to)) = view.surplus(me, missing, is_fit) else { return };
-            let Some(shard) = self.shard(placed.id) else { return };
+            let Some(shard) = self.shards.get(placed.id) else { return };
             if !self.move_leadership(&shard, to.id).await {
                 return;
             }
@@ -99,7 +117,7 @@ impl Node {
                     view.as_ref().and_then(|view| view.leader_of(shard.replica()).map(|leader| leader.id));
                 leader.is_some_and(|leader| leader != shard.replica())
             };
-            let mut views = self.views();
+            let mut views = self.views.subscribe();
             if tokio::time::timeout(TURN, views.wait_for(is_known)).await.is_err() {
                 return;
             }
@@ -108,15 +126,15 @@ impl Node {
 
     /// Whether every server with replicas was heard lately and has room on its disk.
     fn all_are_well(&self, view: &View) -> bool {
-        let me = self.server().server_id;
-        let bound = self.silence();
-        let is_heard = |server| Some(server) == me || self.heard_within(server, bound);
+        let me = self.local.identity().server_id;
+        let bound = self.peers.silence();
+        let is_heard = |server| Some(server) == me || self.peers.heard_within(server, bound);
         let mut replicas = view.topology.all_replicas();
-        replicas.all(|(_, replica)| is_heard(replica.server) && !self.has_full_disk(replica.server))
+        replicas.all(|(_, replica)| is_heard(replica.server) && !self.resources.has_full_disk(replica.server))
     }
 
     async fn move_leadership(&self, shard: &Shard, to: ReplicaId) -> bool {
-        self.record_transfer(shard.id(), TransferReason::Balance);
+        self.transfers.record_transfer(shard.id(), TransferReason::Balance);
         let moved = shard.transfer_leader(to.0).await;
         if let Err(error) = &moved {
             warn!(shard = shard.id().0, to = to.0, %error, "cannot move the leadership");

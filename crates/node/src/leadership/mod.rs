@@ -1,5 +1,7 @@
-//! Planned changes of leaders, and the record of all changes. Elections belong to the crate `raft`.
+//! The leaders of shards: who they are, planned changes, and the record of all changes. Elections belong to the crate `raft`.
 
-mod balance;
+pub(crate) mod balance;
+pub(crate) mod follow;
+pub(crate) mod full_disk;
 pub(crate) mod timeline;
 pub(crate) mod transfer;

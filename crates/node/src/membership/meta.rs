@@ -1,15 +1,21 @@
 //! The meta group on this server. Its replica applies the log of the topology. Its leader also proposes the creation of
 //! the cluster and which servers are up.
 
+use crate::config::{ANNOUNCE_INTERVAL, DOWN_AFTER};
+use crate::data_dir::identity::Membership;
 use crate::data_dir::topology::TopologyFile;
-use crate::views::Views;
+use crate::error::Failure;
+use crate::local::LocalServer;
+use crate::local::lifecycle::Lifecycle;
+use crate::local::views::Views;
+use crate::peer::liveness::Peers;
 use kvorum_cluster::{Address, MetaCommand, MetaError, MetaMachine, ServerId, Topology};
 use kvorum_raft::{Committed, Fatal, Group, Image, Machine, ProposeError};
 use parking_lot::Mutex;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 /// The meta group's number. The groups of shards are numbered from 1.
 pub(crate) const META_GROUP: u64 = 0;
@@ -104,13 +110,61 @@ pub(crate) async fn propose(group: &Group, command: &MetaCommand) -> Result<(), 
     group.propose(command.encode().into(), None).await?.await.map(|_| ())
 }
 
+/// The job that watches this server's replica of the meta group, and takes the turns of that group's leader.
+pub(crate) struct MetaDriver {
+    pub(crate) local: Arc<LocalServer>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) views: Arc<Views>,
+    pub(crate) peers: Arc<Peers>,
+}
+
+impl MetaDriver {
+    /// Ends the server when the replica fails. While the replica leads, proposes the creation and which servers are up.
+    pub(crate) async fn run(self, group: Group, machine: Arc<MetaReplica>, membership: Membership) {
+        let mut turn = tokio::time::interval(ANNOUNCE_INTERVAL);
+        turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let me = ServerId(membership.server_id);
+        let mut leading_since = None;
+        loop {
+            turn.tick().await;
+            let failed = group.status().borrow().failed.clone();
+            if let Some(reason) = failed {
+                if !self.lifecycle.is_ending() {
+                    error!(reason, "the member of the meta group stopped for good");
+                    // The next start finds damage. An entry that this version does not know would stop the next start, too.
+                    if !machine.has_refused() {
+                        self.lifecycle.end(Failure::StartAgain(format!(
+                            "the member of the meta group stopped: {reason}"
+                        )));
+                    }
+                }
+                return;
+            }
+            if !group.status().borrow().ready {
+                leading_since = None;
+                continue;
+            }
+            // A new leader has heard no server yet. Servers that were up count as up until `DOWN_AFTER` has passed.
+            let since = *leading_since.get_or_insert_with(|| self.local.now());
+            let is_heard = |server: ServerId| {
+                server == me
+                    || self.local.now().saturating_sub(since) < DOWN_AFTER && self.was_up(server)
+                    || self.peers.heard_within(server, DOWN_AFTER)
+            };
+            lead(&group, &self.views, &membership.create, is_heard).await;
+        }
+    }
+
+    fn was_up(&self, server: ServerId) -> bool {
+        self.views
+            .current()
+            .and_then(|view| view.topology.servers.get(&server).map(|server| server.up))
+            .unwrap_or(true)
+    }
+}
+
 /// One turn of the meta group's leader: proposes the creation of the cluster, or the servers that went down or came up.
-pub(crate) async fn lead(
-    group: &Group,
-    views: &Views,
-    create: &serde_json::Value,
-    is_heard: impl Fn(ServerId) -> bool,
-) {
+async fn lead(group: &Group, views: &Views, create: &serde_json::Value, is_heard: impl Fn(ServerId) -> bool) {
     let commands = match views.current() {
         None => match serde_json::from_value::<MetaCommand>(create.clone()) {
             Ok(command) => vec![command],

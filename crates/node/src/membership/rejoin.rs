@@ -1,6 +1,6 @@
 //! Renews servers that lost data: the leader of the meta group checks which server answers at the address of a silent one.
 //!
-//! A server that lost its data directory, or does not trust it any more (`renewal.rs`), belongs to no cluster and
+//! A server that lost its data directory, or does not trust it any more (`data_dir/set_aside.rs`), belongs to no cluster and
 //! waits. So does a server that the creation of the cluster did not reach. [`MetaCommand::RenewServer`] gives up the
 //! old server number, and gives a new number to the server at its address and new ids to its replicas. Then the server
 //! is *adopted*, and the drivers for new servers and replicas do the rest.
@@ -9,12 +9,19 @@
 //! its lease. Each step is an entry of the meta log or can be repeated, so any later leader can continue. If the old
 //! server returns to the address with its data, it is told to renew itself ([`Call::Renew`]) and sets its data aside.
 
-use crate::peer::rpc::{Answer, Call};
-use crate::{Build, config::DOWN_AFTER, node::Node};
+use crate::config::DOWN_AFTER;
+use crate::local::LocalServer;
+use crate::local::views::Views;
+use crate::membership::changes::MetaChanges;
+use crate::membership::serving::Serving;
+use crate::peer::liveness::Peers;
+use crate::peer::rpc::{Answer, Call, PeerRpc};
+use crate::peer::versions::Build;
 use kvorum_cluster::{MetaCommand, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::Group;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::{debug, info};
 
@@ -27,22 +34,32 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an empty server at a known address may still be adopted by a creation or a join that is under way. After that it is renewed.
 const EMPTY_TIMEOUT: Duration = Duration::from_secs(6);
 
-impl Node {
+/// The job that takes servers in again.
+pub(crate) struct Rejoins {
+    pub(crate) local: Arc<LocalServer>,
+    pub(crate) views: Arc<Views>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) serving: Arc<Serving>,
+    pub(crate) changes: Arc<MetaChanges>,
+}
+
+impl Rejoins {
     /// Takes servers in again while this server leads the meta group.
-    pub(crate) async fn drive_rejoins(self, group: Group, me: ServerId) {
+    pub(crate) async fn run(self, group: Group, me: ServerId) {
         let mut turn = tokio::time::interval(TURN);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut empty_since = BTreeMap::new();
         let mut told = BTreeMap::new();
         loop {
             turn.tick().await;
-            let Some(view) = self.view().filter(|_| group.status().borrow().ready) else {
+            let Some(view) = self.views.current().filter(|_| group.status().borrow().ready) else {
                 empty_since.clear();
                 continue;
             };
             let topology = &view.topology;
-            let silent =
-                |server: &&Server| server.id != me && !server.up && !self.heard_within(server.id, DOWN_AFTER);
+            let silent = |server: &&Server| {
+                server.id != me && !server.up && !self.peers.heard_within(server.id, DOWN_AFTER)
+            };
             let silent: Vec<&Server> = topology.servers.values().filter(silent).collect();
             empty_since.retain(|id, _| silent.iter().any(|server| server.id == *id));
             told.retain(|id, _| silent.iter().any(|server| server.id == *id));
@@ -50,7 +67,7 @@ impl Node {
             let found = futures::future::join_all(found).await;
             for (server, found) in silent.into_iter().zip(found) {
                 let Some(found) = found else { continue };
-                let now = self.now();
+                let now = self.local.now();
                 let is_empty = found.cluster_id.is_empty() && found.was.is_none();
                 if is_empty && now - *empty_since.entry(server.id).or_insert(now) < EMPTY_TIMEOUT {
                     continue;
@@ -71,7 +88,7 @@ impl Node {
     /// Asks the server at the address of `server` for its identity.
     async fn server_at(&self, server: &Server) -> Option<rpc::DescribeReply> {
         let asking = Call::Describe(rpc::DescribeRequest {});
-        match self.peer_rpc().call(server.id, &server.peer_addr(), asking, TIMEOUT).await {
+        match self.peers.rpc().call(server.id, &server.peer_addr(), asking, TIMEOUT).await {
             Ok(Answer::Describe(found)) => Some(found),
             _ => None,
         }
@@ -97,12 +114,12 @@ impl Node {
                 return Ok(());
             }
             let why = format!("the cluster has given up server {given_up}: it is server {} now", server.id);
-            return self.request_rejoin(topology, server, (given_up, why)).await;
+            return request_rejoin(self.peers.rpc(), topology, server, (given_up, why)).await;
         }
         Build::reported(found.build).fits(
             "the server at its address",
             topology.level,
-            &self.config().build,
+            &self.local.config().build,
         )?;
         if server.hex.as_ref() == Some(&found.server_hex) {
             let adopt = rpc::AdoptRequest {
@@ -112,23 +129,23 @@ impl Node {
                 server_hex: found.server_hex,
                 ..Default::default()
             };
-            self.peer_rpc().call(server.id, &server.peer_addr(), Call::Adopt(adopt), TIMEOUT).await?;
+            self.peers.rpc().call(server.id, &server.peer_addr(), Call::Adopt(adopt), TIMEOUT).await?;
             info!(server = server.id.0, "server taken in again");
             return Ok(());
         }
         let command = MetaCommand::RenewServer {
             old: server.id,
             hex: found.server_hex,
-            id_seed: self.environment().draw(),
+            id_seed: self.local.environment().draw(),
         };
         // If the log would refuse the command, the shards need not be checked.
         command.applied_to(topology).map_err(|refusal| refusal.to_string())?;
         let replicas = topology.replicas_on(server.id).map(|(shard, replica)| async move {
-            let led = self.is_led_without(shard.id, replica.id).await;
+            let led = self.serving.is_led_without(shard.id, replica.id).await;
             led.then_some(()).ok_or_else(|| format!("shard {} has no leader without it", shard.id))
         });
         futures::future::try_join_all(replicas).await?;
-        if self.heard_within(server.id, DOWN_AFTER) {
+        if self.peers.heard_within(server.id, DOWN_AFTER) {
             return Ok(());
         }
         let why = found.was.map_or_else(|| "it has no data".to_owned(), |was| was.why);
@@ -136,44 +153,37 @@ impl Node {
             server = server.id.0,
             why, "server given up: what is at its address is taken in under a new number"
         );
-        self.change_topology(topology, &command).await
+        self.changes.change_topology(topology, &command).await
     }
+}
 
-    /// Tells a server that it lost data it had acknowledged, as the leader of a group found. Errors are only logged, so
-    /// the leader's other work continues. It tries again in its next turn.
-    pub(super) async fn report_lost_data(&self, topology: &Topology, server: ServerId, why: &str) {
-        #[cfg(feature = "bugs")]
-        if kvorum_bugs::has(kvorum_bugs::Bug::OldDataTrusted) {
-            return;
-        }
-        let Some(server) = topology.server(server) else { return };
-        if let Err(reason) = self.request_rejoin(topology, server, (server.id, why.to_owned())).await {
-            debug!(server = server.id.0, why, reason, "a server that forgot something was not told yet");
-        }
+/// Tells a server that it lost data it had acknowledged, as the leader of a group found. Errors are only logged, so
+/// the leader's other work continues. It tries again in its next turn.
+pub(super) async fn report_lost_data(
+    peer_rpc: &dyn PeerRpc,
+    topology: &Topology,
+    server: ServerId,
+    why: &str,
+) {
+    #[cfg(feature = "bugs")]
+    if kvorum_bugs::has(kvorum_bugs::Bug::OldDataTrusted) {
+        return;
     }
+    let Some(server) = topology.server(server) else { return };
+    if let Err(reason) = request_rejoin(peer_rpc, topology, server, (server.id, why.to_owned())).await {
+        debug!(server = server.id.0, why, reason, "a server that forgot something was not told yet");
+    }
+}
 
-    /// Tells the server at an address that it lost data, or that the cluster has given it up. Only server `meant` accepts this.
-    pub(super) async fn request_rejoin(
-        &self,
-        topology: &Topology,
-        at: &Server,
-        (meant, why): (ServerId, String),
-    ) -> Result<(), String> {
-        let cluster_id = topology.cluster_id.clone();
-        let renew = Call::Renew(rpc::RenewRequest { cluster_id, server_id: meant.0, why });
-        self.peer_rpc().call(at.id, &at.peer_addr(), renew, TIMEOUT).await?;
-        Ok(())
-    }
-
-    /// Handles the message that the cluster does not trust this server's data any more.
-    pub(crate) fn answer_rejoin(&self, request: &rpc::RenewRequest) -> Result<rpc::RenewReply, String> {
-        let identity = self.server();
-        let meant = identity.cluster_id.as_deref() == Some(&*request.cluster_id)
-            && identity.server_id == Some(ServerId(request.server_id));
-        if !meant {
-            return Err("this is another server".to_owned());
-        }
-        self.distrust(&request.why)?;
-        Ok(rpc::RenewReply {})
-    }
+/// Tells the server at an address that it lost data, or that the cluster has given it up. Only server `meant` accepts this.
+async fn request_rejoin(
+    peer_rpc: &dyn PeerRpc,
+    topology: &Topology,
+    at: &Server,
+    (meant, why): (ServerId, String),
+) -> Result<(), String> {
+    let cluster_id = topology.cluster_id.clone();
+    let renew = Call::Renew(rpc::RenewRequest { cluster_id, server_id: meant.0, why });
+    peer_rpc.call(at.id, &at.peer_addr(), renew, TIMEOUT).await?;
+    Ok(())
 }

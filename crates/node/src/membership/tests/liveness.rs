@@ -238,7 +238,13 @@ async fn messages_that_were_held_up_do_not_arrive_after_later_ones() {
         let message = Bytes::from(format!("{life}.{number}"));
         let publications = vec![rpc::Publication { message, ..Default::default() }];
         let cluster_id = cluster_id.clone();
-        node.answer_publish(rpc::PublishRequest { cluster_id, publications, from: 2, life, number });
+        node.0.publisher.answer_publish(rpc::PublishRequest {
+            cluster_id,
+            publications,
+            from: 2,
+            life,
+            number,
+        });
     }
     assert_eq!(*heard.lock(), ["1.1", "1.3", "2.1", "2.2"]);
 }

@@ -453,7 +453,7 @@ async fn a_voter_that_lost_its_log_does_not_elect_a_replica_that_never_had_it() 
         }
         sleep(Duration::from_millis(5)).await;
     }
-    let doubtful = town.node(lost).unopened();
+    let doubtful = town.node(lost).0.replacements.unopened();
     assert_eq!(
         (doubtful.len(), doubtful[0].replica.0),
         (1, town.placed().iter().find(|(_, at)| at.0 == lost).map(|(id, _)| *id).unwrap())
@@ -499,17 +499,21 @@ async fn a_majority_that_lost_power_waits_for_an_operator() {
     town.kill(leader);
     town.start(leader).await;
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(town.node(leader).unopened().len(), 1);
-    assert!(town.node(leader).trust_logs(Some(ShardId(9)), "ann").is_err());
+    assert_eq!(town.node(leader).0.replacements.unopened().len(), 1);
+    assert!(town.node(leader).0.replacements.trust_logs(Some(ShardId(9)), "ann").is_err());
 
     let (node, environment) = town.process(leader);
-    let trusted = environment.spawn(async move { node.trust_logs(Some(SHARD), "ann") }).await.unwrap();
+    let trusted =
+        environment.spawn(async move { node.0.replacements.trust_logs(Some(SHARD), "ann") }).await.unwrap();
     assert_eq!(trusted, Ok(vec![SHARD]));
     // The trusted replica keeps its id. Together with the one that kept its power it is a majority, so the other one can be replaced.
     town.replaced(second, 3).await;
     assert!(before.contains(&town.replica(leader).unwrap()));
     town.all_are_there(0..20).await;
-    assert!(town.node(leader).trust_logs(None, "ann").is_err(), "nothing is in doubt any more");
+    assert!(
+        town.node(leader).0.replacements.trust_logs(None, "ann").is_err(),
+        "nothing is in doubt any more"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -601,7 +605,7 @@ async fn a_doubt_outlives_restarts_until_a_peer_can_be_asked() {
         town.start(lost).await;
         sleep(Duration::from_secs(2)).await;
         assert_eq!(town.replica(lost), None);
-        assert_eq!(town.node(lost).unopened().len(), 1);
+        assert_eq!(town.node(lost).0.replacements.unopened().len(), 1);
         town.kill(lost);
     }
     town.start(lost).await;
@@ -623,7 +627,7 @@ async fn no_more_than_a_minority_is_replaced_at_a_time() {
         let (node, environment) = town.process(server);
         let shard = town.shard(server).unwrap();
         environment
-            .spawn(async move { node.request_replacement(&shard, "a test wants it".into()) })
+            .spawn(async move { node.0.replacements.request_replacement(&shard, "a test wants it".into()) })
             .await
             .unwrap();
     }
@@ -681,7 +685,7 @@ async fn a_replica_that_finds_its_log_damaged_while_it_runs_is_replaced() {
     town.damage_log(leader, b"value:15");
     town.start(away).await;
     town.replaced(leader, 3).await;
-    assert!(town.node(leader).unopened().is_empty());
+    assert!(town.node(leader).0.replacements.unopened().is_empty());
     town.all_are_there(0..30).await;
 }
 

@@ -116,7 +116,7 @@ impl Town {
     /// The voters of the meta group, according to its leader.
     pub(super) fn meta_voters(&self) -> BTreeSet<u64> {
         let nodes = self.nodes.lock();
-        let groups = nodes.values().filter_map(|(node, _)| node.meta_group());
+        let groups = nodes.values().filter_map(|(node, _)| node.0.shards.meta_group());
         let mut led = groups.filter(|group| group.status().borrow().ready);
         led.next().map(|group| (*group.status().borrow().voters).clone()).unwrap_or_default()
     }

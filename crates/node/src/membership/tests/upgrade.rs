@@ -66,7 +66,10 @@ async fn the_level_rises_only_when_an_operator_finishes_and_all_servers_report_i
     assert_eq!(town.node(1).upgrade_notice(), None);
     town.finish().await.expect("it can be repeated");
     town.restart_with(2, None).await;
-    assert_eq!((town.node(2).active_level(), town.get(1).await), (FEATURE_LEVEL, "value:1".to_owned()));
+    assert_eq!(
+        (town.node(2).0.greetings.active_level(), town.get(1).await),
+        (FEATURE_LEVEL, "value:1".to_owned())
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,16 +82,20 @@ async fn a_server_that_missed_the_finish_and_went_back_is_refused_until_it_is_up
     sleep(Duration::from_secs(3)).await;
     // Server 3 had reported the level just before it ended.
     let raise = MetaCommand::RaiseLevel { level: FEATURE_LEVEL, servers: [1, 2, 3].map(ServerId).into() };
-    let leads = |server: &u64| town.node(*server).meta_group().unwrap().status().borrow().ready;
+    let leads = |server: &u64| town.node(*server).0.shards.meta_group().unwrap().status().borrow().ready;
     let (node, environment) = town.process([1, 2].into_iter().find(leads).unwrap());
     let topology = town.topology();
-    environment.spawn(async move { node.change_topology(&topology, &raise).await }).await.unwrap().unwrap();
+    environment
+        .spawn(async move { node.0.changes.change_topology(&topology, &raise).await })
+        .await
+        .unwrap()
+        .unwrap();
     town.restart_with(3, Some(BASE_LEVEL)).await;
     town.must_set(1).await;
-    assert_eq!(town.node(3).active_level(), BASE_LEVEL, "it gets no entry");
+    assert_eq!(town.node(3).0.greetings.active_level(), BASE_LEVEL, "it gets no entry");
     assert!(!town.topology().server(ServerId(3)).unwrap().up);
     let greeting = rpc::Greeting::default();
-    let refused = town.node(1).check_version(ServerId(3), Some(&greeting)).unwrap_err();
+    let refused = town.node(1).0.greetings.check_version(ServerId(3), Some(&greeting)).unwrap_err();
     assert!(
         refused.starts_with("server 3 runs version 0.1.0 (b194e70), which cannot work with version 0."),
         "{refused}"
@@ -102,7 +109,11 @@ async fn a_server_that_missed_the_finish_and_went_back_is_refused_until_it_is_up
 #[tokio::test(start_paused = true)]
 async fn the_first_release_is_refused_at_every_level() {
     let town = Town::of_level_1().await;
-    let refused = town.node(1).check_version(ServerId(2), None).unwrap_err();
+    let refused = town.node(1).0.greetings.check_version(ServerId(2), None).unwrap_err();
     assert!(refused.contains("0.1.0 (ae6f4dd)") && refused.contains("kvorum migrate"), "{refused}");
-    town.node(1).check_version(ServerId(2), Some(&rpc::Greeting::default())).expect("the release of level 1");
+    town.node(1)
+        .0
+        .greetings
+        .check_version(ServerId(2), Some(&rpc::Greeting::default()))
+        .expect("the release of level 1");
 }

@@ -14,12 +14,12 @@ mod upload;
 
 use crate::config::ReadMode;
 use crate::health::capacity::Capacity;
+use crate::local::views::Views;
 use crate::shard::batch::Batch;
 use crate::shard::proposer::linger::{Linger, TIMEOUT};
 use crate::shard::proposer::submission::{Submission, Upload};
 use crate::shard::proposer::upload::{UploadError, Uploader};
 use crate::shard::state::{Pending, ShardState, local};
-use crate::views::Views;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;

@@ -8,6 +8,7 @@ pub(crate) use apply::{Frozen, Pending, local};
 pub(crate) use read::Waiting;
 
 use crate::data_dir::applying::Applying;
+use crate::local::views::Views;
 use crate::platform::Observer;
 use crate::shard::blocked::BlockedClients;
 use crate::shard::clock::LogClock;
@@ -15,7 +16,6 @@ use crate::shard::lock::StateLock;
 use crate::shard::long_scripts::LongScripts;
 #[cfg(feature = "bugs")]
 use crate::shard::proposer::submission::Submission;
-use crate::views::Views;
 use kvorum_cluster::{BASE_LEVEL, ReplicaId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{Budget, Effect};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};

@@ -93,7 +93,7 @@ impl Views {
         }
     }
 
-    /// Decides again which servers and leaders are alive. `judge` gets the topology and the leaders from the last announcements.
+    /// Decides again which servers and leaders are alive. `evaluate` gets the topology and the leaders from the last announcements.
     pub(crate) fn check_liveness(&self, evaluate: impl FnOnce(&Topology, &Leaders) -> Liveness) {
         let (topology, leaders) = {
             let state = self.state.lock();

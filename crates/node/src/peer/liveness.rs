@@ -1,20 +1,47 @@
-//! Listens for the other servers and for the leaders of all shards.
+//! Collects evidence that other servers and their leaders are alive: announcements, Raft's heartbeats, and the replies
+//! to heartbeats. [`Evidence::evaluate`] decides which servers are alive.
 
+use crate::config::DOWN_AFTER;
+use crate::local::LocalServer;
+use crate::local::shards::Shards;
+use crate::peer::rpc::PeerRpc;
 use crate::shard::Shard;
-use crate::{config::DOWN_AFTER, node::Node};
 use kvorum_cluster::{
-    Evidence, Heartbeat, Leader, Leaders, Liveness, ReplicaId, ServerId, ShardId, Topology,
+    Evidence, Heartbeat, Leader, Leaders, Liveness, ReplicaId, ServerId, ServingLeaders, ShardId, Topology,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_raft::Group;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// This server checks its evidence several times a second. If a check starts later than this after the last one, the
 /// server was suspended or overloaded. Messages that arrived meanwhile may not have been read yet.
 const STALL: Duration = Duration::from_millis(400);
 
-impl Node {
+/// The other servers: the way to send them requests, and when they were last heard.
+pub(crate) struct Peers {
+    local: Arc<LocalServer>,
+    shards: Arc<Shards>,
+    heard: Heard,
+}
+
+impl Peers {
+    pub(crate) fn new(local: Arc<LocalServer>, shards: Arc<Shards>) -> Peers {
+        Peers { local, shards, heard: Heard::default() }
+    }
+
+    /// Sends requests to other servers, apart from Raft's messages.
+    pub(crate) fn rpc(&self) -> &dyn PeerRpc {
+        &*self.local.platform().peer_rpc
+    }
+
+    /// A server that was not heard for this long counts as absent.
+    pub(crate) fn silence(&self) -> Duration {
+        Duration::from_millis(self.local.config().timing.election_max_ms)
+    }
+
     /// Whether another server was heard during the last `bound`.
     pub(crate) fn heard_within(&self, server: ServerId, bound: Duration) -> bool {
         self.since_heard(server).is_some_and(|since| since <= bound)
@@ -23,18 +50,18 @@ impl Node {
     /// How long another server has been silent; `None` when it was never heard. Silence before the end of this server's
     /// last stall does not count.
     pub(crate) fn since_heard(&self, server: ServerId) -> Option<Duration> {
-        let heard = self.0.heard.servers.lock().get(&server).copied()?;
-        let listening_since = self.0.heard.checks.lock().listening_since;
-        Some(self.now().saturating_sub(heard.max(listening_since)))
+        let heard = self.heard.servers.lock().get(&server).copied()?;
+        let listening_since = self.heard.checks.lock().listening_since;
+        Some(self.local.now().saturating_sub(heard.max(listening_since)))
     }
 
     /// Records that a message of another server has arrived.
     pub(crate) fn hear(&self, server: ServerId) {
-        self.hear_at(server, self.now());
+        self.hear_at(server, self.local.now());
     }
 
     fn hear_at(&self, server: ServerId, at: Duration) {
-        let mut servers = self.0.heard.servers.lock();
+        let mut servers = self.heard.servers.lock();
         let last = servers.entry(server).or_default();
         *last = at.max(*last);
     }
@@ -42,7 +69,7 @@ impl Node {
     /// Records that a leader serves its shard. The leader announced it at `at`, or another server reported it then.
     pub(crate) fn hear_leader(&self, shard: ShardId, announced: &rpc::ShardLeader, at: Duration) {
         let leader = Leader { term: announced.term, replica: ReplicaId(announced.replica) };
-        let mut serving = self.0.heard.serving.lock();
+        let mut serving = self.heard.serving.lock();
         match announced.heard_ms {
             Some(ago) => {
                 serving.is_reported(shard, leader, at.saturating_sub(Duration::from_millis(ago.into())));
@@ -54,11 +81,11 @@ impl Node {
 
     /// Reports of leaders on other servers, for servers that do not receive the leaders' own announcements.
     pub(crate) fn heard_leaders(&self) -> Vec<rpc::ShardLeader> {
-        let now = self.now();
-        let serving = self.0.heard.serving.lock();
+        let now = self.local.now();
+        let serving = self.heard.serving.lock();
         let reports = serving.told().filter_map(|(shard, leader, at)| {
             let ago = now.saturating_sub(at);
-            let is_own = self.shard(shard).is_some_and(|here| here.replica() == leader.replica);
+            let is_own = self.shards.get(shard).is_some_and(|here| here.replica() == leader.replica);
             (ago < DOWN_AFTER && !is_own).then(|| rpc::ShardLeader {
                 shard: shard.0.into(),
                 term: leader.term,
@@ -70,10 +97,31 @@ impl Node {
         reports.collect()
     }
 
+    /// How long ago each shard was last known to have a leader, from the leaders' heartbeats and announcements. Shards that were never seen
+    /// with a leader are missing.
+    pub(crate) fn since_led(&self) -> BTreeMap<ShardId, Duration> {
+        let now = self.local.now();
+        let told = self.heard.told();
+        let mut led: BTreeMap<ShardId, Duration> =
+            told.into_iter().map(|(shard, at)| (shard, now.saturating_sub(at))).collect();
+        for shard in self.shards.all() {
+            let heard = if shard.serves_for_sure() {
+                Some(Duration::ZERO)
+            } else {
+                shard.group().leader_heard().map(|(last, _)| now.saturating_sub(last))
+            };
+            if let Some(heard) = heard {
+                let since = led.entry(shard.id()).or_insert(heard);
+                *since = heard.min(*since);
+            }
+        }
+        led
+    }
+
     /// Records that this server is running. Returns when its last stall ended.
     pub(crate) fn record_awake(&self) -> Duration {
-        let now = self.now();
-        let mut checks = self.0.heard.checks.lock();
+        let now = self.local.now();
+        let mut checks = self.heard.checks.lock();
         if now.saturating_sub(checks.last) > STALL {
             checks.listening_since = now;
         }
@@ -84,7 +132,7 @@ impl Node {
     /// Decides which servers are alive, from all evidence of this server.
     pub(crate) fn check_liveness(&self, me: ServerId, topology: &Topology, leaders: &Leaders) -> Liveness {
         let listening_since = self.record_awake();
-        let shards: Vec<Shard> = self.shards().borrow().values().cloned().collect();
+        let shards: Vec<Shard> = self.shards.all();
         let mut heartbeats = BTreeMap::new();
         for shard in &shards {
             if let Some((last, election_after)) = shard.group().leader_heard() {
@@ -94,17 +142,17 @@ impl Node {
             self.hear_members(shard.group(), server_of);
             if let Some(ago) = shard.served_ago() {
                 let leader = Leader { term: shard.status().term, replica: shard.replica() };
-                self.0.heard.serving.lock().tells(shard.id(), leader, self.now().saturating_sub(ago));
+                self.heard.serving.lock().tells(shard.id(), leader, self.local.now().saturating_sub(ago));
             }
         }
-        if let Some(meta) = self.meta_group() {
+        if let Some(meta) = self.shards.meta_group() {
             self.hear_members(&meta, |member| Some(ServerId(member)));
         }
-        let servers = self.0.heard.servers.lock().clone();
-        let serving = self.0.heard.serving.lock().clone();
+        let servers = self.heard.servers.lock().clone();
+        let serving = self.heard.serving.lock().clone();
         let evidence = Evidence {
             me,
-            now: self.now(),
+            now: self.local.now(),
             listening_since,
             servers: &servers,
             heartbeats: &heartbeats,
@@ -124,9 +172,32 @@ impl Node {
         }
         for (member, ago) in group.member_ages() {
             if let Some(server) = server_of(member) {
-                self.hear_at(server, self.now().saturating_sub(ago));
+                self.hear_at(server, self.local.now().saturating_sub(ago));
             }
         }
+    }
+}
+
+/// When other servers and their leaders were last heard.
+#[derive(Default)]
+struct Heard {
+    /// When each other server was last heard.
+    servers: Mutex<BTreeMap<ServerId, Duration>>,
+    serving: Mutex<ServingLeaders>,
+    checks: Mutex<Checks>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Checks {
+    last: Duration,
+    /// When the last stall ended, or when this server started.
+    listening_since: Duration,
+}
+
+impl Heard {
+    /// When each shard's leader last announced itself to this server.
+    fn told(&self) -> Vec<(ShardId, Duration)> {
+        self.serving.lock().told().map(|(shard, _, at)| (shard, at)).collect()
     }
 }
 

@@ -1,14 +1,13 @@
 //! Tracks which servers have room for more data, on their disks and in their memory. Servers announce it to each other.
 //!
 //! A leader lets data grow only when a majority of its shard's voters have room. A leader whose disk is full transfers
-//! its leadership to a replica with room. If no replica has room, it stays the leader, and reads and deletions
-//! continue.
-
-mod driver;
+//! its leadership to a replica with room (`leadership/full_disk.rs`).
 
 use crate::config::DOWN_AFTER;
+use crate::local::LocalServer;
 use kvorum_cluster::ServerId;
 use kvorum_raft::Status;
+use kvorum_raft::wal::Wal;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,6 +80,53 @@ impl Capacity {
             told.is_some_and(|told| !told.room.disk_full && now.saturating_sub(told.at) < DOWN_AFTER)
         };
         !told.iter().any(is_full) || 2 * told.iter().filter(|told| has_room(told)).count() > told.len()
+    }
+}
+
+/// The room on this server's own disk and in its memory, together with the [`Capacity`] of the others.
+pub(crate) struct Resources {
+    local: Arc<LocalServer>,
+    wal: Wal,
+    capacity: Arc<Capacity>,
+    memory_short: AtomicBool,
+}
+
+impl Resources {
+    pub(crate) fn new(local: Arc<LocalServer>, wal: Wal, capacity: Arc<Capacity>) -> Resources {
+        Resources { local, wal, capacity, memory_short: AtomicBool::default() }
+    }
+
+    /// Whether this server's disk is full, so that its data must not grow.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.wal.is_disk_full()
+    }
+
+    /// Tells the node whether hardly any memory is left for this process.
+    pub(crate) fn set_memory_short(&self, is_short: bool) {
+        if self.memory_short.swap(is_short, Ordering::Relaxed) != is_short
+            && let Some(me) = self.local.identity().server_id
+        {
+            self.capacity.learn(me, self.room(), self.local.now());
+        }
+    }
+
+    /// Whether hardly any memory is left for this process, as it was told last.
+    pub(crate) fn is_memory_short(&self) -> bool {
+        self.memory_short.load(Ordering::Relaxed)
+    }
+
+    /// The announcement of this server.
+    pub(crate) fn room(&self) -> Room {
+        Room { disk_full: self.is_disk_full(), memory_short: self.is_memory_short() }
+    }
+
+    /// Whether the disk of a server, this one or another, is full as far as this server knows.
+    pub(crate) fn has_full_disk(&self, server: ServerId) -> bool {
+        if self.local.identity().server_id == Some(server) {
+            self.is_disk_full()
+        } else {
+            self.capacity.is_full(server)
+        }
     }
 }
 

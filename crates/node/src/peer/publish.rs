@@ -1,13 +1,21 @@
-//! Sends published messages to all servers.
+//! Pub/sub between servers: a message that a client published on this server goes to the subscribers of all others.
+//!
+//! Contract: each other server has a lane of its own, a queue that one task sends in order. So messages of a publisher arrive in the order in which it
+//! published them, each at most once. While a server answers, no message for it is dropped: publishers wait when its lane is long. When it does not
+//! answer, its lane fills up, and further messages for it are lost, because pub/sub keeps nothing. Every loss is counted.
 
-use super::{PeerQueue, PeerQueueState, Publication};
-use crate::node::Node;
+use crate::data_dir::running::Running;
+use crate::local::LocalServer;
+use crate::local::views::Views;
+use crate::peer::liveness::Peers;
 use crate::peer::rpc::Call;
+use bytes::Bytes;
 use kvorum_cluster::ServerId;
 use kvorum_proto::admin as rpc;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::warn;
@@ -27,27 +35,84 @@ const TOGETHER_BYTES: usize = 1 << 20;
 /// A server that takes longer misses the messages. It gets as long again for each [`QUEUE_BYTES`].
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-fn size(publication: &Publication) -> usize {
-    MESSAGE_BYTES + publication.channel.len() + publication.message.len()
+/// A message to the subscribers of a channel.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Publication {
+    /// The channel.
+    pub channel: Bytes,
+    /// The message.
+    pub message: Bytes,
+    /// Whether the channel belongs to a shard (SPUBLISH).
+    pub sharded: bool,
 }
 
-impl Node {
+impl From<Publication> for rpc::Publication {
+    fn from(Publication { channel, message, sharded }: Publication) -> rpc::Publication {
+        rpc::Publication { channel, message, sharded }
+    }
+}
+
+impl From<rpc::Publication> for Publication {
+    fn from(rpc::Publication { channel, message, sharded }: rpc::Publication) -> Publication {
+        Publication { channel, message, sharded }
+    }
+}
+
+/// The lanes to the other servers, and the receiver of their messages.
+pub(crate) struct Publisher {
+    local: Arc<LocalServer>,
+    running: Arc<Running>,
+    views: Arc<Views>,
+    peers: Arc<Peers>,
+    queues: Mutex<BTreeMap<ServerId, PeerQueue>>,
+    /// Number of requests to other servers so far.
+    sent: AtomicU64,
+    /// Number of messages that may not have reached a server, once for each server.
+    lost: AtomicU64,
+    /// Whether the lane of a server that answers is long.
+    lags: AtomicBool,
+    subscribers: OnceLock<Box<dyn Fn(Publication) + Send + Sync>>,
+    /// The latest request of each other server: the number of its start, and the number of the request.
+    heard: Mutex<BTreeMap<u64, (u64, u64)>>,
+}
+
+impl Publisher {
+    pub(crate) fn new(
+        local: Arc<LocalServer>,
+        running: Arc<Running>,
+        views: Arc<Views>,
+        peers: Arc<Peers>,
+    ) -> Publisher {
+        Publisher {
+            local,
+            running,
+            views,
+            peers,
+            queues: Mutex::default(),
+            sent: AtomicU64::default(),
+            lost: AtomicU64::default(),
+            lags: AtomicBool::default(),
+            subscribers: OnceLock::default(),
+            heard: Mutex::default(),
+        }
+    }
+
     /// Sets the receiver of messages from other servers. Only the first call has an effect.
-    pub fn on_publication(&self, subscribers: impl Fn(Publication) + Send + Sync + 'static) {
-        let _ = self.0.publisher.subscribers.set(Box::new(subscribers));
+    pub(crate) fn on_publication(&self, subscribers: impl Fn(Publication) + Send + Sync + 'static) {
+        let _ = self.subscribers.set(Box::new(subscribers));
     }
 
     /// Sends a message to all other servers of the cluster. Must be called within a runtime.
-    pub fn publish(&self, publication: &Publication) {
-        let Some(view) = self.view() else { return };
-        let own = self.server().server_id;
-        let mut queues = self.0.publisher.queues.lock();
+    pub(crate) fn publish(self: &Arc<Self>, publication: &Publication) {
+        let Some(view) = self.views.current() else { return };
+        let own = self.local.identity().server_id;
+        let mut queues = self.queues.lock();
         queues.retain(|id, _| view.topology.server(*id).is_some());
         for server in view.topology.servers.values().filter(|server| Some(server.id) != own) {
             let queue = queues.entry(server.id).or_insert_with(|| self.open_queue(server.id));
             let PeerQueueState { bytes, is_failing } = &*queue.state;
             if is_failing.load(Ordering::Relaxed) && bytes.load(Ordering::Relaxed) > QUEUE_BYTES {
-                self.0.publisher.lost.fetch_add(1, Ordering::Relaxed);
+                self.lost.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
             bytes.fetch_add(size(publication), Ordering::Relaxed);
@@ -58,13 +123,13 @@ impl Node {
     }
 
     /// Whether publishers should wait, because the other servers have not taken their earlier messages yet.
-    pub fn publishing_lags(&self) -> bool {
-        self.0.publisher.lags.load(Ordering::Relaxed)
+    pub(crate) fn publishing_lags(&self) -> bool {
+        self.lags.load(Ordering::Relaxed)
     }
 
     /// Number of messages that may not have reached another server, once for each server.
-    pub fn lost_publications(&self) -> u64 {
-        self.0.publisher.lost.load(Ordering::Relaxed)
+    pub(crate) fn lost_publications(&self) -> u64 {
+        self.lost.load(Ordering::Relaxed)
     }
 
     fn record_lag(&self, queues: &BTreeMap<ServerId, PeerQueue>) {
@@ -72,13 +137,13 @@ impl Node {
             !queue.state.is_failing.load(Ordering::Relaxed)
                 && queue.state.bytes.load(Ordering::Relaxed) > LAG_BYTES
         };
-        self.0.publisher.lags.store(queues.values().any(lags), Ordering::Relaxed);
+        self.lags.store(queues.values().any(lags), Ordering::Relaxed);
     }
 
-    fn open_queue(&self, to: ServerId) -> PeerQueue {
+    fn open_queue(self: &Arc<Self>, to: ServerId) -> PeerQueue {
         let (queue, mut messages) = mpsc::unbounded_channel::<Publication>();
         let state = Arc::new(PeerQueueState::default());
-        let (own, node) = (Arc::clone(&state), Arc::downgrade(&self.0));
+        let (own, publisher) = (Arc::clone(&state), Arc::downgrade(self));
         tokio::spawn(async move {
             let mut held = None;
             loop {
@@ -101,10 +166,10 @@ impl Node {
                     next = messages.try_recv().ok();
                 }
                 let (count, bytes) = (together.len(), together.iter().map(size).sum());
-                let Some(node) = node.upgrade().map(Node) else { break };
-                let sent = node.send_publications(to, together, bytes).await;
+                let Some(publisher) = publisher.upgrade() else { break };
+                let sent = publisher.send_publications(to, together, bytes).await;
                 if let Err(error) = &sent {
-                    node.0.publisher.lost.fetch_add(count as u64, Ordering::Relaxed);
+                    publisher.lost.fetch_add(count as u64, Ordering::Relaxed);
                     if !own.is_failing.load(Ordering::Relaxed) {
                         warn!(
                             server = to.0,
@@ -114,7 +179,7 @@ impl Node {
                 }
                 own.is_failing.store(sent.is_err(), Ordering::Relaxed);
                 own.bytes.fetch_sub(bytes, Ordering::Relaxed);
-                node.record_lag(&node.0.publisher.queues.lock());
+                publisher.record_lag(&publisher.queues.lock());
             }
         });
         PeerQueue { queue, state }
@@ -126,30 +191,29 @@ impl Node {
         publications: Vec<Publication>,
         bytes: usize,
     ) -> Result<(), String> {
-        let Some(view) = self.view() else { return Ok(()) };
+        let Some(view) = self.views.current() else { return Ok(()) };
         let Some(server) = view.topology.server(to) else { return Ok(()) };
         let publications = publications.into_iter().map(Into::into);
         let request = rpc::PublishRequest {
             cluster_id: view.topology.cluster_id.clone(),
             publications: publications.collect(),
-            from: self.server().server_id.map_or(0, |id| id.0),
-            life: self.0.running.greeting().life,
-            number: self.0.publisher.sent.fetch_add(1, Ordering::Relaxed) + 1,
+            from: self.local.identity().server_id.map_or(0, |id| id.0),
+            life: self.running.greeting().life,
+            number: self.sent.fetch_add(1, Ordering::Relaxed) + 1,
         };
         let timeout = TIMEOUT * (1 + bytes / QUEUE_BYTES) as u32;
-        self.peer_rpc().call(to, &server.peer_addr(), Call::Publish(request), timeout).await?;
+        self.peers.rpc().call(to, &server.peer_addr(), Call::Publish(request), timeout).await?;
         Ok(())
     }
 
     /// Passes messages of another server to the subscribers here. After a time-out the other server sends the next ones on a new connection, and
     /// the network may still deliver the first ones after them. Then these are lost, because messages arrive in order.
     pub(crate) fn answer_publish(&self, request: rpc::PublishRequest) -> rpc::PublishReply {
-        let publisher = &self.0.publisher;
-        if let Some(subscribers) = publisher.subscribers.get()
-            && self.server().cluster_id.as_deref() == Some(&*request.cluster_id)
+        if let Some(subscribers) = self.subscribers.get()
+            && self.local.identity().cluster_id.as_deref() == Some(&*request.cluster_id)
         {
             // Locked until the subscribers have the messages, so that a later request cannot pass this one.
-            let mut heard = publisher.heard.lock();
+            let mut heard = self.heard.lock();
             let (latest, this) = (heard.entry(request.from).or_default(), (request.life, request.number));
             if this <= *latest {
                 return rpc::PublishReply {};
@@ -159,4 +223,21 @@ impl Node {
         }
         rpc::PublishReply {}
     }
+}
+
+struct PeerQueue {
+    queue: mpsc::UnboundedSender<Publication>,
+    state: Arc<PeerQueueState>,
+}
+
+#[derive(Default)]
+struct PeerQueueState {
+    /// Memory of the messages that wait.
+    bytes: AtomicUsize,
+    /// The server did not answer the last request.
+    is_failing: AtomicBool,
+}
+
+fn size(publication: &Publication) -> usize {
+    MESSAGE_BYTES + publication.channel.len() + publication.message.len()
 }

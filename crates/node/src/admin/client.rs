@@ -1,0 +1,265 @@
+//! The client of the admin service, for the command line and for servers that create or extend a cluster.
+
+use super::{CALL_TIMEOUT, CreateCluster, Created};
+use crate::admin::status::{ClusterStatus, Description};
+use crate::leadership::timeline::TimelineEvent;
+use crate::peer::endpoint::endpoint;
+use crate::peer::versions::Build;
+use futures::future::BoxFuture;
+use kvorum_cluster::{BASE_LEVEL, ParseAddressError, ReplicaId, ServerId, ShardId};
+use kvorum_proto::admin as rpc;
+use kvorum_proto::admin::admin_client;
+use kvorum_proto::admin::change_request::Change;
+use kvorum_raft::Connector;
+use std::collections::BTreeMap;
+use tonic::Status;
+use tonic::transport::Channel;
+
+/// A connection to the admin service of one server.
+pub struct AdminClient {
+    addr: String,
+    client: admin_client::AdminClient<Channel>,
+}
+
+impl AdminClient {
+    /// Connects to a server's peer port, `host:port`.
+    ///
+    /// # Errors
+    /// [`AdminError::Address`] and [`AdminError::Unreachable`].
+    pub fn connect(addr: &str) -> BoxFuture<'_, Result<AdminClient, AdminError>> {
+        Box::pin(async move {
+            AdminClient::connect_by(&Connector::new(CALL_TIMEOUT, BTreeMap::new()), addr).await
+        })
+    }
+
+    pub(super) async fn connect_by(connector: &Connector, addr: &str) -> Result<AdminClient, AdminError> {
+        let channel =
+            endpoint(addr)?.timeout(CALL_TIMEOUT).connect_with_connector(connector.clone()).await.map_err(
+                |error| AdminError::Unreachable { addr: addr.to_owned(), reason: root_cause(&error) },
+            )?;
+        Ok(AdminClient { addr: addr.to_owned(), client: admin_client::AdminClient::new(channel) })
+    }
+
+    fn refused(&self, status: &Status) -> AdminError {
+        AdminError::Refused { addr: self.addr.clone(), reason: status.message().to_owned() }
+    }
+
+    /// Asks for the server's description.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`].
+    pub fn describe(&mut self) -> BoxFuture<'_, Result<Description, AdminError>> {
+        Box::pin(async move {
+            let reply = self.client.describe(rpc::DescribeRequest {}).await;
+            Ok(Description::from(reply.map_err(|status| self.refused(&status))?.into_inner()))
+        })
+    }
+
+    /// Like [`describe`](Self::describe), for a server that is new to the cluster and may run the first release.
+    pub(super) async fn describe_new(&mut self) -> Result<Description, AdminError> {
+        let description = self.describe().await?;
+        if description.build.level == BASE_LEVEL
+            && let Err(status) = self.client.console(rpc::ConsoleRequest::default()).await
+            && status.code() == tonic::Code::Unimplemented
+        {
+            return Ok(Description { build: Build::first_release(), ..description });
+        }
+        Ok(description)
+    }
+
+    /// Creates a cluster of new servers, one of which must be this server. The shards elect their leaders after this returns.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub fn create_cluster<'a>(
+        &'a mut self,
+        create: &'a CreateCluster,
+    ) -> BoxFuture<'a, Result<Created, AdminError>> {
+        Box::pin(async move {
+            let servers =
+                create.servers.iter().map(|addr| rpc::NewServer { addr: addr.clone(), ..Default::default() });
+            let request = rpc::CreateRequest {
+                servers: servers.collect(),
+                shards: create.shards.into(),
+                replicas: create.replicas.into(),
+                mode: create.mode.to_string(),
+                durability: create.durability.to_string(),
+                databases: create.databases.into(),
+            };
+            let reply = self.client.create(request).await;
+            let rpc::CreateReply { cluster_id, late } =
+                reply.map_err(|status| self.refused(&status))?.into_inner();
+            Ok(Created { cluster_id, late })
+        })
+    }
+
+    /// Asks for the status of the cluster, as the server sees it.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`], also while the server belongs to no cluster.
+    pub fn status(&mut self) -> BoxFuture<'_, Result<ClusterStatus, AdminError>> {
+        Box::pin(async move {
+            let reply = self.client.status(rpc::StatusRequest {}).await;
+            let json = reply.map_err(|status| self.refused(&status))?.into_inner().json;
+            serde_json::from_str(&json)
+                .map_err(|error| AdminError::Refused { addr: self.addr.clone(), reason: error.to_string() })
+        })
+    }
+
+    /// Transfers a shard's leadership to another of its replicas. Has to be sent to the leader's server.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub fn transfer(&mut self, shard: ShardId, to: ReplicaId) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(async move {
+            let request =
+                rpc::TransferRequest { shard: shard.0.into(), to_replica: to.0, ..Default::default() };
+            let reply = self.client.transfer(request).await;
+            reply.map(|_| ()).map_err(|status| self.refused(&status))
+        })
+    }
+
+    /// Asks for the failover timeline of the server, with the oldest event first.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`].
+    pub fn failover_events(&mut self) -> BoxFuture<'_, Result<Vec<TimelineEvent>, AdminError>> {
+        Box::pin(async move {
+            let reply = self.client.failover_events(rpc::FailoverEventsRequest {}).await;
+            let json = reply.map_err(|status| self.refused(&status))?.into_inner().json;
+            serde_json::from_str(&json)
+                .map_err(|error| AdminError::Refused { addr: self.addr.clone(), reason: error.to_string() })
+        })
+    }
+
+    /// Opens the replicas of this server whose logs are in doubt, of one shard or of all, with the logs as they are.
+    /// Acknowledged writes that are missing from these logs may be lost. `by` names the operator who decided this.
+    /// Returns the shards.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] when nothing is in doubt.
+    pub fn trust_log<'a>(
+        &'a mut self,
+        shard: Option<ShardId>,
+        by: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<ShardId>, AdminError>> {
+        Box::pin(async move {
+            let request =
+                rpc::TrustLogRequest { shard: shard.map(|shard| shard.0.into()), by: by.to_owned() };
+            let reply = self.client.trust_log(request).await.map_err(|status| self.refused(&status))?;
+            Ok(reply.into_inner().shards.into_iter().map(|shard| ShardId(shard as u16)).collect())
+        })
+    }
+
+    /// Adds a new server to the cluster and returns its number. Any server of the cluster accepts this request. With
+    /// `rebalance`, replicas move to the new server afterwards.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub fn join<'a>(
+        &'a mut self,
+        new: &'a str,
+        rebalance: bool,
+    ) -> BoxFuture<'a, Result<ServerId, AdminError>> {
+        Box::pin(async move {
+            let request = rpc::JoinRequest { addr: new.to_owned(), rebalance };
+            let reply = self.client.join(request).await.map_err(|status| self.refused(&status))?;
+            Ok(ServerId(reply.into_inner().server))
+        })
+    }
+
+    /// Lets a server that is up leave the cluster. Its replicas move to other servers, which takes a while. With
+    /// `fewer_replicas`, replicas for which no other server is left are given up.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub async fn leave(&mut self, server: ServerId, fewer_replicas: bool) -> Result<(), AdminError> {
+        self.change(Change::Leave(rpc::Leave { server: server.0, fewer_replicas })).await
+    }
+
+    /// Removes a server that is down for good. Its replicas are rebuilt on other servers, if there are enough.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub async fn remove(&mut self, server: ServerId) -> Result<(), AdminError> {
+        self.change(Change::Remove(rpc::Remove { server: server.0 })).await
+    }
+
+    /// Makes a replica the preferred leader of its shard.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub async fn prefer(&mut self, shard: ShardId, replica: ReplicaId) -> Result<(), AdminError> {
+        self.change(Change::Prefer(rpc::Prefer { shard: shard.0.into(), replica: replica.0 })).await
+    }
+
+    /// Spreads replicas and preferred leaders evenly over the servers.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub async fn rebalance(&mut self) -> Result<(), AdminError> {
+        self.change(Change::Rebalance(rpc::Rebalance {})).await
+    }
+
+    /// Sets the number of replicas of each shard, as far as there are enough servers; 0 for the number that it has.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub async fn want_replicas(&mut self, replicas: u16) -> Result<(), AdminError> {
+        self.change(Change::Want(rpc::WantReplicas { replicas: replicas.into() })).await
+    }
+
+    /// Raises the active level to the highest one that all servers know. No server can go back afterwards.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub async fn finish_upgrade(&mut self) -> Result<(), AdminError> {
+        self.change(Change::Finish(rpc::FinishUpgrade {})).await
+    }
+
+    fn change(&mut self, change: Change) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(async move {
+            let request = rpc::ChangeRequest { change: Some(change), ..Default::default() };
+            let reply = self.client.change(request).await;
+            reply.map(|_| ()).map_err(|status| self.refused(&status))
+        })
+    }
+
+    pub(super) async fn adopt(&mut self, request: rpc::AdoptRequest) -> Result<(), AdminError> {
+        let reply = self.client.adopt(request).await;
+        reply.map(|_| ()).map_err(|status| self.refused(&status))
+    }
+}
+
+/// Why an administrative request failed. The text is written for operators.
+#[derive(Debug, thiserror::Error)]
+pub enum AdminError {
+    /// The address is malformed.
+    #[error(transparent)]
+    Address(#[from] ParseAddressError),
+    /// The server does not answer.
+    #[error("server {addr} does not answer: {reason}")]
+    Unreachable {
+        /// The server's peer address.
+        addr: String,
+        /// The error of the connection.
+        reason: String,
+    },
+    /// The server refused the request.
+    #[error("server {addr}: {reason}")]
+    Refused {
+        /// The server's peer address.
+        addr: String,
+        /// The server's reason.
+        reason: String,
+    },
+}
+
+/// The innermost error of a chain, such as "connection refused" instead of "transport error".
+fn root_cause(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
+    while let Some(inner) = cause.source() {
+        cause = inner;
+    }
+    cause.to_string()
+}

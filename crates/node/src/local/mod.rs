@@ -1,0 +1,119 @@
+//! The handles that most parts of a server share: its settings and identity, its view of the cluster, its replicas,
+//! and its tasks. They know nothing of the background jobs that hold them.
+
+pub(crate) mod lifecycle;
+pub(crate) mod shards;
+pub(crate) mod views;
+
+use crate::config::NodeConfig;
+use crate::data_dir::identity::{Identity, IdentityError, Membership};
+use crate::data_dir::topology::TopologyFile;
+use crate::platform::Platform;
+use kvorum_cluster::ServerId;
+use kvorum_raft::Environment;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The identity of a server.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ServerIdentity {
+    /// 40 hex digits, drawn at random at the first start.
+    pub server_hex: String,
+    /// The server's number in the cluster; `None` while it belongs to no cluster.
+    pub server_id: Option<ServerId>,
+    /// The cluster's id; `None` while the server belongs to no cluster.
+    pub cluster_id: Option<String>,
+}
+
+/// This server: its settings, its surroundings and its identity.
+pub(crate) struct LocalServer {
+    config: NodeConfig,
+    platform: Platform,
+    identity: Mutex<Identity>,
+}
+
+impl LocalServer {
+    pub(crate) fn new(config: NodeConfig, platform: Platform, identity: Identity) -> LocalServer {
+        LocalServer { config, platform, identity: Mutex::new(identity) }
+    }
+
+    pub(crate) fn config(&self) -> &NodeConfig {
+        &self.config
+    }
+
+    pub(crate) fn platform(&self) -> &Platform {
+        &self.platform
+    }
+
+    /// The identity of this server.
+    pub(crate) fn identity(&self) -> ServerIdentity {
+        let identity = self.identity.lock();
+        let cluster = identity.cluster.as_ref();
+        ServerIdentity {
+            server_hex: identity.server_hex.clone(),
+            server_id: cluster.map(|cluster| ServerId(cluster.server_id)),
+            cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()),
+        }
+    }
+
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.identity().cluster_id
+    }
+
+    /// The active level that the data directory has recorded.
+    pub(crate) fn level(&self) -> u16 {
+        self.identity.lock().level
+    }
+
+    /// Writes a membership into the identity, durably. A server that has one already keeps it and returns it.
+    pub(crate) fn record_membership(
+        &self,
+        membership: &Membership,
+    ) -> Result<Option<Membership>, IdentityError> {
+        let mut identity = self.identity.lock();
+        if let Some(current) = &identity.cluster {
+            return Ok(Some(current.clone()));
+        }
+        let adopted = identity.with(membership.clone());
+        adopted.save(&*self.platform.disk, &self.config.dir)?;
+        *identity = adopted;
+        Ok(None)
+    }
+
+    pub(crate) fn topology_file(&self) -> TopologyFile {
+        TopologyFile::new(Arc::clone(&self.platform.disk), &self.config.dir)
+    }
+
+    /// The server's membership in a cluster, if it has one.
+    pub(crate) fn membership(&self) -> Option<Membership> {
+        self.identity.lock().cluster.clone()
+    }
+
+    /// Writes a higher active level into the identity, durably. Returns whether it was higher.
+    pub(crate) fn record_level(&self, level: u16) -> Result<bool, IdentityError> {
+        let identity = self.identity.lock().clone();
+        if level <= identity.level {
+            return Ok(false);
+        }
+        // A server with a topology has its membership, so nothing else changes the identity meanwhile.
+        let raised = identity.at_level(level);
+        raised.save(&*self.platform.disk, &self.config.dir)?;
+        *self.identity.lock() = raised;
+        Ok(true)
+    }
+
+    pub(crate) fn environment(&self) -> &Environment {
+        &self.platform.environment
+    }
+
+    /// The environment's clock.
+    pub(crate) fn now(&self) -> Duration {
+        self.environment().now()
+    }
+
+    /// Wall time, milliseconds since the Unix epoch.
+    pub(crate) fn wall_ms(&self) -> u64 {
+        self.platform.time.wall_ms()
+    }
+}

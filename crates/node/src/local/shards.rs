@@ -1,0 +1,63 @@
+//! The open replicas on this server: those of shards, and that of the meta group.
+
+use crate::shard::Shard;
+use kvorum_cluster::ShardId;
+use kvorum_raft::Group;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use tokio::sync::watch;
+
+/// The open replicas on this server.
+#[derive(Default)]
+pub(crate) struct Shards {
+    open: watch::Sender<BTreeMap<ShardId, Shard>>,
+    meta: Mutex<Option<Group>>,
+}
+
+impl Shards {
+    /// This server's replica of a shard, if it has one.
+    pub(crate) fn get(&self, id: ShardId) -> Option<Shard> {
+        self.open.borrow().get(&id).cloned()
+    }
+
+    /// The shards that have a replica on this server.
+    pub(crate) fn all(&self) -> Vec<Shard> {
+        self.open.borrow().values().cloned().collect()
+    }
+
+    /// The same, by their numbers.
+    pub(crate) fn by_id(&self) -> BTreeMap<ShardId, Shard> {
+        self.open.borrow().clone()
+    }
+
+    /// The shards that this server leads and serves.
+    pub(crate) fn led(&self) -> Vec<Shard> {
+        self.open.borrow().values().filter(|shard| shard.serves()).cloned().collect()
+    }
+
+    /// Bytes that the data of each replica take.
+    pub(crate) fn sizes(&self) -> BTreeMap<ShardId, u64> {
+        self.open.borrow().iter().map(|(id, shard)| (*id, shard.used_bytes())).collect()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<ShardId, Shard>> {
+        self.open.subscribe()
+    }
+
+    pub(crate) fn insert(&self, shard: Shard) {
+        self.open.send_modify(|open| _ = open.insert(shard.id(), shard));
+    }
+
+    pub(crate) fn remove(&self, id: ShardId) {
+        self.open.send_modify(|open| _ = open.remove(&id));
+    }
+
+    /// This server's replica of the meta group; `None` until the server belongs to a cluster.
+    pub(crate) fn meta_group(&self) -> Option<Group> {
+        self.meta.lock().clone()
+    }
+
+    pub(crate) fn set_meta_group(&self, group: Group) {
+        *self.meta.lock() = Some(group);
+    }
+}

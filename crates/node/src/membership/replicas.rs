@@ -1,0 +1,231 @@
+//! Opens the replicas that the topology places on this server, and closes and deletes those that have left it.
+
+use super::members;
+use crate::data_dir::applying::Applying;
+use crate::data_dir::running::{Running, RunningError};
+use crate::health::budget::Budgets;
+use crate::health::capacity::Capacity;
+use crate::leadership::follow::LeaderFollower;
+use crate::leadership::transfer::LeaderTransfers;
+use crate::local::LocalServer;
+use crate::local::lifecycle::Lifecycle;
+use crate::local::shards::Shards;
+use crate::local::views::Views;
+use crate::membership::creation::found;
+use crate::membership::replacements::Replacements;
+use crate::shard::Shard;
+use crate::shard::clock::{LogClock, WallClocks};
+use crate::shard::proposer::Proposer;
+use crate::shard::state::ShardState;
+use kvorum_cluster::{Configure, Durability, ReplicaId, ServerId, Stage, Topology};
+use kvorum_raft::wal::Wal;
+use kvorum_raft::{GroupId, Host, HostError, SyncMode};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tracing::{error, info};
+
+/// Pause after a replica could not be opened.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The job that opens and closes the replicas on this server.
+pub(crate) struct LocalReplicas {
+    pub(crate) local: Arc<LocalServer>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) wal: Wal,
+    pub(crate) host: Host,
+    pub(crate) running: Arc<Running>,
+    pub(crate) applying: Applying,
+    pub(crate) views: Arc<Views>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) clocks: Arc<WallClocks>,
+    pub(crate) capacity: Arc<Capacity>,
+    pub(crate) budgets: Arc<Budgets>,
+    pub(crate) transfers: Arc<LeaderTransfers>,
+    pub(crate) replacements: Arc<Replacements>,
+    pub(crate) follower: Arc<LeaderFollower>,
+    /// Groups whose replica on this server has left, and whose data here are deleted.
+    pub(crate) forgotten: BTreeSet<u64>,
+}
+
+impl LocalReplicas {
+    /// Opens a replica for every shard that the topology places on this server. An older replica is closed first.
+    pub(crate) async fn run(mut self, me: ServerId) {
+        let mut views = self.views.subscribe();
+        loop {
+            let view = views.borrow_and_update().clone();
+            let mut failed = false;
+            for shard in view.iter().flat_map(|view| &view.topology.shards) {
+                let topology = &view.as_ref().expect("its shards are looked at").topology;
+                if let Err(error) = self.settle_replica(topology, shard, me).await {
+                    error!(shard = shard.id.0, %error, "cannot open a replica");
+                    failed = true;
+                }
+            }
+            let again = async {
+                if failed {
+                    tokio::time::sleep(FAILURE_PAUSE).await;
+                } else {
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                changed = views.changed() => if changed.is_err() { return },
+                () = self.replacements.log_trusted() => {}
+                () = again => {}
+            }
+        }
+    }
+
+    async fn settle_replica(
+        &mut self,
+        topology: &Arc<Topology>,
+        shard: &kvorum_cluster::Shard,
+        me: ServerId,
+    ) -> Result<(), SettleError> {
+        let Some(named) = shard.replica_on(me) else { return self.vacate(topology, shard).await };
+        if let Some(open) = self.shards.get(shard.id) {
+            // Replica ids only grow, so a topology with a lower id is older.
+            if open.replica() >= named.id {
+                return Ok(());
+            }
+            self.close_replica(open).await;
+        }
+        let tenant = self.running.tenant(shard.group);
+        match &tenant {
+            // The topology is old: it comes from the cache, or the meta group's log is being applied again after a start.
+            Some(tenant) if tenant.replica > named.id => return Ok(()),
+            // The replica has left, but this topology does not show it yet.
+            Some(tenant) if tenant.replica == named.id && tenant.gone => return Ok(()),
+            Some(tenant) if tenant.replica == named.id => {
+                if let Some(doubt) = &tenant.doubt {
+                    self.replacements.request(shard.id, named.id, doubt.clone());
+                    return Ok(());
+                }
+            }
+            _ => {
+                // A founder's log can be older than `running.json`, so it is kept. Any other log here belongs to another replica.
+                if tenant.is_some() || named.stage != Stage::Founder {
+                    // Record this first. Otherwise an old topology could open the old replica again, without its data.
+                    self.running.vacate(shard.group)?;
+                    self.host.forget(GroupId(shard.group)).await?;
+                }
+                let lazy = topology.durability == Durability::QuorumMemory;
+                self.running.occupy(shard.group, named.id, lazy)?;
+                self.forgotten.remove(&shard.group);
+            }
+        }
+        match self.open_replica(topology, shard, named.id).await {
+            Ok(()) => Ok(()),
+            Err(error @ HostError::Lost { .. }) => {
+                self.replacements.request(shard.id, named.id, error.to_string());
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Closes a replica and deletes its data when it should not be on this server any more. Either its group has agreed
+    /// that it has left, or it was replaced on another server while this one was away. Its id stays in `running.json`,
+    /// so that no old topology opens it again.
+    async fn vacate(
+        &mut self,
+        topology: &Topology,
+        shard: &kvorum_cluster::Shard,
+    ) -> Result<(), SettleError> {
+        // A replica with a higher id comes from a newer topology.
+        let is_known = |replica: ReplicaId| replica <= topology.last_replica();
+        if let Some(open) = self.shards.get(shard.id).filter(|open| is_known(open.replica())) {
+            self.close_replica(open).await;
+        }
+        let tenant = self.running.tenant(shard.group).filter(|tenant| is_known(tenant.replica));
+        let Some(tenant) = tenant else { return Ok(()) };
+        if self.forgotten.contains(&shard.group) {
+            return Ok(());
+        }
+        // Record this first: a replica that is not known to have left would start again with an empty log.
+        self.running.vacate(shard.group)?;
+        self.host.forget(GroupId(shard.group)).await?;
+        self.forgotten.insert(shard.group);
+        self.replacements.withdraw(shard.id);
+        info!(shard = shard.id.0, replica = tenant.replica.0, "replica forgotten: it has left its shard");
+        Ok(())
+    }
+
+    /// Opens a replica. The log of its group on this server has to be empty or the replica's own.
+    async fn open_replica(
+        &self,
+        topology: &Arc<Topology>,
+        shard: &kvorum_cluster::Shard,
+        me: ReplicaId,
+    ) -> Result<(), HostError> {
+        self.wal.group(GroupId(shard.group)).set_sync(match topology.durability {
+            Durability::QuorumFsync => SyncMode::Before,
+            Durability::QuorumMemory => SyncMode::Lazy,
+            Durability::None => SyncMode::Never,
+        });
+        let replica = ShardState::new(
+            (shard.id, me),
+            LogClock::new(Arc::clone(&self.clocks)),
+            Arc::clone(&self.views),
+            self.applying.clone(),
+            self.local.platform().observer.clone(),
+        );
+        let group = self.host.open(GroupId(shard.group), me.0, Arc::clone(&replica) as _).await?;
+        // Only replicas that the shard was created with may found its group. If a replica was added or removed since, the group exists.
+        if !shard.changed && shard.replicas.iter().all(|replica| replica.stage == Stage::Founder) {
+            let founder = shard.replicas.first().is_some_and(|first| first.id == me);
+            self.lifecycle.spawn(found(group.clone(), members(topology, shard), founder));
+        }
+        let _there = self.local.platform().threads.of(group.id()).map(Handle::enter);
+        let proposer = Arc::new(Proposer {
+            unshared: AtomicU32::new(0),
+            group: group.clone(),
+            replica: Arc::clone(&replica),
+            wal: self.wal.clone(),
+            environment: self.local.environment().clone(),
+            configuration: Configure::of(topology, shard),
+            views: Arc::clone(&self.views),
+            settled: AtomicU64::new(0),
+            capacity: Arc::clone(&self.capacity),
+            chunk_bytes: self.local.config().chunk_bytes,
+            read_mode: self.local.config().read_mode,
+            timeout: self.local.config().write_timeout,
+        });
+        let handle = Shard::new(
+            (shard.id, me),
+            group,
+            replica,
+            proposer,
+            self.local.environment().clone(),
+            self.local.config(),
+        );
+        self.lifecycle.spawn(Arc::clone(&self.follower).run(handle.clone()));
+        self.shards.insert(handle);
+        self.budgets.divide_memory();
+        info!(shard = shard.id.0, replica = me.0, group = shard.group, "replica opened");
+        Ok(())
+    }
+
+    async fn close_replica(&self, shard: Shard) {
+        self.shards.remove(shard.id());
+        self.transfers.transfer_shard(&shard).await;
+        shard.group().shutdown().await;
+        info!(
+            shard = shard.id().0,
+            replica = shard.replica().0,
+            "replica closed: it has no place here any more"
+        );
+    }
+}
+
+/// Why a replica could not be opened.
+#[derive(Debug, thiserror::Error)]
+enum SettleError {
+    #[error(transparent)]
+    Host(#[from] HostError),
+    #[error(transparent)]
+    Running(#[from] RunningError),
+}

@@ -1,0 +1,287 @@
+//! What other crates ask of a running server. Each method passes the call on to the part that does the work.
+
+use super::Node;
+use crate::config::NodeConfig;
+use crate::error::Failure;
+use crate::health::{metrics, ready};
+use crate::leadership::timeline::{Peer, TimelineEvent};
+use crate::leadership::transfer::{LeaderTransferError, TransferReason};
+use crate::local::ServerIdentity;
+use crate::membership::meta::META_GROUP;
+use crate::peer::console::AnswersConsole;
+use crate::peer::forward::{ForwardError, ForwardedReplies, RunsForwarded};
+use crate::peer::publish::Publication;
+use crate::peer::rpc::CallError;
+use crate::peer::versions::Build;
+use crate::shard::Shard;
+use crate::shard::batch::Batch;
+use futures::future::BoxFuture;
+use kvorum_cluster::{ReplicaId, ServerId, ShardId, View};
+use kvorum_proto::admin as rpc;
+use kvorum_proto::admin::change_request::Change;
+use kvorum_raft::GroupId;
+use kvorum_raft::metrics::Metrics;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::{broadcast, watch};
+
+impl Node {
+    /// The topology and the leaders, as this server knows them; `None` until it belongs to a cluster.
+    pub fn view(&self) -> Option<Arc<View>> {
+        self.0.views.current()
+    }
+
+    /// The same, as a channel that reports changes.
+    pub fn views(&self) -> watch::Receiver<Option<Arc<View>>> {
+        self.0.views.subscribe()
+    }
+
+    /// This server's replica of a shard, if it has one.
+    pub fn shard(&self, id: ShardId) -> Option<Shard> {
+        self.0.shards.get(id)
+    }
+
+    /// All replicas on this server, as a channel that reports changes.
+    pub fn shards(&self) -> watch::Receiver<BTreeMap<ShardId, Shard>> {
+        self.0.shards.subscribe()
+    }
+
+    /// The shards that have a replica on this server.
+    pub fn shards_here(&self) -> Vec<Shard> {
+        self.0.shards.all()
+    }
+
+    /// The identity of this server.
+    pub fn server(&self) -> ServerIdentity {
+        self.0.local.identity()
+    }
+
+    /// The settings of this server.
+    pub fn config(&self) -> &NodeConfig {
+        self.0.local.config()
+    }
+
+    /// The runtime for administration.
+    pub fn runtime(&self) -> &Handle {
+        self.0.lifecycle.runtime()
+    }
+
+    /// The runtime on which the first shard will live when a cluster adopts this server.
+    pub fn runtime_of_first_shard(&self) -> &Handle {
+        // A new cluster numbers the groups of its shards from here on.
+        let group = GroupId(META_GROUP + 1);
+        self.0.local.platform().threads.of(group).unwrap_or(self.runtime())
+    }
+
+    /// The error that stopped the log, if there was one.
+    pub fn wal_failure(&self) -> Option<String> {
+        self.0.wal.failure()
+    }
+
+    /// The longest time that a sync of the log took since the last call.
+    pub fn longest_sync(&self) -> Duration {
+        self.0.wal.longest_sync()
+    }
+
+    /// Resolves when the server cannot continue. The process should then exit, and start again after
+    /// [`Failure::StartAgain`]. Acknowledged writes are safe on a majority.
+    pub async fn failure(&self) -> Failure {
+        self.0.lifecycle.failure().await
+    }
+
+    /// How long ago each shard was last known to have a leader, from the leaders' heartbeats and announcements. Shards that were never seen
+    /// with a leader are missing.
+    pub fn since_led(&self) -> BTreeMap<ShardId, Duration> {
+        self.0.peers.since_led()
+    }
+
+    /// Sets the receiver of messages from other servers. Only the first call has an effect.
+    pub fn on_publication(&self, subscribers: impl Fn(Publication) + Send + Sync + 'static) {
+        self.0.publisher.on_publication(subscribers)
+    }
+
+    /// Sends a message to all other servers of the cluster. Must be called within a runtime.
+    pub fn publish(&self, publication: &Publication) {
+        self.0.publisher.publish(publication)
+    }
+
+    /// Whether publishers should wait, because the other servers have not taken their earlier messages yet.
+    pub fn publishing_lags(&self) -> bool {
+        self.0.publisher.publishing_lags()
+    }
+
+    /// Number of messages that may not have reached another server, once for each server.
+    pub fn lost_publications(&self) -> u64 {
+        self.0.publisher.lost_publications()
+    }
+
+    /// Sets the handler for batches that other servers forward. Only the first call has an effect.
+    pub fn run_forwarded(&self, host: Arc<dyn RunsForwarded>) {
+        self.0.forwarder.run_forwarded(host)
+    }
+
+    /// Has the leader of a shard run a batch for one database.
+    ///
+    /// # Errors
+    /// See [`ForwardError`].
+    pub async fn forward(
+        &self,
+        shard: ShardId,
+        database: u16,
+        protocol: u32,
+        batch: Batch,
+    ) -> Result<ForwardedReplies, ForwardError> {
+        self.0.forwarder.forward(shard, database, protocol, batch).await
+    }
+
+    /// Sets what answers the console's questions of other servers. Only the first call has an effect.
+    pub fn answer_console(&self, host: Arc<dyn AnswersConsole>) {
+        self.0.console.answer_console(host)
+    }
+
+    /// Asks the console of another server.
+    ///
+    /// # Errors
+    /// When it does not answer in time.
+    pub async fn ask_console(
+        &self,
+        server: ServerId,
+        question: String,
+        timeout: Duration,
+    ) -> Result<String, CallError> {
+        self.0.console.ask_console(server, question, timeout).await
+    }
+
+    /// The build of a server, if it is this one or has greeted this one.
+    pub fn build_of(&self, server: ServerId) -> Option<Build> {
+        self.0.greetings.build_of(server)
+    }
+
+    /// Says that an upgrade is under way or waits to be finished, if that is so.
+    pub fn upgrade_notice(&self) -> Option<String> {
+        self.0.greetings.upgrade_notice()
+    }
+
+    /// Transfers the leadership of a shard to replica `to`. Without `to`, it goes to the follower that lags least among
+    /// those that were heard lately. Any server accepts this call. Returns the new leader.
+    ///
+    /// # Errors
+    /// See [`LeaderTransferError`].
+    pub fn transfer(
+        &self,
+        shard: ShardId,
+        to: Option<ReplicaId>,
+    ) -> BoxFuture<'_, Result<ReplicaId, LeaderTransferError>> {
+        self.0.transfers.transfer(shard, to)
+    }
+
+    /// Transfers all leaderships of this server to other servers that can take them. Returns after a bounded time.
+    pub fn transfer_leadership(&self) -> BoxFuture<'_, ()> {
+        self.0.transfers.transfer_leadership()
+    }
+
+    /// Whether this server is transferring the leadership of the shard.
+    pub fn is_transferring(&self, shard: ShardId) -> bool {
+        self.0.transfers.is_transferring(shard)
+    }
+
+    /// Why this server transferred the leadership of a shard, if it did so within the last seconds.
+    pub fn transfer_reason(&self, shard: ShardId) -> Option<TransferReason> {
+        self.0.transfers.transfer_reason(shard)
+    }
+
+    /// The last events of the failover timeline, the oldest first.
+    pub fn timeline(&self) -> Vec<Arc<TimelineEvent>> {
+        self.0.failovers.timeline()
+    }
+
+    /// The same as [`timeline`](Node::timeline), as a list in JSON.
+    pub fn timeline_json(&self) -> String {
+        self.0.failovers.timeline_json()
+    }
+
+    /// How long the current leader of a shard has led it, as far as this server observed.
+    pub fn led_for(&self, shard: ShardId) -> Duration {
+        self.0.failovers.led_for(shard)
+    }
+
+    /// Events of the failover timeline as they happen.
+    pub fn timeline_feed(&self) -> broadcast::Receiver<Arc<TimelineEvent>> {
+        self.0.failovers.timeline_feed()
+    }
+
+    /// Publishes an action of a client to the listeners of the feed only. The timeline does not keep it, because
+    /// frequent actions of clients must not displace events about leaders.
+    pub fn notify_listeners(&self, shard: ShardId, master: String, event: &str, payload: String) {
+        self.0.failovers.notify_listeners(shard, master, event, payload)
+    }
+
+    /// Number of events that [`timeline_feed`](Node::timeline_feed) has carried since the start.
+    pub fn events_told(&self) -> u64 {
+        self.0.failovers.events_told()
+    }
+
+    /// Sets the port at which this server answers Sentinel's commands, and announces it to the other servers; 0 for none.
+    pub fn announce_sentinel(&self, port: u16) {
+        self.0.failovers.announce_sentinel(port)
+    }
+
+    /// All servers of the topology, this one included.
+    pub fn peers(&self) -> BTreeMap<ServerId, Peer> {
+        self.0.failovers.peers()
+    }
+
+    /// Whether this server's disk is full, so that its data must not grow.
+    pub fn is_disk_full(&self) -> bool {
+        self.0.resources.is_disk_full()
+    }
+
+    /// Tells the node whether hardly any memory is left for this process.
+    pub fn set_memory_short(&self, is_short: bool) {
+        self.0.resources.set_memory_short(is_short)
+    }
+
+    /// Whether hardly any memory is left for this process, as it was told last.
+    pub fn is_memory_short(&self) -> bool {
+        self.0.resources.is_memory_short()
+    }
+
+    /// Sets the bytes for the data of this server; `u64::MAX` for no limit.
+    pub fn set_data_memory(&self, bytes: u64) {
+        self.0.budgets.set_data_memory(bytes)
+    }
+
+    /// Whether a server has another topology than this one under the same version.
+    pub fn has_other_topology(&self, server: ServerId) -> bool {
+        self.0.divergence.has_other_topology(server)
+    }
+
+    /// Why this server is not ready; empty when it is ready. A ready server belongs to a cluster. Each of its replicas
+    /// is open, knows its leader and has applied nearly all committed entries.
+    pub fn unready(&self) -> Vec<String> {
+        ready::unready(&self.0.local, &self.0.wal, &self.0.views, &self.0.shards)
+    }
+
+    /// Reports the current values of all metrics. The label `shard` is the shard's number, or `meta` for the meta group.
+    pub fn metrics(&self, out: &mut dyn Metrics) {
+        metrics::report(&self.0.wal, &self.0.views, &self.0.shards, &self.0.publisher, out);
+    }
+
+    /// Asks the leader of the meta group to change the servers of the cluster, or the placement of replicas.
+    ///
+    /// # Errors
+    /// The reason, for the operator who asked.
+    pub fn change(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, String>> {
+        self.0.changes.change(change)
+    }
+
+    /// Changes settings of the whole cluster (see [`kvorum_cluster::SETTINGS`]): all of them, or none. Returns when this server and its replicas have them.
+    ///
+    /// # Errors
+    /// The reason, for the client that asked.
+    pub async fn change_settings(&self, settings: BTreeMap<String, i64>) -> Result<(), String> {
+        self.0.changes.change_settings(settings).await
+    }
+}

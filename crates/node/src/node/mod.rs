@@ -1,0 +1,71 @@
+//! One server of the cluster. [`Node`] assembles the parts, starts the background jobs, and offers the public API.
+//!
+//! No part and no job holds a `Node`: each holds the handles that it uses. Only the admin service, which passes
+//! requests on to all parts, has the whole server.
+
+mod api;
+mod join;
+mod open;
+mod runtimes;
+mod start;
+
+use crate::data_dir::applying::Applying;
+use crate::data_dir::running::Running;
+use crate::health::budget::Budgets;
+use crate::health::capacity::{Capacity, Resources};
+use crate::health::divergence::Divergence;
+use crate::leadership::timeline::Failovers;
+use crate::leadership::transfer::LeaderTransfers;
+use crate::local::LocalServer;
+use crate::local::lifecycle::Lifecycle;
+use crate::local::shards::Shards;
+use crate::local::views::Views;
+use crate::membership::changes::MetaChanges;
+use crate::membership::replacements::Replacements;
+use crate::membership::serving::Serving;
+use crate::node::runtimes::Runtimes;
+use crate::peer::announce::Announcements;
+use crate::peer::console::Console;
+use crate::peer::forward::Forwarder;
+use crate::peer::handshake::Greetings;
+use crate::peer::liveness::Peers;
+use crate::peer::publish::Publisher;
+use crate::shard::clock::WallClocks;
+use kvorum_raft::Host;
+use kvorum_raft::wal::Wal;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// A running server. Clones are cheap and refer to the same server.
+#[derive(Clone)]
+pub struct Node(pub(crate) Arc<Inner>);
+
+/// The parts of a server.
+pub(crate) struct Inner {
+    pub(crate) local: Arc<LocalServer>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) wal: Wal,
+    pub(crate) host: Host,
+    pub(crate) running: Arc<Running>,
+    pub(crate) applying: Applying,
+    pub(crate) views: Arc<Views>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) clocks: Arc<WallClocks>,
+    pub(crate) capacity: Arc<Capacity>,
+    pub(crate) resources: Arc<Resources>,
+    pub(crate) budgets: Arc<Budgets>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) serving: Arc<Serving>,
+    pub(crate) changes: Arc<MetaChanges>,
+    pub(crate) transfers: Arc<LeaderTransfers>,
+    pub(crate) replacements: Arc<Replacements>,
+    pub(crate) divergence: Arc<Divergence>,
+    pub(crate) failovers: Arc<Failovers>,
+    pub(crate) announcements: Arc<Announcements>,
+    pub(crate) greetings: Arc<Greetings>,
+    pub(crate) publisher: Arc<Publisher>,
+    pub(crate) forwarder: Arc<Forwarder>,
+    pub(crate) console: Arc<Console>,
+    /// `None` when the caller owns the runtime.
+    runtimes: Mutex<Option<Runtimes>>,
+}

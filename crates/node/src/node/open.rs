@@ -1,0 +1,185 @@
+//! Opens the data directory and assembles the parts of a server. Each part gets only parts that are made before it, so
+//! they form no cycle.
+
+use super::{Inner, Node};
+use crate::config::NodeConfig;
+use crate::data_dir::applying::Applying;
+use crate::data_dir::identity::IdentityError;
+use crate::data_dir::set_aside::{self, Opened};
+use crate::error::StartError;
+use crate::health::budget::Budgets;
+use crate::health::capacity::{Capacity, Resources};
+use crate::health::divergence::Divergence;
+use crate::leadership::timeline::{Failovers, Introductions};
+use crate::leadership::transfer::LeaderTransfers;
+use crate::local::LocalServer;
+use crate::local::lifecycle::Lifecycle;
+use crate::local::shards::Shards;
+use crate::local::views::Views;
+use crate::membership::changes::MetaChanges;
+use crate::membership::replacements::Replacements;
+use crate::membership::serving::Serving;
+use crate::peer::announce::Announcements;
+use crate::peer::console::Console;
+use crate::peer::forward::Forwarder;
+use crate::peer::handshake::Greetings;
+use crate::peer::liveness::Peers;
+use crate::peer::publish::Publisher;
+use crate::platform::Platform;
+use crate::shard::clock::WallClocks;
+use kvorum_cluster::NewerLevel;
+use kvorum_raft::{Host, HostConfig, RaftTiming, SnapshotConfig};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tracing::info;
+
+impl Node {
+    /// Opens the data directory. Has to be called on the runtime that will run the node.
+    pub(super) fn open(config: NodeConfig, platform: Platform) -> Result<Node, StartError> {
+        let Opened { identity, running, wal, recovery, rejoin } = set_aside::open(&config, &platform)?;
+        if identity.level > config.build.level {
+            let (path, newer) = (config.dir.clone(), NewerLevel(identity.level));
+            return Err(IdentityError::TooNew { path, newer }.into());
+        }
+        let Platform { transport, environment, threads, .. } = &platform;
+        info!(?recovery, "log opened");
+        let timing = RaftTiming {
+            heartbeat_ms: config.timing.heartbeat_ms,
+            election_min_ms: config.timing.election_min_ms,
+            election_max_ms: config.timing.election_max_ms,
+            stall_ms: u64::try_from(config.write_timeout.as_millis()).unwrap_or(u64::MAX),
+            ..RaftTiming::default()
+        };
+        let (server, cluster) = match &identity.cluster {
+            Some(membership) => (membership.server_id, membership.cluster_id.clone()),
+            None => (0, String::new()),
+        };
+        let snapshots = SnapshotConfig { dir: config.dir.join("snapshots"), ..config.snapshots.clone() };
+        let host_config = HostConfig { server, cluster, timing, snapshots, threads: threads.clone() };
+        let host = Host::start(host_config, wal.clone(), Arc::clone(transport), environment.clone())?;
+        let clocks = Arc::new(WallClocks::new(Arc::clone(&platform.time)));
+        let applying = match environment.is_simulated() {
+            true => Applying::default(),
+            false => Applying::open(&*platform.disk, &config.dir),
+        };
+        let local = Arc::new(LocalServer::new(config, platform, identity));
+        let running = Arc::new(running);
+        let lifecycle = Arc::new(Lifecycle::new(
+            Arc::clone(&local),
+            wal.clone(),
+            host.clone(),
+            Arc::clone(&running),
+            Handle::current(),
+            rejoin,
+        ));
+        let views = Views::new();
+        let shards = Arc::new(Shards::default());
+        let capacity = Arc::new(Capacity::default());
+        let introductions = Arc::new(Introductions::default());
+        let resources = Arc::new(Resources::new(Arc::clone(&local), wal.clone(), Arc::clone(&capacity)));
+        let budgets = Arc::new(Budgets::new(Arc::clone(&shards), local.config().data_memory));
+        let peers = Arc::new(Peers::new(Arc::clone(&local), Arc::clone(&shards)));
+        let serving = Arc::new(Serving::new(Arc::clone(&local), Arc::clone(&shards), Arc::clone(&peers)));
+        let changes = Arc::new(MetaChanges {
+            local: Arc::clone(&local),
+            views: Arc::clone(&views),
+            shards: Arc::clone(&shards),
+            peers: Arc::clone(&peers),
+            serving: Arc::clone(&serving),
+        });
+        let transfers = Arc::new(LeaderTransfers::new(
+            Arc::clone(&local),
+            Arc::clone(&views),
+            Arc::clone(&shards),
+            Arc::clone(&resources),
+            Arc::clone(&peers),
+            Arc::clone(&changes),
+            lifecycle.runtime().clone(),
+        ));
+        let replacements = Arc::new(Replacements::new(
+            Arc::clone(&local),
+            Arc::clone(&running),
+            Arc::clone(&views),
+            Arc::clone(&shards),
+            Arc::clone(&changes),
+        ));
+        let divergence = Arc::new(Divergence::new(
+            Arc::clone(&lifecycle),
+            Arc::clone(&views),
+            Arc::clone(&shards),
+            Arc::clone(&transfers),
+            Arc::clone(&replacements),
+        ));
+        let failovers = Arc::new(Failovers::new(
+            Arc::clone(&local),
+            Arc::clone(&views),
+            Arc::clone(&peers),
+            Arc::clone(&introductions),
+        ));
+        let announcements = Arc::new(Announcements {
+            local: Arc::clone(&local),
+            wal: wal.clone(),
+            host: host.clone(),
+            running: Arc::clone(&running),
+            views: Arc::clone(&views),
+            shards: Arc::clone(&shards),
+            clocks: Arc::clone(&clocks),
+            capacity: Arc::clone(&capacity),
+            resources: Arc::clone(&resources),
+            budgets: Arc::clone(&budgets),
+            peers: Arc::clone(&peers),
+            serving: Arc::clone(&serving),
+            divergence: Arc::clone(&divergence),
+            introductions: Arc::clone(&introductions),
+        });
+        let greetings = Arc::new(Greetings::new(
+            Arc::clone(&local),
+            Arc::clone(&lifecycle),
+            Arc::clone(&running),
+            Arc::clone(&views),
+        ));
+        let publisher = Arc::new(Publisher::new(
+            Arc::clone(&local),
+            Arc::clone(&running),
+            Arc::clone(&views),
+            Arc::clone(&peers),
+        ));
+        let forwarder = Arc::new(Forwarder::new(
+            Arc::clone(&local),
+            Arc::clone(&views),
+            Arc::clone(&shards),
+            Arc::clone(&peers),
+        ));
+        let console = Arc::new(Console::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&peers)));
+        announcements.register();
+        greetings.register(&host);
+        Ok(Node(Arc::new(Inner {
+            local,
+            lifecycle,
+            wal,
+            host,
+            running,
+            applying,
+            views,
+            shards,
+            clocks,
+            capacity,
+            resources,
+            budgets,
+            peers,
+            serving,
+            changes,
+            transfers,
+            replacements,
+            divergence,
+            failovers,
+            announcements,
+            greetings,
+            publisher,
+            forwarder,
+            console,
+            runtimes: Mutex::new(None),
+        })))
+    }
+}

@@ -1,0 +1,62 @@
+//! Carries the questions and answers of the web console between servers, over the peer port. It does not read them.
+
+use crate::local::LocalServer;
+use crate::local::views::Views;
+use crate::peer::liveness::Peers;
+use crate::peer::rpc::{Answer, Call, CallError};
+use kvorum_cluster::ServerId;
+use kvorum_proto::admin as rpc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// Answers the console's questions of other servers.
+pub trait AnswersConsole: Send + Sync {
+    /// Answers a question.
+    fn answer(&self, question: &str) -> String;
+}
+
+/// Asks the consoles of the other servers, and answers them.
+pub(crate) struct Console {
+    local: Arc<LocalServer>,
+    views: Arc<Views>,
+    peers: Arc<Peers>,
+    handler: OnceLock<Arc<dyn AnswersConsole>>,
+}
+
+impl Console {
+    pub(crate) fn new(local: Arc<LocalServer>, views: Arc<Views>, peers: Arc<Peers>) -> Console {
+        Console { local, views, peers, handler: OnceLock::default() }
+    }
+
+    /// Sets what answers the console's questions of other servers. Only the first call has an effect.
+    pub(crate) fn answer_console(&self, host: Arc<dyn AnswersConsole>) {
+        let _ = self.handler.set(host);
+    }
+
+    /// Asks the console of another server.
+    pub(crate) async fn ask_console(
+        &self,
+        server: ServerId,
+        question: String,
+        timeout: Duration,
+    ) -> Result<String, CallError> {
+        let view = self.views.current().ok_or("this server belongs to no cluster")?;
+        let addr = view.topology.server(server).ok_or("there is no such server")?.peer_addr();
+        let request = rpc::ConsoleRequest { cluster_id: view.topology.cluster_id.clone(), question };
+        match self.peers.rpc().call(server, &addr, Call::Console(request), timeout).await? {
+            Answer::Console(reply) => Ok(reply.answer),
+            _ => Err("an answer to another question".into()),
+        }
+    }
+
+    pub(crate) fn answer_console_request(
+        &self,
+        request: &rpc::ConsoleRequest,
+    ) -> Result<rpc::ConsoleReply, String> {
+        if self.local.identity().cluster_id.as_deref() != Some(&*request.cluster_id) {
+            return Err("another cluster".to_owned());
+        }
+        let host = self.handler.get().ok_or("this server has no console yet")?;
+        Ok(rpc::ConsoleReply { answer: host.answer(&request.question) })
+    }
+}
