@@ -69,3 +69,6 @@ pub(crate) struct Inner {
     /// `None` when the caller owns the runtime.
     runtimes: Mutex<Option<Runtimes>>,
 }
+
+#[cfg(test)]
+mod tests;
