@@ -1,4 +1,4 @@
-//! Checks that the tour in the README gives exactly the output that the README shows.
+//! Checks that the tour in `docs/getting-started.md` gives exactly the output that the page shows.
 //!
 //! A fenced block after a line `<!-- tour -->` is a terminal session: a line that starts with `$ ` is a command, and
 //! the lines up to the next command are its output. The test uses free ports and translates them back in the output.
@@ -12,6 +12,7 @@ use kvorum_testkit::cluster::dev::Playground;
 use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
 
+const PAGE: &str = "docs/getting-started.md";
 const DEFAULT_BASE: u16 = 7100;
 const SERVERS: u16 = 3;
 
@@ -21,10 +22,10 @@ struct Step {
     output: String,
 }
 
-fn steps(readme: &str) -> Vec<Step> {
+fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let (mut marked, mut inside) = (false, false);
-    for (number, line) in readme.lines().enumerate() {
+    for (number, line) in page.lines().enumerate() {
         if line.trim() == "<!-- tour -->" {
             marked = true;
         } else if line.starts_with("```") {
@@ -41,7 +42,7 @@ fn steps(readme: &str) -> Vec<Step> {
                     step.output.push_str(line);
                     step.output.push('\n');
                 }
-                (None, None) => panic!("README line {}: output before any command", number + 1),
+                (None, None) => panic!("{PAGE} line {}: output before any command", number + 1),
             }
         }
     }
@@ -82,10 +83,10 @@ fn run(command: &str, dir: &Path) -> Result<String> {
 }
 
 #[test]
-fn the_tour_in_the_readme_is_true() -> Result<()> {
-    let readme = std::fs::read_to_string(binary::workspace().join("README.md")).context("README.md")?;
-    let steps = steps(&readme);
-    ensure!(steps.len() >= 5, "the README has a tour of {} commands only", steps.len());
+fn the_tour_prints_what_the_page_shows() -> Result<()> {
+    let page = std::fs::read_to_string(binary::workspace().join(PAGE)).context(PAGE)?;
+    let steps = steps(&page);
+    ensure!(steps.len() >= 5, "{PAGE} has a tour of {} commands only", steps.len());
     let (dir, ports) = (tempfile::tempdir()?, PortBlock::take()?);
     let base = ports.base();
     let sentinel = ports.sentinel();
@@ -94,13 +95,7 @@ fn the_tour_in_the_readme_is_true() -> Result<()> {
     for step in &steps {
         let said = run(&moved(&step.command, DEFAULT_BASE, base), dir.path())?;
         let said = moved(&said, base, DEFAULT_BASE);
-        assert_eq!(
-            said.trim_end(),
-            step.output.trim_end(),
-            "README.md line {}: $ {}",
-            step.line,
-            step.command
-        );
+        assert_eq!(said.trim_end(), step.output.trim_end(), "{PAGE} line {}: $ {}", step.line, step.command);
     }
     assert_eq!(playground.interrupt()?.0.code(), Some(0));
     Ok(())
@@ -108,9 +103,9 @@ fn the_tour_in_the_readme_is_true() -> Result<()> {
 
 #[test]
 fn blocks_without_the_mark_are_not_part_of_the_tour() {
-    let readme = "```sh\n$ not this\n```\n<!-- tour -->\n```console\n$ echo 1\n1\n$ echo 7101 71010\n7101 71010\n```\n\
-                  <!-- tour -->\ntext\n```\n$ nor this\n```\n";
-    let found = steps(readme);
+    let page = "```sh\n$ not this\n```\n<!-- tour -->\n```console\n$ echo 1\n1\n$ echo 7101 71010\n7101 71010\n```\n\
+                <!-- tour -->\ntext\n```\n$ nor this\n```\n";
+    let found = steps(page);
     let found: Vec<_> = found.iter().map(|s| (s.line, s.command.as_str(), s.output.as_str())).collect();
     assert_eq!(found, [(6, "echo 1", "1\n"), (8, "echo 7101 71010", "7101 71010\n")]);
     assert_eq!(moved("a7101: 71010 -> 127.0.0.1:7399", 7100, 20_000), "a20001: 71010 -> 127.0.0.1:20299");
