@@ -6,7 +6,7 @@
 #
 # Cluster-aware clients connect to each server at the address that the server announces. So each server has different ports,
 # and they are published under the same numbers. Clients of Redis Sentinel find the servers at 26379, 26380 and 26381. For
-# clients on other machines, first read "Ports" in docs/operating.md, then set both of these variables:
+# clients on other machines, first read "Network and security" in docs/production.md, then set both of these variables:
 #   KVORUM_PUBLISH        the address of this machine on which the ports are published; 0.0.0.0 for all addresses
 #   KVORUM_ANNOUNCE_HOST  the name or address at which clients reach this machine
 #

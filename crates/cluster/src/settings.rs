@@ -11,7 +11,7 @@ pub struct ClusterSetting {
     pub name: &'static str,
     /// A name that it had in earlier versions of Redis.
     pub old_name: Option<&'static str>,
-    /// Its purpose, for `docs/operating.md`.
+    /// Its purpose, for `docs/configuration.md`.
     pub about: &'static str,
     /// The unit of its value.
     pub unit: Unit,

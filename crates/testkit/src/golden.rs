@@ -23,7 +23,7 @@
 //! @like                        `*` in the expected text stands for any text
 //! @range 90 100                the reply is an integer from 90 to 100; the script has no expected text
 //! @member                      the reply is one of the expected lines
-//! @differs <id>                does not compare the reply with Redis; docs/differences.md has the reason with this name
+//! @differs <id>                does not compare the reply with Redis; docs/compatibility.md has the reason with this name
 //! ```
 //!
 //! The text of a reply is the same in RESP2 and RESP3. The types of RESP3 replies are compared with a real Redis ([`Played`]).
@@ -173,7 +173,7 @@ impl Script {
                     }
                     ("differs", _) => {
                         let id = rest.split([' ', ':']).next().unwrap_or_default();
-                        ensure!(reasons.contains_key(id), "{}: docs/differences.md knows no {id:?}", at());
+                        ensure!(reasons.contains_key(id), "{}: docs/compatibility.md knows no {id:?}", at());
                         differs = true;
                     }
                     _ => bail!("{}: no such directive", at()),
@@ -422,12 +422,12 @@ fn is_like(pattern: &str, text: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// The accepted differences between Kvorum and Redis, with their reasons: the table of docs/differences.md.
+/// The accepted differences between Kvorum and Redis, with their reasons: the table of docs/compatibility.md.
 ///
 /// # Errors
 /// When the file cannot be read, or has no table.
 pub fn reasons() -> Result<BTreeMap<String, String>> {
-    let path = workspace().join("docs/differences.md");
+    let path = workspace().join("docs/compatibility.md");
     let text = std::fs::read_to_string(&path).with_context(|| format!("{}", path.display()))?;
     let row = |line: &str| {
         let mut cells = line.strip_prefix("| `")?.splitn(2, '`');

@@ -1,5 +1,5 @@
 //! Checks that the simulation finds bugs that it was not written for. Each known bug is enabled again, and seeds run
-//! until one violates an invariant. `docs/testing.md` shows how many seeds that takes.
+//! until one violates an invariant.
 
 use std::process::Command;
 

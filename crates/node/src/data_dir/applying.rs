@@ -1,5 +1,5 @@
 //! The file `applying` names the command that each replica is in the middle of, if that command could end the process. So the next start can
-//! tell the operator which entry it was. See docs/data-on-disk.md.
+//! tell the operator which entry it was. See docs/internals/formats.md.
 //!
 //! A write to the file for every command would cost too much. It is made before a command that is long, runs a script or decodes a payload,
 //! and after a panic. The file is never synced, and errors are ignored: no data depend on it.
@@ -104,7 +104,7 @@ impl Trail<'_> {
         let before = std::mem::replace(&mut self.command, command.name);
         let is_due = match self.is_noted {
             true => before != command.name,
-            false => is_long || command.group == "scripting" || command.has_payload(),
+            false => is_long || command.is_scripting() || command.has_payload(),
         };
         if is_due {
             self.note();

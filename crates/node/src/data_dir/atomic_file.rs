@@ -1,4 +1,4 @@
-//! Small text files that are always replaced as a whole. A server reads them before it can open anything else. See docs/data-on-disk.md.
+//! Small text files that are always replaced as a whole. A server reads them before it can open anything else. See docs/internals/formats.md.
 
 use kvorum_raft::disk::Disk;
 use std::io;

@@ -2,7 +2,7 @@
 //!
 //! Scripts in the log are not here. They must end alike on every replica, so no client can kill them.
 
-use kvorum_keyspace::{Command, Demand};
+use kvorum_keyspace::{Command, Demand, Flags};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,17 +35,14 @@ pub(crate) enum Found {
 
 /// Whether a command ends running functions (`Some(true)`) or scripts (`Some(false)`).
 pub(crate) fn kills(command: &Command) -> Option<bool> {
-    match command.name {
-        "script|kill" => Some(false),
-        "function|kill" => Some(true),
-        _ => None,
-    }
+    let kills_function = command.flags.has(Flags::KILLS_FUNCTION);
+    (kills_function || command.flags.has(Flags::KILLS_SCRIPT)).then_some(kills_function)
 }
 
 impl LongScripts {
     /// Adds the script that a command runs.
     pub(crate) fn add(&self, command: &Command) -> Running<'_> {
-        let is_function = command.name == "fcall_ro";
+        let is_function = command.flags.has(Flags::CALLS_FUNCTION);
         let script = Arc::new(LongScript { is_function, is_killed: AtomicBool::new(false) });
         self.0.lock().push(Arc::clone(&script));
         Running(self, script)

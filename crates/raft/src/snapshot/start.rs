@@ -1,6 +1,6 @@
 //! Starts a replica from its newest intact snapshot and the log behind it.
 //!
-//! `docs/data-on-disk.md` has the rules. No acknowledged entry may be missing after the start. Where that cannot be shown, the
+//! `docs/internals/formats.md` has the rules. No acknowledged entry may be missing after the start. Where that cannot be shown, the
 //! replica does not start.
 
 use std::{io, path::PathBuf, sync::Arc};

@@ -4,7 +4,7 @@
 //! call changes the group's state in memory at once, so that reads see the change, and queues a request. Its callback
 //! acknowledges the request once it is as durable as [`SyncMode`] asks. The writer takes the queued requests of all
 //! groups, with the same share of bytes for each group, and writes them as one frame. It syncs once if any of them
-//! needs a sync, then runs the callbacks in order. `docs/data-on-disk.md` describes the format and the rules of
+//! needs a sync, then runs the callbacks in order. `docs/internals/formats.md` describes the format and the rules of
 //! recovery.
 //!
 //! Contract:

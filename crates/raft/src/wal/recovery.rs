@@ -1,6 +1,6 @@
 //! Recovery at start: reads the segments, distinguishes a torn tail from damage, and rebuilds the groups.
 //!
-//! `docs/data-on-disk.md` describes the rules. Nothing on disk is changed before the whole log was read and found
+//! `docs/internals/formats.md` describes the rules. Nothing on disk is changed before the whole log was read and found
 //! intact. Segments are read one [window](Window) at a time, so that a start needs little memory.
 
 use std::{

@@ -230,7 +230,7 @@ fn documented() -> String {
 #[test]
 fn the_documentation_lists_the_commands_of_the_table() {
     const BEGIN: &str =
-        "<!-- From the command table. UPDATE_DOCS=1 cargo nextest run -p kvorum documentation_lists -->\n\n";
+        "<!-- From the command table. UPDATE_DOCS=1 cargo test -p kvorum documentation_lists -->\n\n";
     const END: &str = "<!-- End of the commands -->";
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/commands.md");
     let text = std::fs::read_to_string(&path).unwrap();
@@ -246,10 +246,10 @@ fn the_documentation_lists_the_commands_of_the_table() {
     }
 }
 
-/// Each command of Redis 7.0, Redis 8.2 and Valkey 9.1 works here, or `docs/differences.md` says why it does not.
+/// Each command of Redis 7.0, Redis 8.2 and Valkey 9.1 works here, or `docs/compatibility.md` says why it does not.
 #[test]
 fn each_command_of_others_exists_or_has_a_reason() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/differences.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compatibility.md");
     let text = std::fs::read_to_string(path).unwrap();
     let (_, section) = text.split_once("## Missing commands\n").unwrap();
     let section = section.split("\n## ").next().unwrap();

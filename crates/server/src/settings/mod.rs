@@ -1,7 +1,7 @@
 //! The settings of a server.
 //!
 //! The list below is the one place that defines a setting: its name, type, default and range, and whether CONFIG SET can change it. The
-//! configuration file, the environment, the flags of `kvorum server`, CONFIG GET, SET and REWRITE, and the tables in `docs/operating.md` follow from it. A setting is
+//! configuration file, the environment, the flags of `kvorum server`, CONFIG GET, SET and REWRITE, and the tables in `docs/configuration.md` follow from it. A setting is
 //! called `base-port` in the file, `KVORUM_BASE_PORT` in the environment and `--base-port` on the command line.
 //!
 //! Settings of the whole cluster are defined in the crate `cluster`, because the meta group's log has their values. Durability, mode, shards and slots
@@ -482,9 +482,10 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_the_settings() {
-        const BEGIN: &str = "<!-- From the list of settings. UPDATE_DOCS=1 cargo nextest run -p kvorum documentation_lists -->\n\n";
+        const BEGIN: &str =
+            "<!-- From the list of settings. UPDATE_DOCS=1 cargo test -p kvorum documentation_lists -->\n\n";
         const END: &str = "\n<!-- End of the settings -->";
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operating.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
         let text = std::fs::read_to_string(path).unwrap();
         let mut parts = text.split(BEGIN);
         let mut wanted = parts.next().unwrap().to_owned();
@@ -495,7 +496,7 @@ mod tests {
         if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::write(path, wanted).unwrap();
         } else {
-            assert!(text == wanted, "docs/operating.md is not what the list says: see the comment there");
+            assert!(text == wanted, "docs/configuration.md is not what the list says: see the comment there");
         }
     }
 }

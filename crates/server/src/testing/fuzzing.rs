@@ -12,7 +12,6 @@ use crate::sentinel::testing as sentinel;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::Mode;
 use kvorum_keyspace::{Command, Keyspace, Run, Settings, Sink};
-use kvorum_node::ReplySink as _;
 use std::sync::LazyLock;
 
 /// The largest argument.

@@ -463,15 +463,15 @@ fn agree(argv: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
         // RESTORE checks the payload.
         "DUMP" => same_type,
         "HELLO" => without_identity(ours) == without_identity(theirs),
-        // Redis 7.0 takes the lowest rank for a positive one: `newer` in docs/differences.md.
+        // Redis 7.0 takes the lowest rank for a positive one: `newer` in docs/compatibility.md.
         "LPOS" => matches!(ours, Reply::Error(text) if text.starts_with(b"ERR value is out of range, value")),
-        // `frequency` in docs/differences.md.
+        // `frequency` in docs/compatibility.md.
         "OBJECT" if word(1) == "FREQ" => true,
-        // Redis shares small integers and their time of last use: `refcount` in docs/differences.md.
+        // Redis shares small integers and their time of last use: `refcount` in docs/compatibility.md.
         "OBJECT" if matches!(word(1).as_str(), "IDLETIME" | "REFCOUNT") => same_type,
         "CLIENT" => matches!(word(1).as_str(), "ID" | "INFO" | "LIST" | "HELP") && same_type,
         "CONFIG" if word(1) == "GET" => ours.clone().sorted() == theirs.clone().sorted(),
-        // A command may be slow on only one server; `memory` in docs/differences.md.
+        // A command may be slow on only one server; `memory` in docs/compatibility.md.
         "SLOWLOG" => matches!(word(1).as_str(), "GET" | "LEN") && same_type,
         // The list of all commands: Redis has more of them, in another order.
         "COMMAND" => argv.len() <= 2 && same_type,

@@ -2,7 +2,7 @@
 //! entry was made of.
 
 use super::ShardState;
-use super::read::{read_item, refuse, runs_script};
+use super::read::{read_item, refuse};
 use crate::data_dir::applying::Trail;
 use crate::shard::blocked::Waiter as Waits;
 use crate::shard::blocked::Wakeups;
@@ -303,7 +303,7 @@ impl<'a, 'm> Replies<'a, 'm> {
                 let item = batch.item(self.command);
                 let argv = item.argv().expect("a batch holds what it packed itself");
                 let mut read = || read_item(machine, batch, (&item, &argv), terms, &mut **out);
-                let is_long = runs_script(item.command)
+                let is_long = item.command.is_scripting()
                     || machine.is_long(item.command, item.db, (&argv, None), &mut self.work);
                 if let Err(refusal) = if is_long { block_in_place(read) } else { read() } {
                     refuse(&mut **out, refusal);

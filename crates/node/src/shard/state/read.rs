@@ -7,7 +7,7 @@ use crate::shard::long_scripts::{Found, kills};
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{ReadTerms, Refusal, ShardMachine};
 use kvorum_keyspace::command::transaction::refused;
-use kvorum_keyspace::{Args, Command, Demand, Keys, argv};
+use kvorum_keyspace::{Args, Demand, Keys, argv};
 use kvorum_raft::block_in_place;
 use parking_lot::RwLockReadGuard;
 use std::ops::Range;
@@ -64,7 +64,7 @@ impl ShardState {
         while next < batch.len() {
             // A script may run for a second, so other commands do not share its hold of the lock.
             let end = batch.len().min(next + READ_SLICE);
-            let end = (next..end).find(|&n| runs_script(batch.command(n))).unwrap_or(end);
+            let end = (next..end).find(|&n| batch.command(n).is_scripting()).unwrap_or(end);
             let lock = || self.machine.try_read().ok_or(Pause::Locked(next));
             if end > next {
                 let machine = lock()?;
@@ -107,7 +107,7 @@ impl ShardState {
         let machine = self.with(ShardMachine::frozen);
         let terms = machine.terms(now_ms(&machine));
         let command = batch.command(n);
-        let script = runs_script(command).then(|| self.long_scripts.add(command));
+        let script = command.is_scripting().then(|| self.long_scripts.add(command));
         let demand = || script.as_ref().map_or(Demand::Continue, |script| script.demand());
         let mut watch = Stopwatch::start(out.slow_after());
         let outcome = block_in_place(|| {
@@ -201,11 +201,6 @@ fn fetch<'a>(machine: &ShardMachine, batch: &'a Batch, reads: Range<usize>) -> K
     machine
         .keyspace()
         .fetch(keys, false, |n, index| argv::argument(item(n).packed, index).unwrap_or_default())
-}
-
-/// Whether a command runs a script or a function, or is about them.
-pub(super) fn runs_script(command: &Command) -> bool {
-    command.group == "scripting"
 }
 
 /// Runs reads under one hold of the lock, until `out` is full. `work` is that of [`ShardMachine::is_long`].
