@@ -48,7 +48,7 @@ struct Inner {
     chunk_bytes: usize,
     stale_bound: Duration,
     freshness: Mutex<Freshness>,
-    /// Whether this replica held its lease when [`Shard::record_lease`] last looked.
+    /// Whether this replica held its lease when [`Shard::record_lease`] last looked, or has answered a read since.
     led: AtomicBool,
     runtime: Handle,
 }
@@ -322,7 +322,11 @@ impl Shard {
             }
         }
         match tokio::time::timeout(ROUND_TIMEOUT, self.0.group.read_index()).await {
-            Ok(Ok(())) => Ok(()),
+            Ok(Ok(())) => {
+                // Clients may keep what they read now, and without a lease this replica may miss its next change.
+                self.0.led.store(true, Ordering::Relaxed);
+                Ok(())
+            }
             Ok(Err(_)) | Err(_) => Err(ReadError::NotLeader),
         }
     }

@@ -226,6 +226,25 @@ async fn clients_of_a_leader_that_is_cut_off_learn_that_they_miss_changes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn clients_that_read_without_a_lease_learn_again_that_they_may_miss_changes() {
+    let town = Town::new(Durability::QuorumFsync).await;
+    let leader = town.leader(&[1, 2, 3]).await;
+    let (shard, losses) = (town.shard(leader).unwrap(), Arc::new(Losses::default()));
+    shard.set_change_listener(Arc::clone(&losses) as Arc<dyn ChangeListener>);
+    sleep(Duration::from_secs(1)).await;
+    // A transfer that cannot succeed ends the lease, but not the leadership.
+    let target = leader % 3 + 1;
+    let to = town.shard(target).unwrap().replica();
+    town.isolate(target);
+    assert!(timeout(Duration::from_millis(10), shard.group().transfer_leader(to.0)).await.is_err());
+    shard.record_lease();
+    assert_eq!(losses.0.load(Ordering::Relaxed), 1);
+    assert_eq!(shard.read(&batch("GET k"), &mut Text::default()).await, Ok(()));
+    shard.record_lease();
+    assert_eq!(losses.0.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn messages_that_were_held_up_do_not_arrive_after_later_ones() {
     let town = Town::new(Durability::QuorumFsync).await;
     let node = town.node(1);
