@@ -106,12 +106,14 @@ impl BatchOutcome {
 impl Deref for BatchOutcome {
     type Target = RespSink;
 
+    #[inline]
     fn deref(&self) -> &RespSink {
         &self.sink
     }
 }
 
 impl DerefMut for BatchOutcome {
+    #[inline]
     fn deref_mut(&mut self) -> &mut RespSink {
         &mut self.sink
     }
@@ -126,10 +128,12 @@ impl Sink for BatchOutcome {
         self.sink.error(text);
     }
 
+    #[inline]
     fn int(&mut self, value: i64) {
         self.sink.int(value);
     }
 
+    #[inline]
     fn bulk(&mut self, bytes: &[u8]) {
         self.sink.bulk(bytes);
     }
@@ -190,6 +194,7 @@ impl Sink for BatchOutcome {
         self.sink.verbatim(format, text);
     }
 
+    #[inline]
     fn ok(&mut self) {
         self.sink.ok();
     }
@@ -227,6 +232,7 @@ impl ReplySink for BatchOutcome {
         self.sink.not_served(slot);
     }
 
+    #[inline]
     fn mark(&self) -> usize {
         self.sink.mark()
     }
@@ -237,6 +243,7 @@ impl ReplySink for BatchOutcome {
         self.clear_effects();
     }
 
+    #[inline]
     fn is_full(&self) -> bool {
         self.sink.is_full()
     }
@@ -251,6 +258,7 @@ impl ReplySink for BatchOutcome {
         self.waiter = Some(waiter);
     }
 
+    #[inline]
     fn slow_after(&self) -> Option<Duration> {
         self.slow_after
     }
