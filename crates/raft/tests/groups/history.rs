@@ -7,6 +7,16 @@ use crate::cluster::{Cluster, GROUP, eventually, put, text};
 /// ten more, which the follower loses. Then that follower and the third server elect a leader of their own, and write fifteen
 /// other entries.
 async fn fork_and_meet(same_term: bool) {
+    for _ in 0..10 {
+        if try_fork_and_meet(same_term).await {
+            return;
+        }
+    }
+    panic!("the two leaders never had the wanted terms");
+}
+
+/// Returns `false` before the histories meet if a split vote has given the second leader another term than the wanted one.
+async fn try_fork_and_meet(same_term: bool) -> bool {
     let mut cluster = Cluster::with_group().await;
     let first = cluster.leader().await;
     let [second, third] = cluster.others(first)[..] else { panic!("three servers") };
@@ -36,7 +46,9 @@ async fn fork_and_meet(same_term: bool) {
         put(cluster.server(other).group(), text(number)).await;
     }
     let terms = [leader, other].map(|id| cluster.server(id).status().term);
-    assert_eq!(terms[0] == terms[1], same_term, "{terms:?}");
+    if (terms[0] == terms[1]) != same_term {
+        return false;
+    }
 
     cluster.network.heal();
     let reason = eventually("the old leader stops", || cluster.server(leader).status().failed.clone()).await;
@@ -45,6 +57,7 @@ async fn fork_and_meet(same_term: bool) {
     assert_eq!(cluster.server(leader).machine().contents(), expected, "nothing was replaced or added");
     let other = cluster.leader_among(&[forgetful, third]).await;
     put(cluster.server(other).group(), text(200)).await;
+    true
 }
 
 #[tokio::test(flavor = "multi_thread")]
