@@ -1,22 +1,4 @@
-//! Measurements that compare Kvorum with a real Redis in the same run.
-//!
-//! | module | content |
-//! |---|---|
-//! | [`cluster`] | SET and GET on three servers with three shards |
-//! | [`scaling`] | SET and GET for several numbers of connections and shards |
-//! | [`server`] | the string tests of redis-benchmark on one server |
-//! | [`latency`] | the latency of SETs at a fixed rate |
-//! | [`commands`] | the processor time of commands, and the delays that long ones cause |
-//! | [`sessions`] | the processor time of a page view with a session of ASP.NET |
-//! | [`memory`], [`elements`] | bytes per key, and per element of a collection |
-//! | [`snapshot`] | the latency of GET and SET while a snapshot is written |
-//! | [`restart`] | the time of a start with a million keys |
-//! | [`idle`] | the processor time of an idle cluster |
-//! | [`waiting`] | clients that wait for a key or for a message |
-//! | [`console`] | the cost of open pages of the web console |
-//! | [`soak`] | full load for a long time |
-//! | [`workload`] | the measured systems, and the requests to them |
-//! | [`figures`], [`report`], [`plot`] | medians, the table with its conditions, the plot |
+//! What all measurements share: the measured systems and the requests to them ([`workload`]), medians, tables and plots.
 //!
 //! The compared systems run in turns, round by round, on the same machine, so that a disturbance affects all of them. Servers,
 //! replicas and the load generator share the machine. Absolute figures depend on the machine; ratios are more general.
