@@ -137,7 +137,6 @@ async fn its_replies_have_the_shape_of_a_real_sentinels() -> Result<()> {
         "SENTINEL PENDING-SCRIPTS",
         "SENTINEL RESET nosuch",
         "SENTINEL INFO-CACHE nosuch",
-        "SENTINEL HELP",
         "PING",
         "PING x",
         "PING x y",

@@ -21,6 +21,7 @@ const CHANGES: &[(u16, &str)] = &[
     ),
     (2, "WATCH of an absent key notices that the key was written and removed again."),
     (2, "XSETID refuses an id below that of a deleted entry."),
+    (2, "HELP of OBJECT, SCRIPT, FUNCTION, XGROUP and XINFO has Kvorum's own texts, also in scripts."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

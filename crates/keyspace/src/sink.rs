@@ -83,11 +83,6 @@ pub trait Sink {
     fn ok(&mut self) {
         self.simple("OK");
     }
-    /// The lines of a HELP subcommand.
-    fn help(&mut self, lines: &[&str]) {
-        self.array(lines.len());
-        lines.iter().for_each(|line| self.simple(line));
-    }
 }
 
 /// Takes the replies to commands that have waited.

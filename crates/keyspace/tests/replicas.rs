@@ -160,3 +160,14 @@ fn is_read(command: &[&[u8]]) -> bool {
     let row = kvorum_keyspace::command::data().lookup(command[0]).and_then(|row| row.resolve(command).ok());
     row.is_some_and(|row| row.is_read())
 }
+
+#[test]
+fn scripts_of_level_1_keep_the_old_texts_of_help() {
+    for container in ["OBJECT", "XGROUP", "XINFO"] {
+        let script = format!("return redis.call('{container}', 'HELP')[1].ok");
+        let heading = |level| Bare::at_level(level).run(&[b"EVAL", script.as_bytes(), b"0"]);
+        let text = |rest: &str| Reply::Bulk(format!("{container} {rest}").into_bytes());
+        assert_eq!(heading(1), text("<subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
+        assert_eq!(heading(2), text("has these subcommands:"));
+    }
+}

@@ -24,7 +24,7 @@ pub fn command(table: &Table, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
         b"getkeys" => get_keys(table, rest, false, out)?,
         b"getkeysandflags" => get_keys(table, rest, true, out)?,
         b"list" => list(table, rest, out)?,
-        b"help" => out.help(HELP),
+        b"help" => table.lookup(args[0]).into_iter().for_each(|container| super::help::write(container, out)),
         _ => return Err(Error::unknown_subcommand("command", sub)),
     }
     Ok(())
@@ -45,30 +45,6 @@ pub fn unknown_command(args: Args<'_>) -> Error {
     let name = first(until_zero(args[0]), QUOTED_BYTES);
     Error::one_line([b"ERR unknown command '", name, b"', with args beginning with: ", &shown].concat())
 }
-
-const HELP: &[&str] = &[
-    "COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "(no subcommand)",
-    "    Return details about all Redis commands.",
-    "COUNT",
-    "    Return the total number of commands in this Redis server.",
-    "LIST",
-    "    Return a list of all commands in this Redis server.",
-    "INFO [<command-name> ...]",
-    "    Return details about multiple Redis commands.",
-    "    If no command names are given, documentation details for all",
-    "    commands are returned.",
-    "DOCS [<command-name> ...]",
-    "    Return documentation details about multiple Redis commands.",
-    "    If no command names are given, documentation details for all",
-    "    commands are returned.",
-    "GETKEYS <full-command>",
-    "    Return the keys from a full Redis command.",
-    "GETKEYSANDFLAGS <full-command>",
-    "    Return the keys and the access flags from a full Redis command.",
-    "HELP",
-    "    Prints this help.",
-];
 
 fn all(table: &Table, out: &mut dyn Sink) {
     out.array(table.commands().len());

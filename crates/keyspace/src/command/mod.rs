@@ -10,6 +10,7 @@ mod expiry;
 mod flags;
 mod generic;
 mod hash;
+pub mod help;
 mod hyperloglog;
 pub mod introspect;
 mod key_spec;

@@ -27,7 +27,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
             "6.0.0",
             "Refused: there is no ACL file",
         ),
-        serve("acl|help", 2, &at_once(|call| help(call, HELP))).flags("loading stale").about(
+        serve("acl|help", 2, &at_once(help)).flags("loading stale").about(
             "server",
             "6.0.0",
             "The subcommands",
@@ -73,38 +73,6 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
             "Refused commands: always none",
         ),
     ])];
-
-const HELP: &[&str] = &[
-    "ACL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "CAT [<category>]",
-    "    List all commands that belong to <category>, or all command categories",
-    "    when no category is specified.",
-    "DELUSER <username> [<username> ...]",
-    "    Delete a list of users.",
-    "DRYRUN <username> <command> [<arg> ...]",
-    "    Returns whether the user can execute the given command without executing the command.",
-    "GETUSER <username>",
-    "    Get the user's details.",
-    "GENPASS [<bits>]",
-    "    Generate a secure 256-bit user password. The optional `bits` argument can",
-    "    be used to specify a different size.",
-    "LIST",
-    "    Show users details in config file format.",
-    "LOAD",
-    "    Reload users from the ACL file.",
-    "LOG [<count> | RESET]",
-    "    Show the ACL log entries.",
-    "SAVE",
-    "    Save the current config to the ACL file.",
-    "SETUSER <username> <attribute> [<attribute> ...]",
-    "    Create or modify a user with the specified attributes.",
-    "USERS",
-    "    List all the registered usernames.",
-    "WHOAMI",
-    "    Return the current connection username.",
-    "HELP",
-    "    Prints this help.",
-];
 
 const DEFAULT: &[u8] = b"default";
 

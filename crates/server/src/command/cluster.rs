@@ -22,7 +22,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             .tips("nondeterministic_output")
             .usage("slot count")
             .about("cluster", "3.0.0", "Lists keys of a slot"),
-        serve("cluster|help", 2, &in_order(|call| help(call, HELP))).flags("loading stale").about(
+        serve("cluster|help", 2, &in_order(help)).flags("loading stale").about(
             "cluster",
             "5.0.0",
             "Describes the subcommands",
@@ -131,37 +131,6 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
 
 /// The reply to CLUSTER and related commands in standalone mode.
 pub(super) const DISABLED: Error = Error::new("ERR This instance has cluster support disabled");
-
-const HELP: &[&str] = &[
-    "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "COUNTKEYSINSLOT <slot>",
-    "    Return the number of keys in <slot>.",
-    "GETKEYSINSLOT <slot> <count>",
-    "    Return key names stored by current node in a slot.",
-    "INFO",
-    "    Return information about the cluster.",
-    "KEYSLOT <key>",
-    "    Return the hash slot for <key>.",
-    "MYID",
-    "    Return the node id.",
-    "NODES",
-    "    Return cluster configuration seen by node. Output format:",
-    "    <id> <ip:port> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...",
-    "REPLICAS <node-id>",
-    "    Return <node-id> replicas.",
-    "SLOTS",
-    "    Return information about slots range mappings. Each range is made of:",
-    "    start, end, master and replicas IP addresses, ports and ids",
-    "SHARDS",
-    "    Return information about slot range mappings and the nodes associated with them.",
-    "LINKS",
-    "    Return information about all network links between this node and its peers.",
-    "    Output format is an array where each array element is a map containing attributes of a link",
-    "FAILOVER [FORCE|TAKEOVER]",
-    "    Promote current replica node to being a master.",
-    "HELP",
-    "    Prints this help.",
-];
 
 fn keyslot(Call { args, out, .. }: Call<'_>) -> Answer {
     out.int(i64::from(slot_of(args[2]).number()));

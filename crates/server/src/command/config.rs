@@ -28,26 +28,12 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Conta
             "2.8.0",
             "Writes the settings to the configuration file",
         ),
-        serve("config|help", 2, &in_order(|call| help(call, HELP))).flags("loading stale").about(
+        serve("config|help", 2, &in_order(help)).flags("loading stale").about(
             "server",
             "5.0.0",
             "Describes the subcommands",
         ),
     ])];
-
-const HELP: &[&str] = &[
-    "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "GET <pattern>",
-    "    Return parameters matching the glob-like <pattern> and their values.",
-    "SET <directive> <value>",
-    "    Set the configuration <directive> to <value>.",
-    "RESETSTAT",
-    "    Reset statistics reported by the INFO command.",
-    "REWRITE",
-    "    Rewrite the configuration file.",
-    "HELP",
-    "    Prints this help.",
-];
 
 fn get(Call { args, place, out, .. }: Call<'_>) -> Answer {
     settings::get(place, &args[2..], out);

@@ -20,16 +20,50 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("debug", -2, Run::Contai
         debug::DIGEST_VALUE,
         debug::OBJECT,
         debug::POPULATE,
-        subcommand("debug|sleep", 3, &in_order(sleep)),
-        subcommand("debug|set-active-expire", 3, &in_order(set_active_expire)),
-        subcommand("debug|reload", -2, &in_order(persistence::reload)),
-        subcommand("debug|loadaof", -2, &in_order(persistence::save)),
-        subcommand("debug|config-rewrite-force-all", 2, &in_order(rewrite)),
-        subcommand("debug|error", 3, &in_order(error)),
-        subcommand("debug|log", 3, &in_order(log)),
-        subcommand("debug|protocol", 3, &in_order(protocol)),
-        subcommand("debug|quicklist-packed-threshold", 3, &in_order(packed_threshold)),
-        subcommand("debug|help", 2, &in_order(|call| help(call, HELP))),
+        subcommand("debug|sleep", 3, &in_order(sleep)).usage("seconds").about(
+            "server",
+            "1.0.0",
+            "Pauses this port",
+        ),
+        subcommand("debug|set-active-expire", 3, &in_order(set_active_expire)).usage("<0 | 1>").about(
+            "server",
+            "1.0.0",
+            "Whether expired keys are removed in the background",
+        ),
+        subcommand("debug|reload", -2, &in_order(persistence::reload))
+            .usage("[MERGE] [NOFLUSH] [NOSAVE]")
+            .about("server", "1.0.0", "Writes a snapshot; the data in memory stay"),
+        subcommand("debug|loadaof", -2, &in_order(persistence::save)).about(
+            "server",
+            "1.0.0",
+            "Writes a snapshot",
+        ),
+        subcommand("debug|config-rewrite-force-all", 2, &in_order(rewrite)).about(
+            "server",
+            "1.0.0",
+            "CONFIG REWRITE with all settings",
+        ),
+        subcommand("debug|error", 3, &in_order(error)).usage("text").about(
+            "server",
+            "1.0.0",
+            "Answers with this error",
+        ),
+        subcommand("debug|log", 3, &in_order(log)).usage("message").about(
+            "server",
+            "1.0.0",
+            "Writes a line into the log",
+        ),
+        subcommand("debug|protocol", 3, &in_order(protocol)).usage("type").about(
+            "server",
+            "1.0.0",
+            "Answers with a sample of a type of RESP, such as map or push",
+        ),
+        subcommand("debug|quicklist-packed-threshold", 3, &in_order(packed_threshold)).usage("size").about(
+            "server",
+            "1.0.0",
+            "Has no effect",
+        ),
+        subcommand("debug|help", 2, &in_order(help)).about("server", "1.0.0", "Describes the subcommands"),
     ])];
 
 const fn subcommand(name: &'static str, arity: i8, service: &'static Service) -> Command {
@@ -40,48 +74,6 @@ pub(crate) const NOT_ALLOWED: Error = Error::new(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local \
      connection, otherwise you need to set this option in the configuration file, and then restart the server.",
 );
-
-/// Redis's help, limited to the subcommands that exist here and do what it says.
-const HELP: &[&str] = &[
-    "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "CONFIG-REWRITE-FORCE-ALL",
-    "    Like CONFIG REWRITE but writes all configuration options, including",
-    "    keywords not listed in original configuration file or default values.",
-    "DIGEST",
-    "    Output a hex signature representing the current DB content.",
-    "DIGEST-VALUE <key> [<key> ...]",
-    "    Output a hex signature of the values of all the specified keys.",
-    "ERROR <string>",
-    "    Return a Redis protocol error with <string> as message. Useful for clients",
-    "    unit tests to simulate Redis errors.",
-    "LOG <message>",
-    "    Write <message> to the server log.",
-    "LOADAOF",
-    "    Write a snapshot; the log is never behind the data in memory.",
-    "OBJECT <key>",
-    "    Show low level info about `key` and associated value.",
-    "POPULATE <count> [<prefix>] [<size>]",
-    "    Create <count> string keys named key:<num>. If <prefix> is specified then",
-    "    it is used instead of the 'key' prefix. In a cluster it has a hash tag.",
-    "PROTOCOL <type>",
-    "    Reply with a test value of the specified type. <type> can be: string,",
-    "    integer, double, bignum, null, array, set, map, attrib, push, verbatim,",
-    "    true, false.",
-    "QUICKLIST-PACKED-THRESHOLD <size>",
-    "    Check the size and do nothing; elements of any size are stored alike.",
-    "RELOAD [option ...]",
-    "    Write a snapshot; the data in memory stay. Valid <option> values:",
-    "    * MERGE, NOFLUSH: the same.",
-    "    * NOSAVE: nothing, if there were no changes since the last snapshot.",
-    "SET-ACTIVE-EXPIRE <0|1>",
-    "    Setting it to 0 disables expiring keys in background when they are not",
-    "    accessed (otherwise the Redis behavior). Setting it to 1 reenables back the",
-    "    default.",
-    "SLEEP <seconds>",
-    "    Stop the server for <seconds>. Decimals allowed.",
-    "HELP",
-    "    Prints this help.",
-];
 
 /// DEBUG SLEEP: stops the whole port, as in Redis, where the only thread sleeps.
 fn sleep(Call { args, place, .. }: Call<'_>) -> Answer {

@@ -37,32 +37,12 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("latency", -2, Run::Cont
             .tips("request_policy:all_nodes response_policy:all_succeeded")
             .usage("[event [event ...]]")
             .about("server", "2.8.13", "Removes events"),
-        serve("latency|help", 2, &in_order(|call| help(call, HELP))).flags("loading stale").about(
+        serve("latency|help", 2, &in_order(help)).flags("loading stale").about(
             "server",
             "2.8.13",
             "Describes the subcommands",
         ),
     ])];
-
-const HELP: &[&str] = &[
-    "LATENCY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "DOCTOR",
-    "    Return a human readable latency analysis report.",
-    "GRAPH <event>",
-    "    Return an ASCII latency graph for the <event> class.",
-    "HISTORY <event>",
-    "    Return time-latency samples for the <event> class.",
-    "LATEST",
-    "    Return the latest latency samples for all events.",
-    "RESET [<event> ...]",
-    "    Reset latency data of one or more <event> classes.",
-    "    (default: reset all data for all event classes)",
-    "HISTOGRAM [COMMAND ...]",
-    "    Return a cumulative distribution of latencies in the format of a histogram for the specified command names.",
-    "    If no commands are specified then all histograms are replied.",
-    "HELP",
-    "    Prints this help.",
-];
 
 fn latest(Call { place, out, .. }: Call<'_>) -> Answer {
     let all = place.port.latency.all();

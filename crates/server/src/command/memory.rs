@@ -21,30 +21,13 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Conta
         serve("memory|stats", 2, &in_order(stats))
             .tips("nondeterministic_output request_policy:all_shards response_policy:special")
             .about("server", "4.0.0", "Memory by purpose"),
-        serve("memory|help", 2, &in_order(|call| help(call, HELP))).flags("loading stale").about(
+        serve("memory|help", 2, &in_order(help)).flags("loading stale").about(
             "server",
             "4.0.0",
             "Describes the subcommands",
         ),
         USAGE,
     ])];
-
-const HELP: &[&str] = &[
-    "MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "DOCTOR",
-    "    Return memory problems reports.",
-    "MALLOC-STATS",
-    "    Return internal statistics report from the memory allocator.",
-    "PURGE",
-    "    Attempt to purge dirty pages for reclamation by the allocator.",
-    "STATS",
-    "    Return information about the memory usage of the server.",
-    "USAGE <key> [SAMPLES <count>]",
-    "    Return memory in bytes used by <key> and its value. Nested values are",
-    "    sampled up to <count> times (default: 5, 0 means sample all).",
-    "HELP",
-    "    Prints this help.",
-];
 
 /// Approximate memory of a server without data: the program, its threads, and the buffers of the log.
 const PROCESS_BYTES: u64 = 32 << 20;

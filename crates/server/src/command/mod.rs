@@ -38,7 +38,7 @@ use crate::resp::RespSink;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::command::{Table, data};
-use kvorum_keyspace::{Args, Command, Error, Run, Sink};
+use kvorum_keyspace::{Args, Command, Error, Run};
 use std::sync::LazyLock;
 
 /// A command that is to run.
@@ -156,8 +156,9 @@ fn service(command: &Command) -> Option<&'static Service> {
     }
 }
 
-/// Answers HELP with these lines.
-fn help(call: Call<'_>, lines: &[&str]) -> Answer {
-    call.out.help(lines);
+/// Answers HELP of a container.
+fn help(call: Call<'_>) -> Answer {
+    let container = lookup(call.args[0]).ok_or(Error::SYNTAX)?;
+    kvorum_keyspace::command::help::write(container, call.out);
     DONE
 }

@@ -88,23 +88,6 @@ const fn state(name: &'static str, arity: i8, service: &'static super::Service) 
     serve(name, arity, service).flags("pubsub loading stale")
 }
 
-const HELP: &[&str] = &[
-    "PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "CHANNELS [<pattern>]",
-    "    Return the currently active channels matching a <pattern> (default: '*').",
-    "NUMPAT",
-    "    Return number of subscriptions to patterns.",
-    "NUMSUB [<channel> ...]",
-    "    Return the number of subscribers for the specified channels, excluding",
-    "    pattern subscriptions(default: no channels).",
-    "SHARDCHANNELS [<pattern>]",
-    "    Return the currently active shard level channels matching a <pattern> (default: '*').",
-    "SHARDNUMSUB [<shardchannel> ...]",
-    "    Return the number of subscribers for the specified shard level channel(s)",
-    "HELP",
-    "    Prints this help.",
-];
-
 /// The error for a command that a client with subscriptions may not run in RESP2.
 pub(crate) fn not_for_subscribers(command: &Command) -> Error {
     Error::owned(format!(
@@ -279,5 +262,5 @@ fn numpat(Call { place, out, .. }: Call<'_>) -> Answer {
 }
 
 fn help(call: Call<'_>) -> Answer {
-    super::help(call, HELP)
+    super::help(call)
 }

@@ -5,46 +5,47 @@ use crate::{port::REDIS_VERSION, stats::clock::wall_time};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use tracing::info;
 
-pub(super) static COMMANDS: &[Command] =
-    &[
-        serve("time", 1, &in_order(time)).flags("loading stale fast").tips("nondeterministic_output").about(
-            "server",
-            "2.6.0",
-            "Time of the server",
-        ),
-        serve("lolwut", -1, &at_once(lolwut)).flags("readonly fast").usage("[VERSION version]").about(
-            "server",
-            "5.0.0",
-            "Version of the server",
-        ),
-        serve("shutdown", -1, &in_order(shutdown))
-            .flags("admin noscript loading stale no_multi allow_busy")
-            .usage("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]")
-            .about("server", "1.0.0", "Stops the server"),
-        Command::new("module", -2, Run::Container)
-            .about("server", "4.0.0", "Modules of the server")
-            .subcommands(&[
-                serve("module|list", 2, &at_once(list))
-                    .flags("admin noscript")
-                    .tips("nondeterministic_output_order")
-                    .about("server", "4.0.0", "Lists the modules"),
-                serve("module|load", -3, &at_once(not_allowed))
-                    .flags("admin noscript no_async_loading")
-                    .usage("path [arg [arg ...]]")
-                    .about("server", "4.0.0", "Refused: there are no modules"),
-                serve("module|loadex", -3, &at_once(not_allowed))
-                    .flags("admin noscript no_async_loading")
-                    .usage("path [CONFIG name value [CONFIG name value ...]] [ARGS arg [arg ...]]")
-                    .about("server", "7.0.0", "Refused: there are no modules"),
-                serve("module|unload", 3, &at_once(not_allowed))
-                    .flags("admin noscript no_async_loading")
-                    .usage("name")
-                    .about("server", "4.0.0", "Refused: there are no modules"),
-                serve("module|help", 2, &at_once(|call| help(call, MODULE_HELP)))
-                    .flags("loading stale")
-                    .about("server", "5.0.0", "Describes the subcommands"),
-            ]),
-    ];
+pub(super) static COMMANDS: &[Command] = &[
+    serve("time", 1, &in_order(time)).flags("loading stale fast").tips("nondeterministic_output").about(
+        "server",
+        "2.6.0",
+        "Time of the server",
+    ),
+    serve("lolwut", -1, &at_once(lolwut)).flags("readonly fast").usage("[VERSION version]").about(
+        "server",
+        "5.0.0",
+        "Version of the server",
+    ),
+    serve("shutdown", -1, &in_order(shutdown))
+        .flags("admin noscript loading stale no_multi allow_busy")
+        .usage("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]")
+        .about("server", "1.0.0", "Stops the server"),
+    Command::new("module", -2, Run::Container).about("server", "4.0.0", "Modules of the server").subcommands(
+        &[
+            serve("module|list", 2, &at_once(list))
+                .flags("admin noscript")
+                .tips("nondeterministic_output_order")
+                .about("server", "4.0.0", "Lists the modules"),
+            serve("module|load", -3, &at_once(not_allowed))
+                .flags("admin noscript no_async_loading")
+                .usage("path [arg [arg ...]]")
+                .about("server", "4.0.0", "Refused: there are no modules"),
+            serve("module|loadex", -3, &at_once(not_allowed))
+                .flags("admin noscript no_async_loading")
+                .usage("path [CONFIG name value [CONFIG name value ...]] [ARGS arg [arg ...]]")
+                .about("server", "7.0.0", "Refused: there are no modules"),
+            serve("module|unload", 3, &at_once(not_allowed))
+                .flags("admin noscript no_async_loading")
+                .usage("name")
+                .about("server", "4.0.0", "Refused: there are no modules"),
+            serve("module|help", 2, &at_once(help)).flags("loading stale").about(
+                "server",
+                "5.0.0",
+                "Describes the subcommands",
+            ),
+        ],
+    ),
+];
 
 /// TIME: seconds and microseconds since the Unix epoch.
 fn time(Call { out, .. }: Call<'_>) -> Answer {
@@ -105,20 +106,6 @@ fn lolwut(Call { args, out, .. }: Call<'_>) -> Answer {
     out.verbatim("txt", format!("Redis ver. {REDIS_VERSION}\n").as_bytes());
     DONE
 }
-
-const MODULE_HELP: &[&str] = &[
-    "MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "LIST",
-    "    Return a list of loaded modules.",
-    "LOAD <path> [<arg> ...]",
-    "    Load a module library from <path>, passing to it any optional arguments.",
-    "LOADEX <path> [[CONFIG NAME VALUE] [CONFIG NAME VALUE]] [ARGS ...]",
-    "    Load a module library from <path>, while passing it module configurations and optional arguments.",
-    "UNLOAD <name>",
-    "    Unload a module.",
-    "HELP",
-    "    Prints this help.",
-];
 
 /// MODULE LIST: there are no modules.
 fn list(Call { out, .. }: Call<'_>) -> Answer {

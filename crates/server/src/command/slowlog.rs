@@ -19,7 +19,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("slowlog", -2, Run::Cont
             .flags("admin loading stale")
             .tips("request_policy:all_nodes response_policy:all_succeeded")
             .about("server", "2.2.12", "Removes all entries"),
-        serve("slowlog|help", 2, &in_order(|call| help(call, HELP))).flags("loading stale").about(
+        serve("slowlog|help", 2, &in_order(help)).flags("loading stale").about(
             "server",
             "6.2.0",
             "Describes the subcommands",
@@ -28,21 +28,6 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("slowlog", -2, Run::Cont
 
 /// Entries that SLOWLOG GET shows without a count.
 const SHOWN: usize = 10;
-
-const HELP: &[&str] = &[
-    "SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "GET [<count>]",
-    "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
-    "    Entries are made of:",
-    "    id, timestamp, time in microseconds, arguments array, client IP and port,",
-    "    client name",
-    "LEN",
-    "    Return the length of the slowlog.",
-    "RESET",
-    "    Reset the slowlog.",
-    "HELP",
-    "    Prints this help.",
-];
 
 fn len(Call { place, out, .. }: Call<'_>) -> Answer {
     out.count(place.port.slowlog.len());

@@ -12,7 +12,7 @@ use crate::command::{Next, info, integer, not_for_subscribers};
 use crate::port::{Port, PortContext};
 use crate::resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use kvorum_cluster::ShardId;
-use kvorum_keyspace::command::introspect;
+use kvorum_keyspace::command::{help, introspect};
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Sink, glob};
 use kvorum_node::{LeaderTransferError, TimelineEvent};
 use std::collections::BTreeSet;
@@ -421,7 +421,7 @@ impl Session {
             "pending-scripts" => out.array(0),
             "simulate-failure" => simulate_failure(args, out)?,
             "debug" => debug(args, scene, out)?,
-            "help" => out.help(HELP),
+            "help" => table().lookup(args[0]).into_iter().for_each(|container| help::write(container, out)),
             _ => return Err(Error::unknown_subcommand("sentinel", args[1])),
         }
         Ok(Step::Again)
@@ -689,56 +689,3 @@ fn debug(args: Args<'_>, scene: Option<&SentinelView>, out: &mut RespSink) -> Ou
     }
     Ok(())
 }
-
-/// The text of Redis 7.0.15.
-const HELP: &[&str] = &[
-    "SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "CKQUORUM <master-name>",
-    "    Check if the current Sentinel configuration is able to reach the quorum",
-    "    needed to failover a master and the majority needed to authorize the",
-    "    failover.",
-    "CONFIG SET <param> <value>",
-    "    Set a global Sentinel configuration parameter.",
-    "CONFIG GET <param>",
-    "    Get global Sentinel configuration parameter.",
-    "DEBUG [<param> <value> ...]",
-    "    Show a list of configurable time parameters and their values (milliseconds).",
-    "    Or update current configurable parameters values (one or more).",
-    "GET-MASTER-ADDR-BY-NAME <master-name>",
-    "    Return the ip and port number of the master with that name.",
-    "FAILOVER <master-name>",
-    "    Manually failover a master node without asking for agreement from other",
-    "    Sentinels",
-    "FLUSHCONFIG",
-    "    Force Sentinel to rewrite its configuration on disk, including the current",
-    "    Sentinel state.",
-    "INFO-CACHE <master-name>",
-    "    Return last cached INFO output from masters and all its replicas.",
-    "IS-MASTER-DOWN-BY-ADDR <ip> <port> <current-epoch> <runid>",
-    "    Check if the master specified by ip:port is down from current Sentinel's",
-    "    point of view.",
-    "MASTER <master-name>",
-    "    Show the state and info of the specified master.",
-    "MASTERS",
-    "    Show a list of monitored masters and their state.",
-    "MONITOR <name> <ip> <port> <quorum>",
-    "    Start monitoring a new master with the specified name, ip, port and quorum.",
-    "MYID",
-    "    Return the ID of the Sentinel instance.",
-    "PENDING-SCRIPTS",
-    "    Get pending scripts information.",
-    "REMOVE <master-name>",
-    "    Remove master from Sentinel's monitor list.",
-    "REPLICAS <master-name>",
-    "    Show a list of replicas for this master and their state.",
-    "RESET <pattern>",
-    "    Reset masters for specific master name matching this pattern.",
-    "SENTINELS <master-name>",
-    "    Show a list of Sentinel instances for this master and their state.",
-    "SET <master-name> <option> <value> [<option> <value> ...]",
-    "    Set configuration parameters for certain masters.",
-    "SIMULATE-FAILURE [CRASH-AFTER-ELECTION] [CRASH-AFTER-PROMOTION] [HELP]",
-    "    Simulate a Sentinel crash.",
-    "HELP",
-    "    Prints this help.",
-];

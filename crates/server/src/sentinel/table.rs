@@ -56,30 +56,38 @@ static OWN: &[Command] = &[
         .flags("admin")
         .about("sentinel", "2.8.4", "The monitored masters")
         .subcommands(&[
-            of_sentinel("sentinel|ckquorum", 3, "2.8.4", "Whether enough Sentinels are there for a failover"),
-            of_sentinel("sentinel|config", -3, "6.2.0", "Settings of this Sentinel"),
-            of_sentinel("sentinel|debug", -2, "7.0.0", "Lists or changes intervals"),
-            of_sentinel("sentinel|failover", 3, "2.8.4", "Makes a replica the master"),
+            of_sentinel("sentinel|ckquorum", 3, "2.8.4", "Whether enough Sentinels are there for a failover")
+                .usage("name"),
+            of_sentinel("sentinel|config", -3, "6.2.0", "Settings of this Sentinel")
+                .usage("<GET pattern | SET parameter value>"),
+            of_sentinel("sentinel|debug", -2, "7.0.0", "Lists or changes intervals")
+                .usage("[parameter value [parameter value ...]]"),
+            of_sentinel("sentinel|failover", 3, "2.8.4", "Makes a replica the master").usage("name"),
             of_sentinel("sentinel|flushconfig", 2, "2.8.4", "Writes the configuration file"),
-            of_sentinel("sentinel|get-master-addr-by-name", 3, "2.8.4", "Address of a master"),
+            of_sentinel("sentinel|get-master-addr-by-name", 3, "2.8.4", "Address of a master").usage("name"),
             row("sentinel|help", 2).flags("loading stale").about(
                 "sentinel",
                 "6.2.0",
                 "Describes the subcommands",
             ),
-            of_sentinel("sentinel|info-cache", -3, "3.2.0", "INFO of masters and replicas"),
-            of_sentinel("sentinel|is-master-down-by-addr", 6, "2.8.4", "Whether a master is down"),
-            of_sentinel("sentinel|master", 3, "2.8.4", "State of a master"),
+            of_sentinel("sentinel|info-cache", -3, "3.2.0", "INFO of masters and replicas")
+                .usage("name [name ...]"),
+            of_sentinel("sentinel|is-master-down-by-addr", 6, "2.8.4", "Whether a master is down")
+                .usage("ip port epoch runid"),
+            of_sentinel("sentinel|master", 3, "2.8.4", "State of a master").usage("name"),
             of_sentinel("sentinel|masters", 2, "2.8.4", "Lists the masters"),
-            of_sentinel("sentinel|monitor", 6, "2.8.4", "Begins to monitor a master"),
+            of_sentinel("sentinel|monitor", 6, "2.8.4", "Begins to monitor a master")
+                .usage("name ip port quorum"),
             of_sentinel("sentinel|myid", 2, "6.2.0", "Id of this Sentinel"),
             of_sentinel("sentinel|pending-scripts", 2, "2.8.4", "Lists the scripts that are to run"),
-            of_sentinel("sentinel|remove", 3, "2.8.4", "Ends the monitoring of a master"),
-            of_sentinel("sentinel|replicas", 3, "5.0.0", "Lists the replicas of a master"),
-            of_sentinel("sentinel|reset", 3, "2.8.4", "Forgets the state of masters"),
-            of_sentinel("sentinel|sentinels", 3, "2.8.4", "Lists the other Sentinels of a master"),
-            of_sentinel("sentinel|set", -5, "2.8.4", "Changes settings of a master"),
+            of_sentinel("sentinel|remove", 3, "2.8.4", "Ends the monitoring of a master").usage("name"),
+            of_sentinel("sentinel|replicas", 3, "5.0.0", "Lists the replicas of a master").usage("name"),
+            of_sentinel("sentinel|reset", 3, "2.8.4", "Forgets the state of masters").usage("pattern"),
+            of_sentinel("sentinel|sentinels", 3, "2.8.4", "Lists the other Sentinels of a master")
+                .usage("name"),
+            of_sentinel("sentinel|set", -5, "2.8.4", "Changes settings of a master")
+                .usage("name option value [option value ...]"),
             of_sentinel("sentinel|simulate-failure", -3, "3.2.0", "Crashes on purpose, for tests"),
-            of_sentinel("sentinel|slaves", 3, "2.8.0", "Lists the replicas of a master"),
+            of_sentinel("sentinel|slaves", 3, "2.8.0", "Lists the replicas of a master").usage("name"),
         ]),
 ];

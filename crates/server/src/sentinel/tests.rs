@@ -311,7 +311,7 @@ fn small_commands() {
     client.announced_port = Some(36_379);
     client.expect("SENTINEL CONFIG GET announce-port", "*2\r\n$13\r\nannounce-port\r\n$5\r\n36379\r\n");
     client.expect("SENTINEL CONFIG SET announce-port 36379", "+OK\r\n");
-    assert!(client.say("SENTINEL HELP").starts_with("*49\r\n+SENTINEL <subcommand>"));
+    assert!(client.say("SENTINEL HELP").contains("+FAILOVER name\r\n+    Makes a replica the master.\r\n"));
     assert!(client.say("SENTINEL DEBUG").starts_with("*26\r\n$11\r\nINFO-PERIOD\r\n"));
     assert!(
         client

@@ -468,7 +468,7 @@ fn agree(argv: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
         // `frequency` in docs/compatibility.md.
         "OBJECT" if word(1) == "FREQ" => true,
         // Redis shares small integers and their time of last use: `refcount` in docs/compatibility.md.
-        "OBJECT" if matches!(word(1).as_str(), "IDLETIME" | "REFCOUNT") => same_type,
+        "OBJECT" if matches!(word(1).as_str(), "IDLETIME" | "REFCOUNT" | "HELP") => same_type,
         "CLIENT" => matches!(word(1).as_str(), "ID" | "INFO" | "LIST" | "HELP") && same_type,
         "CONFIG" if word(1) == "GET" => ours.clone().sorted() == theirs.clone().sorted(),
         // A command may be slow on only one server; `memory` in docs/compatibility.md.

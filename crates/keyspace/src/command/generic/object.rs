@@ -1,6 +1,7 @@
 //! OBJECT: the encoding of a value, and the time of its last use.
 
 use super::{Command, Run, Work, key, read};
+use crate::command::help;
 use crate::{Args, Outcome, Reader, Record, Sink};
 
 pub(super) const OBJECT: Command = Command::new("object", -2, Run::Container)
@@ -39,26 +40,8 @@ pub(super) const OBJECT: Command = Command::new("object", -2, Run::Container)
         ),
     ]);
 
-const HELP: &[&str] = &[
-    "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "ENCODING <key>",
-    "    Return the kind of internal representation used in order to store the value",
-    "    associated with a <key>.",
-    "FREQ <key>",
-    "    Return the access frequency index of the <key>. The returned integer is",
-    "    proportional to the logarithm of the recent access frequency of the key.",
-    "IDLETIME <key>",
-    "    Return the idle time of the <key>, that is the approximated number of",
-    "    seconds elapsed since the last access to the key.",
-    "REFCOUNT <key>",
-    "    Return the number of references of the value associated with the specified",
-    "    <key>.",
-    "HELP",
-    "    Prints this help.",
-];
-
-fn help(_: &Reader<'_>, _: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    out.help(HELP);
+fn help(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    help::of_data(reader, args, help::level_1::OBJECT, out);
     Ok(())
 }
 

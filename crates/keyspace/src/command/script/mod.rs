@@ -10,6 +10,7 @@ mod host;
 mod reply;
 
 use super::{Command, Run, counted, number};
+use crate::command::help;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     keyspace::scripts::{parse_sha, sha_of},
@@ -90,26 +91,6 @@ const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use EVA
 /// No client sees this, because the caller runs a stopped script again.
 const STOPPED: Error = Error::new("ERR The script was stopped");
 const NOT_BUSY: Error = Error::new("NOTBUSY No scripts in execution right now.");
-
-const HELP: &[&str] = &[
-    "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "DEBUG (YES|SYNC|NO)",
-    "    Set the debug mode for subsequent scripts executed.",
-    "EXISTS <sha1> [<sha1> ...]",
-    "    Return information about the existence of the scripts in the script cache.",
-    "FLUSH [ASYNC|SYNC]",
-    "    Flush the Lua scripts cache. Very dangerous on replicas.",
-    "    When called without the optional mode argument, the behavior is determined by the",
-    "    lazyfree-lazy-user-flush configuration directive. Valid modes are:",
-    "    * ASYNC: Asynchronously flush the scripts cache.",
-    "    * SYNC: Synchronously flush the scripts cache.",
-    "KILL",
-    "    Kill the currently executing Lua script.",
-    "LOAD <script>",
-    "    Load a script into the scripts cache without executing it.",
-    "HELP",
-    "    Prints this help.",
-];
 
 /// Splits the arguments of a script into keys and others.
 fn split<'a>(args: Args<'a>, not_a_number: Error) -> Result<(Args<'a>, Args<'a>), Error> {
@@ -277,7 +258,7 @@ fn kill(_: &Reader<'_>, _: Args<'_>, _: &mut dyn Sink) -> Outcome {
     Err(NOT_BUSY)
 }
 
-fn help(_: &Reader<'_>, _: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    out.help(HELP);
+fn help(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    help::of_data(reader, args, help::level_1::SCRIPT, out);
     Ok(())
 }

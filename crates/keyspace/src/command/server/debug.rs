@@ -11,23 +11,32 @@ use crate::{
 use sha1::{Digest, Sha1};
 
 /// DEBUG DIGEST: a hash over all keys of all databases.
-pub const DIGEST: Command = subcommand("debug|digest", 2, Run::Read(digest));
+pub const DIGEST: Command = subcommand("debug|digest", 2, Run::Read(digest)).about(
+    "server",
+    "1.0.0",
+    "A hash over all keys and values of the shard",
+);
 /// DEBUG DIGEST-VALUE: a hash for each of the given keys.
-pub const DIGEST_VALUE: Command = subcommand("debug|digest-value", -2, Run::Read(digest_value));
+pub const DIGEST_VALUE: Command = subcommand("debug|digest-value", -2, Run::Read(digest_value))
+    .usage("key [key ...]")
+    .about("server", "1.0.0", "A hash of the value of each key");
 /// DEBUG OBJECT: how a value is stored.
-pub const OBJECT: Command = subcommand("debug|object", 3, Run::Read(object));
+pub const OBJECT: Command = subcommand("debug|object", 3, Run::Read(object)).usage("key").about(
+    "server",
+    "1.0.0",
+    "How a value is stored",
+);
 /// DEBUG POPULATE: creates many keys. The prefix stands for the keys.
 pub const POPULATE: Command = subcommand("debug|populate", -3, Run::Write(populate))
+    .usage("count [prefix [size]]")
+    .about("server", "1.0.0", "Creates string keys; in a cluster, the prefix needs a hash tag")
     .flags("write denyoom")
     .keys(&[key(3, "OW update")])
     .refused_in_cluster(populate_refused);
 
 /// A row for a subcommand of DEBUG.
 pub const fn subcommand(name: &'static str, arity: i8, run: Run) -> Command {
-    Command::new(name, arity, run)
-        .flags("admin noscript loading stale")
-        .work(Work::LONG)
-        .about("server", "1.0.0", "")
+    Command::new(name, arity, run).flags("admin noscript loading stale").work(Work::LONG)
 }
 
 /// A hash over all keys of all databases, computed as Redis does. It does not depend on the order of the keys.

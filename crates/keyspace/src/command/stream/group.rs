@@ -1,6 +1,7 @@
 //! XGROUP: consumer groups and their consumers.
 
 use super::{Command, Run, change, exact_id, id_or_end, key, no_group_of_key, of_record, write};
+use crate::command::help;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
@@ -40,28 +41,8 @@ pub(super) const XGROUP: Command = Command::new("xgroup", -2, Run::Container)
         ),
     ]);
 
-const HELP: &[&str] = &[
-    "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "CREATE <key> <groupname> <id|$> [option]",
-    "    Create a new consumer group. Options are:",
-    "    * MKSTREAM",
-    "      Create the empty stream if it does not exist.",
-    "    * ENTRIESREAD entries_read",
-    "      Set the group's entries_read counter (internal use).",
-    "CREATECONSUMER <key> <groupname> <consumer>",
-    "    Create a new consumer in the specified group.",
-    "DELCONSUMER <key> <groupname> <consumer>",
-    "    Remove the specified consumer.",
-    "DESTROY <key> <groupname>",
-    "    Remove the specified group.",
-    "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
-    "    Set the current group ID and entries_read counter.",
-    "HELP",
-    "    Prints this help.",
-];
-
-fn help(_: &Reader<'_>, _: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    out.help(HELP);
+fn help(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    help::of_data(reader, args, help::level_1::XGROUP, out);
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use super::{
     Command, Run, Work, key, no_group_of_key, of_record, reading, reply_entries, reply_entry, reply_id,
 };
+use crate::command::help;
 use crate::{
     Args, Error, Outcome, Reader, Sink,
     command::number,
@@ -35,20 +36,8 @@ pub(super) const XINFO: Command = Command::new("xinfo", -2, Run::Container)
         ),
     ]);
 
-const HELP: &[&str] = &[
-    "XINFO <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "CONSUMERS <key> <groupname>",
-    "    Show consumers of <groupname>.",
-    "GROUPS <key>",
-    "    Show the stream consumer groups.",
-    "STREAM <key> [FULL [COUNT <count>]",
-    "    Show information about the stream.",
-    "HELP",
-    "    Prints this help.",
-];
-
-fn help(_: &Reader<'_>, _: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    out.help(HELP);
+fn help(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    help::of_data(reader, args, help::level_1::XINFO, out);
     Ok(())
 }
 

@@ -299,7 +299,16 @@ fn tracking_is_off_and_no_client_is_blocked_at_first() {
         "CLIENT TRACKINGINFO",
         "%3\r\n$5\r\nflags\r\n~1\r\n$3\r\noff\r\n$8\r\nredirect\r\n:-1\r\n$8\r\nprefixes\r\n*0\r\n",
     );
-    assert!(client.say("CLIENT HELP").contains("+PAUSE <timeout> [WRITE|ALL]\r\n"));
+    for container in crate::command::table().commands().iter().filter(|row| !row.subcommands.is_empty()) {
+        let name = container.name.to_ascii_uppercase();
+        let mut out = RespSink::default();
+        kvorum_keyspace::command::help::write(container, &mut out);
+        let help = String::from_utf8_lossy(out.bytes());
+        assert!(help.contains("\r\n+HELP\r\n") && !help.contains("+    .\r\n"), "{help}");
+        if container.subcommands.iter().all(|row| matches!(row.run, kvorum_keyspace::Run::Server(_))) {
+            assert_eq!(client.say(&format!("{name} HELP")), help);
+        }
+    }
 }
 
 #[test]

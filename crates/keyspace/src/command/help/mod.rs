@@ -1,0 +1,29 @@
+//! The replies to HELP, made from the rows of a container's subcommands.
+
+pub(crate) mod level_1;
+
+use super::{Command, data};
+use crate::{Args, Reader, Sink};
+
+/// Writes a heading, and two lines for each subcommand: its usage, and what it does.
+pub fn write(container: &Command, out: &mut dyn Sink) {
+    let mut rows: Vec<&Command> = container.subcommands.iter().collect();
+    rows.sort_by_key(|row| row.name);
+    out.array(1 + 2 * rows.len());
+    out.simple(&format!("{} has these subcommands:", container.name.to_ascii_uppercase()));
+    for row in rows {
+        out.simple(format!("{} {}", row.subname().to_ascii_uppercase(), row.usage).trim_end());
+        out.simple(&format!("    {}.", row.summary));
+    }
+}
+
+/// Answers HELP of a container of commands on data.
+pub(crate) fn of_data(reader: &Reader<'_>, args: Args<'_>, at_level_1: &[&str], out: &mut dyn Sink) {
+    match data().lookup(args[0]).filter(|_| reader.keyspace().rules.level >= 2) {
+        Some(container) => write(container, out),
+        None => {
+            out.array(at_level_1.len());
+            at_level_1.iter().for_each(|line| out.simple(line));
+        }
+    }
+}
