@@ -1,14 +1,37 @@
-//! The quick scenarios of `jepsen/` whose promise was broken before, or might break, and a short test with random faults.
+//! The quick scenarios of `jepsen/` whose promise was broken before, or might break, some of the others, and a short test with random faults.
 
+use std::process::Command;
 use std::time::Duration;
 
-use kvorum_jepsen::{Plan, Target, Verdict, all, fault, play, test, workload};
-use kvorum_testkit::os::binary;
+use kvorum_jepsen::{Need, Plan, Target, Verdict, all, fault, play, test, workload};
+use kvorum_testkit::os::{binary, process};
 use kvorum_testkit::random::Random;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promises_hold() {
     for scenario in all().filter(|scenario| scenario.guards) {
+        assert_eq!(play(scenario, false).await, Verdict::Held, "{}", scenario.name);
+    }
+}
+
+/// The hash of the commit chooses them, so all take turns, and a run can be repeated.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn five_other_scenarios_hold() {
+    let commit = Command::new("git")
+        .args(["rev-parse", "HEAD"])
+        .output()
+        .map(|output| output.stdout)
+        .unwrap_or_default();
+    let mut random = Random::new(
+        commit.iter().fold(0, |seed: u64, byte| seed.wrapping_mul(31).wrapping_add((*byte).into())),
+    );
+    let mut others: Vec<_> = all().filter(|scenario| !scenario.guards).collect();
+    if !process::is_root() {
+        println!("without root, the choice is among the scenarios that do not need it");
+        others.retain(|scenario| !scenario.needs.contains(&Need::Root));
+    }
+    for _ in 0..5 {
+        let scenario = others.swap_remove(usize::try_from(random.below(others.len() as u64)).unwrap());
         assert_eq!(play(scenario, false).await, Verdict::Held, "{}", scenario.name);
     }
 }

@@ -16,12 +16,12 @@ impl Random {
     }
 
     /// The seed in `KVORUM_SEED`, or a new one, printed so that a failure can be repeated.
-    pub fn for_run(lane: &str) -> (Random, u64) {
+    pub fn for_run(suite: &str) -> (Random, u64) {
         let seed = match std::env::var("KVORUM_SEED") {
             Ok(text) => text.parse().expect("KVORUM_SEED must be a decimal number"),
             Err(_) => Random::new_seed(),
         };
-        eprintln!("{lane}: KVORUM_SEED={seed}");
+        eprintln!("{suite}: KVORUM_SEED={seed}");
         (Random::new(seed), seed)
     }
 

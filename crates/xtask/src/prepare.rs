@@ -74,7 +74,8 @@ const COMPOSE: Need = Need {
 /// Names what is missing.
 pub fn prepare(suites: &[&str]) -> Result<PathBuf> {
     let mut needs = vec![ALWAYS];
-    let needs_namespaces = ["namespaces", "client_failover"].iter().any(|suite| suites.contains(suite));
+    let needs_namespaces =
+        is_root() && ["namespaces", "client_failover", "jepsen"].iter().any(|suite| suites.contains(suite));
     needs.extend(needs_namespaces.then_some(NAMESPACES));
     needs.extend(suites.contains(&"client_failover").then_some(HIREDIS));
     needs.extend(suites.contains(&"browser").then_some(BROWSER));

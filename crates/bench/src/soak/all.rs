@@ -41,7 +41,7 @@ struct Kind {
 /// Distance between the seeds of two runs: no run uses so many.
 const SEEDS: u64 = 1000;
 
-const KINDS: [Kind; 5] = [
+const KINDS: [Kind; 6] = [
     Kind {
         name: "simulation",
         about: "100 simulated clusters with faults",
@@ -59,6 +59,12 @@ const KINDS: [Kind; 5] = [
         command: |seed| {
             format!("cargo run -p kvorum-jepsen -- test --workload any --faults any --seed {seed}")
         },
+    },
+    Kind {
+        name: "scenarios",
+        about: "every scenario of a known fault, on real servers",
+        first: "cargo run -p kvorum-jepsen -- scenario info",
+        command: |_| "cargo run -p kvorum-jepsen -- scenario --all".to_owned(),
     },
     Kind {
         name: "crash points",
