@@ -1,7 +1,7 @@
 //! The server in front of the database: listeners, connections, sessions, RESP.
 //!
 //! [`serve()`] opens the client ports of a node: one for each shard that has a replica on this server. `resp` decodes a
-//! client's bytes into requests. `session` answers a request itself, or the request joins a batch, which `dispatch`
+//! client's bytes into requests. `client::session` answers a request itself, or the request joins a batch, which `port::route`
 //! routes by the server's view of the cluster. `connection` writes the replies in the order of the requests.
 //!
 //! Left out: the command line, which the binary adds, and what commands do to data, which is in the keyspace.

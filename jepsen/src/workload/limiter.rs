@@ -123,14 +123,14 @@ fn too_many(history: &[Operation<Op>], limiter: u64, requests: &[usize]) -> Opti
     let passed = requests.iter().copied().filter(|&at| history[at].done().is_some_and(|op| op.passes));
     let passed: Vec<usize> = passed.collect();
     let window = nanos(WINDOW - TOLERANCE);
-    let crowd = (0..passed.len()).find_map(|first| {
+    let burst = (0..passed.len()).find_map(|first| {
         let since = history[passed[first]].start_ns;
         let later = passed[first..].iter().copied().take_while(|&at| history[at].start_ns < since + window);
-        let crowd: Vec<usize> = later.filter(|&at| history[at].end_ns < since + window).collect();
-        (crowd.len() > LIMIT).then_some(crowd)
+        let burst: Vec<usize> = later.filter(|&at| history[at].end_ns < since + window).collect();
+        (burst.len() > LIMIT).then_some(burst)
     })?;
-    let why = format!("limiter {limiter} let {} requests through in one window", crowd.len());
-    Some(Anomaly { name: "too many requests", why, operations: crowd })
+    let why = format!("limiter {limiter} let {} requests through in one window", burst.len());
+    Some(Anomaly { name: "too many requests", why, operations: burst })
 }
 
 /// A request that was refused although too few requests can have passed in its window.

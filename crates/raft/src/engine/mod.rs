@@ -55,7 +55,7 @@ fn config(timing: &RaftTiming) -> Config {
         election_timeout_max: timeout + 2,
         // Rule 7 of the lease.
         enable_leader_restore: Some(false),
-        // `replica/lead.rs` asks for that, also when the leader stays as a learner.
+        // `replica/leader.rs` asks for that, also when the leader stays as a learner.
         removed_leader_step_down: StepDownPolicy::Never,
         // `snapshot/driver.rs` decides both, by bytes and over all groups.
         snapshot_policy: SnapshotPolicy::Never,

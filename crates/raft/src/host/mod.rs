@@ -222,7 +222,7 @@ impl Host {
 
     /// Opens the replica `me` of a group from its newest snapshot and the log, both of which may be empty. Applies all entries
     /// known to be committed before it returns. If the replica has a vote or a log from an earlier start, it neither votes nor
-    /// answers vote requests during one lease from now on (rule 1 in `lease.rs`).
+    /// answers vote requests during one lease from now on (rule 1 in `lease/mod.rs`).
     pub fn open(
         &self,
         group: GroupId,

@@ -13,7 +13,7 @@
 //! replica waits twice as long before it resigns again.
 //!
 //! Safety does not depend on this module: no replica votes for a candidate that has fewer entries than itself, and the lease ends
-//! before the request leaves (rule 2 in `lease.rs`).
+//! before the request leaves (rule 2 in `lease/mod.rs`).
 
 use crate::replica::reports::LogReport;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -82,7 +82,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let buffer = self.decoder.buffer(READ_BYTES);
         let read = pin!(self.stream.read_buf(buffer));
         let Poll::Ready(read) = read.poll(cx) else {
-            // There is nothing to read, so the next connection in the crowd may have this place.
+            // There is nothing to read, so the next throttled connection may have this place.
             drop(self.permit.take_place());
             return Ok(false);
         };

@@ -91,7 +91,7 @@ mod tests {
         assert_eq!(
             last_led.note(&vacant, me),
             Noted::Follows,
-            "a view from before says nothing about this reign"
+            "a view from before says nothing about this leadership"
         );
         assert_eq!(last_led.ended(), Some(ended));
         replica.elect(0, 4, 2);
