@@ -42,6 +42,12 @@ fn comparable(words: &Words, ours: Reply, theirs: Reply) -> (Reply, Reply) {
         (Reply::Error(text), _) if is(0, "LPOS") && text.starts_with(b"ERR value is out of range, value") => {
             (Reply::Null, Reply::Null)
         }
+        // The texts of HELP are Kvorum's own.
+        (Reply::Array(_), Reply::Array(_))
+            if is(1, "HELP") && (is(0, "OBJECT") || is(0, "XINFO") || is(0, "XGROUP")) =>
+        {
+            (Reply::Null, Reply::Null)
+        }
         // Kvorum needs less memory for it.
         (_, Reply::Error(text)) if is(0, "LCS") && text.starts_with(b"ERR Insufficient memory") => {
             (Reply::Null, Reply::Null)
