@@ -112,7 +112,10 @@ impl Generator {
             random: Random::new(seed),
             values: Commands::on_collections(Random::new(seed), keys),
             dumped: Vec::new(),
-            rows: rows.map(|row| (row, arguments(row.usage))).collect(),
+            // DEBUG gets no random arguments: Redis has no limit for the keys that POPULATE creates.
+            rows: rows
+                .map(|row| (row, arguments(if row.container() == "debug" { "" } else { row.usage })))
+                .collect(),
             keys,
             times: 1,
             is_odd: false,
