@@ -94,14 +94,9 @@ impl Linter {
 
 /// Runs all linters, and fails when one of them has found something.
 pub(crate) fn run(python: &Path) -> Result<()> {
-    let listed = in_workspace("git".as_ref())
-        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-        .output()?;
-    ensure!(listed.status.success(), "git cannot list the files");
     let older = std::fs::read_to_string(workspace().join(".ci/older-files"))?;
-    let names = String::from_utf8_lossy(&listed.stdout);
-    let is_new = |name: &&str| !older.lines().any(|line| line == *name) && workspace().join(name).is_file();
-    let new: Vec<PathBuf> = names.split_terminator('\0').filter(is_new).map(PathBuf::from).collect();
+    let mut new = files()?;
+    new.retain(|file| !older.lines().any(|line| file == Path::new(line)));
     let mut failed = Vec::new();
     for linter in &LINTERS {
         linter.try_samples(python)?;
@@ -113,6 +108,23 @@ pub(crate) fn run(python: &Path) -> Result<()> {
     }
     ensure!(failed.is_empty(), "see the findings of {}", failed.join(", "));
     Ok(())
+}
+
+/// All files of the workspace, without build results. A copy of the source may have no git history.
+fn files() -> Result<Vec<PathBuf>> {
+    let (mut folders, mut files) = (vec![workspace().to_owned()], Vec::new());
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(&folder)? {
+            let entry = entry?;
+            let path = entry.path();
+            if !entry.file_type()?.is_dir() {
+                files.push(path.strip_prefix(workspace())?.to_owned());
+            } else if !path.ends_with(".git") && !path.ends_with("target") && path != target_dir() {
+                folders.push(path);
+            }
+        }
+    }
+    Ok(files)
 }
 
 #[cfg(test)]
