@@ -409,15 +409,7 @@ impl Shape {
         for (i, server) in servers.iter().enumerate() {
             ensure!(!servers[..i].contains(server), "--servers: {server} stands there twice");
         }
-        ensure!(
-            (1..=MAX_SHARDS).contains(&self.shards),
-            "--shards {} is not in 1..={MAX_SHARDS}: a server has one client port a shard",
-            self.shards
-        );
-        ensure!(
-            self.mode == Mode::Cluster || self.shards == 1,
-            "--mode standalone has exactly one shard; leave --shards out, or use --mode cluster"
-        );
+        check_shards(self.mode, self.shards)?;
         ensure!(
             self.durability != Durability::None || self.servers.len() == 1,
             "--durability none works with one server only: without a log on disk a restarted server would forget \
@@ -678,6 +670,19 @@ fn shard_row(shard: ShardStatus, servers: &[ServerRow]) -> ShardRow {
     });
     let replicas = replicas.collect();
     ShardRow { id: shard.id, slots: shard.slots, term: shard.term, replicas }
+}
+
+/// Checks `--shards` of a new cluster.
+pub(super) fn check_shards(mode: Mode, shards: u16) -> Result<()> {
+    ensure!(
+        (1..=MAX_SHARDS).contains(&shards),
+        "--shards {shards} is not in 1..={MAX_SHARDS}: a server has one client port a shard"
+    );
+    ensure!(
+        mode == Mode::Cluster || shards == 1,
+        "--mode standalone has exactly one shard; leave --shards out, or use --mode cluster"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

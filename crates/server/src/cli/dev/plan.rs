@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kvorum_cluster::{Durability, Mode};
 use serde::{Deserialize, Serialize};
 
-use kvorum::{Config, HTTP_PORT_OFFSET, MAX_SHARDS, PEER_PORT_OFFSET, SentinelPort, Source};
+use kvorum::{Config, HTTP_PORT_OFFSET, PEER_PORT_OFFSET, SentinelPort, Source};
 
 /// Distance between the base ports of two servers.
 const PORTS_PER_SERVER: u16 = 100;
@@ -103,15 +103,7 @@ impl Plan {
 
     fn checked(self) -> Result<Plan> {
         ensure!(self.servers >= 1, "--servers must be at least 1");
-        ensure!(
-            (1..=MAX_SHARDS).contains(&self.shards),
-            "--shards {} is not in 1..={MAX_SHARDS}: a server has one client port a shard",
-            self.shards
-        );
-        ensure!(
-            self.mode == Mode::Cluster || self.shards == 1,
-            "--mode standalone has exactly one shard; leave --shards out, or use --mode cluster"
-        );
+        crate::cli::cluster::check_shards(self.mode, self.shards)?;
         ensure!(
             self.durability != Durability::None || self.servers == 1,
             "--durability none works with --servers 1 only: without a log on disk a restarted server would forget \
