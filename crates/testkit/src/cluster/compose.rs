@@ -24,9 +24,6 @@ const BASE_PORT: u16 = 7100;
 /// The file for users.
 const FILE: &str = "deploy/docker/docker-compose.yml";
 
-/// Programs that are needed beside a running container engine and one of the two forms of compose.
-pub const PROGRAMS: [&str; 3] = ["docker", "nsenter", "iptables-restore"];
-
 /// A cluster in containers.
 #[derive(Debug)]
 pub struct Compose {
