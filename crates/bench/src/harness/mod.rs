@@ -1,4 +1,4 @@
-//! What all measurements share: the measured systems and the requests to them ([`workload`]), medians, tables and plots.
+//! The shared parts of all measurements: the measured systems and the requests to them ([`workload`]), medians, tables and plots.
 //!
 //! The compared systems run in turns, round by round, on the same machine, so that a disturbance affects all of them. Servers,
 //! replicas and the load generator share the machine. Absolute figures depend on the machine; ratios are more general.

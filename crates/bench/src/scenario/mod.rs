@@ -1,4 +1,4 @@
-//! What clients notice of one another, and of work in the background.
+//! Measurements of the delays that other clients and background work cause.
 
 pub(crate) mod connections;
 pub(crate) mod console;

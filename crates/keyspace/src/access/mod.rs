@@ -1,4 +1,4 @@
-//! What a running command works with: its view of the keyspace, its context, and its budget of memory.
+//! The surroundings of a running command: its view of the keyspace, its context, and its budget of memory.
 
 pub(crate) mod budget;
 pub(crate) mod context;

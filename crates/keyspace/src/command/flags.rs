@@ -1,6 +1,6 @@
 //! The flags of a command.
 
-/// What a command may do, and when it is allowed: Redis's flags, and others that COMMAND does not show.
+/// The permissions and restrictions of a command: Redis's flags, and others that COMMAND does not show.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Flags(u64);
 

@@ -1,4 +1,4 @@
-//! What a server reports about itself and about its cluster.
+//! The reports of a server about itself and about its cluster.
 
 use crate::admin::client::AdminClient;
 use crate::config::{NodeConfig, PEER_PORT_OFFSET};

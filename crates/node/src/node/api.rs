@@ -1,4 +1,4 @@
-//! What other crates ask of a running server. Each method passes the call on to the part that does the work.
+//! The methods that other crates call on a running server. Each method passes the call on to the part that does the work.
 
 use super::Node;
 use crate::config::NodeConfig;

@@ -1,4 +1,4 @@
-//! What servers say to each other beside the messages of Raft.
+//! The messages between servers beside those of Raft.
 
 pub(crate) mod announce;
 pub(crate) mod console;

@@ -1,4 +1,4 @@
-//! What a group runs on: time, randomness, threads and the disk. A simulation replaces each of them.
+//! The environment of a group: time, randomness, threads and the disk. A simulation replaces each of them.
 
 pub(crate) mod clock;
 pub mod disk;

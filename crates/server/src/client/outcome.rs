@@ -1,4 +1,4 @@
-//! What a batch of commands leaves for its client: the encoded replies, and the effects that the connection has to carry out.
+//! The outcome of a batch of commands: the encoded replies, and the effects that the connection has to carry out.
 
 use crate::client::pubsub::Channels;
 use crate::resp::{Protocol, RespSink};

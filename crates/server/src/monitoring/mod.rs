@@ -1,4 +1,4 @@
-//! What operators watch: the HTTP port, and the web console and the metrics behind it.
+//! Monitoring for operators: the HTTP port, and the web console and the metrics behind it.
 
 pub(crate) mod console;
 pub(crate) mod http;
