@@ -1,55 +1,16 @@
-//! Reads from the socket, writes to it, and limits how many bytes may wait.
+//! Decides when a connection reads from its socket, and limits how many bytes may wait.
 
 use super::*;
 
-/// Free space in the buffer for each read.
-pub(super) const READ_BYTES: usize = 16 * 1024;
 /// Bytes that may be read ahead while an outcome is pending: enough to notice that a client has disconnected.
 pub(super) const READ_AHEAD_BYTES: usize = 256 * 1024;
 /// The largest request of a client that has not authenticated.
 pub(super) const STRANGER_REQUEST_BYTES: u64 = 1024 * 1024;
-/// How long a client may take to read its last replies before the connection closes.
-pub(super) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<R: Backend, S: Socket> Connection<R, S> {
-    /// Writes as many replies as the client takes, and returns whether there were any. Drops replies that the client can no longer take.
+    /// Writes as many replies as the client takes, and returns whether there were any.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.out.is_cut() {
-            return false;
-        }
-        let mut progress = false;
-        while self.sent < self.out.bytes().len() && !self.write_closed {
-            let unsent = &self.out.bytes()[self.sent..];
-            match Pin::new(&mut self.stream).poll_write(cx, unsent) {
-                Poll::Pending => {
-                    if self.sent > self.out.bytes().len() / 2 {
-                        // Frees the part that is written, so that a client that never catches up does not keep it in memory.
-                        self.out.drop_front(self.sent);
-                        self.sent = 0;
-                    }
-                    return progress;
-                }
-                Poll::Ready(Ok(0) | Err(_)) => {
-                    // The client has closed the connection. The requests that it sent before are still read and run.
-                    self.write_closed = true;
-                    progress = true;
-                }
-                Poll::Ready(Ok(written)) => {
-                    self.sent += written;
-                    self.client.meters.written_bytes.fetch_add(written as u64, Ordering::Relaxed);
-                    self.client.record_active(clock::now());
-                    let stats = &self.shared.port.stats;
-                    stats.output_bytes.fetch_add(written as u64, Ordering::Relaxed);
-                    stats.writes.fetch_add(1, Ordering::Relaxed);
-                    progress = true;
-                }
-            }
-        }
-        progress |= self.write_closed && self.has_unsent();
-        if self.sent > 0 || self.write_closed {
-            self.sent = 0;
-            self.out.clear();
-        }
+        let progress = !self.out.is_cut() && self.wire.poll_write(cx, &mut self.out, &self.shared.port.stats);
         if progress {
             self.record_buffers();
         }
@@ -58,13 +19,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Publishes the sizes of the buffers, for CLIENT LIST and the metrics.
     pub(super) fn record_buffers(&self) {
-        let meters = &self.client.meters;
-        let (input, unsent) = (self.decoder.pending_bytes(), self.unsent());
-        meters.input_bytes.store(input, Ordering::Relaxed);
-        meters.input_free.store(self.decoder.capacity().saturating_sub(input), Ordering::Relaxed);
-        meters.output_bytes.store(unsent, Ordering::Relaxed);
-        meters.output_capacity.store(self.out.capacity(), Ordering::Relaxed);
-        meters.output_peak.fetch_max(unsent, Ordering::Relaxed);
+        self.wire.record_buffers(&self.decoder, &self.out, self.unsent());
     }
 
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
@@ -75,40 +30,31 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let now = clock::now();
         if self.permit.must_wait(now)
-            && !(self.stream.poll_readable(cx)?.is_ready() && self.permit.poll_through(cx).is_ready())
+            && !(self.wire.socket().poll_readable(cx)?.is_ready() && self.permit.poll_through(cx).is_ready())
         {
             return Ok(false);
         }
-        let buffer = self.decoder.buffer(READ_BYTES);
-        let read = pin!(self.stream.read_buf(buffer));
-        let Poll::Ready(read) = read.poll(cx) else {
+        let Poll::Ready(read) = self.wire.poll_read(cx, &mut self.decoder, &self.shared.port.stats) else {
             // There is nothing to read, so the next throttled connection may have this place.
             drop(self.permit.take_place());
             return Ok(false);
         };
-        // After a reset, as after an orderly end, there is nothing more to read, and the client takes no replies.
-        self.write_closed |= read.is_err();
-        let read = read.unwrap_or(0);
         self.unread = self.decoder.pending_bytes();
         self.refuse_large_request(cx)?;
         self.read_closed = read == 0;
         if read > 0 {
-            let stream = &self.stream;
-            self.arrivals.note(read, self.wants_bytes, || stream.since_last_bytes(), now);
+            let socket = self.wire.socket();
+            self.arrivals.note(read, self.wants_bytes, || socket.since_last_bytes(), now);
             self.wants_bytes = false;
         }
-        self.client.meters.read_bytes.fetch_add(read as u64, Ordering::Relaxed);
         self.client.record_active(now);
         self.permit.heard(now);
-        let stats = &self.shared.port.stats;
-        stats.input_bytes.fetch_add(read as u64, Ordering::Relaxed);
-        stats.reads.fetch_add(1, Ordering::Relaxed);
         Ok(true)
     }
 
     /// Whether there are replies that the client could read.
     pub(super) fn has_unsent(&self) -> bool {
-        self.sent < self.out.bytes().len()
+        self.wire.unsent(&self.out) > 0
     }
 
     /// `client-query-buffer-limit`, or less on a small server: how many bytes the unhandled requests may take.
@@ -151,14 +97,5 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let client = self.client.describe(clock::now());
         warn!(%client, limit, "a client sent more than a request may be and is disconnected");
         Err(io::ErrorKind::InvalidData.into())
-    }
-
-    pub(super) async fn say_goodbye(&mut self) -> io::Result<()> {
-        let written = poll_fn(|cx| {
-            let _ = self.poll_write(cx);
-            if self.out.bytes().is_empty() { Poll::Ready(()) } else { Poll::Pending }
-        });
-        tokio::time::timeout(GOODBYE_TIMEOUT, written).await?;
-        if self.write_closed { Ok(()) } else { self.stream.shutdown().await }
     }
 }

@@ -58,28 +58,27 @@ pub(crate) async fn listen<R: Backend>(
     stopped: watch::Receiver<()>,
 ) {
     let (mut refused, mut refusals_told) = (0, Instant::now());
-    let handle_request = |now: Instant| {
+    let on_tick = |now: Instant| {
         if let Some(replica) = shared.replica() {
             shared.port.saves.observe(replica.snapshots().built, || replica.keyspace().sequence);
         }
-        end_unread(&shared, now);
         if now.duration_since(refusals_told) >= REFUSAL_INTERVAL {
             refusals_told = now;
             report_refusals(&shared.port, &mut refused);
         }
     };
     let serve = |stream, client| connection::serve(Arc::clone(&shared), stream, client);
-    accept_until((listener, stopped), &shared.port, &shared.draining, serve, handle_request).await;
+    accept_until((listener, stopped), &shared.port, &shared.draining, serve, on_tick).await;
 }
 
 /// Accepts connections of a port until `stopped` closes, and spawns what `serve` returns for each. Then it sets
-/// `draining` and waits for the connections to finish. It calls `handle_request` regularly.
+/// `draining` and waits for the connections to finish. It calls `on_tick` regularly.
 pub(crate) async fn accept_until<C>(
     (listener, mut stopped): (TcpListener, watch::Receiver<()>),
     port: &Port,
     draining: &AtomicBool,
     serve: impl Fn(TcpStream, Arc<Client>) -> C,
-    mut handle_request: impl FnMut(Instant),
+    mut on_tick: impl FnMut(Instant),
 ) where
     C: Future<Output = ()> + Send + 'static,
 {
@@ -117,7 +116,8 @@ pub(crate) async fn accept_until<C>(
                 let now = Instant::now();
                 port.stats.sample(now);
                 end_idle(port, now);
-                handle_request(now);
+                end_unread(port, now);
+                on_tick(now);
                 let is_empty = connections.is_empty();
                 sample.reset_at(next_turn(if is_empty { EMPTY_INTERVAL } else { SAMPLE_INTERVAL }));
             }
@@ -180,6 +180,19 @@ fn admit(port: &Port, stream: &TcpStream, peer: SocketAddr) -> Option<Arc<Client
     Some(port.clients.enter(peer, local, stream.as_raw_fd()))
 }
 
+/// Removes a client from the port's lists, however its connection ended.
+pub(crate) struct Registration<'a>(pub(crate) &'a Port, pub(crate) &'a Arc<Client>);
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        let Registration(port, client) = *self;
+        port.monitors.leave(client);
+        port.channels.leave(client);
+        port.tracking.stop(client);
+        port.leave(client);
+    }
+}
+
 /// Disconnects clients that have been idle for too long.
 fn end_idle(port: &Port, now: Instant) {
     let Some(timeout) = port.settings.idle_timeout() else { return };
@@ -195,16 +208,15 @@ fn end_idle(port: &Port, now: Instant) {
 }
 
 /// Disconnects clients that leave too much unread for too long: the soft limit of `client-output-buffer-limit`.
-fn end_unread<R: Backend>(shared: &PortState<R>, now: Instant) {
-    let limits = &shared.port.settings.client_output_buffer_limit;
-    let (normal, subscribers) = (limits.normal(), limits.pubsub());
-    if normal.soft_bytes == 0 && subscribers.soft_bytes == 0 {
+fn end_unread(port: &Port, now: Instant) {
+    let limits = &port.settings.client_output_buffer_limit;
+    if limits.normal().soft_bytes == 0 && limits.pubsub().soft_bytes == 0 {
         return;
     }
-    for client in shared.port.clients.all() {
-        let limit = if client.is_subscriber() { subscribers } else { normal };
+    for client in port.clients.all() {
+        let limit = port.output_limit(&client);
         if limit.soft_bytes > 0 && client.is_over_soft_limit(limit, now) && !client.is_killed() {
-            shared.port.stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
+            port.stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
             warn!(client = %client.describe(now), "a client left too much unread for too long and is disconnected");
             client.kill();
         }

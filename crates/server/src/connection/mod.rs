@@ -29,7 +29,8 @@ mod hold;
 pub(crate) mod listener;
 mod promotion;
 mod request;
-mod socket;
+pub(crate) mod socket;
+pub(crate) mod wire;
 
 #[cfg(test)]
 mod tests;
@@ -37,8 +38,10 @@ mod tests;
 use self::arrivals::Arrivals;
 use self::batch::{BatchOptions, Commands, Dispatched, Open, Order, Running, Work};
 use self::hold::{Deferred, Hold};
+use self::listener::Registration;
 use self::promotion::Promotion;
 use self::socket::Socket;
+use self::wire::Wire;
 use crate::client::Client;
 use crate::client::outcome::BatchOutcome;
 use crate::client::session::{Action, Session};
@@ -68,7 +71,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tracing::{debug, warn};
 
 /// Requests handled in one turn.
@@ -163,7 +165,7 @@ struct Connection<R, S> {
     /// The replica behind the port, as of this turn.
     replica: Option<Arc<R>>,
     client: Arc<Client>,
-    stream: S,
+    wire: Wire<S>,
     /// Limits how many new or long idle connections run at the same time.
     permit: ThrottlePermit,
     session: Session,
@@ -172,16 +174,12 @@ struct Connection<R, S> {
     wants_bytes: bool,
     /// The client has sent its last byte, or the connection reads no more.
     read_closed: bool,
-    /// The client has closed the connection and takes no replies.
-    write_closed: bool,
     /// No further request is handled, for example after QUIT or a protocol error.
     finishing: bool,
     /// The port closes.
     draining: bool,
     /// Replies that are next in order for the client.
     out: BatchOutcome,
-    /// Bytes of `out` that are written to the client.
-    sent: usize,
     /// Bytes of requests that are not handled yet.
     unread: usize,
     arrivals: Arrivals,
@@ -225,21 +223,9 @@ struct Connection<R, S> {
     publishes: bool,
 }
 
-/// Removes a client from the port's lists, however its connection ended.
-struct Registration<R>(Arc<PortState<R>>, Arc<Client>);
-
-impl<R> Drop for Registration<R> {
-    fn drop(&mut self) {
-        self.0.port.monitors.leave(&self.1);
-        self.0.port.channels.leave(&self.1);
-        self.0.port.tracking.stop(&self.1);
-        self.0.port.leave(&self.1);
-    }
-}
-
 /// Serves one client until it leaves, is disconnected, or the port closes.
 pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl Socket, client: Arc<Client>) {
-    let _registration = Registration(Arc::clone(&shared), Arc::clone(&client));
+    let _registration = Registration(&shared.port, &client);
     let now = clock::now();
     let mut connection = Connection {
         session: Session::new(Arc::clone(&client), &shared.port),
@@ -247,15 +233,13 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         permit: ThrottlePermit::new(&shared.port.throttle),
         shared: Arc::clone(&shared),
         client: Arc::clone(&client),
-        stream,
+        wire: Wire::new(stream, Arc::clone(&client)),
         decoder: RequestDecoder::default(),
         wants_bytes: true,
         read_closed: false,
-        write_closed: false,
         finishing: false,
         draining: false,
         out: BatchOutcome::default(),
-        sent: 0,
         unread: 0,
         arrivals: Arrivals::default(),
         arrived: now,
@@ -318,7 +302,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             if self.is_over() {
                 // The connection takes no more messages, and CLIENT TRACKING tells those who redirect theirs to it.
                 client.kill();
-                return self.say_goodbye().await;
+                return self.wire.close(&mut self.out, &self.shared.port.stats).await;
             }
             if turn_is_over {
                 // There is more to do, but other tasks run first.
@@ -407,7 +391,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 tokio::time::sleep(PUBLISH_PAUSE).await;
             }
         }
-        let most_bytes = self.sent.saturating_add(self.reply_limit());
+        let most_bytes = self.wire.sent().saturating_add(self.reply_limit());
         self.out.limit(most_bytes, || self.shared.port.allowance.meter());
         self.view = self.replica.as_deref().map(Backend::view);
         self.record_leader();
@@ -551,8 +535,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// The hard limit of `client-output-buffer-limit`; 0 for none.
     fn hard_limit(&self) -> u64 {
-        let limits = &self.shared.port.settings.client_output_buffer_limit;
-        if self.client.is_subscriber() { limits.pubsub() } else { limits.normal() }.hard_bytes
+        self.shared.port.output_limit(&self.client).hard_bytes
     }
 
     /// The most that the replies of this client may take of the server's memory.
@@ -583,7 +566,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Dispatched::Done { out, .. } => out.bytes().len(),
             _ => 0,
         });
-        self.out.bytes().len() - self.sent + waiting.sum::<usize>()
+        self.wire.unsent(&self.out) + waiting.sum::<usize>()
     }
 
     /// Whether there is nothing left to do but to write finished replies. A client that closed only its sending half

@@ -29,6 +29,7 @@ use crate::port::saves::Saves;
 use crate::port::shutdown::Control;
 use crate::port::throttle::Throttle;
 use crate::settings::Settings;
+use crate::settings::limits::OutputLimit;
 use crate::stats::PortStats;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
 use crate::stats::slowlog::{SlowCommand, SlowLog};
@@ -127,6 +128,12 @@ impl Port {
         }
         let admitted = self.limits.admit(&rules, self.settings.maxclients.get(), address, now);
         admitted.inspect_err(|_| self.allowance.return_file())
+    }
+
+    /// The limit of `client-output-buffer-limit` for the class of this client.
+    pub(crate) fn output_limit(&self, client: &Client) -> OutputLimit {
+        let limits = &self.settings.client_output_buffer_limit;
+        if client.is_subscriber() { limits.pubsub() } else { limits.normal() }
     }
 
     /// An admitted connection has ended.

@@ -1,36 +1,30 @@
-//! One connection of the Sentinel port: reads requests, writes replies and events, and waits for leader transfers.
+//! One connection of the Sentinel port: runs requests, passes on events, and waits for leader transfers.
+//!
+//! It shares the listener, the [`Wire`], the limits and the admission of requests with the data ports.
 
 use super::scene::{SentinelView, Tunables};
 use super::session::{Session, Step, Surroundings};
 use crate::client::Client;
+use crate::connection::listener::Registration;
+use crate::connection::socket::Socket;
+use crate::connection::wire::Wire;
 use crate::port::Port;
 use crate::resp::RespSink;
-use crate::stats::count_error;
+use crate::stats::{clock, count_error};
 use futures::future::BoxFuture;
 use kvorum_cluster::ReplicaId;
 use kvorum_node::{LeaderTransferError, Node, TimelineEvent};
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use std::task::{Context, Poll};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tracing::{debug, warn};
 
-/// Most bytes read at a time.
-const READ_BYTES: usize = 16 * 1024;
-
 /// When more bytes of replies than this wait for the client, the server does not read from it.
 const UNSENT_BYTES: usize = 1 << 20;
-
-/// How often the soft output limit is checked for a client that does not read.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long a client may take to read its last replies.
-const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// State that all connections of the port share.
 pub(crate) struct SentinelState {
@@ -42,14 +36,12 @@ pub(crate) struct SentinelState {
     pub(super) draining: AtomicBool,
 }
 
-struct Connection {
+struct Connection<S> {
     shared: Arc<SentinelState>,
     client: Arc<Client>,
-    stream: TcpStream,
+    wire: Wire<S>,
     session: Session,
     out: RespSink,
-    /// Bytes of `out` that are written to the client.
-    sent: usize,
     feed: Option<broadcast::Receiver<Arc<TimelineEvent>>>,
     step: Step,
     /// A command that takes time, if the client waits for one.
@@ -66,25 +58,15 @@ enum Outcome {
     Withdrawn,
 }
 
-/// Removes a client from the port's lists, however its connection ended.
-struct Registration(Arc<SentinelState>, Arc<Client>);
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        self.0.port.leave(&self.1);
-    }
-}
-
 /// Serves one client until it leaves, is disconnected, or the port closes.
-pub(super) async fn serve(shared: Arc<SentinelState>, stream: TcpStream, client: Arc<Client>) {
-    let _registration = Registration(Arc::clone(&shared), Arc::clone(&client));
+pub(super) async fn serve(shared: Arc<SentinelState>, stream: impl Socket, client: Arc<Client>) {
+    let _registration = Registration(&shared.port, &client);
     let mut connection = Connection {
         session: Session::new(Arc::clone(&client), &shared.port),
-        shared,
+        shared: Arc::clone(&shared),
         client: Arc::clone(&client),
-        stream,
+        wire: Wire::new(stream, Arc::clone(&client)),
         out: RespSink::default(),
-        sent: 0,
         feed: None,
         step: Step::Read,
         work: None,
@@ -94,27 +76,21 @@ pub(super) async fn serve(shared: Arc<SentinelState>, stream: TcpStream, client:
     }
 }
 
-impl Connection {
+impl<S: Socket> Connection<S> {
     async fn run(&mut self) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
         let client = Arc::clone(&self.client);
-        let mut closing_since = None;
-        let mut look = tokio::time::interval(LOOK_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let stats = &shared.port.stats;
         loop {
-            self.write()?;
-            let unsent = self.unsent();
-            if client.is_killed() || self.is_over_limit(unsent) {
+            poll_fn(|cx| Poll::Ready(self.wire.poll_write(cx, &mut self.out, stats))).await;
+            let unsent = self.wire.unsent(&self.out);
+            self.wire.record_buffers(self.session.decoder(), &self.out, unsent);
+            if client.is_killed() || self.is_over_hard_limit(unsent) {
                 return Ok(());
             }
             let is_over = self.step == Step::Close || shared.draining.load(Ordering::Acquire);
-            if is_over && unsent == 0 && self.work.is_none() {
-                return self.stream.shutdown().await;
-            }
-            if self.step == Step::Close
-                && closing_since.get_or_insert_with(Instant::now).elapsed() > GOODBYE_TIMEOUT
-            {
-                return Ok(());
+            if is_over && self.work.is_none() {
+                return self.wire.close(&mut self.out, stats).await;
             }
             if self.step == Step::Again && unsent <= UNSENT_BYTES && self.work.is_none() && !is_over {
                 self.turn();
@@ -122,20 +98,28 @@ impl Connection {
                 continue;
             }
             let reads = self.step == Step::Read && unsent <= UNSENT_BYTES && !is_over;
+            let exchange = |cx: &mut Context<'_>| {
+                if self.wire.poll_write(cx, &mut self.out, stats) {
+                    return Poll::Ready(None);
+                }
+                if reads {
+                    self.wire.poll_read(cx, self.session.decoder(), stats).map(Some)
+                } else {
+                    Poll::Pending
+                }
+            };
             tokio::select! {
                 () = client.told() => {}
-                readable = self.stream.readable(), if reads => {
-                    readable?;
-                    if !self.read()? {
-                        return Ok(());
-                    }
-                }
-                writable = self.stream.writable(), if unsent > 0 => writable?,
+                read = poll_fn(exchange) => match read {
+                    Some(0) => return Ok(()),
+                    Some(_) if !self.on_bytes() => return Ok(()),
+                    _ => {}
+                },
                 event = next_event(&mut self.feed) => match event {
                     Ok(event) => self.session.on_event(&event, &mut self.out),
                     Err(RecvError::Lagged(missed)) => {
-                        shared.port.stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
-                        warn!(client = %client.describe(Instant::now()), missed, "a client did not take its events and is disconnected");
+                        stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
+                        warn!(client = %client.describe(clock::now()), missed, "a client did not take its events and is disconnected");
                         return Ok(());
                     }
                     // The node has stopped.
@@ -150,36 +134,19 @@ impl Connection {
                     self.count_errors();
                     self.step = Step::Again;
                 }
-                _ = look.tick(), if unsent > 0 => {}
             }
         }
     }
 
-    fn unsent(&self) -> usize {
-        self.out.bytes().len() - self.sent
-    }
-
-    /// Reads the available bytes and answers requests; `false` if the client has left or sent too much.
-    fn read(&mut self) -> io::Result<bool> {
-        let read = self.stream.try_read_buf(self.session.input(READ_BYTES));
-        match read {
-            Ok(0) => return Ok(false),
-            Ok(bytes) => {
-                let stats = &self.shared.port.stats;
-                stats.input_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-                stats.reads.fetch_add(1, Ordering::Relaxed);
-                self.client.meters.read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-                self.client.record_active(Instant::now());
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(true),
-            Err(error) => return Err(error),
-        }
+    /// Answers the requests in new bytes; `false` if the client has sent too much.
+    fn on_bytes(&mut self) -> bool {
+        self.client.record_active(clock::now());
         self.turn();
-        if self.step == Step::Read && self.session.is_flooded() {
+        let is_flooded = self.step == Step::Read && self.session.is_flooded();
+        if is_flooded {
             self.shared.port.stats.query_limit_disconnections.fetch_add(1, Ordering::Relaxed);
-            return Ok(false);
         }
-        Ok(true)
+        !is_flooded
     }
 
     /// Answers the requests received so far.
@@ -229,42 +196,13 @@ impl Connection {
         self.out.reset_counts();
     }
 
-    /// Writes as much as the client takes.
-    fn write(&mut self) -> io::Result<()> {
-        let stats = &self.shared.port.stats;
-        while self.sent < self.out.bytes().len() {
-            match self.stream.try_write(&self.out.bytes()[self.sent..]) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(bytes) => {
-                    self.sent += bytes;
-                    stats.output_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-                    stats.writes.fetch_add(1, Ordering::Relaxed);
-                    self.client.meters.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error),
-            }
-        }
-        if self.sent == self.out.bytes().len() {
-            self.out.clear();
-            self.sent = 0;
-        }
-        let meters = &self.client.meters;
-        meters.output_bytes.store(self.unsent(), Ordering::Relaxed);
-        meters.output_capacity.store(self.out.capacity(), Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Whether more bytes wait for the client than the limits for its class allow.
-    fn is_over_limit(&self, unsent: usize) -> bool {
-        let limits = &self.shared.port.settings.client_output_buffer_limit;
-        let limit = if self.session.is_subscriber() { limits.pubsub() } else { limits.normal() };
-        let now = Instant::now();
-        let over = limit.hard_bytes > 0 && unsent as u64 > limit.hard_bytes
-            || limit.soft_bytes > 0 && self.client.is_over_soft_limit(limit, now);
+    /// Whether more bytes wait for the client than the hard limit of its class allows.
+    fn is_over_hard_limit(&self, unsent: usize) -> bool {
+        let hard_bytes = self.shared.port.output_limit(&self.client).hard_bytes;
+        let over = hard_bytes > 0 && unsent as u64 > hard_bytes;
         if over {
             self.shared.port.stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
-            warn!(client = %self.client.describe(now), "a client left too much unread and is disconnected");
+            warn!(client = %self.client.describe(clock::now()), "a client left too much unread and is disconnected");
         }
         over
     }

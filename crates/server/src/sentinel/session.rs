@@ -90,9 +90,9 @@ impl Session {
         }
     }
 
-    /// The buffer for bytes from the client, with room for at least `room` more.
-    pub(super) fn input(&mut self, room: usize) -> &mut Vec<u8> {
-        self.decoder.buffer(room)
+    /// The decoder, which takes the bytes from the client.
+    pub(super) fn decoder(&mut self) -> &mut RequestDecoder {
+        &mut self.decoder
     }
 
     /// Whether the undecoded bytes are more than a request may have.

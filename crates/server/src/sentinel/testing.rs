@@ -82,7 +82,7 @@ pub(crate) fn converse<'a>(
     };
     let (mut out, mut flooded) = (RespSink::default(), false);
     'conversation: for piece in pieces {
-        session.input(piece.len()).extend_from_slice(piece);
+        session.decoder().buffer(piece.len()).extend_from_slice(piece);
         loop {
             match session.turn(&around, &mut out) {
                 Step::Again => {}

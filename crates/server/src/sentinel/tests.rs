@@ -66,7 +66,7 @@ impl Conversation {
     }
 
     fn send(&mut self, bytes: &[u8]) -> String {
-        self.session.input(bytes.len()).extend_from_slice(bytes);
+        self.session.decoder().buffer(bytes.len()).extend_from_slice(bytes);
         let scene = self.scene.clone();
         let around = Surroundings {
             port: &self.port,

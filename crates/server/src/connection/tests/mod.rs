@@ -8,8 +8,8 @@ mod order;
 mod promotion;
 
 use crate::connection::PortState;
-use crate::connection::flow::GOODBYE_TIMEOUT;
 use crate::connection::listener::listen;
+use crate::connection::wire::GOODBYE_TIMEOUT;
 use crate::testing::{Scripted, Step, port};
 use kvorum_cluster::Mode;
 use kvorum_node::ReadError;
