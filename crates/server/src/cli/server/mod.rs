@@ -32,6 +32,9 @@ use super::dev::ports::{self, PortError};
 /// How long a server that stops may take to finish with its clients, to transfer its leaderships and to close its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Variables that replace the kernel's boot id and shift the wall clock.
+const TEST_VARIABLES: [&str; 2] = ["KVORUM_BOOT_ID", "KVORUM_CLOCK_OFFSET_MS"];
+
 /// Arguments of `kvorum server`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -57,6 +60,12 @@ pub(crate) fn run(args: Args) -> Result<()> {
     logging::start(&config)?;
     for setting in config.without_effect() {
         warn!(setting, "this setting has no effect; `threads` sets the number of threads");
+    }
+    // The program of the tests always runs with them.
+    if !cfg!(feature = "simulation") {
+        for variable in TEST_VARIABLES.into_iter().filter(|name| env(name).is_some()) {
+            warn!(variable, "this variable is for tests, and can lose data or expire keys early; unset it");
+        }
     }
     match run_once(config, args.config)? {
         Ended::Stopped => Ok(()),
