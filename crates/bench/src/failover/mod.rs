@@ -89,7 +89,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let (mut random, _) = Random::for_run("failover");
     let mut systems = vec![System::kvorum(&program, durability).await?];
     if !args.alone {
-        systems.extend([System::redis_cluster()?, System::sentinel()?]);
+        systems.extend([System::redis_cluster()?, System::sentinel()?, System::guarded_sentinel()?]);
     }
     let mut rows: Vec<Vec<Row>> = Vec::new();
     for &harm in &args.harms {

@@ -16,7 +16,8 @@ pub(super) type Slots = Vec<(u16, u16)>;
 pub(super) enum System {
     Kvorum(Box<Cluster>),
     RedisCluster(Redises),
-    Sentinel(Redises),
+    /// With its name in the table.
+    Sentinel(Redises, &'static str),
 }
 
 /// A fault of the leader of a shard.
@@ -43,14 +44,20 @@ impl System {
     }
 
     pub(super) fn sentinel() -> Result<System> {
-        Ok(System::Sentinel(Redises::sentinel()?))
+        Ok(System::Sentinel(Redises::sentinel(&[])?, "Redis Sentinel"))
+    }
+
+    /// Its master refuses writes when no replica has answered for a second, which is the safest that Redis can be set to.
+    pub(super) fn guarded_sentinel() -> Result<System> {
+        let settings = ["--min-replicas-to-write", "1", "--min-replicas-max-lag", "1"];
+        Ok(System::Sentinel(Redises::sentinel(&settings)?, "Redis Sentinel, min-replicas-to-write 1"))
     }
 
     pub(super) fn name(&self) -> &'static str {
         match self {
             System::Kvorum(_) => "Kvorum",
             System::RedisCluster(_) => "Redis Cluster",
-            System::Sentinel(_) => "Redis Sentinel",
+            System::Sentinel(_, name) => name,
         }
     }
 
@@ -58,7 +65,7 @@ impl System {
         match self {
             System::Kvorum(cluster) => cluster.client(),
             System::RedisCluster(redises) => redises.map().client(),
-            System::Sentinel(redises) => {
+            System::Sentinel(redises, _) => {
                 redises.map().client().with_sentinels(redises.sentinel_addrs(), "mymaster")
             }
         }
@@ -80,7 +87,7 @@ impl System {
                 let end = |n: usize| (2 * n * usize::from(SLOTS) + masters) / (2 * masters);
                 Ok((0..masters).map(|n| vec![(end(n) as u16, end(n + 1) as u16 - 1)]).collect())
             }
-            System::Sentinel(_) => Ok(vec![vec![(0, SLOTS - 1)]]),
+            System::Sentinel(..) => Ok(vec![vec![(0, SLOTS - 1)]]),
         }
     }
 
@@ -92,7 +99,7 @@ impl System {
             leaders.push(match self {
                 System::Kvorum(cluster) => cluster.server_of(&cluster.leader(shard as u16).await?),
                 System::RedisCluster(redises) => redises.owner(self.shards().await?[shard][0].0)?,
-                System::Sentinel(redises) => redises.master()?,
+                System::Sentinel(redises, _) => redises.master()?,
             });
         }
         let leader = leaders[shard];
@@ -103,7 +110,7 @@ impl System {
     pub(super) fn harm(&mut self, harm: Harm, server: u16, shard: usize) -> Result<()> {
         let bed: &mut dyn Nemesis = match self {
             System::Kvorum(cluster) => cluster.as_mut(),
-            System::RedisCluster(redises) | System::Sentinel(redises) => redises,
+            System::RedisCluster(redises) | System::Sentinel(redises, _) => redises,
         };
         let fault = match harm {
             Harm::Kill => Fault::Kill(server),
@@ -120,7 +127,7 @@ impl System {
             System::RedisCluster(redises) => {
                 redises.ask(redises.replica_of(server)?, &["CLUSTER", "FAILOVER"]).map(drop)
             }
-            System::Sentinel(redises) => {
+            System::Sentinel(redises, _) => {
                 redises.ask_sentinel(1, &["SENTINEL", "FAILOVER", "mymaster"]).map(drop)
             }
         }
@@ -150,7 +157,7 @@ impl System {
                 cluster.ready().await?;
                 cluster.caught_up().await
             }
-            System::RedisCluster(redises) | System::Sentinel(redises) => {
+            System::RedisCluster(redises) | System::Sentinel(redises, _) => {
                 redises.heal()?;
                 redises.settle()
             }

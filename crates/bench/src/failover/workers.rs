@@ -1,4 +1,6 @@
 //! Clients that send commands during a fault, and the recorded outcomes.
+//!
+//! Each SET has a key of its own, so no later write can hide that it was lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,8 +25,8 @@ const PAUSE: Duration = Duration::from_millis(2);
 const REPLY: Duration = Duration::from_millis(150);
 const TIMEOUT: Timeouts = Timeouts { reply: REPLY, command: Duration::from_secs(30) };
 
-/// The key that a client writes at the moment, and its last acknowledged version.
-type Current = Arc<Mutex<(String, u64)>>;
+/// The key of the last acknowledged SET of a client.
+type Current = Arc<Mutex<Option<String>>>;
 
 /// Running clients on all shards.
 pub(super) struct Workers {
@@ -41,14 +43,25 @@ pub(super) struct Books {
     shard: usize,
     /// The time of each acknowledged write.
     acknowledged: Vec<Instant>,
-    /// Each key with its last acknowledged version.
-    keys: Vec<(String, u64)>,
+    /// The keys of all acknowledged SETs.
+    keys: Vec<String>,
     counter: String,
     /// The last number that INCR returned for the counter.
     count: u64,
     counters_back: usize,
+    /// Acknowledged increments that a later reply no longer had.
+    increments_lost: u64,
     stale_reads: usize,
     errors: BTreeMap<String, usize>,
+}
+
+impl Books {
+    /// Records the reply to an INCR.
+    fn counted(&mut self, value: u64) {
+        self.counters_back += usize::from(value <= self.count);
+        self.increments_lost += (self.count + 1).saturating_sub(value);
+        self.count = value;
+    }
 }
 
 /// The recorded outcomes of all clients.
@@ -126,7 +139,6 @@ struct Worker {
 
 impl Worker {
     async fn run(mut self, stop: Arc<AtomicBool>) -> Books {
-        self.open();
         while !stop.load(Ordering::Relaxed) {
             match self.random.below(4) {
                 0 | 1 => self.write().await,
@@ -135,18 +147,10 @@ impl Worker {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        self.close();
         for (code, times) in self.client.refusals() {
             *self.books.errors.entry(code.clone()).or_default() += times;
         }
         self.books
-    }
-
-    /// Takes a new key: after a failed write the content of the old key may be unknown.
-    fn open(&mut self) {
-        self.made += 1;
-        let wanted = |slot| self.slots.iter().any(|&(first, last)| (first..=last).contains(&slot));
-        *self.currents[self.number].lock() = (key_in(&self.name, self.made, wanted), 0);
     }
 
     fn acknowledge(&mut self) {
@@ -154,24 +158,17 @@ impl Worker {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn close(&mut self) {
-        let current = self.currents[self.number].lock().clone();
-        self.books.keys.push(current);
-    }
-
     async fn write(&mut self) {
-        let (key, version) = self.currents[self.number].lock().clone();
-        let outcome = self.client.call(&["SET", &key, &(version + 1).to_string()]).await;
-        match outcome {
+        self.made += 1;
+        let wanted = |slot| self.slots.iter().any(|&(first, last)| (first..=last).contains(&slot));
+        let key = key_in(&self.name, self.made, wanted);
+        match self.client.call(&["SET", &key, "1"]).await {
             Outcome::Ok(value) if value == Value::ok() => {
                 self.acknowledge();
-                self.currents[self.number].lock().1 = version + 1;
+                *self.currents[self.number].lock() = Some(key.clone());
+                self.books.keys.push(key);
             }
-            other => {
-                self.note(&other);
-                self.close();
-                self.open();
-            }
+            other => self.note(&other),
         }
     }
 
@@ -180,8 +177,7 @@ impl Worker {
             Outcome::Ok(Value::Integer(value)) => {
                 let value = u64::try_from(value).unwrap_or(0);
                 self.acknowledge();
-                self.books.counters_back += usize::from(value <= self.books.count);
-                self.books.count = value;
+                self.books.counted(value);
             }
             other => self.note(&other),
         }
@@ -190,11 +186,10 @@ impl Worker {
     /// Reads the key of another client. The result must include every write that was acknowledged before this read began.
     async fn read(&mut self) {
         let other = self.random.below(self.currents.len() as u64) as usize;
-        let (key, version) = self.currents[other].lock().clone();
+        let Some(key) = self.currents[other].lock().clone() else { return };
         match self.client.call(&["GET", &key]).await {
             Outcome::Ok(value) if value.error().is_none() => {
-                let found = value.text().and_then(|text| text.parse().ok()).unwrap_or(0);
-                self.books.stale_reads += usize::from(version > found);
+                self.books.stale_reads += usize::from(value == Value::Null);
             }
             other => self.note(&other),
         }
@@ -255,11 +250,11 @@ impl Evidence {
     pub(super) async fn losses(&self, client: &mut Client) -> Result<(u64, usize)> {
         let (mut lost, mut back) = (0, 0);
         for books in &self.books {
-            for (key, version) in &books.keys {
-                lost += version.saturating_sub(read(client, key).await?);
+            for key in &books.keys {
+                lost += u64::from(read(client, key).await? == 0);
             }
             let count = read(client, &books.counter).await?;
-            lost += books.count.saturating_sub(count);
+            lost += books.increments_lost + books.count.saturating_sub(count);
             back += books.counters_back + usize::from(count < books.count);
         }
         Ok((lost, back))
@@ -274,5 +269,17 @@ async fn read(client: &mut Client, key: &str) -> Result<u64> {
             Ok(value.text().and_then(|text| text.parse().ok()).unwrap_or(0))
         }
         other => bail!("GET {key}: {other:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_increments_do_not_hide_lost_ones() {
+        let mut books = Books::default();
+        [1, 2, 3, 4, 3, 4, 5, 7].into_iter().for_each(|value| books.counted(value));
+        assert_eq!((books.increments_lost, books.counters_back, books.count), (2, 1, 7));
     }
 }

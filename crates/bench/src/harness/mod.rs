@@ -24,9 +24,6 @@ pub(crate) struct Run {
     /// Number of rounds; the result is their median
     #[arg(long, default_value_t = 3)]
     pub(crate) rounds: u32,
-    /// Append the table to docs/performance.md and put the plot beside it, in docs/plots
-    #[arg(long)]
-    append: bool,
     #[command(flatten)]
     program: Program,
 }

@@ -1,5 +1,4 @@
-//! A result with the conditions of its measurement: printed, and with `--append` also written to
-//! docs/performance.md.
+//! A result with the conditions of its measurement.
 
 use std::fmt;
 use std::os::unix::fs::FileExt;
@@ -116,31 +115,14 @@ pub(crate) struct Report<'a> {
 }
 
 impl Report<'_> {
-    /// Prints the result and writes the plot; with `--append` it also adds both to the documents.
+    /// Prints the result and writes the plot.
     pub(crate) fn publish(&self) -> Result<()> {
-        let body = self.body();
-        println!("\n{body}");
-        let date = succeed(Command::new("date").args(["-u", "+%F"]))?.trim().to_owned();
-        if !self.run.append {
-            let plots = target_dir().join("plots");
-            std::fs::create_dir_all(&plots).with_context(|| format!("{}", plots.display()))?;
-            let plot = plots.join(format!("{}.svg", self.name));
-            std::fs::write(&plot, &self.plot).with_context(|| format!("{}", plot.display()))?;
-            println!("plot: {}", plot.display());
-            return Ok(());
-        }
-        let docs = workspace().join("docs");
-        let plots = docs.join("plots");
-        std::fs::create_dir_all(&plots)?;
-        let name = format!("{date}-{}-{}", self.name, self.conditions.commit);
-        let plot = free_name(&name, |plot| plots.join(plot).exists());
-        std::fs::write(plots.join(&plot), &self.plot)?;
-        let page = docs.join("performance.md");
-        let text = std::fs::read_to_string(&page).with_context(|| format!("{}", page.display()))?;
-        let command = command_line(std::env::args().skip(1));
-        let section = format!("\n### {date}, `{command}`\n\n{body}\n![{}](plots/{plot})\n", self.caption());
-        std::fs::write(&page, text.trim_end().to_owned() + "\n" + &section)?;
-        println!("appended to {}", page.display());
+        println!("\n{}", self.body());
+        let plots = target_dir().join("plots");
+        std::fs::create_dir_all(&plots).with_context(|| format!("{}", plots.display()))?;
+        let plot = plots.join(format!("{}.svg", self.name));
+        std::fs::write(&plot, &self.plot).with_context(|| format!("{}", plot.display()))?;
+        println!("plot: {}", plot.display());
         Ok(())
     }
 
@@ -151,30 +133,6 @@ impl Report<'_> {
         }
         body
     }
-
-    fn caption(&self) -> String {
-        format!("bench {}, commit {}", self.name, self.conditions.commit)
-    }
-}
-
-/// A file name for the plot, with a number when an earlier run of the same day and commit already has it.
-fn free_name(name: &str, exists: impl Fn(&str) -> bool) -> String {
-    let numbered = (2..).map(|n| format!("{name}-{n}.svg"));
-    let mut names = [format!("{name}.svg")].into_iter().chain(numbered);
-    names.find(|name| !exists(name)).expect("some number is free")
-}
-
-/// The command line for the documents: without directories, which differ between machines, and without `--append`.
-fn command_line(arguments: impl Iterator<Item = String>) -> String {
-    let words =
-        arguments.filter(|argument| argument != "--append").map(|argument| match argument.rsplit_once('/') {
-            Some((_, name)) => match argument.split_once('=') {
-                Some((flag, _)) => format!("{flag}={name}"),
-                None => name.to_owned(),
-            },
-            None => argument,
-        });
-    ["cargo".to_owned(), "xtask".to_owned()].into_iter().chain(words).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -186,20 +144,5 @@ mod tests {
         let mut table = Table::new(["", "Redis"]);
         table.row(["SET P1", "1.0 k"]);
         assert_eq!(table.text, "| | Redis |\n|---|---|\n| SET P1 | 1.0 k |\n");
-    }
-
-    #[test]
-    fn plots_of_earlier_runs_stay() {
-        let there = ["a.svg", "a-2.svg"];
-        assert_eq!(free_name("a", |name| there.contains(&name)), "a-3.svg");
-        assert_eq!(free_name("b", |name| there.contains(&name)), "b.svg");
-    }
-
-    #[test]
-    fn the_command_without_local_paths() {
-        let words =
-            ["bench", "cluster", "--append", "--bin", "/a/b/kvorum", "--bin=/a/kvorum", "--rounds", "5"];
-        let line = command_line(words.into_iter().map(str::to_owned));
-        assert_eq!(line, "cargo xtask bench cluster --bin kvorum --bin=kvorum --rounds 5");
     }
 }

@@ -82,10 +82,17 @@ impl Redises {
     ///
     /// # Errors
     /// When Redis is not installed, a server does not start, or without root.
-    pub fn sentinel() -> Result<Redises> {
-        let mut redises = Redises::make(3, true, |map, number| match number {
-            1 => Vec::new(),
-            _ => vec!["--replicaof".to_owned(), map.host(1).to_owned(), map.base_port(1).to_string()],
+    pub fn sentinel(settings: &[&str]) -> Result<Redises> {
+        let mut redises = Redises::make(3, true, |map, number| {
+            let mut arguments: Vec<String> = settings.iter().map(|&word| word.to_owned()).collect();
+            if number != 1 {
+                arguments.extend([
+                    "--replicaof".to_owned(),
+                    map.host(1).to_owned(),
+                    map.base_port(1).to_string(),
+                ]);
+            }
+            arguments
         })?;
         for number in 1..=3 {
             let config = redises.dir.path().join(format!("sentinel-{number}.conf"));
