@@ -1,7 +1,7 @@
 //! The program opens the data directories that each release wrote (`tests/released/`), and gives the replies that the release
 //! gave. Those of ae6f4dd pass through `kvorum migrate`, which may be killed, and which refuses damaged ones.
 //!
-//! The topologies in the archives fix the ports: 28100 to 28399, and 22100 to 22499.
+//! The topologies in the archives fix the ports: 28100 to 28399, and 22100 to 22499. `PortBlock` leaves them free.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -260,7 +260,8 @@ fn every_server_gets_all_data_under_its_old_ids() -> Result<()> {
     let said = released.migrate()?;
     ensure!(said.contains("The server in server-1 belongs to no cluster"), "{said}");
     released.start(&[1, 2, 3, 4])?;
-    ensure!(released.whole(2)? == [2, 4, 7, 8, 9, 10]);
+    let replicas = released.whole(2)?;
+    ensure!(replicas == [2, 4, 7, 8, 9, 10], "{replicas:?}");
     released.check()?;
     Ok(())
 }

@@ -8,7 +8,9 @@ use std::net::TcpListener;
 
 use anyhow::{Context, Result, bail};
 
-const USUAL: (u16, u16) = (20_000, 31_999);
+const USUAL: (u16, u16) = (18_000, 31_999);
+/// Blocks that are never handed out, because the directories in `tests/released` name their ports.
+const FIXED: [u16; 2] = [22_000, 28_000];
 const SIZE: u16 = 1_000;
 
 /// A thousand reserved ports.
@@ -30,7 +32,7 @@ impl PortBlock {
             Ok(range) => parse(&range).with_context(|| format!("KVORUM_PORTS={range} is not FIRST-LAST"))?,
             Err(_) => USUAL,
         };
-        for base in (first..=last.saturating_sub(SIZE - 1)).step_by(SIZE.into()) {
+        for base in bases(first, last) {
             let path = dir.join(base.to_string());
             let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
             let lock = lock.with_context(|| format!("{}", path.display()))?;
@@ -52,6 +54,12 @@ impl PortBlock {
     }
 }
 
+/// The first ports of the blocks in a range.
+fn bases(first: u16, last: u16) -> impl Iterator<Item = u16> {
+    let all = (first..=last.saturating_sub(SIZE - 1)).step_by(SIZE.into());
+    all.filter(|base| FIXED.iter().all(|fixed| fixed.abs_diff(*base) >= SIZE))
+}
+
 fn parse(range: &str) -> Option<(u16, u16)> {
     let (first, last) = range.split_once('-')?;
     Some((first.parse().ok()?, last.parse().ok()?))
@@ -67,6 +75,12 @@ fn looks_free(base: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_block_has_a_port_of_the_released_directories() {
+        assert_eq!(bases(21_000, 23_999).collect::<Vec<_>>(), [21_000, 23_000]);
+        assert_eq!(bases(26_500, 30_499).collect::<Vec<_>>(), [26_500, 29_500]);
+    }
 
     #[test]
     fn two_blocks_do_not_overlap_and_a_dropped_one_is_free_again() {
