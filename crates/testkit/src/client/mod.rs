@@ -44,7 +44,7 @@ impl Outcome {
         match &reply {
             Value::Error(text) => match text.split(' ').next().unwrap_or_default() {
                 "MOVED" | "ASK" | "CLUSTERDOWN" | "READONLY" | "CROSSSLOT" | "TRYAGAIN" | "LOADING"
-                | "MASTERDOWN" => Outcome::Refused(text.clone()),
+                | "MASTERDOWN" | "NOREPLICAS" | "BUSY" => Outcome::Refused(text.clone()),
                 "ERR" | "WRONGTYPE" | "NOAUTH" | "NOPERM" | "OOM" | "MISCONF" | "NOPROTO" | "NOGROUP"
                 | "BUSYGROUP" => Outcome::Ok(reply),
                 // `UNKNOWN`, and any error code that this client does not know.
@@ -616,9 +616,14 @@ mod tests {
             Outcome::Refused(_) => "refused",
             Outcome::Unknown(_) => "unknown",
         };
-        for text in
-            ["MOVED 1 a:1", "CLUSTERDOWN The cluster is down", "READONLY x", "TRYAGAIN x", "LOADING x"]
-        {
+        for text in [
+            "MOVED 1 a:1",
+            "CLUSTERDOWN The cluster is down",
+            "READONLY x",
+            "TRYAGAIN x",
+            "LOADING x",
+            "NOREPLICAS x",
+        ] {
             assert_eq!(class(text), "refused", "{text}");
         }
         assert_eq!(class("ERR value is not an integer or out of range"), "ok");
