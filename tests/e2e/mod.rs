@@ -26,6 +26,7 @@ mod jepsen;
 mod large_values;
 mod leader_kill;
 mod leak;
+mod lua;
 mod membership;
 mod metrics;
 mod namespaces;

@@ -55,12 +55,14 @@ pub enum Bug {
     OldWaitersServed,
     /// A change of a key wakes no client if nobody has begun to wait for a key since a client began to wait for this one.
     WakeUpMissed,
-    /// Scripts read the clock of their own machine.
+    /// The writes of scripts are applied with the clock of each machine.
     LocalClockInScripts,
     /// A script that is stopped in the middle keeps what it has written.
     HalfScriptKept,
     /// A replica that is restored from a snapshot has no scripts and functions.
     FunctionsLost,
+    /// The writes of a script count although other entries came between its trial and them.
+    GuardIgnored,
     /// An error has another text than in the release.
     TextChanged,
     /// A command costs a script one unit of work more than in the release.
@@ -70,7 +72,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 29] = [
+pub const BUGS: [(&str, Bug); 30] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -97,6 +99,7 @@ pub const BUGS: [(&str, Bug); 29] = [
     ("local-clock-in-scripts", Bug::LocalClockInScripts),
     ("half-script-kept", Bug::HalfScriptKept),
     ("functions-lost", Bug::FunctionsLost),
+    ("guard-ignored", Bug::GuardIgnored),
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),

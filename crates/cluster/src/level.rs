@@ -22,6 +22,7 @@ const CHANGES: &[(u16, &str)] = &[
     (2, "WATCH of an absent key notices that the key was written and removed again."),
     (2, "XSETID refuses an id below that of a deleted entry."),
     (2, "HELP of OBJECT, SCRIPT, FUNCTION, XGROUP and XINFO has Kvorum's own texts, also in scripts."),
+    (2, "Scripts run once, on the leader, and can be killed. Their default limits rise to 30 s and 1 GiB."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

@@ -34,11 +34,11 @@ pub use leaders::liveness::{Evidence, Heartbeat, Liveness, Outage, ServingLeader
 pub use leaders::{Leader, Leaders, ShownRole, View};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, NewerLevel, VERSION, VersionOf};
 pub use route::{ExpectedRole, Intent, Route, route};
-pub use settings::{ClusterSetting, MAX_MEMORY, SETTINGS, Unit, UnknownSetting};
+pub use settings::{ClusterSetting, MAX_MEMORY, SETTINGS, Unit, UnknownSetting, WORK_PER_US};
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
 pub use shard::{
-    ApplyObserver, Loading, Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Unobserved,
-    level_of, needs_upgrade,
+    ApplyObserver, Loading, Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Trial,
+    Unobserved, level_of, needs_upgrade,
 };
 pub use slots::{ParseSlotsError, SlotSet};
 pub use topology::meta::{Create, MetaCommand, MetaError, MetaFault, MetaMachine, MetaRefusal, NewServer};

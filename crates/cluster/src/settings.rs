@@ -1,8 +1,8 @@
 //! Settings of the whole cluster. The meta group's log has their values, so all servers have the same ones.
 
-use crate::{Layout, VERSION};
+use crate::{BASE_LEVEL, Layout, VERSION};
 use kvorum_keyspace::EncodingLimits;
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
 /// A setting of the whole cluster. Its value is a number.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,6 +45,12 @@ const LIST_NODE: &str = "list-max-listpack-size";
 
 const SCRIPT_WORK: &str = "script-work-limit";
 const SCRIPT_MEMORY: &str = "script-memory-limit";
+
+/// Units of `script-work-limit` in a microsecond of processor time.
+pub const WORK_PER_US: u64 = 150;
+
+/// The defaults that differ at level 1. Logs of that level depend on them.
+const LEVEL_1_DEFAULTS: [(&str, i64); 2] = [(SCRIPT_WORK, 300_000_000), (SCRIPT_MEMORY, 64 << 20)];
 
 const fn of_data(
     name: &'static str,
@@ -123,18 +129,18 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: SCRIPT_WORK,
         old_name: None,
-        about: "How much a Lua script may do, in simple instructions. The default is one to three seconds of work. A script that reaches a limit ends with an error and has changed nothing. Other commands of the same shard wait for a script, unless it only reads",
+        about: "How much processor time a script may take, at 150,000,000 units a second: by default 30 s. A script that reaches a limit ends with an error and has changed nothing. At level 1 a unit is an instruction, and the default is 300000000",
         unit: Unit::Count,
-        default: 300_000_000,
+        default: 4_500_000_000,
         range: 100_000..=100_000_000_000,
         in_shards: true,
     },
     ClusterSetting {
         name: SCRIPT_MEMORY,
         old_name: None,
-        about: "How much memory a Lua script may use",
+        about: "How much memory a script may use, but at most half of what `server-memory` leaves free for its shard. At level 1 the default is 64 MiB",
         unit: Unit::Bytes,
-        default: 64 << 20,
+        default: 1 << 30,
         range: 1 << 20..=16 << 30,
         in_shards: true,
     },
@@ -159,15 +165,23 @@ pub(crate) fn check(changed: &BTreeMap<String, i64>) -> Result<(), UnknownSettin
 }
 
 /// The value of a setting among those that were changed. An unknown name has the value 0.
-fn value_of(changed: &BTreeMap<String, i64>, name: &str) -> i64 {
+fn value_of(changed: &BTreeMap<String, i64>, name: &str, level: u16) -> i64 {
+    let former = || {
+        LEVEL_1_DEFAULTS.iter().find(|(own, _)| level == BASE_LEVEL && *own == name).map(|(_, value)| *value)
+    };
     let default = || SETTINGS.iter().find(|setting| setting.name == name).map(|setting| setting.default);
-    changed.get(name).copied().or_else(default).unwrap_or(0)
+    changed.get(name).copied().or_else(former).or_else(default).unwrap_or(0)
 }
 
 impl Layout {
     /// The value of a setting. An unknown name has the value 0.
     pub fn setting(&self, name: &str) -> i64 {
-        value_of(&self.settings, name)
+        value_of(&self.settings, name, self.level)
+    }
+
+    /// The processor time that a script may take.
+    pub fn script_time(&self) -> Duration {
+        limits(&self.settings).supervised_time
     }
 
     /// The changed settings that each shard has in its own log.
@@ -180,16 +194,19 @@ impl Layout {
 
 /// The limits of the data by these settings.
 pub(crate) fn limits(changed: &BTreeMap<String, i64>) -> EncodingLimits {
-    let value = |name| usize::try_from(value_of(changed, name)).unwrap_or(0);
+    let value = |name| usize::try_from(value_of(changed, name, BASE_LEVEL)).unwrap_or(0);
+    let supervised = |name| value_of(changed, name, BASE_LEVEL + 1).unsigned_abs();
     EncodingLimits {
         hash_entries: value(HASH_ENTRIES),
         hash_value: value(HASH_VALUE),
         set_entries: value(SET_ENTRIES),
         sorted_set_entries: value(SORTED_SET_ENTRIES),
         sorted_set_value: value(SORTED_SET_VALUE),
-        list_node: value_of(changed, LIST_NODE),
+        list_node: value_of(changed, LIST_NODE, BASE_LEVEL),
         script_work: value(SCRIPT_WORK) as u64,
         script_memory: value(SCRIPT_MEMORY) as u64,
+        supervised_time: Duration::from_micros(supervised(SCRIPT_WORK) / WORK_PER_US),
+        supervised_memory: supervised(SCRIPT_MEMORY),
         ..EncodingLimits::default()
     }
 }

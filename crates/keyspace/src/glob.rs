@@ -7,6 +7,16 @@
 
 /// Whether `text` as a whole matches `pattern`. With `fold_case`, ASCII letters match in either case.
 pub fn matches(pattern: &[u8], text: &[u8], fold_case: bool) -> bool {
+    matches_while(pattern, text, fold_case, || true)
+}
+
+/// Like [`matches()`], but false as soon as `goes_on` is. At most one pass over the pattern lies between two calls of it.
+pub(crate) fn matches_while(
+    pattern: &[u8],
+    text: &[u8],
+    fold_case: bool,
+    mut goes_on: impl FnMut() -> bool,
+) -> bool {
     // As in Redis: only the empty pattern and `*` match an empty text. (Redis's commands test for `*` before
     // they match.)
     if text.is_empty() {
@@ -37,7 +47,7 @@ pub fn matches(pattern: &[u8], text: &[u8], fold_case: bool) -> bool {
                 p += used;
                 t += 1;
             }
-            (None, Some((after_star, taken))) if taken < text.len() => {
+            (None, Some((after_star, taken))) if taken < text.len() && goes_on() => {
                 p = after_star;
                 t = taken + 1;
                 retry = Some((p, t));

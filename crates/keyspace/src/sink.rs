@@ -1,6 +1,7 @@
 //! The destination of replies. Commands stream their reply into a [`Sink`] without building a reply tree. The
 //! server's sink encodes RESP2 or RESP3, followers use [`NullSink`], tests render text.
 
+use crate::{Args, Command, Error, Outcome};
 pub use kvorum_script::Level as Severity;
 
 /// Receives exactly one reply per command. An array, map or set announces its length first; that many replies
@@ -58,10 +59,32 @@ pub trait Sink {
     fn author(&self) -> u64 {
         0
     }
-    /// The command publishes a message; `sharded` as for SPUBLISH. Returns the number of receivers on this server. This is no reply.
-    fn publish(&mut self, _channel: &[u8], _message: &[u8], _sharded: bool) -> usize {
+    /// The command publishes a message; `sharded` as for SPUBLISH. This is no reply.
+    fn publish(&mut self, _channel: &[u8], _message: &[u8], _sharded: bool) {}
+    /// The number of clients on this server that a message to this channel would reach.
+    fn receivers(&self, _channel: &[u8], _sharded: bool) -> usize {
         0
     }
+    /// The server's row for a command that a script calls and that is not about data.
+    fn server_command(&self, _: Args<'_>) -> Option<&'static Command> {
+        None
+    }
+    /// Runs such a command in a database. Its reply, with the types of RESP3 if `resp3` is set, goes to `script`.
+    fn serve(
+        &mut self,
+        _: &'static Command,
+        _: (u16, Args<'_>),
+        _resp3: bool,
+        _script: &mut dyn Sink,
+    ) -> Outcome {
+        Err(Error::SYNTAX)
+    }
+    /// A command of a transaction or a script begins. Returns a token for [`Called::began`].
+    fn begins_call(&self) -> u64 {
+        0
+    }
+    /// A command of a transaction or a script has run. This is no reply.
+    fn called(&mut self, _: Called<'_>) {}
     /// A script writes a line to the server's log. This is no reply.
     fn log(&mut self, _: Severity, _: &[u8]) {}
     /// An integer of any size, as digits: a bulk string in RESP2.
@@ -83,6 +106,23 @@ pub trait Sink {
     fn ok(&mut self) {
         self.simple("OK");
     }
+}
+
+/// A command that a transaction or a script has run, for statistics and monitors.
+#[derive(Clone, Copy, Debug)]
+pub struct Called<'a> {
+    /// Its row.
+    pub command: &'static Command,
+    /// Number of its database.
+    pub db: u16,
+    /// Its name and arguments.
+    pub args: Args<'a>,
+    /// The result of [`Sink::begins_call`].
+    pub began: u64,
+    /// Whether its reply was an error.
+    pub failed: bool,
+    /// Whether a script has called it.
+    pub in_script: bool,
 }
 
 /// Takes the replies to commands that have waited.

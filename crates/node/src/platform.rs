@@ -5,6 +5,7 @@ use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::peer::rpc::{GrpcPeerRpc, PeerRpc};
 use crate::shard::clock::{SystemTimeSource, TimeSource};
+use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, ShardId, ShardMachine};
 use kvorum_raft::disk::{Disk, StdDisk};
 use kvorum_raft::{Connector, Environment, TcpConfig, TcpTransport, Threads, Transport};
@@ -41,6 +42,12 @@ pub trait Observer: Send + Sync + 'static {
         entry: Option<&[u8]>,
         machine: &ShardMachine,
     );
+
+    /// A leader has ended a trial of scripts. It proposes their writes when the result has resolved.
+    fn tried(&self, replica: (ShardId, ReplicaId)) -> Option<BoxFuture<'static, ()>> {
+        let _ = replica;
+        None
+    }
 
     /// A replica has restored its state from a snapshot: from its own at a start, or from one of a leader.
     fn restored(&self, replica: (ShardId, ReplicaId), machine: &ShardMachine) {

@@ -1,16 +1,25 @@
 //! Libraries of functions: FUNCTION LOAD and FCALL.
 //!
-//! A call begins like the load: the library's source runs again, and registers its functions, before one of them is called. So functions
-//! see the library's local variables as they were after the load, on every replica and after every restart.
+//! A function sees the library's local variables as they were after the load, whatever earlier calls did. Without a watchdog, each call runs the
+//! library's source again, and pays for that. With one, the objects of that run are kept until a call changes one of them.
 
 use crate::compile::Failure;
 use crate::header::{self, Flags};
 use crate::host::Host;
+use crate::library::chunks::Chunks;
+use crate::library::json_settings::JsonSettings;
 use crate::machine::meter::Fault;
 use crate::machine::op::Function;
 use crate::machine::{Machine, Registration};
-use crate::script::{Budget, CompileError, End, Outcome, Program, error_message};
+use crate::script::{Budget, CompileError, End, Outcome, Program, end, error_message};
 use crate::value::Value;
+use crate::value::heap::Objects;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The objects of a library are kept only if they take at most this much.
+const KEPT_BYTES: u64 = 4 << 20;
 
 /// A function of a [`Library`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,9 +35,43 @@ pub struct FunctionInfo {
 /// A compiled library. It never changes and can be called by many threads.
 #[derive(Debug)]
 pub struct Library {
-    program: Program,
+    program: Arc<Program>,
     name: String,
     functions: Vec<FunctionInfo>,
+    /// The place of each function among them.
+    places: BTreeMap<String, usize>,
+    /// Taken by a call, and put back after it.
+    instance: Mutex<Option<Instance>>,
+}
+
+/// The result of running a library's source.
+struct Loaded<'s> {
+    objects: Objects<'s>,
+    setup: Setup,
+}
+
+/// The part of that result beside the objects.
+struct Setup {
+    callbacks: Vec<Value>,
+    json: JsonSettings,
+    bytes: u64,
+}
+
+type MaybeLoaded<'s> = Option<Loaded<'s>>;
+
+self_cell::self_cell!(
+    /// Objects, with the functions that they refer to.
+    struct Instance {
+        owner: (Arc<Program>, Chunks),
+        #[not_covariant]
+        dependent: MaybeLoaded,
+    }
+);
+
+impl fmt::Debug for Instance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Instance")
+    }
 }
 
 impl Library {
@@ -46,7 +89,7 @@ impl Library {
             Err(Failure::Syntax(message)) => return Err(invalid("Error compiling function: ", &message)),
             Err(Failure::Stopped(_)) => return Err(CompileError::OutOfBudget),
         };
-        let mut functions = Vec::new();
+        let mut functions: Vec<FunctionInfo> = Vec::new();
         let mut error = Vec::new();
         let outcome = program.run(&name, budget, host, |machine, function| {
             let registered = register(machine, function).inspect_err(|fault| {
@@ -59,7 +102,16 @@ impl Library {
         });
         match outcome.end {
             End::Reply(_) if functions.is_empty() => Err(invalid("No functions registered", b"")),
-            End::Reply(_) => Ok(Library { program, name, functions }),
+            End::Reply(_) => {
+                let places = functions.iter().map(|function| function.name.clone()).zip(0..).collect();
+                Ok(Library {
+                    program: Arc::new(program),
+                    name,
+                    functions,
+                    places,
+                    instance: Mutex::default(),
+                })
+            }
             End::Error(_) => Err(invalid("Error registering functions: ", &error)),
             End::OutOfWork | End::OutOfMemory | End::Stopped => Err(CompileError::OutOfBudget),
         }
@@ -89,18 +141,53 @@ impl Library {
         budget: Budget,
         host: &mut dyn Host,
     ) -> Option<Outcome> {
-        let place = self.functions.iter().position(|known| known.name == function)?;
-        Some(self.program.run(function, budget, host, |machine, source| {
-            machine.is_quiet = true;
-            let registered = register(machine, source)?;
-            machine.is_quiet = false;
-            machine.globals = machine.heap.image.functions;
-            let callback = registered[place].callback;
-            let keys = machine.texts(keys);
-            let arguments = machine.texts(arguments);
-            machine.call_value(callback, &[keys, arguments])
-        }))
+        let place = *self.places.get(function)?;
+        let shelf = || self.instance.lock().unwrap_or_else(PoisonError::into_inner);
+        let keeps = host.watchdog().is_some();
+        let kept = keeps.then(|| shelf().take()).flatten();
+        let mut instance =
+            kept.unwrap_or_else(|| Instance::new((Arc::clone(&self.program), Chunks::default()), |_| None));
+        let (outcome, is_kept) = instance.with_dependent_mut(|(program, chunks), loaded| {
+            let mut machine = program.machine(chunks, budget, host);
+            let setup = match loaded.take() {
+                Some(loaded) => Ok(resume(&mut machine, loaded)),
+                None => set_up(&mut machine, &program.function),
+            };
+            let may_keep = keeps && machine.is_only_heap();
+            let result = setup.as_ref().map_err(|fault| *fault).and_then(|setup| {
+                machine.globals = machine.heap.image.functions;
+                let tables = [machine.texts(keys), machine.texts(arguments)];
+                machine.call_value(setup.callbacks[place], &tables)
+            });
+            let outcome = end(&mut machine, result, function);
+            let setup = setup.ok().filter(|setup| may_keep && chunks.is_empty() && setup.bytes <= KEPT_BYTES);
+            *loaded = setup.and_then(|setup| Some(Loaded { objects: machine.heap.into_kept()?, setup }));
+            (outcome, loaded.is_some())
+        });
+        if is_kept {
+            *shelf() = Some(instance);
+        }
+        Some(outcome)
     }
+}
+
+/// Runs the source of a library before a call.
+fn set_up<'s>(machine: &mut Machine<'s, '_>, source: &'s Function) -> Result<Setup, Fault> {
+    let before = machine.heap.meter.memory_used();
+    machine.is_quiet = true;
+    let callbacks = register(machine, source)?.iter().map(|function| function.callback).collect();
+    machine.is_quiet = false;
+    machine.heap.keep();
+    let bytes = machine.heap.meter.memory_used().saturating_sub(before);
+    Ok(Setup { callbacks, json: machine.json.clone(), bytes })
+}
+
+/// Puts a machine into the state after [`set_up`].
+fn resume<'s>(machine: &mut Machine<'s, '_>, Loaded { objects, setup }: Loaded<'s>) -> Setup {
+    machine.heap.resume(objects);
+    machine.heap.meter.hold(setup.bytes as usize);
+    machine.json = setup.json.clone();
+    setup
 }
 
 /// Runs the source of a library, and returns the functions that it registers.

@@ -1,6 +1,7 @@
 //! The host of a script: it runs the script's commands on the data, and takes the replies.
 
 use std::borrow::Cow;
+use std::rc::Rc;
 
 /// The version of RESP that a script has chosen with `redis.setresp`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -46,7 +47,7 @@ pub enum Reply {
 pub struct Answer {
     /// The reply. An error ends a script that used `redis.call`, and is a value for `redis.pcall`.
     pub reply: Reply,
-    /// Work that the command did, in the units of [`Budget::work`](crate::Budget::work). It must be equal on every replica.
+    /// Work that the command did, in the units of [`Budget::work`](crate::Budget::work).
     pub work: u64,
 }
 
@@ -63,20 +64,24 @@ pub enum Level {
     Warning,
 }
 
-/// The decision of a host about a script that has worked for some milliseconds.
+/// The decision of a [`Watchdog`] about a script that has worked for some milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Demand {
     /// The script continues.
     Continue,
     /// The script ends with the error of SCRIPT KILL.
     Die,
-    /// The script ends with [`End::Stopped`](crate::End::Stopped), because the host will run it again elsewhere.
+    /// The script ends with [`End::Stopped`](crate::End::Stopped). The host knows why.
     Stop,
 }
 
-/// The database behind a script.
-///
-/// Replicas run the same script with the same calls, so each method must give the same answer on each of them.
+/// Ends a script for a reason other than its counted budget, such as time.
+pub trait Watchdog {
+    /// Whether the script continues. Called after about each `work` units, also in the middle of a library function.
+    fn demand(&self, work: u64) -> Demand;
+}
+
+/// The database behind a script. Without a [watchdog](Host::watchdog), equal answers give equal calls and an equal end.
 pub trait Host {
     /// Runs a command. `arguments` has at least the name of the command.
     ///
@@ -87,16 +92,15 @@ pub trait Host {
     /// Whether the client that runs the script may run a command; `None` if there is no such command.
     fn may_call(&mut self, arguments: &[&[u8]]) -> Option<bool>;
 
-    /// The seed of the script's random numbers. It comes from the log, so that it is equal on every replica and different for each call.
+    /// The seed of the script's random numbers.
     fn seed(&mut self) -> u64;
 
-    /// Takes a line for the server's log. Only the leader needs to write it.
+    /// Takes a line for the server's log.
     fn log(&mut self, level: Level, text: &[u8]);
 
-    /// Whether a script that has worked for some milliseconds continues. It is asked again after each few milliseconds. Time decides when a
-    /// client kills a script, so only a script that has no effect on replicas may end this way.
-    fn demand(&self) -> Demand {
-        Demand::Continue
+    /// The watchdog of this call. With one, the counted work may differ from call to call.
+    fn watchdog(&self) -> Option<Rc<dyn Watchdog>> {
+        None
     }
 
     /// The function that runs the rest of a script that has worked for some milliseconds. It calls its argument exactly once. So a host can

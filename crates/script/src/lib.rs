@@ -1,6 +1,6 @@
 //! Lua 5.1 for scripts (EVAL, EVALSHA) and functions (FCALL) of a replicated database.
 //!
-//! Every replica runs a script that is in its log. So a script gives the same replies, calls the same commands and uses the same amount of
+//! A log of level 1 holds scripts, and every replica runs them. So a script without a [`Watchdog`] gives the same replies, calls the same commands and uses the same amount of
 //! work on every replica, in every process and after every restore:
 //!
 //! - a call begins with nothing but the libraries, which never change;
@@ -66,5 +66,5 @@ mod value;
 
 pub use functions::{FunctionInfo, Library};
 pub use header::Flags;
-pub use host::{Answer, Demand, Host, Level, Protocol, Reply};
+pub use host::{Answer, Demand, Host, Level, Protocol, Reply, Watchdog};
 pub use script::{Budget, CompileError, End, Outcome, Script};

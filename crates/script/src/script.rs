@@ -12,6 +12,8 @@ use crate::machine::op::Function;
 use crate::value::text::{TEXT_BYTES, Text};
 use crate::value::{StringId, TableId, Value};
 
+const KILLED: &[u8] = b"Script killed by user with SCRIPT KILL...";
+
 /// The limits of a call. Both are counted, not measured, so they end a script at the same place on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Budget {
@@ -102,18 +104,37 @@ impl Program {
         run: impl for<'s> FnOnce(&mut Machine<'s, '_>, &'s Function) -> Result<Value, Fault>,
     ) -> Outcome {
         let chunks = Chunks::default();
-        let meter = Meter::new(budget.work, budget.memory);
-        let mut machine = Machine::new(library::image(), &self.texts, &chunks, meter, host);
-        let result = run(&mut machine, &self.function).and_then(|value| to_reply(&mut machine, value, 0));
-        let end = match result {
-            Ok(reply) => End::Reply(reply),
-            Err(Fault::Work) => End::OutOfWork,
-            Err(Fault::Memory) => End::OutOfMemory,
-            Err(Fault::Stopped) => End::Stopped,
-            Err(Fault::Error | Fault::Killed | Fault::Yield) => End::Error(error_text(&mut machine, name)),
-        };
-        Outcome { end, work: machine.heap.meter.work_used() }
+        let mut machine = self.machine(&chunks, budget, host);
+        let result = run(&mut machine, &self.function);
+        end(&mut machine, result, name)
     }
+
+    /// A machine with an empty heap.
+    pub(crate) fn machine<'s, 'h>(
+        &'s self,
+        chunks: &'s Chunks,
+        budget: Budget,
+        host: &'h mut dyn Host,
+    ) -> Machine<'s, 'h> {
+        let meter = Meter::new(budget.work, budget.memory).watched(host.watchdog());
+        Machine::new(library::image(), &self.texts, chunks, meter, host)
+    }
+}
+
+/// Ends a call that has returned a value or has failed.
+pub(crate) fn end(machine: &mut Machine, result: Result<Value, Fault>, name: &str) -> Outcome {
+    let end = match result.and_then(|value| to_reply(machine, value, 0)) {
+        Ok(reply) => End::Reply(reply),
+        Err(Fault::Work) => End::OutOfWork,
+        Err(Fault::Memory) => End::OutOfMemory,
+        Err(Fault::Stopped) => End::Stopped,
+        Err(Fault::Killed) => {
+            machine.error = machine.heap.text(KILLED);
+            End::Error(error_text(machine, name))
+        }
+        Err(Fault::Error | Fault::Yield) => End::Error(error_text(machine, name)),
+    };
+    Outcome { end, work: machine.heap.meter.work_used() }
 }
 
 /// The text for the client: the error, the name of the script, and the place.

@@ -108,7 +108,8 @@ async fn serve_until(
         None => None,
     };
     let watching = AbortOnDrop(tokio::spawn(Arc::clone(&console).run()));
-    forwarded::run_forwarded(&node, &allowance);
+    let all_ports: Arc<AllPorts> = Arc::default();
+    forwarded::run_forwarded(&node, &allowance, &all_ports);
     let channels: Arc<Channels> = Arc::default();
     let (subscribers, limits) = (Arc::clone(&channels), Arc::clone(&settings));
     node.on_publication(move |publication| {
@@ -120,7 +121,7 @@ async fn serve_until(
         settings,
         open: BTreeMap::new(),
         shown: open,
-        all_ports: Arc::default(),
+        all_ports,
         allowance,
         channels,
     };

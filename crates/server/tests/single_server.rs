@@ -7,7 +7,6 @@ mod support;
 use kvorum_cluster::Mode;
 use kvorum_testkit::os::ports::PortBlock;
 use std::net::Ipv4Addr;
-use std::pin::pin;
 use std::time::{Duration, Instant};
 use support::{Server, TIMEOUT, create};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -163,17 +162,5 @@ async fn long_scripts_that_read_hinder_no_one_and_can_be_killed() {
     client.expect_in_time("SCRIPT KILL\r\n", FUNCTIONS_RUN).await;
     client.expect("FUNCTION KILL\r\n", "+OK\r\n").await;
     other.expect("", &format!("{killed}f, on @user_function:2.\r\n")).await;
-
-    // A script in the log ends alike on every replica.
-    let unkillable = "-UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot be killed.\r\n";
-    let mut refused = pin!(client.expect_in_time("SCRIPT KILL\r\n", unkillable));
-    loop {
-        // On a busy machine a script can be over before the other client had its turn.
-        tokio::select! {
-            () = &mut refused => break,
-            () = other.expect("EVAL 'for n = 1, 1e8 do end return 1' 0\r\n", ":1\r\n") => {}
-        }
-    }
-    other.expect("", ":1\r\n").await;
     server.stop().await;
 }

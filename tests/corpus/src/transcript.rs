@@ -149,9 +149,8 @@ impl Sink for Transcript {
         self.replies.extend_from_slice(reply);
     }
 
-    fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> usize {
+    fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool) {
         let command = if sharded { "spublish" } else { "publish" };
         self.event(format!("{command} {} {}", channel.escape_ascii(), message.escape_ascii()));
-        0
     }
 }

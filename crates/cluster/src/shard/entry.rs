@@ -29,6 +29,8 @@ const TICK: u8 = 3;
 const CHECK: u8 = 4;
 const CHUNK: u8 = 5;
 const ASSEMBLED: u8 = 6;
+const GUARD: u8 = 7;
+const EFFECTS: u8 = 8;
 
 /// The leader's decisions for a whole entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,6 +84,15 @@ pub enum Part<'a> {
         /// Length of the whole command.
         total: u64,
     },
+    /// The rest of the entry comes from a [trial](crate::Trial), and counts only directly behind the state that the trial saw. From level 2 on.
+    Guard {
+        /// The index that the entry must have.
+        index: u64,
+        /// Length of further parts that came in chunks before; 0 for none.
+        chunked: u64,
+    },
+    /// The writes of a command that has run Lua, as [records](kvorum_keyspace::records). They count as one command. From level 2 on.
+    Effects(&'a [u8]),
 }
 
 /// The configuration of a shard, as its own log has it: the only authority on the slots that the shard owns.
@@ -127,6 +138,7 @@ impl Configure {
 #[derive(Clone, Debug)]
 pub struct EntryBuilder {
     bytes: Vec<u8>,
+    header_bytes: usize,
 }
 
 impl EntryBuilder {
@@ -150,7 +162,7 @@ impl EntryBuilder {
                 .into_iter()
                 .for_each(|limit| argv::put_varint(&mut bytes, limit.wrapping_add(1)));
         }
-        EntryBuilder { bytes }
+        EntryBuilder { header_bytes: bytes.len(), bytes }
     }
 
     /// Adds one write, packed by [`argv::pack`]. The caller has checked its name, arity and database.
@@ -200,6 +212,38 @@ impl EntryBuilder {
         argv::put_varint(&mut self.bytes, u64::from(db));
         argv::put_varint(&mut self.bytes, total);
         self
+    }
+
+    /// Adds the guard of a trial.
+    pub fn guard(&mut self, index: u64, chunked: u64) -> &mut EntryBuilder {
+        self.bytes.push(GUARD);
+        argv::put_varint(&mut self.bytes, index);
+        argv::put_varint(&mut self.bytes, chunked);
+        self
+    }
+
+    /// Adds the records of one command.
+    pub fn effects(&mut self, records: &[u8]) -> &mut EntryBuilder {
+        self.bytes.push(EFFECTS);
+        argv::put_varint(&mut self.bytes, records.len() as u64);
+        self.bytes.extend_from_slice(records);
+        self
+    }
+
+    /// The parts so far, without the header.
+    pub fn parts(&self) -> &[u8] {
+        &self.bytes[self.header_bytes..]
+    }
+
+    /// Adds the [parts](Self::parts) of another builder.
+    pub fn extend(&mut self, parts: &[u8]) -> &mut EntryBuilder {
+        self.bytes.extend_from_slice(parts);
+        self
+    }
+
+    /// Keeps only so many bytes of the parts. They must end with a part.
+    pub(super) fn truncate(&mut self, bytes: usize) {
+        self.bytes.truncate(self.header_bytes + bytes);
     }
 
     /// Length of the entry so far.
@@ -264,15 +308,21 @@ impl<'a> Entry<'a> {
         Ok(Entry { header, bytes, parts })
     }
 
+    /// An entry whose parts stand alone.
+    pub(super) fn of_parts(header: Header, parts: &'a [u8]) -> Entry<'a> {
+        Entry { header, bytes: parts, parts }
+    }
+
     /// The parts in order. An error is the last item.
     pub fn parts(&self) -> impl Iterator<Item = Result<Part<'a>, EntryError>> + use<'a> {
-        let bytes = self.bytes;
+        let (bytes, level) = (self.bytes, self.header.feature_level);
         let mut rest = self.parts;
         std::iter::from_fn(move || {
             if rest.is_empty() {
                 return None;
             }
-            let part = take_part(&mut rest).ok_or(EntryError::Malformed { offset: bytes.len() - rest.len() });
+            let part =
+                take_part(&mut rest, level).ok_or(EntryError::Malformed { offset: bytes.len() - rest.len() });
             if part.is_err() {
                 rest = &[];
             }
@@ -282,7 +332,7 @@ impl<'a> Entry<'a> {
 }
 
 /// Takes one part off the front. If it returns `None`, `rest` begins where the fault was found.
-fn take_part<'a>(rest: &mut &'a [u8]) -> Option<Part<'a>> {
+fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
     let (&kind, after) = rest.split_first()?;
     match kind {
         COMMAND => {
@@ -326,6 +376,17 @@ fn take_part<'a>(rest: &mut &'a [u8]) -> Option<Part<'a>> {
             let db = u16::try_from(argv::take_varint(rest).ok()?).ok()?;
             Some(Part::Assembled { db, total: argv::take_varint(rest).ok()? })
         }
+        GUARD if level > BASE_LEVEL => {
+            *rest = after;
+            Some(Part::Guard { index: argv::take_varint(rest).ok()?, chunked: argv::take_varint(rest).ok()? })
+        }
+        EFFECTS if level > BASE_LEVEL => {
+            *rest = after;
+            let len = usize::try_from(argv::take_varint(rest).ok()?).ok()?;
+            let (records, after) = rest.split_at_checked(len)?;
+            *rest = after;
+            Some(Part::Effects(records))
+        }
         _ => None,
     }
 }
@@ -347,6 +408,8 @@ pub enum EntryError {
     TermWentBack { term: u64, got: u64 },
     #[error("the chunks of a command are no command")]
     NoCommand,
+    #[error("the effects of a script are no writes")]
+    NoEffects,
     #[error("command '{0}' needs a version after Kvorum {VERSION}")]
     UnknownCommand(String),
     #[error("command '{0}' is above the level of its shard")]

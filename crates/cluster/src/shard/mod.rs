@@ -11,22 +11,25 @@ pub mod checks;
 pub mod entry;
 mod history;
 mod snapshot;
+mod trial;
 
 use crate::settings::{self, limits};
 use crate::{BASE_LEVEL, Configure, Entry, EntryError, Header, Mode, Part, SplitMix64, VersionOf};
 use assembly::Assembly;
 use history::History;
 use kvorum_keyspace::command::{
+    WriteFn,
     transaction::{self, refused},
     work,
 };
 use kvorum_keyspace::{
-    ArgVec, Args, Clients, Command, Context, Decoded, Demand, Effect, Error, Flags, Garbage, Key, Keys,
-    Keyspace, Run, Settings, Sink, Slot, argv, lookup, slot_of,
+    ArgVec, Args, Clients, Command, Context, Decoded, Effect, Error, Flags, Garbage, Halt, Key, Keys,
+    Keyspace, Run, Settings, Sink, Slot, Supervisor, argv, lookup, slot_of,
 };
 pub use snapshot::{Loading, RestoreError, ShardSnapshot};
-use std::cell::Cell;
 use std::collections::VecDeque;
+use std::rc::Rc;
+pub use trial::Trial;
 
 /// The state machine of one replica.
 #[derive(Debug)]
@@ -81,6 +84,12 @@ pub trait ApplyObserver: Clients {
     /// The `n`-th command waits for a key. Its reply comes with this number.
     fn waits(&mut self, _n: usize, _waiter: u64) {}
 
+    /// The command was the [effects](Part::Effects) of a script, and has no reply here. `after` is the shard behind them and the clients that they served.
+    fn redone(&mut self, _after: &ShardMachine) {}
+
+    /// The [guard](Part::Guard) of the entry has failed: none of its commands runs, and no other method is called.
+    fn skipped(&mut self) {}
+
     /// The payload of the entry's [assembled](Part::Assembled) command, if the witness has decoded it before.
     fn decoded(&mut self) -> Option<Decoded> {
         None
@@ -113,10 +122,11 @@ pub enum Refusal {
     WaitForClock(u64),
     /// The shard's log has no configuration yet, or the replica has stopped.
     NotConfigured,
-    /// Not all chunks of the command arrived in the term in which it was to run, because the leader changed.
+    /// Not all chunks of the command arrived in the term in which it was to run, because the leader changed. Or it was proposed at level 1, and the
+    /// shard runs no Lua any more.
     Incomplete,
-    /// The caller has [stopped](Demand::Stop) the script.
-    Stopped,
+    /// The command has to [run again](Halt::runs_again) in another way.
+    Halted(Halt),
 }
 
 /// How a read runs.
@@ -128,9 +138,10 @@ pub struct ReadTerms<'a> {
     pub in_doubt: bool,
     /// Whether it counts as a use of its keys.
     pub touches: bool,
-    /// Decides how a script goes on that has worked for some milliseconds, and again after each few more. The command must be one that runs a
-    /// script, not a transaction.
-    pub demand: Option<&'a dyn Fn() -> Demand>,
+    /// For a command that runs Lua. With it, the sink may hold a part of a reply after a refusal.
+    pub supervisor: Option<&'a Rc<Supervisor>>,
+    /// Runs the long parts of a script, like [`ApplyObserver::runner`].
+    pub runner: fn(&mut dyn FnMut()),
     /// A key of the command, if it was hashed before.
     pub key: Option<Key<'a>>,
 }
@@ -274,10 +285,10 @@ impl ShardMachine {
     pub fn terms(&self, now_ms: u64) -> ReadTerms<'static> {
         let in_doubt =
             now_ms > self.clock_ms && self.next_deadline().is_some_and(|deadline| deadline <= now_ms);
-        ReadTerms { now_ms, in_doubt, touches: true, demand: None, key: None }
+        ReadTerms { now_ms, in_doubt, touches: true, supervisor: None, runner: |work| work(), key: None }
     }
 
-    /// Like [`read`](Self::read), on other terms.
+    /// Like [`read`](Self::read), on other terms. Under a supervisor, `command` may also be a write that [may only read](Command::may_only_read).
     pub fn read_on(
         &self,
         terms: ReadTerms<'_>,
@@ -286,7 +297,10 @@ impl ShardMachine {
         args: Args<'_>,
         out: &mut dyn Sink,
     ) -> Result<(), Refusal> {
-        let Run::Read(run) = command.run else { panic!("'{}' is no read", command.name) };
+        let run = match (command.run, command.attempt) {
+            (Run::Read(run), _) | (_, Some(run)) => run,
+            _ => panic!("'{}' is no read", command.name),
+        };
         let now_ms = terms.now_ms;
         self.check_ownership(command, args)?;
         if db >= self.keyspace.databases() {
@@ -308,35 +322,31 @@ impl ShardMachine {
             return Ok(());
         }
         let owns = owned_slots(self.configuration.as_ref());
-        let stopped = Cell::new(false);
-        let demand = || {
-            let demand = terms.demand.map_or(Demand::Continue, |demand| demand());
-            stopped.set(demand == Demand::Stop);
-            demand
-        };
         let context = Context {
             owns: owns.as_ref().map(|owns| owns as _),
-            demand: Some(&demand),
+            supervisor: terms.supervisor,
+            runner: terms.runner,
             key: terms.key,
             ..Context::default()
         };
-        if terms.in_doubt {
+        if terms.in_doubt && terms.supervisor.is_none() {
             let reader = self.keyspace.reader(db, self.clock_ms, now_ms).within(context).untouching();
             // An error of the command occurs again below.
             let _ = run(&reader, args, &mut Unobserved);
             if let Some(clock_ms) = reader.waits_for() {
                 return Err(Refusal::WaitForClock(clock_ms));
             }
-            if stopped.get() {
-                return Err(Refusal::Stopped);
-            }
         }
         let reader = self.keyspace.reader(db, self.clock_ms, now_ms).within(context);
         let reader = if terms.touches { reader } else { reader.untouching() };
-        match run(&reader, args, out) {
-            _ if stopped.get() => return Err(Refusal::Stopped),
-            Ok(()) => {}
-            Err(error) => out.error(error.text()),
+        let outcome = run(&reader, args, out);
+        if let Some(supervisor) = terms.supervisor {
+            let refusal =
+                supervisor.halted().map(Refusal::Halted).or(reader.waits_for().map(Refusal::WaitForClock));
+            refusal.map_or(Ok(()), Err)?;
+        }
+        if let Err(error) = outcome {
+            out.error(error.text());
         }
         Ok(())
     }
@@ -492,6 +502,18 @@ impl ShardMachine {
         self.clock_ms = self.clock_ms.max(header.clock_ms);
         self.raise_level(header.feature_level);
         self.keyspace.set_budget(header.budget);
+        self.apply_each(index, entry, false, witness)
+    }
+
+    /// Applies the parts of an entry. `were_chunked` says that they came in chunks.
+    fn apply_each(
+        &mut self,
+        index: u64,
+        entry: Entry<'_>,
+        were_chunked: bool,
+        witness: &mut dyn ApplyObserver,
+    ) -> Result<(), EntryError> {
+        let header = entry.header;
         let mut seeds = SplitMix64::new(header.seed);
         let (mut n, mut work) = (0, 0);
         let mut parts = entry.parts();
@@ -546,7 +568,44 @@ impl ShardMachine {
                         outcome?;
                         n += 1;
                     }
+                    Part::Guard { .. } if were_chunked => return Err(EntryError::NoEffects),
+                    Part::Guard { index: wanted, chunked } => {
+                        let is_due = wanted == index;
+                        #[cfg(feature = "bugs")]
+                        let is_due = is_due || kvorum_bugs::has(kvorum_bugs::Bug::GuardIgnored);
+                        if chunked > 0 {
+                            let aside = Context { runner: witness.runner(), ..Context::default() };
+                            return aside
+                                .run(true, || self.apply_chunked((index, is_due), chunked, header, witness));
+                        }
+                        if !is_due {
+                            witness.skipped();
+                            return Ok(());
+                        }
+                    }
+                    Part::Effects(records) => {
+                        self.redo((n, &mut work), records, seeds.draw(), witness)?;
+                        n += 1;
+                    }
                 }
+            }
+        }
+    }
+
+    /// Applies the parts of a trial whose `total` bytes have come in chunks, if its guard holds.
+    fn apply_chunked(
+        &mut self,
+        (index, is_due): (u64, bool),
+        total: u64,
+        header: Header,
+        witness: &mut dyn ApplyObserver,
+    ) -> Result<(), EntryError> {
+        let assembly = self.assembly.take_if(|assembly| assembly.total() == total).filter(|_| is_due);
+        match assembly.and_then(|assembly| assembly.complete(total)) {
+            Some(parts) => self.apply_each(index, Entry::of_parts(header, &parts), true, witness),
+            None => {
+                witness.skipped();
+                Ok(())
             }
         }
     }
@@ -599,15 +658,9 @@ impl ShardMachine {
         }
     }
 
-    fn apply_command(
-        &mut self,
-        (n, work): (usize, &mut usize),
-        db: u16,
-        (args, key, decoded): (Args<'_>, Option<Key<'_>>, Option<&Decoded>),
-        header: Header,
-        seed: u64,
-        witness: &mut dyn ApplyObserver,
-    ) -> Result<(), EntryError> {
+    /// The row and the function of a write in the log.
+    #[inline]
+    fn write_of(&self, args: Args<'_>) -> Result<(&'static Command, WriteFn), EntryError> {
         let name = || String::from_utf8_lossy(args[0]).into_owned();
         let command = lookup(args[0])
             .and_then(|command| command.resolve(args).ok())
@@ -617,6 +670,19 @@ impl ShardMachine {
         if level_of(command, args)? > self.level {
             return Err(EntryError::AboveLevel(name()));
         }
+        Ok((command, run))
+    }
+
+    fn apply_command(
+        &mut self,
+        (n, work): (usize, &mut usize),
+        db: u16,
+        (args, key, decoded): (Args<'_>, Option<Key<'_>>, Option<&Decoded>),
+        header: Header,
+        seed: u64,
+        witness: &mut dyn ApplyObserver,
+    ) -> Result<(), EntryError> {
+        let (command, run) = self.write_of(args)?;
 
         #[cfg(feature = "bugs")]
         let unguarded = (command.transaction && kvorum_bugs::has(kvorum_bugs::Bug::WatchIgnored))
@@ -625,63 +691,62 @@ impl ShardMachine {
         let args = unguarded.as_deref().unwrap_or(args);
 
         let is_long = self.is_long(command, db, (args, key), work);
-        let aside = witness.runner();
-        let runner = is_long.then_some(aside);
+        let context = Context { key, decoded, runner: witness.runner(), ..Context::default() };
         witness.begins(command, is_long);
         let sink = witness.sink(n, self);
-        if let Err(refusal) = self.check_ownership(command, args) {
+        let is_outdated = self.level > BASE_LEVEL && command.runs_lua(args);
+        let refusal =
+            self.check_ownership(command, args).err().or(is_outdated.then_some(Refusal::Incomplete));
+        if let Some(refusal) = refusal {
             witness.refused(n, refusal);
             return Ok(());
         }
         if db >= self.keyspace.databases() {
             return Err(EntryError::UnknownDatabase(db));
         }
+        match self.run_write((command, run, is_long), (db, args), (header, seed), context, sink) {
+            Some(waiter) => witness.waits(n, waiter),
+            None => self.serve_waiters(seed, witness),
+        }
+        Ok(())
+    }
+
+    /// Runs a write that the shard has to run, and passes its reply to the sink. Returns its number instead if it waits for a key.
+    #[inline]
+    fn run_write(
+        &mut self,
+        (command, run, is_long): (&'static Command, WriteFn, bool),
+        (db, args): (u16, Args<'_>),
+        (header, seed): (Header, u64),
+        context: Context<'_>,
+        sink: &mut dyn Sink,
+    ) -> Option<u64> {
         // From level 2 on, the leader's verdict is about the servers.
         let verdict =
             || if self.level > BASE_LEVEL { Error::OVER_SERVER_MEMORY } else { Error::OVER_MAX_MEMORY };
         let full = self.keyspace.out_of_memory().or_else(|| header.out_of_memory.then(verdict));
-        let outcome = if let Some(error) = full.as_ref().filter(|_| command.flags.has(Flags::DENYOOM)) {
-            Err(Error::owned(refused(command, error.text())))
-        } else {
-            self.keyspace.set_author(sink.author());
-            let owns = owned_slots(self.configuration.as_ref());
-            let context = Context {
-                owns: owns.as_ref().map(|owns| owns as _),
-                out_of_memory: full.is_some(),
-                may_wait: command.flags.has(Flags::BLOCKING),
-                demand: None,
-                key,
-                decoded,
-                runner: aside,
-            };
-            let clock_ms = self.clock_ms;
-            #[cfg(feature = "bugs")]
-            let clock_ms = match kvorum_bugs::has(kvorum_bugs::Bug::LocalClockInScripts) {
-                true if command.is_scripting() => kvorum_bugs::local_clock_ms(),
-                _ => clock_ms,
-            };
-            let mut writer = self.keyspace.writer(db, clock_ms, seed).within(context);
-            let outcome = match runner {
-                None => run(&mut writer, args, sink),
-                Some(runner) => {
-                    let mut outcome = Ok(());
-                    runner(&mut || outcome = run(&mut writer, args, sink));
-                    outcome
-                }
-            };
-            if let Some(rewritten) = writer.take_wait() {
-                let args = rewritten.unwrap_or_else(|| args.iter().map(|arg| arg.to_vec()).collect());
-                let waiter = self.keyspace.wait(db, command, args);
-                witness.waits(n, waiter);
-                return Ok(());
-            }
-            outcome
+        if let Some(error) = full.as_ref().filter(|_| command.flags.has(Flags::DENYOOM)) {
+            sink.error(&refused(command, error.text()));
+            return None;
+        }
+        self.keyspace.set_author(sink.author());
+        let owns = owned_slots(self.configuration.as_ref());
+        let context = Context {
+            owns: owns.as_ref().map(|owns| owns as _),
+            out_of_memory: full.is_some(),
+            may_wait: command.flags.has(Flags::BLOCKING),
+            ..context
         };
+        let mut writer = self.keyspace.writer(db, self.clock_ms, seed).within(context);
+        let outcome = context.run(is_long, || run(&mut writer, args, sink));
+        if let Some(rewritten) = writer.take_wait() {
+            let args = rewritten.unwrap_or_else(|| args.iter().map(|arg| arg.to_vec()).collect());
+            return Some(self.keyspace.wait(db, command, args));
+        }
         if let Err(error) = outcome {
             sink.error(error.text());
         }
-        self.serve_waiters(seed, witness);
-        Ok(())
+        None
     }
 
     /// Serves the clients that waited for keys that have just changed.

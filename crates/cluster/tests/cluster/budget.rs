@@ -68,7 +68,8 @@ fn transactions_and_scripts_have_the_same_bound() {
     leave(&mut shard, 250_000);
     let commands = ["SETRANGE a 99999 x", "COPY a b", "COPY a c", "SET d x"];
     assert_eq!(shard.exec(Transaction::default(), &commands), ["*4", ":100000", ":1", SERVER_MEMORY, "+OK"]);
-    let replies = shard.run(&["EVAL for\tn=1,1e4\tdo\tredis.call('SET',n,string.rep('x',1e3))end 0"]);
+    let replies =
+        shard.script(&["EVAL", "for n = 1, 1e4 do redis.call('SET', n, string.rep('x', 1e3)) end", "0"]);
     assert!(replies[0].starts_with("-OOM "), "{replies:?}");
     assert!(used(&shard) < 300_000, "{}", used(&shard));
 }

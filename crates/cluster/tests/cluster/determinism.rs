@@ -166,32 +166,45 @@ const ENDS: [&str; 4] = [
 const LIBRARY: &str = "#!lua name=lib\nlocal count = 0 redis.register_function('f', function(keys, args) \
                        count = count + 1 return redis.call('set', 'key:1', args[1] .. count) end)";
 
-fn pack(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
+pub(crate) fn pack(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut packed = Vec::new();
     argv::pack(&mut packed, words.iter().map(AsRef::as_ref));
     packed
 }
 
-struct Generator {
+pub(crate) struct Generator {
     seeds: SplitMix64,
-    clock_ms: u64,
+    pub(crate) clock_ms: u64,
+    /// Number of keys for strings.
+    keys: u64,
     version: u64,
     commands: usize,
     used: BTreeSet<String>,
 }
 
 impl Generator {
-    fn below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn new(seed: u64, keys: u64) -> Generator {
+        Generator {
+            seeds: SplitMix64::new(seed),
+            clock_ms: START_MS,
+            keys,
+            version: 0,
+            commands: 0,
+            used: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.seeds.draw() % limit
     }
 
-    fn chance(&mut self, one_in: u64) -> bool {
+    pub(crate) fn chance(&mut self, one_in: u64) -> bool {
         self.below(one_in) == 0
     }
 
     /// A third of the keys share a slot, and a few names are too long to be packed.
     fn key(&mut self) -> Vec<u8> {
-        let n = self.below(6000);
+        let n = self.below(self.keys);
         match n % 3 {
             0 => format!("key:{n}").into_bytes(),
             1 => format!("{{one slot}}:{n}").into_bytes(),
@@ -224,7 +237,7 @@ impl Generator {
     }
 
     /// A script that calls other commands, or something about scripts.
-    fn script(&mut self) -> Vec<Vec<u8>> {
+    pub(crate) fn script(&mut self) -> Vec<Vec<u8>> {
         let end = ENDS[self.below(ENDS.len() as u64) as usize];
         let source = format!("{CALLS}{end}");
         let words = |words: &[&str]| words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
@@ -249,7 +262,7 @@ impl Generator {
         words
     }
 
-    fn command(&mut self) -> Vec<Vec<u8>> {
+    pub(crate) fn command(&mut self) -> Vec<Vec<u8>> {
         self.commands += 1;
         if self.chance(20) {
             return self.script();
@@ -290,13 +303,13 @@ impl Generator {
             .collect()
     }
 
-    fn db(&mut self) -> u16 {
+    pub(crate) fn db(&mut self) -> u16 {
         let db = if self.chance(5) { 1 + self.below(u64::from(DATABASES) - 1) } else { 0 };
         u16::try_from(db).unwrap()
     }
 
     /// Up to eight commands as one. Often a key is watched, and has changed or not.
-    fn transaction(&mut self) -> Vec<u8> {
+    pub(crate) fn transaction(&mut self) -> Vec<u8> {
         let mut transaction = Transaction::default();
         for _ in 0..self.below(3) {
             let sequence = self.chance(2).then(|| self.below(2 * self.commands as u64));
@@ -348,7 +361,7 @@ impl Generator {
     }
 }
 
-fn configure(version: u64) -> Configure {
+pub(crate) fn configure(version: u64) -> Configure {
     Configure {
         version,
         shard: ShardId(0),
@@ -427,13 +440,7 @@ impl Peak {
 
 #[test]
 fn invariant_replicas_stay_equal_through_snapshots() {
-    let mut log = Generator {
-        seeds: SplitMix64::new(20_240_601),
-        clock_ms: START_MS,
-        version: 0,
-        commands: 0,
-        used: BTreeSet::new(),
-    };
+    let mut log = Generator::new(20_240_601, 6000);
     // A leader that never stops, and a follower that is restored now and then.
     let (mut steady, mut restored) = (ShardMachine::new(), ShardMachine::new());
     let mut restores = 0;

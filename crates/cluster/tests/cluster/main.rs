@@ -16,4 +16,5 @@ mod shard;
 mod snapshot;
 mod support;
 mod topology;
+mod trial;
 mod watch;

@@ -5,7 +5,9 @@ use kvorum_cluster::{
     MetaMachine, Mode, NewServer, Refusal, ReplicaId, ServerId, ShardId, ShardMachine, Topology, View,
 };
 use kvorum_keyspace::command::transaction::Transaction;
-use kvorum_keyspace::{Budget, Clients, Sink, argv};
+use kvorum_keyspace::{Budget, Clients, Halt, Sink, Supervisor, Surroundings, argv, lookup};
+use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// Servers 1 to `servers` on 127.0.0.1 from port 7100 on. Each shard has replicas on up to three servers.
@@ -145,6 +147,36 @@ impl ApplyObserver for Rendered {
     }
 }
 
+/// A server that halts a script after some work.
+struct Impatient {
+    work: Cell<u64>,
+    halt: Halt,
+}
+
+impl Surroundings for Impatient {
+    fn check(&self, work: u64) -> Result<(), Halt> {
+        self.work.set(self.work.get().checked_sub(work).ok_or(self.halt)?);
+        Ok(())
+    }
+
+    fn now_us(&self) -> u64 {
+        1
+    }
+
+    fn holds_lock(&self) -> bool {
+        false
+    }
+
+    fn leads(&self) -> bool {
+        true
+    }
+}
+
+/// A supervisor that halts for this reason after so much work. A command counts for 100.
+pub(crate) fn halting(work: u64, halt: Halt) -> Rc<Supervisor> {
+    Supervisor::new(Impatient { work: work.into(), halt })
+}
+
 /// A replica of a standalone shard at the newest level.
 pub(crate) struct Standalone {
     pub(crate) machine: ShardMachine,
@@ -160,15 +192,37 @@ impl Standalone {
         shard
     }
 
-    /// Applies an entry with these parts. Returns the replies.
-    pub(crate) fn apply(&mut self, parts: impl FnOnce(&mut EntryBuilder)) -> Vec<String> {
-        let mut entry = EntryBuilder::new(Header {
+    fn header(&self) -> Header {
+        Header {
             feature_level: FEATURE_LEVEL,
             clock_ms: 1_000_000,
             seed: 1,
             out_of_memory: false,
             budget: self.budget,
-        });
+        }
+    }
+
+    /// Tries a command that runs Lua. Returns its reply and the parts of its entry.
+    pub(crate) fn try_script(&mut self, words: &[&str]) -> (Vec<String>, Vec<u8>) {
+        let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+        let (command, header, mut replies) =
+            (lookup(args[0]).unwrap().resolve(&args).unwrap(), self.header(), Rendered::default());
+        let mut trial = self.machine.trial(header, |work| work());
+        trial.script((command, 0, &args), &halting(1 << 30, Halt::Time), &mut replies).unwrap();
+        (replies.0, trial.finish().parts().to_vec())
+    }
+
+    /// Tries such a command, and applies its writes. Returns its reply.
+    pub(crate) fn script(&mut self, words: &[&str]) -> Vec<String> {
+        let (replies, parts) = self.try_script(words);
+        let next = self.machine.applied().unwrap() + 1;
+        self.apply(|entry| _ = entry.guard(next, 0).extend(&parts));
+        replies
+    }
+
+    /// Applies an entry with these parts. Returns the replies.
+    pub(crate) fn apply(&mut self, parts: impl FnOnce(&mut EntryBuilder)) -> Vec<String> {
+        let mut entry = EntryBuilder::new(self.header());
         parts(&mut entry);
         let (index, mut replies) = (self.machine.applied().map_or(0, |last| last + 1), Rendered::default());
         self.machine.apply(index, 1, &entry.finish(), &mut replies).unwrap();

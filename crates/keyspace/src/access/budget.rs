@@ -51,6 +51,11 @@ impl Keyspace {
         self.budget = budget;
     }
 
+    /// The budget of the commands.
+    pub fn budget(&self) -> Budget {
+        self.budget
+    }
+
     /// The error for commands that may grow the data, if the data have reached a limit.
     #[inline]
     pub fn out_of_memory(&self) -> Option<Error> {

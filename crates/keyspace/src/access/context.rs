@@ -1,8 +1,7 @@
 //! The conditions under which a command runs.
 
-use crate::{Decoded, Key, Slot};
-pub use kvorum_script::Demand;
-use std::fmt;
+use crate::{Decoded, Key, Slot, Supervisor, glob};
+use std::{fmt, rc::Rc};
 
 /// The conditions under which a command runs. Most of them concern only scripts, because nobody has checked the keys and the flags of the commands
 /// that a script calls.
@@ -14,9 +13,8 @@ pub struct Context<'a> {
     pub out_of_memory: bool,
     /// Whether a command may wait for a key. In transactions and scripts it gets null instead.
     pub may_wait: bool,
-    /// Decides how a script goes on that has worked for some milliseconds, and again after each few more. `None` on replicas that apply the log,
-    /// because a script has to end alike on all of them.
-    pub demand: Option<&'a dyn Fn() -> Demand>,
+    /// Set for a command that runs Lua on this server only. Without it, a script is one of a log of level 1, and ends alike on all replicas.
+    pub supervisor: Option<&'a Rc<Supervisor>>,
     /// A key of the command, if it was hashed before.
     pub key: Option<Key<'a>>,
     /// The payload of the command, if it was decoded before.
@@ -25,13 +23,48 @@ pub struct Context<'a> {
     pub runner: fn(&mut dyn FnMut()),
 }
 
+impl Context<'_> {
+    /// Runs work, through the runner if it is long.
+    #[inline]
+    pub fn run<T>(&self, is_long: bool, work: impl FnOnce() -> T) -> T {
+        if !is_long {
+            return work();
+        }
+        let (mut work, mut result) = (Some(work), None);
+        (self.runner)(&mut || result = work.take().map(|work| work()));
+        result.expect("a runner calls its argument once")
+    }
+
+    /// Whether the command has to run again in another way, so that the rest of it is in vain.
+    pub(crate) fn is_halted(&self) -> bool {
+        self.supervisor.is_some_and(|supervisor| supervisor.halted().is_some())
+    }
+
+    /// Whether a text matches a glob pattern. False when the supervisor ends the script meanwhile.
+    pub(crate) fn matches(&self, pattern: &[u8], text: &[u8]) -> bool {
+        /// A match of at most this many steps is not interrupted.
+        const SHORT_STEPS: usize = 1 << 16;
+        match self.supervisor {
+            Some(supervisor) if pattern.len().saturating_mul(text.len()) > SHORT_STEPS => {
+                let mut steps = 0;
+                let goes_on = || {
+                    steps += pattern.len();
+                    steps < SHORT_STEPS || supervisor.allows(std::mem::take(&mut steps) as u64)
+                };
+                glob::matches_while(pattern, text, false, goes_on)
+            }
+            _ => glob::matches(pattern, text, false),
+        }
+    }
+}
+
 impl Default for Context<'_> {
     fn default() -> Self {
         Context {
             owns: None,
             out_of_memory: false,
             may_wait: false,
-            demand: None,
+            supervisor: None,
             key: None,
             decoded: None,
             runner: |work| work(),

@@ -4,5 +4,6 @@ pub(crate) mod budget;
 pub(crate) mod context;
 pub(crate) mod random;
 pub(crate) mod reader;
+pub(crate) mod supervisor;
 mod undo;
 pub(crate) mod writer;

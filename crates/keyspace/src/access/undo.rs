@@ -1,4 +1,4 @@
-//! Takes back the changes of a script that was stopped in the middle.
+//! Takes back the changes of a script in a log of level 1 that was stopped in the middle. The corpus freezes this.
 //!
 //! The changes are undone by new ones: a key gets back its old value under a new change sequence. So clients that watch the key see a change,
 //! and the checksum has both.

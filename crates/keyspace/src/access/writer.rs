@@ -1,8 +1,9 @@
 //! The changes that a command makes to the keyspace.
 
 use crate::{
-    Command, Context, Error, Flags, Key, Keyspace, Outcome, Reader, Sink,
+    Args, Command, Context, Error, Flags, Key, Keyspace, Outcome, Reader, Sink,
     access::{random::SplitMix64, undo::Undo},
+    command::WriteFn,
     keyspace::{
         checksum::Change,
         database::Database,
@@ -11,7 +12,7 @@ use crate::{
     },
     value::{Content, Data, Encoding, Moment, NewValue, Rules, ValueRef},
 };
-use std::sync::atomic::Ordering;
+use std::{ops::Range, sync::atomic::Ordering};
 
 /// Applies the changes of one command to one database.
 ///
@@ -26,7 +27,7 @@ pub struct Writer<'a> {
     seed: u64,
     sequence: Option<u64>,
     context: Context<'a>,
-    /// Set while changes may have to be taken back.
+    /// Set while a script of a log of level 1 runs.
     undo: Option<Box<Undo>>,
     /// The only key that a command gets elements from, because it has waited and this key has changed.
     serving: Option<&'a [u8]>,
@@ -134,6 +135,38 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// In a trial: runs a command of a script or a transaction, and records it if it has changed something. The reply says nothing about that:
+    /// a command that fails may have removed an expired key.
+    pub(crate) fn run_recorded(&mut self, run: WriteFn, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+        self.begin_command();
+        let before = self.keyspace.sequence;
+        let outcome = run(self, args, out);
+        if let Some(journal) = self.keyspace.journal.as_mut().filter(|_| self.keyspace.sequence != before) {
+            journal.record(self.db, self.seed, args);
+        }
+        // The journal holds the old data. The rest was made in this trial, and must not pile up.
+        drop(self.keyspace.take_garbage());
+        outcome
+    }
+
+    /// In a trial: marks the state that [`roll_back`](Self::roll_back) returns to.
+    pub(crate) fn savepoint(&mut self) {
+        self.keyspace.savepoint();
+    }
+
+    /// Takes back the changes and the records since the savepoint.
+    pub(crate) fn roll_back(&mut self) {
+        self.keyspace.roll_back();
+    }
+
+    /// Announces that the next change touches only these bytes of a string, and may extend it. Then a trial need not copy a long string.
+    pub(crate) fn will_patch(&mut self, key: Key<'_>, parts: impl Iterator<Item = Range<usize>>) {
+        let Keyspace { journal, databases, .. } = &mut *self.keyspace;
+        if let Some(journal) = journal {
+            journal.save_parts(&databases[usize::from(self.db)], self.db, key, parts);
+        }
+    }
+
     /// Begins the next command of a transaction. It gets a change sequence and a random seed of its own.
     pub(crate) fn begin_command(&mut self) {
         self.event = None;
@@ -194,7 +227,10 @@ impl<'a> Writer<'a> {
         self.expire(key);
         let record = self.look(key);
         let reads = &self.keyspace.reads;
-        if record.is_some() { &reads.hits } else { &reads.misses }.fetch_add(1, Ordering::Relaxed);
+        // The write of a trial is counted when it is applied.
+        if self.keyspace.journal.is_none() {
+            if record.is_some() { &reads.hits } else { &reads.misses }.fetch_add(1, Ordering::Relaxed);
+        }
         record
     }
 
@@ -336,7 +372,7 @@ impl<'a> Writer<'a> {
         });
         let Some(after) = after else { return outcome };
         if is_empty {
-            database.remove(key.bytes, key.at, sequence);
+            self.delete(key, sequence);
         }
         if is_new {
             self.keyspace.notify(self.db, "new", key.bytes);
@@ -403,7 +439,7 @@ impl<'a> Writer<'a> {
         self.copy_noted(key, to_db, to, |record| record.form);
         self.save(key);
         let sequence = self.advance();
-        self.database().remove(key.bytes, key.at, sequence);
+        self.delete(key, sequence);
         self.notify_waiters(key, None);
     }
 
@@ -437,6 +473,9 @@ impl<'a> Writer<'a> {
         let sequence = self.advance();
         if let Some(undo) = &mut self.undo {
             undo.swap(db, with);
+        }
+        if let Some(journal) = &mut self.keyspace.journal {
+            journal.save_swap(&self.keyspace.databases, [db, with]);
         }
         self.keyspace.touch(db.max(with));
         let databases = &mut self.keyspace.databases;
@@ -482,7 +521,7 @@ impl<'a> Writer<'a> {
         let due = record.deadline_ms.is_some_and(|deadline| deadline <= self.now_ms);
         self.save(key);
         let sequence = self.advance();
-        self.database().remove(key.bytes, key.at, sequence);
+        self.delete(key, sequence);
         self.keyspace.expired_keys += u64::from(due);
         self.notify_waiters(key, None);
         if let Some(event) = self.event.take() {
@@ -508,9 +547,16 @@ impl<'a> Writer<'a> {
         }
         let sequence = self.advance();
         let before = self.keyspace.databases[usize::from(db)].flush(sequence);
-        match &mut self.undo {
-            Some(undo) => undo.save_all(db, before),
-            None => self.keyspace.databases[usize::from(db)].discard(before),
+        let unwanted = match (&mut self.undo, &mut self.keyspace.journal) {
+            (Some(undo), _) => {
+                undo.save_all(db, before);
+                None
+            }
+            (None, Some(journal)) => journal.save_flushed(db, before),
+            (None, None) => Some(before),
+        };
+        if let Some(unwanted) = unwanted {
+            self.keyspace.databases[usize::from(db)].discard(unwanted);
         }
         self.keyspace.waiters.changed_all(db);
         self.keyspace.note(db, sequence, &Change::of("flushdb", b""));
@@ -538,6 +584,20 @@ impl<'a> Writer<'a> {
         if let Some(undo) = &mut self.undo {
             undo.save(&self.keyspace.databases[usize::from(self.db)], self.db, key);
         }
+        if let Some(journal) = &mut self.keyspace.journal {
+            journal.save(&self.keyspace.databases[usize::from(self.db)], self.db, key);
+        }
+    }
+
+    /// Removes the record of a key, if there is one.
+    fn delete(&mut self, key: Key<'_>, sequence: u64) {
+        let database = &mut self.keyspace.databases[usize::from(self.db)];
+        if let Some(journal) = &mut self.keyspace.journal
+            && database.tables().get(key.bytes, key.at).is_some()
+        {
+            journal.save_removed(database, self.db, key);
+        }
+        database.remove(key.bytes, key.at, sequence);
     }
 
     /// Approximate bytes of old values that are kept in case that the script is stopped.
@@ -566,7 +626,7 @@ impl<'a> Writer<'a> {
         change(&mut self.keyspace.scripts)
     }
 
-    /// Notes that a script of the shard runs. Neither reads nor the checksum depend on it.
+    /// Notes that a script of a log of level 1 runs. Neither reads nor the checksum depend on it.
     pub(crate) fn use_script(&mut self, sha: &Sha) {
         self.keyspace.scripts.touch(sha);
     }
@@ -581,7 +641,7 @@ impl<'a> Writer<'a> {
         let is_due = record.deadline_ms.is_some_and(|deadline| deadline <= self.now_ms);
         if is_due || record.value.as_of(Moment::of_entry(self.now_ms)).is_gone() {
             let sequence = self.advance();
-            self.database().remove(key.bytes, key.at, sequence);
+            self.delete(key, sequence);
             self.keyspace.expired_keys += 1;
             self.notify_waiters(key, None);
             self.note(&Change::of("expired", key.bytes));
@@ -596,7 +656,9 @@ impl<'a> Writer<'a> {
     #[inline]
     fn note(&mut self, change: &Change<'_>) {
         let sequence = self.advance();
-        self.keyspace.count_use(sequence, self.db, change.key, self.now_ms);
+        if self.keyspace.journal.is_none() {
+            self.keyspace.count_use(sequence, self.db, change.key, self.now_ms);
+        }
         self.keyspace.checksum.note(self.db, sequence, change);
         self.keyspace.notify(self.db, self.event.take().unwrap_or(change.event), change.key);
     }

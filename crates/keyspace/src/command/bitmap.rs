@@ -98,6 +98,7 @@ fn setbit(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
     };
     if !is_kept {
         writer.keyspace().admit_extension(len, at / 8 + 1)?;
+        writer.will_patch(key, std::iter::once(at / 8..at / 8 + 1));
         writer.change(key, "setbit", &args[2..], |data, _| {
             let string = data.flat_mut();
             extend_to(string, at / 8 + 1);
@@ -378,6 +379,7 @@ fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outc
     let len = string.len();
     writer.keyspace().admit_extension(len, end)?;
     out.array(operations.0.len());
+    writer.will_patch(key, operations.0.iter().map(|one| one.field.at / 8..one.field.end_byte()));
     writer.named("setbit").change(key, "bitfield", &args[2..], |data, _| {
         let string = data.flat_mut();
         extend_to(string, end);

@@ -8,7 +8,7 @@ pub struct Flags(u64);
 const SHOWN: usize = 19;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 37] = [
+const NAMES: [&str; 39] = [
     "write",
     "readonly",
     "denyoom",
@@ -46,6 +46,8 @@ const NAMES: [&str; 37] = [
     "calls_function",
     "kills_script",
     "kills_function",
+    "runs_script",
+    "compiles",
 ];
 
 impl Flags {
@@ -75,6 +77,8 @@ impl Flags {
     pub const NO_MULTI: Flags = Flags::of("no_multi");
     /// Allowed before authentication.
     pub const NO_AUTH: Flags = Flags::of("no_auth");
+    /// Allowed while a script keeps the shard busy.
+    pub const ALLOW_BUSY: Flags = Flags::of("allow_busy");
     /// Takes keys, but also works without any.
     pub const NO_MANDATORY_KEYS: Flags = Flags::of("no_mandatory_keys");
 
@@ -98,7 +102,7 @@ impl Flags {
     pub const SHOWS_ROLE: Flags = Flags::of("shows_role");
     /// Needs `enable-debug-command`.
     pub const PROTECTED: Flags = Flags::of("protected");
-    /// Its reply differs between replicas, so a script that writes may not call it.
+    /// Its reply differs between replicas, so a script in a log of level 1 may not call it.
     pub const PER_REPLICA: Flags = Flags::of("per_replica");
     /// Reads a stream for a consumer group.
     pub const READS_GROUP: Flags = Flags::of("reads_group");
@@ -114,6 +118,10 @@ impl Flags {
     pub const KILLS_SCRIPT: Flags = Flags::of("kills_script");
     /// Ends running functions.
     pub const KILLS_FUNCTION: Flags = Flags::of("kills_function");
+    /// Runs a script or a function.
+    pub const RUNS_SCRIPT: Flags = Flags::of("runs_script");
+    /// Compiles a script or loads libraries.
+    pub const COMPILES: Flags = Flags::of("compiles");
 
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {

@@ -57,6 +57,8 @@ pub struct Command {
     pub key_in_options: Option<FindKey>,
     /// For a write: the row of the command that does the same when these arguments change nothing.
     pub reads_as: Option<fn(Args<'_>) -> Option<&'static Command>>,
+    /// For a write that runs scripts: the function that runs it as a read, and [halts](crate::Halt::Writes) at its first write.
+    pub attempt: Option<ReadFn>,
     /// Whether an argument is a password, or the user name next to one. MONITOR and the slow log hide those.
     pub secret: Option<fn(Args<'_>, usize) -> bool>,
     /// The arguments after the name, in the notation of [`usage`].
@@ -90,6 +92,12 @@ pub struct Command {
     pub opaque: bool,
 }
 
+/// The function of a read.
+pub type ReadFn = fn(&Reader<'_>, Args<'_>, &mut dyn Sink) -> Outcome;
+
+/// The function of a write.
+pub type WriteFn = fn(&mut Writer<'_>, Args<'_>, &mut dyn Sink) -> Outcome;
+
 /// Finds a key among the options of a command: its index, and its access.
 pub type FindKey = fn(Args<'_>) -> Option<(usize, &'static str)>;
 
@@ -122,9 +130,9 @@ pub const ACL_CATEGORIES: [&str; 21] = [
 #[derive(Clone, Copy)]
 pub enum Run {
     /// Reads the keyspace; on the leader it needs no log entry.
-    Read(fn(&Reader<'_>, Args<'_>, &mut dyn Sink) -> Outcome),
+    Read(ReadFn),
     /// May change the keyspace; goes through the log.
-    Write(fn(&mut Writer<'_>, Args<'_>, &mut dyn Sink) -> Outcome),
+    Write(WriteFn),
     /// Needs a connection, a server or the cluster. The crate that defines the row knows the type of this value.
     Server(&'static (dyn Any + Send + Sync)),
     /// Only its subcommands run.
@@ -169,7 +177,10 @@ pub fn data() -> &'static Table {
 
 /// The top-level command on data with this name, in upper or lower case, or one that only a log has; `None` when there is none.
 pub fn lookup(name: &[u8]) -> Option<&'static Command> {
-    DATA.lookup(name).or_else(|| transaction::row(name)).or_else(|| blocking::row(name))
+    DATA.lookup(name)
+        .or_else(|| transaction::row(name))
+        .or_else(|| blocking::row(name))
+        .or_else(|| script::records::row(name))
 }
 
 /// The top-level command on data with this name, if a shard of this feature level knows it.
@@ -178,20 +189,12 @@ fn lookup_at(level: u16, name: &[u8]) -> Option<&'static Command> {
 }
 
 /// A row for a command that reads the keyspace.
-const fn read(
-    name: &'static str,
-    arity: i8,
-    run: fn(&Reader<'_>, Args<'_>, &mut dyn Sink) -> Outcome,
-) -> Command {
+const fn read(name: &'static str, arity: i8, run: ReadFn) -> Command {
     Command::new(name, arity, Run::Read(run)).flags("readonly")
 }
 
 /// A row for a command that may change the keyspace.
-const fn write(
-    name: &'static str,
-    arity: i8,
-    run: fn(&mut Writer<'_>, Args<'_>, &mut dyn Sink) -> Outcome,
-) -> Command {
+const fn write(name: &'static str, arity: i8, run: WriteFn) -> Command {
     Command::new(name, arity, Run::Write(run)).flags("write")
 }
 
@@ -208,6 +211,7 @@ impl Command {
             access_with: None,
             key_in_options: None,
             reads_as: None,
+            attempt: None,
             secret: None,
             usage: "",
             group: "",
@@ -256,6 +260,18 @@ impl Command {
     /// Sets [`Command::reads_as`].
     const fn reads_as(mut self, row: fn(Args<'_>) -> Option<&'static Command>) -> Command {
         self.reads_as = Some(row);
+        self
+    }
+
+    /// Sets [`Command::attempt`].
+    const fn attempt(mut self, attempt: ReadFn) -> Command {
+        self.attempt = Some(attempt);
+        self
+    }
+
+    /// Sets [`Command::level`].
+    const fn level(mut self, level: u16) -> Command {
+        self.level = level;
         self
     }
 
@@ -413,6 +429,20 @@ impl Command {
     /// Whether the command runs a script or a function, or is about them.
     pub fn is_scripting(&self) -> bool {
         self.group == "scripting"
+    }
+
+    /// Whether the command, or one in the transaction, runs or compiles Lua. From level 2 on, a log holds only the effects of such a command.
+    #[inline]
+    pub fn runs_lua(&self, args: Args<'_>) -> bool {
+        self.flags.has(Flags::RUNS_SCRIPT)
+            || self.flags.has(Flags::COMPILES)
+            || self.transaction && transaction::commands(args).any(|command| command.runs_lua(&[]))
+    }
+
+    /// Whether the command is a write only because a script may write, so that it can be [attempted](Command::attempt) as a read.
+    pub fn may_only_read(&self, args: Args<'_>) -> bool {
+        let may_read = |command: &Command| command.is_read() || command.attempt.is_some();
+        self.attempt.is_some() && (!self.transaction || transaction::commands(args).all(may_read))
     }
 
     /// Whether the command reads the keyspace and changes nothing.

@@ -377,7 +377,7 @@ fn sintercard(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
 
 fn sscan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let members = of_record(reader.get(args[1]));
-    scan_elements((args, Scanned::Members), members, out, |members, cursor, options, found| {
+    scan_elements((reader, args, Scanned::Members), members, out, |members, cursor, options, found| {
         members.scan(cursor, options.count, |member| {
             if options.matches(&member) {
                 found.push(&member);

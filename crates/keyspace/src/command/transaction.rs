@@ -12,7 +12,7 @@
 
 use super::{Command, Flags, Run};
 use crate::{
-    ArgVec, Args, Error, Outcome, Reader, Seen, Sink, Watched, Writer,
+    ArgVec, Args, Called, Error, Outcome, Reader, Seen, Sink, Watched, Writer,
     argv::{self, Malformed},
 };
 
@@ -29,7 +29,10 @@ static ROWS: [(&[u8], Command); 3] = [
         b"exec-reads",
         Command::new("exec", -2, Run::Read(run_reads)).flags("runs_in_multi runs_transaction").transaction(),
     ),
-    (b"exec-writes", Command::new("exec", -2, Run::Write(run)).flags("write").transaction()),
+    (
+        b"exec-writes",
+        Command::new("exec", -2, Run::Write(run)).flags("write").attempt(run_reads).transaction(),
+    ),
     (b"exec-grows", Command::new("exec", -2, Run::Write(run)).flags("write denyoom").transaction()),
 ];
 
@@ -149,6 +152,14 @@ pub(super) fn for_each_key(args: Args<'_>, f: &mut dyn FnMut(&[u8])) {
     }
 }
 
+/// The rows of the commands on data.
+pub(super) fn commands<'a>(args: Args<'a>) -> impl Iterator<Item = &'static Command> + 'a {
+    args.iter().skip(2).filter_map(|packed| match part(packed) {
+        Ok(Part::Data(command, ..)) => Some(command),
+        _ => None,
+    })
+}
+
 /// The work of all commands, on the data before the first one.
 pub(super) fn work(reader: &Reader<'_>, args: Args<'_>) -> usize {
     let work = |packed: &&[u8]| match part(packed) {
@@ -228,7 +239,14 @@ fn run_reads(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
         match part {
             Part::Encoded(reply) => out.encoded(reply),
             Part::Message(argv, sharded) => publish(&argv, sharded, out),
-            Part::Data(command, db, argv) => reader.with_db(db, |reader| read(reader, command, &argv, out)),
+            Part::Data(command, db, argv) => {
+                call(command, db, &argv, out, |out| {
+                    reader.with_db(db, |reader| read(reader, command, &argv, out))
+                });
+            }
+        }
+        if reader.context().is_halted() {
+            break;
         }
     }
     Ok(())
@@ -246,32 +264,56 @@ fn run(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
         match part {
             Part::Encoded(reply) => out.encoded(reply),
             Part::Message(argv, sharded) => publish(&argv, sharded, out),
-            Part::Data(command, db, argv) => writer.with_db(db, |writer| match command.run {
-                Run::Write(run) => {
-                    writer.begin_command();
-                    if let Err(error) = writer.admit_part(command).and_then(|()| run(writer, &argv, out)) {
-                        out.error(error.text());
-                    }
-                }
-                _ => read(&writer.reader(), command, &argv, out),
-            }),
+            Part::Data(command, db, argv) => {
+                call(command, db, &argv, out, |out| {
+                    writer.with_db(db, |writer| write(writer, command, &argv, out))
+                });
+            }
+        }
+        if writer.context().is_halted() {
+            break;
         }
     }
     Ok(())
 }
 
 fn publish(argv: Args<'_>, sharded: bool, out: &mut dyn Sink) {
-    let receivers = out.publish(argv[0], argv[1], sharded);
-    out.count(receivers);
+    out.publish(argv[0], argv[1], sharded);
+    out.count(out.receivers(argv[0], sharded));
 }
 
-fn read(reader: &Reader<'_>, command: &Command, args: Args<'_>, out: &mut dyn Sink) {
-    let outcome = match command.run {
-        Run::Read(run) => run(reader, args, out),
-        _ => Err(Error::SYNTAX),
-    };
+/// Runs one command of a transaction, and reports it to the sink.
+fn call(
+    command: &'static Command,
+    db: u16,
+    args: Args<'_>,
+    out: &mut dyn Sink,
+    run: impl FnOnce(&mut dyn Sink) -> Outcome,
+) {
+    let began = out.begins_call();
+    let outcome = run(out);
+    out.called(Called { command, db, args, began, failed: outcome.is_err(), in_script: false });
     if let Err(error) = outcome {
         out.error(error.text());
+    }
+}
+
+fn write(writer: &mut Writer<'_>, command: &Command, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    let Run::Write(run) = command.run else { return read(&writer.reader(), command, args, out) };
+    writer.begin_command();
+    writer.admit_part(command)?;
+    if writer.context().supervisor.is_some() && !command.runs_lua(args) {
+        writer.run_recorded(run, args, out)
+    } else {
+        run(writer, args, out)
+    }
+}
+
+fn read(reader: &Reader<'_>, command: &Command, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    match (command.run, command.attempt) {
+        (Run::Read(run), _) => run(reader, args, out),
+        (_, Some(attempt)) if reader.context().supervisor.is_some() => attempt(reader, args, out),
+        _ => Err(Error::SYNTAX),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     keyspace::{
         big_keys::BigKeys,
         table::{Hash, KeyTimes, NewRecord, Record, Table, ValueMut},
-        tombstones::Tombstones,
+        tombstones::{Displaced, Tombstones},
     },
     slot_of,
     value::{Big, Content, Data, Encoding, MAX_PACKED, Moment, NewValue},
@@ -190,6 +190,12 @@ impl Database {
         }
     }
 
+    /// A copy for a trial. Its index of deadlines has one that is always due, so that each command looks at the deadline of its key.
+    pub(crate) fn fork(&self) -> Database {
+        let always = self.deadlines.first().map(|&(_, at)| (0, at));
+        Database { deadlines: always.into_iter().collect(), ..self.frozen() }
+    }
+
     pub(crate) fn tables(&self) -> &Tables {
         &self.tables
     }
@@ -327,14 +333,39 @@ impl Database {
 
     /// Removes a key; returns false when it does not exist.
     pub(crate) fn remove(&mut self, key: &[u8], at: Locator, sequence: u64) -> bool {
-        let Some(before) = self.tables.get(key, at) else { return false };
+        let Some(changed) = self.take(key, at, sequence) else { return false };
+        if let Some(tombstones) = &mut self.tables.tombstones {
+            Arc::make_mut(tombstones).push(at.hash, changed);
+        }
+        true
+    }
+
+    /// Gives a key the record that it had before a trial, and its slot the sequence of the last deletion.
+    pub(crate) fn restore(&mut self, key: &[u8], at: Locator, record: Option<NewRecord<'_>>, deleted: u64) {
+        match record {
+            Some(record) => _ = self.put(key, at, record),
+            None => _ = self.take(key, at, deleted),
+        }
+        if self.tables.slot_deleted(at.slot) != deleted {
+            self.tables.slot_mut(at.slot).deleted = deleted;
+        }
+    }
+
+    /// Takes back the tombstone of the last removal.
+    pub(crate) fn restore_tombstone(&mut self, displaced: Displaced) {
+        if let Some(tombstones) = &mut self.tables.tombstones {
+            Arc::make_mut(tombstones).pop(displaced);
+        }
+    }
+
+    /// Removes a key without a tombstone. Returns the sequence of its last change.
+    #[inline]
+    fn take(&mut self, key: &[u8], at: Locator, sequence: u64) -> Option<u64> {
+        let before = self.tables.get(key, at)?;
         let (old_deadline, old_due) = (before.deadline_ms, before.next_due());
         let old = Totals::of(key, &before);
         self.garbage.extend(remains(&before));
         let changed = before.sequence;
-        if let Some(tombstones) = &mut self.tables.tombstones {
-            Arc::make_mut(tombstones).push(at.hash, changed);
-        }
         let hash = self.tables.hash;
         let slot = self.tables.slot_mut(at.slot);
         slot.table.remove(&hash, key, at.hash);
@@ -343,12 +374,12 @@ impl Database {
         self.resized(key, old.bytes, 0);
         self.sum_deadline(old_deadline, None);
         self.move_due(at, old_due, None);
-        true
+        Some(changed)
     }
 
-    /// Whether there are removed data that take long to free.
-    pub(crate) fn has_garbage(&self) -> bool {
-        !self.garbage.is_empty()
+    /// Number of removed pieces of data that take long to free.
+    pub(crate) fn garbage(&self) -> usize {
+        self.garbage.len()
     }
 
     /// Takes the removed data that take long to free.

@@ -8,6 +8,8 @@ mod big_keys;
 pub(crate) mod checksum;
 pub(crate) mod database;
 pub(crate) mod hot_keys;
+pub(crate) mod journal;
+pub(crate) mod libraries;
 pub(crate) mod scripts;
 pub(crate) mod table;
 pub(crate) mod tombstones;
@@ -19,6 +21,7 @@ use crate::{
         checksum::{Change, Checksum, Effect},
         database::{Database, Locator, Remains, Tables},
         hot_keys::{HotKey, HotKeys},
+        journal::Journal,
         scripts::Scripts,
         table::{Hash, Table},
         waiters::Waiters,
@@ -71,6 +74,8 @@ pub struct Keyspace {
     pub(crate) effects: Option<Vec<Effect>>,
     /// The client whose command runs, for the effects.
     pub(crate) author: u64,
+    /// Set during a trial.
+    pub(crate) journal: Option<Box<Journal>>,
 }
 
 /// Counters since the keyspace was created.
@@ -126,6 +131,7 @@ impl Keyspace {
             waiters: Waiters::default(),
             effects: None,
             author: 0,
+            journal: None,
         }
     }
 
@@ -160,6 +166,11 @@ impl Keyspace {
     /// Sets the limits for the commands from now on. Existing collections stay as they are.
     pub fn set_limits(&mut self, limits: EncodingLimits) {
         self.rules.limits = limits;
+    }
+
+    /// The limits of the commands.
+    pub fn limits(&self) -> &EncodingLimits {
+        &self.rules.limits
     }
 
     /// Sets the feature level for the commands from now on. A new keyspace has level 1.
@@ -340,10 +351,14 @@ impl Keyspace {
     /// Takes removed data that take long to free, if there are any: large values, and what FLUSHALL removed. Call this regularly, and drop them
     /// in a thread that no client waits for.
     pub fn take_garbage(&mut self) -> Option<Garbage> {
-        let is_there = self.touched().iter().any(Database::has_garbage);
-        is_there.then(|| Garbage {
+        (self.garbage() > 0).then(|| Garbage {
             _remains: self.databases.iter_mut().flat_map(Database::take_garbage).collect(),
         })
+    }
+
+    /// Number of pieces that [`take_garbage`](Self::take_garbage) would take.
+    pub fn garbage(&self) -> usize {
+        self.touched().iter().map(Database::garbage).sum()
     }
 
     /// Whether there is a record of a key. The key may have expired.

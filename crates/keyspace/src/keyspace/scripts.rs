@@ -8,13 +8,15 @@
 //! promise, so its scripts stay until SCRIPT FLUSH.
 
 use crate::{
-    Error, RestoreError, read_number,
+    Error, RestoreError,
+    keyspace::libraries::StoredLibrary,
+    read_number,
     snapshot::chunks::{Chunks, read_text},
 };
-use kvorum_script::{Answer, Budget, CompileError, Host, Level, Library, Protocol, Reply, Script};
+use kvorum_script::{Budget, CompileError, FunctionInfo, Script};
 use sha1::{Digest, Sha1};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::BufRead,
     sync::{Arc, Mutex, PoisonError},
 };
@@ -27,26 +29,43 @@ const MAX_EVALUATED: usize = 500;
 /// Bytes of compiled scripts that are kept.
 const MAX_COMPILED_BYTES: usize = 32 << 20;
 /// The limits of compiling a script, and of loading a library. Whether a source is accepted must be the same on every replica.
-const COMPILE: Budget = Budget { work: 100_000_000, memory: 64 << 20 };
+pub(super) const COMPILE: Budget = Budget { work: 100_000_000, memory: 64 << 20 };
 
 /// Scripts and libraries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scripts {
     known: Arc<Known>,
     compiled: Arc<Mutex<Compiled>>,
+    /// During a trial: the scripts and libraries that were replaced.
+    undo: Option<Vec<Replaced>>,
+}
+
+#[derive(Clone, Debug)]
+enum Replaced {
+    Script(Sha, Option<KnownScript>),
+    Library(String, Option<Arc<StoredLibrary>>),
+}
+
+/// A state of the scripts that a trial can return to.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Mark {
+    steps: usize,
+    uses: u64,
 }
 
 /// The replicated part.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known {
     scripts: BTreeMap<Sha, KnownScript>,
+    /// Those that came only with EVAL, by their last use in the log.
+    evaluated: BTreeSet<(u64, Sha)>,
     /// Number of uses of scripts so far, for the order in which they are forgotten.
     uses: u64,
     /// Bytes of all sources.
     bytes: u64,
-    libraries: BTreeMap<String, StoredLibrary>,
-    /// The library of each function.
-    functions: BTreeMap<String, Arc<Library>>,
+    libraries: BTreeMap<String, Arc<StoredLibrary>>,
+    /// The library of each function, and its place there.
+    functions: BTreeMap<String, (Arc<StoredLibrary>, usize)>,
 }
 
 /// A source that the shard knows.
@@ -57,13 +76,6 @@ struct KnownScript {
     is_loaded: bool,
     /// The number of its last use.
     used: u64,
-}
-
-/// A library with its source.
-#[derive(Clone, Debug)]
-pub(crate) struct StoredLibrary {
-    pub(crate) source: Arc<[u8]>,
-    pub(crate) library: Arc<Library>,
 }
 
 /// Compiled scripts.
@@ -98,15 +110,8 @@ fn compile(source: &[u8]) -> Result<Script, Error> {
     })
 }
 
-fn load(source: &[u8]) -> Result<Library, Error> {
-    guarded(|| Library::load(source, COMPILE, &mut NoCommands)).map_err(|error| match error {
-        CompileError::Invalid(text) => Error::owned(text),
-        CompileError::OutOfBudget => Error::new("ERR FUNCTION LOAD timeout"),
-    })
-}
-
 /// A fault of the interpreter refuses the source on every replica, instead of stopping all of them.
-fn guarded<T>(work: impl FnOnce() -> Result<T, CompileError>) -> Result<T, CompileError> {
+pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, CompileError>) -> Result<T, CompileError> {
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
     result.unwrap_or(Err(CompileError::OutOfBudget))
 }
@@ -118,8 +123,8 @@ impl Scripts {
         Some(self.compiled(sha, &known.source))
     }
 
-    /// Like [`find`](Self::find), for reads: they also find what only this server knows, because another read has sent it.
-    pub(crate) fn find_for_read(&self, sha: &Sha) -> Option<Result<Arc<Script>, Error>> {
+    /// Like [`find`](Self::find), outside of the log: also finds what only this server knows, because a read has sent it.
+    pub(crate) fn find_here(&self, sha: &Sha) -> Option<Result<Arc<Script>, Error>> {
         self.find(sha).or_else(|| self.cached(sha).map(Ok))
     }
 
@@ -153,100 +158,128 @@ impl Scripts {
         self.known.scripts.get(sha).is_none_or(|known| is_loaded && !known.is_loaded)
     }
 
+    /// The script to forget before another one of EVAL is added: the one that this server has not run for the longest time.
+    pub(crate) fn least_used(&self) -> Option<Sha> {
+        let evaluated = Some(&self.known.evaluated).filter(|evaluated| evaluated.len() >= MAX_EVALUATED)?;
+        let compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
+        let used = |sha: &Sha| compiled.scripts.get(sha).map_or(0, |(_, used)| *used);
+        evaluated.iter().map(|(_, sha)| *sha).min_by_key(used)
+    }
+
     /// Adds a script that has compiled. `is_loaded` says whether it came with SCRIPT LOAD.
     pub(crate) fn add(&mut self, sha: &Sha, source: &[u8], is_loaded: bool) {
         let known = Arc::make_mut(&mut self.known);
         known.uses += 1;
-        let used = known.uses;
-        if let Some(script) = known.scripts.get_mut(sha) {
-            script.is_loaded |= is_loaded;
-            script.used = used;
-            return;
-        }
-        known.bytes += source.len() as u64;
-        known.scripts.insert(*sha, KnownScript { source: source.into(), is_loaded, used });
-        let evaluated = || known.scripts.iter().filter(|(_, script)| !script.is_loaded);
-        if evaluated().count() > MAX_EVALUATED {
-            let oldest = evaluated().min_by_key(|(_, script)| script.used).map(|(sha, _)| *sha);
-            if let Some(script) = oldest.and_then(|sha| known.scripts.remove(&sha)) {
-                known.bytes -= script.source.len() as u64;
+        let script = match known.scripts.get(sha) {
+            Some(old) => {
+                KnownScript { is_loaded: is_loaded || old.is_loaded, used: known.uses, ..old.clone() }
             }
+            None => KnownScript { source: source.into(), is_loaded, used: known.uses },
+        };
+        self.put_script(*sha, Some(script));
+        if let Some(&(_, oldest)) =
+            self.known.evaluated.first().filter(|_| self.known.evaluated.len() > MAX_EVALUATED)
+        {
+            self.forget(oldest);
         }
     }
 
-    /// Notes that a script runs.
+    /// Forgets a script.
+    pub(crate) fn forget(&mut self, sha: Sha) {
+        self.put_script(sha, None);
+    }
+
+    /// Notes that a script of a log of level 1 runs.
     pub(crate) fn touch(&mut self, sha: &Sha) {
         if self.known.scripts.get(sha).is_some_and(|script| !script.is_loaded) {
-            let known = Arc::make_mut(&mut self.known);
-            known.uses += 1;
-            if let Some(script) = known.scripts.get_mut(sha) {
-                script.used = known.uses;
-            }
+            self.add(sha, &[], false);
         }
     }
 
     /// Forgets all scripts.
     pub(crate) fn flush(&mut self) {
-        let known = Arc::make_mut(&mut self.known);
-        let removed = std::mem::take(&mut known.scripts);
-        known.bytes -= removed.values().map(|script| script.source.len() as u64).sum::<u64>();
+        let shas: Vec<Sha> = self.known.scripts.keys().copied().collect();
+        shas.into_iter().for_each(|sha| self.forget(sha));
         *self.compiled.lock().unwrap_or_else(PoisonError::into_inner) = Compiled::default();
     }
 
     /// The libraries by their names.
-    pub(crate) fn libraries(&self) -> &BTreeMap<String, StoredLibrary> {
+    pub(crate) fn libraries(&self) -> &BTreeMap<String, Arc<StoredLibrary>> {
         &self.known.libraries
     }
 
-    /// The library that has a function.
-    pub(crate) fn library_of(&self, function: &[u8]) -> Option<&Arc<Library>> {
-        self.known.functions.get(std::str::from_utf8(function).ok()?)
+    /// A function, and the library that has it.
+    pub(crate) fn function(&self, name: &[u8]) -> Option<(&Arc<StoredLibrary>, &FunctionInfo)> {
+        let (library, place) = self.known.functions.get(std::str::from_utf8(name).ok()?)?;
+        Some((library, &library.functions[*place]))
     }
 
-    /// Compiles a library that is to be added, or to replace the one with its name. Its functions must not exist elsewhere.
-    pub(crate) fn prepare(&self, source: &[u8], replaces: bool) -> Result<StoredLibrary, Error> {
-        let library = load(source)?;
-        let name = library.name();
+    /// Checks that a library may be added, or may replace the one with its name. Its functions must not exist elsewhere.
+    pub(crate) fn admit_library(&self, library: &StoredLibrary, replaces: bool) -> Result<(), Error> {
+        let name = &library.name;
         if !replaces && self.known.libraries.contains_key(name) {
             return Err(Error::owned(format!("ERR Library '{name}' already exists")));
         }
-        for function in library.functions() {
-            let owner = self.known.functions.get(&function.name);
-            if owner.is_some_and(|owner| owner.name() != name) {
+        for function in &library.functions {
+            if self.known.functions.get(&function.name).is_some_and(|(owner, _)| owner.name != *name) {
                 return Err(Error::owned(format!("ERR Function {} already exists", function.name)));
             }
         }
-        Ok(StoredLibrary { source: source.into(), library: Arc::new(library) })
+        Ok(())
     }
 
-    /// Adds a [prepared](Self::prepare) library.
-    pub(crate) fn add_library(&mut self, stored: StoredLibrary) {
-        let library = Arc::clone(&stored.library);
-        self.remove_library(library.name());
-        let known = Arc::make_mut(&mut self.known);
-        known.bytes += stored.source.len() as u64;
-        for function in library.functions() {
-            known.functions.insert(function.name.clone(), Arc::clone(&library));
-        }
-        known.libraries.insert(library.name().to_owned(), stored);
+    /// Adds an [admitted](Self::admit_library) library.
+    pub(crate) fn add_library(&mut self, library: Arc<StoredLibrary>) {
+        self.put_library(library.name.clone(), Some(library));
     }
 
-    /// Removes a library; returns false when there is none with this name.
-    pub(crate) fn remove_library(&mut self, name: &str) -> bool {
-        if !self.known.libraries.contains_key(name) {
-            return false;
-        }
-        let known = Arc::make_mut(&mut self.known);
-        known.functions.retain(|_, library| library.name() != name);
-        let removed = known.libraries.remove(name);
-        known.bytes -= removed.map_or(0, |stored| stored.source.len() as u64);
-        true
+    /// Removes a library.
+    pub(crate) fn remove_library(&mut self, name: &str) {
+        self.put_library(name.to_owned(), None);
     }
 
     /// Removes all libraries.
     pub(crate) fn flush_libraries(&mut self) {
         let names: Vec<String> = self.known.libraries.keys().cloned().collect();
-        names.iter().for_each(|name| _ = self.remove_library(name));
+        names.into_iter().for_each(|name| self.put_library(name, None));
+    }
+
+    fn put_script(&mut self, sha: Sha, script: Option<KnownScript>) {
+        let before = Arc::make_mut(&mut self.known).put_script(sha, script);
+        if let Some(undo) = &mut self.undo {
+            undo.push(Replaced::Script(sha, before));
+        }
+    }
+
+    fn put_library(&mut self, name: String, library: Option<Arc<StoredLibrary>>) {
+        let before = Arc::make_mut(&mut self.known).put_library(&name, library);
+        if let Some(undo) = &mut self.undo {
+            undo.push(Replaced::Library(name, before));
+        }
+    }
+
+    pub(crate) fn begin_trial(&mut self) {
+        self.undo = Some(Vec::new());
+    }
+
+    pub(crate) fn end_trial(&mut self) {
+        self.undo = None;
+    }
+
+    pub(crate) fn mark(&self) -> Mark {
+        Mark { steps: self.undo.as_ref().map_or(0, Vec::len), uses: self.known.uses }
+    }
+
+    /// Takes back the changes of a trial since a mark.
+    pub(crate) fn return_to(&mut self, mark: Mark) {
+        for replaced in self.undo.iter_mut().flat_map(|undo| undo.drain(mark.steps..).rev()) {
+            let known = Arc::make_mut(&mut self.known);
+            known.uses = mark.uses;
+            match replaced {
+                Replaced::Script(sha, script) => _ = known.put_script(sha, script),
+                Replaced::Library(name, library) => _ = known.put_library(&name, library),
+            }
+        }
     }
 
     /// Accounted bytes.
@@ -260,7 +293,7 @@ impl Scripts {
     }
 
     /// Reads what [`Known::write`] wrote.
-    pub(crate) fn restore<R: BufRead>(from: &mut R) -> Result<Scripts, RestoreError> {
+    pub(crate) fn restore<R: BufRead>(level: u16, from: &mut R) -> Result<Scripts, RestoreError> {
         let mut scripts = Scripts::default();
         let known = Arc::make_mut(&mut scripts.known);
         known.uses = read_number(from)?;
@@ -274,26 +307,65 @@ impl Scripts {
                 return Err(RestoreError::Malformed("a script that is not in order"));
             }
             last = Some(sha);
-            known.bytes += source.len() as u64;
-            known.scripts.insert(sha, KnownScript { source: source.into(), is_loaded: is_loaded == 1, used });
+            known.put_script(
+                sha,
+                Some(KnownScript { source: source.into(), is_loaded: is_loaded == 1, used }),
+            );
         }
         let mut last = String::new();
         for _ in 0..read_number(from)? {
-            let stored = scripts.prepare(&read_text(from)?, false);
-            let stored = stored.map_err(|_| RestoreError::Malformed("a library that cannot be loaded"))?;
-            if stored.library.name() <= last.as_str() {
+            let source = read_text(from)?;
+            let library = match level {
+                ..2 => StoredLibrary::load(&source).ok(),
+                _ => StoredLibrary::described(&source, &read_text(from)?),
+            };
+            let library = library.filter(|library| scripts.admit_library(library, false).is_ok());
+            let library = library.ok_or(RestoreError::Malformed("a library that cannot be loaded"))?;
+            if library.name <= last {
                 return Err(RestoreError::Malformed("a library that is not in order"));
             }
-            stored.library.name().clone_into(&mut last);
-            scripts.add_library(stored);
+            last.clone_from(&library.name);
+            scripts.add_library(Arc::new(library));
         }
         Ok(scripts)
     }
 }
 
 impl Known {
+    /// Stores or removes a script, and returns the one before.
+    fn put_script(&mut self, sha: Sha, script: Option<KnownScript>) -> Option<KnownScript> {
+        let before = self.scripts.remove(&sha);
+        if let Some(before) = &before {
+            self.bytes -= before.source.len() as u64;
+            self.evaluated.remove(&(before.used, sha));
+        }
+        if let Some(script) = script {
+            self.bytes += script.source.len() as u64;
+            self.evaluated.extend((!script.is_loaded).then_some((script.used, sha)));
+            self.scripts.insert(sha, script);
+        }
+        before
+    }
+
+    /// Stores or removes a library, and returns the one before.
+    fn put_library(&mut self, name: &str, library: Option<Arc<StoredLibrary>>) -> Option<Arc<StoredLibrary>> {
+        let before = self.libraries.remove(name);
+        if let Some(before) = &before {
+            self.bytes -= before.source.len() as u64;
+            before.functions.iter().for_each(|function| _ = self.functions.remove(&function.name));
+        }
+        if let Some(library) = library {
+            self.bytes += library.source.len() as u64;
+            for (place, function) in library.functions.iter().enumerate() {
+                self.functions.insert(function.name.clone(), (Arc::clone(&library), place));
+            }
+            self.libraries.insert(name.to_owned(), library);
+        }
+        before
+    }
+
     /// Writes the replicated part.
-    pub(crate) fn write(&self, out: &mut Chunks<'_>) {
+    pub(crate) fn write(&self, level: u16, out: &mut Chunks<'_>) {
         out.number(self.uses);
         out.number(self.scripts.len() as u64);
         for script in self.scripts.values() {
@@ -302,7 +374,12 @@ impl Known {
             out.text(&script.source);
         }
         out.number(self.libraries.len() as u64);
-        self.libraries.values().for_each(|stored| _ = out.text(&stored.source));
+        for library in self.libraries.values() {
+            out.text(&library.source);
+            if level >= 2 {
+                out.text(&library.description());
+            }
+        }
     }
 }
 
@@ -320,25 +397,6 @@ impl Compiled {
             }
         }
     }
-}
-
-/// The surroundings of a library that is loaded: it cannot call commands yet.
-struct NoCommands;
-
-impl Host for NoCommands {
-    fn call(&mut self, _: &[&[u8]], _: Protocol) -> Answer {
-        Answer { reply: Reply::Error(b"ERR redis.call can only be called inside a script".to_vec()), work: 1 }
-    }
-
-    fn may_call(&mut self, _: &[&[u8]]) -> Option<bool> {
-        None
-    }
-
-    fn seed(&mut self) -> u64 {
-        0
-    }
-
-    fn log(&mut self, _: Level, _: &[u8]) {}
 }
 
 #[cfg(test)]

@@ -18,6 +18,13 @@ pub(crate) struct Tombstones {
     forgotten: u64,
 }
 
+/// The part of the tombstones that the next one replaces.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Displaced {
+    oldest: Option<(u64, u64)>,
+    forgotten: u64,
+}
+
 impl Tombstones {
     pub(crate) fn push(&mut self, hash: u64, changed: u64) {
         if self.recent.len() == KEPT
@@ -26,6 +33,18 @@ impl Tombstones {
             self.forgotten = self.forgotten.max(oldest);
         }
         self.recent.push_back((hash, changed));
+    }
+
+    pub(crate) fn displaced(&self) -> Displaced {
+        let oldest = self.recent.front().copied().filter(|_| self.recent.len() == KEPT);
+        Displaced { oldest, forgotten: self.forgotten }
+    }
+
+    /// Takes back the last [`push`](Self::push).
+    pub(crate) fn pop(&mut self, Displaced { oldest, forgotten }: Displaced) {
+        self.recent.pop_back();
+        oldest.into_iter().for_each(|oldest| self.recent.push_front(oldest));
+        self.forgotten = forgotten;
     }
 
     /// Whether a key with this hash may have been written after a sequence, and removed since.

@@ -26,6 +26,15 @@ pub(crate) struct Waiters {
     ready: Vec<(u16, Vec<u8>)>,
     /// The same keys.
     noted: BTreeSet<(u16, Vec<u8>)>,
+    /// During a trial: the numbers that were added, and those that were removed with their commands.
+    undo: Option<Vec<(u64, Option<Arc<Waiter>>)>>,
+}
+
+/// A state of the waiters that a trial can return to.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Mark {
+    steps: usize,
+    ready: usize,
 }
 
 /// The replicated part.
@@ -87,18 +96,18 @@ impl Waiter {
 }
 
 impl Waiting {
-    fn insert(&mut self, number: u64, waiter: Waiter) {
+    fn insert(&mut self, number: u64, waiter: Arc<Waiter>) {
         waiter.for_each_key(&mut |key| {
             let queue = self.by_key.entry(key.to_vec()).or_default();
             if queue.waiters.insert(number) {
                 queue.watching += usize::from(waiter.reads_group());
             }
         });
-        self.waiters.insert(number, Arc::new(waiter));
+        self.waiters.insert(number, waiter);
     }
 
-    fn remove(&mut self, number: u64) -> bool {
-        let Some(waiter) = self.waiters.remove(&number) else { return false };
+    fn remove(&mut self, number: u64) -> Option<Arc<Waiter>> {
+        let waiter = self.waiters.remove(&number)?;
         waiter.for_each_key(&mut |key| {
             if let Some(queue) = self.by_key.get_mut(key) {
                 if queue.waiters.remove(&number) {
@@ -109,7 +118,7 @@ impl Waiting {
                 }
             }
         });
-        true
+        Some(waiter)
     }
 
     /// Writes the replicated part.
@@ -141,13 +150,48 @@ impl Waiters {
         let waiting = Arc::make_mut(&mut self.waiting);
         waiting.count += 1;
         let number = waiting.count;
-        waiting.insert(number, Waiter { db, command, args });
+        waiting.insert(number, Arc::new(Waiter { db, command, args }));
+        self.undo.iter_mut().for_each(|undo| undo.push((number, None)));
         number
     }
 
     /// Ends a wait; returns false when it is over already.
     pub(crate) fn remove(&mut self, waiter: u64) -> bool {
-        self.waiting.waiters.contains_key(&waiter) && Arc::make_mut(&mut self.waiting).remove(waiter)
+        if !self.waiting.waiters.contains_key(&waiter) {
+            return false;
+        }
+        let removed = Arc::make_mut(&mut self.waiting).remove(waiter);
+        if let Some(undo) = &mut self.undo {
+            undo.push((waiter, removed));
+        }
+        true
+    }
+
+    pub(crate) fn begin_trial(&mut self) {
+        self.undo = Some(Vec::new());
+    }
+
+    pub(crate) fn end_trial(&mut self) {
+        self.undo = None;
+    }
+
+    pub(crate) fn mark(&self) -> Mark {
+        Mark { steps: self.undo.as_ref().map_or(0, Vec::len), ready: self.ready.len() }
+    }
+
+    /// Takes back the changes of a trial since a mark.
+    pub(crate) fn return_to(&mut self, mark: Mark) {
+        for (number, removed) in self.undo.iter_mut().flat_map(|undo| undo.drain(mark.steps..).rev()) {
+            let waiting = Arc::make_mut(&mut self.waiting);
+            match removed {
+                Some(waiter) => waiting.insert(number, waiter),
+                None => {
+                    waiting.remove(number);
+                    waiting.count -= 1;
+                }
+            }
+        }
+        self.ready.drain(mark.ready..).for_each(|key| _ = self.noted.remove(&key));
     }
 
     /// Forgets all commands that wait.
@@ -219,7 +263,7 @@ impl Waiters {
             }
             last = number;
             let args = args.iter().map(|arg| arg.to_vec()).collect();
-            waiting.insert(number, Waiter { db, command, args });
+            waiting.insert(number, Arc::new(Waiter { db, command, args }));
         }
         Ok(Waiters { waiting: Arc::new(waiting), ..Waiters::default() })
     }

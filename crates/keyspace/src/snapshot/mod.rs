@@ -40,6 +40,7 @@ pub struct Snapshot {
     checksum: Checksum,
     scripts: Arc<Known>,
     waiting: Arc<Waiting>,
+    level: u16,
 }
 
 /// Why a snapshot is read.
@@ -73,6 +74,7 @@ impl Keyspace {
         Keyspace {
             effects: None,
             author: 0,
+            journal: None,
             databases: self.databases.iter().map(Database::frozen).collect(),
             touched: self.touched,
             sequence: self.sequence,
@@ -88,6 +90,12 @@ impl Keyspace {
         }
     }
 
+    /// A copy for a long [trial](Self::begin_trial), while this keyspace serves readers. Only commands may run on it.
+    pub fn fork(&self) -> Keyspace {
+        let databases = self.databases.iter().map(Database::fork).collect();
+        Keyspace { databases, waiters: self.waiters.clone(), ..self.frozen() }
+    }
+
     /// The data at this moment.
     pub fn snapshot(&self) -> Snapshot {
         Snapshot {
@@ -97,6 +105,7 @@ impl Keyspace {
             checksum: self.checksum,
             scripts: self.scripts.known(),
             waiting: self.waiters.waiting(),
+            level: self.rules.level,
         }
     }
 
@@ -116,7 +125,7 @@ impl Keyspace {
         let mut checksum = [0; 8];
         from.read_exact(&mut checksum)?;
         keyspace.checksum = Checksum::restored(u64::from_le_bytes(checksum));
-        keyspace.scripts = Scripts::restore(from)?;
+        keyspace.scripts = Scripts::restore(level, from)?;
         #[cfg(feature = "bugs")]
         if kvorum_bugs::has(kvorum_bugs::Bug::FunctionsLost) {
             keyspace.scripts = Scripts::default();
@@ -143,7 +152,7 @@ impl Snapshot {
         out.number(self.sequence);
         out.number(self.expired_keys);
         out.bytes.extend_from_slice(&self.checksum.value().to_le_bytes());
-        self.scripts.write(&mut out);
+        self.scripts.write(self.level, &mut out);
         self.waiting.write(&mut out);
         out.number(self.databases.len() as u64);
         for tables in &self.databases {

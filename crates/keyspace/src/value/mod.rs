@@ -27,6 +27,7 @@ pub(crate) use long_double::LongDouble;
 pub(crate) use map::Map;
 pub use set::{Member, Members};
 pub use sorted_set::Scored;
+use std::time::Duration;
 pub use stream::Stream;
 pub(crate) use texts::Builder;
 pub(crate) use tree::Prefetch;
@@ -81,10 +82,14 @@ pub struct EncodingLimits {
     pub sorted_set_value: usize,
     /// The size of the nodes into which a dump cuts a list: a number of elements, or -1 to -5 for 4 to 64 KiB.
     pub list_node: i64,
-    /// Most work of a script: simple instructions, or as much of other work.
+    /// Most work of a script in a log of level 1: simple instructions, or as much of other work.
     pub script_work: u64,
     /// Most bytes of its memory.
     pub script_memory: u64,
+    /// Most processor time of a script under a [supervisor](crate::Supervisor).
+    pub supervised_time: Duration,
+    /// Most bytes of its memory.
+    pub supervised_memory: u64,
 }
 
 impl Default for EncodingLimits {
@@ -101,6 +106,8 @@ impl Default for EncodingLimits {
             list_node: -2,
             script_work: 300_000_000,
             script_memory: 64 << 20,
+            supervised_time: Duration::from_secs(30),
+            supervised_memory: 1 << 30,
         }
     }
 }

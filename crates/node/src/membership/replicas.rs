@@ -171,7 +171,7 @@ impl LocalReplicas {
             LogClock::new(Arc::clone(&self.clocks)),
             Arc::clone(&self.views),
             self.applying.clone(),
-            self.local.platform().observer.clone(),
+            self.local.platform(),
         );
         let group = self.host.open(GroupId(shard.group), me.0, Arc::clone(&replica) as _).await?;
         // Only replicas that the shard was created with may found its group. If a replica was added or removed since, the group exists.

@@ -82,7 +82,9 @@ impl Forwarder {
             untouching: !batch.touches(),
             commands: Bytes::copy_from_slice(batch.packed()),
         };
-        let timeout = self.local.config().write_timeout + TRAVEL;
+        // A script, and applying its writes.
+        let script = if batch.runs_lua() { 2 * view.topology.script_time() } else { Duration::ZERO };
+        let timeout = self.local.config().write_timeout + script + TRAVEL;
         let answer =
             self.peers.rpc().call(server.id, &server.peer_addr(), Call::Forward(request), timeout).await;
         match answer {

@@ -20,6 +20,14 @@ pub trait ReplySink: Sink + Any + Send {
     fn another(&self) -> Box<dyn ReplySink> {
         Box::new(NullSink)
     }
+    /// An empty sink like this one, for the reply of a command that may have to run again or may not count.
+    fn draft(&self) -> Box<dyn ReplySink>;
+    /// Takes over the reply in a [draft](ReplySink::draft), and everything else that its command has passed to it.
+    fn append_draft(&mut self, draft: Box<dyn ReplySink>);
+    /// A command gets BUSY when a script has kept the shard's writes waiting for this long.
+    fn busy_after(&self) -> Duration {
+        Duration::MAX
+    }
     /// The command waits for a key. Its reply comes through this channel; without the channel, it is lost.
     fn waits(&mut self, _: Waiter) {}
     /// Whether the sink accepts no more replies for now. A batch of reads then ends early, after at least one command.
@@ -44,6 +52,12 @@ impl ReplySink for NullSink {
     }
 
     fn rewind(&mut self, _: usize) {}
+
+    fn draft(&self) -> Box<dyn ReplySink> {
+        Box::new(NullSink)
+    }
+
+    fn append_draft(&mut self, _: Box<dyn ReplySink>) {}
 }
 
 /// Commands of one connection for one shard, in order. Only the last command can be a write so large that it goes
@@ -65,12 +79,18 @@ pub struct Batch {
     is_next: bool,
     /// Writes that change nothing without their keys.
     needing_keys: usize,
+    /// Writes that are none unless a script writes.
+    attempts: usize,
+    runs_lua: bool,
+    /// Whether the commands that run Lua have done so in a trial.
+    is_tried: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Item {
     command: &'static Command,
     db: u16,
+    runs_lua: bool,
     end: usize,
 }
 
@@ -83,6 +103,8 @@ pub(crate) struct BatchItem<'a> {
     pub(crate) packed: &'a [u8],
     /// The disk has no room for the command: its reply is an error.
     pub(crate) refused: bool,
+    /// See [`Command::runs_lua`].
+    pub(crate) runs_lua: bool,
 }
 
 impl<'a> BatchItem<'a> {
@@ -124,6 +146,21 @@ impl Batch {
         self.is_next && self.needing_keys == self.items.len()
     }
 
+    /// Whether the batch may be answered without an entry in the log, if none of its scripts writes.
+    pub(crate) fn may_only_read(&self) -> bool {
+        self.is_next && self.runs_lua && self.attempts == self.writes
+    }
+
+    /// Whether a command runs or compiles Lua.
+    pub(crate) fn runs_lua(&self) -> bool {
+        self.runs_lua
+    }
+
+    /// Sets whether the commands that run Lua stand in the log as their effects, the reads among them, too.
+    pub(crate) fn set_tried(&mut self, is_tried: bool) {
+        self.is_tried = is_tried;
+    }
+
     /// Whether a command may wait for a key.
     pub(crate) fn may_wait(&self) -> bool {
         self.items.iter().any(|item| item.command.flags.has(Flags::BLOCKING))
@@ -137,13 +174,16 @@ impl Batch {
     pub fn push(&mut self, command: &'static Command, db: u16, argv: Args<'_>) {
         let bytes = argv.iter().map(|arg| arg.len()).sum();
         copying(bytes, || argv::pack(&mut self.packed, argv.iter().copied()));
+        let runs_lua = command.runs_lua(argv);
+        self.runs_lua |= runs_lua;
         if command.is_write() {
             self.writes += 1;
+            self.attempts += usize::from(runs_lua && command.may_only_read(argv));
             self.level = self.level.max(level_of(command, argv).unwrap_or(u16::MAX));
             self.needing_keys += usize::from(command.needs_keys());
         }
         self.growing += usize::from(may_grow(command));
-        self.items.push(Item { command, db, end: self.packed.len() });
+        self.items.push(Item { command, db, runs_lua, end: self.packed.len() });
     }
 
     /// All commands in the format of the log, one after the other.
@@ -168,8 +208,8 @@ impl Batch {
 
     /// Whether a command goes through the log.
     pub(crate) fn logs(&self, n: usize) -> bool {
-        let command = self.items[n].command;
-        command.is_write() && !(self.refuses_growth && may_grow(command))
+        let Item { command, runs_lua, .. } = self.items[n];
+        (command.is_write() || self.is_tried && runs_lua) && !(self.refuses_growth && may_grow(command))
     }
 
     /// Number of commands.
@@ -224,9 +264,9 @@ impl Batch {
 
     pub(crate) fn item(&self, n: usize) -> BatchItem<'_> {
         let start = if n == 0 { 0 } else { self.items[n - 1].end };
-        let Item { command, db, end } = self.items[n];
+        let Item { command, db, runs_lua, end } = self.items[n];
         let refused = self.refuses_growth && may_grow(command);
-        BatchItem { command, db, packed: &self.packed[start..end], refused }
+        BatchItem { command, db, packed: &self.packed[start..end], refused, runs_lua }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = BatchItem<'_>> {

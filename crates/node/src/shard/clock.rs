@@ -207,9 +207,14 @@ impl LogClock {
 
     /// The time now, in milliseconds since the Unix epoch. Within a term it is never less than an earlier result or entry.
     pub(crate) fn now_ms(&self) -> u64 {
+        self.now_us() / 1_000
+    }
+
+    /// The same in microseconds.
+    pub(crate) fn now_us(&self) -> u64 {
         #[cfg(feature = "bugs")]
         if kvorum_bugs::has(kvorum_bugs::Bug::LocalExpiry) {
-            return self.clocks.time.wall_ms();
+            return self.clocks.time.wall_ms() * 1_000;
         }
         let mut state = self.state.lock();
         // Read the clock inside the lock, so that readings have the same order as estimates.
@@ -230,7 +235,7 @@ impl LogClock {
             }
         };
         state.estimate = Reading { clock_us, at_us };
-        clock_us / 1_000
+        clock_us
     }
 
     /// An entry of this term was applied. The first entry of a term restarts the estimate. This server's own estimate,

@@ -4,8 +4,8 @@ pub(crate) mod batch;
 pub(crate) mod blocked;
 pub(crate) mod clock;
 mod lock;
-mod long_scripts;
 pub(crate) mod proposer;
+mod scripts;
 pub(crate) mod state;
 mod stopwatch;
 #[cfg(test)]
@@ -24,6 +24,7 @@ use kvorum_cluster::{Note, ReplicaId, ServerId, ShardId, Topology};
 use kvorum_keyspace::{NullSink, Slot, command::blocking};
 use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -108,6 +109,9 @@ const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval at which such a read checks again.
 const FIRST_ANSWER_PAUSE: Duration = Duration::from_millis(10);
+
+/// A write that waits behind a script looks at most this often whether it gets BUSY.
+const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Interval at which WAIT checks what the followers have.
 const WAIT_INTERVAL: Duration = Duration::from_millis(2);
@@ -337,9 +341,8 @@ impl Shard {
     /// [`ReadError::TooStale`] when the data here may be older than the configured bound.
     ///
     /// # Panics
-    /// When the batch holds a write.
+    /// When the batch holds a write other than a script. A script is refused when it writes.
     pub async fn read_stale(&self, batch: &Batch, out: &mut dyn ReplySink) -> Result<(), ReadError> {
-        assert_eq!(batch.writes(), 0, "reads only");
         self.confirm_freshness().await?;
         let read = self.0.replica.read(batch, 0, |machine| machine.clock_ms(), out).await;
         debug_assert!(read.is_ok(), "a read at the log's own clock waits for nothing");
@@ -402,13 +405,23 @@ impl Shard {
         batch: Batch,
         mut out: Box<dyn ReplySink>,
     ) -> Result<Box<dyn ReplySink>, SubmitError> {
+        let (replica, busy_after) = (&self.0.replica, out.busy_after());
+        if let Some(busy) = replica.scripts.busy(|| busy_after) {
+            return Err(SubmitError::Busy(busy));
+        }
         // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
         let reads_at_once = || self.0.read_mode == ReadMode::Lease && self.serves_for_sure();
         if batch.may_be_idle() && reads_at_once() && self.0.replica.answer_idle(&batch, &mut *out) {
             return Ok(out);
         }
-        let large = batch.large(self.0.chunk_bytes).map_or(0, |item| item.packed.len());
-        if batch.size_bytes() - large > COMMAND_BYTES {
+        let is_tried = batch.runs_lua() && replica.active_level() >= 2;
+        let only_reads = is_tried && batch.may_only_read() && !replica.scripts.probably_writes(&batch);
+        if only_reads && reads_at_once() && replica.attempt(&batch, &mut *out) {
+            return Ok(out);
+        }
+        // A trial sends its own chunks.
+        let large = batch.large(self.0.chunk_bytes).filter(|_| !is_tried).map_or(0, |item| item.packed.len());
+        if !is_tried && batch.size_bytes() - large > COMMAND_BYTES {
             return Err(SubmitError::TooLarge);
         }
         let (reply, replied) = oneshot::channel();
@@ -420,8 +433,15 @@ impl Shard {
         };
         let cancellation = Cancellation::default();
         let has_company = self.0.concurrency.is_likely();
-        let submission =
-            Submission { batch, out, reply, upload, cancellation: cancellation.clone(), has_company };
+        let submission = Submission {
+            batch,
+            out,
+            reply,
+            upload,
+            cancellation: cancellation.clone(),
+            has_company,
+            drafts: VecDeque::new(),
+        };
         // Do not wait for room in the queue: this keeps batches in the order in which they are submitted. When the
         // queue is full, the caller gets the batch back and can submit it again.
         match self.0.proposer.try_send(submission) {
@@ -436,11 +456,40 @@ impl Shard {
             // here means that the batch already has an outcome.
             let _ = uploaded.await;
         }
-        match tokio::time::timeout(self.0.write_timeout, replied).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) | Err(_) if cancellation.cancel() => Err(SubmitError::TimedOut),
-            Ok(Err(_)) | Err(_) => Err(SubmitError::Unknown),
+        self.outcome(replied, &cancellation, busy_after).await
+    }
+
+    /// Waits for the outcome of a batch until the write time-out, or until it gets BUSY. The time of long trials does not count, and neither does
+    /// as much again for applying their writes.
+    async fn outcome<T>(
+        &self,
+        mut replied: oneshot::Receiver<Result<T, SubmitError>>,
+        cancellation: &Cancellation,
+        busy_after: Duration,
+    ) -> Result<T, SubmitError> {
+        let scripts = &self.0.replica.scripts;
+        let (began, stalled_before) = (tokio::time::Instant::now(), scripts.stalled_in_all());
+        let mut left = self.0.write_timeout;
+        while !left.is_zero() {
+            let until_busy =
+                busy_after.saturating_sub(scripts.stalled().map_or(Duration::ZERO, |(time, _)| time));
+            match tokio::time::timeout(left.min(until_busy.max(BUSY_INTERVAL)), &mut replied).await {
+                Ok(Ok(outcome)) => return outcome,
+                Ok(Err(_)) => break,
+                Err(_) => {}
+            }
+            if let Some(busy) = scripts.busy(|| busy_after).filter(|_| cancellation.cancel()) {
+                return Err(SubmitError::Busy(busy));
+            }
+            let stalled = scripts.stalled_in_all().saturating_sub(stalled_before);
+            left = (self.0.write_timeout + 2 * stalled).saturating_sub(began.elapsed());
         }
+        Err(if cancellation.cancel() { SubmitError::TimedOut } else { SubmitError::Unknown })
+    }
+
+    /// The error for clients, if a script has kept the shard's writes waiting for at least this long.
+    pub fn busy(&self, threshold: Duration) -> Option<&'static str> {
+        self.0.replica.scripts.busy(|| threshold)
     }
 
     /// Sets those who want to know of changes of data. Only the first call has an effect.

@@ -24,6 +24,11 @@ impl Stopwatch {
         Stopwatch { since: slow_after.is_some().then(Instant::now), exact, waiting: 0 }
     }
 
+    /// The time since the last command does not count for the next one.
+    pub(crate) fn restart(&mut self) {
+        self.since = self.since.map(|_| Instant::now());
+    }
+
     /// Command `n` has run. `last` says that no other command of the batch follows at once.
     pub(crate) fn ran(&mut self, batch: &Batch, n: usize, last: bool, out: &mut dyn ReplySink) {
         let Some(since) = self.since else { return };
@@ -82,6 +87,10 @@ mod tests {
             0
         }
         fn rewind(&mut self, _: usize) {}
+        fn draft(&self) -> Box<dyn ReplySink> {
+            Box::new(kvorum_keyspace::NullSink)
+        }
+        fn append_draft(&mut self, _: Box<dyn ReplySink>) {}
         fn slow_after(&self) -> Option<Duration> {
             self.after
         }

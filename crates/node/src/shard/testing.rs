@@ -46,4 +46,10 @@ impl ReplySink for Text {
     fn rewind(&mut self, mark: usize) {
         self.0.truncate(mark);
     }
+    fn draft(&self) -> Box<dyn ReplySink> {
+        Box::new(Text::default())
+    }
+    fn append_draft(&mut self, draft: Box<dyn ReplySink>) {
+        self.0.push_str(&(draft as Box<dyn std::any::Any>).downcast::<Text>().unwrap().0);
+    }
 }

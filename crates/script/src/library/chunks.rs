@@ -16,6 +16,10 @@ struct Chunk {
 }
 
 impl Chunks {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.first.get().is_none()
+    }
+
     pub(crate) fn end(&self) -> End<'_> {
         End(&self.first)
     }

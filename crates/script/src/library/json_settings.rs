@@ -4,7 +4,7 @@
 pub(super) const MAX_DEPTH: i64 = 1000;
 
 /// The settings of a call. They end with it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct JsonSettings {
     pub(super) encode_depth: i64,
     pub(super) decode_depth: i64,

@@ -383,7 +383,7 @@ fn setresp(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     Ok(0)
 }
 
-/// Every replica runs the script, so there is nothing to choose. Only the argument is checked.
+/// Every write is replicated, so there is nothing to choose. Only the argument is checked.
 fn set_repl(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     if arguments.count != 1 {
         return Err(machine.fail_reply("redis.set_repl() requires two arguments."));

@@ -6,14 +6,11 @@
 
 use super::coroutine::{Contents, Thread};
 use super::{Machine, Running};
-use crate::host::Demand;
 use crate::machine::meter::Fault;
 use crate::value::Value;
 use crate::value::heap::{CALLABLE_BYTES, Callable, FREED_UPVALUE_BYTES, Slots, Upvalue};
 use crate::value::table::Table;
 use crate::value::text::{TEXT_BYTES, Text};
-
-const KILLED: &[u8] = b"Script killed by user with SCRIPT KILL...";
 
 /// For each place whether its object is in use. A free place counts as used, so that it is not freed again.
 struct Marks {
@@ -42,22 +39,11 @@ impl Machine<'_, '_> {
         if self.heap.meter.wants_collection() {
             self.collect();
         }
-        self.heap.check()?;
-        if self.heap.meter.is_long() { self.obey() } else { Ok(()) }
-    }
-
-    fn obey(&mut self) -> Result<(), Fault> {
-        match self.host.demand() {
-            Demand::Continue => Ok(()),
-            Demand::Stop => Err(Fault::Stopped),
-            Demand::Die => {
-                self.error = self.heap.text(KILLED);
-                Err(Fault::Killed)
-            }
-        }
+        self.heap.check()
     }
 
     pub(super) fn collect(&mut self) {
+        self.heap.was_collected = true;
         debug_assert!(
             self.running == Running::Lua,
             "a running library function holds values that are not marked"

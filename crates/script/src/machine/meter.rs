@@ -1,6 +1,9 @@
 //! The budget of a call: work and memory, both counted and never measured, so that every replica stops a script at the same place.
+//! A [`Watchdog`] may end the call earlier.
 
+use crate::host::{Demand, Watchdog};
 use std::cell::Cell;
+use std::rc::Rc;
 
 /// The reason why an operation did not finish.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -11,7 +14,7 @@ pub(crate) enum Fault {
     Work,
     /// The script has used up its memory. Nothing catches this.
     Memory,
-    /// A client has killed the script. The text for the client is in [`Machine::error`](crate::machine::Machine::error). Nothing catches this.
+    /// A client has killed the script. Nothing catches this.
     Killed,
     /// The host has stopped the script. Nothing catches this.
     Stopped,
@@ -21,6 +24,9 @@ pub(crate) enum Fault {
 
 /// A script that has done more work than this is long. It takes some milliseconds.
 const LONG_WORK: i64 = 500_000;
+
+/// With a watchdog, the collector runs when the used memory has doubled, and has grown by at least this much.
+const GARBAGE_BYTES: i64 = 32 << 20;
 
 /// Counts work and memory down. Small costs are only subtracted; loops and large allocations also check.
 pub(crate) struct Meter {
@@ -32,6 +38,9 @@ pub(crate) struct Meter {
     attend_below: Cell<i64>,
     /// Whether the script has worked for some milliseconds and [`becomes_long`](Self::becomes_long) has said so.
     was_long: Cell<bool>,
+    watchdog: Option<Rc<dyn Watchdog>>,
+    /// The watchdog is asked when less work than this is left; 0 without one.
+    watch_below: Cell<i64>,
     budget: i64,
     limit: i64,
     /// Whether the collector runs as often as it can, to find values that it forgets.
@@ -49,10 +58,36 @@ impl Meter {
             collect_below: Cell::new(limit / 2),
             attend_below: Cell::new(budget.saturating_sub(LONG_WORK).max(0)),
             was_long: Cell::new(false),
+            watchdog: None,
+            watch_below: Cell::new(0),
             budget,
             limit,
             #[cfg(test)]
             always_collects: Cell::new(false),
+        }
+    }
+
+    /// The same budget, under a watchdog if there is one.
+    pub(crate) fn watched(mut self, watchdog: Option<Rc<dyn Watchdog>>) -> Meter {
+        if watchdog.is_some() {
+            self.watchdog = watchdog;
+            self.watch_below.set(self.attend_below.get());
+            self.collected();
+        }
+        self
+    }
+
+    /// Fails when no work is left, or the watchdog ends the script.
+    #[cold]
+    fn watch(&self) -> Result<(), Fault> {
+        match self.watchdog.as_ref().map(|watchdog| watchdog.demand(LONG_WORK.unsigned_abs())) {
+            Some(Demand::Stop) => Err(Fault::Stopped),
+            Some(Demand::Die) => Err(Fault::Killed),
+            _ if self.work.get() < 0 => Err(Fault::Work),
+            _ => {
+                self.watch_below.set((self.work.get() - LONG_WORK).max(0));
+                Ok(())
+            }
         }
     }
 
@@ -66,7 +101,7 @@ impl Meter {
     #[inline]
     pub(crate) fn pay(&self, work: usize) -> Result<(), Fault> {
         self.spend(work);
-        if self.work.get() < 0 { Err(Fault::Work) } else { Ok(()) }
+        if self.work.get() < self.watch_below.get() { self.watch() } else { Ok(()) }
     }
 
     /// Subtracts memory without a check. The work of filling it is included.
@@ -74,6 +109,11 @@ impl Meter {
     pub(crate) fn take(&self, bytes: usize) {
         self.memory.set(self.memory.get() - bytes as i64);
         self.spend(bytes / 8);
+    }
+
+    /// Subtracts memory that is filled already.
+    pub(crate) fn hold(&self, bytes: usize) {
+        self.memory.set(self.memory.get() - bytes as i64);
     }
 
     /// Fails when this much memory is not left, or the work of filling it. Comes before a large allocation.
@@ -100,7 +140,7 @@ impl Meter {
     }
 
     /// Whether the script has worked for some more milliseconds. It stays true until [`becomes_long`](Self::becomes_long) is called.
-    pub(crate) fn is_long(&self) -> bool {
+    fn is_long(&self) -> bool {
         self.work.get() < self.attend_below.get()
     }
 
@@ -114,13 +154,8 @@ impl Meter {
     }
 
     pub(crate) fn check(&self) -> Result<(), Fault> {
-        if self.work.get() < 0 {
-            Err(Fault::Work)
-        } else if self.memory.get() < 0 {
-            Err(Fault::Memory)
-        } else {
-            Ok(())
-        }
+        self.pay(0)?;
+        if self.memory.get() < 0 { Err(Fault::Memory) } else { Ok(()) }
     }
 
     /// Lets the collector run as soon as it can.
@@ -138,7 +173,10 @@ impl Meter {
         if self.always_collects.get() {
             return;
         }
-        self.collect_below.set(self.memory.get() / 2);
+        let free = self.memory.get();
+        // A large limit must not fill up with garbage.
+        let early = self.watchdog.as_ref().map(|_| free - GARBAGE_BYTES.max(self.limit - free));
+        self.collect_below.set(early.map_or(free / 2, |early| early.max(free / 2)));
     }
 
     pub(crate) fn work_used(&self) -> u64 {

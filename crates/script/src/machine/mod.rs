@@ -157,6 +157,11 @@ impl<'s, 'h> Machine<'s, 'h> {
         }
     }
 
+    /// Whether the heap holds all that the call has left so far: it has no coroutine and has drawn no random number.
+    pub(crate) fn is_only_heap(&self) -> bool {
+        self.threads.items.is_empty() && self.random.is_none()
+    }
+
     // Calls
 
     /// Makes a table of strings.

@@ -8,15 +8,32 @@ use crate::value::table::{Table, UnknownKey};
 use crate::value::text::{TEXT_BYTES, Text, Texts};
 use crate::value::{FunctionId, NativeId, StringId, TableId, ThreadId, Value};
 
+/// Room for new objects that stays between two calls.
+const SPARE_PLACES: usize = 256;
+
 /// A list whose places are used again after a collection.
 pub(crate) struct Slots<T> {
     pub(crate) items: Vec<T>,
     pub(crate) free: Vec<u32>,
+    /// The items before this place are [kept](Heap::keep) for later calls.
+    kept: u32,
+    /// Whether one of them may have changed.
+    is_changed: bool,
 }
 
 impl<T> Slots<T> {
     pub(crate) fn new() -> Slots<T> {
-        Slots { items: Vec::new(), free: Vec::new() }
+        Slots { items: Vec::new(), free: Vec::new(), kept: 0, is_changed: false }
+    }
+
+    fn keep(&mut self) {
+        self.kept = self.items.len() as u32;
+    }
+
+    /// Drops the items that are not kept.
+    fn reset(&mut self) {
+        self.items.truncate(self.kept as usize);
+        self.items.shrink_to(self.kept as usize + SPARE_PLACES);
     }
 
     pub(crate) fn add(&mut self, item: T) -> u32 {
@@ -35,6 +52,7 @@ impl<T> Slots<T> {
 
     #[inline]
     pub(crate) fn get_mut(&mut self, place: u32) -> &mut T {
+        self.is_changed |= place < self.kept;
         &mut self.items[place as usize]
     }
 }
@@ -81,6 +99,17 @@ pub(crate) struct Heap<'s> {
     pub(crate) constants: Vec<StringId>,
     /// The number of the first table of the call.
     first_table: u32,
+    /// Number of strings that are [kept](Heap::keep).
+    kept_texts: usize,
+    pub(crate) was_collected: bool,
+}
+
+/// The objects that a library's source has made, between two calls of its functions.
+pub(crate) struct Objects<'s> {
+    texts: Vec<Text>,
+    tables: Slots<Table>,
+    functions: Slots<Callable<'s>>,
+    upvalues: Slots<Upvalue>,
 }
 
 impl<'s> Heap<'s> {
@@ -94,7 +123,43 @@ impl<'s> Heap<'s> {
             upvalues: Slots::new(),
             constants: Vec::new(),
             first_table: image.tables().len() as u32,
+            kept_texts: 0,
+            was_collected: false,
         }
+    }
+
+    /// Marks all objects so far as those that later calls begin with.
+    pub(crate) fn keep(&mut self) {
+        self.kept_texts = self.texts.own.len();
+        self.tables.keep();
+        self.functions.keep();
+        self.upvalues.keep();
+    }
+
+    /// The kept objects; `None` if the call may have changed one of them.
+    pub(crate) fn into_kept(self) -> Option<Objects<'s>> {
+        let Heap { texts, mut tables, mut functions, mut upvalues, kept_texts, was_collected, .. } = self;
+        if was_collected || tables.is_changed || functions.is_changed || upvalues.is_changed {
+            return None;
+        }
+        let mut texts = texts.own;
+        texts.truncate(kept_texts);
+        texts.shrink_to(kept_texts + SPARE_PLACES);
+        tables.reset();
+        functions.reset();
+        upvalues.reset();
+        Some(Objects { texts, tables, functions, upvalues })
+    }
+
+    /// Gives an empty heap the objects that an earlier call has kept.
+    pub(crate) fn resume(&mut self, objects: Objects<'s>) {
+        Objects {
+            texts: self.texts.own,
+            tables: self.tables,
+            functions: self.functions,
+            upvalues: self.upvalues,
+        } = objects;
+        self.keep();
     }
 
     // Strings

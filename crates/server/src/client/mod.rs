@@ -3,6 +3,7 @@
 pub(crate) mod monitor;
 pub(crate) mod outcome;
 pub(crate) mod pubsub;
+mod script_calls;
 pub(crate) mod session;
 pub(crate) mod tracking;
 pub(crate) mod watches;

@@ -1,6 +1,6 @@
 //! MONITOR: sends every command that a port runs to the clients that asked for it.
 //!
-//! Contract: [`Monitors::tell`] never waits. Each monitor has a feed of bounded size, which its connection empties.
+//! Contract: [`Monitors::notify`] never waits. Each monitor has a feed of bounded size, which its connection empties.
 //! When the feed of a slow monitor is full, the monitor is disconnected, much as Redis does by its output buffer
 //! limits. Without monitors, a command costs one atomic load.
 //!
@@ -12,6 +12,7 @@ use crate::stats::clock::wall_time;
 use crate::stats::slowlog::{REDACTED, is_secret};
 use kvorum_keyspace::{Args, Command, Flags};
 use parking_lot::Mutex;
+use std::fmt::Display;
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -84,15 +85,11 @@ impl Monitors {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// Adds a command that `client` runs to all feeds. Returns how many monitors were too slow and are disconnected.
-    pub(crate) fn notify(&self, client: &Client, db: u16, command: &Command, args: Args<'_>) -> u64 {
-        if command.flags.has(Flags::ADMIN) || command.flags.has(Flags::SKIP_MONITOR) {
-            return 0;
-        }
-        let line = line(client, db, command, args);
+    /// Adds [lines](line) to all feeds. Returns how many monitors were too slow and are disconnected.
+    pub(crate) fn notify(&self, lines: &[u8]) -> u64 {
         let mut cut = 0;
         for monitor in self.live.lock().iter() {
-            if monitor.feed.push(&line, OUTBOX_BYTES) {
+            if monitor.feed.push(lines, OUTBOX_BYTES) {
                 monitor.notify();
             } else if !monitor.is_killed() {
                 monitor.kill();
@@ -103,17 +100,23 @@ impl Monitors {
     }
 }
 
-fn line(client: &Client, db: u16, command: &Command, args: Args<'_>) -> Vec<u8> {
+/// The line about a command, unless it is hidden. `source` is the address of its client, or `lua`.
+pub(crate) fn line(source: &dyn Display, db: u16, command: &Command, args: Args<'_>) -> Option<Vec<u8>> {
+    // Redis hides EVAL by its flag only to show it before the commands of its script.
+    let is_skipped = command.flags.has(Flags::SKIP_MONITOR) && !command.flags.has(Flags::RUNS_SCRIPT);
+    if command.flags.has(Flags::ADMIN) || is_skipped {
+        return None;
+    }
     let now = wall_time();
     let mut line = Vec::with_capacity(64 + args.iter().map(|arg| arg.len() + 3).sum::<usize>());
     // Writing to a `Vec` never fails.
-    let _ = write!(line, "+{}.{:06} [{db} {}]", now.as_secs(), now.subsec_micros(), client.peer);
+    let _ = write!(line, "+{}.{:06} [{db} {source}]", now.as_secs(), now.subsec_micros());
     for (index, arg) in args.iter().enumerate() {
         line.push(b' ');
         quote(if is_secret(command, args, index) { REDACTED } else { arg }, &mut line);
     }
     line.extend_from_slice(b"\r\n");
-    line
+    Some(line)
 }
 
 /// Quotes a string and escapes its unprintable bytes, like Redis's `sdscatrepr`.
@@ -150,7 +153,7 @@ mod tests {
         monitors.enter(&monitor);
         assert!(!monitors.is_empty());
         let command = lookup(words[0]).unwrap().resolve(words).unwrap();
-        assert_eq!(monitors.notify(&client, 2, command, words), 0);
+        assert_eq!(line(&client.peer, 2, command, words).map_or(0, |line| monitors.notify(&line)), 0);
         monitors.leave(&monitor);
         assert!(monitors.is_empty());
         let line = String::from_utf8(monitor.feed.take()).unwrap();
@@ -192,7 +195,7 @@ mod tests {
         let set: &[&[u8]] = &[b"SET", b"k", &value];
         let cut: u64 = (0..10)
             .map(|_| {
-                let cut = monitors.notify(&quick, 0, lookup(b"set").unwrap(), set);
+                let cut = monitors.notify(&line(&quick.peer, 0, lookup(b"set").unwrap(), set).unwrap());
                 quick.feed.take();
                 cut
             })

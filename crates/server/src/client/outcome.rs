@@ -1,10 +1,13 @@
 //! The outcome of a batch of commands: the encoded replies, and the effects that the connection has to carry out.
 
-use crate::client::pubsub::Channels;
+use crate::client::{monitor, script_calls};
+use crate::port::backend::own;
+use crate::port::{OpenPort, Port};
 use crate::resp::{Protocol, RespSink};
 use crate::stats::slowlog::SlowCommand;
+use crate::stats::{Tally, clock};
 use bytes::Bytes;
-use kvorum_keyspace::{Args, Command, Severity, Sink, Slot, Watched};
+use kvorum_keyspace::{Args, Called, Command, Error, Outcome, Severity, Sink, Slot, Watched};
 use kvorum_node::{ForwardedReplies, Publication, ReplySink, Waiter};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -13,6 +16,9 @@ use tracing::{debug, info, warn};
 
 /// Room for the usual reply to a client that waits for a key.
 const WAITING_BYTES: usize = 64;
+
+/// At least so many of the last slow commands of a batch are kept.
+const SLOW_COMMANDS: usize = 1024;
 
 /// The outcome of a batch. It dereferences to the sink of its replies.
 #[derive(Debug, Default)]
@@ -26,8 +32,12 @@ pub(crate) struct BatchOutcome {
     watched: Vec<Watched>,
     /// Messages that transactions and scripts publish.
     publications: Vec<Publication>,
-    /// The subscribers of this server.
-    subscribers: Option<Arc<Channels>>,
+    /// The commands that transactions and scripts have run.
+    calls: Tally,
+    /// The lines for monitors about the commands of scripts.
+    monitored: Vec<u8>,
+    /// The port of the replica that runs the batch.
+    port: Option<Arc<dyn OpenPort>>,
     /// The number of the client.
     author: u64,
     /// Set when the command waits for a key.
@@ -55,10 +65,30 @@ impl BatchOutcome {
         std::mem::take(&mut self.watched)
     }
 
-    /// Sets the client, and the subscribers of this server, whose number is the reply to PUBLISH in a transaction.
-    pub(crate) fn belongs_to(&mut self, client: u64, channels: &Arc<Channels>) {
+    /// Sets the client, and the port that transactions and scripts see.
+    pub(crate) fn belongs_to(&mut self, client: u64, port: impl FnOnce() -> Arc<dyn OpenPort>) {
         self.author = client;
-        self.subscribers.get_or_insert_with(|| Arc::clone(channels));
+        self.port.get_or_insert_with(port);
+    }
+
+    fn port(&self) -> Option<&Port> {
+        self.port.as_deref().map(OpenPort::port)
+    }
+
+    /// The time since the port was opened.
+    fn uptime(&self) -> Duration {
+        self.port().map_or(Duration::ZERO, |port| clock::since(port.started))
+    }
+
+    /// Counts the commands of transactions and scripts, and shows the latter to the monitors of the port, which it returns.
+    pub(crate) fn report_calls(&mut self, tally: &mut Tally) -> Option<&Port> {
+        tally.take_from(&mut self.calls);
+        let lines = std::mem::take(&mut self.monitored);
+        self.port().inspect(|port| {
+            if !lines.is_empty() {
+                port.notify_monitors(&lines);
+            }
+        })
     }
 
     /// Takes the messages that are to be published.
@@ -86,6 +116,8 @@ impl BatchOutcome {
         self.slow.clear();
         self.watched.clear();
         self.publications.clear();
+        self.calls = Tally::default();
+        self.monitored.clear();
     }
 
     /// Takes replies and effects, for the server that has forwarded the batch.
@@ -203,10 +235,54 @@ impl Sink for BatchOutcome {
         self.sink.encoded(reply);
     }
 
-    fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> usize {
+    fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool) {
         let bytes = Bytes::copy_from_slice;
         self.publications.push(Publication { channel: bytes(channel), message: bytes(message), sharded });
-        self.subscribers.as_ref().map_or(0, |channels| channels.receivers(channel, sharded))
+    }
+
+    fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
+        self.port().map_or(0, |port| port.channels.receivers(channel, sharded))
+    }
+
+    fn server_command(&self, args: Args<'_>) -> Option<&'static Command> {
+        script_calls::lookup(args)
+    }
+
+    fn serve(
+        &mut self,
+        command: &'static Command,
+        call: (u16, Args<'_>),
+        resp3: bool,
+        script: &mut dyn Sink,
+    ) -> Outcome {
+        let port = self.port.as_deref().ok_or(Error::new("ERR The port of this shard is not open"))?;
+        script_calls::serve(
+            port,
+            command,
+            call,
+            if resp3 { Protocol::Resp3 } else { Protocol::Resp2 },
+            script,
+        )
+    }
+
+    fn begins_call(&self) -> u64 {
+        self.uptime().as_nanos() as u64
+    }
+
+    fn called(&mut self, Called { command, db, args, began, failed, in_script }: Called<'_>) {
+        let took = self.uptime().saturating_sub(Duration::from_nanos(began));
+        self.calls.call(command, 1, took);
+        if failed {
+            self.calls.fail(command);
+        }
+        if self.slow_after.is_some_and(|after| took >= after) {
+            self.slow(command, args, took);
+        }
+        // Monitors have seen the commands of a transaction when they were queued. More lines than a feed holds disconnect them anyway.
+        let is_monitored = in_script && self.port().is_some_and(|port| !port.monitors.is_empty());
+        if is_monitored && self.monitored.len() <= monitor::OUTBOX_BYTES {
+            self.monitored.extend(monitor::line(&"lua", db, command, args).unwrap_or_default());
+        }
     }
 
     fn author(&self) -> u64 {
@@ -254,6 +330,25 @@ impl ReplySink for BatchOutcome {
         Box::new(BatchOutcome { sink, author: self.author, ..BatchOutcome::default() })
     }
 
+    fn draft(&self) -> Box<dyn ReplySink> {
+        let sink = self.sink.draft(self.port().map(|port| port.allowance.meter()));
+        let (slow_after, port, author) = (self.slow_after, self.port.clone(), self.author);
+        Box::new(BatchOutcome { sink, slow_after, port, author, ..BatchOutcome::default() })
+    }
+
+    fn append_draft(&mut self, draft: Box<dyn ReplySink>) {
+        let mut draft = own(draft);
+        self.sink.append_draft(&draft.sink);
+        self.slow.append(&mut draft.slow);
+        self.publications.append(&mut draft.publications);
+        self.calls.take_from(&mut draft.calls);
+        self.monitored.append(&mut draft.monitored);
+    }
+
+    fn busy_after(&self) -> Duration {
+        self.port().map_or(Duration::MAX, |port| port.settings.busy_after())
+    }
+
     fn waits(&mut self, waiter: Waiter) {
         self.waiter = Some(waiter);
     }
@@ -264,6 +359,10 @@ impl ReplySink for BatchOutcome {
     }
 
     fn slow(&mut self, command: &'static Command, args: Args<'_>, took: Duration) {
+        // With a low threshold, a script could otherwise fill the memory with its commands.
+        if self.slow.len() >= 2 * SLOW_COMMANDS {
+            self.slow.drain(..SLOW_COMMANDS);
+        }
         self.slow.push(SlowCommand::new(command, args, took));
     }
 }

@@ -64,7 +64,11 @@ const HELLO_NO_AUTH: Error = Error::new(
      can be used to authenticate the client and select the RESP protocol version at the same time",
 );
 
-fn ping(Call { session, args, out, .. }: Call<'_>) -> Answer {
+fn ping(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+    // As in Redis, this is how a client finds out that a script has to be killed.
+    if let Some(busy) = place.replica.and_then(|replica| replica.busy(place.port.settings.busy_after())) {
+        return Err(Error::new(busy));
+    }
     match args {
         [_, text @ ..]
             if text.len() < 2

@@ -170,7 +170,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     async fn dispatch(&mut self, Open { options, arrived, mut batch, commands }: Open) {
         let Some(replica) = self.replica.clone() else { return };
-        if batch.writes() == 0 && self.queue.is_empty() && options.executor != Executor::Forward {
+        // The writes that a follower takes are scripts, which run until they write.
+        let is_read = batch.writes() == 0 || options.executor == Executor::Stale;
+        if is_read && self.queue.is_empty() && options.executor != Executor::Forward {
             return self.read(&replica, batch, commands, options).await;
         }
         if options.executor != Executor::Leads && !self.queue.is_empty() {
@@ -221,7 +223,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.out.set_protocol(options.protocol);
         self.out.watch_for_slow(self.shared.port.settings.slow_after());
         self.out.take_at_most(Some(UNSENT_BYTES));
-        self.out.belongs_to(self.client.id, &self.shared.port.channels);
+        self.out.belongs_to(self.client.id, || Arc::clone(&self.shared) as Arc<dyn OpenPort>);
         self.out.reset_counts();
         let mark = self.out.mark();
         let read = if options.executor == Executor::Stale {
@@ -383,6 +385,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 self.tally.latency(command, times as u64, latency);
             }
         }
+        out.report_calls(&mut self.tally);
         out.take_watched().into_iter().for_each(|watched| self.session.watches.note(watched));
         for publication in out.take_publications() {
             self.publishes = true;
@@ -477,7 +480,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         out.set_protocol(protocol);
         out.limit(self.reply_limit(), || self.shared.port.allowance.meter());
         out.watch_for_slow(self.shared.port.settings.slow_after());
-        out.belongs_to(self.client.id, &self.shared.port.channels);
+        out.belongs_to(self.client.id, || Arc::clone(&self.shared) as Arc<dyn OpenPort>);
         out
     }
 }

@@ -52,7 +52,7 @@ use crate::port::last_led::{LastLed, Noted};
 use crate::port::memory::Occupant;
 use crate::port::route::{self, Decision, Executor};
 use crate::port::throttle::ThrottlePermit;
-use crate::port::{Port, PortContext};
+use crate::port::{OpenPort, Port, PortContext};
 use crate::resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use crate::stats::clock;
 use crate::stats::slowlog::SlowCommand;
@@ -145,6 +145,16 @@ impl<R> PortState<R> {
     /// Puts this replica behind the port. Open connections continue with it.
     pub(crate) fn set_replica(&self, replica: R) {
         *self.replica.write() = Some(Arc::new(replica));
+    }
+}
+
+impl<R: Backend> OpenPort for PortState<R> {
+    fn port(&self) -> &Port {
+        &self.port
+    }
+
+    fn backend(&self) -> Option<Arc<dyn Backend>> {
+        self.replica().map(|replica| replica as Arc<dyn Backend>)
     }
 }
 

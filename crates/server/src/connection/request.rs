@@ -1,6 +1,7 @@
 //! Handles one request: asks the session what to do with it, and then queues, routes or answers it.
 
 use super::*;
+use crate::client::monitor;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Handles one request. The session already knows whether the client wants its reply.
@@ -272,11 +273,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     pub(super) fn notify_monitors(&self, command: &'static Command, args: Args<'_>) {
-        let port = &self.shared.port;
-        let cut = port.monitors.notify(&self.client, self.client.db(), command, args);
-        if cut > 0 {
-            port.stats.output_limit_disconnections.fetch_add(cut, Ordering::Relaxed);
-            warn!(port = port.number, cut, "monitors that did not keep up were disconnected");
+        if let Some(line) = monitor::line(&self.client.peer, self.client.db(), command, args) {
+            self.shared.port.notify_monitors(&line);
         }
     }
 

@@ -183,6 +183,9 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Sets the bytes for the data of this server.
     fn set_data_memory(&self, bytes: u64);
 
+    /// The error for clients, if a script has kept the shard's writes waiting for at least this long.
+    fn busy(&self, threshold: Duration) -> Option<&'static str>;
+
     /// Number of commands that waited for a key and were served here so far.
     fn served_waiters(&self) -> u64;
 
@@ -334,6 +337,10 @@ impl Backend for NodeBackend {
         self.node.set_data_memory(bytes);
     }
 
+    fn busy(&self, threshold: Duration) -> Option<&'static str> {
+        self.shard.busy(threshold)
+    }
+
     fn served_waiters(&self) -> u64 {
         self.shard.served_waiters()
     }
@@ -416,6 +423,7 @@ pub(crate) async fn submit(
         Err(SubmitError::OutOfMemory) => {
             refused("OOM command not allowed when used memory would be > 'server-memory'.")
         }
+        Err(SubmitError::Busy(text)) => refused(text),
         Err(SubmitError::NoSpace) => {
             refused("MISCONF The disk is full, and so is the reserve for commands that free space.")
         }

@@ -3,19 +3,21 @@
 use crate::client::outcome::BatchOutcome;
 use crate::port::allowance::Allowance;
 use crate::port::backend::{self, Failure};
+use crate::port::memory::AllPorts;
 use crate::port::route;
 use crate::resp::Protocol;
+use crate::stats::Tally;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_node::{Batch, ForwardError, ForwardedReplies, Node, ReadError, RunsForwarded, Shard};
 use std::sync::Arc;
 
 /// Runs forwarded commands where this server's own clients are served.
-struct Host(Arc<Allowance>);
+struct Host(Arc<Allowance>, Arc<AllPorts>);
 
 /// Lets the node run forwarded commands.
-pub(crate) fn run_forwarded(node: &Node, allowance: &Arc<Allowance>) {
-    node.run_forwarded(Arc::new(Host(Arc::clone(allowance))));
+pub(crate) fn run_forwarded(node: &Node, allowance: &Arc<Allowance>, ports: &Arc<AllPorts>) {
+    node.run_forwarded(Arc::new(Host(Arc::clone(allowance), Arc::clone(ports))));
 }
 
 impl RunsForwarded for Host {
@@ -30,6 +32,9 @@ impl RunsForwarded for Host {
         let mut out = Box::new(BatchOutcome::new(protocol));
         // The replies are copied once more on their way.
         out.limit(usize::try_from(self.0.reply_bytes(false) / 2).unwrap_or(usize::MAX), || self.0.meter());
+        if let Some(port) = self.1.of(shard.replica()) {
+            out.belongs_to(0, || port);
+        }
         let running = runtime.spawn(run(shard, batch, out));
         running.map(|ran| ran.unwrap_or(Err(ForwardError::Unknown))).boxed()
     }
@@ -57,6 +62,10 @@ async fn run(
         Ok(mut out) => {
             // In a standalone cluster, the only shard has all slots.
             out.resolve_unserved(|_| route::NOT_SERVED.to_owned());
+            let mut tally = Tally::default();
+            if let Some(port) = out.report_calls(&mut tally) {
+                tally.flush(&port.stats);
+            }
             Ok(out.take_forwarded())
         }
         Err(Failure::NotLeader(batch)) => Err(ForwardError::NotLeader(batch)),

@@ -1,11 +1,13 @@
 //! Memory that all ports of a server take together: the data, and the buffers of clients.
 
+use crate::port::OpenPort;
+use kvorum_cluster::ReplicaId;
 use parking_lot::Mutex;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
 /// A port as a user of memory.
-pub(crate) trait Occupant: Send + Sync {
+pub(crate) trait Occupant: OpenPort {
     /// Bytes of its data, and of the buffers of its clients.
     fn used_bytes(&self) -> u64;
 }
@@ -30,7 +32,15 @@ impl AllPorts {
 
     /// Bytes that all open ports take.
     pub(crate) fn used_bytes(&self) -> u64 {
-        let ports: Vec<Arc<dyn Occupant>> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
-        ports.iter().map(|port| port.used_bytes()).sum()
+        self.open().iter().map(|port| port.used_bytes()).sum()
+    }
+
+    /// The port of a replica.
+    pub(crate) fn of(&self, replica: ReplicaId) -> Option<Arc<dyn Occupant>> {
+        self.open().into_iter().find(|port| port.backend().is_some_and(|backend| backend.id() == replica))
+    }
+
+    fn open(&self) -> Vec<Arc<dyn Occupant>> {
+        self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }

@@ -41,6 +41,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
+use tracing::warn;
 
 /// The Redis version whose commands and replies this server follows.
 pub(crate) const REDIS_VERSION: &str = "7.0.15";
@@ -149,6 +150,15 @@ impl Port {
         self.channels.publish(publication, outbox_limit(&self.settings), None)
     }
 
+    /// Sends lines to the monitors.
+    pub(crate) fn notify_monitors(&self, lines: &[u8]) {
+        let cut = self.monitors.notify(lines);
+        if cut > 0 {
+            self.stats.output_limit_disconnections.fetch_add(cut, Ordering::Relaxed);
+            warn!(port = self.number, cut, "monitors that did not keep up were disconnected");
+        }
+    }
+
     /// Notes a command that ran for long enough to enter the slow log or to be a latency event.
     pub(crate) fn record_slow(&self, slow: SlowCommand, client: &Client) {
         let event = if slow.command.flags.has(Flags::FAST) { FAST_COMMAND } else { COMMAND };
@@ -184,6 +194,20 @@ impl ChangeListener for Port {
     fn promoted(&self) {
         self.promotions.fetch_add(1, Ordering::AcqRel);
         self.clients.all().iter().for_each(|client| client.notify());
+    }
+}
+
+/// An open port, for those who outlast a turn of a connection.
+pub(crate) trait OpenPort: Send + Sync {
+    fn port(&self) -> &Port;
+
+    /// The replica behind it now.
+    fn backend(&self) -> Option<Arc<dyn Backend>>;
+}
+
+impl std::fmt::Debug for dyn OpenPort {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "OpenPort({})", self.port().number)
     }
 }
 

@@ -55,7 +55,12 @@ pub(crate) fn decide(
         command.for_each_key(args, &mut |key| slots.push(slot_of(key)));
     }
     let intent = if command.is_write() { Intent::Write } else { Intent::Read };
-    match route(view, me, slots.into_iter(), intent, expected_role) {
+    let route_for = |intent| route(view, me, slots.iter().copied(), intent, expected_role);
+    let is_read_here =
+        || view.topology.level >= 2 && command.may_only_read(args) && route_for(Intent::Read) == Route::Stale;
+    match route_for(intent) {
+        // A follower runs a script until it writes.
+        Route::Moved { .. } | Route::ReadOnly if is_read_here() => Decision::Run(Executor::Stale),
         Route::Local => match refused_in_cluster(view, command, args) {
             Some(error) => Decision::Refused(error),
             None => Decision::Run(Executor::Leads),

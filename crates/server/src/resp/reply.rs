@@ -168,6 +168,21 @@ impl RespSink {
         self.is_cut |= other.is_cut;
     }
 
+    /// An empty sink with the same protocol and limit.
+    pub(crate) fn draft(&self, meter: Option<Box<dyn BufferMeter>>) -> RespSink {
+        RespSink { most_bytes: self.most_bytes, meter, ..RespSink::new(self.protocol) }
+    }
+
+    /// Appends the replies of a [draft](RespSink::draft).
+    pub(crate) fn append_draft(&mut self, draft: &RespSink) {
+        let start = self.bytes.len();
+        self.append_counted(&draft.bytes, draft.replies, &draft.errors);
+        self.is_cut |= draft.is_cut;
+        if !self.is_cut {
+            self.unserved.extend(draft.unserved.iter().map(|&(at, slot)| (start + at, slot)));
+        }
+    }
+
     /// Removes the first bytes. Must be called between replies, after the replies so far are counted.
     pub(crate) fn drop_front(&mut self, bytes: usize) {
         self.bytes.drain(..bytes);

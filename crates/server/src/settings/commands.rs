@@ -38,7 +38,10 @@ const IMMUTABLE: &str = "can't set immutable config";
 
 /// All settings with the names that they have.
 fn all() -> impl Iterator<Item = (String, Shown)> {
-    let own = ROWS.iter().map(|row| (row.name(), Shown::Own(row)));
+    let own = ROWS.iter().flat_map(|row| {
+        let old_name = (row.field == "busy_reply_threshold").then(|| "lua-time-limit".to_owned());
+        [Some(row.name()), old_name].into_iter().flatten().map(move |name| (name, Shown::Own(row)))
+    });
     let of_cluster = SETTINGS.iter().flat_map(|setting| {
         let names = [Some(setting.name), setting.old_name].into_iter().flatten();
         names.map(move |name| (name.to_owned(), Shown::Cluster(setting)))

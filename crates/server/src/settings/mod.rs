@@ -302,6 +302,9 @@ settings! {
         /// leader among them holds clients for at most `election-timeout-max-ms`, because by then other servers may be able to serve them [default:
         /// 5000]
         failover_hold_ms: u64 = 5000, 0..=600_000;
+        /// When a script that writes has run for this many milliseconds, other commands on its shard's data, and PING, get BUSY; 0 for never. CONFIG
+        /// also knows it as `lua-time-limit` [default: 5000]
+        busy_reply_threshold: u64 = 5000, 0..=I64_MAX;
         /// SLOWLOG lists commands that run for at least this many microseconds; -1 for none [default: 10000]
         slowlog_log_slower_than: i64 = 10_000, -1..=I64_MAX;
         /// Entries of a port's slow log [default: 128]
@@ -411,6 +414,14 @@ impl Settings {
         match self.timeout.get() {
             0 => None,
             seconds => Some(Duration::from_secs(seconds)),
+        }
+    }
+
+    /// How long a script may run before other clients get BUSY.
+    pub(crate) fn busy_after(&self) -> Duration {
+        match self.busy_reply_threshold.get() {
+            0 => Duration::MAX,
+            ms => Duration::from_millis(ms),
         }
     }
 

@@ -301,6 +301,16 @@ impl Tally {
         self.of(command).rejected += 1;
     }
 
+    /// Moves the calls of another tally into this one.
+    pub(crate) fn take_from(&mut self, other: &mut Tally) {
+        for Count { command, calls, nanos, failed, .. } in other.commands.drain(..) {
+            let count = self.of(command);
+            count.calls += calls;
+            count.nanos += nanos;
+            count.failed += failed;
+        }
+    }
+
     /// Adds all counts to the port's counters and resets them. Returns how many commands were called.
     pub(crate) fn flush(&mut self, stats: &PortStats) -> u64 {
         let mut processed = 0;

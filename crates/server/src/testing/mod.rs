@@ -261,6 +261,10 @@ impl Backend for Scripted {
 
     fn publish(&self, _: &Publication) {}
 
+    fn busy(&self, _: Duration) -> Option<&'static str> {
+        None
+    }
+
     fn publishing_lags(&self) -> bool {
         false
     }

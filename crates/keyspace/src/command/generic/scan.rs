@@ -1,7 +1,7 @@
 //! Listing keys: KEYS, RANDOMKEY and SCAN.
 
 use super::number;
-use crate::{Args, Error, Outcome, Reader, Record, SLOTS, Sink, glob};
+use crate::{Args, Context, Error, Outcome, Reader, Record, SLOTS, Sink};
 
 pub(super) fn keys(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let pattern = args[1];
@@ -9,7 +9,7 @@ pub(super) fn keys(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
     let mut from = 0;
     while let Some(slot) = reader.next_slot(from) {
         reader.visit_slot(slot, 0, &mut |_, key, _| {
-            if glob::matches(pattern, key, false) {
+            if reader.context().matches(pattern, key) {
                 found.push(key);
             }
             true
@@ -50,7 +50,7 @@ pub(super) fn randomkey(reader: &Reader<'_>, _: Args<'_>, out: &mut dyn Sink) ->
 
 /// HSCAN, SSCAN and ZSCAN; `of` decides about the options. `scan` adds the elements from a cursor on, and returns the next cursor.
 pub(in crate::command) fn scan_elements<C>(
-    (args, of): (Args<'_>, Scanned),
+    (reader, args, of): (&Reader<'_>, Args<'_>, Scanned),
     collection: Result<Option<C>, Error>,
     out: &mut dyn Sink,
     scan: impl FnOnce(C, u64, &ScanOptions<'_>, &mut Found) -> u64,
@@ -58,7 +58,7 @@ pub(in crate::command) fn scan_elements<C>(
     let cursor = cursor_number(args[2])?;
     let (mut next, mut found) = (0, Found::default());
     if let Some(collection) = collection? {
-        next = scan(collection, cursor, &ScanOptions::parse(&args[3..], of)?, &mut found);
+        next = scan(collection, cursor, &ScanOptions::parse(&args[3..], of, reader.context())?, &mut found);
     }
     out.array(2);
     out.bulk(next.to_string().as_bytes());
@@ -68,7 +68,7 @@ pub(in crate::command) fn scan_elements<C>(
 
 pub(super) fn scan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let cursor = Cursor::parse(args[1])?;
-    let options = ScanOptions::parse(&args[2..], Scanned::Keys)?;
+    let options = ScanOptions::parse(&args[2..], Scanned::Keys, reader.context())?;
     let mut found = Found::default();
     let mut examined = 0usize;
     let mut next = None;
@@ -175,11 +175,12 @@ pub(in crate::command) struct ScanOptions<'a> {
     pub(in crate::command) no_values: bool,
     pattern: Option<&'a [u8]>,
     kind: Option<&'a [u8]>,
+    context: Context<'a>,
 }
 
 impl<'a> ScanOptions<'a> {
-    fn parse(mut options: Args<'a>, of: Scanned) -> Result<ScanOptions<'a>, Error> {
-        let mut parsed = ScanOptions { count: 10, no_values: false, pattern: None, kind: None };
+    fn parse(mut options: Args<'a>, of: Scanned, context: Context<'a>) -> Result<ScanOptions<'a>, Error> {
+        let mut parsed = ScanOptions { count: 10, no_values: false, pattern: None, kind: None, context };
         while let [name, rest @ ..] = options {
             let is = |option: &str| name.eq_ignore_ascii_case(option.as_bytes());
             if of == Scanned::Fields && is("novalues") {
@@ -204,7 +205,7 @@ impl<'a> ScanOptions<'a> {
     }
 
     pub(in crate::command) fn matches(&self, text: &[u8]) -> bool {
-        self.pattern.is_none_or(|pattern| glob::matches(pattern, text, false))
+        self.pattern.is_none_or(|pattern| self.context.matches(pattern, text))
     }
 
     fn accepts(&self, key: &[u8], record: Record<'_>) -> bool {

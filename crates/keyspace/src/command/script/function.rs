@@ -1,29 +1,32 @@
 //! FUNCTION and FCALL: libraries of functions that belong to the shard.
 
-use super::{Data, FLAGS, NOT_BUSY, check_mode, run, split, subcommand};
+use super::{Call, Data, FLAGS, NOT_BUSY, check_mode, records, run, split, subcommand};
 use crate::command::help;
 use crate::{
-    Args, Error, Outcome, Reader, Sink, Writer,
+    Args, Error, NullSink, Outcome, Reader, Sink, Writer,
     command::{Command, Run, counted},
     glob,
-    keyspace::scripts::{Scripts, StoredLibrary},
+    keyspace::{libraries::StoredLibrary, scripts::Scripts},
     rdb::{self, DumpError},
 };
-use kvorum_script::Library;
+use kvorum_script::Host;
 use std::sync::Arc;
 
-pub(super) const FCALL: Command = Command::new("fcall", -3, Run::Write(fcall))
-    .flags("calls_function")
-    .flags(FLAGS)
-    .keys(&[counted(2, "RW access update")])
-    .usage("function numkeys [key [key ...]] [arg [arg ...]]")
-    .about("scripting", "7.0.0", "Calls a function");
-pub(super) const FCALL_RO: Command = Command::new("fcall_ro", -3, Run::Read(fcall_ro))
-    .flags("readonly calls_function")
-    .flags(FLAGS)
-    .keys(&[counted(2, "RO access")])
-    .usage("function numkeys [key [key ...]] [arg [arg ...]]")
-    .about("scripting", "7.0.0", "Calls a function that only reads");
+pub(super) const FCALL: Command =
+    Command::new("fcall", -3, Run::Write(|writer, args, out| fcall(Data::Writes(writer), args, out)))
+        .attempt(|reader, args, out| fcall(Data::Attempts(reader), args, out))
+        .flags("calls_function")
+        .flags(FLAGS)
+        .keys(&[counted(2, "RW access update")])
+        .usage("function numkeys [key [key ...]] [arg [arg ...]]")
+        .about("scripting", "7.0.0", "Calls a function");
+pub(super) const FCALL_RO: Command =
+    Command::new("fcall_ro", -3, Run::Read(|reader, args, out| fcall(Data::Reads(reader), args, out)))
+        .flags("readonly calls_function")
+        .flags(FLAGS)
+        .keys(&[counted(2, "RO access")])
+        .usage("function numkeys [key [key ...]] [arg [arg ...]]")
+        .about("scripting", "7.0.0", "Calls a function that only reads");
 
 const ALL_SHARDS: &str = "request_policy:all_shards response_policy:all_succeeded";
 
@@ -42,19 +45,19 @@ pub(super) const FUNCTION: Command = Command::new("function", -2, Run::Container
             .usage("library-name")
             .about("scripting", "7.0.0", "Removes a library"),
         subcommand("function|restore", -3, Run::Write(restore))
-            .flags("write denyoom")
+            .flags("write denyoom compiles")
             .tips(ALL_SHARDS)
             .usage("serialized-value [FLUSH | APPEND | REPLACE]")
             .about("scripting", "7.0.0", "Adds the libraries of a FUNCTION DUMP"),
         subcommand("function|load", -3, Run::Write(load))
-            .flags("write denyoom")
+            .flags("write denyoom compiles")
             .tips(ALL_SHARDS)
             .usage("[REPLACE] function-code")
             .about("scripting", "7.0.0", "Adds a library"),
         subcommand("function|kill", 2, Run::Read(kill))
             .flags("allow_busy kills_function")
             .tips("request_policy:all_shards response_policy:one_succeeded")
-            .about("scripting", "7.0.0", "Ends long functions that only read"),
+            .about("scripting", "7.0.0", "Ends the functions that run"),
         Command::new("function|help", 2, Run::Read(help)).flags("loading stale").about(
             "scripting",
             "7.0.0",
@@ -73,25 +76,31 @@ pub(super) const FUNCTION: Command = Command::new("function", -2, Run::Container
 const NOT_FOUND: Error = Error::new("ERR Function not found");
 const BAD_NUMBER: Error = Error::new("ERR Bad number of keys provided");
 
-fn fcall(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let library = writer.scripts().library_of(args[1]).cloned();
-    call(Data::Writes(writer), library, args, out)
-}
-
-fn fcall_ro(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let library = reader.keyspace().scripts.library_of(args[1]).cloned();
-    call(Data::Reads(reader), library, args, out)
-}
-
-fn call(data: Data<'_, '_>, library: Option<Arc<Library>>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let library = library.ok_or(NOT_FOUND)?;
-    let function = library.functions().iter().find(|function| function.name.as_bytes() == args[1]);
-    let function = function.ok_or(NOT_FOUND)?;
+fn fcall(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    let (stored, function) = data.keyspace().scripts.function(args[1]).ok_or(NOT_FOUND)?;
+    let (stored, permissions) = (Arc::clone(stored), Some(function.flags));
     let (keys, others) = split(args, BAD_NUMBER)?;
-    run(data, Some(function.flags), keys, out, |budget, host| {
-        let outcome = library.call(&function.name, keys, others, budget, host);
-        outcome.expect("the library has this function")
-    })
+    let library = data.context().run(!stored.is_compiled(), || stored.compiled())?;
+    if let Data::Writes(writer) = &mut data {
+        writer.savepoint();
+    }
+    let name = String::from_utf8_lossy(args[1]);
+    let script = |budget, host: &mut dyn Host| {
+        library.call(&name, keys, others, budget, host).expect("the library has this function")
+    };
+    run(data, Call { permissions, keys, script: &script }, out)
+}
+
+/// Compiles a library that is to be added to `scripts`. Its source may run for a second.
+fn prepare(
+    writer: &Writer<'_>,
+    scripts: &Scripts,
+    source: &[u8],
+    replaces: bool,
+) -> Result<Arc<StoredLibrary>, Error> {
+    let library = writer.context().run(true, || StoredLibrary::load(source))?;
+    scripts.admit_library(&library, replaces)?;
+    Ok(Arc::new(library))
 }
 
 fn load(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
@@ -103,16 +112,14 @@ fn load(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
         }
         replaces = true;
     }
-    let stored = writer.scripts().prepare(source, replaces)?;
-    let name = stored.library.name().to_owned();
-    add(writer, stored);
-    out.bulk(name.as_bytes());
+    let library = prepare(writer, writer.scripts(), source, replaces)?;
+    if writer.context().supervisor.is_some() {
+        records::add_library(writer, &library)?;
+    } else {
+        writer.change_scripts("funcload", &[source], |scripts| scripts.add_library(Arc::clone(&library)));
+    }
+    out.bulk(library.name.as_bytes());
     Ok(())
-}
-
-fn add(writer: &mut Writer<'_>, stored: StoredLibrary) {
-    let source = Arc::clone(&stored.source);
-    writer.change_scripts("funcload", &[&source], |scripts| scripts.add_library(stored));
 }
 
 fn delete(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
@@ -149,17 +156,17 @@ fn list(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     }
     let matches = |name: &str| pattern.is_none_or(|pattern| glob::matches(pattern, name.as_bytes(), true));
     let libraries = reader.keyspace().scripts.libraries();
-    let shown: Vec<_> = libraries.values().filter(|stored| matches(stored.library.name())).collect();
+    let shown: Vec<_> = libraries.values().filter(|stored| matches(&stored.name)).collect();
     out.array(shown.len());
-    for StoredLibrary { source, library } in shown {
+    for library in shown {
         out.map(if with_code { 4 } else { 3 });
         out.bulk(b"library_name");
-        out.bulk(library.name().as_bytes());
+        out.bulk(library.name.as_bytes());
         out.bulk(b"engine");
         out.bulk(b"LUA");
         out.bulk(b"functions");
-        out.array(library.functions().len());
-        for function in library.functions() {
+        out.array(library.functions.len());
+        for function in &library.functions {
             out.map(3);
             out.bulk(b"name");
             out.bulk(function.name.as_bytes());
@@ -171,7 +178,7 @@ fn list(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
         }
         if with_code {
             out.bulk(b"library_code");
-            out.bulk(source);
+            out.bulk(&library.source);
         }
     }
     Ok(())
@@ -189,7 +196,7 @@ fn stats(reader: &Reader<'_>, _: Args<'_>, out: &mut dyn Sink) -> Outcome {
     out.bulk(b"libraries_count");
     out.count(libraries.len());
     out.bulk(b"functions_count");
-    out.count(libraries.values().map(|stored| stored.library.functions().len()).sum());
+    out.count(libraries.values().map(|stored| stored.functions.len()).sum());
     Ok(())
 }
 
@@ -221,10 +228,20 @@ fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
     if policy == b"flush" {
         after.flush_libraries();
     }
+    let mut libraries = Vec::new();
     for source in &sources {
-        after.add_library(after.prepare(source, policy == b"replace")?);
+        let library = prepare(writer, &after, source, policy == b"replace")?;
+        after.add_library(Arc::clone(&library));
+        libraries.push(library);
     }
-    writer.change_scripts("funcrestore", &[args[2], &policy], |scripts| *scripts = after);
+    if writer.context().supervisor.is_none() {
+        writer.change_scripts("funcrestore", &[args[2], &policy], |scripts| *scripts = after);
+    } else {
+        if policy == b"flush" {
+            writer.run_recorded(flush, &[b"function", b"flush"], &mut NullSink)?;
+        }
+        libraries.iter().try_for_each(|library| records::add_library(writer, library))?;
+    }
     out.ok();
     Ok(())
 }

@@ -1,46 +1,51 @@
-//! EVAL and its relatives, and SCRIPT: Lua scripts that run at one place of the log, on every replica.
+//! EVAL and its relatives, and SCRIPT.
 //!
-//! A script that uses more work or memory than the cluster allows ends at the same instruction everywhere, and its changes are taken back. One
-//! that fails with an error keeps its changes, as in Redis.
+//! A script runs on one server ([`supervised`]), and the log holds its writes. Only in a log of level 1 does every replica run it ([`level_1`]).
+//! A script that is killed or reaches a limit has changed nothing. One that fails with an error keeps its changes, as in Redis.
 //!
 //! Left out: the language itself, which is the crate `script`.
 
 mod function;
 mod host;
+mod level_1;
+pub(super) mod records;
 mod reply;
+mod supervised;
 
 use super::{Command, Run, counted, number};
 use crate::command::help;
 use crate::{
-    Args, Error, Outcome, Reader, Sink, Writer,
-    keyspace::scripts::{parse_sha, sha_of},
+    Args, Error, Halt, Outcome, Reader, Sink, Writer,
+    keyspace::scripts::{Sha, parse_sha, sha_of},
 };
-use host::{Commands, Data};
+use host::Data;
 use kvorum_script::{Budget, End, Flags as Permissions, Host, Script};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 /// The flags of all commands that run a script.
-const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys movablekeys";
+const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys movablekeys runs_script";
 const ALL_NODES: &str = "request_policy:all_nodes response_policy:all_succeeded";
 
 pub(super) static COMMANDS: &[Command] = &[
-    Command::new("eval", -3, Run::Write(eval))
+    Command::new("eval", -3, Run::Write(|writer, args, out| eval(Data::Writes(writer), args, out)))
+        .attempt(|reader, args, out| eval(Data::Attempts(reader), args, out))
         .flags(FLAGS)
         .keys(&[counted(2, "RW access update")])
         .usage("script numkeys [key [key ...]] [arg [arg ...]]")
         .about("scripting", "2.6.0", "Runs a Lua script"),
-    Command::new("eval_ro", -3, Run::Read(eval_ro))
+    Command::new("eval_ro", -3, Run::Read(|reader, args, out| eval(Data::Reads(reader), args, out)))
         .flags("readonly")
         .flags(FLAGS)
         .keys(&[counted(2, "RO access")])
         .usage("script numkeys [key [key ...]] [arg [arg ...]]")
         .about("scripting", "7.0.0", "Runs a Lua script that only reads"),
-    Command::new("evalsha", -3, Run::Write(evalsha))
+    Command::new("evalsha", -3, Run::Write(|writer, args, out| evalsha(Data::Writes(writer), args, out)))
+        .attempt(|reader, args, out| evalsha(Data::Attempts(reader), args, out))
         .flags(FLAGS)
         .keys(&[counted(2, "RW access update")])
         .usage("sha1 numkeys [key [key ...]] [arg [arg ...]]")
         .about("scripting", "2.6.0", "Runs a known Lua script by its SHA-1"),
-    Command::new("evalsha_ro", -3, Run::Read(evalsha_ro))
+    Command::new("evalsha_ro", -3, Run::Read(|reader, args, out| evalsha(Data::Reads(reader), args, out)))
         .flags("readonly")
         .flags(FLAGS)
         .keys(&[counted(2, "RO access")])
@@ -64,7 +69,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 "The subcommands",
             ),
             subcommand("script|load", 3, Run::Write(load))
-                .flags("stale")
+                .flags("stale compiles")
                 .tips(ALL_NODES)
                 .usage("script")
                 .about("scripting", "2.6.0", "Makes a script known"),
@@ -76,7 +81,7 @@ pub(super) static COMMANDS: &[Command] = &[
             subcommand("script|kill", 2, Run::Read(kill))
                 .flags("allow_busy kills_script")
                 .tips("request_policy:all_shards response_policy:one_succeeded")
-                .about("scripting", "2.6.0", "Ends long scripts that only read"),
+                .about("scripting", "2.6.0", "Ends the scripts that run"),
         ]),
     function::FCALL,
     function::FCALL_RO,
@@ -88,8 +93,6 @@ const fn subcommand(name: &'static str, arity: i8, run: Run) -> Command {
 }
 
 const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use EVAL.");
-/// No client sees this, because the caller runs a stopped script again.
-const STOPPED: Error = Error::new("ERR The script was stopped");
 const NOT_BUSY: Error = Error::new("NOTBUSY No scripts in execution right now.");
 
 /// Splits the arguments of a script into keys and others.
@@ -100,68 +103,68 @@ fn split<'a>(args: Args<'a>, not_a_number: Error) -> Result<(Args<'a>, Args<'a>)
     rest.split_at_checked(count).ok_or(Error::new("ERR Number of keys can't be greater than number of args"))
 }
 
-fn eval(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+/// The compiled form of a source. A long one lets other tasks run meanwhile.
+fn compiled(data: &Data<'_, '_>, sha: &Sha, source: &[u8]) -> Result<Arc<Script>, Error> {
+    const LONG_BYTES: usize = 256 << 10;
+    data.context().run(source.len() > LONG_BYTES, || data.keyspace().scripts.compiled(sha, source))
+}
+
+fn eval(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let (keys, others) = split(args, Error::NOT_AN_INTEGER)?;
     let sha = sha_of(args[1]);
-    let script = writer.scripts().compiled(&sha, args[1])?;
-    if writer.scripts().is_new(&sha, false) {
-        writer.change_scripts("script", &[&sha], |scripts| scripts.add(&sha, args[1], false));
-    } else {
-        writer.use_script(&sha);
+    let script = compiled(&data, &sha, args[1])?;
+    let (is_new, supervisor) = (data.keyspace().scripts.is_new(&sha, false), data.context().supervisor);
+    match (&mut data, supervisor) {
+        (Data::Writes(writer), Some(_)) => {
+            writer.savepoint();
+            if is_new {
+                records::add_script(writer, args[1], false)?;
+            }
+        }
+        (Data::Writes(writer), None) if is_new => {
+            writer.change_scripts("script", &[&sha], |scripts| scripts.add(&sha, args[1], false));
+        }
+        (Data::Writes(writer), None) => writer.use_script(&sha),
+        // EVALSHA has to find it after a failover.
+        (Data::Attempts(_), Some(supervisor)) if is_new && supervisor.surroundings.leads() => {
+            supervisor.halt(Halt::Writes);
+            return Ok(());
+        }
+        _ => {}
     }
-    run(Data::Writes(writer), script.flags(), keys, out, |budget, host| {
-        script.run(keys, others, budget, host)
-    })
+    let run_script = |budget, host: &mut dyn Host| script.run(keys, others, budget, host);
+    run(data, Call { permissions: script.flags(), keys, script: &run_script }, out)
 }
 
-fn evalsha(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let sha = parse_sha(args[1]);
-    let found = sha.and_then(|sha| Some((sha, writer.scripts().find(&sha)?)));
-    let (sha, script) = found.ok_or(NO_SCRIPT)?;
+fn evalsha(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    let sha = parse_sha(args[1]).ok_or(NO_SCRIPT)?;
+    let is_in_log = matches!(data, Data::Writes(_)) && data.context().supervisor.is_none();
+    let scripts = &data.keyspace().scripts;
+    let script = if is_in_log { scripts.find(&sha) } else { scripts.find_here(&sha) }.ok_or(NO_SCRIPT)?;
     let (keys, others) = split(args, Error::NOT_AN_INTEGER)?;
     let script = script?;
-    writer.use_script(&sha);
-    run(Data::Writes(writer), script.flags(), keys, out, |budget, host| {
-        script.run(keys, others, budget, host)
-    })
+    match &mut data {
+        Data::Writes(writer) if is_in_log => writer.use_script(&sha),
+        Data::Writes(writer) => writer.savepoint(),
+        _ => {}
+    }
+    let run_script = |budget, host: &mut dyn Host| script.run(keys, others, budget, host);
+    run(data, Call { permissions: script.flags(), keys, script: &run_script }, out)
 }
 
-fn eval_ro(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let (keys, others) = split(args, Error::NOT_AN_INTEGER)?;
-    let script = reader.keyspace().scripts.compiled(&sha_of(args[1]), args[1])?;
-    run_read(reader, &script, keys, others, out)
-}
-
-fn evalsha_ro(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let script = parse_sha(args[1]).and_then(|sha| reader.keyspace().scripts.find_for_read(&sha));
-    let script = script.ok_or(NO_SCRIPT)?;
-    let (keys, others) = split(args, Error::NOT_AN_INTEGER)?;
-    run_read(reader, &*script?, keys, others, out)
-}
-
-fn run_read(
-    reader: &Reader<'_>,
-    script: &Script,
-    keys: Args<'_>,
-    others: Args<'_>,
-    out: &mut dyn Sink,
-) -> Outcome {
-    run(Data::Reads(reader), script.flags(), keys, out, |budget, host| script.run(keys, others, budget, host))
-}
-
-/// Runs a script or a function with its commands, and sends its reply. `permissions` are its flags, if it has any.
-fn run(
-    data: Data<'_, '_>,
+/// A script or a function that is about to run.
+#[derive(Clone, Copy)]
+struct Call<'a> {
+    /// Its flags, if it has any.
     permissions: Option<Permissions>,
-    keys: Args<'_>,
-    out: &mut dyn Sink,
-    script: impl FnOnce(Budget, &mut dyn Host) -> kvorum_script::Outcome,
-) -> Outcome {
-    let (context, limits) = match &data {
-        Data::Reads(reader) => (reader.context(), reader.keyspace().rules.limits),
-        Data::Writes(writer) => (writer.context(), writer.rules().limits),
-    };
-    if let Some(flags) = permissions {
+    keys: Args<'a>,
+    script: &'a dyn Fn(Budget, &mut dyn Host) -> kvorum_script::Outcome,
+}
+
+/// Runs a script or a function with its commands, and sends its reply.
+fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Outcome {
+    let context = data.context();
+    if let Some(flags) = call.permissions {
         if flags.no_cluster && context.owns.is_some() {
             return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
@@ -174,31 +177,21 @@ fn run(
             ));
         }
     }
-    let budget = Budget { work: limits.script_work, memory: limits.script_memory };
-    let mut end = End::OutOfWork;
-    // A fault of the interpreter would stop every replica, again after each restart. So the script ends like one that works for too long.
-    let call = |data: Data<'_, '_>, out: &mut dyn Sink| {
-        let mut commands = Commands::new(data, permissions, keys);
-        let script = || script(budget, &mut commands);
-        end = catch_unwind(AssertUnwindSafe(script)).map_or(End::OutOfWork, |outcome| outcome.end);
-        let is_done = matches!(end, End::Reply(_) | End::Error(_));
-        if end != End::Stopped {
-            commands.finish(is_done, out);
-        }
-        is_done
-    };
-    match data {
-        Data::Reads(_) => _ = call(data, out),
-        Data::Writes(writer) => writer.attempt(|writer| call(Data::Writes(writer), out)),
+    match context.supervisor {
+        Some(supervisor) => supervised::run(data, supervisor, call, out),
+        None => level_1::run(data, call, out),
     }
+}
+
+/// The reply of a script that has ended in this way.
+fn answer(end: End, out: &mut dyn Sink) -> Outcome {
     match end {
         End::Reply(reply) => {
             reply::send(&reply, out);
             Ok(())
         }
         End::Error(text) => Err(Error::owned(text)),
-        End::Stopped => Err(STOPPED),
-        End::OutOfWork => Err(Error::new(
+        End::OutOfWork | End::Stopped => Err(Error::new(
             "ERR The script was stopped and has changed nothing: it worked longer than script-work-limit allows",
         )),
         End::OutOfMemory => Err(Error::new(
@@ -209,10 +202,14 @@ fn run(
 
 fn load(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let sha = sha_of(args[2]);
-    let script = writer.scripts().compiled(&sha, args[2])?;
+    let script = compiled(&Data::Writes(writer), &sha, args[2])?;
     if writer.scripts().is_new(&sha, true) {
         writer.keyspace().admit_growth(args[2].len())?;
-        writer.change_scripts("scriptload", &[&sha], |scripts| scripts.add(&sha, args[2], true));
+        if writer.context().supervisor.is_some() {
+            records::add_script(writer, args[2], true)?;
+        } else {
+            writer.change_scripts("scriptload", &[&sha], |scripts| scripts.add(&sha, args[2], true));
+        }
     }
     out.bulk(script.sha().as_bytes());
     Ok(())

@@ -10,6 +10,8 @@ pub(super) struct Collector {
     /// The collections that are not complete yet, the outermost first.
     open: Vec<Open>,
     reply: Option<Reply>,
+    /// Bytes that the reply may still take; `None` when it has exceeded its limit.
+    room: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -29,6 +31,9 @@ enum Kind {
 /// Parts of a collection for which room is reserved at once.
 const RESERVED: usize = 1024;
 
+/// Bytes of a part of a reply beside its text, with the spare room of its list.
+const PART_BYTES: usize = 2 * size_of::<Reply>();
+
 impl Open {
     fn close(self) -> Reply {
         match self.kind {
@@ -45,7 +50,22 @@ impl Open {
 
 impl Collector {
     pub(super) fn new(protocol: Protocol) -> Collector {
-        Collector { protocol, open: Vec::new(), reply: None }
+        Collector::limited(protocol, u64::MAX)
+    }
+
+    /// A collector that keeps nothing more once the reply takes this many bytes.
+    pub(super) fn limited(protocol: Protocol, bytes: u64) -> Collector {
+        Collector { protocol, open: Vec::new(), reply: None, room: Some(bytes) }
+    }
+
+    /// Whether the reply has exceeded the limit.
+    pub(super) fn is_cut(&self) -> bool {
+        self.room.is_none()
+    }
+
+    fn admits(&mut self, bytes: usize) -> bool {
+        self.room = self.room.and_then(|room| room.checked_sub(bytes as u64));
+        self.room.is_some()
     }
 
     /// The reply; null if there was none.
@@ -54,6 +74,9 @@ impl Collector {
     }
 
     fn add(&mut self, mut reply: Reply) {
+        if !self.admits(PART_BYTES) {
+            return;
+        }
         while let Some(mut open) = self.open.pop() {
             open.parts.push(reply);
             open.missing -= 1;
@@ -67,6 +90,9 @@ impl Collector {
     }
 
     fn begin(&mut self, kind: Kind, missing: usize) {
+        if !self.admits(PART_BYTES) {
+            return;
+        }
         let open = Open { kind, missing, parts: Vec::with_capacity(missing.min(RESERVED)) };
         match missing {
             0 => self.add(open.close()),
@@ -74,7 +100,7 @@ impl Collector {
         }
     }
 
-    fn is_resp3(&self) -> bool {
+    pub(super) fn is_resp3(&self) -> bool {
         self.protocol == Protocol::Resp3
     }
 }
@@ -93,7 +119,9 @@ impl Sink for Collector {
     }
 
     fn bulk(&mut self, bytes: &[u8]) {
-        self.add(Reply::Bulk(bytes.to_vec()));
+        if self.admits(bytes.len()) {
+            self.add(Reply::Bulk(bytes.to_vec()));
+        }
     }
 
     fn null(&mut self) {

@@ -366,6 +366,7 @@ fn append(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
     writer.keyspace().admit_extension(len - args[2].len(), len)?;
     // Redis keeps a string `raw` once it was changed in place.
     let form = if exists { Encoding::Edited } else { Encoding::Whole };
+    writer.will_patch(key, std::iter::once(len - args[2].len()..len));
     writer.change(key, "append", &[args[2]], |value, _| {
         reserve(value.flat_mut(), len);
         value.flat_mut().extend_from_slice(args[2]);

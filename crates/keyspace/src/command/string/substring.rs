@@ -26,6 +26,7 @@ pub(super) fn setrange(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Si
     let end = end.filter(|end| *end <= MAX_STRING_BYTES).ok_or(STRING_TOO_LONG)?;
     writer.keyspace().admit_extension(len, end)?;
     let start = end - value.len();
+    writer.will_patch(key, std::iter::once(start..end));
     writer.change(key, "setrange", &[&start.to_le_bytes(), value], |old, _| {
         let old = old.flat_mut();
         extend_to(old, end);

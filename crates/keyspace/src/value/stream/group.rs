@@ -2,7 +2,7 @@
 
 use super::Id;
 use crate::value::tree::{At, Edit, Tree};
-use std::collections::BTreeMap;
+use rpds::{RedBlackTreeMapSync, VectorSync};
 use triomphe::Arc;
 
 /// A consumer group of a stream.
@@ -16,9 +16,10 @@ pub(crate) struct Group {
     pending: Tree<8>,
     /// Their ids under the number of the consumer.
     owned: Tree<4>,
-    numbers: BTreeMap<Arc<[u8]>, u32>,
+    /// Clones share these, so that a change of a clone does not copy all consumers.
+    numbers: RedBlackTreeMapSync<Arc<[u8]>, u32>,
     /// The consumers by number. A number is free after its consumer was removed. Numbers differ between replicas and are never shown.
-    consumers: Vec<Option<Consumer>>,
+    consumers: VectorSync<Option<Consumer>>,
     /// Bytes of all names.
     names: usize,
 }
@@ -77,7 +78,7 @@ impl Group {
 
     /// Accounted bytes.
     pub(super) fn size(&self) -> usize {
-        self.names + self.numbers.len() * CONSUMER_CHARGE + self.pending.len() * PENDING_CHARGE
+        self.names + self.numbers.size() * CONSUMER_CHARGE + self.pending.len() * PENDING_CHARGE
     }
 
     /// The number of a consumer.
@@ -111,23 +112,24 @@ impl Group {
             }
             return number;
         }
-        let has_free = self.numbers.len() < self.consumers.len();
+        let has_free = self.numbers.size() < self.consumers.len();
         let free = has_free.then(|| self.consumers.iter().position(Option::is_none)).flatten();
         let index = free.unwrap_or_else(|| {
-            self.consumers.push(None);
+            self.consumers.push_back_mut(None);
             self.consumers.len() - 1
         });
         let number = u32::try_from(index).expect("the names of so many consumers do not fit into memory");
         let name: Arc<[u8]> = Arc::from(name);
         self.names += name.len();
-        self.numbers.insert(name.clone(), number);
+        self.numbers.insert_mut(name.clone(), number);
         self.consumers[index] = Some(Consumer { name, seen_ms: now_ms });
         number
     }
 
     /// Removes a consumer with its pending entries. Returns their number.
     pub(crate) fn remove_consumer(&mut self, name: &[u8]) -> usize {
-        let Some(number) = self.numbers.remove(name) else { return 0 };
+        let Some(number) = self.consumer(name) else { return 0 };
+        self.numbers.remove_mut(name);
         self.names -= name.len();
         let ids: Vec<Id> = self.owned(number, Id::MIN).collect();
         ids.iter().for_each(|id| _ = self.acknowledge(*id));

@@ -15,7 +15,8 @@ pub(crate) use block::{Entry, Order};
 use blocks::Blocks;
 pub(crate) use group::{Group, PENDING_CHARGE, Pending};
 pub(crate) use id::Id;
-use std::{borrow::Cow, collections::BTreeMap, sync::LazyLock};
+use rpds::RedBlackTreeMapSync;
+use std::{borrow::Cow, sync::LazyLock};
 pub(super) use texts::Builder;
 use triomphe::Arc;
 
@@ -23,7 +24,7 @@ use triomphe::Arc;
 #[derive(Clone, Default, Debug)]
 pub struct Stream {
     pub(crate) entries: Entries,
-    groups: BTreeMap<Arc<[u8]>, Arc<Group>>,
+    groups: RedBlackTreeMapSync<Arc<[u8]>, Arc<Group>>,
     /// Accounted bytes of all groups.
     groups_size: usize,
 }
@@ -297,13 +298,14 @@ impl Stream {
             return false;
         }
         self.groups_size += GROUP_CHARGE + name.len() + group.size();
-        self.groups.insert(Arc::from(name), Arc::new(group));
+        self.groups.insert_mut(Arc::from(name), Arc::new(group));
         true
     }
 
     /// Removes a group. Returns whether there was one.
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
-        let removed = self.groups.remove(name);
+        let removed = self.groups.get(name).cloned();
+        self.groups.remove_mut(name);
         if let Some(group) = &removed {
             self.groups_size -= GROUP_CHARGE + name.len() + group.size();
         }
@@ -346,6 +348,7 @@ mod tests {
         value::{Encoding, Rules, ValueRef},
     };
     use proptest::{collection::vec, prelude::*};
+    use std::collections::BTreeMap;
 
     type Fields = Vec<Vec<u8>>;
 

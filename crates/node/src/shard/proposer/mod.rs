@@ -4,12 +4,14 @@
 //!
 //! Order: batches are proposed in the order of their submission. Only a batch with a large write is overtaken while
 //! that write is [uploaded](crate::shard::proposer::upload). Reads between writes run at their place when the entry is applied. Batches
-//! of reads alone join the next entry; when no entry is in flight, they are served at once.
+//! of reads alone join the next entry; when no entry is in flight, they are served at once. Batches with scripts wait until no entry is
+//! in flight, and go through a [`trial`].
 
 pub(crate) mod cancellation;
 pub(crate) mod concurrency;
 mod linger;
 pub(crate) mod submission;
+mod trial;
 mod upload;
 
 use crate::config::ReadMode;
@@ -77,6 +79,9 @@ const QUIET_INTERVAL: Duration = Duration::from_millis(500);
 /// same time, so that an idle server syncs its log once for all of them.
 const CLOCK_INTERVAL_MS: u64 = 5_000;
 
+/// How often scripts look whether entries that are not the proposer's own have been applied.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
+
 /// Shortest interval at which a leader has the replicas compared.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -109,6 +114,8 @@ pub(crate) struct Proposer {
 struct Uploads {
     waiting: VecDeque<Submission>,
     running: Option<BoxFuture<'static, (Submission, Result<(), UploadError>)>>,
+    /// The chunks of a trial have displaced those of the running upload.
+    is_displaced: bool,
 }
 
 impl Uploads {
@@ -156,6 +163,8 @@ impl Proposer {
         due.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut tick_in_flight = false;
         let mut is_quiet = false;
+        // Whether scripts wait until all entries are applied, and whether the entry of a trial is in flight.
+        let (mut is_draining, mut trial_in_flight) = (false, false);
         let mut checked = self.environment.now();
         let mut linger = Linger::default();
         let mut timeout = pin!(tokio::time::sleep(Duration::ZERO));
@@ -171,7 +180,8 @@ impl Proposer {
                             due.reset_immediately();
                         }
                     }
-                    settle(pending, outcome);
+                    trial_in_flight &= pending.is_none();
+                    waiting.splice(..0, settle(pending, outcome));
                     if std::mem::take(&mut is_quiet) {
                         due.reset_at(self.environment.next_turn(TICK_INTERVAL));
                     }
@@ -185,7 +195,13 @@ impl Proposer {
                         break;
                     }
                 }
-                (submission, outcome) = uploads.next() => self.end_upload(submission, outcome, &mut waiting),
+                (mut submission, outcome) = uploads.next(), if !is_draining => {
+                    if std::mem::take(&mut uploads.is_displaced) {
+                        submission.upload_again();
+                    }
+                    self.end_upload(submission, outcome, &mut waiting);
+                }
+                () = async { tokio::time::sleep(DRAIN_INTERVAL).await }, if is_draining && in_flight.is_empty() => {}
                 () = self.replica.leads.notified(), if !leads => {}
                 () = self.replica.tick_wanted.notified(), if may_tick => {
                     tick_in_flight = true;
@@ -246,14 +262,20 @@ impl Proposer {
                 waiting.iter_mut().for_each(|submission| submission.refuse_growth(full));
             }
             self.begin_uploads(&mut uploads, &mut waiting);
-            let must_wait =
-                in_flight.len() >= ENTRIES_IN_FLIGHT || !linger.is_over(waiting.len(), in_flight.len());
-            if !in_flight.is_empty() && must_wait && self.lost_majority() {
+            let must_wait = in_flight.len() >= ENTRIES_IN_FLIGHT
+                || trial_in_flight
+                || !linger.is_over(waiting.len(), in_flight.len());
+            if (is_draining || !in_flight.is_empty() && must_wait) && self.lost_majority() {
                 // Entries in flight may still be committed. The batches behind them were never proposed, so they get a definite error.
                 waiting.drain(..).for_each(Submission::not_leader);
             }
-            while !waiting.is_empty() && in_flight.len() < ENTRIES_IN_FLIGHT {
-                if !waiting.iter().any(|submission| submission.batch.is_logged()) {
+            is_draining = false;
+            while !waiting.is_empty() && in_flight.len() < ENTRIES_IN_FLIGHT && !trial_in_flight {
+                let level = self.replica.active_level();
+                if !waiting
+                    .iter()
+                    .any(|submission| submission.batch.is_logged() || submission.needs_trial(level))
+                {
                     if !in_flight.is_empty() {
                         break;
                     }
@@ -262,10 +284,26 @@ impl Proposer {
                         break;
                     }
                 }
-                if !linger.is_over(waiting.len(), in_flight.len()) {
+                let (length, needs_trial) = trial::next_entry(&waiting, level);
+                is_draining = needs_trial && (!in_flight.is_empty() || self.leads() && !self.is_drained());
+                if is_draining || !linger.is_over(waiting.len(), in_flight.len()) {
                     break;
                 }
-                let rest = waiting.split_off(entry_length(&waiting));
+                if needs_trial {
+                    if let Some((batches, proposal)) =
+                        self.try_scripts(&mut waiting, length, &mut uploads).await
+                    {
+                        linger.proposed(batches, self.environment.now());
+                        self.record_clients(batches);
+                        in_flight.push(proposal);
+                        trial_in_flight = true;
+                    } else {
+                        linger.give_up();
+                        tokio::task::yield_now().await;
+                    }
+                    continue;
+                }
+                let rest = waiting.split_off(length);
                 let submissions = std::mem::replace(&mut waiting, rest);
                 linger.proposed(submissions.len(), self.environment.now());
                 self.record_clients(submissions.len());
@@ -275,7 +313,7 @@ impl Proposer {
         debug!("proposer ends");
         uploads.waiting.into_iter().for_each(Submission::not_leader);
         while let Some((pending, outcome)) = in_flight.next().await {
-            settle(pending, outcome);
+            settle(pending, outcome).into_iter().for_each(Submission::not_leader);
         }
     }
 
@@ -292,16 +330,20 @@ impl Proposer {
                 submission.out_of_memory();
                 continue;
             }
-            let uploader = Uploader {
-                group: self.group.clone(),
-                replica: Arc::clone(&self.replica),
-                wal: self.wal.clone(),
-                environment: self.environment.clone(),
-                chunk_bytes: self.chunk_bytes,
-                timeout: self.timeout,
-            };
-            uploads.running = Some(Box::pin(uploader.run(submission)));
+            uploads.running = Some(Box::pin(self.uploader().run(submission)));
             return;
+        }
+    }
+
+    fn uploader(&self) -> Uploader {
+        Uploader {
+            group: self.group.clone(),
+            replica: Arc::clone(&self.replica),
+            wal: self.wal.clone(),
+            environment: self.environment.clone(),
+            chunk_bytes: self.chunk_bytes,
+            timeout: self.timeout,
+            header: None,
         }
     }
 
@@ -333,13 +375,13 @@ impl Proposer {
 
     async fn propose(&self, in_flight: &mut FuturesUnordered<InFlight>, submissions: Vec<Submission>) {
         let Some((entry, pending)) = self.entry(submissions) else { return };
-        match self.group.propose(entry, Some(local(&pending))).await {
-            Ok(proposal) => in_flight.push(Box::pin(async move {
-                let outcome = proposal.await.map(|_| ());
-                (Some(pending), outcome)
-            })),
-            Err(error) => settle(Some(pending), Err(error)),
-        }
+        let proposal = self.send(entry, pending).await;
+        in_flight.push(proposal);
+    }
+
+    async fn send(&self, entry: Bytes, pending: Arc<Pending>) -> InFlight {
+        let proposal = self.group.propose(entry, Some(local(&pending))).await;
+        Box::pin(async move { (Some(pending), async { proposal?.await.map(|_| ()) }.await) })
     }
 
     /// Whether clients write at the same time, so that their batches share entries.
@@ -352,17 +394,32 @@ impl Proposer {
         self.unshared.store(unshared, Ordering::Relaxed);
     }
 
-    /// Makes an entry of these batches. Answers those that cannot go into the log.
-    fn entry(&self, mut submissions: Vec<Submission>) -> Option<(Bytes, Arc<Pending>)> {
+    /// Answers the batches that cannot go into the log, and returns the others.
+    fn admit(&self, mut submissions: Vec<Submission>) -> Vec<Submission> {
         // Until this term's first entry is applied, the log may hold clock readings that this replica has not seen yet.
         if !self.replica.is_configured() || !self.leads() {
-            submissions.into_iter().for_each(Submission::not_leader);
-            return None;
+            submissions.drain(..).for_each(Submission::not_leader);
         }
         let level = self.replica.active_level();
         submissions
             .extract_if(.., |submission| submission.batch.level() > level)
             .for_each(Submission::needs_upgrade);
+        submissions
+    }
+
+    /// The header of an entry with these batches. Refuses their commands that may grow the data if a disk is full.
+    fn header_for(&self, submissions: &mut [Submission]) -> Header {
+        let full = !self.may_grow();
+        submissions.iter_mut().for_each(|submission| submission.refuse_growth(full));
+        // The commands that scripts call must not grow the data either, unless a large write is in the log already.
+        let full = full && !submissions.iter().any(Submission::is_uploaded);
+        let header = self.header();
+        Header { out_of_memory: full || self.is_out_of_memory(&header), ..header }
+    }
+
+    /// Makes an entry of these batches. Answers those that cannot go into the log.
+    fn entry(&self, submissions: Vec<Submission>) -> Option<(Bytes, Arc<Pending>)> {
+        let mut submissions = self.admit(submissions);
         submissions.retain(|submission| submission.cancellation.start());
         if submissions.is_empty() {
             return None;
@@ -371,15 +428,10 @@ impl Proposer {
         if kvorum_bugs::has(kvorum_bugs::Bug::ChangesToldEarly) {
             self.replica.notify_early(&submissions);
         }
-        let full = !self.may_grow();
-        submissions.iter_mut().for_each(|submission| submission.refuse_growth(full));
+        let header = self.header_for(&mut submissions);
         // Allocate the exact size: the log keeps the last entries in memory with their whole capacity.
         let items = submissions.iter().flat_map(Submission::writes);
         let bytes: usize = items.map(|item| item.packed.len() + PART_BYTES).sum();
-        // Commands that may grow the data were refused. Those that scripts call must not grow them either, unless a large write is in the log already.
-        let full = full && !submissions.iter().any(Submission::is_uploaded);
-        let header = self.header();
-        let header = Header { out_of_memory: full || self.is_out_of_memory(&header), ..header };
         let mut builder = EntryBuilder::with_capacity(header, OVERHEAD_BYTES + bytes);
         if self.replica.is_due(header.clock_ms) {
             let writes: usize = submissions.iter().map(|submission| submission.batch.writes()).sum();
@@ -420,7 +472,7 @@ impl Proposer {
     /// Serves batches of reads while no entry is in flight. A batch that has to wait or takes long stays in the
     /// queue, and so do all batches behind it.
     fn serve_reads(&self, waiting: &mut Vec<Submission>) {
-        if self.read_mode == ReadMode::Quorum || self.group.lease().is_err() || !self.replica.clock.is_set() {
+        if !self.holds_lease() {
             return;
         }
         let mut rest = Vec::new();
@@ -432,7 +484,7 @@ impl Proposer {
             let start = submission.out.mark();
             match self.replica.read_at_once(
                 &submission.batch,
-                0,
+                (0, false),
                 |_| self.replica.clock.now_ms(),
                 &mut *submission.out,
             ) {
@@ -444,6 +496,11 @@ impl Proposer {
             }
         }
         *waiting = rest;
+    }
+
+    /// Whether this replica may answer reads without asking a majority.
+    fn holds_lease(&self) -> bool {
+        self.read_mode == ReadMode::Lease && self.group.lease().is_ok() && self.replica.clock.is_set()
     }
 
     /// Whether this replica does not lead, or no majority answered in time for its lease. Another replica may lead by now.
@@ -558,9 +615,14 @@ fn entry_length(waiting: &[Submission]) -> usize {
     fitting.count().max(1)
 }
 
-/// Handles the outcome of an entry. If the entry was applied, its batches already have their replies.
-fn settle(pending: Option<Arc<Pending>>, outcome: Result<(), ProposeError>) {
-    let Some(submissions) = pending.and_then(|pending| pending.take()) else { return };
+/// Handles the outcome of an entry. If the entry was applied, its batches already have their replies. Returns those of a skipped trial.
+fn settle(pending: Option<Arc<Pending>>, outcome: Result<(), ProposeError>) -> Vec<Submission> {
+    let Some(pending) = pending else { return Vec::new() };
+    let mut submissions = pending.take().unwrap_or_default();
+    if pending.is_skipped() {
+        submissions.iter_mut().for_each(Submission::forget_trial);
+        return submissions;
+    }
     for submission in submissions {
         match outcome {
             Err(ProposeError::NotLeader { .. }) => submission.not_leader(),
@@ -568,4 +630,5 @@ fn settle(pending: Option<Arc<Pending>>, outcome: Result<(), ProposeError>) {
             Ok(()) | Err(ProposeError::Lost) => submission.unknown(),
         }
     }
+    Vec::new()
 }

@@ -2,7 +2,9 @@
 
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::proposer::cancellation::Cancellation;
+use crate::shard::state::Draft;
 use kvorum_keyspace::Decoded;
+use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
 /// Receives the outcome of a batch.
@@ -18,6 +20,8 @@ pub(crate) struct Submission {
     pub(crate) cancellation: Cancellation,
     /// Whether other clients probably submit batches at the same time.
     pub(crate) has_company: bool,
+    /// The replies of the commands that have run in a trial, in order.
+    pub(crate) drafts: VecDeque<Draft>,
 }
 
 /// The state of a submission's large write.
@@ -48,6 +52,8 @@ pub enum SubmitError {
     NoSpace,
     /// Definite: no command ran, because a large one does not fit into the memory of the servers.
     OutOfMemory,
+    /// Definite: no command ran, because a script keeps the shard busy. Each gets this error.
+    Busy(&'static str),
 }
 
 impl std::fmt::Debug for SubmitError {
@@ -60,6 +66,7 @@ impl std::fmt::Debug for SubmitError {
             SubmitError::NeedsUpgrade(_) => "NeedsUpgrade",
             SubmitError::NoSpace => "NoSpace",
             SubmitError::OutOfMemory => "OutOfMemory",
+            SubmitError::Busy(_) => "Busy",
         })
     }
 }
@@ -70,7 +77,26 @@ impl Submission {
         let _ = self.reply.send(Ok(self.out));
     }
 
-    pub(crate) fn not_leader(self) {
+    /// The batch's trial does not count.
+    pub(crate) fn forget_trial(&mut self) {
+        self.batch.set_tried(false);
+        self.drafts.clear();
+    }
+
+    /// Whether the batch goes through a trial at this feature level.
+    pub(crate) fn needs_trial(&self, level: u16) -> bool {
+        self.batch.runs_lua() && level >= 2 && matches!(self.upload, Upload::NotNeeded)
+    }
+
+    /// The chunks of a trial have displaced those of the batch's large write, if it had any.
+    pub(crate) fn upload_again(&mut self) {
+        if self.is_uploaded() {
+            self.upload = Upload::Wanted(oneshot::channel().0);
+        }
+    }
+
+    pub(crate) fn not_leader(mut self) {
+        self.forget_trial();
         let Submission { mut batch, out, reply, .. } = self;
         // The next leader may have room on its disk.
         batch.refuse_growth(false);

@@ -13,7 +13,7 @@ use crate::shard::proposer::{
 use crate::shard::state::ShardState;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kvorum_cluster::{CHUNKED_BYTES_MAX, EntryBuilder};
+use kvorum_cluster::{CHUNKED_BYTES_MAX, EntryBuilder, Header};
 use kvorum_keyspace::Decoded;
 use kvorum_raft::wal::{Purpose, Wal};
 use kvorum_raft::{Environment, Group, Proposal, ProposeError, blocking};
@@ -36,6 +36,8 @@ pub(crate) struct Uploader {
     pub(crate) chunk_bytes: usize,
     /// Time-out of a chunk.
     pub(crate) timeout: Duration,
+    /// The header of all chunks, if they belong to a trial. Its clock must not pass before its entry.
+    pub(crate) header: Option<Header>,
 }
 
 /// Why a write was not uploaded. All these errors are definite.
@@ -58,13 +60,15 @@ impl Uploader {
         let result = self.upload(&submission.batch, &submission.reply).await;
         match result {
             Ok(()) => submission.uploaded(decoded),
-            // Tells the replicas to drop the chunks that have arrived.
-            Err(UploadError::NoSpace | UploadError::Unwanted) => {
-                let _ = self.propose(|entry| _ = entry.chunk(0, 0, &[])).await;
-            }
+            Err(UploadError::NoSpace | UploadError::Unwanted) => self.give_up().await,
             Err(UploadError::NotLeader | UploadError::TooLarge) => {}
         }
         (submission, result)
+    }
+
+    /// Tells the replicas to drop the chunks that have arrived.
+    pub(crate) async fn give_up(&self) {
+        let _ = self.propose(|entry| _ = entry.chunk(0, 0, &[])).await;
     }
 
     /// Decodes the payload of the large write, if it has one. Another thread does it, because this task proposes the entries of all clients.
@@ -86,17 +90,27 @@ impl Uploader {
 
     async fn upload(&self, batch: &Batch, reply: &ReplySender) -> Result<(), UploadError> {
         let Some(item) = batch.large(self.chunk_bytes) else { return Ok(()) };
-        let total = item.packed.len() as u64;
         let purpose = if batch.ends_in_growth() { Purpose::Growth } else { Purpose::Upkeep };
+        self.send(item.packed, purpose, || reply.is_closed()).await
+    }
+
+    /// Proposes bytes in chunks, and returns when all are committed.
+    pub(crate) async fn send(
+        &self,
+        bytes: &[u8],
+        purpose: Purpose,
+        is_unwanted: impl Fn() -> bool,
+    ) -> Result<(), UploadError> {
+        let total = bytes.len() as u64;
         if total > CHUNKED_BYTES_MAX {
             return Err(UploadError::TooLarge);
         }
         let term = self.term().ok_or(UploadError::NotLeader)?;
         let mut in_flight: FuturesUnordered<Proposal> = FuturesUnordered::new();
-        let mut chunks = item.packed.chunks(self.chunk_bytes);
+        let mut chunks = bytes.chunks(self.chunk_bytes);
         let mut offset = 0;
         loop {
-            if reply.is_closed() {
+            if is_unwanted() {
                 return Err(UploadError::Unwanted);
             }
             while in_flight.len() < CHUNKS_IN_FLIGHT
@@ -127,7 +141,7 @@ impl Uploader {
     }
 
     async fn propose(&self, fill: impl FnOnce(&mut EntryBuilder)) -> Result<Proposal, UploadError> {
-        let header = header(&self.replica, &self.environment);
+        let header = self.header.unwrap_or_else(|| header(&self.replica, &self.environment));
         let mut entry = EntryBuilder::with_capacity(header, self.chunk_bytes + OVERHEAD_BYTES);
         fill(&mut entry);
         self.group.propose(entry.finish().into(), None).await.map_err(|error| match error {

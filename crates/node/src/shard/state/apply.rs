@@ -2,7 +2,7 @@
 //! entry was made of.
 
 use super::ShardState;
-use super::read::{read_item, refuse};
+use super::read::{read_between, refuse};
 use crate::data_dir::applying::Trail;
 use crate::shard::blocked::Waiter as Waits;
 use crate::shard::blocked::Wakeups;
@@ -16,9 +16,10 @@ use kvorum_raft::{Committed, Fatal, Image, Local, Machine, block_in_place};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, RuntimeFlavor};
+use tracing::error;
 
 /// Data that take longer to free are so large that their memory is returned to the system at once. Otherwise the thread of a shard would do
 /// that later, while its clients wait.
@@ -29,17 +30,39 @@ const DROPPED_FIRST_BYTES: u64 = 16 << 20;
 
 /// The batches that became one entry. They travel with the entry, in memory only, and are answered exactly once: by
 /// apply with their replies, or by the proposer with an error.
-pub(crate) struct Pending(Mutex<Option<Vec<Submission>>>);
+pub(crate) struct Pending {
+    submissions: Mutex<Option<Vec<Submission>>>,
+    is_skipped: AtomicBool,
+}
 
 impl Pending {
     pub(crate) fn new(submissions: Vec<Submission>) -> Arc<Pending> {
-        Arc::new(Pending(Mutex::new(Some(submissions))))
+        Arc::new(Pending { submissions: Mutex::new(Some(submissions)), is_skipped: AtomicBool::new(false) })
     }
 
     /// Takes the batches. The caller has to answer them.
     pub(crate) fn take(&self) -> Option<Vec<Submission>> {
-        self.0.lock().take()
+        self.submissions.lock().take()
     }
+
+    /// Whether the entry came from a trial and has not counted, so that its batches can be tried again.
+    pub(crate) fn is_skipped(&self) -> bool {
+        self.is_skipped.load(Ordering::Acquire)
+    }
+
+    fn skip(&self, submissions: Option<Vec<Submission>>) {
+        self.is_skipped.store(true, Ordering::Release);
+        *self.submissions.lock() = submissions;
+    }
+}
+
+/// How the entry of a trial compares with that trial.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Equal,
+    Skipped,
+    /// It has made other changes, so the replies of the trial may be wrong.
+    Different,
 }
 
 impl Machine for ShardState {
@@ -128,7 +151,8 @@ impl Machine for ShardState {
 impl ShardState {
     fn apply_now(&self, entry: Committed<'_>) -> Result<(), Fatal> {
         let pending = entry.local.and_then(|local| Arc::clone(local).downcast::<Pending>().ok());
-        let mut submissions = pending.and_then(|pending| pending.take());
+        let mut submissions = pending.as_ref().and_then(|pending| pending.take());
+        let mut verdict = Verdict::Equal;
         let mut machine = self.machine.write();
         let change_listener = self.change_listener.get().filter(|change_listener| change_listener.is_there());
         #[cfg(feature = "bugs")]
@@ -144,7 +168,8 @@ impl ShardState {
                 let mut replies = Replies::new(submissions, &mut post, trail);
                 let outcome = machine.apply(entry.index, entry.term, data, &mut replies);
                 replies.record_time();
-                if outcome.is_ok() {
+                verdict = replies.verdict;
+                if outcome.is_ok() && verdict != Verdict::Skipped {
                     replies.run_reads(&machine);
                 }
                 outcome
@@ -164,8 +189,17 @@ impl ShardState {
         {
             change_listener.notify(effects);
         }
-        for submission in submissions.into_iter().flatten() {
-            submission.answered();
+        match (verdict, pending) {
+            (Verdict::Skipped, Some(pending)) => pending.skip(submissions),
+            (Verdict::Different, _) => {
+                error!(
+                    shard = self.id.0.0,
+                    index = entry.index,
+                    "the writes of a script had another effect than in its trial; please report this"
+                );
+                submissions.into_iter().flatten().for_each(Submission::unknown);
+            }
+            _ => submissions.into_iter().flatten().for_each(Submission::answered),
         }
         // The task that is woken last runs first, so clients that waited get their replies before the one that served them.
         post.send();
@@ -261,6 +295,7 @@ struct Replies<'a, 'm> {
     running: Option<(usize, usize)>,
     /// That of the reads, for [`ShardMachine::is_long`].
     work: usize,
+    verdict: Verdict,
 }
 
 impl<'a, 'm> Replies<'a, 'm> {
@@ -280,6 +315,7 @@ impl<'a, 'm> Replies<'a, 'm> {
             watch,
             running: None,
             work: 0,
+            verdict: Verdict::Equal,
         }
     }
 
@@ -300,14 +336,7 @@ impl<'a, 'm> Replies<'a, 'm> {
                     return;
                 }
                 let terms = machine.terms(machine.clock_ms());
-                let item = batch.item(self.command);
-                let argv = item.argv().expect("a batch holds what it packed itself");
-                let mut read = || read_item(machine, batch, (&item, &argv), terms, &mut **out);
-                let is_long = item.command.is_scripting()
-                    || machine.is_long(item.command, item.db, (&argv, None), &mut self.work);
-                if let Err(refusal) = if is_long { block_in_place(read) } else { read() } {
-                    refuse(&mut **out, refusal);
-                }
+                read_between(machine, batch, &batch.item(self.command), (terms, &mut self.work), &mut **out);
                 self.watch.ran(batch, self.command, self.command + 1 == batch.len(), &mut **out);
                 self.command += 1;
             }
@@ -387,6 +416,21 @@ impl ApplyObserver for Replies<'_, '_> {
         let timeout = blocking::timeout(item.command, &argv);
         let served = self.post.blocked_clients().open(id, out.another());
         out.waits(Waits { id, timeout, slot: slot.unwrap_or_else(|| slot_of(b"")), served });
+    }
+
+    fn redone(&mut self, after: &ShardMachine) {
+        // The trial has timed the command.
+        self.running = None;
+        self.watch.restart();
+        let Some(Submission { out, drafts, .. }) = self.submissions.get_mut(self.batch) else { return };
+        match drafts.pop_front().filter(|draft| draft.changes == after.keyspace().changes()) {
+            Some(draft) => out.append_draft(draft.out),
+            None => self.verdict = Verdict::Different,
+        }
+    }
+
+    fn skipped(&mut self) {
+        self.verdict = Verdict::Skipped;
     }
 
     fn decoded(&mut self) -> Option<Decoded> {

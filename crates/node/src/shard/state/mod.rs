@@ -1,21 +1,23 @@
 //! The state of one shard's replica on this server: a deterministic state machine under a lock. Raft's state-machine
-//! worker applies entries to it ([`apply`]), and connections read from it ([`read`]).
+//! worker applies entries to it ([`apply`]), connections read from it ([`read`]), and the proposer tries scripts on it ([`trial`]).
 
 mod apply;
 mod read;
+mod trial;
 
 pub(crate) use apply::{Frozen, Pending, local};
 pub(crate) use read::Waiting;
+pub(crate) use trial::{Draft, Tried};
 
 use crate::data_dir::applying::Applying;
 use crate::local::views::Views;
-use crate::platform::Observer;
+use crate::platform::{Observer, Platform};
 use crate::shard::blocked::BlockedClients;
 use crate::shard::clock::LogClock;
 use crate::shard::lock::StateLock;
-use crate::shard::long_scripts::LongScripts;
 #[cfg(feature = "bugs")]
 use crate::shard::proposer::submission::Submission;
+use crate::shard::scripts::Scripts;
 use kvorum_cluster::{BASE_LEVEL, ReplicaId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{Budget, Effect};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -42,7 +44,7 @@ pub(crate) struct ShardState {
     machine: StateLock<ShardMachine>,
     /// Held during a long read. Each takes a thread and much memory, so a shard runs one at a time.
     long_read: tokio::sync::Mutex<()>,
-    pub(crate) clock: LogClock,
+    pub(crate) clock: Arc<LogClock>,
     /// Copy of the machine's clock for tasks that wait for it.
     applied_clock_ms: AtomicU64,
     /// Copy of the machine's earliest deadline; `u64::MAX` when no key has one.
@@ -66,7 +68,7 @@ pub(crate) struct ShardState {
     configured: AtomicBool,
     /// The commands that wait for a key.
     pub(crate) blocked_clients: BlockedClients,
-    long_scripts: LongScripts,
+    pub(crate) scripts: Arc<Scripts>,
     pub(crate) change_listener: OnceLock<Arc<dyn ChangeListener>>,
     /// Whether ticks remove expired keys.
     active_expire: AtomicBool,
@@ -88,12 +90,14 @@ impl ShardState {
         clock: LogClock,
         views: Arc<Views>,
         applying: Applying,
-        observer: Option<Arc<dyn Observer>>,
+        platform: &Platform,
     ) -> Arc<ShardState> {
+        let clock = Arc::new(clock);
         Arc::new(ShardState {
             id,
             views,
-            observer,
+            observer: platform.observer.clone(),
+            scripts: Scripts::new(platform.environment.clone(), Arc::clone(&clock)),
             machine: StateLock::default(),
             long_read: tokio::sync::Mutex::default(),
             clock,
@@ -110,7 +114,6 @@ impl ShardState {
             leads: Notify::new(),
             configured: AtomicBool::new(false),
             blocked_clients: BlockedClients::default(),
-            long_scripts: LongScripts::default(),
             change_listener: OnceLock::new(),
             active_expire: AtomicBool::new(true),
             wrong: OnceLock::new(),

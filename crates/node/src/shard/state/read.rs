@@ -1,16 +1,17 @@
-//! Runs reads on a shard's state. Short reads share the lock. Long reads and scripts run on a copy of the state, so that
+//! Runs reads on a shard's state. Short reads share the lock. Long reads and long scripts run on a copy of the state, so that
 //! no write waits for them.
 
 use super::ShardState;
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
-use crate::shard::long_scripts::{Found, kills};
+use crate::shard::scripts::{Place, Terms, kills};
 use crate::shard::stopwatch::Stopwatch;
-use kvorum_cluster::{ReadTerms, Refusal, ShardMachine};
+use kvorum_cluster::{Mode, ReadTerms, Refusal, ShardMachine};
 use kvorum_keyspace::command::transaction::refused;
-use kvorum_keyspace::{Args, Demand, Keys, argv};
+use kvorum_keyspace::{Args, Flags, Halt, Keys, argv, slot_of};
 use kvorum_raft::block_in_place;
 use parking_lot::RwLockReadGuard;
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// Longer than any read holds the lock, and most commands in the log.
@@ -33,7 +34,7 @@ impl ShardState {
         out: &mut dyn ReplySink,
     ) -> Result<(), Waiting> {
         loop {
-            match self.read_at_once(batch, from, &now_ms, out) {
+            match self.read_at_once(batch, (from, false), &now_ms, out) {
                 Ok(()) => return Ok(()),
                 Err(Pause::Clock(waiting)) => return Err(waiting),
                 Err(Pause::Locked(n)) => {
@@ -48,31 +49,41 @@ impl ShardState {
                     }
                     from = n + 1;
                 }
+                Err(Pause::Writes(n)) => {
+                    self.refuse_write(&batch.item(n), out);
+                    from = n + 1;
+                }
             }
         }
     }
 
-    /// Like [`read`](Self::read), up to the first command that cannot run at once.
+    /// Like [`read`](Self::read), up to the first command that cannot run at once. `may_log` says that the caller can take the batch through
+    /// the log instead.
     pub(crate) fn read_at_once(
         &self,
         batch: &Batch,
-        from: usize,
+        (from, may_log): (usize, bool),
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Pause> {
         let (mut next, mut work) = (from, 0);
         while next < batch.len() {
-            // A script may run for a second, so other commands do not share its hold of the lock.
-            let end = batch.len().min(next + READ_SLICE);
-            let end = (next..end).find(|&n| batch.command(n).is_scripting()).unwrap_or(end);
+            let (command, busy) = (batch.command(next), self.scripts.busy(|| out.busy_after()));
+            // Other commands do not share a script's hold of the lock.
+            let end = batch.len().min(next + if busy.is_some() { 1 } else { READ_SLICE });
+            let is_alone =
+                |&n: &usize| batch.runs_lua() && batch.item(n).runs_lua || kills(batch.command(n)).is_some();
+            let end = (next..end).find(is_alone).unwrap_or(end);
             let lock = || self.machine.try_read().ok_or(Pause::Locked(next));
-            if end > next {
+            if let Some(busy) = busy.filter(|_| !command.flags.has(Flags::ALLOW_BUSY)) {
+                out.error(&refused(command, busy.as_bytes()));
+            } else if end > next {
                 let machine = lock()?;
                 read_slice(&machine, batch, next..end, (now_ms(&machine), &mut work), out)?;
-            } else if let Some(functions) = kills(batch.command(next)) {
+            } else if let Some(functions) = kills(command) {
                 self.kill_scripts(functions, batch, next, &now_ms, out)?;
             } else {
-                self.read_script(lock()?, batch, next, &now_ms, out)?;
+                self.read_script(lock()?, batch, (next, may_log), &now_ms, out)?;
             }
             if out.is_full() {
                 break;
@@ -80,6 +91,30 @@ impl ShardState {
             next = end.max(next + 1);
         }
         Ok(())
+    }
+
+    /// Runs a batch whose only writes are scripts as reads. Returns false, with `out` as it was, when a script writes or anything has to wait.
+    pub(crate) fn attempt(&self, batch: &Batch, out: &mut dyn ReplySink) -> bool {
+        let start = out.mark();
+        let is_answered =
+            self.read_at_once(batch, (0, true), |_| self.clock.now_ms(), out).is_ok() && !out.is_full();
+        if !is_answered {
+            out.rewind(start);
+        }
+        is_answered
+    }
+
+    /// Answers a script that wants to write on a follower.
+    fn refuse_write(&self, item: &BatchItem<'_>, out: &mut dyn ReplySink) {
+        let mut slot = None;
+        if self.with(|machine| machine.configured().is_some_and(|shard| shard.mode == Mode::Cluster)) {
+            let argv = item.argv().expect("a batch holds what it packed itself");
+            item.command.for_each_key(&argv, &mut |key| slot = Some(slot_of(key)));
+        }
+        match slot {
+            Some(slot) => out.not_served(slot),
+            None => out.error(&refused(item.command, READ_ONLY)),
+        }
     }
 
     /// Answers a batch of writes that have nothing to change. Returns false, with `out` as it was, when there is something to change, or an
@@ -106,12 +141,9 @@ impl ShardState {
     ) -> Result<(), Waiting> {
         let machine = self.with(ShardMachine::frozen);
         let terms = machine.terms(now_ms(&machine));
-        let command = batch.command(n);
-        let script = command.is_scripting().then(|| self.long_scripts.add(command));
-        let demand = || script.as_ref().map_or(Demand::Continue, |script| script.demand());
         let mut watch = Stopwatch::start(out.slow_after());
         let outcome = block_in_place(|| {
-            let outcome = read_one(&machine, batch, n, ReadTerms { demand: Some(&demand), ..terms }, out);
+            let outcome = read_one(&machine, batch, n, terms, out);
             drop(machine);
             outcome
         });
@@ -120,25 +152,43 @@ impl ShardState {
         Ok(())
     }
 
-    /// Runs a script that only reads. After some milliseconds it begins again on a copy of the state: then no write and no other client waits
-    /// for it, and a client can kill it.
+    /// Runs a command with scripts that only read. After some milliseconds it begins again on a copy of the state: then no write and no other
+    /// client waits for it, and a client can kill it.
     fn read_script(
         &self,
         machine: RwLockReadGuard<'_, ShardMachine>,
         batch: &Batch,
-        n: usize,
+        (n, leads): (usize, bool),
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
-    ) -> Result<(), Waiting> {
-        let mut watch = Stopwatch::start(out.slow_after());
-        let terms = ReadTerms { demand: Some(&|| Demand::Stop), ..machine.terms(now_ms(&machine)) };
-        let outcome = block_in_place(|| read_one(&machine, batch, n, terms, out));
-        drop(machine);
-        if outcome == Err(Refusal::Stopped) {
-            return self.read_frozen(batch, n, now_ms, out);
+    ) -> Result<(), Pause> {
+        let run = |machine: &ShardMachine, place| {
+            let (mut draft, mut watch) = (out.draft(), Stopwatch::start(out.slow_after()));
+            let limit = machine.keyspace().limits().supervised_time;
+            let supervisor = self.scripts.supervise(batch.command(n), Terms { limit, leads, place });
+            let runner = |work: &mut dyn FnMut()| block_in_place(work);
+            let terms = ReadTerms { supervisor: Some(&supervisor), runner, ..machine.terms(now_ms(machine)) };
+            read_one(machine, batch, n, terms, &mut *draft)?;
+            watch.ran(batch, n, true, &mut *draft);
+            Ok(draft)
+        };
+        let item = batch.item(n);
+        let argv = item.argv().expect("a batch holds what it packed itself");
+        let mut outcome =
+            match item.command.transaction && machine.is_long(item.command, item.db, (&argv, None), &mut 0) {
+                true => Err(Refusal::Halted(Halt::Long)),
+                false => run(&machine, Place::Locked(Duration::MAX)),
+            };
+        if matches!(outcome, Err(Refusal::Halted(Halt::Long))) {
+            let frozen = machine.frozen();
+            drop(machine);
+            outcome = block_in_place(move || run(&frozen, Place::Copy(Rc::new(|| true))));
         }
-        answered(outcome, n, out)?;
-        watch.ran(batch, n, true, out);
+        match outcome {
+            Ok(draft) => out.append_draft(draft),
+            Err(Refusal::Halted(_)) => return Err(Pause::Writes(n)),
+            Err(refusal) => answered(Err(refusal), n, out)?,
+        }
         Ok(())
     }
 
@@ -151,11 +201,10 @@ impl ShardState {
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Waiting> {
-        match self.long_scripts.kill(functions) {
-            Found::Killed => out.ok(),
-            Found::Functions => out.error(BUSY_FUNCTION),
-            Found::Scripts => out.error(BUSY_SCRIPT),
-            Found::Nothing => match self.machine.read_within(LONG_WAIT) {
+        match self.scripts.kill(functions) {
+            Ok(true) => out.ok(),
+            Err(busy) => out.error(busy.as_bytes()),
+            Ok(false) => match self.machine.read_within(LONG_WAIT) {
                 Some(machine) => {
                     let terms = machine.terms(now_ms(&machine));
                     answered(read_one(&machine, batch, n, terms, out), n, out)?;
@@ -183,6 +232,8 @@ pub(crate) enum Pause {
     Locked(usize),
     /// The read would hold up other tasks.
     Long(usize),
+    /// A script wants to write.
+    Writes(usize),
 }
 
 impl From<Waiting> for Pause {
@@ -244,8 +295,24 @@ fn read_one(
     read_item(machine, batch, (&item, &item.argv().expect("a batch holds what it packed itself")), terms, out)
 }
 
+/// Runs a read between the writes of an entry, at the log's clock. `work` is that of [`ShardMachine::is_long`].
+pub(super) fn read_between(
+    machine: &ShardMachine,
+    batch: &Batch,
+    item: &BatchItem<'_>,
+    (terms, work): (ReadTerms<'_>, &mut usize),
+    out: &mut dyn ReplySink,
+) {
+    let argv = item.argv().expect("a batch holds what it packed itself");
+    let is_long = item.runs_lua || machine.is_long(item.command, item.db, (&argv, None), work);
+    let mut read = || read_item(machine, batch, (item, &argv), terms, out);
+    if let Err(refusal) = if is_long { block_in_place(read) } else { read() } {
+        refuse(out, refusal);
+    }
+}
+
 #[inline]
-pub(super) fn read_item(
+fn read_item(
     machine: &ShardMachine,
     batch: &Batch,
     (item, args): (&BatchItem<'_>, Args<'_>),
@@ -272,10 +339,7 @@ fn answered(outcome: Result<(), Refusal>, n: usize, out: &mut dyn ReplySink) -> 
 /// The reply to a command that may grow the data while there is no room on the disks.
 const NO_ROOM: &[u8] = b"MISCONF The disk is full. Commands that may grow the data set are disabled.";
 
-const BUSY_SCRIPT: &[u8] =
-    b"BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
-const BUSY_FUNCTION: &[u8] =
-    b"BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
+const READ_ONLY: &[u8] = b"READONLY You can't write against a read only replica.";
 const UNKILLABLE: &[u8] = b"UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot be killed.";
 
 /// Writes the reply to a command that the state machine refused.
@@ -286,6 +350,6 @@ pub(super) fn refuse(out: &mut dyn ReplySink, refusal: Refusal) {
         // A definite error, after which clients try again by themselves.
         Refusal::Incomplete => out.error(b"TRYAGAIN The leader changed while the command was on its way"),
         Refusal::WaitForClock(_) => unreachable!("a read at the log's own clock waits for nothing"),
-        Refusal::Stopped => unreachable!("a stopped script begins again"),
+        Refusal::Halted(_) => unreachable!("a halted script begins again"),
     }
 }

@@ -1,0 +1,234 @@
+//! Trials: the leader runs scripts on its own state, puts their writes into an entry, and takes everything back. Replicas redo these writes.
+//!
+//! Contract: the entry has the effect of the trial if it is applied to the state that the trial began with. Its [guard](Part::Guard) makes all
+//! replicas skip it anywhere else. Other writes stand in the entry as they are, and are tried only if a script follows them.
+
+use super::{ApplyObserver, ReadTerms, Refusal, ShardMachine, Unobserved, owned_slots};
+use crate::{Entry, EntryBuilder, EntryError, Header, Part, SplitMix64};
+use kvorum_keyspace::{Args, Budget, Clients, Command, Context, Recorded, Run, Sink, Supervisor, records};
+use std::rc::Rc;
+
+/// More records than this many bytes take long, whatever their commands are.
+const LONG_BYTES: usize = 256 << 10;
+
+/// Removed values of so many records are left to the caller. More are freed at once, because a script may build and remove one in a loop.
+const GARBAGE_RECORDS: usize = 4;
+
+/// A trial on a replica. Dropping it takes its changes back.
+#[derive(Debug)]
+pub struct Trial<'m> {
+    machine: &'m mut ShardMachine,
+    header: Header,
+    parts: EntryBuilder,
+    /// Bytes of the parts that have run.
+    tried_bytes: usize,
+    /// Bytes of the parts up to the first one that may change something.
+    idle_bytes: Option<usize>,
+    seeds: SplitMix64,
+    runner: fn(&mut dyn FnMut()),
+    /// The clock and the budget of the replica.
+    before: (u64, Budget),
+}
+
+impl ShardMachine {
+    /// Begins a trial for an entry with this header, whose level the replica must have. `runner` is that of [`ApplyObserver::runner`].
+    pub fn trial(&mut self, header: Header, runner: fn(&mut dyn FnMut())) -> Trial<'_> {
+        let before = (self.clock_ms, self.keyspace.budget());
+        self.clock_ms = self.clock_ms.max(header.clock_ms);
+        self.keyspace.set_budget(header.budget);
+        self.keyspace.begin_trial(self.clock_ms);
+        let (parts, seeds) = (EntryBuilder::new(header), SplitMix64::new(header.seed));
+        Trial { machine: self, header, parts, tried_bytes: 0, idle_bytes: None, seeds, runner, before }
+    }
+
+    /// A copy for a long trial, while this replica continues.
+    pub fn fork(&self) -> ShardMachine {
+        ShardMachine { keyspace: self.keyspace.fork(), ..self.frozen() }
+    }
+
+    /// Applies the `n`-th command of an entry, which consists of records.
+    pub(super) fn redo(
+        &mut self,
+        (n, work): (usize, &mut usize),
+        effects: &[u8],
+        seed: u64,
+        witness: &mut dyn ApplyObserver,
+    ) -> Result<(), EntryError> {
+        let author = witness.sink(n, self).author();
+        self.keyspace.set_author(author);
+        let (mut records, mut garbage) = (records(effects), 0);
+        let aside = Context { runner: witness.runner(), ..Context::default() };
+        aside.run(effects.len() > LONG_BYTES, || {
+            records.try_for_each(|record| {
+                let before = self.keyspace.garbage();
+                self.redo_record(record.map_err(|_| EntryError::NoEffects)?, work, witness)?;
+                garbage += usize::from(self.keyspace.garbage() > before);
+                if garbage > GARBAGE_RECORDS {
+                    garbage = 0;
+                    aside.run(true, || drop(self.take_garbage()));
+                }
+                Ok::<(), EntryError>(())
+            })
+        })?;
+        self.serve_waiters(seed, witness);
+        witness.redone(self);
+        Ok(())
+    }
+
+    /// The trial has admitted the command. Its own checks of the budget end as they did there.
+    fn redo_record(
+        &mut self,
+        record: Recorded<'_>,
+        work: &mut usize,
+        witness: &mut dyn ApplyObserver,
+    ) -> Result<(), EntryError> {
+        let Recorded { db, seed, argv } = record;
+        let (command, run) = self.write_of(&argv)?;
+        if command.transaction || command.runs_lua(&argv) {
+            return Err(EntryError::NoEffects);
+        }
+        if db >= self.keyspace.databases() {
+            return Err(EntryError::UnknownDatabase(db));
+        }
+        let is_long = self.is_long(command, db, (&argv, None), work);
+        witness.begins(command, is_long);
+        let owns = owned_slots(self.configuration.as_ref());
+        let context = Context {
+            owns: owns.as_ref().map(|owns| owns as _),
+            runner: witness.runner(),
+            ..Context::default()
+        };
+        let clock_ms = self.clock_ms;
+        #[cfg(feature = "bugs")]
+        let clock_ms = match kvorum_bugs::has(kvorum_bugs::Bug::LocalClockInScripts) {
+            true => kvorum_bugs::local_clock_ms(),
+            false => clock_ms,
+        };
+        let mut writer = self.keyspace.writer(db, clock_ms, seed).within(context);
+        // The script has seen the reply.
+        let _ = context.run(is_long, || run(&mut writer, &argv, &mut Unobserved));
+        Ok(())
+    }
+}
+
+impl Trial<'_> {
+    /// Adds a write that runs no Lua, like [`EntryBuilder::command`].
+    pub fn command(&mut self, db: u16, packed: &[u8]) {
+        self.idle_bytes.get_or_insert(self.len_bytes());
+        self.parts.command(db, packed);
+    }
+
+    /// Runs a command that [runs Lua](Command::runs_lua), a read or a write, and adds its effects. After [`Refusal::Halted`], `out` holds no valid
+    /// reply, and the trial can only be [cut](Self::cut) before this command and finished.
+    pub fn script(
+        &mut self,
+        (command, db, args): (&'static Command, u16, Args<'_>),
+        supervisor: &Rc<Supervisor>,
+        out: &mut dyn Sink,
+    ) -> Result<(), Refusal> {
+        self.catch_up();
+        let (machine, seed, runner) = (&mut *self.machine, self.seeds.draw(), self.runner);
+        let outcome = match command.run {
+            Run::Write(run) if db < machine.keyspace.databases() => {
+                machine.check_ownership(command, args).map(|()| {
+                    // A script decides for each of its commands.
+                    let is_long = command.transaction && machine.is_long(command, db, (args, None), &mut 0);
+                    let context = Context { supervisor: Some(supervisor), runner, ..Context::default() };
+                    machine.run_write((command, run, is_long), (db, args), (self.header, seed), context, out);
+                })
+            }
+            _ => {
+                let terms =
+                    ReadTerms { supervisor: Some(supervisor), runner, ..machine.terms(machine.clock_ms) };
+                machine.read_on(terms, db, command, args, out)
+            }
+        };
+        let start = self.parts.parts().len();
+        machine.keyspace.take_records(|records| {
+            if !records.is_empty() {
+                self.idle_bytes.get_or_insert(start);
+            }
+            self.parts.effects(records);
+        });
+        machine.serve_waiters(seed, &mut Aside(runner, Unobserved));
+        self.tried_bytes = self.len_bytes();
+        supervisor.halted().map_or(outcome, |halt| Err(Refusal::Halted(halt)))
+    }
+
+    /// Runs the writes that were only added.
+    fn catch_up(&mut self) {
+        let untried = Entry::of_parts(self.header, &self.parts.parts()[self.tried_bytes..]);
+        let (mut aside, mut work) = (Aside(self.runner, Unobserved), 0);
+        for part in untried.parts() {
+            if let Ok(Part::Command { db, argv }) = part {
+                let seed = self.seeds.draw();
+                // An error occurs again when the entry is applied.
+                let _ = self.machine.apply_command(
+                    (0, &mut work),
+                    db,
+                    (&argv, None, None),
+                    self.header,
+                    seed,
+                    &mut aside,
+                );
+            }
+        }
+    }
+
+    /// The replica with the changes of the last script and of everything before it.
+    pub fn machine(&self) -> &ShardMachine {
+        self.machine
+    }
+
+    /// Bytes of the parts so far.
+    pub fn len_bytes(&self) -> usize {
+        self.parts.parts().len()
+    }
+
+    /// Removes the parts that were added since [`len_bytes`](Self::len_bytes) had this result. Then the trial can only be finished.
+    pub fn cut(&mut self, bytes: usize) {
+        self.parts.truncate(bytes);
+        self.idle_bytes.take_if(|idle| *idle >= bytes);
+    }
+
+    /// Whether the entry would change nothing.
+    pub fn is_idle(&self) -> bool {
+        self.idle_bytes.is_none()
+    }
+
+    /// Takes the changes back. Returns the parts, which have to stand behind a [guard](EntryBuilder::guard) and the same header.
+    pub fn finish(mut self) -> EntryBuilder {
+        std::mem::replace(&mut self.parts, EntryBuilder::with_capacity(self.header, 0))
+    }
+}
+
+impl Drop for Trial<'_> {
+    fn drop(&mut self) {
+        self.machine.keyspace.take_back();
+        self.machine.clock_ms = self.before.0;
+        self.machine.keyspace.set_budget(self.before.1);
+    }
+}
+
+/// Discards replies, and lets other tasks run beside long commands.
+struct Aside(fn(&mut dyn FnMut()), Unobserved);
+
+impl Clients for Aside {
+    fn reply_to(&mut self, _: u64) -> &mut dyn Sink {
+        &mut self.1
+    }
+
+    fn served(&mut self, _: u64) {}
+}
+
+impl ApplyObserver for Aside {
+    fn sink(&mut self, _: usize, _: &ShardMachine) -> &mut dyn Sink {
+        &mut self.1
+    }
+
+    fn refused(&mut self, _: usize, _: Refusal) {}
+
+    fn runner(&self) -> fn(&mut dyn FnMut()) {
+        self.0
+    }
+}

@@ -1,0 +1,121 @@
+//! Oversees a command that runs Lua on one server only: on the leader in a trial, or on any replica as a read.
+//!
+//! Contract: such a script may end for reasons that differ between servers, such as time. It then has changed nothing.
+
+use kvorum_script::{Demand, Watchdog};
+use std::{cell::Cell, fmt, rc::Rc};
+
+/// Why a script was ended from outside.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Halt {
+    /// It must not hold the shard's lock any longer, and has to run again on a copy of the state.
+    Long,
+    /// It ran as a read, and wants to write.
+    Writes,
+    /// Its replica has lost the leadership.
+    Deposed,
+    /// SCRIPT KILL or FUNCTION KILL.
+    Killed,
+    /// It has used up its processor time.
+    Time,
+    /// It has used up its memory.
+    Memory,
+    /// Its writes are too large for the log.
+    Effects,
+}
+
+impl Halt {
+    /// Whether the command has no reply, because the caller has to run it in another way.
+    pub fn runs_again(self) -> bool {
+        matches!(self, Halt::Long | Halt::Writes | Halt::Deposed)
+    }
+}
+
+/// The server that runs a script.
+pub trait Surroundings {
+    /// Whether the script continues, after about `work` more units. Called after each of its commands, so it must be cheap.
+    fn check(&self, work: u64) -> Result<(), Halt>;
+
+    /// The time in microseconds since the epoch. Each result is higher than the one before.
+    fn now_us(&self) -> u64;
+
+    /// Whether the script holds the shard's lock.
+    fn holds_lock(&self) -> bool;
+
+    /// Whether this replica can put the source of a new script into the log.
+    fn leads(&self) -> bool;
+}
+
+/// The supervisor of one command. The scripts of a transaction share it.
+pub struct Supervisor {
+    pub(crate) surroundings: Box<dyn Surroundings>,
+    halt: Cell<Option<Halt>>,
+    /// Whether a script runs now. The other commands of a transaction are never interrupted.
+    in_script: Cell<bool>,
+    has_written: Cell<bool>,
+}
+
+impl Supervisor {
+    /// The supervisor of a command that is about to run.
+    pub fn new(surroundings: impl Surroundings + 'static) -> Rc<Supervisor> {
+        Rc::new(Supervisor {
+            surroundings: Box::new(surroundings),
+            halt: Cell::new(None),
+            in_script: Cell::new(false),
+            has_written: Cell::new(false),
+        })
+    }
+
+    /// After the command: why it has to [run again](Halt::runs_again). Then its sink holds no valid reply.
+    pub fn halted(&self) -> Option<Halt> {
+        self.halt.get()
+    }
+
+    /// Whether a script has called a write command.
+    pub fn has_written(&self) -> bool {
+        self.has_written.get()
+    }
+
+    pub(crate) fn record_write(&self) {
+        self.has_written.set(true);
+    }
+
+    /// Ends the script. The first reason counts.
+    pub(crate) fn halt(&self, halt: Halt) {
+        self.halt.set(self.halt.get().or(Some(halt)));
+    }
+
+    /// Whether the work goes on after about `work` more units.
+    pub(crate) fn allows(&self, work: u64) -> bool {
+        if self.in_script.get() && self.halt.get().is_none() {
+            self.halt.set(self.surroundings.check(work).err());
+        }
+        self.halt.get().is_none()
+    }
+
+    /// Runs one script, and returns why it was ended, if it was.
+    pub(crate) fn oversee<T>(&self, script: impl FnOnce() -> T) -> (T, Option<Halt>) {
+        self.in_script.set(true);
+        let result = script();
+        self.in_script.set(false);
+        let halt = self.halt.get();
+        self.halt.set(halt.filter(|halt| halt.runs_again()));
+        (result, halt)
+    }
+}
+
+impl Watchdog for Supervisor {
+    fn demand(&self, work: u64) -> Demand {
+        match self.allows(work) {
+            true => Demand::Continue,
+            false if self.halted() == Some(Halt::Killed) => Demand::Die,
+            false => Demand::Stop,
+        }
+    }
+}
+
+impl fmt::Debug for Supervisor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Supervisor").field("halt", &self.halt).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,60 @@
+//! The commands by which a leader tells its replicas of a script or a library that it has compiled. Only the records of a trial hold them.
+
+use crate::{
+    Args, Error, NullSink, Outcome, Sink, Writer,
+    command::{Command, Run},
+    keyspace::{libraries::StoredLibrary, scripts::sha_of},
+};
+use std::sync::Arc;
+
+const ADD_SCRIPT: &[u8] = b"script-add";
+const ADD_LIBRARY: &[u8] = b"library-add";
+
+static ROWS: [(&[u8], Command); 2] = [
+    (
+        ADD_SCRIPT,
+        Command::new("script-add", 4, Run::Write(script_add)).flags("write fast").level(2).internal(),
+    ),
+    (
+        ADD_LIBRARY,
+        Command::new("library-add", 3, Run::Write(library_add)).flags("write fast").level(2).internal(),
+    ),
+];
+
+/// The row with this name in the log. Clients cannot name it.
+pub(in crate::command) fn row(name: &[u8]) -> Option<&'static Command> {
+    ROWS.iter().find(|(own, _)| *own == name).map(|(_, row)| row)
+}
+
+/// In a trial: adds a script. `is_loaded` says whether it came with SCRIPT LOAD.
+pub(super) fn add_script(writer: &mut Writer<'_>, source: &[u8], is_loaded: bool) -> Outcome {
+    let forgotten = (!is_loaded).then(|| writer.scripts().least_used()).flatten();
+    let args =
+        [ADD_SCRIPT, source, if is_loaded { b"1" } else { b"0" }, forgotten.as_ref().map_or(&[], |sha| sha)];
+    writer.run_recorded(script_add, &args, &mut NullSink)
+}
+
+/// In a trial: adds a library, or replaces the one with its name.
+pub(super) fn add_library(writer: &mut Writer<'_>, library: &StoredLibrary) -> Outcome {
+    writer.run_recorded(library_add, &[ADD_LIBRARY, &library.source, &library.description()], &mut NullSink)
+}
+
+/// `script-add source is-loaded forgotten`. The last one is the SHA-1 of a script, or empty.
+fn script_add(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    let sha = sha_of(args[1]);
+    writer.change_scripts("scriptadd", &[&sha, args[2], args[3]], |scripts| {
+        args[3].try_into().into_iter().for_each(|forgotten| scripts.forget(forgotten));
+        scripts.add(&sha, args[1], args[2] == b"1");
+    });
+    out.ok();
+    Ok(())
+}
+
+/// `library-add source description`
+fn library_add(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
+    let library = StoredLibrary::described(args[1], args[2]).ok_or(Error::SYNTAX)?;
+    writer.scripts().admit_library(&library, true)?;
+    writer.change_scripts("funcadd", &args[1..], |scripts| scripts.add_library(Arc::new(library)));
+    out.ok();
+    Ok(())
+}

@@ -1,0 +1,205 @@
+//! Scripts that run on one server, under a [`Supervisor`]: in a trial on the leader, or as a read on any replica.
+//!
+//! Commands have no prices here, and their replies may depend on the server, because only the writes reach the log.
+
+use super::host::{ARITY, Access, CALL, Data, NOT_ALLOWED, TOO_MUCH, UNKNOWN};
+use super::reply::Collector;
+use super::{Call, answer};
+use crate::{
+    Args, Called, Error, Halt, Outcome, Reader, Run, Sink, Supervisor,
+    command::{Command, Flags, work},
+};
+use kvorum_script::{Answer, Budget, End, Host, Level, Protocol, Reply, Watchdog};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
+
+/// Most bytes of the records of one trial.
+const EFFECT_BYTES: u64 = 512 << 20;
+
+const TOO_MANY_WRITES: Error = Error::new(
+    "ERR The script was stopped and has changed nothing: its writes take more than 512 MiB, or more than server-memory leaves for them",
+);
+const NO_MEMORY_LEFT: Error = Error::new(
+    "OOM The script was stopped and has changed nothing: it needs more memory than server-memory leaves",
+);
+const FAULT: Error =
+    Error::new("ERR The script was stopped and has changed nothing: it met a fault of the server");
+
+/// Runs a script, and sends its reply. In a trial, a script that is halted is taken back to the savepoint.
+pub(super) fn run(
+    data: Data<'_, '_>,
+    supervisor: &Rc<Supervisor>,
+    call: Call<'_>,
+    out: &mut dyn Sink,
+) -> Outcome {
+    let (setting, free) = (data.keyspace().limits().supervised_memory, data.keyspace().scratch_bytes());
+    let access = Access::new(data, call.permissions, call.keys);
+    // The reply of a command exists beside the script's memory. Writes exist as data, records, chunks and an entry.
+    let (memory, effect_bytes) = (setting.min(free / 2), EFFECT_BYTES.min(free / 4));
+    let mut host = Supervised { access, supervisor, out, memory, effect_bytes, work: 0 };
+    let script = || (call.script)(Budget { work: u64::MAX, memory }, &mut host).end;
+    let (end, halt) = supervisor.oversee(|| catch_unwind(AssertUnwindSafe(script)));
+    let is_done = halt.is_none() && matches!(end, Ok(End::Reply(_) | End::Error(_)));
+    let Supervised { mut access, out, .. } = host;
+    access.finish(is_done, out);
+    if let (Data::Writes(writer), false) = (&mut access.data, is_done) {
+        writer.roll_back();
+    }
+    match (halt, end) {
+        (_, Err(_)) => Err(FAULT),
+        (Some(Halt::Effects), _) => Err(TOO_MANY_WRITES),
+        (Some(Halt::Memory), _) | (None, Ok(End::OutOfMemory)) if memory < setting => Err(NO_MEMORY_LEFT),
+        (Some(Halt::Memory), _) => answer(End::OutOfMemory, out),
+        (Some(Halt::Killed), Ok(end @ End::Error(_))) | (None, Ok(end)) => answer(end, out),
+        // After the other halts no client gets this reply.
+        (Some(_), _) => answer(End::OutOfWork, out),
+    }
+}
+
+/// Runs the commands of one call of a script.
+struct Supervised<'d, 'k, 'o> {
+    access: Access<'d, 'k>,
+    supervisor: &'o Rc<Supervisor>,
+    /// The sink of the client. It gets no reply before the script has ended.
+    out: &'o mut dyn Sink,
+    /// Most bytes of one reply, of all messages, and of the steps that take the trial back.
+    memory: u64,
+    effect_bytes: u64,
+    /// The estimates of the commands since the last long one.
+    work: usize,
+}
+
+impl Supervised<'_, '_, '_> {
+    fn run(&mut self, args: Args<'_>, reply: &mut Collector) -> Outcome {
+        let on_data = self.access.lookup(args[0]).and_then(|command| command.resolve(args).ok());
+        let command = on_data.or_else(|| self.out.server_command(args));
+        command.map_or(Ok(()), |command| self.access.admit(command, args))?;
+        let (db, began) = (self.access.db, self.out.begins_call());
+        let outcome = match on_data {
+            Some(command) => self.run_on_data(command, args, reply),
+            None => self.run_other(command, args, reply),
+        };
+        if let Some(command) = command {
+            self.out.called(Called { command, db, args, began, failed: outcome.is_err(), in_script: true });
+        }
+        outcome
+    }
+
+    fn run_on_data(&mut self, command: &Command, args: Args<'_>, reply: &mut Collector) -> Outcome {
+        let Access { data, context, db, .. } = &mut self.access;
+        let mut is_long = |reader: &Reader<'_>| {
+            self.work = self.work.saturating_add(command.estimate_on(reader, args));
+            self.work > work::SHORT && std::mem::take(&mut self.work) > 0
+        };
+        match (command.run, data) {
+            (Run::Read(run), Data::Reads(reader) | Data::Attempts(reader)) => {
+                reader.with_db(*db, |reader| context.run(is_long(reader), || run(reader, args, reply)))
+            }
+            (Run::Read(run), Data::Writes(writer)) => writer.with_db(*db, |writer| {
+                writer.begin_command();
+                let reader = writer.reader();
+                context.run(is_long(&reader), || run(&reader, args, reply))
+            }),
+            (Run::Write(run), Data::Writes(writer)) => writer.with_db(*db, |writer| {
+                self.supervisor.record_write();
+                writer.admit_part(command)?;
+                let is_long = is_long(&writer.reader());
+                let outcome = context.run(is_long, || writer.run_recorded(run, args, reply));
+                match writer.keyspace().journal.as_deref() {
+                    Some(journal) if journal.recorded_bytes() > self.effect_bytes => {
+                        self.supervisor.halt(Halt::Effects)
+                    }
+                    Some(journal) if journal.saved_bytes() > self.memory => {
+                        self.supervisor.halt(Halt::Memory)
+                    }
+                    _ => {}
+                }
+                outcome
+            }),
+            (Run::Write(_), _) => {
+                self.supervisor.halt(Halt::Writes);
+                Ok(())
+            }
+            _ => Err(NOT_ALLOWED),
+        }
+    }
+
+    /// Runs a command that is not about data. `command` is its row, if the sink belongs to a server.
+    fn run_other(
+        &mut self,
+        command: Option<&'static Command>,
+        args: Args<'_>,
+        reply: &mut Collector,
+    ) -> Outcome {
+        let name = args[0].to_ascii_lowercase();
+        match (name.as_slice(), &args[1..]) {
+            (b"ping", []) => reply.simple("PONG"),
+            (b"ping" | b"echo", [text]) => reply.bulk(text),
+            (b"select", [index]) => {
+                self.access.select(index)?;
+                reply.ok();
+            }
+            (b"time", []) => {
+                let now_us = self.supervisor.surroundings.now_us();
+                reply.array(2);
+                for number in [now_us / 1_000_000, now_us % 1_000_000] {
+                    reply.bulk(itoa::Buffer::new().format(number).as_bytes());
+                }
+            }
+            (b"publish" | b"spublish", [channel, message]) => {
+                let sharded = name == b"spublish";
+                if !self.access.publish(channel, message, sharded, self.memory) {
+                    self.supervisor.halt(Halt::Memory);
+                }
+                reply.count(self.out.receivers(channel, sharded));
+            }
+            (b"ping" | b"echo" | b"select" | b"time" | b"publish" | b"spublish", _) => return Err(ARITY),
+            _ => {
+                let command = command.ok_or(UNKNOWN)?;
+                // The server takes the shard's lock for INFO and similar commands.
+                if self.supervisor.surroundings.holds_lock() && !command.flags.has(Flags::PUBSUB) {
+                    self.supervisor.halt(Halt::Long);
+                    return Ok(());
+                }
+                return self.out.serve(command, (self.access.db, args), reply.is_resp3(), reply);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Host for Supervised<'_, '_, '_> {
+    fn call(&mut self, arguments: &[&[u8]], protocol: Protocol) -> Answer {
+        let mut reply = Collector::limited(protocol, self.memory);
+        let outcome = self.run(arguments, &mut reply);
+        if reply.is_cut() {
+            self.supervisor.halt(Halt::Memory);
+        }
+        match outcome {
+            _ if !self.supervisor.allows(CALL) => Answer { reply: Reply::Null, work: TOO_MUCH },
+            Ok(()) => Answer { reply: reply.finish(), work: CALL },
+            Err(error) => Answer { reply: Reply::Error(error.text().to_vec()), work: CALL },
+        }
+    }
+
+    fn may_call(&mut self, arguments: &[&[u8]]) -> Option<bool> {
+        let on_data = self.access.lookup(arguments[0]).and_then(|command| command.resolve(arguments).ok());
+        on_data.or_else(|| self.out.server_command(arguments)).map(|_| true)
+    }
+
+    fn seed(&mut self) -> u64 {
+        self.access.seed
+    }
+
+    fn log(&mut self, level: Level, text: &[u8]) {
+        self.access.log(level, text);
+    }
+
+    fn watchdog(&self) -> Option<Rc<dyn Watchdog>> {
+        Some(Rc::clone(self.supervisor) as Rc<dyn Watchdog>)
+    }
+
+    fn runner(&self) -> fn(&mut dyn FnMut()) {
+        self.access.context.runner
+    }
+}

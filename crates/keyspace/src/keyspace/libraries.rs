@@ -1,0 +1,129 @@
+//! A library of functions, as a shard stores it: its source, and a description that needs no interpreter to be read.
+//!
+//! `docs/internals/formats.md`, "Description of a library", has the bytes; they are persisted and frozen.
+
+use super::scripts::{COMPILE, guarded};
+use crate::{Error, argv};
+use kvorum_script::{Answer, CompileError, Flags, FunctionInfo, Host, Level, Library, Protocol, Reply};
+use std::sync::{Arc, OnceLock};
+
+/// A library with its source.
+#[derive(Debug)]
+pub(crate) struct StoredLibrary {
+    pub(crate) source: Box<[u8]>,
+    pub(crate) name: String,
+    pub(crate) functions: Vec<FunctionInfo>,
+    /// Each server compiles at the first call.
+    compiled: OnceLock<Arc<Library>>,
+}
+
+impl StoredLibrary {
+    /// Compiles a source and runs it, to learn its functions.
+    pub(crate) fn load(source: &[u8]) -> Result<StoredLibrary, Error> {
+        let library = compile(source)?;
+        Ok(StoredLibrary {
+            source: source.into(),
+            name: library.name().to_owned(),
+            functions: library.functions().to_vec(),
+            compiled: library.into(),
+        })
+    }
+
+    /// The library that another server has [described](Self::description). `None` if the bytes are no description.
+    pub(crate) fn described(source: &[u8], mut description: &[u8]) -> Option<StoredLibrary> {
+        let texts = argv::unpack(&mut description).ok().filter(|_| description.is_empty())?;
+        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
+        let (pairs, []) = texts[1..].as_chunks::<2>() else { return None };
+        let function = |&[name, about]: &[&[u8]; 2]| {
+            let (&bits, rest) = about.split_first()?;
+            let [no_writes, allow_oom, allow_stale, no_cluster, allow_cross_slot_keys, is_described] =
+                std::array::from_fn(|bit| bits >> bit & 1 == 1);
+            let flags = Flags { no_writes, allow_oom, allow_stale, no_cluster, allow_cross_slot_keys };
+            let description = is_described.then(|| rest.to_vec());
+            let is_canonical = bits >> 6 == 0 && (is_described || rest.is_empty());
+            is_canonical.then_some(FunctionInfo { name: text(name)?, flags, description })
+        };
+        let functions = pairs.iter().map(function).collect::<Option<_>>()?;
+        Some(StoredLibrary {
+            source: source.into(),
+            name: text(texts[0])?,
+            functions,
+            compiled: OnceLock::new(),
+        })
+    }
+
+    /// The name and the functions, as bytes.
+    pub(crate) fn description(&self) -> Vec<u8> {
+        let mut texts = vec![self.name.as_bytes().to_vec()];
+        for FunctionInfo { name, flags, description } in &self.functions {
+            let Flags { no_writes, allow_oom, allow_stale, no_cluster, allow_cross_slot_keys } = *flags;
+            let bits =
+                [no_writes, allow_oom, allow_stale, no_cluster, allow_cross_slot_keys, description.is_some()];
+            let bits = bits.into_iter().rfold(0, |bits, bit| bits << 1 | u8::from(bit));
+            texts.extend([
+                name.as_bytes().to_vec(),
+                [&[bits], description.as_deref().unwrap_or_default()].concat(),
+            ]);
+        }
+        let mut packed = Vec::new();
+        argv::pack(&mut packed, texts.iter().map(Vec::as_slice));
+        packed
+    }
+
+    /// Whether [`compiled`](Self::compiled) returns at once.
+    pub(crate) fn is_compiled(&self) -> bool {
+        self.compiled.get().is_some()
+    }
+
+    pub(crate) fn compiled(&self) -> Result<&Library, Error> {
+        if let Some(library) = self.compiled.get() {
+            return Ok(library);
+        }
+        let library = compile(&self.source)?;
+        Ok(self.compiled.get_or_init(|| library))
+    }
+}
+
+fn compile(source: &[u8]) -> Result<Arc<Library>, Error> {
+    guarded(|| Library::load(source, COMPILE, &mut NoCommands)).map(Arc::new).map_err(|error| match error {
+        CompileError::Invalid(text) => Error::owned(text),
+        CompileError::OutOfBudget => Error::new("ERR FUNCTION LOAD timeout"),
+    })
+}
+
+/// The surroundings of a library that is loaded: it cannot call commands yet.
+struct NoCommands;
+
+impl Host for NoCommands {
+    fn call(&mut self, _: &[&[u8]], _: Protocol) -> Answer {
+        Answer { reply: Reply::Error(b"ERR redis.call can only be called inside a script".to_vec()), work: 1 }
+    }
+
+    fn may_call(&mut self, _: &[&[u8]]) -> Option<bool> {
+        None
+    }
+
+    fn seed(&mut self) -> u64 {
+        0
+    }
+
+    fn log(&mut self, _: Level, _: &[u8]) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_description_gives_the_functions_without_compiling() {
+        let source = b"#!lua name=l\nredis.register_function('a', function() end)\n\
+            redis.register_function{function_name='b', callback=function() end, flags={'no-writes', 'no-cluster'}, description=''}";
+        let loaded = StoredLibrary::load(source).unwrap();
+        assert_eq!(loaded.description(), b"\x05\x01l\x01a\x01\x00\x01b\x01\x29");
+        let described = StoredLibrary::described(source, &loaded.description()).unwrap();
+        assert_eq!((&described.name, &described.functions), (&loaded.name, &loaded.functions));
+        assert!(!described.is_compiled());
+        assert_eq!(described.compiled().unwrap().functions(), loaded.functions);
+        assert!(StoredLibrary::described(source, b"\x02\x01l\x01a").is_none());
+    }
+}

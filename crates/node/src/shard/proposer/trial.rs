@@ -1,0 +1,135 @@
+//! Turns batches with scripts into an entry: tries them, and proposes their writes behind a guard.
+//!
+//! Contract: a trial begins when every entry of the log is applied, and no other batch is proposed while its entry is in flight. So the guard
+//! nearly always holds, and batches whose entry is skipped can be tried again at their old place in the order.
+
+use super::submission::{Submission, Upload};
+use super::upload::{UploadError, Uploader};
+use super::{InFlight, OVERHEAD_BYTES, Proposer, TICK_LIMIT, TICK_PER_WRITE, Uploads, entry_length};
+use crate::shard::state::{Pending, Tried};
+use bytes::Bytes;
+use kvorum_cluster::{EntryBuilder, Header};
+use kvorum_keyspace::Halt;
+use kvorum_raft::wal::Purpose;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// Number of waiting batches for the next entry, and whether it needs a trial. An entry has a trial or an uploaded write, not both.
+pub(super) fn next_entry(waiting: &[Submission], level: u16) -> (usize, bool) {
+    let fitting = &waiting[..entry_length(waiting)];
+    let Some(script) = fitting.iter().position(|submission| submission.needs_trial(level)) else {
+        return (fitting.len(), false);
+    };
+    match fitting.iter().position(|submission| !matches!(submission.upload, Upload::NotNeeded)) {
+        Some(upload) if upload < script => (script, false),
+        upload => (upload.unwrap_or(fitting.len()), true),
+    }
+}
+
+impl Proposer {
+    /// Whether the state is the one that the next entry will meet.
+    pub(super) fn is_drained(&self) -> bool {
+        if self.replica.level() < self.replica.active_level() {
+            self.replica.tick_wanted.notify_one();
+            return false;
+        }
+        let last = self.group.status().borrow().last;
+        self.replica.with(|machine| machine.applied() >= Some(last))
+    }
+
+    /// Tries the first `length` batches. Takes those that it answers or proposes out of `waiting`, and returns the number of the latter.
+    pub(super) async fn try_scripts(
+        &self,
+        waiting: &mut Vec<Submission>,
+        length: usize,
+        uploads: &mut Uploads,
+    ) -> Option<(usize, InFlight)> {
+        let mut taken = self.admit(waiting.drain(..length).collect());
+        if taken.is_empty() {
+            return None;
+        }
+        let header = self.header_for(&mut taken);
+        let is_leased = self.holds_lease();
+        // A long trial and the chunks of a large one count against no client's time-out.
+        let mut stall = None;
+        let tried = catch_unwind(AssertUnwindSafe(|| {
+            let tried = self.replica.try_briefly(header, &mut taken);
+            if tried.batches > 0 {
+                return tried;
+            }
+            stall = Some(self.replica.scripts.stall(&taken[0].batch));
+            let status = self.group.status();
+            let term = status.borrow().term;
+            let leads = move || {
+                status.has_changed().is_ok() && {
+                    let status = status.borrow();
+                    status.ready && status.term == term
+                }
+            };
+            self.replica.try_aside(header, &mut taken[0], leads)
+        }));
+        let Ok(Tried { mut parts, batches, halt, next_index, is_idle }) = tried else {
+            self.replica.condemn("a command panicked in the trial of a script".to_owned());
+            taken.into_iter().for_each(Submission::unknown);
+            return None;
+        };
+        if halt == Some(Halt::Deposed) {
+            taken.into_iter().for_each(Submission::not_leader);
+            return None;
+        }
+        waiting.splice(..0, taken.split_off(batches));
+        taken.retain(|submission| submission.cancellation.start());
+        if is_idle && is_leased || taken.is_empty() {
+            self.replica.answer_tried(taken);
+            return None;
+        }
+        let is_large = parts.parts().len() > self.chunk_bytes;
+        if self.replica.is_due(header.clock_ms) {
+            let writes: usize = taken.iter().map(|submission| submission.batch.writes()).sum();
+            parts.tick(TICK_LIMIT.max(TICK_PER_WRITE * writes as u64));
+        }
+        self.replica.after_trial().await;
+        if is_large {
+            stall.get_or_insert_with(|| self.replica.scripts.stall(&taken[0].batch));
+            uploads.is_displaced = uploads.running.is_some();
+            waiting.iter_mut().for_each(Submission::upload_again);
+        }
+        match self.guarded(header, next_index, parts.parts(), is_large).await {
+            Ok(entry) => Some((taken.len(), self.send(entry, Pending::new(taken)).await)),
+            Err(error) => {
+                taken.into_iter().for_each(match error {
+                    UploadError::NoSpace => Submission::no_space,
+                    UploadError::TooLarge => Submission::too_large,
+                    UploadError::NotLeader | UploadError::Unwanted => Submission::not_leader,
+                });
+                None
+            }
+        }
+    }
+
+    /// The entry of a trial. Large parts go ahead of it in chunks.
+    async fn guarded(
+        &self,
+        header: Header,
+        next_index: u64,
+        parts: &[u8],
+        is_large: bool,
+    ) -> Result<Bytes, UploadError> {
+        let mut entry =
+            EntryBuilder::with_capacity(header, OVERHEAD_BYTES + if is_large { 0 } else { parts.len() });
+        if is_large {
+            let uploader = Uploader { header: Some(header), ..self.uploader() };
+            // A script that has run while the data may not grow has only removed some.
+            let purpose = if header.out_of_memory { Purpose::Upkeep } else { Purpose::Growth };
+            let sent = uploader.send(parts, purpose, || false).await;
+            if sent == Err(UploadError::NoSpace) {
+                uploader.give_up().await;
+            }
+            sent?;
+            entry.guard(next_index + parts.len().div_ceil(self.chunk_bytes) as u64, parts.len() as u64);
+        } else {
+            self.wal.admit(Purpose::Upkeep, parts.len() as u64).map_err(|_| UploadError::NoSpace)?;
+            entry.guard(next_index, 0).extend(parts);
+        }
+        Ok(entry.finish().into())
+    }
+}

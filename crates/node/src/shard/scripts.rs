@@ -1,0 +1,286 @@
+//! Watches the scripts that run on one replica: their time, SCRIPT KILL, and when other clients get BUSY.
+//!
+//! A script begins under the shard's lock. After a few milliseconds it is halted, and begins again as a long script on a copy of the state.
+//! Only long scripts can be killed or reach their limit of time.
+
+use crate::shard::batch::Batch;
+use crate::shard::clock::LogClock;
+use kvorum_cluster::WORK_PER_US;
+use kvorum_keyspace::{Command, Flags, Halt, Supervisor, Surroundings, argv};
+use kvorum_raft::Environment;
+use parking_lot::Mutex;
+use std::cell::Cell;
+use std::hash::{DefaultHasher, Hasher};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// How long one command that runs Lua may hold the lock.
+const SHORT: Duration = Duration::from_millis(5);
+
+/// How often a long trial looks whether its replica still leads.
+const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Number of scripts of which a replica remembers that they write.
+const WRITERS: usize = 256;
+
+const BUSY_SCRIPT: &str =
+    "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
+const BUSY_FUNCTION: &str =
+    "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
+
+/// The scripts of one replica.
+pub(crate) struct Scripts {
+    environment: Environment,
+    clock: Arc<LogClock>,
+    /// The last reply to TIME.
+    time_us: AtomicU64,
+    long: Mutex<Vec<Arc<LongScript>>>,
+    stall: Mutex<Stalls>,
+    /// Whether writes are stalled now.
+    is_stalled: AtomicBool,
+    /// Hashes of the sources and names that called a write at their last run.
+    writers: [AtomicU64; WRITERS],
+}
+
+/// The times in which long trials have kept writes waiting.
+#[derive(Default)]
+struct Stalls {
+    /// The sum of those that are over.
+    past: Duration,
+    /// The start of the current one, and whether its script is a function.
+    current: Option<(Duration, bool)>,
+}
+
+/// A long script or function that runs.
+#[derive(Debug)]
+struct LongScript {
+    /// `None` for a transaction, which may have both.
+    is_function: Option<bool>,
+    is_killed: AtomicBool,
+}
+
+/// Writes wait for a long trial while this exists.
+pub(crate) struct Stall<'a>(&'a Scripts);
+
+/// How a command that runs Lua is watched.
+#[derive(Clone)]
+pub(crate) struct Terms {
+    /// The processor time that it may take.
+    pub(crate) limit: Duration,
+    /// Whether the replica can log the source of a new script.
+    pub(crate) leads: bool,
+    pub(crate) place: Place,
+}
+
+/// Where a script runs.
+#[derive(Clone)]
+pub(crate) enum Place {
+    /// On the state itself, at most until this time.
+    Locked(Duration),
+    /// On a copy, as long as the function returns true.
+    Copy(Rc<dyn Fn() -> bool>),
+}
+
+/// Whether a command ends running functions (`Some(true)`) or scripts (`Some(false)`).
+pub(crate) fn kills(command: &Command) -> Option<bool> {
+    let kills_function = command.flags.has(Flags::KILLS_FUNCTION);
+    (kills_function || command.flags.has(Flags::KILLS_SCRIPT)).then_some(kills_function)
+}
+
+fn busy(is_function: bool) -> &'static str {
+    if is_function { BUSY_FUNCTION } else { BUSY_SCRIPT }
+}
+
+impl Scripts {
+    pub(crate) fn new(environment: Environment, clock: Arc<LogClock>) -> Arc<Scripts> {
+        Arc::new(Scripts {
+            environment,
+            clock,
+            time_us: AtomicU64::new(0),
+            long: Mutex::default(),
+            stall: Mutex::default(),
+            is_stalled: AtomicBool::new(false),
+            writers: std::array::from_fn(|_| AtomicU64::new(0)),
+        })
+    }
+
+    /// The supervisor of a command that begins now. A long script can be killed until its supervisor is dropped.
+    pub(crate) fn supervise(self: &Arc<Self>, command: &Command, terms: Terms) -> Rc<Supervisor> {
+        let long = matches!(terms.place, Place::Copy(_)).then(|| {
+            let is_function = (!command.transaction).then(|| command.flags.has(Flags::CALLS_FUNCTION));
+            let script = Arc::new(LongScript { is_function, is_killed: AtomicBool::new(false) });
+            self.long.lock().push(Arc::clone(&script));
+            (script, thread_time())
+        });
+        let began = self.environment.now();
+        Supervisor::new(Watch {
+            scripts: Arc::clone(self),
+            terms,
+            long,
+            began,
+            work: Cell::new(0),
+            looked: Cell::default(),
+        })
+    }
+
+    /// Kills all long functions, or all long scripts. Returns whether there were any, or the error if only the other kind runs.
+    pub(crate) fn kill(&self, functions: bool) -> Result<bool, &'static str> {
+        let running = self.long.lock();
+        let mut wanted = running.iter().filter(|script| script.is_function != Some(!functions)).peekable();
+        if wanted.peek().is_none() {
+            return if running.is_empty() { Ok(false) } else { Err(busy(!functions)) };
+        }
+        wanted.for_each(|script| script.is_killed.store(true, Ordering::Relaxed));
+        Ok(true)
+    }
+
+    /// A long trial of this batch begins.
+    pub(crate) fn stall(&self, batch: &Batch) -> Stall<'_> {
+        let is_function = batch.iter().any(|item| item.command.flags.has(Flags::CALLS_FUNCTION));
+        self.stall.lock().current = Some((self.environment.now(), is_function));
+        self.is_stalled.store(true, Ordering::Relaxed);
+        Stall(self)
+    }
+
+    /// How long the current long trial has run, and the error of other clients when that is too long.
+    #[inline]
+    pub(crate) fn stalled(&self) -> Option<(Duration, &'static str)> {
+        if !self.is_stalled.load(Ordering::Relaxed) {
+            return None;
+        }
+        let (since, is_function) = self.stall.lock().current?;
+        Some((self.environment.now().saturating_sub(since), busy(is_function)))
+    }
+
+    /// The error for other clients, if a long trial has run for at least `threshold`.
+    #[inline]
+    pub(crate) fn busy(&self, threshold: impl FnOnce() -> Duration) -> Option<&'static str> {
+        self.stalled().filter(|(time, _)| *time >= threshold()).map(|(_, error)| error)
+    }
+
+    /// The time of all long trials so far.
+    pub(crate) fn stalled_in_all(&self) -> Duration {
+        let stalls = self.stall.lock();
+        stalls.past
+            + stalls.current.map_or(Duration::ZERO, |(since, _)| self.environment.now().saturating_sub(since))
+    }
+
+    /// The hash of the source or the name in a packed command, and its place among the writers.
+    fn writer(&self, packed: &[u8]) -> (u64, &AtomicU64) {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(argv::argument(packed, 1).unwrap_or_default());
+        let hash = hasher.finish();
+        (hash, &self.writers[hash as usize % WRITERS])
+    }
+
+    /// Remembers whether the script of a packed command has called a write.
+    pub(crate) fn record_run(&self, packed: &[u8], has_written: bool) {
+        let (hash, place) = self.writer(packed);
+        if has_written {
+            place.store(hash, Ordering::Relaxed);
+        } else if place.load(Ordering::Relaxed) == hash {
+            place.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a script of the batch has called a write at its last run, so that it is not worth running as a read.
+    pub(crate) fn probably_writes(&self, batch: &Batch) -> bool {
+        batch.iter().filter(|item| item.command.is_write() && !item.command.transaction).any(|item| {
+            let (hash, place) = self.writer(item.packed);
+            place.load(Ordering::Relaxed) == hash
+        })
+    }
+
+    /// The environment's time.
+    pub(crate) fn now(&self) -> Duration {
+        self.environment.now()
+    }
+}
+
+impl Drop for Stall<'_> {
+    fn drop(&mut self) {
+        let mut stalls = self.0.stall.lock();
+        let since = stalls.current.take().map(|(since, _)| since);
+        stalls.past += since.map_or(Duration::ZERO, |since| self.0.environment.now().saturating_sub(since));
+        self.0.is_stalled.store(false, Ordering::Relaxed);
+    }
+}
+
+/// Watches one command.
+struct Watch {
+    scripts: Arc<Scripts>,
+    terms: Terms,
+    /// For a long script: its place in the list, and the processor time of its thread at its start.
+    long: Option<(Arc<LongScript>, Duration)>,
+    began: Duration,
+    /// The work so far. A simulation takes it for the time, because its clock stands still while a script runs.
+    work: Cell<u64>,
+    /// The time of the script at the last look at the leadership.
+    looked: Cell<Duration>,
+}
+
+impl Surroundings for Watch {
+    fn check(&self, work: u64) -> Result<(), Halt> {
+        let is_simulated = self.scripts.environment.is_simulated();
+        self.work.set(self.work.get() + work);
+        let spent = match is_simulated {
+            true => Duration::from_micros(self.work.get() / WORK_PER_US),
+            false => self.scripts.now().saturating_sub(self.began),
+        };
+        match (&self.terms.place, &self.long) {
+            (Place::Locked(until), _)
+                if spent > SHORT.min(self.terms.limit) || self.began + spent > *until =>
+            {
+                Err(Halt::Long)
+            }
+            (Place::Copy(_), Some((script, _))) if script.is_killed.load(Ordering::Relaxed) => {
+                Err(Halt::Killed)
+            }
+            (Place::Copy(goes_on), Some((_, before))) => {
+                // Reading the processor time is a system call, and it is never more than the time that has passed.
+                let is_over = |time: Duration| time > self.terms.limit;
+                if is_over(spent) && (is_simulated || is_over(thread_time().saturating_sub(*before))) {
+                    return Err(Halt::Time);
+                }
+                if spent < self.looked.get() + LEADERSHIP_INTERVAL {
+                    return Ok(());
+                }
+                self.looked.set(spent);
+                if goes_on() { Ok(()) } else { Err(Halt::Deposed) }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn now_us(&self) -> u64 {
+        let now_us = self.scripts.clock.now_us();
+        let next = |last: u64| now_us.max(last + 1);
+        let (Ok(last) | Err(last)) =
+            self.scripts.time_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+        next(last)
+    }
+
+    fn holds_lock(&self) -> bool {
+        self.long.is_none()
+    }
+
+    fn leads(&self) -> bool {
+        self.terms.leads
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        if let Some((own, _)) = &self.long {
+            self.scripts.long.lock().retain(|script| !Arc::ptr_eq(script, own));
+        }
+    }
+}
+
+/// The processor time of this thread.
+fn thread_time() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::try_from(time).unwrap_or_default()
+}

@@ -1,0 +1,153 @@
+//! Runs the scripts of waiting batches on the leader's state, and takes their changes back. The replies wait in drafts until the entry is applied.
+
+use super::ShardState;
+use super::read::{read_between, refuse};
+use crate::shard::batch::ReplySink;
+use crate::shard::proposer::submission::Submission;
+use crate::shard::scripts::{Place, Terms};
+use crate::shard::stopwatch::Stopwatch;
+use kvorum_cluster::{EntryBuilder, Header, Refusal, ShardMachine, Trial};
+use kvorum_keyspace::Halt;
+use kvorum_raft::block_in_place;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// After this time or this many bytes, a trial takes no further batch.
+const TRIAL_TIME: Duration = Duration::from_millis(5);
+const TRIAL_BYTES: usize = 256 << 10;
+
+/// How long all scripts of a trial may hold the lock.
+const LOCK_TIME: Duration = Duration::from_millis(50);
+
+/// The reply of a command that has run in a trial.
+pub(crate) struct Draft {
+    pub(super) out: Box<dyn ReplySink>,
+    /// The [changes](kvorum_keyspace::Keyspace::changes) of the data behind the command and the clients that it served.
+    pub(super) changes: (u64, u64),
+}
+
+/// The result of a trial.
+pub(crate) struct Tried {
+    pub(crate) parts: EntryBuilder,
+    /// Number of batches in the parts. Those that were cancelled count, too.
+    pub(crate) batches: usize,
+    /// Why the next batch was not finished.
+    pub(crate) halt: Option<Halt>,
+    /// The index behind the state that the trial saw.
+    pub(crate) next_index: u64,
+    /// Whether the replies are right without an entry: nothing has changed, and no key has expired only by the trial's clock.
+    pub(crate) is_idle: bool,
+}
+
+impl ShardState {
+    /// Tries the first of these batches under the lock.
+    pub(crate) fn try_briefly(&self, header: Header, submissions: &mut [Submission]) -> Tried {
+        let mut machine = self.machine.write();
+        let place = Place::Locked(self.scripts.now() + LOCK_TIME);
+        let next_deadline = machine.next_deadline();
+        self.try_on(&mut machine, next_deadline, (header, place), submissions)
+    }
+
+    /// Tries one batch on a copy of the state, while `leads` returns true. Reads go on meanwhile.
+    pub(crate) fn try_aside(
+        &self,
+        header: Header,
+        submission: &mut Submission,
+        leads: impl Fn() -> bool + 'static,
+    ) -> Tried {
+        block_in_place(|| {
+            let (mut fork, next_deadline) = self.with(|machine| (machine.fork(), machine.next_deadline()));
+            self.try_on(
+                &mut fork,
+                next_deadline,
+                (header, Place::Copy(Rc::new(leads))),
+                std::slice::from_mut(submission),
+            )
+        })
+    }
+
+    fn try_on(
+        &self,
+        machine: &mut ShardMachine,
+        next_deadline: Option<u64>,
+        (header, place): (Header, Place),
+        submissions: &mut [Submission],
+    ) -> Tried {
+        let next_index = machine.applied().map_or(0, |applied| applied + 1);
+        let is_in_doubt = next_deadline.is_some_and(|deadline| deadline <= header.clock_ms);
+        let terms = Terms { limit: machine.keyspace().limits().supervised_time, leads: true, place };
+        let mut trial = machine.trial(header, |work| block_in_place(work));
+        let (began, mut batches, mut halt) = (self.scripts.now(), 0, None);
+        for submission in submissions {
+            let before = trial.len_bytes();
+            if submission.cancellation.start() {
+                halt = self.try_batch(&mut trial, submission, &terms).err();
+            }
+            if halt.is_some() {
+                trial.cut(before);
+                submission.forget_trial();
+                break;
+            }
+            batches += 1;
+            if trial.len_bytes() > TRIAL_BYTES || self.scripts.now() > began + TRIAL_TIME {
+                break;
+            }
+        }
+        let is_idle = trial.is_idle() && !is_in_doubt;
+        Tried { parts: trial.finish(), batches, halt, next_index, is_idle }
+    }
+
+    fn try_batch(
+        &self,
+        trial: &mut Trial<'_>,
+        submission: &mut Submission,
+        terms: &Terms,
+    ) -> Result<(), Halt> {
+        let Submission { batch, out, drafts, .. } = submission;
+        batch.set_tried(true);
+        for (n, item) in batch.iter().enumerate().filter(|(n, _)| batch.logs(*n)) {
+            if !item.runs_lua {
+                trial.command(item.db, item.packed);
+                continue;
+            }
+            let argv = item.argv().expect("a batch holds what it packed itself");
+            let (mut draft, mut watch) = (out.draft(), Stopwatch::start(out.slow_after()));
+            let supervisor = self.scripts.supervise(item.command, terms.clone());
+            match trial.script((item.command, item.db, &argv), &supervisor, &mut *draft) {
+                Ok(()) => {}
+                Err(Refusal::Halted(halt)) => return Err(halt),
+                Err(refusal) => refuse(&mut *draft, refusal),
+            }
+            watch.ran(batch, n, true, &mut *draft);
+            self.scripts.record_run(item.packed, supervisor.has_written());
+            drafts.push_back(Draft { out: draft, changes: trial.machine().keyspace().changes() });
+        }
+        Ok(())
+    }
+
+    /// Answers the batches of an [idle](Tried::is_idle) trial.
+    pub(crate) fn answer_tried(&self, mut submissions: Vec<Submission>) {
+        let machine = self.machine.read();
+        let terms = machine.terms(machine.clock_ms());
+        for Submission { batch, out, drafts, .. } in &mut submissions {
+            let (mut watch, mut work) = (Stopwatch::start(out.slow_after()), 0);
+            for (n, item) in batch.iter().enumerate() {
+                if let Some(draft) = batch.logs(n).then(|| drafts.pop_front()).flatten() {
+                    out.append_draft(draft.out);
+                    continue;
+                }
+                read_between(&machine, batch, &item, (terms, &mut work), &mut **out);
+                watch.ran(batch, n, n + 1 == batch.len(), &mut **out);
+            }
+        }
+        drop(machine);
+        submissions.into_iter().for_each(Submission::answered);
+    }
+
+    /// Waits as long as the observer of a simulation wants.
+    pub(crate) async fn after_trial(&self) {
+        if let Some(pause) = self.observer.as_ref().and_then(|observer| observer.tried(self.id)) {
+            pause.await;
+        }
+    }
+}

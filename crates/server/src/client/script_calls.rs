@@ -1,0 +1,85 @@
+//! Runs the commands of the server that scripts call, such as INFO and PUBSUB, and passes their replies back as values.
+
+use crate::client::Clients;
+use crate::client::session::Session;
+use crate::command::{self, Call, Next};
+use crate::port::{OpenPort, PortContext};
+use crate::resp::{Protocol, RespSink};
+use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
+use std::net::{Ipv4Addr, SocketAddr};
+
+const WAITS: Error = Error::new("ERR This Redis command is not allowed from script");
+
+/// The row of a command.
+pub(super) fn lookup(args: Args<'_>) -> Option<&'static Command> {
+    command::lookup(args[0])?.resolve(args).ok()
+}
+
+/// Runs a command for a client of its own, so that it changes no connection.
+pub(super) fn serve(
+    open: &dyn OpenPort,
+    command: &'static Command,
+    (db, args): (u16, Args<'_>),
+    protocol: Protocol,
+    script: &mut dyn Sink,
+) -> Outcome {
+    let (port, replica) = (open.port(), open.backend());
+    let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+    let client = Clients::default().enter(nowhere, nowhere, -1);
+    client.select(db);
+    client.set_protocol(protocol);
+    let (session, out) = (&mut Session::new(client, port), &mut RespSink::new(protocol));
+    match command::run(Call {
+        session,
+        command,
+        args,
+        place: PortContext { port, replica: replica.as_deref() },
+        out,
+    })? {
+        Next::Continue => replay(out.bytes(), script).ok_or(WAITS),
+        Next::Close | Next::Later(_) | Next::Run(_) => Err(WAITS),
+    }
+}
+
+/// Passes a reply that this server has encoded to a sink.
+fn replay(mut bytes: &[u8], out: &mut dyn Sink) -> Option<()> {
+    while let Some((&kind, rest)) = bytes.split_first() {
+        let (line, rest) = rest.split_at(rest.iter().position(|byte| *byte == b'\r')?);
+        bytes = rest.get(2..)?;
+        let text = String::from_utf8_lossy(line);
+        match (kind, text.parse::<usize>()) {
+            (b'+', _) => out.simple(&text),
+            (b'-', _) => out.error(line),
+            (b':', _) => out.int(text.parse().ok()?),
+            (b',', _) => out.decimal(&text),
+            (b'#', _) => out.boolean(text == "t"),
+            (b'*', Ok(len)) => out.array(len),
+            (b'%', Ok(len)) => out.map(len),
+            (b'~', Ok(len)) => out.set(len),
+            (b'$' | b'=', Ok(len)) => {
+                let content = bytes.get(..len)?;
+                match kind {
+                    b'$' => out.bulk(content),
+                    _ => out.verbatim(std::str::from_utf8(content.get(..3)?).ok()?, content.get(4..)?),
+                }
+                bytes = bytes.get(len + 2..)?;
+            }
+            (b'_' | b'$' | b'*', _) => out.null(),
+            _ => return None,
+        }
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replayed_reply_is_encoded_as_before() {
+        let reply = "*4\r\n%1\r\n+a\r\n:-7\r\n~2\r\n$3\r\nb\r\n\r\n_\r\n=6\r\ntxt:hi\r\n*3\r\n#t\r\n,1.5\r\n-ERR no\r\n";
+        let mut out = RespSink::new(Protocol::Resp3);
+        assert_eq!(replay(reply.as_bytes(), &mut out), Some(()));
+        assert_eq!(String::from_utf8_lossy(out.bytes()), reply);
+    }
+}

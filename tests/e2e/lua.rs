@@ -1,0 +1,249 @@
+//! Scripts on real servers: they run once, on the leader or as a read, and a runaway harms only its moment.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::cluster::info_fields;
+use kvorum_testkit::{Cluster, Connection, Shape, Value};
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+fn eval(script: &str, keys: &[&str]) -> Vec<Bytes> {
+    let count = keys.len().to_string();
+    ["EVAL", script, &count].iter().chain(keys).map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+}
+
+/// Three servers, and a connection to their leader.
+async fn three(settings: &[&str]) -> Result<(Cluster, Connection)> {
+    let settings = ["leader-balance = false"].iter().chain(settings).map(|line| (*line).to_owned()).collect();
+    let cluster = Cluster::start(Shape { settings, ..Shape::standalone(3, "quorum-memory") }).await?;
+    let leader = Connection::open(&cluster.leader(0).await?).await?;
+    Ok((cluster, leader))
+}
+
+async fn field(connection: &mut Connection, name: &str) -> Result<String> {
+    info_fields(&connection.call(&["INFO", "everything"]).await?)
+        .remove(name)
+        .with_context(|| format!("INFO {name}"))
+}
+
+fn has_error(reply: &Value, text: &str) -> bool {
+    reply.error().is_some_and(|error| error.contains(text))
+}
+
+/// Repeats a command until it gets this error.
+async fn until_error(connection: &mut Connection, command: &str, text: &str) -> Result<()> {
+    let began = Instant::now();
+    while !has_error(&connection.call(&words(command)).await?, text) {
+        ensure!(began.elapsed() < LIMIT, "{command} never gets {text}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scripts_see_the_time_the_subscribers_and_the_server() -> Result<()> {
+    let (cluster, mut client) = three(&[]).await?;
+    let stamp =
+        eval("local t = redis.call('TIME') redis.call('INCR', 'n') return t[1] * 1000000 + t[2]", &[]);
+    let entries: u64 = field(&mut client, "raft_applied_index").await?.parse()?;
+    let times: Vec<i64> =
+        client.pipeline(&vec![stamp; 500]).await?.iter().filter_map(Value::integer).collect();
+    ensure!(times.len() == 500 && times.is_sorted_by(|a, b| a < b), "{times:?}");
+    let entries = field(&mut client, "raft_applied_index").await?.parse::<u64>()? - entries;
+    ensure!(entries < 100, "500 scripts on one key took {entries} entries");
+
+    let mut listener = Connection::open(&cluster.leader(0).await?).await?;
+    listener.call(&["SUBSCRIBE", "room"]).await?;
+    let asks = "redis.call('INCR', 'n') return {redis.call('PUBLISH', 'room', 'hi'), redis.call('PUBSUB', 'NUMSUB', 'room')[2], \
+                redis.call('INFO', 'replication'):match('role:(%a+)'), redis.call('RANDOMKEY'), redis.call('OBJECT', 'IDLETIME', 'n')}";
+    let expected =
+        [Value::Integer(1), Value::Integer(1), Value::bulk("master"), Value::bulk("n"), Value::Integer(0)];
+    assert_eq!(client.call(&eval(asks, &[])).await?, Value::Array(expected.into()));
+    // INFO has made the script begin again. It still has one effect.
+    client.call(&["PUBLISH", "room", "end"]).await?;
+    for text in ["hi", "end"] {
+        assert_eq!(listener.receive().await?.items().map(|items| items[2].clone()), Some(Value::bulk(text)));
+    }
+    assert_eq!(client.call(&["GET", "n"]).await?, Value::bulk("501"));
+    ensure!(has_error(
+        &client.call(&eval("return redis.call('CONFIG', 'GET', 'port')", &[])).await?,
+        "not allowed from script"
+    ));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_script_that_only_reads_needs_no_entry_and_runs_on_followers() -> Result<()> {
+    let (cluster, mut client) = three(&[]).await?;
+    let read = eval("return redis.call('GET', KEYS[1])", &["k"]);
+    client.pipeline(&[words("SET k v"), read.clone(), words("WAIT 2 0")]).await?;
+    let before: u64 = field(&mut client, "raft_applied_index").await?.parse()?;
+    for _ in 0..200 {
+        assert_eq!(client.call(&read).await?, Value::bulk("v"));
+    }
+    // The leader also logs its clock and its comparisons.
+    ensure!(field(&mut client, "raft_applied_index").await?.parse::<u64>()? < before + 20);
+
+    let leader = cluster.server_of(&cluster.leader(0).await?);
+    let mut follower = cluster.connect(leader % 3 + 1, 0).await?;
+    assert_eq!(follower.call(&read).await?, Value::bulk("v"));
+    let replies = follower.pipeline(&[words("MULTI"), read, words("GET k"), words("EXEC")]).await?;
+    assert_eq!(replies[3], Value::Array(vec![Value::bulk("v"); 2]));
+    let write = eval("redis.pcall('SET', KEYS[1], 'w') return 1", &["k"]);
+    ensure!(has_error(&follower.call(&write).await?, "READONLY "));
+
+    let cluster = Cluster::start(Shape {
+        shards: 1,
+        settings: vec!["leader-balance = false".to_owned()],
+        ..Shape::default()
+    })
+    .await?;
+    let leader = cluster.leader(0).await?;
+    let mut follower = cluster.connect(cluster.server_of(&leader) % 3 + 1, 0).await?;
+    let read = eval("return redis.call('EXISTS', KEYS[1])", &["k"]);
+    let replies = follower.pipeline(&[read.clone(), words("READONLY"), read, write]).await?;
+    let moved = Value::Error(format!("MOVED 7629 {leader}"));
+    assert_eq!(replies, [moved.clone(), Value::ok(), Value::Integer(0), moved]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_runaway_makes_others_busy_and_is_killed_without_a_trace() -> Result<()> {
+    let (cluster, mut client) = three(&["write-timeout-ms = 500"]).await?;
+    let leader = cluster.leader(0).await?;
+    let (mut runaway, mut writer) = (Connection::open(&leader).await?, Connection::open(&leader).await?);
+    client.pipeline(&[words("SET k before"), words("CONFIG SET lua-time-limit 1000")]).await?;
+    let library =
+        "#!lua name=l\nredis.register_function('f', function() redis.call('DEL', 'k') while true do end end)";
+    client.call(&["FUNCTION", "LOAD", library]).await?;
+    let term = field(&mut client, "raft_term").await?;
+    let loops = eval(
+        "redis.call('SET', 'k', 'after') redis.call('FLUSHALL') while true do pcall(redis.call, 'INCR', 'n') end",
+        &[],
+    );
+    let matches =
+        eval("redis.call('DEL', 'k') return string.rep('a', 9000):find(string.rep('a*', 9) .. 'b')", &[]);
+    for (script, kill) in
+        [(loops, "SCRIPT KILL"), (matches, "SCRIPT KILL"), (words("FCALL f 0"), "FUNCTION KILL")]
+    {
+        runaway.send(&script).await?;
+        // One of these writes waits behind the script, for longer than the write time-out.
+        until_error(&mut writer, "INCR other", kill).await?;
+        for command in ["PING", "GET k", "SET k other"] {
+            ensure!(has_error(&client.call(&words(command)).await?, "BUSY "), "{command}");
+        }
+        assert_eq!(client.call(&words(kill)).await?, Value::ok());
+        ensure!(has_error(&runaway.receive().await?, "Script killed by user"));
+        assert_eq!(
+            runaway.pipeline(&[words("GET k"), words("EXISTS n")]).await?,
+            [Value::bulk("before"), Value::Integer(0)]
+        );
+    }
+    assert_eq!(field(&mut client, "raft_term").await?, term);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_limit_takes_back_one_script_and_is_named() -> Result<()> {
+    let (_cluster, mut client) = three(&[]).await?;
+    client.call(&words("CONFIG SET script-work-limit 15000000 script-memory-limit 2mb")).await?;
+    client.call(&["SET", &"a".repeat(200_000), "1"]).await?;
+    for (body, limit) in [
+        ("while true do end", "script-work-limit"),
+        ("redis.call('KEYS', '*' .. string.rep('a', 100000) .. 'b')", "script-work-limit"),
+        ("local t = {} while true do t[#t + 1] = {} end", "script-memory-limit"),
+    ] {
+        let script = eval(&format!("redis.call('INCRBY', 'n', 100) {body}"), &[]);
+        let replies = client
+            .pipeline(&[words("MULTI"), words("SET n 1"), script, words("INCR n"), words("EXEC")])
+            .await?;
+        let replies = replies[4].items().context("the reply to EXEC")?;
+        ensure!(has_error(&replies[1], limit) && replies[2] == Value::Integer(2), "{body}: {replies:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_script_with_large_effects_survives_its_leader() -> Result<()> {
+    let (mut cluster, mut client) = three(&["write-timeout-ms = 1000"]).await?;
+    let leader = cluster.leader(0).await?;
+    let mut waiter = Connection::open(&leader).await?;
+    waiter.send(&words("BLPOP list 0")).await?;
+    let script = "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end \
+                  for n = 1, 3000 do redis.call('RPUSH', 'list', n .. string.rep('x', 2000)) redis.call('SADD', 'set', n) end \
+                  local stop = now() + tonumber(ARGV[1]) while now() < stop do end return redis.call('SPOP', 'set')";
+    let popped = client.call(&["EVAL", script, "0", "1.5"]).await?.text().context("a member")?;
+    ensure!(
+        waiter
+            .receive()
+            .await?
+            .items()
+            .and_then(|items| items[1].text())
+            .is_some_and(|first| first.starts_with("1x"))
+    );
+    let sha = client
+        .call(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", script])
+        .await?
+        .text()
+        .context("a name")?;
+
+    cluster.kill(cluster.server_of(&leader))?;
+    let mut client = cluster.client();
+    client.call(&["SET", "k", "v"]).await;
+    let mut client = Connection::open(&cluster.leader(0).await?).await?;
+    let replies = client
+        .pipeline(
+            &["LLEN list", "SCARD set", &format!("SISMEMBER set {popped}"), &format!("SCRIPT EXISTS {sha}")]
+                .map(words),
+        )
+        .await?;
+    assert_eq!(
+        replies,
+        [
+            Value::Integer(2999),
+            Value::Integer(2999),
+            Value::Integer(0),
+            Value::Array(vec![Value::Integer(1)])
+        ]
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_commands_of_scripts_and_transactions_are_counted_and_shown() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let (mut client, mut monitor) = (cluster.connect(1, 0).await?, cluster.connect(1, 0).await?);
+    client.call(&words("CONFIG SET slowlog-log-slower-than 0")).await?;
+    monitor.call(&["MONITOR"]).await?;
+    let forged = "x\n2030-01-01 ERROR forged\x1b[2J";
+    let script = "redis.call('STRLEN', 'k') redis.call('APPEND', 'k', 'v') redis.pcall('LPOP', 'k') redis.log(redis.LOG_WARNING, ARGV[1])";
+    client.call(&["EVAL", script, "0", forged]).await?;
+    for shown in
+        ["] \"EVAL\"", "[0 lua] \"STRLEN\" \"k\"", "[0 lua] \"APPEND\" \"k\" \"v\"", "[0 lua] \"LPOP\" \"k\""]
+    {
+        let line = monitor.receive().await?.to_string();
+        ensure!(line.replace('\\', "").contains(shown), "{line} is not {shown}");
+    }
+    client.pipeline(&["MULTI", "APPEND k w", "HLEN h", "EXEC"].map(words)).await?;
+    for (command, calls, failed) in
+        [("append", 2, 0), ("strlen", 1, 0), ("lpop", 1, 1), ("hlen", 1, 0), ("eval", 1, 0)]
+    {
+        let stats = field(&mut client, &format!("cmdstat_{command}")).await?;
+        ensure!(
+            stats.starts_with(&format!("calls={calls},"))
+                && stats.ends_with(&format!("failed_calls={failed}")),
+            "{command}: {stats}"
+        );
+    }
+    let slow = client.call(&words("SLOWLOG GET -1")).await?;
+    let name = |entry: &Value| entry.items()?.get(3)?.items()?.first()?.text();
+    let slow: BTreeSet<String> = slow.items().into_iter().flatten().filter_map(name).collect();
+    ensure!(["EVAL", "APPEND", "LPOP", "HLEN"].iter().all(|command| slow.contains(*command)), "{slow:?}");
+    let log = cluster.log(1);
+    ensure!(log.contains("x\\n2030-01-01 ERROR forged") && !log.contains('\x1b'), "{log}");
+    Ok(())
+}
