@@ -34,7 +34,13 @@ const GENERATION: Duration = Duration::from_millis(1200);
 /// Number of registers in use at a time.
 const REGISTERS: u64 = 5;
 /// The counters of a run. Each type of value counts in its own way: see [`counting`].
-const COUNTERS: [&str; 5] = ["c0", "c1", "h0", "l0", "z0"];
+const COUNTERS: [&str; 7] = ["c0", "c1", "h0", "l0", "z0", "s0", "s1"];
+/// Counts by a read and a write, so that a write which meets another state than its script loses increments.
+const COUNTING: &str =
+    "local n = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], n) return n";
+/// The same, after so much work that the script runs again on a copy of the state.
+const COUNTING_SLOWLY: &str = "for i = 1, 600000 do end local n = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], n) return n";
+const READING: &str = "return redis.call('GET', KEYS[1])";
 /// Commands that change collections of all types in many ways. No history has their replies, but the replicas must stay equal.
 const CHURN: [&str; 12] = [
     "HSET churn:h NUMBER text",
@@ -166,6 +172,13 @@ impl ReplySink for Replies {
     fn rewind(&mut self, mark: usize) {
         self.0.truncate(mark);
     }
+    fn draft(&self) -> Box<dyn ReplySink> {
+        Box::new(Replies::default())
+    }
+    fn append_draft(&mut self, draft: Box<dyn ReplySink>) {
+        let draft = (draft as Box<dyn std::any::Any>).downcast::<Replies>();
+        self.0.extend(draft.into_iter().flat_map(|draft| draft.0));
+    }
 }
 
 /// The way in which a command reaches a shard.
@@ -193,8 +206,15 @@ fn counting(key: &str) -> (&'static [&'static str], &'static [&'static str]) {
         "c1" => (&["INCR", "c1"], &["GET", "c1"]),
         "h0" => (&["HINCRBY", "h0", "n", "1"], &["HGET", "h0", "n"]),
         "l0" => (&["RPUSH", "l0", "x"], &["LLEN", "l0"]),
+        "s0" => (&["EVAL", COUNTING, "1", "s0"], &["EVAL", READING, "1", "s0"]),
+        "s1" => (&["EVAL", COUNTING_SLOWLY, "1", "s1"], &["GET", "s1"]),
         _ => (&["ZINCRBY", "z0", "1", "n"], &["ZSCORE", "z0", "n"]),
     }
+}
+
+/// The key of a command.
+pub(crate) fn key_of(argv: &[Vec<u8>]) -> &[u8] {
+    &argv[if argv[0] == b"EVAL" { 3 } else { 1 }]
 }
 
 /// One client.
@@ -338,7 +358,9 @@ impl Client {
     }
 
     async fn count(&mut self) {
-        let key = COUNTERS[self.random.below(COUNTERS.len() as u64) as usize].to_owned();
+        // The short script counts most often.
+        let key = (*COUNTERS.get(self.random.below(COUNTERS.len() as u64 + 4) as usize).unwrap_or(&"s0"))
+            .to_owned();
         let start_ns = self.event();
         // Only with RESP3, a score is not a text.
         let told = match self.ask(counting(&key).0).await {
@@ -537,7 +559,7 @@ pub(crate) async fn awake(suspended: &mut watch::Receiver<BTreeSet<u64>>, server
 async fn serve(node: Node, argv: Vec<Vec<u8>>, way: Way) -> Served {
     let Some(view) = node.view() else { return Served::Hold };
     let command = argv.first().and_then(|name| lookup(name)).expect("a command of the table");
-    let slot = slot_of(&argv[1]);
+    let slot = slot_of(key_of(&argv));
     let Some(me) = node.server().server_id else { return Served::Hold };
     let shards = &view.topology.shards;
     let shard = if way == Way::Misrouted {
@@ -580,6 +602,7 @@ async fn serve(node: Node, argv: Vec<Vec<u8>>, way: Way) -> Served {
                 | SubmitError::TooLarge
                 | SubmitError::NeedsUpgrade(_)
                 | SubmitError::OutOfMemory
+                | SubmitError::Busy(_)
                 | SubmitError::NoSpace,
             ) => {
                 return Served::Told(Told::Refused);

@@ -17,7 +17,7 @@ pub(crate) struct Lines(BTreeMap<(u64, u16), DuplexStream>);
 impl Lines {
     /// Sends a command to the port of the shard that owns its key, or to another port when the server has no replica of that shard.
     pub(crate) async fn exchange(&mut self, machine: u64, process: &Process, argv: &[Vec<u8>]) -> Served {
-        let Some(port) = port_for(process, &argv[1]) else { return Served::Hold };
+        let Some(port) = port_for(process, crate::client::key_of(argv)) else { return Served::Hold };
         let line = (machine, port);
         let stream = self.0.entry(line).or_insert_with(|| {
             let (here, there) = tokio::io::duplex(PIPE_BYTES);

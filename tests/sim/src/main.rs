@@ -10,6 +10,7 @@
 mod bounds;
 mod client;
 mod clock;
+mod detour;
 mod entropy;
 mod judge;
 mod lines;

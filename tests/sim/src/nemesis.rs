@@ -664,6 +664,8 @@ impl Nemesis {
                 if self.random.below(2) == 0 {
                     self.later(0, 30, Later::Isolate(leader));
                     self.later(500, 2000, Later::Heal);
+                } else {
+                    self.directory.detour.store(true, std::sync::atomic::Ordering::Relaxed);
                 }
                 "handover"
             }

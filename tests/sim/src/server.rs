@@ -1,14 +1,15 @@
 //! One machine of the simulation. Its disk and clocks persist, while its process starts and ends.
 
 use crate::clock::MachineClock;
+use crate::detour::Detour;
 use crate::judge::Checker;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum::simulation::ClientPorts;
 use kvorum_cluster::ServerId;
 use kvorum_node::{
-    Answer, Call, CallError, Node, NodeConfig, Observer, PeerRpc, Platform, ReadMode, SnapshotConfig,
-    TimeSource, WalConfig,
+    Answer, Call, CallError, Node, NodeConfig, PeerRpc, Platform, ReadMode, SnapshotConfig, TimeSource,
+    WalConfig,
 };
 use kvorum_raft::disk::MemoryDisk;
 use kvorum_raft::{Clock, Environment, LocalNetwork, Threads};
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -61,19 +63,23 @@ pub(crate) struct Process {
 
 /// The running nodes, by server.
 #[derive(Clone, Default)]
-pub(crate) struct Directory(Arc<Mutex<BTreeMap<u64, Process>>>);
+pub(crate) struct Directory {
+    processes: Arc<Mutex<BTreeMap<u64, Process>>>,
+    /// Set when the next trial of a script is to be followed by a [`Detour`].
+    pub(crate) detour: Arc<AtomicBool>,
+}
 
 impl Directory {
     pub(crate) fn enter(&self, server: u64, process: Process) {
-        self.0.lock().insert(server, process);
+        self.processes.lock().insert(server, process);
     }
 
     pub(crate) fn leave(&self, server: u64) {
-        self.0.lock().remove(&server);
+        self.processes.lock().remove(&server);
     }
 
     pub(crate) fn get(&self, server: u64) -> Option<Process> {
-        self.0.lock().get(&server).cloned()
+        self.processes.lock().get(&server).cloned()
     }
 }
 
@@ -132,7 +138,11 @@ impl Machine {
                 directory: directory.clone(),
             }),
             environment: environment.clone(),
-            observer: Some(Arc::clone(judge) as Arc<dyn Observer>),
+            observer: Some(Arc::new(Detour {
+                machine: self.id,
+                directory: directory.clone(),
+                judge: Arc::clone(judge),
+            })),
             time: self.clock.clone() as Arc<dyn TimeSource>,
             threads: Threads::default(),
             boot_id: format!("{}-{}", self.id, self.boots),
