@@ -213,7 +213,7 @@ impl Workers {
     fn start(python: &Command, log: PathBuf) -> Result<Workers> {
         // `timeout` makes a process group, and ends it even if nothing else does.
         let mut command = Command::new("timeout");
-        command.args(["--kill-after", "5", "300", "sh", "-c", "until \"$0\" \"$@\"; do sleep 0.2; done"]);
+        command.args(["--kill-after", "5", "3600", "sh", "-c", "until \"$0\" \"$@\"; do sleep 0.2; done"]);
         command.arg(python.get_program()).args(python.get_args());
         command.current_dir(python.get_current_dir().context("a directory")?);
         command.envs(python.get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -232,19 +232,23 @@ impl Drop for Workers {
     }
 }
 
+/// Python with these arguments, for a program of a job queue.
+fn queue_python(cluster: &Cluster, arguments: &[&str]) -> Result<Command> {
+    let (mut python, folder) = (Command::new(binary::python()?), workspace().join("tests/compat/programs"));
+    python
+        .args(arguments)
+        .current_dir(&folder)
+        .env("PYTHONPATH", &folder)
+        .env("PYTHONDONTWRITEBYTECODE", "1");
+    python.env("SENTINELS", sentinels(cluster).join(",")).env("RAN", cluster.dir().join("ran"));
+    Ok(python)
+}
+
 /// Runs a producer and workers of a job queue, both with these arguments for Python.
 async fn job_queue(name: &'static str, producer: &str, workers: &[&str]) -> Result<()> {
     let mut cluster = start(Shape::standalone(3, "quorum-fsync")).await?;
-    let (folder, ran) = (workspace().join("tests/compat/programs"), cluster.dir().join("ran"));
-    let addresses = sentinels(&cluster).join(",");
-    let python = |arguments: &[&str]| -> Result<Command> {
-        let mut python = Command::new(binary::python()?);
-        python.args(arguments).current_dir(&folder).env("PYTHONPATH", &folder);
-        python.env("PYTHONDONTWRITEBYTECODE", "1").env("SENTINELS", &addresses).env("RAN", &ran);
-        Ok(python)
-    };
-    let workers = Workers::start(&python(workers)?, cluster.dir().join("workers.log"))?;
-    let mut producer = Program::start(name, python(&[producer])?)?;
+    let workers = Workers::start(&queue_python(&cluster, workers)?, cluster.dir().join("workers.log"))?;
+    let mut producer = Program::start(name, queue_python(&cluster, &[producer])?)?;
     let done = match producer.survives("start").await {
         Ok(()) => lose_leaders(&mut cluster, async |step| producer.survives(step).await).await,
         failed => failed,
@@ -272,6 +276,77 @@ async fn every_job_of_celery_runs() -> Result<()> {
     let options = ["--without-mingle", "--without-gossip", "--concurrency", "2", "--loglevel", "INFO"];
     let worker = [&["-m", "celery", "-A", "celery_jobs", "worker"], &options[..]].concat();
     job_queue("Celery", "celery_jobs.py", &worker).await
+}
+
+/// Fills a queue with `KVORUM_BACKLOG` jobs, starts its workers, and kills the leader when they have run a part.
+async fn backlog(name: &'static str, workers: &[&str]) -> Result<()> {
+    let jobs: u64 =
+        std::env::var("KVORUM_BACKLOG").map_or(Ok(1_000), |jobs| jobs.parse()).context("KVORUM_BACKLOG")?;
+    let mut cluster = start(Shape::standalone(3, "quorum-fsync")).await?;
+    let mut producer =
+        Program::start(name, queue_python(&cluster, &["backlog.py", name, &jobs.to_string()])?)?;
+    while !producer.says("progress: ").await?.ends_with("filled") {}
+    let _workers = Workers::start(&queue_python(&cluster, workers)?, cluster.dir().join("workers.log"))?;
+    let mut killed_at = None;
+    loop {
+        let said = producer.says("progress: ").await?;
+        let Some(ran) =
+            said.strip_suffix(" ran").and_then(|said| said.rsplit(' ').next()?.parse::<u64>().ok())
+        else {
+            break;
+        };
+        if killed_at.is_none() && ran >= jobs / 10 {
+            cluster.kill(cluster.server_of(&cluster.leader(0).await?))?;
+            killed_at = Some(ran);
+        }
+    }
+    let said = producer.ends().await?;
+    ensure!(
+        said.ends_with(": ok") && killed_at.is_some_and(|ran| ran < jobs),
+        "{said}; killed at {killed_at:?}"
+    );
+    eprintln!("programs: {name}: {jobs} jobs: {said}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backlog_of_rq_is_worked_off() -> Result<()> {
+    let options = [
+        "-n",
+        "4",
+        "--worker-class",
+        "rq.SimpleWorker",
+        "--logging-level",
+        "WARNING",
+        "-c",
+        "rq_jobs",
+        "jobs",
+    ];
+    backlog("rq", &[&["-m", "rq.cli", "worker-pool"], &options[..]].concat()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backlog_of_celery_is_worked_off() -> Result<()> {
+    backlog(
+        "celery",
+        &[
+            "-m",
+            "celery",
+            "-A",
+            "celery_jobs",
+            "worker",
+            "--without-mingle",
+            "--without-gossip",
+            "--concurrency",
+            "2",
+        ],
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backlog_of_bullmq_is_worked_off() -> Result<()> {
+    backlog("bullmq", &["backlog.py", "bullmq-worker"]).await
 }
 
 /// Waits until an example, which reports every second, has worked for two seconds.

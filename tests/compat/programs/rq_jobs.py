@@ -21,13 +21,7 @@ SENTINEL = {
 }
 
 
-def main():
-    queue = Queue("jobs", connection=get_redis_from_config({"SENTINEL": SENTINEL}))
-
-    def send(number):
-        # A job that was interrupted by a lost connection is started again.
-        queue.enqueue(jobs.note, number, job_id=f"job-{number}", retry=RetryJob(max=3))
-
+def rescuer(queue):
     seen = collections.Counter()
 
     def rescue(missing):
@@ -53,7 +47,17 @@ def main():
                 count += 1
         return count
 
-    jobs.produce(send, (redis.RedisError, OSError), rescue)
+    return rescue
+
+
+def main():
+    queue = Queue("jobs", connection=get_redis_from_config({"SENTINEL": SENTINEL}))
+
+    def send(number):
+        # A job that was interrupted by a lost connection is started again.
+        queue.enqueue(jobs.note, number, job_id=f"job-{number}", retry=RetryJob(max=3))
+
+    jobs.produce(send, (redis.RedisError, OSError), rescuer(queue))
 
 
 if __name__ == "__main__":
