@@ -148,6 +148,104 @@ async fn a_runaway_makes_others_busy_and_is_killed_without_a_trace() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn runaways_that_read_lock_no_client_out_and_one_kill_ends_them() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    // The key has expired, but not yet by the clock of the log.
+    client.call(&words("SET gone 1 PX 2")).await?;
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    let mut runaways = Vec::new();
+    for _ in 0..6 {
+        let mut runaway = cluster.connect(1, 0).await?;
+        runaway.send(&["EVAL_RO", "redis.call('GET', 'gone') while true do end", "0"]).await?;
+        runaways.push(runaway);
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let began = Instant::now();
+    let mut late = cluster.connect(1, 0).await?;
+    assert_eq!(late.pipeline(&[words("SET k v"), words("SCRIPT KILL")]).await?, [Value::ok(), Value::ok()]);
+    for mut runaway in runaways {
+        ensure!(has_error(&runaway.receive().await?, "Script killed by user"));
+    }
+    ensure!(began.elapsed() < LIMIT / 2);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_script_makes_its_own_client_wait_and_nobody_busy_after_its_reply() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let (mut client, mut other) = (cluster.connect(1, 0).await?, cluster.connect(1, 0).await?);
+    client.call(&words("CONFIG SET busy-reply-threshold 20")).await?;
+    let slow = eval(
+        "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end \
+         redis.call('DEL', 'none') local stop = now() + 0.1 while now() < stop do end",
+        &[],
+    );
+    for _ in 0..5 {
+        client.call(&slow).await?;
+        assert_eq!(other.call(&words("EXISTS n")).await?, Value::Integer(0));
+    }
+    let replies = client.pipeline(&[vec![slow], vec![words("INCR n"); 600]].concat()).await?;
+    assert_eq!(replies[600], Value::Integer(600));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_runaway_does_not_follow_the_leadership() -> Result<()> {
+    let (cluster, mut client) = three(&[]).await?;
+    let mut runaway = Connection::open(&cluster.leader(0).await?).await?;
+    client.call(&words("CONFIG SET busy-reply-threshold 300")).await?;
+    runaway.send(&eval("redis.call('SET', 'k', 'v') while true do end", &[])).await?;
+    until_error(&mut client, "PING", "BUSY ").await?;
+    assert_eq!(client.call(&["FAILOVER"]).await?, Value::ok());
+    ensure!(has_error(&runaway.receive().await?, "TRYAGAIN "));
+    assert_eq!(runaway.call(&words("SETNX k other")).await?, Value::Integer(1));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_scripts_do_not_starve_a_large_write() -> Result<()> {
+    let (cluster, mut client) = three(&[]).await?;
+    let leader = cluster.leader(0).await?;
+    let large = async || -> Result<()> {
+        let mut client = Connection::open(&leader).await?;
+        loop {
+            client.call(&eval("redis.call('SET', 'a', string.rep('x', 1500000))", &[])).await?;
+        }
+    };
+    let write = async {
+        while client.call(&words("EXISTS a")).await? == Value::Integer(0) {}
+        tokio::time::timeout(LIMIT, client.call(&["SET", "b", &"y".repeat(3 << 20)]))
+            .await?
+            .map_err(Into::into)
+    };
+    let reply: Result<Value> = tokio::select! {
+        reply = write => reply,
+        failed = async { tokio::try_join!(large(), large()) } => failed.map(|_| Value::Integer(0)),
+    };
+    assert_eq!(reply?, Value::ok());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_and_scripts_agree_about_the_time() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    let idle = eval("redis.call('DEL', 'none') return redis.call('PTTL', 'k')", &[]);
+    client.pipeline(&[words("SET k v PX 100000"), idle.clone()]).await?;
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    let left = client.pipeline(&[idle, words("PTTL k")]).await?;
+    ensure!(left[0].integer() >= left[1].integer(), "{left:?}");
+
+    // A key expires in each millisecond, so every run of the script meets one that the log has not removed.
+    client.call(&eval("for n = 1, 20000 do redis.call('SET', n, 1, 'PX', n) end", &[])).await?;
+    let count = "local sum = 0 for n = 1, 20000 do sum = sum + redis.call('EXISTS', n) end return sum";
+    let left = client.call(&["EVAL_RO", count, "0"]).await?;
+    ensure!(left.integer() > Some(10_000), "{left:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_limit_takes_back_one_script_and_is_named() -> Result<()> {
     let (_cluster, mut client) = three(&[]).await?;
     client.call(&words("CONFIG SET script-work-limit 15000000 script-memory-limit 2mb")).await?;

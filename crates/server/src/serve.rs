@@ -40,6 +40,9 @@ use tracing::{error, info, warn};
 /// After a replica has left the server, its port redirects clients for this long.
 const REDIRECTED_FOR: Duration = Duration::from_secs(30);
 
+/// How long scripts may go on when their port closes.
+const SCRIPTS_END_AFTER: Duration = Duration::from_secs(1);
+
 /// Why clients cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
@@ -415,9 +418,15 @@ impl Ports {
 }
 
 impl OpenPort {
-    async fn close(self) {
+    async fn close(mut self) {
         drop(self.stop);
-        if let Err(error) = self.task.await {
+        let ended = loop {
+            match tokio::time::timeout(SCRIPTS_END_AFTER, &mut self.task).await {
+                Ok(ended) => break ended,
+                Err(_) => self.shared.replica().iter().for_each(|replica| replica.kill_scripts()),
+            }
+        };
+        if let Err(error) = ended {
             error!(%error, "a listener failed");
         }
     }

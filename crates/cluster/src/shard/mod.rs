@@ -341,8 +341,9 @@ impl ShardMachine {
         let reader = if terms.touches { reader } else { reader.untouching() };
         let outcome = run(&reader, args, out);
         if let Some(supervisor) = terms.supervisor {
-            let refusal =
-                supervisor.halted().map(Refusal::Halted).or(reader.waits_for().map(Refusal::WaitForClock));
+            // The error of a stopped script tells nothing about keys.
+            let waits_for = reader.waits_for().filter(|_| command.transaction || !supervisor.has_stopped());
+            let refusal = supervisor.halted().map(Refusal::Halted).or(waits_for.map(Refusal::WaitForClock));
             refusal.map_or(Ok(()), Err)?;
         }
         if let Err(error) = outcome {

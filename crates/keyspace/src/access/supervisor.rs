@@ -53,6 +53,7 @@ pub struct Supervisor {
     /// Whether a script runs now. The other commands of a transaction are never interrupted.
     in_script: Cell<bool>,
     has_written: Cell<bool>,
+    has_stopped: Cell<bool>,
 }
 
 impl Supervisor {
@@ -63,6 +64,7 @@ impl Supervisor {
             halt: Cell::new(None),
             in_script: Cell::new(false),
             has_written: Cell::new(false),
+            has_stopped: Cell::new(false),
         })
     }
 
@@ -74,6 +76,11 @@ impl Supervisor {
     /// Whether a script has called a write command.
     pub fn has_written(&self) -> bool {
         self.has_written.get()
+    }
+
+    /// Whether a script was killed or has reached a limit.
+    pub fn has_stopped(&self) -> bool {
+        self.has_stopped.get()
     }
 
     pub(crate) fn record_write(&self) {
@@ -100,6 +107,7 @@ impl Supervisor {
         self.in_script.set(false);
         let halt = self.halt.get();
         self.halt.set(halt.filter(|halt| halt.runs_again()));
+        self.has_stopped.set(self.has_stopped.get() || halt.is_some_and(|halt| !halt.runs_again()));
         (result, halt)
     }
 }

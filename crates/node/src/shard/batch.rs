@@ -28,6 +28,8 @@ pub trait ReplySink: Sink + Any + Send {
     fn busy_after(&self) -> Duration {
         Duration::MAX
     }
+    /// A read is about to keep this thread for long.
+    fn begins_long_read(&self) {}
     /// The command waits for a key. Its reply comes through this channel; without the channel, it is lost.
     fn waits(&mut self, _: Waiter) {}
     /// Whether the sink accepts no more replies for now. A batch of reads then ends early, after at least one command.

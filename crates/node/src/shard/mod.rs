@@ -20,7 +20,7 @@ use crate::shard::proposer::{
     submission::{Submission, SubmitError, Upload},
 };
 use crate::shard::state::{ChangeListener, ShardState, Waiting};
-use kvorum_cluster::{Note, ReplicaId, ServerId, ShardId, Topology};
+use kvorum_cluster::{Note, ReplicaId, ServerId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{NullSink, Slot, command::blocking};
 use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
 use parking_lot::Mutex;
@@ -300,15 +300,22 @@ impl Shard {
             return Err(ReadError::NotLeader);
         }
         let mut from = 0;
+        // A script that waits for the clock runs again at the time of its first wait. At a later time it could meet other keys that have just expired.
+        let mut fixed_ms: Option<u64> = None;
         loop {
             if let Err(error) = self.confirm_leadership().await {
                 out.rewind(start);
                 return Err(error);
             }
-            match replica.read(batch, from, |_| replica.clock.now_ms(), out).await {
+            let now_ms = |machine: &ShardMachine| {
+                fixed_ms.map_or_else(|| replica.clock.now_ms(), |fixed_ms| fixed_ms.max(machine.clock_ms()))
+            };
+            match replica.read(batch, from, now_ms, out).await {
                 Ok(()) => return Ok(()),
                 Err(Waiting { command, clock_ms }) => {
                     from = command;
+                    fixed_ms = fixed_ms.or_else(|| batch.runs_lua().then(|| replica.clock.now_ms()));
+                    let clock_ms = fixed_ms.unwrap_or(clock_ms);
                     // The replica may lose the leadership meanwhile, and then it cannot advance the clock: check again.
                     let _ = tokio::time::timeout(CLOCK_TIMEOUT, replica.clock_reaches(clock_ms)).await;
                 }
@@ -405,8 +412,8 @@ impl Shard {
         batch: Batch,
         mut out: Box<dyn ReplySink>,
     ) -> Result<Box<dyn ReplySink>, SubmitError> {
-        let (replica, busy_after) = (&self.0.replica, out.busy_after());
-        if let Some(busy) = replica.scripts.busy(|| busy_after) {
+        let (replica, asker) = (&self.0.replica, (out.author(), out.busy_after()));
+        if let Some(busy) = replica.scripts.busy(|| asker) {
             return Err(SubmitError::Busy(busy));
         }
         // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
@@ -456,7 +463,7 @@ impl Shard {
             // here means that the batch already has an outcome.
             let _ = uploaded.await;
         }
-        self.outcome(replied, &cancellation, busy_after).await
+        self.outcome(replied, &cancellation, asker).await
     }
 
     /// Waits for the outcome of a batch until the write time-out, or until it gets BUSY. The time of long trials does not count, and neither does
@@ -465,20 +472,20 @@ impl Shard {
         &self,
         mut replied: oneshot::Receiver<Result<T, SubmitError>>,
         cancellation: &Cancellation,
-        busy_after: Duration,
+        (client, busy_after): (u64, Duration),
     ) -> Result<T, SubmitError> {
         let scripts = &self.0.replica.scripts;
         let (began, stalled_before) = (tokio::time::Instant::now(), scripts.stalled_in_all());
         let mut left = self.0.write_timeout;
         while !left.is_zero() {
             let until_busy =
-                busy_after.saturating_sub(scripts.stalled().map_or(Duration::ZERO, |(time, _)| time));
+                busy_after.saturating_sub(scripts.stalled(client).map_or(Duration::ZERO, |(time, _)| time));
             match tokio::time::timeout(left.min(until_busy.max(BUSY_INTERVAL)), &mut replied).await {
                 Ok(Ok(outcome)) => return outcome,
                 Ok(Err(_)) => break,
                 Err(_) => {}
             }
-            if let Some(busy) = scripts.busy(|| busy_after).filter(|_| cancellation.cancel()) {
+            if let Some(busy) = scripts.busy(|| (client, busy_after)).filter(|_| cancellation.cancel()) {
                 return Err(SubmitError::Busy(busy));
             }
             let stalled = scripts.stalled_in_all().saturating_sub(stalled_before);
@@ -487,9 +494,14 @@ impl Shard {
         Err(if cancellation.cancel() { SubmitError::TimedOut } else { SubmitError::Unknown })
     }
 
-    /// The error for clients, if a script has kept the shard's writes waiting for at least this long.
-    pub fn busy(&self, threshold: Duration) -> Option<&'static str> {
-        self.0.replica.scripts.busy(|| threshold)
+    /// The error for a client, if another's script has kept the shard's writes waiting for at least this long.
+    pub fn busy(&self, client: u64, threshold: Duration) -> Option<&'static str> {
+        self.0.replica.scripts.busy(|| (client, threshold))
+    }
+
+    /// Kills the long scripts and functions that run now.
+    pub fn kill_scripts(&self) {
+        self.0.replica.scripts.kill_all();
     }
 
     /// Sets those who want to know of changes of data. Only the first call has an effect.

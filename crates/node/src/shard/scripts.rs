@@ -5,6 +5,7 @@
 
 use crate::shard::batch::Batch;
 use crate::shard::clock::LogClock;
+use crate::shard::proposer::submission::Submission;
 use kvorum_cluster::WORK_PER_US;
 use kvorum_keyspace::{Command, Flags, Halt, Supervisor, Surroundings, argv};
 use kvorum_raft::Environment;
@@ -49,8 +50,15 @@ pub(crate) struct Scripts {
 struct Stalls {
     /// The sum of those that are over.
     past: Duration,
-    /// The start of the current one, and whether its script is a function.
-    current: Option<(Duration, bool)>,
+    current: Option<LongTrial>,
+}
+
+#[derive(Clone, Copy)]
+struct LongTrial {
+    since: Duration,
+    is_function: bool,
+    /// The number of its client; 0 when unknown.
+    author: u64,
 }
 
 /// A long script or function that runs.
@@ -136,35 +144,40 @@ impl Scripts {
         Ok(true)
     }
 
+    /// Kills all long scripts and functions.
+    pub(crate) fn kill_all(&self) {
+        self.long.lock().iter().for_each(|script| script.is_killed.store(true, Ordering::Relaxed));
+    }
+
     /// A long trial of this batch begins.
-    pub(crate) fn stall(&self, batch: &Batch) -> Stall<'_> {
+    pub(crate) fn stall(&self, Submission { batch, out, .. }: &Submission) -> Stall<'_> {
         let is_function = batch.iter().any(|item| item.command.flags.has(Flags::CALLS_FUNCTION));
-        self.stall.lock().current = Some((self.environment.now(), is_function));
+        self.stall.lock().current =
+            Some(LongTrial { since: self.environment.now(), is_function, author: out.author() });
         self.is_stalled.store(true, Ordering::Relaxed);
         Stall(self)
     }
 
-    /// How long the current long trial has run, and the error of other clients when that is too long.
-    #[inline]
-    pub(crate) fn stalled(&self) -> Option<(Duration, &'static str)> {
-        if !self.is_stalled.load(Ordering::Relaxed) {
-            return None;
-        }
-        let (since, is_function) = self.stall.lock().current?;
-        Some((self.environment.now().saturating_sub(since), busy(is_function)))
+    /// How long the current long trial has run, and the error of this client when that is too long. The trial's own client gets none.
+    pub(crate) fn stalled(&self, client: u64) -> Option<(Duration, &'static str)> {
+        let trial = self.stall.lock().current.filter(|trial| client == 0 || trial.author != client)?;
+        Some((self.environment.now().saturating_sub(trial.since), busy(trial.is_function)))
     }
 
-    /// The error for other clients, if a long trial has run for at least `threshold`.
+    /// The error for a client, if a long trial has run for at least a threshold. `asker` returns both.
     #[inline]
-    pub(crate) fn busy(&self, threshold: impl FnOnce() -> Duration) -> Option<&'static str> {
-        self.stalled().filter(|(time, _)| *time >= threshold()).map(|(_, error)| error)
+    pub(crate) fn busy(&self, asker: impl FnOnce() -> (u64, Duration)) -> Option<&'static str> {
+        let (client, threshold) = self.is_stalled.load(Ordering::Relaxed).then(asker)?;
+        self.stalled(client).filter(|(time, _)| *time >= threshold).map(|(_, error)| error)
     }
 
     /// The time of all long trials so far.
     pub(crate) fn stalled_in_all(&self) -> Duration {
         let stalls = self.stall.lock();
         stalls.past
-            + stalls.current.map_or(Duration::ZERO, |(since, _)| self.environment.now().saturating_sub(since))
+            + stalls
+                .current
+                .map_or(Duration::ZERO, |trial| self.environment.now().saturating_sub(trial.since))
     }
 
     /// The hash of the source or the name in a packed command, and its place among the writers.
@@ -202,7 +215,7 @@ impl Scripts {
 impl Drop for Stall<'_> {
     fn drop(&mut self) {
         let mut stalls = self.0.stall.lock();
-        let since = stalls.current.take().map(|(since, _)| since);
+        let since = stalls.current.take().map(|trial| trial.since);
         stalls.past += since.map_or(Duration::ZERO, |since| self.0.environment.now().saturating_sub(since));
         self.0.is_stalled.store(false, Ordering::Relaxed);
     }

@@ -2,7 +2,7 @@
 
 use crate::client::{monitor, script_calls};
 use crate::port::backend::own;
-use crate::port::{OpenPort, Port};
+use crate::port::{OpenPort, Port, throttle};
 use crate::resp::{Protocol, RespSink};
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{Tally, clock};
@@ -347,6 +347,10 @@ impl ReplySink for BatchOutcome {
 
     fn busy_after(&self) -> Duration {
         self.port().map_or(Duration::MAX, |port| port.settings.busy_after())
+    }
+
+    fn begins_long_read(&self) {
+        throttle::give_way();
     }
 
     fn waits(&mut self, waiter: Waiter) {

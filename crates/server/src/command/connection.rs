@@ -66,7 +66,9 @@ const HELLO_NO_AUTH: Error = Error::new(
 
 fn ping(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     // As in Redis, this is how a client finds out that a script has to be killed.
-    if let Some(busy) = place.replica.and_then(|replica| replica.busy(place.port.settings.busy_after())) {
+    if let Some(busy) =
+        place.replica.and_then(|replica| replica.busy(session.client.id, place.port.settings.busy_after()))
+    {
         return Err(Error::new(busy));
     }
     match args {

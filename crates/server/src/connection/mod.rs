@@ -51,7 +51,7 @@ use crate::port::backend::{Backend, Failure};
 use crate::port::last_led::{LastLed, Noted};
 use crate::port::memory::Occupant;
 use crate::port::route::{self, Decision, Executor};
-use crate::port::throttle::ThrottlePermit;
+use crate::port::throttle::{self, ThrottlePermit};
 use crate::port::{OpenPort, Port, PortContext};
 use crate::resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use crate::stats::clock;
@@ -346,12 +346,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     async fn take_turn(&mut self) -> bool {
         let mut place = self.permit.take_place();
         let mut turn = pin!(self.turn());
-        poll_fn(|cx| {
-            let turned = turn.as_mut().poll(cx);
-            place = None;
-            turned
-        })
-        .await
+        poll_fn(|cx| throttle::step(place.take(), || turn.as_mut().poll(cx))).await
     }
 
     /// Takes outcomes, reads from the socket and writes to it, as far as that is possible without waiting.

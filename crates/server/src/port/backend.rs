@@ -183,8 +183,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Sets the bytes for the data of this server.
     fn set_data_memory(&self, bytes: u64);
 
-    /// The error for clients, if a script has kept the shard's writes waiting for at least this long.
-    fn busy(&self, threshold: Duration) -> Option<&'static str>;
+    /// The error for a client, if another's script has kept the shard's writes waiting for at least this long.
+    fn busy(&self, client: u64, threshold: Duration) -> Option<&'static str>;
 
     /// Number of commands that waited for a key and were served here so far.
     fn served_waiters(&self) -> u64;
@@ -215,6 +215,11 @@ impl NodeBackend {
     /// The node must have a view of its cluster. It has one as soon as it has replicas.
     pub(crate) fn new(node: &Node, shard: Shard) -> NodeBackend {
         NodeBackend { node: node.clone(), shard, view: node.views() }
+    }
+
+    /// Kills the long scripts and functions that run now.
+    pub(crate) fn kill_scripts(&self) {
+        self.shard.kill_scripts();
     }
 }
 
@@ -337,8 +342,8 @@ impl Backend for NodeBackend {
         self.node.set_data_memory(bytes);
     }
 
-    fn busy(&self, threshold: Duration) -> Option<&'static str> {
-        self.shard.busy(threshold)
+    fn busy(&self, client: u64, threshold: Duration) -> Option<&'static str> {
+        self.shard.busy(client, threshold)
     }
 
     fn served_waiters(&self) -> u64 {

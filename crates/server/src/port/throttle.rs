@@ -7,8 +7,9 @@
 //! because the bytes stay in the kernel.
 //!
 //! A connection keeps its place for one step of its task, not until its requests are answered. So no place is taken
-//! while a connection waits for a disk, a peer or a leader.
+//! while a connection waits for a disk, a peer or a leader. A long read [gives its place up](give_way), too.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -20,6 +21,27 @@ const THROUGH: usize = 4;
 
 /// A connection that was silent for this long has to wait like a newly accepted one.
 const SILENCE: Duration = Duration::from_secs(1);
+
+thread_local! {
+    /// The place of the connection whose step runs on this thread.
+    static PLACE: Cell<Option<OwnedSemaphorePermit>> = const { Cell::new(None) };
+}
+
+/// Runs one step of a connection, and frees its place.
+pub(crate) fn step<T>(place: Option<OwnedSemaphorePermit>, run: impl FnOnce() -> T) -> T {
+    if place.is_none() {
+        return run();
+    }
+    PLACE.set(place);
+    let result = run();
+    give_way();
+    result
+}
+
+/// Frees the place of the [`step`] that runs on this thread.
+pub(crate) fn give_way() {
+    PLACE.take();
+}
 
 /// The queue of a port for new and long idle connections.
 #[derive(Clone, Debug)]

@@ -261,7 +261,7 @@ impl Backend for Scripted {
 
     fn publish(&self, _: &Publication) {}
 
-    fn busy(&self, _: Duration) -> Option<&'static str> {
+    fn busy(&self, _: u64, _: Duration) -> Option<&'static str> {
         None
     }
 

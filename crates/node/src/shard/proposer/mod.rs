@@ -116,6 +116,8 @@ struct Uploads {
     running: Option<BoxFuture<'static, (Submission, Result<(), UploadError>)>>,
     /// The chunks of a trial have displaced those of the running upload.
     is_displaced: bool,
+    /// No new batch is taken until the uploads are over, so that large trials cannot displace them for ever.
+    goes_first: bool,
 }
 
 impl Uploads {
@@ -190,7 +192,7 @@ impl Proposer {
                     }
                 }
                 () = timeout.as_mut(), if linger.is_on() => linger.give_up(),
-                received = submissions.recv_many(&mut waiting, QUEUE_BATCHES), if waiting.len() < QUEUE_BATCHES => {
+                received = submissions.recv_many(&mut waiting, QUEUE_BATCHES), if waiting.len() < QUEUE_BATCHES && !uploads.goes_first => {
                     if received == 0 {
                         break;
                     }
@@ -246,7 +248,7 @@ impl Proposer {
             }
             // Clients that were answered together send their next requests together. Their connections are ready to run, and
             // submit before this task runs again.
-            let has_company = waiting.iter().any(|submission| submission.has_company);
+            let has_company = !uploads.goes_first && waiting.iter().any(|submission| submission.has_company);
             let mut before = 0;
             while in_flight.is_empty() && has_company && waiting.len() > before {
                 before = waiting.len();
@@ -299,6 +301,7 @@ impl Proposer {
                         trial_in_flight = true;
                     } else {
                         linger.give_up();
+                        self.begin_uploads(&mut uploads, &mut waiting);
                         tokio::task::yield_now().await;
                     }
                     continue;
@@ -322,17 +325,17 @@ impl Proposer {
         uploads.waiting.extend(waiting.extract_if(.., |submission| submission.wants_upload()));
         uploads.waiting.retain(|submission| !submission.is_unwanted());
         // The chunks of another upload would displace those of an uploaded write that is not proposed yet.
-        if uploads.running.is_some() || waiting.iter().any(Submission::is_uploaded) {
-            return;
-        }
-        while let Some(submission) = uploads.waiting.pop_front() {
-            if !self.has_memory_for(&submission.batch) {
-                submission.out_of_memory();
-                continue;
+        while uploads.running.is_none()
+            && !uploads.waiting.is_empty()
+            && !waiting.iter().any(Submission::is_uploaded)
+            && let Some(submission) = uploads.waiting.pop_front()
+        {
+            match self.has_memory_for(&submission.batch) {
+                true => uploads.running = Some(Box::pin(self.uploader().run(submission))),
+                false => submission.out_of_memory(),
             }
-            uploads.running = Some(Box::pin(self.uploader().run(submission)));
-            return;
         }
+        uploads.goes_first &= uploads.running.is_some();
     }
 
     fn uploader(&self) -> Uploader {

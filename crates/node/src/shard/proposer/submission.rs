@@ -52,7 +52,7 @@ pub enum SubmitError {
     NoSpace,
     /// Definite: no command ran, because a large one does not fit into the memory of the servers.
     OutOfMemory,
-    /// Definite: no command ran, because a script keeps the shard busy. Each gets this error.
+    /// Definite: no command ran, because a script keeps the shard busy, or was ended by a change of leader. Each gets this error.
     Busy(&'static str),
 }
 
@@ -101,6 +101,11 @@ impl Submission {
         // The next leader may have room on its disk.
         batch.refuse_growth(false);
         let _ = reply.send(Err(SubmitError::NotLeader(batch, out)));
+    }
+
+    pub(crate) fn interrupted(self) {
+        let error = "TRYAGAIN The leader changed while a script ran";
+        let _ = self.reply.send(Err(SubmitError::Busy(error)));
     }
 
     pub(crate) fn too_large(self) {

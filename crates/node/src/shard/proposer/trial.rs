@@ -12,6 +12,10 @@ use kvorum_cluster::{EntryBuilder, Header};
 use kvorum_keyspace::Halt;
 use kvorum_raft::wal::Purpose;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+/// A script that has run for longer is not passed on to the next leader, because it may be a runaway.
+const PASSED_ON: Duration = Duration::from_millis(100);
 
 /// Number of waiting batches for the next entry, and whether it needs a trial. An entry has a trial or an uploaded write, not both.
 pub(super) fn next_entry(waiting: &[Submission], level: u16) -> (usize, bool) {
@@ -56,7 +60,7 @@ impl Proposer {
             if tried.batches > 0 {
                 return tried;
             }
-            stall = Some(self.replica.scripts.stall(&taken[0].batch));
+            stall = Some(self.replica.scripts.stall(&taken[0]));
             let status = self.group.status();
             let term = status.borrow().term;
             let leads = move || {
@@ -73,13 +77,18 @@ impl Proposer {
             return None;
         };
         if halt == Some(Halt::Deposed) {
+            if self.replica.scripts.stalled(0).is_some_and(|(time, _)| time > PASSED_ON) {
+                taken.remove(0).interrupted();
+            }
             taken.into_iter().for_each(Submission::not_leader);
             return None;
         }
         waiting.splice(..0, taken.split_off(batches));
         taken.retain(|submission| submission.cancellation.start());
         if is_idle && is_leased || taken.is_empty() {
-            self.replica.answer_tried(taken);
+            // No client gets BUSY after the script's reply.
+            drop(stall);
+            self.replica.answer_tried(taken, header.clock_ms);
             return None;
         }
         let is_large = parts.parts().len() > self.chunk_bytes;
@@ -89,11 +98,14 @@ impl Proposer {
         }
         self.replica.after_trial().await;
         if is_large {
-            stall.get_or_insert_with(|| self.replica.scripts.stall(&taken[0].batch));
+            stall.get_or_insert_with(|| self.replica.scripts.stall(&taken[0]));
             uploads.is_displaced = uploads.running.is_some();
+            uploads.goes_first |= uploads.is_displaced || waiting.iter().any(Submission::is_uploaded);
             waiting.iter_mut().for_each(Submission::upload_again);
         }
-        match self.guarded(header, next_index, parts.parts(), is_large).await {
+        let entry = self.guarded(header, next_index, parts.parts(), is_large).await;
+        drop(stall);
+        match entry {
             Ok(entry) => Some((taken.len(), self.send(entry, Pending::new(taken)).await)),
             Err(error) => {
                 taken.into_iter().for_each(match error {

@@ -44,6 +44,8 @@ pub(crate) struct ShardState {
     machine: StateLock<ShardMachine>,
     /// Held during a long read. Each takes a thread and much memory, so a shard runs one at a time.
     long_read: tokio::sync::Mutex<()>,
+    /// The same for long scripts that only read. Several may run, so that a runaway delays no other script.
+    long_scripts: tokio::sync::Semaphore,
     pub(crate) clock: Arc<LogClock>,
     /// Copy of the machine's clock for tasks that wait for it.
     applied_clock_ms: AtomicU64,
@@ -100,6 +102,7 @@ impl ShardState {
             scripts: Scripts::new(platform.environment.clone(), Arc::clone(&clock)),
             machine: StateLock::default(),
             long_read: tokio::sync::Mutex::default(),
+            long_scripts: tokio::sync::Semaphore::new(read::LONG_SCRIPTS),
             clock,
             applied_clock_ms: AtomicU64::new(0),
             next_deadline_ms: AtomicU64::new(u64::MAX),

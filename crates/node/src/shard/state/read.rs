@@ -17,6 +17,9 @@ use std::time::Duration;
 /// Longer than any read holds the lock, and most commands in the log.
 const LONG_WAIT: Duration = Duration::from_millis(100);
 
+/// Number of long scripts that read at a time.
+pub(super) const LONG_SCRIPTS: usize = 8;
+
 /// Number of commands whose data are fetched from memory together.
 const FETCHED: usize = 16;
 
@@ -49,6 +52,22 @@ impl ShardState {
                     }
                     from = n + 1;
                 }
+                Err(Pause::LongScript(n)) => {
+                    let _turn = self.long_scripts.acquire().await;
+                    match self.read_long_script(
+                        self.with(ShardMachine::frozen),
+                        batch,
+                        (n, false),
+                        &now_ms,
+                        out,
+                    ) {
+                        Err(Pause::Clock(waiting)) => return Err(waiting),
+                        Err(_) => self.refuse_write(&batch.item(n), out),
+                        Ok(()) if out.is_full() => return Ok(()),
+                        Ok(()) => {}
+                    }
+                    from = n + 1;
+                }
                 Err(Pause::Writes(n)) => {
                     self.refuse_write(&batch.item(n), out);
                     from = n + 1;
@@ -68,7 +87,8 @@ impl ShardState {
     ) -> Result<(), Pause> {
         let (mut next, mut work) = (from, 0);
         while next < batch.len() {
-            let (command, busy) = (batch.command(next), self.scripts.busy(|| out.busy_after()));
+            let (command, busy) =
+                (batch.command(next), self.scripts.busy(|| (out.author(), out.busy_after())));
             // Other commands do not share a script's hold of the lock.
             let end = batch.len().min(next + if busy.is_some() { 1 } else { READ_SLICE });
             let is_alone =
@@ -142,6 +162,7 @@ impl ShardState {
         let machine = self.with(ShardMachine::frozen);
         let terms = machine.terms(now_ms(&machine));
         let mut watch = Stopwatch::start(out.slow_after());
+        out.begins_long_read();
         let outcome = block_in_place(|| {
             let outcome = read_one(&machine, batch, n, terms, out);
             drop(machine);
@@ -162,30 +183,54 @@ impl ShardState {
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Pause> {
-        let run = |machine: &ShardMachine, place| {
-            let (mut draft, mut watch) = (out.draft(), Stopwatch::start(out.slow_after()));
-            let limit = machine.keyspace().limits().supervised_time;
-            let supervisor = self.scripts.supervise(batch.command(n), Terms { limit, leads, place });
-            let runner = |work: &mut dyn FnMut()| block_in_place(work);
-            let terms = ReadTerms { supervisor: Some(&supervisor), runner, ..machine.terms(now_ms(machine)) };
-            read_one(machine, batch, n, terms, &mut *draft)?;
-            watch.ran(batch, n, true, &mut *draft);
-            Ok(draft)
-        };
         let item = batch.item(n);
         let argv = item.argv().expect("a batch holds what it packed itself");
-        let mut outcome =
-            match item.command.transaction && machine.is_long(item.command, item.db, (&argv, None), &mut 0) {
-                true => Err(Refusal::Halted(Halt::Long)),
-                false => run(&machine, Place::Locked(Duration::MAX)),
-            };
-        if matches!(outcome, Err(Refusal::Halted(Halt::Long))) {
-            let frozen = machine.frozen();
-            drop(machine);
-            outcome = block_in_place(move || run(&frozen, Place::Copy(Rc::new(|| true))));
+        if !item.command.transaction || !machine.is_long(item.command, item.db, (&argv, None), &mut 0) {
+            match self.run_script(&machine, Place::Locked(Duration::MAX), batch, (n, leads), &now_ms, out) {
+                Err(Pause::LongScript(_)) => {}
+                outcome => return outcome,
+            }
         }
-        match outcome {
-            Ok(draft) => out.append_draft(draft),
+        let _turn = self.long_scripts.try_acquire().map_err(|_| Pause::LongScript(n))?;
+        let frozen = machine.frozen();
+        drop(machine);
+        self.read_long_script(frozen, batch, (n, leads), now_ms, out)
+    }
+
+    fn read_long_script(
+        &self,
+        frozen: ShardMachine,
+        batch: &Batch,
+        command: (usize, bool),
+        now_ms: impl Fn(&ShardMachine) -> u64,
+        out: &mut dyn ReplySink,
+    ) -> Result<(), Pause> {
+        out.begins_long_read();
+        block_in_place(move || {
+            self.run_script(&frozen, Place::Copy(Rc::new(|| true)), batch, command, now_ms, out)
+        })
+    }
+
+    fn run_script(
+        &self,
+        machine: &ShardMachine,
+        place: Place,
+        batch: &Batch,
+        (n, leads): (usize, bool),
+        now_ms: impl Fn(&ShardMachine) -> u64,
+        out: &mut dyn ReplySink,
+    ) -> Result<(), Pause> {
+        let (mut draft, mut watch) = (out.draft(), Stopwatch::start(out.slow_after()));
+        let limit = machine.keyspace().limits().supervised_time;
+        let supervisor = self.scripts.supervise(batch.command(n), Terms { limit, leads, place });
+        let runner = |work: &mut dyn FnMut()| block_in_place(work);
+        let terms = ReadTerms { supervisor: Some(&supervisor), runner, ..machine.terms(now_ms(machine)) };
+        match read_one(machine, batch, n, terms, &mut *draft) {
+            Ok(()) => {
+                watch.ran(batch, n, true, &mut *draft);
+                out.append_draft(draft);
+            }
+            Err(Refusal::Halted(Halt::Long)) => return Err(Pause::LongScript(n)),
             Err(Refusal::Halted(_)) => return Err(Pause::Writes(n)),
             Err(refusal) => answered(Err(refusal), n, out)?,
         }
@@ -232,6 +277,8 @@ pub(crate) enum Pause {
     Locked(usize),
     /// The read would hold up other tasks.
     Long(usize),
+    /// A long script needs a turn.
+    LongScript(usize),
     /// A script wants to write.
     Writes(usize),
 }

@@ -125,10 +125,13 @@ impl ShardState {
         Ok(())
     }
 
-    /// Answers the batches of an [idle](Tried::is_idle) trial.
-    pub(crate) fn answer_tried(&self, mut submissions: Vec<Submission>) {
+    /// Answers the batches of an [idle](Tried::is_idle) trial, whose clock was `clock_ms`.
+    pub(crate) fn answer_tried(&self, mut submissions: Vec<Submission>, clock_ms: u64) {
         let machine = self.machine.read();
-        let terms = machine.terms(machine.clock_ms());
+        // Only the entries of a new leader can have brought a key that expires before the trial's time.
+        let terms = Some(machine.terms(clock_ms.max(machine.clock_ms())))
+            .filter(|terms| !terms.in_doubt)
+            .unwrap_or_else(|| machine.terms(machine.clock_ms()));
         for Submission { batch, out, drafts, .. } in &mut submissions {
             let (mut watch, mut work) = (Stopwatch::start(out.slow_after()), 0);
             for (n, item) in batch.iter().enumerate() {
