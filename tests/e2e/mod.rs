@@ -25,6 +25,7 @@ mod interfaces;
 mod jepsen;
 mod large_values;
 mod leader_kill;
+mod leader_port;
 mod leak;
 mod lua;
 mod membership;

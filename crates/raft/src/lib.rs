@@ -47,7 +47,7 @@ pub use state_machine::{Committed, Fatal, Image, Machine};
 pub use transport::{
     Answer, Append, Connector, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Handshake, Identity, Inbound, Link,
     LinkError, LocalNetwork, LocalTransport, MeetError, NetworkFaults, NoteTaker, PeerIncoming, PeerService,
-    TcpConfig, TcpTransport, Transport, peer_port_files,
+    RELAY_TAKEN, TcpConfig, TcpTransport, Transport, open_relay, peer_port_files,
 };
 pub use types::Member;
 pub use types::status::{GroupStats, Position, ProposeError, Role, Status};

@@ -5,6 +5,7 @@
 
 use crate::client::pubsub::Channels;
 use crate::connection::PortState;
+use crate::connection::leader_port::{self, LeaderPort};
 use crate::connection::listener::{self, listen};
 use crate::monitoring::console::{Console, OpenPorts, Span};
 use crate::monitoring::http;
@@ -54,13 +55,21 @@ pub enum ServeError {
         /// The error of the operating system.
         source: io::Error,
     },
+    /// The unix socket cannot be opened.
+    #[error("listening on the unix socket {path}: {source}")]
+    UnixSocket {
+        /// Its path.
+        path: String,
+        /// The error of the operating system.
+        source: io::Error,
+    },
 }
 
 /// Serves clients of the node until `shutdown` resolves. Then it accepts no more connections, finishes the requests received so
 /// far, and returns. The node keeps running; the caller stops it afterwards.
 ///
 /// # Errors
-/// [`ServeError::Listen`] when a port cannot be opened.
+/// When a port cannot be opened.
 pub fn serve(
     node: Node,
     config: Config,
@@ -110,6 +119,15 @@ async fn serve_until(
         }
         None => None,
     };
+    leader_port::take_relays(&node, &open);
+    let (close_leader_port, closed) = watch::channel(());
+    let leader_port = LeaderPort {
+        node: node.clone(),
+        ports: Arc::clone(&open),
+        settings: Arc::clone(&settings),
+        allowance: Arc::clone(&allowance),
+    };
+    let leader_port = open_leader_port(leader_port, closed)?;
     let watching = AbortOnDrop(tokio::spawn(Arc::clone(&console).run()));
     let all_ports: Arc<AllPorts> = Arc::default();
     forwarded::run_forwarded(&node, &allowance, &all_ports);
@@ -160,7 +178,8 @@ async fn serve_until(
     if let Some(sentinel) = sentinel {
         sentinel.close().await;
     }
-    ports.close().await;
+    drop(close_leader_port);
+    let _ = tokio::join!(ports.close(), leader_port);
     // Closed last, so that monitoring can follow the shutdown.
     drop(http);
     served
@@ -180,6 +199,28 @@ fn resources(node: &Node, settings: &Settings) -> Resources {
         data_bytes: shards.iter().map(Shard::used_bytes).sum(),
         client_bytes: settings.maxmemory_clients.get().bytes(process::usable_memory_bytes),
     }
+}
+
+/// Opens the leader port and the unix socket, as far as they are configured. They close when `stopped` does.
+fn open_leader_port(port: LeaderPort, stopped: watch::Receiver<()>) -> Result<JoinHandle<()>, ServeError> {
+    let runtime = port.node.runtime_of_first_shard().clone();
+    let _there = runtime.enter();
+    let config = &port.settings.start;
+    let address = SocketAddr::new(config.bind, config.leader_port);
+    let is_optional =
+        |error: &io::Error| config.leader_port_optional && error.kind() == io::ErrorKind::AddrInUse;
+    let tcp = match (config.leader_port > 0).then(|| listener::open(address)).transpose() {
+        Ok(tcp) => tcp.inspect(|_| info!(%address, "serving clients of the leader")),
+        Err(source) if is_optional(&source) => {
+            warn!(%address, "another program has the leader port, so there is none");
+            None
+        }
+        Err(source) => return Err(ServeError::Listen { address, source }),
+    };
+    let mode = config.unix_socket_mode().filter(|_| !config.unixsocket.is_empty());
+    let unix = mode.map(|mode| leader_port::open_unix(config.unixsocket.as_ref(), mode)).transpose();
+    let unix = unix.map_err(|source| ServeError::UnixSocket { path: config.unixsocket.clone(), source })?;
+    Ok(tokio::spawn(port.listen((tcp, unix), stopped)))
 }
 
 /// Opens the Sentinel port and announces it to the other servers.

@@ -11,19 +11,22 @@ use crate::membership::meta::META_GROUP;
 use crate::peer::console::AnswersConsole;
 use crate::peer::forward::{ForwardError, ForwardedReplies, RunsForwarded};
 use crate::peer::publish::Publication;
+use crate::peer::relay::ClientAddresses;
 use crate::peer::rpc::CallError;
 use crate::peer::versions::Build;
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use futures::future::BoxFuture;
-use kvorum_cluster::{ReplicaId, ServerId, ShardId, View};
+use kvorum_cluster::{ReplicaId, ServerId, ShardId, Topology, View};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::GroupId;
 use kvorum_raft::metrics::Metrics;
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
 
@@ -134,6 +137,24 @@ impl Node {
         batch: Batch,
     ) -> Result<ForwardedReplies, ForwardError> {
         self.0.forwarder.forward(shard, database, protocol, batch).await
+    }
+
+    /// Opens a connection that carries the bytes of a client to the data port of a server.
+    ///
+    /// # Errors
+    /// When that server cannot be reached, or does not lead.
+    pub async fn open_relay(
+        &self,
+        topology: &Topology,
+        server: ServerId,
+        addresses: ClientAddresses,
+    ) -> io::Result<TcpStream> {
+        self.0.relays.open(topology, server, addresses).await
+    }
+
+    /// Sets what takes such connections from other servers. It writes [`RELAY_TAKEN`](crate::RELAY_TAKEN), or drops the stream. Only the first call has an effect.
+    pub fn on_relay(&self, take: impl Fn(TcpStream, ClientAddresses) + Send + Sync + 'static) {
+        let _ = self.0.relays.handler.set(Box::new(take));
     }
 
     /// Sets what answers the console's questions of other servers. Only the first call has an effect.

@@ -30,6 +30,7 @@ use crate::peer::forward::Forwarder;
 use crate::peer::handshake::Greetings;
 use crate::peer::liveness::Peers;
 use crate::peer::publish::Publisher;
+use crate::peer::relay::Relays;
 use crate::shard::clock::WallClocks;
 use kvorum_raft::Host;
 use kvorum_raft::wal::Wal;
@@ -65,6 +66,7 @@ pub(crate) struct Inner {
     pub(crate) greetings: Arc<Greetings>,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) forwarder: Arc<Forwarder>,
+    pub(crate) relays: Arc<Relays>,
     pub(crate) console: Arc<Console>,
     /// `None` when the caller owns the runtime.
     runtimes: Mutex<Option<Runtimes>>,

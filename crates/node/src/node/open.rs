@@ -25,6 +25,7 @@ use crate::peer::forward::Forwarder;
 use crate::peer::handshake::Greetings;
 use crate::peer::liveness::Peers;
 use crate::peer::publish::Publisher;
+use crate::peer::relay::Relays;
 use crate::platform::Platform;
 use crate::shard::clock::WallClocks;
 use kvorum_cluster::NewerLevel;
@@ -151,6 +152,7 @@ impl Node {
             Arc::clone(&shards),
             Arc::clone(&peers),
         ));
+        let relays = Arc::new(Relays::new(local.config()));
         let console = Arc::new(Console::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&peers)));
         announcements.register();
         greetings.register(&host);
@@ -178,6 +180,7 @@ impl Node {
             greetings,
             publisher,
             forwarder,
+            relays,
             console,
             runtimes: Mutex::new(None),
         })))

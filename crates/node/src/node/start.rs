@@ -92,7 +92,12 @@ impl Node {
             .initial_connection_window_size(2 * STREAM_WINDOW_BYTES)
             .add_service(self.0.host.peer_service())
             .add_service(AdminService::new(self.clone()).into_server());
-        let incoming = self.0.host.peer_incoming(listener);
+        let (relays, views) = (Arc::clone(&self.0.relays), Arc::clone(&self.0.views));
+        let incoming = self.0.host.peer_incoming(listener).on_relay(move |stream, relay| {
+            if let Some(view) = views.current() {
+                relays.accept(&view.topology, stream, &relay);
+            }
+        });
         self.0.lifecycle.spawn(async move {
             if let Err(error) = routes.serve_with_incoming(incoming.into_stream()).await {
                 error!(%error, "the peer listener ended");

@@ -7,5 +7,6 @@ pub(crate) mod forward;
 pub(crate) mod handshake;
 pub(crate) mod liveness;
 pub(crate) mod publish;
+pub(crate) mod relay;
 pub(crate) mod rpc;
 pub(crate) mod versions;

@@ -24,7 +24,7 @@ use tokio::{
 };
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
-use super::FRAME_BYTES;
+use super::{FRAME_BYTES, relay};
 
 /// The first bytes of a connection; the last byte is the version. HTTP/2 begins with `PRI`.
 const MAGIC: [u8; 8] = *b"KVORUM\x00\x01";
@@ -84,17 +84,24 @@ pub(super) async fn open(mut stream: TcpStream, open: &Open) -> Result<(Connecti
     Connection::new(stream).greeted().await
 }
 
-/// Whether an accepted stream carries these messages, and not HTTP/2. No byte of the stream is consumed. Fails if it is
-/// neither, or does not show that in time.
-pub(super) async fn is_framed(stream: &TcpStream) -> io::Result<bool> {
+/// What a connection to the peer port carries.
+pub(super) enum Kind {
+    Framed,
+    Relay,
+    Grpc,
+}
+
+/// The kind of an accepted stream. No byte of the stream is consumed. Fails if it has none, or does not show it in time.
+pub(super) async fn kind_of(stream: &TcpStream) -> io::Result<Kind> {
     const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let looking = async {
         let mut first = [0; PREFACE.len()];
         loop {
             let bytes = stream.peek(&mut first).await?;
             match &first[..bytes] {
-                [byte, ..] if *byte == MAGIC[0] => return Ok(true),
-                whole if whole == PREFACE => return Ok(false),
+                [byte, ..] if *byte == MAGIC[0] => return Ok(Kind::Framed),
+                [byte, ..] if *byte == relay::MAGIC[0] => return Ok(Kind::Relay),
+                whole if whole == PREFACE => return Ok(Kind::Grpc),
                 // A peek does not wait for more bytes.
                 part if bytes > 0 && PREFACE.starts_with(part) => {
                     tokio::time::sleep(GREETING_TIMEOUT / 20).await
@@ -106,7 +113,7 @@ pub(super) async fn is_framed(stream: &TcpStream) -> io::Result<bool> {
     tokio::time::timeout(GREETING_TIMEOUT, looking).await?
 }
 
-/// Reads the greeting of a stream that [`is_framed`], and answers it with the result of `evaluate`, which may be a
+/// Reads the greeting of a stream of [`Kind::Framed`], and answers it with the result of `evaluate`, which may be a
 /// refusal.
 pub(super) async fn accept(
     mut stream: TcpStream,
@@ -340,7 +347,7 @@ mod tests {
         let greeting = Open { lane: Lane::Append.into(), cluster, from: 1, to: 2, ..Open::default() };
         let opening = tokio::spawn(async move { open(stream, &greeting).await });
         let (accepted, _) = listener.accept().await.unwrap();
-        assert!(is_framed(&accepted).await.unwrap());
+        assert!(matches!(kind_of(&accepted).await, Ok(Kind::Framed)));
         let (accepted, open) = accept(accepted, |open| {
             assert_eq!((open.cluster.as_str(), open.from, open.to), ("c", 1, 2));
             Opened::default()

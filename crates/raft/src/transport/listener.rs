@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures::Stream;
-use kvorum_proto::peer::Open;
+use kvorum_proto::peer::{Open, Relay};
 use rustix::process::{Resource, getrlimit};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -23,7 +23,7 @@ use tokio::{
 };
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-use super::{Inbound, framed, tcp::receive};
+use super::{Inbound, framed, framed::Kind, relay, tcp::receive};
 
 /// Pause after a connection could not be accepted, for example because no file descriptor was free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -47,11 +47,13 @@ pub struct PeerIncoming {
     /// Limit of the connections that have not greeted yet, and of those for gRPC.
     most: usize,
     grpc: Arc<Semaphore>,
+    on_relay: Box<dyn Fn(TcpStream, Relay) + Send>,
 }
 
 enum Greeted {
     Stream { connection: framed::Connection, open: Open, unknown: bool },
     Grpc(TcpStream),
+    Relay(TcpStream, Relay),
 }
 
 impl PeerIncoming {
@@ -65,7 +67,14 @@ impl PeerIncoming {
             streams: JoinSet::new(),
             most,
             grpc: Arc::new(Semaphore::new(most)),
+            on_relay: Box::new(|_, _| ()),
         }
+    }
+
+    /// Sets what takes the connections that carry a client. Without it, they are closed.
+    #[must_use]
+    pub fn on_relay(self, take: impl Fn(TcpStream, Relay) + Send + 'static) -> PeerIncoming {
+        PeerIncoming { on_relay: Box::new(take), ..self }
     }
 
     /// The stream of connections for tonic.
@@ -88,6 +97,7 @@ impl PeerIncoming {
                         Ok(place) => return GrpcStream { stream, _place: place },
                         Err(_) => tracing::debug!(most = self.most, "too many gRPC connections: one is closed"),
                     },
+                    Ok(Some(Greeted::Relay(stream, relay))) => (self.on_relay)(stream, relay),
                     Ok(None) | Err(_) => {}
                 },
                 Some(_) = self.streams.join_next() => {}
@@ -118,11 +128,15 @@ impl PeerIncoming {
 }
 
 /// Finds out what kind of connection this is. `None` when it is refused.
-async fn greet(stream: TcpStream, inbound: Inbound) -> Option<Greeted> {
+async fn greet(mut stream: TcpStream, inbound: Inbound) -> Option<Greeted> {
     // Fails if the connection is already gone.
     let _ = stream.set_nodelay(true);
-    if !framed::is_framed(&stream).await.ok()? {
-        return Some(Greeted::Grpc(stream));
+    match framed::kind_of(&stream).await.ok()? {
+        Kind::Grpc => return Some(Greeted::Grpc(stream)),
+        Kind::Relay => {
+            return relay::accept(&mut stream).await.ok().map(|relay| Greeted::Relay(stream, relay));
+        }
+        Kind::Framed => {}
     }
     let unknown = inbound.greeting().is_empty();
     match framed::accept(stream, |open| inbound.evaluate(open)).await {

@@ -21,6 +21,7 @@ mod framed;
 mod inbound;
 mod listener;
 mod local;
+mod relay;
 mod replies;
 mod tcp;
 
@@ -33,6 +34,7 @@ pub use connect::Connector;
 pub use inbound::{Handshake, Identity, Inbound, MeetError, NoteTaker};
 pub use listener::{GrpcStream, PeerIncoming, peer_port_files};
 pub use local::{LocalNetwork, LocalTransport, NetworkFaults};
+pub use relay::{RELAY_TAKEN, open_relay};
 pub use tcp::{PeerService, TcpConfig, TcpTransport};
 
 pub(crate) use replies::{Asker, Replies};

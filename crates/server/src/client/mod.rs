@@ -53,6 +53,10 @@ pub(crate) struct Client {
     pub(crate) no_evict: Flag,
     /// It sent MONITOR.
     pub(crate) monitors: Flag,
+    /// It came through a leader port, and is disconnected when this replica no longer leads.
+    pub(crate) needs_leader: Flag,
+    /// That port is on another machine.
+    pub(crate) is_remote: Flag,
     /// Numbers of its subscriptions of each [`Kind`].
     subscriptions: [AtomicUsize; 3],
     /// CLIENT TRACKING.
@@ -168,6 +172,8 @@ impl Clients {
             no_touch: Flag::default(),
             no_evict: Flag::default(),
             monitors: Flag::default(),
+            needs_leader: Flag::default(),
+            is_remote: Flag::default(),
             subscriptions: Default::default(),
             profile: Mutex::default(),
             meters: Meters::default(),
@@ -232,6 +238,11 @@ impl Client {
         let held = [&self.meters.transaction_bytes, &self.subscription_bytes]
             .map(|bytes| bytes.load(Ordering::Relaxed));
         self.meters.buffer_bytes() + held[0] + held[1] + self.feed.len()
+    }
+
+    /// Whether the client runs on this machine.
+    pub(crate) fn is_local(&self) -> bool {
+        self.peer.ip().to_canonical().is_loopback() && !self.is_remote.is_on()
     }
 
     /// Bytes of replies and messages that the client has not taken.

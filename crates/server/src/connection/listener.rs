@@ -8,23 +8,24 @@ use crate::connection::{self, PortState};
 use crate::port::Port;
 use crate::port::admission::Refusal;
 use crate::port::backend::Backend;
+use crate::settings::Settings;
 use crate::stats::SAMPLE_INTERVAL;
 use futures::FutureExt;
-use kvorum_node::next_turn;
+use kvorum_node::{ClientAddresses, RELAY_TAKEN, next_turn};
 use socket2::{SockRef, TcpKeepalive};
-use std::io;
+use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, JoinSet};
 use tracing::{error, warn};
 
 /// Pause after a failed accept. Most likely the process has no file descriptor left, and only closing connections or time can help.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long connections may take to finish when the server stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Length of the kernel's queue of connections to accept, so that a burst of them is not refused.
@@ -37,6 +38,14 @@ const KEEPALIVE_PROBES: u32 = 3;
 const EMPTY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the log reports that clients are refused.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A connection that a leader port has accepted, for the data port of the leader.
+pub(crate) struct Handed {
+    pub(crate) stream: std::net::TcpStream,
+    pub(crate) addresses: ClientAddresses,
+    /// Whether the stream comes from a server, which waits for [`RELAY_TAKEN`].
+    pub(crate) is_relayed: bool,
+}
 
 /// Listens on an address.
 ///
@@ -68,13 +77,15 @@ pub(crate) async fn listen<R: Backend>(
         }
     };
     let serve = |stream, client| connection::serve(Arc::clone(&shared), stream, client);
-    accept_until((listener, stopped), &shared.port, &shared.draining, serve, on_tick).await;
+    let (hand, handed) = mpsc::channel(BACKLOG as usize);
+    shared.hand.get_or_init(|| hand);
+    accept_until((listener, Some(handed), stopped), &shared.port, &shared.draining, serve, on_tick).await;
 }
 
 /// Accepts connections of a port until `stopped` closes, and spawns what `serve` returns for each. Then it sets
 /// `draining` and waits for the connections to finish. It calls `on_tick` regularly.
 pub(crate) async fn accept_until<C>(
-    (listener, mut stopped): (TcpListener, watch::Receiver<()>),
+    (listener, mut handed, mut stopped): (TcpListener, Option<mpsc::Receiver<Handed>>, watch::Receiver<()>),
     port: &Port,
     draining: &AtomicBool,
     serve: impl Fn(TcpStream, Arc<Client>) -> C,
@@ -97,7 +108,8 @@ pub(crate) async fn accept_until<C>(
                     // Accepts the connections queued behind the first one as well, so that a burst needs fewer rounds of this loop.
                     let others = std::iter::from_fn(|| listener.accept().now_or_never().and_then(Result::ok));
                     for (stream, peer) in std::iter::once(first).chain(others).take(ACCEPT_TURN) {
-                        if let Some(client) = admit(port, &stream, peer) {
+                        // A client that has already disconnected has no address.
+                        if let Some(client) = stream.local_addr().ok().and_then(|local| admit(port, &stream, peer, local)) {
                             connections.spawn(serve(stream, client));
                         }
                     }
@@ -111,6 +123,14 @@ pub(crate) async fn accept_until<C>(
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
+            Some(handed) = async { handed.as_mut()?.recv().await } => {
+                if let Some((stream, client)) = admit_handed(port, handed) {
+                    if connections.is_empty() {
+                        sample.reset_at(next_turn(SAMPLE_INTERVAL));
+                    }
+                    connections.spawn(serve(stream, client));
+                }
+            }
             Some(ended) = connections.join_next() => report(ended),
             _ = sample.tick() => {
                 let now = Instant::now();
@@ -123,7 +143,7 @@ pub(crate) async fn accept_until<C>(
             }
         }
     }
-    drop(listener);
+    drop((listener, handed));
     draining.store(true, Ordering::Release);
     port.clients.all().iter().for_each(|client| client.notify());
     let drained = async {
@@ -155,19 +175,44 @@ fn report_refusals(port: &Port, told: &mut u64) {
 }
 
 /// Admits a client, unless a limit is reached.
-fn admit(port: &Port, stream: &TcpStream, peer: SocketAddr) -> Option<Arc<Client>> {
-    // A client that has already disconnected has no address.
-    let local = stream.local_addr().ok()?;
+fn admit(port: &Port, stream: &TcpStream, peer: SocketAddr, local: SocketAddr) -> Option<Arc<Client>> {
     if let Err(refusal) = port.admit(peer.ip(), Instant::now()) {
         port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
-        // As in Redis, one attempt is enough, because the empty buffer of a new connection takes the whole error.
-        let _ = stream.try_write(format!("-{}\r\n", refusal.text()).as_bytes());
-        // Reads the bytes that the client already sent. Otherwise closing the socket would reset the connection, and
-        // the client might not see the error.
-        let _ = stream.try_read(&mut [0; 1024]);
+        refuse(SockRef::from(stream), refusal.text());
         return None;
     }
-    let keepalive_s = port.settings.tcp_keepalive.get();
+    keep_alive(stream, &port.settings);
+    port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
+    Some(port.clients.enter(peer, local, stream.as_raw_fd()))
+}
+
+fn admit_handed(
+    port: &Port,
+    Handed { mut stream, addresses, is_relayed }: Handed,
+) -> Option<(TcpStream, Arc<Client>)> {
+    if is_relayed {
+        stream.write_all(&[RELAY_TAKEN]).ok()?;
+    }
+    let (from, to) = (stream.peer_addr().ok()?.ip(), stream.local_addr().ok()?.ip());
+    let stream = TcpStream::from_std(stream).ok()?;
+    let client = admit(port, &stream, addresses.client, addresses.local)?;
+    client.needs_leader.set(true);
+    client.is_remote.set(is_relayed && from != to && !from.to_canonical().is_loopback());
+    Some((stream, client))
+}
+
+/// Sends an error to a new connection that is about to be closed.
+pub(crate) fn refuse(socket: SockRef<'_>, error: &str) {
+    // As in Redis, one attempt is enough, because the empty buffer of a new connection takes the whole error.
+    let _ = (&*socket).write(format!("-{error}\r\n").as_bytes());
+    // Reads the bytes that the client already sent. Otherwise closing the socket would reset the connection, and
+    // the client might not see the error.
+    let _ = (&*socket).read(&mut [0; 1024]);
+}
+
+/// Applies `tcp-keepalive` to a connection.
+pub(crate) fn keep_alive(stream: &TcpStream, settings: &Settings) {
+    let keepalive_s = settings.tcp_keepalive.get();
     if keepalive_s > 0 {
         let time = Duration::from_secs(keepalive_s);
         let keepalive = TcpKeepalive::new()
@@ -176,8 +221,6 @@ fn admit(port: &Port, stream: &TcpStream, peer: SocketAddr) -> Option<Arc<Client
             .with_retries(KEEPALIVE_PROBES);
         let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
     }
-    port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
-    Some(port.clients.enter(peer, local, stream.as_raw_fd()))
 }
 
 /// Removes a client from the port's lists, however its connection ended.
@@ -246,7 +289,7 @@ mod tests {
             let (stream, peer) = listener.accept().await.unwrap();
             // This changes while the connection waits to be accepted.
             shared.port.settings.tcp_keepalive.set(keepalive_s);
-            let client = admit(&shared.port, &stream, peer).unwrap();
+            let client = admit(&shared.port, &stream, peer, stream.local_addr().unwrap()).unwrap();
             assert_eq!((client.peer, client.local), (peer, address));
             let socket = SockRef::from(&stream);
             assert!(socket.tcp_nodelay().unwrap());

@@ -26,6 +26,7 @@ mod batch;
 mod blocking;
 mod flow;
 mod hold;
+pub(crate) mod leader_port;
 pub(crate) mod listener;
 mod promotion;
 mod request;
@@ -38,7 +39,7 @@ mod tests;
 use self::arrivals::Arrivals;
 use self::batch::{BatchOptions, Commands, Dispatched, Open, Order, Running, Work};
 use self::hold::{Deferred, Hold};
-use self::listener::Registration;
+use self::listener::{Handed, Registration};
 use self::promotion::Promotion;
 use self::socket::Socket;
 use self::wire::Wire;
@@ -67,8 +68,8 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tracing::{debug, warn};
@@ -114,6 +115,8 @@ pub(crate) struct PortState<R> {
     pub(crate) draining: AtomicBool,
     /// When the replica of a standalone cluster last led.
     last_led: LastLed,
+    /// Takes the connections of leader ports, once the port listens.
+    pub(crate) hand: OnceLock<tokio::sync::mpsc::Sender<Handed>>,
 }
 
 impl<R> PortState<R> {
@@ -124,6 +127,7 @@ impl<R> PortState<R> {
             replica: RwLock::default(),
             draining: AtomicBool::new(false),
             last_led: LastLed::default(),
+            hand: OnceLock::new(),
         }
     }
 
@@ -256,7 +260,7 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         deferred_arrived: now,
         room_since: None,
         view: None,
-        led: false,
+        led: client.needs_leader.is_on(),
         guest: false,
         leave: None,
         open: None,
@@ -381,7 +385,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         progress |= self.poll_read(cx)?;
         // After the read, so that a request that has arrived is answered.
-        if self.is_dismissed() {
+        if self.is_dismissed() || self.has_lost_its_leader() {
             self.finishing = true;
             progress = true;
         }
@@ -491,6 +495,16 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             let spread = Duration::from_millis(self.client.id % LEAVE_SPREAD_MS);
             Box::pin(tokio::time::sleep(LEAVE_AFTER + spread))
         });
+    }
+
+    /// Whether a client of a leader port has to connect again now: this replica no longer leads, and the client is between requests.
+    fn has_lost_its_leader(&self) -> bool {
+        self.guest
+            && self.client.needs_leader.is_on()
+            && !self.finishing
+            && self.is_at_rest()
+            && self.session.multi.is_none()
+            && self.unsent() == 0
     }
 
     /// Whether no request of the client is pending.

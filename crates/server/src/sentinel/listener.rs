@@ -33,7 +33,7 @@ pub(crate) fn open(listener: TcpListener, port: Port, announced: Option<u16>, no
     let own = Arc::clone(&shared);
     let listening = async move {
         let serve = |stream, client| connection::serve(Arc::clone(&own), stream, client);
-        accept_until((listener, stopped), &own.port, &own.draining, serve, |_| ()).await;
+        accept_until((listener, None, stopped), &own.port, &own.draining, serve, |_| ()).await;
     };
     SentinelPort { shared, stop, task: tokio::spawn(listening) }
 }

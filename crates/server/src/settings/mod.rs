@@ -203,6 +203,14 @@ settings! {
         http_bind: HttpBind = HttpBind::default();
         /// Further host names under which browsers may open the web console, joined by commas [default: ]
         http_hosts: String = String::new();
+        /// Port that always reaches the leader of a cluster in standalone mode, for clients that know one plain address; 0 for none [default: 0]
+        leader_port: u16 = 0;
+        /// Whether the server runs without its `leader-port` when another program has that port [default: false]
+        leader_port_optional: bool = false;
+        /// Path of a unix socket that works like `leader-port`; empty for none [default: ]
+        unixsocket: String = String::new();
+        /// Permissions of `unixsocket`, as an octal number in a text [default: 700]
+        unixsocketperm: String = "700".to_owned();
         /// Port for clients of Redis Sentinel; 0 for none. If you did not set it and another program uses 26379, the server logs a warning and runs
         /// without a Sentinel port [default: 26379, unless another program has it]
         sentinel_port: SentinelPort = SentinelPort::default();
@@ -351,6 +359,11 @@ impl Config {
     /// Further host names of the HTTP port.
     pub(crate) fn http_hosts(&self) -> impl Iterator<Item = String> {
         self.http_hosts.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned)
+    }
+
+    /// The permissions of the unix socket; `None` if they are not valid.
+    pub(crate) fn unix_socket_mode(&self) -> Option<u32> {
+        u32::from_str_radix(&self.unixsocketperm, 8).ok().filter(|mode| *mode <= 0o777)
     }
 
     /// Address of the Sentinel port; `None` if there is none.

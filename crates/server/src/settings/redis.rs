@@ -49,7 +49,6 @@ pub(super) static ROWS: &[Row] = &[
     fixed("enable-module-command", |_| no()),
     only("protected-mode", Form::Flag, |_| no()),
     only("tls-port", Form::Number, |_| "0".to_owned()),
-    fixed("unixsocket", |_| String::new()),
     only("hz", Form::Number, |_| "10".to_owned()),
     only("maxmemory-policy", Form::OneOf(EVICTION), |_| "noeviction".to_owned()),
     only("lazyfree-lazy-user-del", Form::Flag, |_| yes()),

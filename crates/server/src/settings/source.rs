@@ -81,6 +81,21 @@ impl Config {
                 );
             }
         }
+        let own = [self.http(), self.sentinel()].map(|address| address.map(|address| address.port()));
+        let is_taken = (self.base_port..=self.peer_port()).contains(&self.leader_port)
+            || own.contains(&Some(self.leader_port));
+        if is_taken && !self.leader_port_optional {
+            return refuse(
+                "leader-port",
+                format!("{} is one of the other ports of this server", self.leader_port),
+            );
+        }
+        if self.unix_socket_mode().is_none() {
+            return refuse(
+                "unixsocketperm",
+                format!("{:?} is no octal number up to 777", self.unixsocketperm),
+            );
+        }
         if self.sentinel().is_none() && self.sentinel_announce_port > 0 {
             return refuse(
                 "sentinel-announce-port",

@@ -219,11 +219,11 @@ pub enum DebugCommand {
 }
 
 impl DebugCommand {
-    /// Whether a client with this address may use DEBUG.
-    pub(crate) fn allows(self, client: IpAddr) -> bool {
+    /// Whether a client may use DEBUG. `is_local` says that it runs on this machine.
+    pub(crate) fn allows(self, is_local: bool) -> bool {
         match self {
             DebugCommand::No => false,
-            DebugCommand::Local => client.to_canonical().is_loopback(),
+            DebugCommand::Local => is_local,
             DebugCommand::Yes => true,
         }
     }

@@ -140,7 +140,7 @@ impl Children {
 /// The command that starts one of `count` servers.
 fn command(program: &Path, server: &PlannedServer, count: usize, log: File) -> Result<Command> {
     let mut command = Command::new(program);
-    command.arg("server").arg("--config").arg(&server.config);
+    command.arg("server").arg("--config").arg(&server.config).args(server.flags());
     command.arg("--exit-with-parent").arg(std::process::id().to_string());
     for name in PER_SERVER {
         command.env_remove(name);

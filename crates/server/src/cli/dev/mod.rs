@@ -16,7 +16,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use kvorum::{Config, Source};
 use kvorum_cluster::{Durability, Mode, VersionOf};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,6 +30,9 @@ use super::migrate;
 use super::resp::RespClient;
 use super::server::lock::DirLock;
 use super::server::signals::StopSignals;
+
+/// The port of a plain Redis.
+const REDIS_PORT: u16 = 6379;
 
 /// How often the servers are asked whether they are ready.
 const POLL: Duration = Duration::from_millis(50);
@@ -53,6 +57,10 @@ pub(crate) struct Args {
     /// First port for clients of Redis Sentinel: server n uses P + n - 1; 0 for none [default: 26379]
     #[arg(long, value_name = "P")]
     sentinel_port: Option<u16>,
+    /// In standalone mode, the first of the ports that always reach the leader: server n uses P + n - 1; 0 for none [default: 6379, as far as
+    /// the ports are free]
+    #[arg(long, value_name = "P")]
+    leader_port: Option<u16>,
     /// Directory of the playground; an existing playground continues with its data and settings
     #[arg(long, value_name = "DIR", default_value = "./kvorum-data")]
     data: PathBuf,
@@ -81,11 +89,13 @@ pub(crate) fn run(args: Args) -> Result<()> {
     };
     let plan = Plan::settle(&dir, &wishes)?;
     let _lock = DirLock::take(&dir, "`kvorum dev`")?;
-    let servers = plan.servers_in(&dir);
+    let mut servers = plan.servers_in(&dir);
+    let usual = (plan.mode == Mode::Standalone && !args.prepare).then_some(REDIS_PORT);
+    choose_leader_ports(&mut servers, plan.mode, args.leader_port, usual)?;
     migrate::refuse_old_playground(&dir, &servers)?;
     if args.prepare {
         plan.write(&dir)?;
-        let text = start_commands(&plan, &dir)?;
+        let text = start_commands(&plan, &servers, &dir)?;
         return std::io::stdout().write_all(text.as_bytes()).context("writing to standard output");
     }
     // Check the ports first, because a plan that is refused must not be recorded for the next start.
@@ -95,6 +105,31 @@ pub(crate) fn run(args: Args) -> Result<()> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
     runtime.block_on(play(&plan, &servers, &dir))
+}
+
+/// Gives the servers the leader ports from `wished` on. Without a wish, they get those from `usual` on that are free.
+fn choose_leader_ports(
+    servers: &mut [PlannedServer],
+    mode: Mode,
+    wished: Option<u16>,
+    usual: Option<u16>,
+) -> Result<()> {
+    let Some(first) = wished.or(usual).filter(|port| *port > 0) else { return Ok(()) };
+    ensure!(mode == Mode::Standalone, "--leader-port needs --mode standalone");
+    let own: BTreeSet<u16> = servers.iter().flat_map(PlannedServer::ports).collect();
+    for server in servers {
+        let port = first.checked_add(server.number - 1).filter(|port| !own.contains(port));
+        if wished.is_some() {
+            let why = || format!("--leader-port {first} leaves no port for server {}", server.number);
+            server.leader_port = Some(port.with_context(why)?);
+            continue;
+        }
+        let config = Config::load(Some(&server.config), &|name| std::env::var(name).ok(), Source::default());
+        let is_free = |port: &u16| ports::check_free(SocketAddr::new(PlannedServer::HOST, *port)).is_ok();
+        server.leader_port =
+            port.filter(is_free).filter(|_| !config.is_ok_and(|config| config.leader_port > 0));
+    }
+    Ok(())
 }
 
 /// Prints a message. The servers keep running when standard output is closed.
@@ -148,10 +183,10 @@ async fn watch(
                     let planned = &servers[usize::from(*server) - 1];
                     bail!("server-{server} {how}{rest}. Its log ends so:\n{}", end.last_lines(planned));
                 }
-                let config = servers[usize::from(*server) - 1].config.display();
+                let arguments = servers[usize::from(*server) - 1].arguments();
                 say(format!(
                     "kvorum: server-{server} {how}; the others go on. To start it again: \
-                     {} server --config {config}\n",
+                     {} {arguments}\n",
                     program()?
                 ));
             }
@@ -295,10 +330,9 @@ fn how_to_connect(
     let port = match mode {
         Mode::Cluster => running.base_port,
         // A plain Redis client does not follow redirects, so it must connect to the leader.
-        Mode::Standalone => overview
-            .shards
-            .first()
-            .and_then(|shard| shard.leader_addr()?.rsplit_once(':')?.1.parse().ok())
+        Mode::Standalone => running
+            .leader_port
+            .or_else(|| overview.shards.first()?.leader_addr()?.rsplit_once(':')?.1.parse().ok())
             .unwrap_or(*base_port),
     };
     let cli = match mode {
@@ -341,6 +375,12 @@ fn how_to_connect(
     if !sentinels.is_empty() {
         let _ = writeln!(text, "  sentinel  {}", sentinels.join(" "));
     }
+    let url =
+        |server: &PlannedServer| Some(format!("redis://{}:{}", PlannedServer::HOST, server.leader_port?));
+    let urls: Vec<String> = servers.iter().filter_map(url).collect();
+    if !urls.is_empty() {
+        let _ = writeln!(text, "  leader    {}", urls.join(" "));
+    }
     let pids: Vec<String> = children.running().map(|(n, pid)| format!("server-{n} {pid}")).collect();
     let _ = writeln!(text, "  pids      {}", pids.join(", "));
     let _ = writeln!(text, "  data      {}", dir.display());
@@ -349,13 +389,12 @@ fn how_to_connect(
     Ok(text)
 }
 
-fn start_commands(plan: &Plan, dir: &Path) -> Result<String> {
+fn start_commands(plan: &Plan, servers: &[PlannedServer], dir: &Path) -> Result<String> {
     let program = program()?;
-    let servers = plan.servers_in(dir);
     let mut text = String::new();
     let _ = writeln!(text, "# {} prepared in {}. Start each:", count(plan.servers, "server"), dir.display());
-    for server in &servers {
-        let _ = writeln!(text, "{program} server --config {}", quoted(&server.config.display().to_string()));
+    for server in servers {
+        let _ = writeln!(text, "{program} {}", server.arguments());
     }
     let peers: Vec<String> = servers.iter().map(PlannedServer::peer_addr).collect();
     let _ = writeln!(text, "# Then, once, make a cluster of them:");

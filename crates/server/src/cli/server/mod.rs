@@ -203,8 +203,9 @@ async fn serve(config: Config, file: Option<PathBuf>) -> Result<Ended> {
 
 /// If a port is in use, adds the program that uses it to the error.
 fn explain(error: ServeError) -> anyhow::Error {
-    let ServeError::Listen { address, ref source } = error;
-    if source.kind() == io::ErrorKind::AddrInUse {
+    if let ServeError::Listen { address, ref source } = error
+        && source.kind() == io::ErrorKind::AddrInUse
+    {
         return PortError::Busy(address, ports::holder_of(address)).into();
     }
     error.into()

@@ -158,7 +158,7 @@ impl Session {
             Ok(()) if self.lacks_password(port) && !command.flags.has(Flags::NO_AUTH) => NO_AUTH,
             Ok(())
                 if top.flags.has(Flags::PROTECTED)
-                    && !port.settings.start.enable_debug_command.allows(self.client.peer.ip()) =>
+                    && !port.settings.start.enable_debug_command.allows(self.client.is_local()) =>
             {
                 DEBUG_NOT_ALLOWED
             }

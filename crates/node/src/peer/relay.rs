@@ -1,0 +1,62 @@
+//! Carries the connection of a client to another server, byte for byte, over the peer port.
+
+use crate::config::NodeConfig;
+use kvorum_cluster::{ServerId, Topology};
+use kvorum_proto::peer::Relay;
+use kvorum_raft::{Connector, TcpConfig, open_relay};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::OnceLock;
+use tokio::net::TcpStream;
+
+/// The two ends of a client's connection.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientAddresses {
+    /// The client.
+    pub client: SocketAddr,
+    /// The port that it connected to.
+    pub local: SocketAddr,
+}
+
+/// Takes a client from another server. It writes [`RELAY_TAKEN`](crate::RELAY_TAKEN), or drops the stream.
+pub(crate) type TakesRelays = Box<dyn Fn(TcpStream, ClientAddresses) + Send + Sync>;
+
+/// Opens relays to other servers, and passes on those that arrive.
+pub(crate) struct Relays {
+    connector: Connector,
+    pub(crate) handler: OnceLock<TakesRelays>,
+}
+
+impl Relays {
+    pub(crate) fn new(config: &NodeConfig) -> Relays {
+        let connector = Connector::new(TcpConfig::default().connect_timeout, config.peer_addresses.clone());
+        Relays { connector, handler: OnceLock::new() }
+    }
+
+    pub(crate) async fn open(
+        &self,
+        topology: &Topology,
+        server: ServerId,
+        addresses: ClientAddresses,
+    ) -> io::Result<TcpStream> {
+        let server = topology.server(server).ok_or(io::ErrorKind::NotFound)?;
+        let mut stream = self.connector.connect(&server.peer_addr()).await?;
+        let relay = Relay {
+            cluster: topology.cluster_id.clone(),
+            client: addresses.client.to_string(),
+            local: addresses.local.to_string(),
+        };
+        open_relay(&mut stream, &relay).await?;
+        Ok(stream)
+    }
+
+    /// Passes a relay to the handler, unless it is meant for another cluster.
+    pub(crate) fn accept(&self, topology: &Topology, stream: TcpStream, relay: &Relay) {
+        if relay.cluster == topology.cluster_id
+            && let (Ok(client), Ok(local), Some(take)) =
+                (relay.client.parse(), relay.local.parse(), self.handler.get())
+        {
+            take(stream, ClientAddresses { client, local });
+        }
+    }
+}
