@@ -1,0 +1,31 @@
+// Counts visits with StackExchange.Redis, with the settings of docs/clients.md. CI does not build this program.
+//
+//     kvorum dev --mode standalone
+//     dotnet new console --output visits && cp Program.cs visits && cd visits
+//     dotnet add package StackExchange.Redis && dotnet run
+
+using StackExchange.Redis;
+
+// Without this, a burst of synchronous calls starves the thread pool, and calls time out although the server has answered.
+ThreadPool.SetMinThreads(workerThreads: 200, completionPortThreads: 200);
+
+string servers = args.Length > 0 ? args[0] : "127.0.0.1:7100,127.0.0.1:7200,127.0.0.1:7300";
+
+// One multiplexer serves the whole application. One for each request is a leak.
+using ConnectionMultiplexer redis = await ConnectionMultiplexer.ConnectAsync(
+    $"{servers},name=visits,abortConnect=false,configCheckSeconds=1,connectTimeout=1000,syncTimeout=2000");
+IDatabase database = redis.GetDatabase();
+
+while (true)
+{
+    try
+    {
+        Console.WriteLine($"visit {await database.StringIncrementAsync("visits")}");
+    }
+    catch (Exception error) when (error is RedisException or RedisTimeoutException)
+    {
+        // After a time-out, a lost connection or UNKNOWN, the visit may have been counted. A repetition could count it twice.
+        Console.WriteLine($"perhaps not counted: {error.Message}");
+    }
+    await Task.Delay(TimeSpan.FromMilliseconds(200));
+}
