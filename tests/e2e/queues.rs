@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::connection::words;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 /// Sends a blocking command and returns when the server shows the client as blocked.
@@ -112,5 +113,29 @@ async fn messages_reach_the_subscribers_of_all_servers_in_order() -> Result<()> 
             assert_eq!(message.items(), Some(&expected[..]));
         }
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_expired_field_is_announced() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let (mut client, mut listener) = (cluster.connect(1, 0).await?, cluster.connect(1, 0).await?);
+    listener.call(&words("SUBSCRIBE __keyevent@0__:hexpired")).await?;
+    let requests =
+        ["CONFIG SET notify-keyspace-events Eh", "HSET cart a 1 b 2", "HPEXPIRE cart 20 FIELDS 1 a"];
+    client.pipeline(&requests.map(words)).await?;
+    assert_eq!(listener.receive().await?.items().map(|items| items[2].clone()), Some(Value::bulk("cart")));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pause_of_writes_holds_messages() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let (mut client, mut operator) = (cluster.connect(1, 0).await?, cluster.connect(1, 0).await?);
+    operator.call(&words("CLIENT PAUSE 60000 WRITE")).await?;
+    client.send(&words("PUBLISH room hi")).await?;
+    assert_eq!(client.receive_within(Duration::from_millis(200)).await?, None);
+    operator.call(&words("CLIENT UNPAUSE")).await?;
+    assert_eq!(client.receive().await?, Value::Integer(0));
     Ok(())
 }

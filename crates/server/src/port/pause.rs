@@ -20,7 +20,7 @@ use tokio::sync::watch;
 /// Classes of requests that the gate can hold. Each class includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Held {
-    /// Commands that write.
+    /// Commands that write or publish.
     Writes = 1,
     /// All commands that would run. Commands that fail a check get their error at once.
     Commands = 2,
@@ -127,9 +127,9 @@ impl Pause {
     }
 }
 
-/// Whether a command changes data, or may.
-fn writes(command: &Command) -> bool {
-    command.flags.has(Flags::WRITE) || command.is_write()
+/// Whether a command changes data, may change them, or publishes.
+pub(crate) fn writes(command: &Command) -> bool {
+    command.flags.has(Flags::WRITE) || command.flags.has(Flags::PUBLISHES) || command.is_write()
 }
 
 #[cfg(test)]

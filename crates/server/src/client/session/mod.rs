@@ -213,7 +213,7 @@ impl Session {
             .iter()
             .filter(|_| command.flags.has(Flags::RUNS_TRANSACTION))
             .flat_map(|multi| &multi.commands);
-        queued.map(|(queued, _)| *queued).find(|queued| queued.is_write()).unwrap_or(command)
+        queued.map(|(queued, _)| *queued).find(|queued| crate::port::pause::writes(queued)).unwrap_or(command)
     }
 
     /// Keeps a command for EXEC.
