@@ -439,7 +439,7 @@ impl Command {
             || self.transaction && transaction::commands(args).any(|command| command.runs_lua(&[]))
     }
 
-    /// Whether the command is a write only because a script may write, so that it can be [attempted](Command::attempt) as a read.
+    /// Whether the command is a write only because a script may write, so that it can be attempted as a read.
     pub fn may_only_read(&self, args: Args<'_>) -> bool {
         let may_read = |command: &Command| command.is_read() || command.attempt.is_some();
         self.attempt.is_some() && (!self.transaction || transaction::commands(args).all(may_read))
