@@ -160,16 +160,17 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if !matches!(decision, Decision::Refused(_)) {
             self.promotion.takes(command);
         }
+        let kills = command.flags.has(Flags::KILLS_SCRIPT) || command.flags.has(Flags::KILLS_FUNCTION);
         let refusal = match decision {
             // The route may differ from an earlier attempt: a command that could not be forwarded may run here now, or the reverse.
             // The reply of a command that waits would come too late for a call between servers.
             Decision::Run(Executor::Forward) if command.flags.has(Flags::BLOCKING) => {
                 Some(route::READ_ONLY.to_owned())
             }
-            Decision::Run(executor) if command.flags.has(Flags::BLOCKING) => {
-                // Nothing behind it runs before its reply is there, so it goes alone.
+            Decision::Run(executor) if command.flags.has(Flags::BLOCKING) || kills => {
+                // Nothing behind it runs before its reply is there, so it goes alone. A kill that went through the log would find no script.
                 self.close_batch().await;
-                if !self.deferred.is_empty() {
+                if !self.deferred.is_empty() || kills && !self.queue.is_empty() {
                     return self.defer_command(command, args, options);
                 }
                 self.add_to_batch(command, args, BatchOptions { executor, ..options }).await;
