@@ -620,7 +620,10 @@ async fn serve(node: Node, argv: Vec<Vec<u8>>, way: Way) -> Served {
     };
     match replies.into_iter().next() {
         Some(Reply::Error(text)) if text.starts_with("CLUSTERDOWN") => Served::Hold,
-        Some(Reply::Error(text)) if text.starts_with("TRYAGAIN") || text.starts_with("MISCONF") => {
+        // On a full disk, the first write of a script gets OOM.
+        Some(Reply::Error(text))
+            if ["TRYAGAIN", "MISCONF", "OOM"].iter().any(|code| text.starts_with(code)) =>
+        {
             Served::Told(Told::Refused)
         }
         Some(reply) => Served::Told(Told::Reply(reply)),

@@ -86,7 +86,7 @@ fn served(reply: reply::Reply) -> Served {
                     Served::Moved(to.and_then(|(host, _)| machine_at(host)).unwrap_or(1))
                 }
                 Some("UNKNOWN") => Served::Told(Told::Unknown),
-                Some("CLUSTERDOWN" | "TRYAGAIN" | "MISCONF") => Served::Told(Told::Refused),
+                Some("CLUSTERDOWN" | "TRYAGAIN" | "MISCONF" | "OOM") => Served::Told(Told::Refused),
                 _ => Served::Told(Told::Reply(Reply::Error(text))),
             };
         }

@@ -17,6 +17,8 @@ use tokio::time::Instant;
 /// Workloads that are left out. The clients of this simulation write registers and keys with deadlines, and read on followers, with limits that
 /// take its clocks into account.
 const LEFT_OUT: [&str; 4] = ["register", "cas", "expiry", "followers"];
+/// Workloads that measure deadlines by the true time. While one clock is wrong and another server is out of reach, no majority knows that time.
+const TIMED: [&str; 2] = ["lock", "limiter"];
 /// Number of workloads of a run, and of the clients of each.
 const LOADS: usize = 2;
 const CLIENTS: usize = 4;
@@ -54,6 +56,11 @@ impl Loads {
             (kind, kind.start(start))
         });
         Loads(loads.collect())
+    }
+
+    /// Whether a workload needs a majority that knows the time.
+    pub(crate) fn are_timed(&self) -> bool {
+        self.0.iter().any(|(kind, _)| TIMED.contains(&kind.name))
     }
 
     /// Ends the clients, and judges what they saw.

@@ -96,6 +96,8 @@ pub(crate) struct Nemesis {
     calm_until: Instant,
     /// The machine whose wall clock is sometimes wrong.
     wrong_clock: Option<u64>,
+    /// No wall clock is made wrong at random.
+    pub(crate) spares_clocks: bool,
     pub(crate) clocks_wrong_until_us: Arc<AtomicU64>,
     /// Processes that ended by themselves: the server, and the number of its start.
     failed: mpsc::UnboundedSender<(u64, u64)>,
@@ -140,6 +142,7 @@ impl Nemesis {
             memory_holds_until: Instant::now(),
             calm_until: Instant::now(),
             wrong_clock: None,
+            spares_clocks: false,
             clocks_wrong_until_us: Arc::default(),
             failed,
             failures,
@@ -642,6 +645,7 @@ impl Nemesis {
                 self.machines[&server].disk.inject(Fault::SyncFails { syncs });
                 "failed sync"
             }
+            12 if self.spares_clocks => return,
             12 => {
                 self.mistake_clock();
                 self.later(500, 8000, Later::SetClock);

@@ -168,6 +168,7 @@ async fn simulate(seed: u64, keep_trace: bool) -> Report {
     let World { mut nemesis, judge, town, clients, sampler } =
         World::begin(seed, shape, &trace, &mut random).await;
     let loads = Loads::start(&town, &mut random);
+    nemesis.spares_clocks = loads.are_timed();
     nemesis.rage(Instant::now() + Duration::from_secs(3), false).await;
     nemesis.rage(Instant::now() + WAR, true).await;
     nemesis.make_peace().await;
