@@ -14,7 +14,7 @@ use tokio::net::{TcpSocket, UnixStream};
 const LIMIT: Duration = Duration::from_secs(30);
 
 fn leader_port(cluster: &Cluster, server: u16) -> String {
-    format!("127.0.0.1:{}", cluster.base_port(server) + 90)
+    format!("127.0.0.1:{}", cluster.base_port(1) + 900 + server)
 }
 
 /// The path of the cluster's own directory may be too long for a socket.
@@ -28,7 +28,7 @@ async fn start(shape: Shape) -> Result<(Cluster, tempfile::TempDir)> {
     let sockets = tempfile::tempdir()?;
     for server in cluster.numbers() {
         let file = cluster.server_dir(server).join("kvorum.toml");
-        let (port, path) = (cluster.base_port(server) + 90, socket(&sockets, server));
+        let (port, path) = (cluster.base_port(1) + 900 + server, socket(&sockets, server));
         let more = format!("leader-port = {port}\nunixsocket = \"{}\"\n", path.display());
         std::fs::write(&file, std::fs::read_to_string(&file)? + &more)?;
     }
