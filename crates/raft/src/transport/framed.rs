@@ -84,7 +84,7 @@ pub(super) async fn open(mut stream: TcpStream, open: &Open) -> Result<(Connecti
     Connection::new(stream).greeted().await
 }
 
-/// What a connection to the peer port carries.
+/// The protocol of a connection to the peer port.
 pub(super) enum Kind {
     Framed,
     Relay,

@@ -3,7 +3,7 @@
 //! Contract: the leader's data port serves such a connection from its first byte to its last, with the client's own address. Another server
 //! only copies the bytes. Until a leader has taken the connection, none of its bytes is read, so no command can run twice.
 
-use super::listener::{self, ACCEPT_PAUSE, Handed};
+use super::listener::{self, ACCEPT_PAUSE, BACKLOG, Handed};
 use crate::monitoring::console::OpenPorts;
 use crate::port::admission::Refusal;
 use crate::port::allowance::Allowance;
@@ -38,8 +38,6 @@ const SILENCE: Duration = Duration::from_secs(1);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The buffer of each direction grows from the first size to the second while reads fill it.
 const BUFFER_BYTES: (usize, usize) = (1 << 10, 32 << 10);
-/// Length of the kernel's queue of connections to the unix socket.
-const BACKLOG: i32 = 4096;
 
 /// Everything that the connections of a leader port work with.
 pub(crate) struct LeaderPort {
@@ -93,7 +91,7 @@ pub(crate) fn open_unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
     socket.bind(&socket2::SockAddr::unix(path)?)?;
     // No client can connect before the socket listens.
     std::fs::set_permissions(path, Permissions::from_mode(mode))?;
-    socket.listen(BACKLOG)?;
+    socket.listen(BACKLOG.cast_signed())?;
     socket.set_nonblocking(true)?;
     UnixListener::from_std(std::os::fd::OwnedFd::from(socket).into())
 }

@@ -29,7 +29,7 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long connections may take to finish when the server stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Length of the kernel's queue of connections to accept, so that a burst of them is not refused.
-const BACKLOG: u32 = 4096;
+pub(super) const BACKLOG: u32 = 4096;
 /// Connections accepted before other tasks run.
 const ACCEPT_TURN: usize = 16;
 /// Unanswered probes after which TCP gives a client up, as in Redis.
