@@ -1,14 +1,31 @@
-# A Kvorum server. The image contains only the static binary and an empty data directory.
+# A Kvorum server. The image contains only the static program and an empty data directory. From the root of the checkout:
 #
-# `cargo xtask image` builds the binary and then this image. The build context contains `kvorum` and the empty folder `data`.
-# To get a shell in the image, use another base: --build-arg BASE=debian:stable-slim
+#   docker build -f deploy/docker/Dockerfile -t kvorum .
 
+# An image with Rust and a C compiler for glibc.
+ARG BUILDER=rust:1.95.0-bookworm
+# For a shell in the image, use another base, such as debian:stable-slim.
 ARG BASE=scratch
+
+FROM ${BUILDER} AS build
+# Cargo's profile. `dist` makes the program some per cent faster, and takes longer to build.
+ARG PROFILE=release
+# The commit that `kvorum --version` shows.
+ARG KVORUM_BUILD_COMMIT
+WORKDIR /source
+COPY . .
+# /kvorum is where the compose file of version 0.1 expects the program.
+RUN cargo rustc --locked --package kvorum --bin kvorum --profile "$PROFILE" -- -C target-feature=+crt-static -C strip=debuginfo \
+    && install -D target/*/kvorum /image/usr/local/bin/kvorum \
+    && ln -s usr/local/bin/kvorum /image/kvorum \
+    && mkdir /data
+
+# `cargo xtask image` and the tests use this stage with a program that is built already.
 FROM ${BASE}
 
+COPY --from=build /image/ /
 # The user below owns /data, so the user also owns a named volume that is mounted here for the first time.
-COPY --chown=10001:10001 data/ /data/
-COPY kvorum /kvorum
+COPY --from=build --chown=10001:10001 /data/ /data/
 
 USER 10001:10001
 
@@ -21,9 +38,9 @@ VOLUME /data
 EXPOSE 7100-7102 7198 7199 26379
 
 # `kvorum healthcheck` reads the port from the environment, as the server does.
-HEALTHCHECK --interval=5s --timeout=3s --start-period=30s --retries=3 CMD ["/kvorum", "healthcheck"]
+HEALTHCHECK --interval=5s --timeout=3s --start-period=30s --retries=3 CMD ["kvorum", "healthcheck"]
 
 # On SIGTERM the server transfers its leaderships to other servers before it exits.
 STOPSIGNAL SIGTERM
-ENTRYPOINT ["/kvorum"]
+ENTRYPOINT ["kvorum"]
 CMD ["server"]

@@ -1,38 +1,72 @@
-# Three Kvorum servers with three shards, for clients on this machine:
+# Three Kvorum servers, for clients on this machine. From the root of the checkout:
 #
-#   cargo xtask image && docker compose -f deploy/docker/docker-compose.yml up -d
+#   docker compose up --build --wait
 #   redis-cli -c -p 7100
-#   redis-cli -p 26379 SENTINEL MASTERS
+#   docker compose exec kvorum-1 kvorum cluster status
+#
+# `down` keeps the data, `down -v` removes it. "Containers" in docs/install.md lists the variables that this file reads.
 #
 # Cluster-aware clients connect to each server at the address that the server announces. So each server has different ports,
-# and they are published under the same numbers. Clients of Redis Sentinel find the servers at 26379, 26380 and 26381. For
-# clients on other machines, first read "Network and security" in docs/production.md, then set both of these variables:
-#   KVORUM_PUBLISH        the address of this machine on which the ports are published; 0.0.0.0 for all addresses
-#   KVORUM_ANNOUNCE_HOST  the name or address at which clients reach this machine
-#
-# The servers reach each other by name on their own network. `down` keeps the data, `down -v` removes it.
+# and they are published under the same numbers. The servers reach each other by name on their own network, prove themselves
+# with a secret that the first start makes, and create the cluster when all three run.
 
-x-server: &server
+x-container: &container
   image: ${KVORUM_IMAGE:-kvorum:latest}
-  restart: unless-stopped
-  networks: [peers]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   read_only: true
+
+x-server: &server
+  <<: *container
+  # The service `secret` builds or pulls the image for all services.
+  pull_policy: never
+  restart: unless-stopped
+  networks: [peers]
   stop_grace_period: 20s
-  healthcheck: &health
-    test: ["CMD", "/kvorum", "healthcheck"]
+  healthcheck:
+    test: ["CMD", "kvorum", "healthcheck", "--ready"]
     interval: 2s
     timeout: 3s
     retries: 5
-    start_period: 30s
+    start_period: 5m
+  depends_on:
+    secret: {condition: service_completed_successfully}
+
+x-environment: &environment
+  KVORUM_ANNOUNCE_HOST: ${KVORUM_ANNOUNCE_HOST:-127.0.0.1}
+  KVORUM_SEEDS: kvorum-1:7198,kvorum-2:7298,kvorum-3:7398
+  KVORUM_BOOTSTRAP: ${KVORUM_MODE:-cluster}
+  KVORUM_CLUSTER_SECRET_FILE: /etc/kvorum/secret
+  KVORUM_LAUNCHER: compose
+  # A variable without a value is passed on if it is set where compose runs.
+  KVORUM_REQUIREPASS:
+  KVORUM_HTTP_AUTH:
+  KVORUM_ANNOUNCE_CHECK:
+  KVORUM_SERVER_MEMORY:
+  KVORUM_MAXMEMORY:
+  KVORUM_MAXMEMORY_POLICY:
+  KVORUM_LOG_LEVEL:
 
 services:
+  # Writes the cluster's secret, unless its volume has one.
+  secret:
+    <<: *container
+    build:
+      context: ../..
+      dockerfile: deploy/docker/Dockerfile
+      args: {BUILDER: "${KVORUM_BUILDER:-rust:1.95.0-bookworm}", PROFILE: "${KVORUM_PROFILE:-release}", KVORUM_BUILD_COMMIT: null}
+    command: ["secret", "--if-needed", "/data/secret"]
+    restart: "no"
+    network_mode: none
+    healthcheck: {disable: true}
+    volumes: ["secret:/data"]
+
   kvorum-1:
     <<: *server
+    extends: {file: modes.yml, service: "${KVORUM_MODE:-cluster}-1"}
     hostname: kvorum-1
-    environment: &environment
-      KVORUM_ANNOUNCE_HOST: ${KVORUM_ANNOUNCE_HOST:-127.0.0.1}
+    environment:
+      <<: *environment
       KVORUM_PEER_HOST: kvorum-1
       KVORUM_BASE_PORT: "7100"
       KVORUM_SENTINEL_ANNOUNCE_PORT: "26379"
@@ -40,10 +74,11 @@ services:
       - "${KVORUM_PUBLISH:-127.0.0.1}:7100-7102:7100-7102"
       - "${KVORUM_PUBLISH:-127.0.0.1}:7199:7199"
       - "${KVORUM_PUBLISH:-127.0.0.1}:26379:26379"
-    volumes: ["kvorum-1:/data"]
+    volumes: ["kvorum-1:/data", "secret:/etc/kvorum:ro"]
 
   kvorum-2:
     <<: *server
+    extends: {file: modes.yml, service: "${KVORUM_MODE:-cluster}-2"}
     hostname: kvorum-2
     environment:
       <<: *environment
@@ -54,10 +89,11 @@ services:
       - "${KVORUM_PUBLISH:-127.0.0.1}:7200-7202:7200-7202"
       - "${KVORUM_PUBLISH:-127.0.0.1}:7299:7299"
       - "${KVORUM_PUBLISH:-127.0.0.1}:26380:26379"
-    volumes: ["kvorum-2:/data"]
+    volumes: ["kvorum-2:/data", "secret:/etc/kvorum:ro"]
 
   kvorum-3:
     <<: *server
+    extends: {file: modes.yml, service: "${KVORUM_MODE:-cluster}-3"}
     hostname: kvorum-3
     environment:
       <<: *environment
@@ -68,30 +104,13 @@ services:
       - "${KVORUM_PUBLISH:-127.0.0.1}:7300-7302:7300-7302"
       - "${KVORUM_PUBLISH:-127.0.0.1}:7399:7399"
       - "${KVORUM_PUBLISH:-127.0.0.1}:26381:26379"
-    volumes: ["kvorum-3:/data"]
-
-  # Makes the servers a cluster at the first start. At later starts it only reports that the cluster exists.
-  init:
-    image: ${KVORUM_IMAGE:-kvorum:latest}
-    command: ["cluster", "create", "--if-needed", "--servers", "kvorum-1:7198,kvorum-2:7298,kvorum-3:7398"]
-    restart: "no"
-    networks: [peers]
-    cap_drop: [ALL]
-    security_opt: ["no-new-privileges:true"]
-    read_only: true
-    # This container has no data. Without tmpfs, the container engine would create a new volume for it at each start.
-    tmpfs: [/data]
-    healthcheck:
-      disable: true
-    depends_on:
-      kvorum-1: {condition: service_healthy}
-      kvorum-2: {condition: service_healthy}
-      kvorum-3: {condition: service_healthy}
+    volumes: ["kvorum-3:/data", "secret:/etc/kvorum:ro"]
 
 networks:
   peers:
 
 volumes:
+  secret:
   kvorum-1:
   kvorum-2:
   kvorum-3:

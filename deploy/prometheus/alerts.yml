@@ -28,6 +28,22 @@ groups:
           summary: The disk of {{ $labels.instance }} is full
           description: Its data cannot grow. When half of the servers have full disks, writes are refused. Free space; writes continue by themselves.
 
+      - alert: KvorumOutOfMemory
+        expr: max by (job, shard) (kvorum_memory_full) == 1
+        for: 15s
+        labels: {severity: page}
+        annotations:
+          summary: Shard {{ $labels.shard }} refuses writes for want of memory
+          description: Reads and deletions work. Delete keys, raise maxmemory or server-memory, or set maxmemory-policy if the data are a cache.
+
+      - alert: KvorumMemoryRunsOut
+        expr: max by (job, shard) (kvorum_memory_used_bytes / kvorum_memory_limit_bytes unless kvorum_memory_can_evict == 1) > 0.9
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: Shard {{ $labels.shard }} has {{ $value | humanizePercentage }} of its memory, and few keys or none may be evicted
+          description: At the limit, writes that may grow the data get OOM.
+
       - alert: KvorumReplicaStopped
         expr: kvorum_raft_failed == 1
         for: 1m

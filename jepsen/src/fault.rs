@@ -352,8 +352,12 @@ async fn transfer(scene: &mut FaultContext<'_>) -> Result<String> {
     let range = &slots[scene.random.below(slots.len() as u64) as usize];
     ensure!(!range.followers.is_empty(), "{} has no replica", range.leader);
     let replica = &range.followers[scene.random.below(range.followers.len() as u64) as usize];
-    let mut connection = Connection::open(replica).await?;
-    let reply = connection.call_within(Duration::from_secs(5), &["CLUSTER", "FAILOVER"]).await?;
+    let (host, port) = replica.rsplit_once(':').context("an address has a port")?;
+    let (asked, request) = match scene.kvorum().is_ok_and(|cluster| cluster.shape().leader_ports) {
+        true => (&range.leader, vec!["FAILOVER", "TO", host, port]),
+        false => (replica, vec!["CLUSTER", "FAILOVER"]),
+    };
+    let reply = Connection::open(asked).await?.call_within(Duration::from_secs(5), &request).await?;
     Ok(format!("{replica} is asked to lead instead of {}: {reply}", range.leader))
 }
 

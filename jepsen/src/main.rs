@@ -96,6 +96,8 @@ struct TestArgs {
 enum Started {
     /// Servers of Kvorum, each a process
     Kvorum,
+    /// The same in standalone mode; clients use only the leader ports
+    LeaderPorts,
     /// Servers of Kvorum in containers, as `deploy/docker` starts them (root)
     Containers,
     /// Three masters and three replicas of Redis, from the `redis-server` of this machine
@@ -148,6 +150,7 @@ impl TestArgs {
         let target = match (self.addresses.is_empty(), self.target) {
             (false, _) => Target::Addresses(self.addresses),
             (true, Started::Kvorum) => Target::Kvorum(self.servers),
+            (true, Started::LeaderPorts) => Target::LeaderPorts(self.servers),
             (true, Started::Containers) => Target::Containers(self.servers),
             (true, Started::RedisCluster) => Target::RedisCluster,
         };
@@ -162,9 +165,9 @@ impl TestArgs {
         }
         ensure!((0.05..=10_000.0).contains(&self.minutes), "a test takes at least three seconds");
         let program = match (&target, self.bin) {
-            (Target::Kvorum(_), None) => binary::kvorum().to_owned(),
+            (Target::Kvorum(_) | Target::LeaderPorts(_), None) => binary::kvorum().to_owned(),
             (Target::Containers(_), None) => image::build_static("e2e")?,
-            (Target::Kvorum(_) | Target::Containers(_), Some(program)) => {
+            (Target::Kvorum(_) | Target::LeaderPorts(_) | Target::Containers(_), Some(program)) => {
                 program.canonicalize().with_context(|| format!("{}", program.display()))?
             }
             (Target::RedisCluster | Target::Addresses(_), _) => PathBuf::new(),

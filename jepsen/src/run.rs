@@ -74,6 +74,9 @@ impl Plan {
         match &self.target {
             Target::Kvorum(3) => {}
             Target::Kvorum(servers) => command.push_str(&format!(" --servers {servers}")),
+            Target::LeaderPorts(servers) => {
+                command.push_str(&format!(" --target leader-ports --servers {servers}"));
+            }
             Target::Containers(servers) => {
                 command.push_str(&format!(" --target containers --servers {servers}"));
             }

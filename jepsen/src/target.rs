@@ -20,7 +20,9 @@ const ANSWER: Duration = Duration::from_millis(500);
 pub enum Target {
     /// This many servers of Kvorum with three shards, started by the test.
     Kvorum(u16),
-    /// The same in containers: three servers or five.
+    /// This many servers of Kvorum in standalone mode. Clients use only their leader ports.
+    LeaderPorts(u16),
+    /// Kvorum in containers: three servers or five.
     Containers(u16),
     /// A Redis Cluster of three masters with a replica each, started by the test.
     RedisCluster,
@@ -33,6 +35,7 @@ impl Target {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Target::Kvorum(_) => "Kvorum",
+            Target::LeaderPorts(_) => "Kvorum through leader ports",
             Target::Containers(_) => "Kvorum in containers",
             Target::RedisCluster => "Redis Cluster",
             Target::Addresses(_) => "the given cluster",
@@ -65,7 +68,7 @@ impl Target {
     /// Whether the test can start this cluster with the feature.
     pub(crate) fn has(&self, feature: Feature) -> bool {
         match self {
-            Target::Kvorum(_) => true,
+            Target::Kvorum(_) | Target::LeaderPorts(_) => true,
             Target::Containers(_) => {
                 matches!(feature, Feature::Processes | Feature::Cuts | Feature::Losses | Feature::Clocks)
             }
@@ -90,7 +93,7 @@ impl System {
     pub(crate) async fn start(target: &Target, features: &[Feature], program: &Path) -> Result<System> {
         let needs = |feature| features.contains(&feature);
         match target {
-            Target::Kvorum(servers) => {
+            Target::Kvorum(servers) | Target::LeaderPorts(servers) => {
                 let network = match (needs(Feature::Losses), needs(Feature::Cuts)) {
                     (true, _) => Network::Namespaces,
                     (false, true) => Network::Proxied,
@@ -102,8 +105,13 @@ impl System {
                 // More threads than the default on a small machine, so that the shards of a server live on several.
                 let settings = vec!["threads = 3".to_owned()];
                 let servers = *servers;
-                let shape =
-                    Shape { servers, network, disks, spares, durability, settings, ..Shape::default() };
+                let shape = match target {
+                    Target::LeaderPorts(_) => {
+                        Shape { leader_ports: true, ..Shape::standalone(servers, durability) }
+                    }
+                    _ => Shape::default(),
+                };
+                let shape = Shape { servers, network, disks, spares, durability, settings, ..shape };
                 Ok(System::Kvorum(Box::new(Cluster::start_program(program, shape).await?)))
             }
             Target::Containers(servers) => {
@@ -130,6 +138,9 @@ impl System {
     /// The addresses for clients, `host:port`.
     pub(crate) fn addrs(&self) -> Vec<String> {
         match self {
+            System::Kvorum(cluster) if cluster.shape().leader_ports => {
+                cluster.numbers().map(|number| cluster.leader_port(number)).collect()
+            }
             System::Kvorum(cluster) => cluster.addrs(),
             System::Containers(compose) => compose.map().addrs(),
             System::Redis(redises) => redises.map().addrs(),
@@ -189,6 +200,16 @@ impl System {
 
     /// The slots, with the servers that lead them and their other replicas, as the first server that answers knows them.
     pub(crate) async fn slots(&self) -> Result<Vec<SlotRange>> {
+        if let System::Kvorum(cluster) = self
+            && cluster.shape().leader_ports
+        {
+            for number in cluster.map().numbers() {
+                if let Ok(Ok(ranges)) = tokio::time::timeout(ANSWER, cluster.map().ranges(&[number])).await {
+                    return Ok(ranges);
+                }
+            }
+            bail!("no server says that it leads");
+        }
         let mut why = None;
         for addr in self.addrs() {
             let asked = async { cluster_slots(&mut Connection::open(&addr).await?).await };

@@ -224,7 +224,7 @@ fn redis_rs_cluster(addrs: &[String], slots: &[(u16, u16)]) -> Result<Vec<Writer
 
 /// The `SentinelClient` of redis-rs. After an error the application must ask it for a new connection.
 fn redis_rs_sentinel(addrs: &[String], slots: &[(u16, u16)]) -> Result<Vec<Writer>> {
-    let mut client = SentinelClient::build(urls(addrs), MASTER.to_owned(), None, SentinelServerType::Master)?;
+    let mut client = SentinelClient::build(urls(addrs), MASTER, None, SentinelServerType::Master)?;
     let settings = redis::AsyncConnectionConfig::new()
         .set_connection_timeout(Some(CONNECT))
         .set_response_timeout(Some(REPLY));

@@ -1,5 +1,5 @@
 //! Runs twenty thousand random commands on three servers in standalone mode and on a real Redis. The replies must
-//! be equal.
+//! be equal. So must the replies and messages in random conversations of two connections; `KVORUM_CONVERSATIONS` is their number.
 //!
 //! `cargo xtask fuzz differential` runs more of them. `KVORUM_SEED=n` repeats a run.
 
@@ -32,5 +32,19 @@ async fn random_commands_are_answered_as_redis_does() -> Result<()> {
         found.differences.len(),
         found.differences.join("\n\n")
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_conversations_go_as_with_redis() -> Result<()> {
+    let (count, seed) = match std::env::var("KVORUM_CONVERSATIONS") {
+        Ok(count) => (count.parse()?, Random::for_run("differential").1),
+        Err(_) => (25, 1),
+    };
+    let cluster = Cluster::start(Shape::standalone(1, "quorum-memory")).await?;
+    let redis = Redis::up_to_7_4()?;
+    let pair = Pair { ours: cluster.leader(0).await?, redis: redis.addr() };
+    let differences = tokio::task::block_in_place(|| differential::converse(&pair, seed, count))?;
+    ensure!(differences.is_empty(), "seed {seed}\n\n{}", differences.join("\n\n"));
     Ok(())
 }

@@ -202,7 +202,7 @@ async fn the_cache_of_rails_keeps_its_promises() -> Result<()> {
     outlives_leaders(&mut cluster, Program::start("cache of Rails", ruby)?).await
 }
 
-/// The workers of a job queue: a program with several processes. As in production, it is started again when it fails, because some versions
+/// The workers of a job queue: a program with several processes. As in production, it is started again when it ends, because some versions
 /// of RQ and Celery give up when a connection breaks at a bad moment.
 struct Workers {
     process: Child,
@@ -213,7 +213,7 @@ impl Workers {
     fn start(python: &Command, log: PathBuf) -> Result<Workers> {
         // `timeout` makes a process group, and ends it even if nothing else does.
         let mut command = Command::new("timeout");
-        command.args(["--kill-after", "5", "3600", "sh", "-c", "until \"$0\" \"$@\"; do sleep 0.2; done"]);
+        command.args(["--kill-after", "5", "3600", "sh", "-c", "while :; do \"$0\" \"$@\"; sleep 0.2; done"]);
         command.arg(python.get_program()).args(python.get_args());
         command.current_dir(python.get_current_dir().context("a directory")?);
         command.envs(python.get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -240,6 +240,7 @@ fn queue_python(cluster: &Cluster, arguments: &[&str]) -> Result<Command> {
         .current_dir(&folder)
         .env("PYTHONPATH", &folder)
         .env("PYTHONDONTWRITEBYTECODE", "1");
+    python.env("URL", format!("redis://{}", balancer_addr(cluster)));
     python.env("SENTINELS", sentinels(cluster).join(",")).env("RAN", cluster.dir().join("ran"));
     Ok(python)
 }
@@ -276,6 +277,35 @@ async fn every_job_of_celery_runs() -> Result<()> {
     let options = ["--without-mingle", "--without-gossip", "--concurrency", "2", "--loglevel", "INFO"];
     let worker = [&["-m", "celery", "-A", "celery_jobs", "worker"], &options[..]].concat();
     job_queue("Celery", "celery_jobs.py", &worker).await
+}
+
+/// A port of the cluster's block that no server uses.
+fn balancer_addr(cluster: &Cluster) -> String {
+    format!("127.0.0.1:{}", cluster.base_port(1) + 950)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plain_url_behind_haproxy_outlives_leaders() -> Result<()> {
+    let mut cluster = start(Shape { leader_ports: true, ..Shape::standalone(3, "quorum-fsync") }).await?;
+    let mut haproxy = Command::new("/usr/sbin/haproxy");
+    haproxy.args(["-db", "-f"]).arg(workspace().join("deploy/haproxy/haproxy.cfg"));
+    haproxy.env("LISTEN", balancer_addr(&cluster));
+    haproxy.envs(cluster.numbers().map(|number| (format!("SERVER_{number}"), cluster.leader_port(number))));
+    let _haproxy = Program::start("HAProxy", haproxy)?;
+    let url = format!("redis://{}", balancer_addr(&cluster));
+    let celery =
+        ["-m", "celery", "-A", "plain_url", "worker", "--without-mingle", "--without-gossip", "-c", "1"];
+    let rq = ["-m", "rq.cli", "worker", "--url", &url, "--worker-class", "rq.SimpleWorker", "jobs"];
+    let _celery = Workers::start(&queue_python(&cluster, &celery)?, cluster.dir().join("celery.log"))?;
+    let _rq = Workers::start(&queue_python(&cluster, &rq)?, cluster.dir().join("rq.log"))?;
+    let mut program = Program::start("plain URL", queue_python(&cluster, &["plain_url.py"])?)?;
+    program.survives("start").await?;
+    cluster.kill(cluster.server_of(&cluster.leader(0).await?))?;
+    program.survives("kill -9").await?;
+    let said = program.ends().await?;
+    ensure!(said.ends_with(": ok"), "{said}");
+    eprintln!("programs: plain URL: {said}");
+    Ok(())
 }
 
 /// Fills a queue with `KVORUM_BACKLOG` jobs, starts its workers, and kills the leader when they have run a part.
@@ -398,5 +428,23 @@ async fn sessions_and_usage_counters_are_right_on_a_cluster() -> Result<()> {
     lose_leaders(&mut cluster, works).await?;
     eprintln!("programs: session store: {}", store.interrupted().await?);
     eprintln!("programs: usage counters: {}", counters.interrupted().await?);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cached_entities_are_current_while_others_are_evicted() -> Result<()> {
+    let settings = ["maxmemory = \"50kb\"", "maxmemory-policy = \"allkeys-lfu\""].map(str::to_owned).into();
+    let mut cluster =
+        Cluster::start(Shape { settings, leader_ports: true, ..Shape::standalone(3, "quorum-fsync") })
+            .await?;
+    let leader = cluster.server_of(&cluster.leader(0).await?);
+    let url = format!("redis://{}", cluster.leader_port(leader % 3 + 1));
+    let mut cache =
+        Program::python("entity cache", &["examples/entity-cache/entity_cache.py", "--url"], &[url])?;
+    cache.says(" hits").await?;
+    cluster.kill(leader)?;
+    reports(&mut cache, "kill -9").await?;
+    cache.says(" hits").await?;
+    eprintln!("programs: entity cache: {}", cache.interrupted().await?);
     Ok(())
 }

@@ -1,15 +1,15 @@
 //! `deploy/docker/docker-compose.yml` as a user starts it. Clients outside the containers must be served, and a partition must pass the same
-//! trial as in the other tests. Then five servers with the file of `tests/chaos`, and a short test with random faults. Needs a container
+//! trial as in the other tests. Also standalone mode with a password, and the volumes of the released file.
+//! Then five servers with the file of `tests/chaos`, and a short test with random faults. Needs a container
 //! engine, compose, and root for the faults.
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_jepsen::{Plan, Target, Verdict, fault, test, workload};
 use kvorum_testkit::client::addresses::wait;
-use kvorum_testkit::cluster::compose::Compose;
+use kvorum_testkit::cluster::compose::{self, Compose};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::workload::trial::{Promises, cut_off};
@@ -22,13 +22,6 @@ const PROMISES: Promises = Promises {
     serves_within: Duration::from_secs(2),
     lasts: Duration::from_secs(14),
 };
-
-fn program() -> Result<PathBuf> {
-    match std::env::var_os("KVORUM_STATIC_BIN") {
-        Some(program) => Ok(binary::workspace().join(program)),
-        None => image::build_static("e2e"),
-    }
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_faults_in_five_containers_cause_no_anomaly() -> Result<()> {
@@ -44,7 +37,7 @@ async fn random_faults_in_five_containers_cause_no_anomaly() -> Result<()> {
         clients: 12,
         rate: 1000,
         seed,
-        program: program()?,
+        program: image::static_program()?,
         report: binary::target_dir().join("jepsen").join("chaos"),
     };
     assert_eq!(test(&plan).await?, Verdict::Held, "{}", plan.report.display());
@@ -54,33 +47,40 @@ async fn random_faults_in_five_containers_cause_no_anomaly() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn up_serve_survive_down() -> Result<()> {
     let (mut random, _) = Random::for_run("compose");
-    let program = program()?;
+    let program = image::static_program()?;
     let began = Instant::now();
-    let mut compose = Compose::up(&program)?;
+    let mut compose = Compose::up(&program, &[])?;
     let map = compose.map().clone();
     map.ready().await?;
     eprintln!("compose: image made, containers up and serving after {:?}", began.elapsed());
-    wait("all containers are healthy", async || {
-        for number in map.numbers() {
-            let health = compose.inspect(&Compose::service(number), "{{.State.Health.Status}}")?;
-            ensure!(health == "healthy", "server {number} is {health}");
-        }
-        Ok(())
-    })
-    .await?;
+    healthy(&compose).await?;
     the_image_is_lean(&compose)?;
+    for number in map.numbers() {
+        wait("the status needs no flags", async || {
+            let status = kvorum(&compose, number, &["cluster", "status"])?;
+            ensure!(status.contains("leader"), "{status}");
+            Ok(())
+        })
+        .await?;
+    }
+    let without_secret =
+        ["exec", "-T", "-e", "KVORUM_CLUSTER_SECRET_FILE=", "kvorum-1", "kvorum", "cluster", "status"];
+    ensure!(compose.compose(&without_secret).is_err(), "the peer port needs no secret");
+    let ports = compose.inspect("kvorum-1", "{{.HostConfig.PortBindings}}")?;
+    ensure!(
+        !ports.contains("[6379/") && !ports.contains(" 6379/"),
+        "cluster mode takes the port of Redis: {ports}"
+    );
+    let logs = compose.compose(&["logs", "--no-color"])?;
+    ensure!(!logs.contains("KVORUM_"), "a server objects to a variable: {logs}");
     sentinels().await?;
     redis_py()?;
 
     // A second `up` changes nothing.
-    compose.compose(&["up", "--detach"])?;
-    wait("init has run again", async || {
-        let init = compose.inspect("init", "{{.State.Status}} {{.State.ExitCode}}")?;
-        ensure!(init == "exited 0", "init: {init}");
-        Ok(())
-    })
-    .await?;
-    ensure!(compose.compose(&["logs", "init"])?.contains("exists already"), "init did not find its cluster");
+    let started = |compose: &Compose| compose.inspect("kvorum-1", "{{.State.StartedAt}}");
+    let first = started(&compose)?;
+    compose.up_again()?;
+    ensure!(started(&compose)? == first, "a second `up` has restarted a server");
 
     cut_off(&mut compose, "compose_partition", |map, n| Fault::split(map, &[n]), PROMISES, &mut random)
         .await?;
@@ -89,18 +89,100 @@ async fn up_serve_survive_down() -> Result<()> {
     let written = map.client().call(&["SET", "kept", "through down and up"]).await.expect_ok();
     ensure!(written.error().is_none(), "{written}");
     compose.compose(&["down"])?;
-    compose.compose(&["up", "--detach"])?;
+    compose.up_again()?;
     map.ready().await?;
     let read = map.client().call(&["GET", "kept"]).await.expect_ok();
     ensure!(read.text().as_deref() == Some("through down and up"), "{read}");
 
     let volumes = || succeed(Command::new("docker").args(["volume", "ls", "--quiet"]));
     let (project, before) = (compose.project().to_owned(), volumes()?);
-    ensure!(before.matches(&project).count() == 3, "three servers have other volumes than three: {before}");
+    ensure!(before.matches(&project).count() == 4, "not one volume for each server and the secret: {before}");
     drop(compose);
     let left = volumes()?;
     ensure!(!left.contains(&project), "left behind: {left}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standalone_mode_publishes_leader_ports_that_need_the_password() -> Result<()> {
+    const PASSWORD: &str = "a $password # with signs";
+    let variables = &[("KVORUM_MODE", "standalone"), ("KVORUM_REQUIREPASS", PASSWORD)];
+    let compose = Compose::up(&image::static_program()?, variables)?;
+    healthy(&compose).await?;
+    for (count, port) in (1..).zip(6379..=6381) {
+        let mut client = Connection::open(&format!("127.0.0.1:{port}")).await?;
+        let refused = client.call(&["INCR", "count"]).await?;
+        ensure!(refused.to_string().contains("NOAUTH"), "{port}: {refused}");
+        client.call(&["AUTH", PASSWORD]).await?;
+        client.call(&["INCR", "count"]).await?;
+        let read = client.call(&["GET", "count"]).await?;
+        ensure!(read.text() == Some(count.to_string()), "{port}: {read}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_released_file_works_and_its_volumes_continue() -> Result<()> {
+    let mut compose = Compose::released(&image::static_program()?)?;
+    let map = compose.map().clone();
+    map.ready().await?;
+    let written = map.client().call(&["SET", "kept", "from the released file"]).await.expect_ok();
+    ensure!(written.error().is_none(), "{written}");
+
+    compose.up_again()?;
+    healthy(&compose).await?;
+    let read = map.client().call(&["GET", "kept"]).await.expect_ok();
+    ensure!(read.text().as_deref() == Some("from the released file"), "{read}");
+    wait("the servers require the secret", async || kvorum(&compose, 1, &["cluster", "secure"]).map(drop))
+        .await
+}
+
+#[test]
+fn compose_finds_its_file_from_the_root_of_the_checkout() -> Result<()> {
+    let config = succeed(compose::program()?.arg("config").current_dir(binary::workspace()))?;
+    ensure!(config.contains("dockerfile: deploy/docker/Dockerfile"), "nothing builds the image: {config}");
+    // The project's name begins the names of the volumes. Without `name`, it is that of the file's folder.
+    let name = config.lines().find_map(|line| line.strip_prefix("name: "));
+    ensure!(name.is_none_or(|name| name == "docker"), "the volumes of version 0.1 are not those of {name:?}");
+    Ok(())
+}
+
+/// The modules that this file names would crash a static program on a host with another glibc.
+#[test]
+fn the_static_program_ignores_nsswitch_conf() -> Result<()> {
+    let (folder, tag) = (tempfile::tempdir()?, format!("kvorum:resolver-{}", std::process::id()));
+    let file = folder.path().join("nsswitch.conf");
+    std::fs::write(&file, "hosts: absent\n")?;
+    image::make(&image::static_program()?, &tag, "scratch")?;
+    let mut run = Command::new("docker");
+    run.args([
+        "run",
+        "--rm",
+        "--network=none",
+        "--user=0",
+        &format!("--volume={}:/etc/nsswitch.conf", file.display()),
+    ]);
+    let ran = run.args([&tag, "cluster", "status", "--server", "localhost:7198"]).output();
+    succeed(Command::new("docker").args(["image", "rm", &tag]))?;
+    let said = String::from_utf8(ran?.stderr)?;
+    ensure!(said.contains("localhost:7198 does not answer") && !said.contains("looking up"), "{said}");
+    Ok(())
+}
+
+async fn healthy(compose: &Compose) -> Result<()> {
+    wait("all containers are healthy", async || {
+        for number in compose.map().numbers() {
+            let health = compose.inspect(&Compose::service(number), "{{.State.Health.Status}}")?;
+            ensure!(health == "healthy", "server {number} is {health}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Runs the program in the container of a server.
+fn kvorum(compose: &Compose, number: u16, arguments: &[&str]) -> Result<String> {
+    compose.compose(&[&["exec", "-T", &Compose::service(number), "kvorum"], arguments].concat())
 }
 
 /// Checks from outside the containers that every server is a Sentinel that names the other Sentinels, and masters that can be reached.
@@ -141,7 +223,7 @@ fn the_image_is_lean(compose: &Compose) -> Result<()> {
     ensure!(user == "10001:10001", "the server runs as {user:?}");
     let container = compose.container("kvorum-1")?;
     let files = succeed(Command::new("sh").args(["-c", &format!("docker export {container} | tar -t")]))?;
-    let ours = ["kvorum", "data/"];
+    let ours = ["kvorum", "usr/", "usr/local/", "usr/local/bin/", "usr/local/bin/kvorum", "data/"];
     // Files that the engine adds to every container.
     let engines = ["dev/", "etc/", "proc/", "sys/", ".dockerenv"];
     let odd = files.lines().find(|file| !ours.contains(file) && !engines.iter().any(|e| file.starts_with(e)));

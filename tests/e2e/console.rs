@@ -15,10 +15,6 @@ use tokio::net::TcpStream;
 /// A problem has to be named, and dropped again, within this time.
 const NAMED_WITHIN: Duration = Duration::from_secs(3);
 
-fn http_addr(cluster: &Cluster, number: u16) -> String {
-    format!("127.0.0.1:{}", cluster.base_port(number) + 99)
-}
-
 /// Sends a GET with these header lines.
 async fn ask(addr: &str, path: &str, headers: &[&str]) -> Result<Response> {
     let request = format!("GET {path} HTTP/1.1\r\n{}\r\n\r\n", headers.join("\r\n"));
@@ -26,7 +22,7 @@ async fn ask(addr: &str, path: &str, headers: &[&str]) -> Result<Response> {
 }
 
 async fn overview(cluster: &Cluster, number: u16) -> Result<Value> {
-    let response = http::get(&http_addr(cluster, number), "/console/overview").await?;
+    let response = http::get(&cluster.http_addr(number), "/console/overview").await?;
     ensure!(response.status == 200, "{response:?}");
     serde_json::from_str(&response.body).context("the overview is JSON")
 }
@@ -86,7 +82,7 @@ async fn every_server_answers_for_the_whole_cluster() -> Result<()> {
                 ensure!(overview["servers"].as_array().is_some_and(|servers| servers.len() == 3));
                 for (server, shown) in (1..).zip(overview["servers"].as_array().into_iter().flatten()) {
                     ensure!(
-                        shown["up"] == true && shown["console"] == http_addr(cluster, server).as_str(),
+                        shown["up"] == true && shown["console"] == cluster.http_addr(server).as_str(),
                         "{shown}"
                     );
                     ensure!(
@@ -120,7 +116,7 @@ async fn every_server_answers_for_the_whole_cluster() -> Result<()> {
         .and_then(|rows| rows.last())
         .and_then(|row| row[0].as_u64())
         .context("rows")?;
-    let response = http::get(&http_addr(&cluster, 1), &format!("/console/overview?after={last}")).await?;
+    let response = http::get(&cluster.http_addr(1), &format!("/console/overview?after={last}")).await?;
     let newer: Value = serde_json::from_str(&response.body)?;
     ensure!(newer["rows"].as_array().is_some_and(|rows| rows.iter().all(|row| row[0].as_u64() > Some(last))));
     ensure!(!response.body.contains("key:") && !response.body.contains("secret"), "{}", response.body);
@@ -280,7 +276,7 @@ async fn hot_and_big_keys_are_named_without_a_scan() -> Result<()> {
     client.call(&["SET", "hot", "here"]).await?;
     // A server that does not lead asks the one that does.
     for number in cluster.numbers() {
-        let details = http::get(&http_addr(&cluster, number), "/console/details").await?;
+        let details = http::get(&cluster.http_addr(number), "/console/details").await?;
         let details: Value = serde_json::from_str(&details.body)?;
         let names = |kind: &str| {
             let keys = details["keys"][kind].as_array().into_iter().flatten();
@@ -309,7 +305,7 @@ const PASSWORD: &str = "s%cret pässword";
 /// A cluster of one server with a password, and its HTTP address. A client has a name that is a script, and was slow.
 async fn guarded() -> Result<(Cluster, String, Connection)> {
     let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
-    let addr = http_addr(&cluster, 1);
+    let addr = cluster.http_addr(1);
     let mut client = cluster.connect(1, 0).await?;
     let name = "<img/src=x/onerror=alert(1)>";
     for command in [
@@ -408,7 +404,7 @@ async fn foreign_pages_and_foreign_names_get_nothing() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn probes_are_answered_however_many_connections_pages_have() -> Result<()> {
     let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
-    let addr = http_addr(&cluster, 1);
+    let addr = cluster.http_addr(1);
     let mut idle = Vec::new();
     for _ in 0..300 {
         // Browsers open connections before they need them.
@@ -467,7 +463,7 @@ async fn the_board_and_the_alerts_ask_for_metrics_that_exist() -> Result<()> {
     for line in ["SET k v", "GET k", "INCR k"] {
         client.call(&words(line)).await?;
     }
-    let text = http::get(&http_addr(&cluster, 1), "/metrics").await?.body;
+    let text = http::get(&cluster.http_addr(1), "/metrics").await?.body;
     Exposition::parse(&text)?;
     let samples: BTreeSet<&str> = text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
     let missing: Vec<&String> = asked.iter().filter(|name| !samples.contains(name.as_str())).collect();
@@ -486,7 +482,7 @@ async fn the_board_and_the_alerts_ask_for_metrics_that_exist() -> Result<()> {
     // The start of the process is not the time of the first question.
     let started = Exposition::parse(&text)?.value("process_start_time_seconds", &[]);
     tokio::time::sleep(Duration::from_millis(1_100)).await;
-    let again = Exposition::parse(&http::get(&http_addr(&cluster, 1), "/metrics").await?.body)?;
+    let again = Exposition::parse(&http::get(&cluster.http_addr(1), "/metrics").await?.body)?;
     ensure!(again.value("process_start_time_seconds", &[]) == started, "the start moves");
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_secs_f64();
     ensure!((1.0..600.0).contains(&(now - started)), "it started {} s ago", now - started);

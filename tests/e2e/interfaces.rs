@@ -137,7 +137,7 @@ impl Found {
             self.json(name, &serde_json::from_str(&succeed(&mut cluster.kvorum(words))?)?);
         }
         for server in cluster.running() {
-            self.http(&format!("127.0.0.1:{}", cluster.base_port(server) + 99)).await?;
+            self.http(&cluster.http_addr(server)).await?;
         }
         self.port("data", client).await?;
         self.port("sentinel", Connection::open(&cluster.sentinel_addr(1)).await?).await

@@ -41,10 +41,11 @@ async fn random_faults_cause_no_anomaly() {
     let (_, seed) = Random::for_run("jepsen");
     let faults = ["kill", "pause", "partition", "transfer"];
     let workloads = ["register", "set", "append", "watch", "bank"];
-    for workload in workload::ALL.iter().filter(|workload| workloads.contains(&workload.name)) {
+    let workloads = workload::ALL.iter().filter(|workload| workloads.contains(&workload.name));
+    for (turn, workload) in (seed % 5..).zip(workloads) {
         let plan = Plan {
             workload,
-            target: Target::Kvorum(3),
+            target: if turn % 5 == 0 { Target::LeaderPorts(3) } else { Target::Kvorum(3) },
             faults: fault::ALL.iter().filter(|fault| faults.contains(&fault.name)).collect(),
             commands: None,
             length: Duration::from_secs(12),

@@ -13,10 +13,6 @@ use tokio::net::{TcpSocket, UnixStream};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
-fn leader_port(cluster: &Cluster, server: u16) -> String {
-    format!("127.0.0.1:{}", cluster.base_port(1) + 900 + server)
-}
-
 /// The path of the cluster's own directory may be too long for a socket.
 fn socket(folder: &tempfile::TempDir, server: u16) -> std::path::PathBuf {
     folder.path().join(server.to_string())
@@ -24,12 +20,11 @@ fn socket(folder: &tempfile::TempDir, server: u16) -> std::path::PathBuf {
 
 async fn start(shape: Shape) -> Result<(Cluster, tempfile::TempDir)> {
     let settings = ["leader-balance = false", "failover-hold-ms = 3000"].map(str::to_owned).into();
-    let mut cluster = Cluster::prepare(binary::kvorum(), Shape { settings, ..shape })?;
+    let mut cluster = Cluster::prepare(binary::kvorum(), Shape { settings, leader_ports: true, ..shape })?;
     let sockets = tempfile::tempdir()?;
     for server in cluster.numbers() {
         let file = cluster.server_dir(server).join("kvorum.toml");
-        let (port, path) = (cluster.base_port(1) + 900 + server, socket(&sockets, server));
-        let more = format!("leader-port = {port}\nunixsocket = \"{}\"\n", path.display());
+        let more = format!("unixsocket = \"{}\"\n", socket(&sockets, server).display());
         std::fs::write(&file, std::fs::read_to_string(&file)? + &more)?;
     }
     cluster.spawn_founders().await?;
@@ -54,7 +49,7 @@ async fn every_server_reaches_the_leader_with_all_that_a_connection_can_do() -> 
     let mut direct = Connection::open(&cluster.leader(0).await?).await?;
     let large = "x".repeat(3 << 20);
     for server in cluster.numbers() {
-        let tcp = Connection::open(&leader_port(&cluster, server)).await?;
+        let tcp = Connection::open(&cluster.leader_port(server)).await?;
         let unix = Connection::over(UnixStream::connect(socket(&sockets, server)).await?);
         for mut client in [tcp, unix] {
             let requests = ["SELECT 1", "DEL n", "WATCH n", "MULTI", "INCR n", "EXEC", "SELECT 0"].map(words);
@@ -83,7 +78,7 @@ async fn a_client_keeps_its_address_for_the_list_and_for_limits() -> Result<()> 
     let (cluster, _sockets) = start(Shape::standalone(3, "quorum-memory")).await?;
     let (leader, follower) = roles(&cluster).await?;
     cluster.connect(leader, 0).await?.call(&words("CONFIG SET maxclients-per-address 1")).await?;
-    let port = leader_port(&cluster, follower);
+    let port = cluster.leader_port(follower);
     let connect = async || -> Result<(String, Connection)> {
         let socket = TcpSocket::new_v4()?;
         socket.bind("127.0.0.9:0".parse()?)?;
@@ -104,13 +99,13 @@ async fn a_former_leader_closes_connections_between_requests() -> Result<()> {
     let mut clients = Vec::new();
     for server in cluster.numbers() {
         for first in ["PING", "SUBSCRIBE room"] {
-            let mut client = Connection::open(&leader_port(&cluster, server)).await?;
+            let mut client = Connection::open(&cluster.leader_port(server)).await?;
             client.call(&words(first)).await?;
             clients.push(client);
         }
     }
     let (leader, _) = roles(&cluster).await?;
-    let mut begun = Connection::open(&leader_port(&cluster, leader)).await?;
+    let mut begun = Connection::open(&cluster.leader_port(leader)).await?;
     begun.call(&["PING"]).await?;
     begun.send_raw(b"*2\r\n$4\r\nINCR\r\n").await?;
     cluster.handover(0)?;
@@ -128,7 +123,7 @@ async fn new_connections_wait_through_the_election_after_a_leader_hangs_or_dies(
     let mut count = 0;
     for hangs in [true, false] {
         let (leader, follower) = roles(&cluster).await?;
-        let mut old = Connection::open(&leader_port(&cluster, follower)).await?;
+        let mut old = Connection::open(&cluster.leader_port(follower)).await?;
         assert_eq!(old.call(&["INCR", "n"]).await?, Value::Integer(count + 1));
         if hangs {
             cluster.freeze(leader)?
@@ -136,7 +131,7 @@ async fn new_connections_wait_through_the_election_after_a_leader_hangs_or_dies(
             cluster.kill(leader)?
         }
         let began = Instant::now();
-        let mut new = Connection::open(&leader_port(&cluster, follower)).await?;
+        let mut new = Connection::open(&cluster.leader_port(follower)).await?;
         assert_eq!(new.call(&["INCR", "n"]).await?, Value::Integer(count + 2));
         eprintln!("leader_port: hangs: {hangs}: the first write after {:?}", began.elapsed());
         ensure!(is_closed(&mut old).await);
@@ -153,7 +148,7 @@ async fn new_connections_wait_through_the_election_after_a_leader_hangs_or_dies(
     }
     let (leader, follower) = roles(&cluster).await?;
     cluster.kill_together(&[leader, follower % 3 + 1])?;
-    let refusal = Connection::open(&leader_port(&cluster, follower)).await?.call(&["INCR", "n"]).await?;
+    let refusal = Connection::open(&cluster.leader_port(follower)).await?.call(&["INCR", "n"]).await?;
     ensure!(refusal.error().is_some_and(|error| error.starts_with("CLUSTERDOWN ")), "{refusal}");
     Ok(())
 }
@@ -161,7 +156,7 @@ async fn new_connections_wait_through_the_election_after_a_leader_hangs_or_dies(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_cluster_mode_the_port_says_why_it_does_not_work() -> Result<()> {
     let (cluster, _sockets) = start(Shape { servers: 1, ..Shape::default() }).await?;
-    let refusal = Connection::open(&leader_port(&cluster, 1)).await?.receive().await?;
+    let refusal = Connection::open(&cluster.leader_port(1)).await?.receive().await?;
     ensure!(refusal.error().is_some_and(|error| error.contains("standalone mode")), "{refusal}");
     Ok(())
 }

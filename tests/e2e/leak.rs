@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::workload::storm::{Established, leak, many_files};
 use kvorum_testkit::{Cluster, Connection, Shape, Value, os::binary};
@@ -155,7 +156,7 @@ async fn one_address_has_so_many_connections() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_connections_are_taken_but_for_those_of_operators() -> Result<()> {
-    let cluster = start(&["trusted-addresses = \"127.0.0.1\""]).await?;
+    let cluster = start(&["trusted-addresses = \"127.0.0.1\"", "maxclients-fair-reserve = 0"]).await?;
     let addr = cluster.addr(1, 0);
     let (established, _operator) = establish(&addr).await?;
     let (leaked, why) = leak_from("127.0.0.2", &addr).await?;
@@ -184,4 +185,51 @@ async fn all_connections_are_taken_but_for_those_of_operators() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     bail!("there is no room after the leak has ended")
+}
+
+/// Connects as a multiplexer of StackExchange.Redis does: one connection for commands and one that subscribes, with a handshake and keep-alives.
+/// It gives no name to a Sentinel.
+async fn multiplexer(host: &str, name: Option<&str>, addr: &str) -> Option<[Connection; 2]> {
+    let connect = async |first: &str| {
+        let mut connection = Connection::over(connect_from(host, addr).await.ok()?.ok()?);
+        let naming = name.map(|name| format!("CLIENT SETNAME {name}"));
+        let requests: Vec<_> =
+            naming.as_deref().into_iter().chain([first]).chain(["PING"; 12]).map(words).collect();
+        let replies = connection.pipeline(&requests).await.ok()?;
+        replies.iter().all(|reply| reply.error().is_none()).then_some(connection)
+    };
+    Some([connect("INFO replication").await?, connect("SUBSCRIBE __Booksleeve_MasterChanged").await?])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_the_default_settings_a_web_app_connects_beside_leaks() -> Result<()> {
+    let (function, web) = (Some("function"), Some("web"));
+    let scenes = [
+        ("the web app has the name of the leak", vec![("127.0.0.2", function)], function),
+        ("two programs leak", vec![("127.0.0.2", function), ("127.0.0.3", Some("other"))], web),
+        ("the leak is at the Sentinel port", vec![("127.0.0.2", None)], None),
+    ];
+    for (scene, leaks, name) in scenes {
+        let cluster = start(&[]).await?;
+        let addr = if name.is_some() { cluster.addr(1, 0) } else { cluster.sentinel_addr(1) };
+        let mut leaked = Vec::new();
+        for (host, name) in leaks.iter().cycle().take(MAXCLIENTS) {
+            leaked.extend(multiplexer(host, *name, &addr).await);
+        }
+        ensure!((120..MAXCLIENTS / 2).contains(&leaked.len()), "{scene}: {} leaked", leaked.len());
+        let _web = multiplexer("127.0.0.9", name, &addr).await.context(scene)?;
+        let found = findings(&cluster.addr(1, 0))?;
+        let leaking = found.iter().filter(|finding| finding["kind"] == "leak");
+        let mut named: Vec<_> = leaking.filter_map(|finding| finding["address"].as_str()).collect();
+        named.sort_unstable();
+        assert_eq!(named, leaks.iter().map(|(host, _)| *host).collect::<Vec<_>>(), "{scene}: {found:?}");
+        let (console, mut cluster) = (cluster.http_addr(1), cluster);
+        let is_named = async |_: &mut Cluster| {
+            let overview = kvorum_testkit::client::http::get(&console, "/console/overview").await?.body;
+            ensure!(overview.contains("A client leaks connections"), "{overview}");
+            Ok(())
+        };
+        cluster.wait(scene, is_named).await?;
+    }
+    Ok(())
 }

@@ -345,3 +345,25 @@ async fn the_commands_of_scripts_and_transactions_are_counted_and_shown() -> Res
     ensure!(log.contains("x\\n2030-01-01 ERROR forged") && !log.contains('\x1b'), "{log}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn powers_copies_of_cjson_and_codes_of_errors_are_those_of_redis() -> Result<()> {
+    let (_cluster, mut client) = three(&[]).await?;
+    let powers = "for n = -20, 20 do local p = tonumber('1e' .. n) if 10^n ~= p or math.pow(10, n) ~= p then return n end end \
+                  return 10^-5 * 2 == 2e-5 and loadstring('return 10^-5')() == 1e-5 and 100";
+    let reply = client.call(&["EVAL", powers, "0"]).await?;
+    ensure!(reply.integer() == Some(100), "{reply:?}");
+
+    let library = "#!lua name=copies\nlocal own redis.register_function('encode', function() \
+                   own = cjson.new() own.encode_number_precision(3) collectgarbage() \
+                   return own.encode(1.23456) .. ' ' .. cjson.encode(1.23456) .. ' ' .. cjson.new().encode(10^-5) end)";
+    client.call(&["FUNCTION", "LOAD", library]).await?;
+    for _ in 0..2 {
+        let reply = client.call(&["FCALL", "encode", "0"]).await?;
+        ensure!(reply.text().as_deref() == Some("1.23 1.23456 1e-05"), "{reply:?}");
+    }
+
+    client.call(&["EVAL", "return {err='a:b c'}", "0"]).await?;
+    ensure!(field(&mut client, "errorstat_a_b").await? == "count=1");
+    Ok(())
+}

@@ -12,10 +12,6 @@ use kvorum_testkit::{Cluster, Connection, Shape, Value};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-fn http_addr(cluster: &Cluster, number: u16) -> String {
-    format!("127.0.0.1:{}", cluster.base_port(number) + 99)
-}
-
 async fn scrape(addr: &str) -> Result<Exposition> {
     let response = http::get(addr, "/metrics").await?;
     ensure!(response.status == 200, "/metrics answers {}", response.head);
@@ -25,7 +21,7 @@ async fn scrape(addr: &str) -> Result<Exposition> {
 
 /// Waits until `/readyz` returns this status code; returns the body.
 async fn readiness(cluster: &mut Cluster, number: u16, status: u16) -> Result<String> {
-    let addr = http_addr(cluster, number);
+    let addr = cluster.http_addr(number);
     let mut body = String::new();
     cluster
         .wait(&format!("/readyz of server {number} answers {status}"), async |_: &mut Cluster| {
@@ -51,7 +47,7 @@ async fn run(connection: &mut Connection, lines: &[&str]) -> Result<()> {
 async fn the_work_of_clients_is_counted() -> Result<()> {
     let mut cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
     let leader = cluster.leader(0).await?;
-    let addr = http_addr(&cluster, cluster.server_of(&leader));
+    let addr = cluster.http_addr(cluster.server_of(&leader));
     let mut client = Connection::open(&leader).await?;
     // Waits until the connections that checked the cluster's start are closed.
     cluster
@@ -144,14 +140,14 @@ async fn the_work_of_clients_is_counted() -> Result<()> {
 
     // A read counts on the follower that served it, and an expired key is removed on all replicas.
     let follower = cluster.addrs().into_iter().find(|other| *other != leader).context("a follower")?;
-    let follower_addr = http_addr(&cluster, cluster.server_of(&follower));
+    let follower_addr = cluster.http_addr(cluster.server_of(&follower));
     let hits = |scrape: &Exposition| scrape.value("kvorum_keyspace_hits_total", &[shard]);
     let there = hits(&scrape(&follower_addr).await?);
     run(&mut Connection::open(&follower).await?, &["GET a", "GET a"]).await?;
     assert_eq!(hits(&scrape(&follower_addr).await?), there + 2.0);
     assert_eq!(hits(&scrape(&addr).await?), hits(&after));
     for number in cluster.numbers() {
-        let keys = scrape(&http_addr(&cluster, number)).await?.value("kvorum_db_keys", &[shard, ("db", "0")]);
+        let keys = scrape(&cluster.http_addr(number)).await?.value("kvorum_db_keys", &[shard, ("db", "0")]);
         assert_eq!(keys, 205.0, "keys on server {number}");
     }
     Ok(())
@@ -174,7 +170,7 @@ async fn has_clients(cluster: &mut Cluster, addr: &str, wanted: (f64, f64)) -> R
 async fn the_sentinel_port_is_counted_apart() -> Result<()> {
     let mut cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
     cluster.leader(0).await?;
-    let (addr, sentinel) = (http_addr(&cluster, 1), cluster.sentinel_addr(1));
+    let (addr, sentinel) = (cluster.http_addr(1), cluster.sentinel_addr(1));
     let mut admin = cluster.connect(1, 0).await?;
     let before = scrape(&addr).await?;
     assert_eq!(before.value("kvorum_sentinel_connected_clients", &[]), 0.0);
@@ -249,7 +245,7 @@ async fn all_agree(cluster: &Cluster) -> Result<()> {
         let mut leaders = 0.0;
         for number in cluster.numbers() {
             let addr = cluster.addr(number, shard);
-            let scrape = scrape(&http_addr(cluster, number)).await?;
+            let scrape = scrape(&cluster.http_addr(number)).await?;
             let info = info_fields(&Connection::open(&addr).await?.call(&["INFO", "raft"]).await?);
             let field = |name: &str| info.get(name).with_context(|| format!("{addr} shows no {name}"));
             let labels = [("shard", label.as_str())];
@@ -308,7 +304,7 @@ async fn shards_are_shown_as_they_are() -> Result<()> {
 
     // After a leader transfer there is a new term.
     let shard = ("shard", "0");
-    let before = scrape(&http_addr(&cluster, 1)).await?.value("kvorum_raft_term", &[shard]);
+    let before = scrape(&cluster.http_addr(1)).await?.value("kvorum_raft_term", &[shard]);
     let old = cluster.leader(0).await?;
     cluster.handover(0)?;
     cluster
@@ -318,7 +314,7 @@ async fn shards_are_shown_as_they_are() -> Result<()> {
         })
         .await?;
     cluster.wait("metrics, INFO and status agree", everything_agrees).await?;
-    let after = scrape(&http_addr(&cluster, 1)).await?;
+    let after = scrape(&cluster.http_addr(1)).await?;
     ensure!(after.value("kvorum_raft_term", &[shard]) > before, "the term did not grow");
     ensure!(after.value("kvorum_raft_leader_changes_total", &[shard]) >= 1.0, "no change of the leader");
 
@@ -327,7 +323,7 @@ async fn shards_are_shown_as_they_are() -> Result<()> {
     let leading = cluster.server_of(&leader);
     let frozen = cluster.numbers().find(|number| *number != leading).context("a follower")?;
     let lag = async |cluster: &Cluster| {
-        let scrape = scrape(&http_addr(cluster, leading)).await?;
+        let scrape = scrape(&cluster.http_addr(leading)).await?;
         Ok::<_, anyhow::Error>(scrape.value("kvorum_raft_follower_lag_entries", &[shard]))
     };
     let slots = cluster.slots_of(0).await?;
@@ -361,7 +357,7 @@ async fn readiness_follows_the_quorum() -> Result<()> {
     cluster.kill_together(&[2, 3])?;
     let reasons = readiness(&mut cluster, 1, 503).await?;
     ensure!(reasons.lines().count() > 0 && reasons.contains("shard"), "{reasons:?} says not why");
-    let addr = http_addr(&cluster, 1);
+    let addr = cluster.http_addr(1);
     cluster
         .wait("the data are known to be old, and nobody serves", async |_: &mut Cluster| {
             let scraped = scrape(&addr).await?;
@@ -391,7 +387,7 @@ async fn readiness_follows_the_quorum() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_requests_are_answered_and_do_no_harm() -> Result<()> {
     let mut cluster = Cluster::start(Shape::standalone(1, "none")).await?;
-    let addr = http_addr(&cluster, 1);
+    let addr = cluster.http_addr(1);
     let mut client = cluster.connect(1, 0).await?;
     let line = |text: &str| text.as_bytes().to_vec();
     let huge = [b"GET /healthz HTTP/1.1\r\nHost: ", &vec![b'x'; 1 << 20][..], b"\r\n\r\n"].concat();

@@ -1,8 +1,10 @@
 //! One module for each suite. `crates/xtask/src/suites.rs` says which of them may run together.
 
+mod acl;
 mod addresses;
 mod browser;
 mod burst;
+mod cache;
 mod catch_up;
 #[path = "../compat/client_failover.rs"]
 mod client_failover;
@@ -10,6 +12,7 @@ mod client_failover;
 mod clients;
 mod collections;
 mod compose;
+mod configuration;
 mod console;
 mod crash_loop;
 mod dev_command;
@@ -31,6 +34,8 @@ mod lua;
 mod membership;
 mod metrics;
 mod namespaces;
+mod operate;
+mod package;
 mod partition;
 mod power_loss;
 #[path = "../compat/programs.rs"]
@@ -41,9 +46,11 @@ mod recover;
 mod released;
 #[path = "../compat/scripts.rs"]
 mod scripts;
+mod secure;
 mod sentinel;
 mod shutdown;
 mod standalone;
 mod survive;
+mod tls;
 mod torn_and_flipped;
 mod upgrade;

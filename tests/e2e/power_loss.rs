@@ -135,7 +135,9 @@ async fn a_majority_waits_for_an_operator() -> Result<()> {
             Ok(())
         })
         .await?;
-    let table = succeed(&mut kvorum(&["cluster", "status", "--server", &cluster.peer_addr(3)]))?;
+    let status = kvorum(&["cluster", "status", "--server", &cluster.peer_addr(3)]).output()?;
+    let table = String::from_utf8(status.stdout)?;
+    assert!(status.status.code() == Some(3) && table.contains("recovery.md"), "{table}");
     assert!(table.contains("distrusted") && table.contains("is not opened"), "{table}");
     let refused = cluster.connect(3, 0).await?.call(&["SET", "key", "value"]).await?;
     assert!(refused.error().is_some(), "{refused:?}");

@@ -232,7 +232,7 @@ async fn its_replies_have_the_shape_of_a_real_sentinels() -> Result<()> {
     ensure!(told[0][1].ends_with(" ADDRESS auth-pass ******"), "{told:?}");
     // The next message must be the reply to PING.
     elsewhere.call(&["PING"]).await?.items().context("only what it asked for")?;
-    let timeline = http::get(&format!("127.0.0.1:{}", cluster.base_port(1) + 99), "/events").await?.body;
+    let timeline = http::get(&cluster.http_addr(1), "/events").await?.body;
     ensure!(!timeline.contains("+set"), "the timeline keeps what clients do: {timeline}");
     assert_eq!(
         ask(&leader, "ROLE").await?.items().and_then(|items| items[0].text()).as_deref(),
@@ -421,7 +421,7 @@ async fn timelines(cluster: &Cluster, name: &str, from: &str, to: &str) -> Resul
         ensure!(last["cause"].as_str().is_some_and(|cause| cause.contains("took the lead over")), "{last}");
         let table = run(&[])?;
         ensure!(table.starts_with("time (UTC) ") && table.contains(&switch), "{table}");
-        let response = http::get(&format!("127.0.0.1:{}", cluster.base_port(number) + 99), "/events").await?;
+        let response = http::get(&cluster.http_addr(number), "/events").await?;
         ensure!(response.status == 200, "{}", response.body);
         let over_http: serde_json::Value = serde_json::from_str(&response.body)?;
         ensure!(over_http == events, "server {number} tells something else over HTTP");
@@ -683,8 +683,7 @@ async fn another_port_may_be_announced() -> Result<()> {
         }
         let shown = fields(&ask(&sentinel, "SENTINEL CONFIG GET announce-port").await?);
         assert_eq!(shown, [("announce-port".to_owned(), "36379".to_owned())]);
-        let events =
-            http::get(&format!("127.0.0.1:{}", cluster.base_port(number) + 99), "/events").await?.body;
+        let events = http::get(&cluster.http_addr(number), "/events").await?.body;
         let events: Vec<serde_json::Value> = serde_json::from_str(&events)?;
         let met: Vec<&str> = events
             .iter()

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::os::process::thread_cpu_times;
@@ -189,5 +190,122 @@ async fn a_transaction_notices_changes_across_a_leader_transfer() -> Result<()> 
         let expected = if changes { Value::Null } else { Value::Array(vec![Value::Integer(1)]) };
         assert_eq!(client.call(&["EXEC"]).await?, expected, "changed: {changes}");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_setting_of_the_cluster_counts_when_it_is_new_in_a_file_and_otherwise_config_set_wins() -> Result<()>
+{
+    let settings = vec!["notify-keyspace-events = \"Kg\"".to_owned()];
+    let mut cluster = Cluster::start(Shape { settings, ..Shape::standalone(3, "quorum-memory") }).await?;
+    let all_have = async |cluster: &mut Cluster, wanted: &str| {
+        let has = async |cluster: &mut Cluster| {
+            for number in cluster.numbers() {
+                let reply = cluster
+                    .connect(number, 0)
+                    .await?
+                    .call(&["CONFIG", "GET", "notify-keyspace-events"])
+                    .await?;
+                ensure!(
+                    reply.items().is_some_and(|items| items[1] == Value::bulk(wanted)),
+                    "{number}: {reply}"
+                );
+            }
+            Ok(())
+        };
+        cluster.wait(wanted, has).await
+    };
+    all_have(&mut cluster, "gK").await?;
+    let set = cluster.connect(2, 0).await?.call(&["CONFIG", "SET", "notify-keyspace-events", "E$"]).await?;
+    assert_eq!(set, Value::ok());
+    cluster.kill(1)?;
+    cluster.spawn(1)?;
+    cluster.ready().await?;
+    all_have(&mut cluster, "$E").await?;
+    for number in cluster.numbers() {
+        let mut listener = cluster.connect(number, 0).await?;
+        listener.call(&["SUBSCRIBE", "__keyevent@0__:set"]).await?;
+        cluster.client().call(&["SET", "k", "v"]).await.expect_ok();
+        assert_eq!(listener.receive().await?.items().map(|items| items[2].clone()), Some(Value::bulk("k")));
+    }
+
+    let file = cluster.server_dir(3).join("kvorum.toml");
+    std::fs::write(&file, std::fs::read_to_string(&file)?.replace("\"Kg\"", "\"Kh\""))?;
+    cluster.kill(3)?;
+    cluster.spawn(3)?;
+    all_have(&mut cluster, "hK").await?;
+    let console = cluster.http_addr(1);
+    let is_named = async |_: &mut Cluster| {
+        let overview = kvorum_testkit::client::http::get(&console, "/console/overview").await?.body;
+        ensure!(
+            overview.contains("differ in notify-keyspace-events") && overview.contains("Server 3: "),
+            "{overview}"
+        );
+        Ok(())
+    };
+    cluster.wait("the console names the server that differs", is_named).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deadlines_of_fields_have_the_events_of_redis_7_4() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let (mut client, mut listener) = (cluster.connect(1, 0).await?, cluster.connect(1, 0).await?);
+    client.call(&words("CONFIG SET notify-keyspace-events KA")).await?;
+    listener.call(&words("SUBSCRIBE __keyspace@0__:h")).await?;
+    let lines =
+        ["HSET h a 1 b 2", "HEXPIRE h 100 FIELDS 1 a", "HPERSIST h FIELDS 1 a", "HPEXPIRE h 20 FIELDS 2 a b"];
+    client.pipeline(&lines.map(words)).await?;
+    for event in ["hset", "hexpire", "hpersist", "hexpire", "hexpired", "del"] {
+        assert_eq!(listener.receive().await?.items().map(|items| items[2].clone()), Some(Value::bulk(event)));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cursors_fit_a_signed_integer_of_32_bits() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    let fill = |n| {
+        [format!("SET {n} v"), format!("HSET h f{n} v"), format!("SADD s m{n}"), format!("ZADD z 1 m{n}")]
+    };
+    client.pipeline(&(0..2_000).flat_map(fill).map(|line| words(&line)).collect::<Vec<_>>()).await?;
+    for (scan, items) in [("SCAN", 2_003), ("HSCAN h", 4_000), ("SSCAN s", 2_000), ("ZSCAN z", 4_000)] {
+        let (mut cursor, mut seen) = (0, 0);
+        while cursor != 0 || seen == 0 {
+            let reply = client.call(&words(&format!("{scan} {cursor} COUNT 100"))).await?;
+            let parts = reply.items().context("an array")?;
+            cursor = parts[0].text().context("a cursor")?.parse::<i32>().context(scan)?;
+            seen += parts[1].items().context("an array")?.len();
+        }
+        assert_eq!(seen, items, "{scan}");
+    }
+    Ok(())
+}
+
+/// The leader takes a write while it is cut off. The others elect a new leader, whose log proves that the write is lost.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_a_former_leader_provably_lost_runs_once_on_the_next() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
+    let leader = cluster.server_of(&cluster.leader(0).await?);
+    let others: Vec<u16> = cluster.numbers().filter(|number| *number != leader).collect();
+    let mut client = cluster.connect(leader, 0).await?;
+    assert_eq!(client.call(&words("INCR n")).await?, Value::Integer(1));
+    cluster.kill_together(&others)?;
+    client.send(&words("INCR n")).await?;
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    cluster.freeze(leader)?;
+    others.iter().try_for_each(|number| cluster.spawn(*number))?;
+    let is_replaced = async |cluster: &mut Cluster| {
+        let reply = Connection::open(&cluster.map().leader(&others, 0).await?)
+            .await?
+            .call(&words("SET other 1"))
+            .await?;
+        ensure!(reply == Value::ok(), "{reply}");
+        Ok(())
+    };
+    cluster.wait("another server leads", is_replaced).await?;
+    cluster.thaw(leader)?;
+    assert_eq!(client.receive().await?, Value::Integer(2));
+    assert_eq!(client.call(&words("INCR n")).await?, Value::Integer(3));
     Ok(())
 }

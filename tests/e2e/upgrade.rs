@@ -63,7 +63,7 @@ async fn an_operator_is_told_each_step_and_an_earlier_version_is_refused_after_t
     restart_with_this_version(&mut cluster, 3).await?;
     let waits = "waits to be finished: `kvorum cluster upgrade --finish`";
     assert!(operate(&cluster, &["status"])?.1.contains(waits));
-    let console = format!("127.0.0.1:{}", cluster.base_port(1) + 99);
+    let console = cluster.http_addr(1);
     assert!(http::get(&console, "/console/overview").await?.body.contains(waits));
     let (finished, said) = operate(&cluster, &["upgrade", "--finish"])?;
     assert!(finished && said.contains("is finished"), "{said}");

@@ -84,6 +84,12 @@ enum Bench {
     Waiting(scenario::waiting::Args),
     /// Processor time of a page view with a session of ASP.NET, compared with a redis-server in the same run
     Sessions(scenario::sessions::Args),
+    /// Pipelines that mix INCR with PUBLISH, WATCH and SELECT, and GET through a follower's leader port; fails above 3 and 2 times the plain cost
+    Multiplexed(scenario::multiplexed::Args),
+    /// Hit rates of a cache before and after a failover, and the cost of eviction, compared with a redis-server in the same run
+    Cache(scenario::cache::Args),
+    /// The cost of TLS and of a restricted user, compared with a redis-server in the same run, and a burst of handshakes
+    Tls(scenario::tls::Args),
     /// Time of a start with a million keys, compared with a redis-server in the same run
     Restart(footprint::restart::Args),
     /// Processor time of a cluster without requests; fails above 1 % of a core per server with 3 shards, 2 % with 64
@@ -151,6 +157,9 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Commands(args)) => block_on(throughput::commands::run(&args)),
         Task::Bench(Bench::Waiting(args)) => block_on(scenario::waiting::run(&args)),
         Task::Bench(Bench::Sessions(args)) => block_on(scenario::sessions::run(&args)),
+        Task::Bench(Bench::Tls(args)) => block_on(scenario::tls::run(&args)),
+        Task::Bench(Bench::Multiplexed(args)) => block_on(scenario::multiplexed::run(&args)),
+        Task::Bench(Bench::Cache(args)) => block_on(scenario::cache::run(&args)),
         Task::Bench(Bench::Restart(args)) => block_on(footprint::restart::run(&args)),
         Task::Bench(Bench::Idle(args)) => block_on(footprint::idle::run(&args)),
         Task::Bench(Bench::Console(args)) => block_on(scenario::console::run(&args)),

@@ -12,7 +12,7 @@
 //!
 //! [`topology::spread`] computes the next steps that bring the replicas to the right servers.
 //!
-//! Out of scope: moving slots, and zones. Both come with the migration of slots.
+//! Out of scope: moving slots.
 
 mod address;
 pub mod describe;
@@ -25,6 +25,7 @@ mod settings;
 mod shard;
 mod slots;
 mod topology;
+mod users;
 
 pub use address::{Address, ParseAddressError, is_host};
 pub use ids::{NodeId, ParseNodeIdError, ReplicaId, ServerId, ShardId};
@@ -34,7 +35,9 @@ pub use leaders::liveness::{Evidence, Heartbeat, Liveness, Outage, ServingLeader
 pub use leaders::{Leader, Leaders, ShownRole, View};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, NewerLevel, VERSION, VersionOf};
 pub use route::{ExpectedRole, Intent, Route, route};
-pub use settings::{ClusterSetting, MAX_MEMORY, SETTINGS, Unit, UnknownSetting, WORK_PER_US};
+pub use settings::{
+    ClusterSetting, MAX_MEMORY, MAX_MEMORY_POLICY, NOTIFY_EVENTS, SETTINGS, Unit, UnknownSetting, WORK_PER_US,
+};
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
 pub use shard::{
     ApplyObserver, Loading, Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Trial,
@@ -44,10 +47,12 @@ pub use slots::{ParseSlotsError, SlotSet};
 pub use topology::meta::{Create, MetaCommand, MetaError, MetaFault, MetaMachine, MetaRefusal, NewServer};
 pub use topology::place::{MAX_SHARDS, place, slots_of_shard};
 pub use topology::recovered::Successor;
+pub use topology::zones::{ZONES_LEVEL, is_zone};
 pub use topology::{
-    Durability, Layout, Mode, ParseDurabilityError, ParseModeError, Replica, Server, ServerState, Shard,
-    Stage, Topology, TopologyError,
+    Durability, Layout, Location, Mode, ParseDurabilityError, ParseModeError, Replica, Server, ServerState,
+    Shard, Stage, Topology, TopologyError,
 };
+pub use users::{StoredUser, StoredUsers, USERS_BYTES, USERS_LEVEL, UserChange, UserChanges, UsersRefusal};
 
 pub use shard::checks;
 

@@ -1,7 +1,7 @@
 //! Settings of the whole cluster. The meta group's log has their values, so all servers have the same ones.
 
 use crate::{BASE_LEVEL, Layout, VERSION};
-use kvorum_keyspace::EncodingLimits;
+use kvorum_keyspace::{EncodingLimits, POLICIES, Policy};
 use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
 /// A setting of the whole cluster. Its value is a number.
@@ -22,6 +22,8 @@ pub struct ClusterSetting {
     /// Whether the effect of commands on the data depends on it. Then the log of every shard has its changes, too, so that all replicas change at
     /// the same place.
     pub in_shards: bool,
+    /// The feature level that brought it. It cannot be changed before, because earlier versions refuse a log that has it.
+    pub level: u16,
 }
 
 /// The unit of a setting.
@@ -29,12 +31,25 @@ pub struct ClusterSetting {
 pub enum Unit {
     /// Bytes. Clients may write them with a unit, such as `64mb`.
     Bytes,
+    /// Classes of keyspace notifications, one bit for each.
+    Events,
+    /// One of these words, by its number.
+    Word(&'static [&'static str]),
     /// Anything else.
     Count,
 }
 
-/// Most bytes that the data behind one client port may take; 0 for no limit. Above it, commands that may grow the data are refused.
+/// Most bytes that the data behind one client port may take; 0 for no limit. Above it, the policy applies.
 pub const MAX_MEMORY: &str = "maxmemory";
+
+/// The number of the [policy](POLICIES) of eviction.
+pub const MAX_MEMORY_POLICY: &str = "maxmemory-policy";
+const SAMPLES: &str = "maxmemory-samples";
+const LOG_FACTOR: &str = "lfu-log-factor";
+const DECAY_TIME: &str = "lfu-decay-time";
+
+/// The changes of keys that subscribers are told of.
+pub const NOTIFY_EVENTS: &str = "notify-keyspace-events";
 
 const HASH_ENTRIES: &str = "hash-max-listpack-entries";
 const HASH_VALUE: &str = "hash-max-listpack-value";
@@ -42,6 +57,11 @@ const SET_ENTRIES: &str = "set-max-intset-entries";
 const SORTED_SET_ENTRIES: &str = "zset-max-listpack-entries";
 const SORTED_SET_VALUE: &str = "zset-max-listpack-value";
 const LIST_NODE: &str = "list-max-listpack-size";
+const SET_TEXTS: &str = "set-max-listpack-entries";
+const SET_VALUE: &str = "set-max-listpack-value";
+const STREAM_ENTRIES: &str = "stream-node-max-entries";
+const STREAM_BYTES: &str = "stream-node-max-bytes";
+const SPARSE_BYTES: &str = "hll-sparse-max-bytes";
 
 const SCRIPT_WORK: &str = "script-work-limit";
 const SCRIPT_MEMORY: &str = "script-memory-limit";
@@ -59,7 +79,21 @@ const fn of_data(
     default: i64,
     about: &'static str,
 ) -> ClusterSetting {
-    ClusterSetting { name, old_name, about, unit, default, range: 0..=i64::MAX, in_shards: true }
+    ClusterSetting {
+        name,
+        old_name,
+        about,
+        unit,
+        default,
+        range: 0..=i64::MAX,
+        in_shards: true,
+        level: BASE_LEVEL,
+    }
+}
+
+/// The same for a setting that came with level 2.
+const fn of_level_2(name: &'static str, unit: Unit, default: i64, about: &'static str) -> ClusterSetting {
+    ClusterSetting { level: 2, ..of_data(name, None, unit, default, about) }
 }
 
 /// All settings of the whole cluster.
@@ -67,11 +101,53 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: MAX_MEMORY,
         old_name: None,
-        about: "How many bytes the data behind one client port (one shard) may take, as INFO's `used_memory_dataset` counts them; 0 for no limit. Above the limit, commands that may grow the data get Redis's `OOM` error. Nothing is evicted",
+        about: "How many bytes the data behind one client port (one shard) may take, as INFO's `used_memory_dataset` counts them; 0 for no limit. Above the limit, `maxmemory-policy` applies",
         unit: Unit::Bytes,
         default: 0,
         range: 0..=i64::MAX,
         in_shards: false,
+        level: BASE_LEVEL,
+    },
+    ClusterSetting {
+        range: 0..=7,
+        ..of_level_2(
+            MAX_MEMORY_POLICY,
+            Unit::Word(POLICIES),
+            7,
+            "What happens above `maxmemory` or `server-memory`: `noeviction` answers `OOM`; `allkeys-lru`, `allkeys-lfu` and `allkeys-random` evict any key; `volatile-lru`, `volatile-lfu`, `volatile-random` and `volatile-ttl` only keys with a deadline",
+        )
+    },
+    ClusterSetting {
+        range: 1..=64,
+        ..of_level_2(SAMPLES, Unit::Count, 5, "How many keys are looked at for each one that is evicted")
+    },
+    ClusterSetting {
+        range: 0..=i32::MAX as i64,
+        ..of_level_2(
+            LOG_FACTOR,
+            Unit::Count,
+            10,
+            "With LFU: the higher it is, the more uses raise the counter of a key by one",
+        )
+    },
+    ClusterSetting {
+        range: 0..=i32::MAX as i64,
+        ..of_level_2(
+            DECAY_TIME,
+            Unit::Count,
+            1,
+            "With LFU: the minutes in which a counter loses one; 0 for never",
+        )
+    },
+    ClusterSetting {
+        name: NOTIFY_EVENTS,
+        old_name: None,
+        about: "Changes of keys that subscribers are told of: classes of events as in Redis, such as `KEA`. At level 1 each server has its own value",
+        unit: Unit::Events,
+        default: 0,
+        range: 0..=0x3fff,
+        in_shards: false,
+        level: 2,
     },
     of_data(
         HASH_ENTRIES,
@@ -94,6 +170,13 @@ pub const SETTINGS: &[ClusterSetting] = &[
         512,
         "Most members of a set of integers that is stored in one piece, with the encoding intset",
     ),
+    of_level_2(
+        SET_TEXTS,
+        Unit::Count,
+        128,
+        "Most members of another set that is stored in one piece. OBJECT ENCODING does not show it",
+    ),
+    of_level_2(SET_VALUE, Unit::Count, 64, "The longest member of such a set"),
     of_data(
         SORTED_SET_ENTRIES,
         Some("zset-max-ziplist-entries"),
@@ -116,6 +199,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
         default: -2,
         range: i32::MIN as i64..=i32::MAX as i64,
         in_shards: true,
+        level: BASE_LEVEL,
     },
     ClusterSetting {
         name: "list-compress-depth",
@@ -125,7 +209,21 @@ pub const SETTINGS: &[ClusterSetting] = &[
         default: 0,
         range: 0..=i32::MAX as i64,
         in_shards: false,
+        level: BASE_LEVEL,
     },
+    of_level_2(
+        STREAM_ENTRIES,
+        Unit::Count,
+        100,
+        "Most entries of a block of a stream; 0 for any number. Trimming with `~` removes whole blocks",
+    ),
+    of_level_2(
+        STREAM_BYTES,
+        Unit::Bytes,
+        4096,
+        "Most bytes of such a block. 0 and values above 1 MiB count as 1 MiB",
+    ),
+    of_level_2(SPARSE_BYTES, Unit::Bytes, 3000, "Most bytes of a HyperLogLog in the sparse encoding"),
     ClusterSetting {
         name: SCRIPT_WORK,
         old_name: None,
@@ -134,6 +232,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
         default: 4_500_000_000,
         range: 100_000..=100_000_000_000,
         in_shards: true,
+        level: BASE_LEVEL,
     },
     ClusterSetting {
         name: SCRIPT_MEMORY,
@@ -143,6 +242,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
         default: 1 << 30,
         range: 1 << 20..=16 << 30,
         in_shards: true,
+        level: BASE_LEVEL,
     },
 ];
 
@@ -164,12 +264,19 @@ pub(crate) fn check(changed: &BTreeMap<String, i64>) -> Result<(), UnknownSettin
     }
 }
 
+impl ClusterSetting {
+    /// The setting with this name.
+    pub fn named(name: &str) -> Option<&'static ClusterSetting> {
+        SETTINGS.iter().find(|setting| setting.name == name)
+    }
+}
+
 /// The value of a setting among those that were changed. An unknown name has the value 0.
 fn value_of(changed: &BTreeMap<String, i64>, name: &str, level: u16) -> i64 {
     let former = || {
         LEVEL_1_DEFAULTS.iter().find(|(own, _)| level == BASE_LEVEL && *own == name).map(|(_, value)| *value)
     };
-    let default = || SETTINGS.iter().find(|setting| setting.name == name).map(|setting| setting.default);
+    let default = || ClusterSetting::named(name).map(|setting| setting.default);
     changed.get(name).copied().or_else(former).or_else(default).unwrap_or(0)
 }
 
@@ -200,6 +307,11 @@ pub(crate) fn limits(changed: &BTreeMap<String, i64>) -> EncodingLimits {
         hash_entries: value(HASH_ENTRIES),
         hash_value: value(HASH_VALUE),
         set_entries: value(SET_ENTRIES),
+        set_texts: value(SET_TEXTS),
+        set_value: value(SET_VALUE),
+        stream_entries: value(STREAM_ENTRIES),
+        stream_bytes: value(STREAM_BYTES),
+        sparse_bytes: value(SPARSE_BYTES),
         sorted_set_entries: value(SORTED_SET_ENTRIES),
         sorted_set_value: value(SORTED_SET_VALUE),
         list_node: value_of(changed, LIST_NODE, BASE_LEVEL),
@@ -207,7 +319,12 @@ pub(crate) fn limits(changed: &BTreeMap<String, i64>) -> EncodingLimits {
         script_memory: value(SCRIPT_MEMORY) as u64,
         supervised_time: Duration::from_micros(supervised(SCRIPT_WORK) / WORK_PER_US),
         supervised_memory: supervised(SCRIPT_MEMORY),
-        ..EncodingLimits::default()
+        eviction: Policy {
+            samples: value(SAMPLES),
+            log_factor: value(LOG_FACTOR) as u64,
+            decay_minutes: value(DECAY_TIME) as u64,
+            ..Policy::numbered(value(MAX_MEMORY_POLICY))
+        },
     }
 }
 

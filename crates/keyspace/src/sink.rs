@@ -61,9 +61,15 @@ pub trait Sink {
     }
     /// The command publishes a message; `sharded` as for SPUBLISH. This is no reply.
     fn publish(&mut self, _channel: &[u8], _message: &[u8], _sharded: bool) {}
+    /// The messages that have no place yet follow this many [effects](crate::Keyspace::effects) of their entry.
+    fn place_messages(&mut self, _effects: usize) {}
     /// The number of clients on this server that a message to this channel would reach.
     fn receivers(&self, _channel: &[u8], _sharded: bool) -> usize {
         0
+    }
+    /// Checks that the client's user may run a command that a script calls. With `is_attempt`, a refusal counts as one.
+    fn permits(&mut self, _: Args<'_>, _is_attempt: bool) -> Outcome {
+        Ok(())
     }
     /// The server's row for a command that a script calls and that is not about data.
     fn server_command(&self, _: Args<'_>) -> Option<&'static Command> {

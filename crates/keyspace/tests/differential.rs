@@ -7,7 +7,7 @@
 mod support;
 
 use kvorum_testkit::{
-    differential::{Commands, NO_ERROR_BEFORE, without_times},
+    differential::{Commands, NO_ERROR_BEFORE, consumer_first, is_newer, without_times},
     random,
 };
 use support::{Bare, Reply, generated::Generator, number, redis::Redis};
@@ -21,6 +21,7 @@ fn comparable(words: &Words, ours: Reply, theirs: Reply) -> (Reply, Reply) {
     let is =
         |at: usize, name: &str| words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     match (&ours, &theirs) {
+        _ if is_newer(words) => (Reply::Null, Reply::Null),
         // Relative times differ by the difference between the two clocks, which were set together.
         (Reply::Int(a @ 0..), Reply::Int(b @ 0..))
             if (is(0, "TTL") || is(0, "PTTL") || is(0, "EXPIRETIME") || is(0, "PEXPIRETIME"))
@@ -208,6 +209,10 @@ fn random_commands_answer_as_redis_does() {
         if words[0].to_ascii_uppercase().starts_with(b"SORT") {
             let calm: Vec<&[u8]> = NO_ERROR_BEFORE.split(' ').map(str::as_bytes).collect();
             assert_eq!(bare.run(&calm), redis.run(&calm));
+        }
+        for create in consumer_first(words.clone()).iter().rev().skip(1) {
+            let create: Vec<&[u8]> = create.iter().map(Vec::as_slice).collect();
+            assert_eq!(bare.run(&create), redis.run(&create));
         }
         let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let (ours, theirs): (Reply, Reply) = (bare.run(&args), redis.run(&args));

@@ -92,7 +92,7 @@ fn reloads(level: u16, seed: u64, groups: &[&str]) {
 
 #[test]
 fn every_state_loads_again_and_answers_as_before() {
-    for seed in 0..number("KVORUM_SEEDS", 2) {
+    for seed in 0..number("KVORUM_RUNS", 2) {
         for level in 1..=LEVEL {
             reloads(level, seed, &[]);
             reloads(level, seed, &["stream"]);

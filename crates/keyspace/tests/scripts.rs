@@ -84,7 +84,15 @@ fn newer_scripts_hold_on_a_real_valkey() {
 #[test]
 #[cfg(feature = "newer")]
 fn newer_scripts_hold_on_a_real_redis_8() {
-    play_newer(Redis::redis_8(), &["hash/fields_expire", "sorted_set/rank_with_score"]);
+    play_newer(
+        Redis::redis_8(),
+        &[
+            "hash/fields_expire",
+            "sorted_set/rank_with_score",
+            "stream/inactive_consumers",
+            "stream/last_entry",
+        ],
+    );
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! Settings of one server, as the node needs them. The caller reads them from files and flags.
 
 use crate::peer::versions::Build;
-use kvorum_cluster::Address;
-use kvorum_raft::{SnapshotConfig, wal::WalConfig};
+use kvorum_cluster::{Address, Location};
+use kvorum_raft::{AddressBook, Connector, SnapshotConfig, wal::WalConfig};
+use kvorum_tls::PeerTls;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How a leader ensures that its reads are linearizable.
@@ -49,6 +51,14 @@ pub struct NodeConfig {
     /// Maps the announced peer address of another server to the address (`host:port`) at which this server reaches it.
     /// Only for servers where the two differ.
     pub peer_addresses: BTreeMap<String, String>,
+    /// Peer addresses that are asked when servers do not answer at their known ones.
+    pub seeds: Vec<String>,
+    /// The current addresses of the other servers, which the node fills.
+    pub address_book: AddressBook,
+    /// The zone of this server.
+    pub zone: Option<String>,
+    /// The credentials for the peer port; `None` for no TLS.
+    pub peer_tls: Option<Arc<PeerTls>>,
     /// Address to listen on.
     pub bind: String,
     /// Client port of shard 0; shard n listens on `base_port + n`, peers on `base_port + 98`.
@@ -92,6 +102,10 @@ impl NodeConfig {
             announced_port: base_port,
             peer_host: host.to_owned(),
             peer_addresses: BTreeMap::new(),
+            seeds: Vec::new(),
+            address_book: AddressBook::default(),
+            zone: None,
+            peer_tls: None,
             bind: host.to_owned(),
             base_port,
             master_name: "mymaster".to_owned(),
@@ -110,9 +124,20 @@ impl NodeConfig {
         }
     }
 
+    /// Connects to other servers within `timeout`.
+    pub(crate) fn connector(&self, timeout: Duration) -> Connector {
+        Connector::new(timeout, self.peer_addresses.clone()).preferring(self.peer_tls.clone())
+    }
+
     /// `host:port` of this server's peer listener, as announced to other servers.
     pub fn peer_addr(&self) -> String {
-        Address::new(&self.peer_host, self.base_port + PEER_PORT_OFFSET).into()
+        self.location().peer.into()
+    }
+
+    /// The addresses that this server announces, and its zone.
+    pub fn location(&self) -> Location {
+        let peer = Address::new(&self.peer_host, self.base_port + PEER_PORT_OFFSET);
+        Location { host: self.host.clone(), base_port: self.announced_port, peer, zone: self.zone.clone() }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::shard::clock::{SystemTimeSource, TimeSource};
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, ShardId, ShardMachine};
 use kvorum_raft::disk::{Disk, StdDisk};
-use kvorum_raft::{Connector, Environment, TcpConfig, TcpTransport, Threads, Transport};
+use kvorum_raft::{Environment, TcpConfig, TcpTransport, Threads, Transport};
 use std::sync::Arc;
 
 /// The surroundings of a server. [`Node::start`](crate::Node::start) creates the real ones by itself.
@@ -61,11 +61,13 @@ impl Platform {
         std::fs::create_dir_all(&config.dir)
             .map_err(|source| StartError::Io { what: config.dir.display().to_string(), source })?;
         let tcp = TcpConfig::default();
-        let connector = Connector::new(tcp.connect_timeout, config.peer_addresses.clone());
+        let connector = config.connector(tcp.connect_timeout);
         Ok(Platform {
             disk: Arc::new(StdDisk),
-            transport: Arc::new(TcpTransport::with_connector(tcp, connector.clone())),
-            peer_rpc: Arc::new(GrpcPeerRpc::new(connector)),
+            transport: Arc::new(
+                TcpTransport::with_connector(tcp, connector.clone()).with_book(config.address_book.clone()),
+            ),
+            peer_rpc: Arc::new(GrpcPeerRpc::new(connector, config.address_book.clone())),
             environment: Environment::real(),
             observer: None,
             time: Arc::new(TestedTimeSource::from_environment()),

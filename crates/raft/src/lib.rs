@@ -45,9 +45,9 @@ pub use lease::{LEASE_MARGIN_PERCENT, NotLeased};
 pub use snapshot::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use state_machine::{Committed, Fatal, Image, Machine};
 pub use transport::{
-    Answer, Append, Connector, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Handshake, Identity, Inbound, Link,
-    LinkError, LocalNetwork, LocalTransport, MeetError, NetworkFaults, NoteTaker, PeerIncoming, PeerService,
-    RELAY_TAKEN, TcpConfig, TcpTransport, Transport, open_relay, peer_port_files,
+    AddressBook, Answer, Append, Connector, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Handshake, Identity,
+    Inbound, Link, LinkError, LocalNetwork, LocalTransport, MeetError, NetworkFaults, NoteTaker,
+    PeerIncoming, PeerService, RELAY_TAKEN, TcpConfig, TcpTransport, Transport, open_relay, peer_port_files,
 };
 pub use types::Member;
 pub use types::status::{GroupStats, Position, ProposeError, Role, Status};

@@ -6,6 +6,7 @@
 use crate::compile::Failure;
 use crate::header::{self, Flags};
 use crate::host::Host;
+use crate::library::RedisVersion;
 use crate::library::chunks::Chunks;
 use crate::library::json_settings::JsonSettings;
 use crate::machine::meter::Fault;
@@ -54,6 +55,7 @@ struct Loaded<'s> {
 struct Setup {
     callbacks: Vec<Value>,
     json: JsonSettings,
+    json_copies: Vec<JsonSettings>,
     bytes: u64,
 }
 
@@ -79,12 +81,17 @@ impl Library {
     ///
     /// # Errors
     /// When the first line, the source or a registration is wrong, when there is no function, or when the budget is too small.
-    pub fn load(source: &[u8], budget: Budget, host: &mut dyn Host) -> Result<Library, CompileError> {
+    pub fn load(
+        version: RedisVersion,
+        source: &[u8],
+        budget: Budget,
+        host: &mut dyn Host,
+    ) -> Result<Library, CompileError> {
         let invalid = |prefix: &str, message: &[u8]| {
             CompileError::Invalid([b"ERR ", prefix.as_bytes(), message].concat())
         };
         let (name, body) = header::library(source).map_err(CompileError::Invalid)?;
-        let program = match Program::compile(body, "@user_function", None, budget) {
+        let program = match Program::compile(body, "@user_function", (version, None), budget) {
             Ok(program) => program,
             Err(Failure::Syntax(message)) => return Err(invalid("Error compiling function: ", &message)),
             Err(Failure::Stopped(_)) => return Err(CompileError::OutOfBudget),
@@ -127,6 +134,11 @@ impl Library {
         &self.functions
     }
 
+    /// Whether it has a function with this name.
+    pub fn has(&self, function: &str) -> bool {
+        self.places.contains_key(function)
+    }
+
     /// Memory that the compiled library occupies.
     pub fn bytes(&self) -> usize {
         size_of::<Library>() + self.program.bytes() + self.functions.len() * size_of::<FunctionInfo>()
@@ -151,7 +163,10 @@ impl Library {
             let mut machine = program.machine(chunks, budget, host);
             let setup = match loaded.take() {
                 Some(loaded) => Ok(resume(&mut machine, loaded)),
-                None => set_up(&mut machine, &program.function),
+                None => {
+                    let source = program.function(&machine);
+                    set_up(&mut machine, source)
+                }
             };
             let may_keep = keeps && machine.is_only_heap();
             let result = setup.as_ref().map_err(|fault| *fault).and_then(|setup| {
@@ -179,7 +194,7 @@ fn set_up<'s>(machine: &mut Machine<'s, '_>, source: &'s Function) -> Result<Set
     machine.is_quiet = false;
     machine.heap.keep();
     let bytes = machine.heap.meter.memory_used().saturating_sub(before);
-    Ok(Setup { callbacks, json: machine.json.clone(), bytes })
+    Ok(Setup { callbacks, json: machine.json.clone(), json_copies: machine.json_copies.clone(), bytes })
 }
 
 /// Puts a machine into the state after [`set_up`].
@@ -187,6 +202,7 @@ fn resume<'s>(machine: &mut Machine<'s, '_>, Loaded { objects, setup }: Loaded<'
     machine.heap.resume(objects);
     machine.heap.meter.hold(setup.bytes as usize);
     machine.json = setup.json.clone();
+    machine.json_copies.clone_from(&setup.json_copies);
     setup
 }
 

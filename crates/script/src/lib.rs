@@ -67,4 +67,5 @@ mod value;
 pub use functions::{FunctionInfo, Library};
 pub use header::Flags;
 pub use host::{Answer, Demand, Host, Level, Protocol, Reply, Watchdog};
+pub use library::RedisVersion;
 pub use script::{Budget, CompileError, End, Outcome, Script};

@@ -3,9 +3,9 @@
 use crate::compile::{self, Failure, Store};
 use crate::header::{self, Flags};
 use crate::host::{Host, Reply};
-use crate::library;
 use crate::library::chunks::Chunks;
 use crate::library::redis::{one_line, sha1_hex, to_reply};
+use crate::library::{self, RedisVersion};
 use crate::machine::Machine;
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::Function;
@@ -59,8 +59,11 @@ pub enum CompileError {
 /// A compiled source with its constant strings. Calls share it.
 #[derive(Debug)]
 pub(crate) struct Program {
-    pub(crate) function: Function,
+    function: Function,
+    /// The same with native [powers](crate::machine::powers), if the compiler has computed any.
+    native: Option<Function>,
     pub(crate) texts: Vec<Text>,
+    version: RedisVersion,
     /// The work of compiling.
     pub(crate) work: u64,
 }
@@ -70,7 +73,7 @@ impl Program {
     pub(crate) fn compile(
         source: &[u8],
         name: &str,
-        globals: Option<TableId>,
+        (version, globals): (RedisVersion, Option<TableId>),
         budget: Budget,
     ) -> Result<Program, Failure> {
         struct Constants {
@@ -83,11 +86,24 @@ impl Program {
                 StringId((self.first + self.texts.len() - 1) as u32)
             }
         }
-        let image = library::image();
+        let image = library::image(version);
         let meter = Meter::new(budget.work, budget.memory);
         let mut constants = Constants { first: image.texts().len(), texts: Vec::new() };
         let function = compile::compile(source, name.as_bytes(), image, globals, &mut constants, &meter)?;
-        Ok(Program { function, texts: constants.texts, work: meter.work_used() })
+        let native = meter.powers.were_used.get().then(|| {
+            let mut meter = Meter::new(budget.work, budget.memory);
+            meter.powers.are_native = true;
+            // The same strings come in the same order.
+            let mut again = Constants { first: constants.first, texts: Vec::new() };
+            compile::compile(source, name.as_bytes(), image, globals, &mut again, &meter).ok()
+        });
+        let native = native.flatten();
+        Ok(Program { function, native, texts: constants.texts, version, work: meter.work_used() })
+    }
+
+    /// The code for this machine.
+    pub(crate) fn function(&self, machine: &Machine) -> &Function {
+        self.native.as_ref().filter(|_| machine.heap.meter.powers.are_native).unwrap_or(&self.function)
     }
 
     /// Memory that it occupies.
@@ -105,7 +121,8 @@ impl Program {
     ) -> Outcome {
         let chunks = Chunks::default();
         let mut machine = self.machine(&chunks, budget, host);
-        let result = run(&mut machine, &self.function);
+        let function = self.function(&machine);
+        let result = run(&mut machine, function);
         end(&mut machine, result, name)
     }
 
@@ -117,7 +134,7 @@ impl Program {
         host: &'h mut dyn Host,
     ) -> Machine<'s, 'h> {
         let meter = Meter::new(budget.work, budget.memory).watched(host.watchdog());
-        Machine::new(library::image(), &self.texts, chunks, meter, host)
+        Machine::new(library::image(self.version), &self.texts, chunks, meter, host)
     }
 }
 
@@ -182,9 +199,17 @@ impl Script {
     /// # Errors
     /// When the first line or the source is wrong, or when the budget is too small.
     pub fn compile(source: &[u8], budget: Budget) -> Result<Script, CompileError> {
+        Script::compile_for(RedisVersion::default(), source, budget)
+    }
+
+    /// Compiles a script that sees this version.
+    ///
+    /// # Errors
+    /// Like [`Script::compile`].
+    pub fn compile_for(version: RedisVersion, source: &[u8], budget: Budget) -> Result<Script, CompileError> {
         let (flags, body) = header::script(source).map_err(CompileError::Invalid)?;
-        let globals = Some(library::image().globals);
-        match Program::compile(body, "@user_script", globals, budget) {
+        let globals = Some(library::image(version).globals);
+        match Program::compile(body, "@user_script", (version, globals), budget) {
             Ok(program) => Ok(Script { program, sha: sha1_hex(source), flags }),
             Err(Failure::Syntax(message)) => {
                 let text = [b"ERR Error compiling script (new function): ", message.as_slice()].concat();
@@ -192,6 +217,11 @@ impl Script {
             }
             Err(Failure::Stopped(_)) => Err(CompileError::OutOfBudget),
         }
+    }
+
+    /// The version that it sees.
+    pub fn version(&self) -> RedisVersion {
+        self.program.version
     }
 
     /// The SHA-1 of the source as 40 digits.

@@ -119,7 +119,7 @@ impl Comparison {
     /// The replies of both, if they differ.
     fn difference(&mut self, source: &str) -> Option<(Wire, Wire)> {
         self.remote.0.call(&["FLUSHALL"]).unwrap();
-        let ours = match Script::compile(source.as_bytes(), BUDGET) {
+        let ours = match Script::compile_for(kvorum_script::RedisVersion::V7_0, source.as_bytes(), BUDGET) {
             Ok(script) => {
                 end_to_wire(script.run(&[b"k1", b"k2"], &[b"a1", b"a2"], BUDGET, &mut self.remote).end)?
             }
@@ -166,7 +166,12 @@ fn libraries_answer_like_redis() {
     for source in include_str!("data/libraries.txt").split("\n----\n") {
         comparison.redis.call(&["FUNCTION", "FLUSH"]).unwrap();
         let theirs = comparison.redis.call(&["FUNCTION", "LOAD", source]).unwrap();
-        let (ours, functions) = match Library::load(source.as_bytes(), BUDGET, &mut comparison.remote) {
+        let (ours, functions) = match Library::load(
+            kvorum_script::RedisVersion::V7_0,
+            source.as_bytes(),
+            BUDGET,
+            &mut comparison.remote,
+        ) {
             Ok(library) => (Wire::Bulk(library.name().into()), Some(library)),
             Err(error) => (compile_error(error), None),
         };
@@ -223,7 +228,7 @@ fn damaged_scripts_compile_like_in_redis() {
             continue;
         }
         let theirs = comparison.redis.call(&[b"SCRIPT".as_slice(), b"LOAD", &source]).unwrap();
-        let ours = match Script::compile(&source, BUDGET) {
+        let ours = match Script::compile_for(kvorum_script::RedisVersion::V7_0, &source, BUDGET) {
             Ok(script) => Wire::Bulk(script.sha().into()),
             Err(error) => compile_error(error),
         };

@@ -4,7 +4,7 @@
 
 const MINUTES = 10
 const LEVEL_ENTRIES = 1024
-const SIGNS = { well: "✓", risk: "▲", bad: "✕" }
+const SIGNS = { well: "✓", advice: "●", risk: "▲", bad: "✕" }
 
 /** The last overview, the rows of figures of the last minutes, and those that are shown. */
 let now = null, recent = [], rows = []
@@ -15,6 +15,7 @@ const events = () => (past ?? now).events
 let ahead_ms = 0, phase_ms = 100
 /** The row that is pointed at, or null for the newest. */
 let cursor = null
+let user = ""
 let password = null
 
 const $ = id => document.getElementById(id)
@@ -85,20 +86,20 @@ function showShards() {
     if (!replica) return h("td.soft", null, "–")
     if (replica.failed) return h("td.risk", null, "▲ stopped")
     if (replica.role === "leader") return h("td", null, h("span.leads", null, "leads"))
-    if (replica.role === "unreachable") return h("td.bad", null, "✕ away")
+    if (replica.role === "unreachable") return h("td.bad", null, "✕ unreachable")
     if (replica.role !== "follower") return h("td.risk", null, "▲ " + replica.role)
     if (replica.lag_entries > LEVEL_ENTRIES) return h("td.risk", null, `▲ ${count(replica.lag_entries)} entries behind`)
-    return h("td", null, replica.age_ms > 1000 ? `${few(replica.age_ms / 1000)} s behind` : "level")
+    return h("td", null, replica.age_ms > 1000 ? `${few(replica.age_ms / 1000)} s behind` : "in sync")
   }
   const head = server => h("th", { scope: "col" },
-    h("b", null, server.console ? h("a", { href: `http://${server.console}/` }, `Server ${server.id}`) : `Server ${server.id}`), " ",
+    h("b", null, server.console ? h("a", { href: `${location.protocol}//${server.console}/` }, `Server ${server.id}`) : `Server ${server.id}`), " ",
     server.up ? h("span.well", null, "✓ up") : h("span.bad", null, "✕ down"),
-    h("div.wide", null, server.address, server.version && ` · ${server.version}`, server.commit && ` (${server.commit})`),
+    h("div.wide", null, server.address, server.zone && ` · zone ${server.zone}`, server.version && ` · ${server.version}`, server.commit && ` (${server.commit})`),
     h("div.wide", null, server.memory_bytes === null ? "does not answer"
-      : `${bytes(server.memory_bytes)} · ${few(server.cpu_cores * 100)} % CPU · ${count(server.connections)} clients`))
+      : `${bytes(server.memory_bytes)} · ${few(server.cpu_cores * 100)} % CPU · ${count(server.connections)} ${server.connections === 1 ? "client" : "clients"}`))
   const line = shard => h("tr", null,
     h("th", { scope: "row" }, h("b", null, `Shard ${shard.id}`), shard.leaderless_since_ms !== null && h("span.bad", null, " ✕ no leader"),
-      h("div.wide.soft", null, `${count(shard.commands_per_second)} commands/s · slots ${shard.slots.replaceAll("-", "–").replaceAll(",", ", ")}`)),
+      h("div.wide.soft", null, `${count(shard.commands_per_second)} commands/s${shard.data ? ` · ${bytes(shard.data.bytes)}${shard.data.limit ? ` of ${bytes(shard.data.limit)}` : ""}` : ""} · slots ${shard.slots.replaceAll("-", "–").replaceAll(",", ", ")}`)),
     servers.map(server => cell(shard, server)))
   const first = [...shards].sort((one, other) => (one.leader !== null) - (other.leader !== null))
   show("shards", shards.length > 0 && h("table", null,
@@ -115,20 +116,29 @@ function numbered() {
 function showEvents() {
   const numbers = numbered()
   const line = event => h("li", null, h("i", null, numbers.get(event)), h("time", { datetime: new Date(event.at_ms).toISOString() }, clock(event.at_ms)),
-    h("div", null, event.title, event.until_ms === null && h("span.risk", null, " ▲ still so"), event.details.map(text => h("div.soft", null, text))))
+    h("div", null, event.title, event.until_ms === null && h("span.risk", null, " ▲ ongoing"), event.details.map(text => h("div.soft", null, text))))
   show("events", h("h2", null, "Events ", h("small", null, "UTC; the numbers are in the charts")),
     events().length ? h("ol", null, events().slice(0, 100).map(line)) : h("p.soft", null, "Nothing yet."))
 }
 
+const percent = part => `${few(part * 100)} %`
+/** A chart with `names` has a legend. Its first column is filled, unless it has a logarithmic scale. */
 const CHARTS = [
-  { title: "Commands a second", columns: ["commands_per_second"], format: few },
-  { title: "Time of a command", columns: ["p99_ms", "p50_ms"], format: millis, log: true },
-  { title: "Errors a second", columns: ["errors_per_second"], format: few },
-  { title: "Connections", columns: ["connections"], format: count },
+  { title: "Commands a second", columns: ["commands_per_second", "gets_per_second", "sets_per_second"], names: ["all", "gets", "sets"], format: few },
+  { title: "Time of a command", columns: ["p99_ms", "p50_ms"], names: ["p99", "p50"], format: millis, log: true },
+  { title: "Errors a second", columns: ["errors_per_second", "full_errors_per_second", "unavailable_errors_per_second", "unknown_errors_per_second",
+    "refused_connections_per_second", "command_errors_per_second"], names: ["all", "full", "unavailable", "unknown outcome", "refused", "of commands"], format: few },
+  { title: "Hit ratio", columns: ["hit_ratio"], format: percent },
+  { title: "Hits and misses a second", columns: ["hits_per_second", "misses_per_second"], names: ["hits", "misses"], format: few },
+  { title: "Keys removed a second", columns: ["evicted_per_second", "expired_per_second"], names: ["evicted", "expired"], format: few },
+  { title: "Data", columns: ["data_bytes", "limit_bytes"], names: ["stored", "limit"], format: bytes },
+  { title: "Keys", columns: ["keys"], format: count },
   { title: "Memory of all servers", columns: ["memory_bytes"], format: bytes },
-  { title: "Time of a disk sync", columns: ["sync_p99_ms"], format: millis, log: true },
+  { title: "Connections", columns: ["connections"], format: count },
+  { title: "Time of a disk sync", columns: ["sync_p99_ms"], names: ["p99"], format: millis, log: true },
+  { title: "Free on the fullest disk", columns: ["disk_free_bytes"], format: bytes },
 ]
-const HEIGHT = 100, LEFT = 44, LOWEST_MS = 0.01
+const HEIGHT = 100, LEFT = 58, LOWEST_MS = 0.01
 
 /** Beginning and length of the time that the charts show: at least a minute, so that the first figures are no straight lines. */
 function time() {
@@ -147,7 +157,7 @@ function points(column, width, is_time) {
   return found
 }
 
-function chart({ title, columns, format, log }, width) {
+function chart({ title, columns, names, format, log }, width) {
   const indexes = columns.map(column => now.columns.indexOf(column)), chosen = rows[cursor ?? rows.length - 1]
   const lines = indexes.map(index => points(index, width - LEFT, log))
   const [from, length] = time()
@@ -156,7 +166,7 @@ function chart({ title, columns, format, log }, width) {
   const part = value => log ? Math.log(Math.max(value, LOWEST_MS) / LOWEST_MS) / Math.log(top / LOWEST_MS) : value / top
   const y = value => +(HEIGHT * (1 - part(value))).toFixed(1)
   const path = line => line.map(([ms, value], index) => value === null ? "" : `${index && line[index - 1][1] !== null ? "L" : `M${x(ms)} ${y(value)}L`}${x(ms)} ${y(value)}`).join("")
-  const rules = log ? [0.1, 1, 10, 100, 1000].filter(value => value < top) : [highest]
+  const rules = log ? [0.1, 1, 10, 100, 1000, 10000].filter(value => value < top) : [highest]
   const upright = (kind, ms) => h("line." + kind, { x1: x(ms), x2: x(ms), y1: 0, y2: HEIGHT })
   // Events that are close to each other share a tag.
   const tags = []
@@ -170,14 +180,17 @@ function chart({ title, columns, format, log }, width) {
     const middle = Math.min(width - wide / 2, (left + right) / 2)
     return [h("rect.tag", { x: middle - wide / 2, y: -16, width: wide, height: 14, rx: 7 }), h("text.on-tag", { x: middle, y: -5 }, text)]
   }
+  // Of many kinds, only those that occur.
+  const shown = n => n === 0 || columns.length <= 3 || lines[n].some(([, value]) => value > 0)
   const value = index => chosen[index] === null ? "–" : format(chosen[index])
   return h("div", null, h("h2", null, title),
-    h("p", null, h("strong", null, value(indexes[0])), columns.length > 1 ? h("span.soft", null, ` p99 · ${value(indexes[1])} p50`) : log && h("span.soft", null, " p99")),
+    h("p", null, h("strong", null, value(indexes[0])), names?.map((name, n) => n === 0 ? h("span.soft", null, ` ${name}`)
+      : shown(n) && h("span.soft", null, " ", h(`span.series-${n}`, { "aria-hidden": "true" }, "▬"), ` ${value(indexes[n])} ${name}`))),
     h("svg", { viewBox: `0 -17 ${width} 132`, role: "img", "aria-label": `${title}: ${value(indexes[0])}, at most ${format(highest)} in ${span(length)}` },
       rules.map(rule => [h("line.rule", { x1: LEFT, x2: width, y1: y(rule), y2: y(rule) }), h("text", { x: 0, y: y(rule) + 4 }, format(rule))]),
       h("line.rule", { x1: LEFT, x2: width, y1: HEIGHT, y2: HEIGHT }),
-      !log && h("path.area", { d: `M${x(rows[0][0])} ${HEIGHT}L${path(lines[0]).slice(1).replaceAll("M", "L")}L${x(rows.at(-1)[0])} ${HEIGHT}Z` }),
-      lines.map((line, index) => h(index ? "path.line.second" : "path.line", { d: path(line) })),
+      !log && lines[0].every(([, value]) => value !== null) && h("path.area", { d: `M${x(rows[0][0])} ${HEIGHT}L${path(lines[0]).slice(1)}L${x(rows.at(-1)[0])} ${HEIGHT}Z` }),
+      lines.map((line, n) => shown(n) && h(n ? `path.line.series-${n}` : "path.line", { d: path(line) })),
       [...numbered().keys()].map(event => upright("mark", event.at_ms)), tags.map(tag),
       cursor !== null && upright("cursor", chosen[0]),
       h("text", { x: LEFT, y: HEIGHT + 13 }, clock(from).slice(past ? 0 : -8, -3)),
@@ -223,9 +236,9 @@ document.addEventListener("focusin", ({ target }) => { if (target.tagName === "C
 
 /** Slow commands, clients and keys: names that only those may read who know the password. */
 async function askDetails() {
-  const headers = password === null ? {} : { "X-Kvorum-Password": encodeURIComponent(password) }
+  const headers = password === null ? {} : { "X-Kvorum-User": encodeURIComponent(user), "X-Kvorum-Password": encodeURIComponent(password) }
   const answer = await fetch(`/console/details?span=${chosen_span}`, { headers, signal: AbortSignal.timeout(5000) })
-  if (answer.status === 401) return $("details").querySelector("form") || askPassword()
+  if ([401, 403].includes(answer.status)) return $("details").querySelector("form") || askPassword(answer.status === 403)
   if (!answer.ok) return
   const { slow, clients, keys } = await answer.json()
   const table = (heads, lines) => h("table", null,
@@ -250,17 +263,19 @@ async function askDetails() {
       h("td", null, named(big)), h("td", null, big.kind), h("td.number", null, bytes(big.bytes))])) : h("p.soft", null, "None."))
 }
 
-function askPassword() {
+function askPassword(lacks_rights = false) {
+  const name = h("input", { type: "text", placeholder: "user: default", "aria-label": "User", autocomplete: "username" })
   const input = h("input", { type: "password", "aria-label": "Password of the database", autocomplete: "current-password" })
-  const form = h("form", null, input, h("button", null, "Show"))
+  const form = h("form", null, name, input, h("button", null, "Show"))
   form.addEventListener("submit", event => {
     event.preventDefault()
+    user = name.value
     password = input.value
     form.remove()
     askDetails().catch(() => askPassword())
   })
   $("details").replaceChildren(h("h2", null, "Slow commands, clients and keys"),
-    h("p.soft", null, password === null ? "Names of clients and keys are only for those who know the password of the database." : "This is not the password."), form)
+    h("p.soft", null, lacks_rights ? "This user needs the rights +client|list +slowlog|get %R~*." : password === null ? "Names of clients and keys are only for those who know the password of the database." : "This is not the password."), form)
 }
 
 /** The server of this page does not answer. The others have the page, too. */
@@ -271,7 +286,7 @@ function showSilence() {
   const others = now?.servers.filter(server => server.id !== now.server && server.console) ?? []
   show("health", h("div", null, h("h2", null, sign("bad"), "The server of this page does not answer"),
     h("p", null, now ? `Everything below is from ${clock(now.now_ms)} UTC. ` : "Is it running? ",
-      others.length > 0 && "The other servers have this page, too: ", others.map(server => [h("a", { href: `http://${server.console}/` }, `server ${server.id}`), " "]))))
+      others.length > 0 && "The other servers have this page, too: ", others.map(server => [h("a", { href: `${location.protocol}//${server.console}/` }, `server ${server.id}`), " "]))))
 }
 
 async function askOverview() {

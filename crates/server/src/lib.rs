@@ -6,9 +6,11 @@
 //!
 //! Left out: the command line, which the binary adds, and what commands do to data, which is in the keyspace.
 
+mod acl;
 mod client;
 mod command;
 mod connection;
+mod forming;
 mod monitoring;
 mod port;
 mod resp;
@@ -19,15 +21,17 @@ mod stats;
 #[cfg(any(test, feature = "fuzzing", feature = "simulation"))]
 mod testing;
 
+pub use client::leak::{Activity, Suspect};
 pub use port::shutdown::Control;
 pub use serve::{ServeError, serve};
 pub use settings::limits::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
 pub use settings::password::Password;
 pub use settings::units::Bytes;
 pub use settings::{
-    Config, ConfigError, DebugCommand, EventClasses, HTTP_PORT_OFFSET, HttpBind, HttpPort, LogFormat,
-    MAX_SHARDS, PEER_PORT_OFFSET, PeerAddresses, Percentiles, ReadMode, SentinelPort, ServerMemory, Source,
-    log_filter,
+    AuthClients, Bootstrap, BootstrapDurability, ClusterValues, Config, ConfigError, DebugCommand,
+    HTTP_PORT_OFFSET, HttpPort, LiveSettings, LogFormat, LogLevel, MAX_SHARDS, OwnBind, PEER_PORT_OFFSET,
+    PeerAddresses, Percentiles, ReadMode, Reloaded, SentinelPort, ServerMemory, Source, TlsMode, reachable,
+    replace_file, unknown_variable,
 };
 pub use stats::process::defer_huge_pages;
 

@@ -1,12 +1,15 @@
 //! The client ports: one listener for each shard that has a replica here.
 //!
 //! While the server belongs to no cluster, its base port listens, too. It answers like an empty node of a Redis
-//! Cluster, so that `redis-cli` can connect.
+//! Cluster, so that `redis-cli` can connect. On a server without a replica of shard 0, the base port passes clients on to that shard's leader,
+//! because seed lists and load balancers name it.
 
+use crate::acl::login;
 use crate::client::pubsub::Channels;
 use crate::connection::PortState;
 use crate::connection::leader_port::{self, LeaderPort};
 use crate::connection::listener::{self, listen};
+use crate::forming;
 use crate::monitoring::console::{Console, OpenPorts, Span};
 use crate::monitoring::http;
 use crate::monitoring::metrics::{self, Exposition};
@@ -18,25 +21,27 @@ use crate::port::memory::AllPorts;
 use crate::port::shutdown::Control;
 use crate::port::{Port, outbox_limit};
 use crate::sentinel::{self, SentinelPort};
-use crate::settings::{Config, PEER_PORT_OFFSET, Settings};
+use crate::settings::{LiveSettings, PEER_PORT_OFFSET, Settings, watch_files};
 use crate::stats::SAMPLE_INTERVAL;
 use crate::stats::latency::WAL_SYNC;
 use crate::stats::process::{self, MemoryLook};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kvorum_cluster::{Mode, ShardId};
+use kvorum_cluster::{Mode, ServerId, ShardId, View};
 use kvorum_node::{ChangeListener, Node, Shard, next_turn, peer_port_files};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
+
+/// The shard of the base port.
+const BASE: ShardId = ShardId(0);
 
 /// After a replica has left the server, its port redirects clients for this long.
 const REDIRECTED_FOR: Duration = Duration::from_secs(30);
@@ -55,6 +60,9 @@ pub enum ServeError {
         /// The error of the operating system.
         source: io::Error,
     },
+    /// The server was told to stand alone, and cannot create its cluster.
+    #[error("standalone: {0}")]
+    Standalone(String),
     /// The unix socket cannot be opened.
     #[error("listening on the unix socket {path}: {source}")]
     UnixSocket {
@@ -66,32 +74,32 @@ pub enum ServeError {
 }
 
 /// Serves clients of the node until `shutdown` resolves. Then it accepts no more connections, finishes the requests received so
-/// far, and returns. The node keeps running; the caller stops it afterwards.
+/// far, and returns. The node keeps running; the caller stops it afterwards. `listening` is told when the ports are open.
 ///
 /// # Errors
-/// When a port cannot be opened.
+/// When a port cannot be opened, or the server cannot stand alone.
 pub fn serve(
     node: Node,
-    config: Config,
-    file: Option<PathBuf>,
+    settings: &LiveSettings,
     control: Control,
+    listening: oneshot::Sender<()>,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> BoxFuture<'static, Result<(), ServeError>> {
-    let settings = Arc::new(Settings::new(config, file));
-    Box::pin(serve_until(node, settings, control, Box::pin(shutdown)))
+    Box::pin(serve_until(node, Arc::clone(&settings.settings), control, listening, Box::pin(shutdown)))
 }
 
 async fn serve_until(
     node: Node,
     settings: Arc<Settings>,
     control: Control,
+    listening: oneshot::Sender<()>,
     mut shutdown: BoxFuture<'static, ()>,
 ) -> Result<(), ServeError> {
     // From here on, the time of the start is known, also where the kernel does not tell it.
     process::start();
     let open: OpenPorts = Arc::default();
-    let http_port = settings.start.http().map_or(0, |http| http.port());
-    let console = Console::new(&node, Arc::clone(&open), Arc::clone(&settings), http_port);
+    let announced_http = Some(settings.start.http_announce_port).filter(|port| *port > 0);
+    let http_port = settings.start.http().map_or(0, |http| announced_http.unwrap_or(http.port()));
     let allowance: Arc<Allowance> = Arc::default();
     let shares = resources(&node, &settings).shares();
     allowance.set(shares);
@@ -101,7 +109,15 @@ async fn serve_until(
             "the limit of open files allows fewer clients than maxclients; raise it (ulimit -n)"
         );
     }
+    let _guarding = guard(&node, &settings);
+    forming::stand_alone(&node, &settings.start).await.map_err(ServeError::Standalone)?;
+    let _forming = AbortOnDrop(tokio::spawn(forming::follow_seeds(node.clone(), settings.start.clone())));
     let sentinel = open_sentinel(&node, &settings, &control, &allowance)?;
+    let sentinel_port = sentinel.as_ref().map(|sentinel| Arc::clone(&sentinel.shared().port));
+    follow_users(&node, &settings, &open, sentinel_port.clone());
+    settings.exposures(node.config()).iter().for_each(|exposure| warn!("{exposure}"));
+    let console =
+        Console::new(&node, (Arc::clone(&open), sentinel_port.clone()), Arc::clone(&settings), http_port);
     let http = match settings.start.http() {
         Some(address) => {
             let subject = Figures {
@@ -126,10 +142,11 @@ async fn serve_until(
         ports: Arc::clone(&open),
         settings: Arc::clone(&settings),
         allowance: Arc::clone(&allowance),
+        is_base_port: false,
     };
     let leader_port = open_leader_port(leader_port, closed)?;
     let watching = AbortOnDrop(tokio::spawn(Arc::clone(&console).run()));
-    let all_ports: Arc<AllPorts> = Arc::default();
+    let all_ports = Arc::new(AllPorts::with_sentinel(sentinel_port));
     forwarded::run_forwarded(&node, &allowance, &all_ports);
     let channels: Arc<Channels> = Arc::default();
     let (subscribers, limits) = (Arc::clone(&channels), Arc::clone(&settings));
@@ -145,16 +162,19 @@ async fn serve_until(
         all_ports,
         allowance,
         channels,
+        stand_in: None,
     };
     let mut memory = MemoryLook::default();
     let mut shards = node.shards();
     let mut views = node.views();
     let mut look = tokio::time::interval(SAMPLE_INTERVAL);
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut listening = Some(listening);
     let served = loop {
         if let Err(error) = ports.follow().await {
             break Err(error);
         }
+        let _ = listening.take().map(|listening| listening.send(()));
         // Both senders live as long as the node, to which this function holds a handle.
         tokio::select! {
             () = &mut shutdown => break Ok(()),
@@ -183,6 +203,29 @@ async fn serve_until(
     // Closed last, so that monitoring can follow the shutdown.
     drop(http);
     served
+}
+
+/// Lets the users count before any port opens. Returns the tasks that keep them, the cluster's settings and the certificates current.
+fn guard(node: &Node, settings: &Arc<Settings>) -> [AbortOnDrop; 2] {
+    if node.server().cluster_id.is_some() {
+        settings.users.await_cluster();
+    }
+    let offering = tokio::spawn(settings.offers(node.clone()));
+    let watching = tokio::spawn(watch_files(Arc::clone(settings), node.config().peer_tls.clone()));
+    [offering, watching].map(AbortOnDrop)
+}
+
+/// Lets every change of the cluster's users count for all clients, before this server says that it has the change.
+fn follow_users(node: &Node, settings: &Arc<Settings>, open: &OpenPorts, sentinel: Option<Arc<Port>>) {
+    // The ports hold the node.
+    let (settings, open) = (Arc::clone(settings), Arc::downgrade(open));
+    node.on_topology(move |topology| {
+        if settings.users.follow(&topology.users) {
+            let of_shards = open.upgrade().map(|open| open.read().clone()).unwrap_or_default();
+            let ports = of_shards.values().map(|shared| &shared.port).chain(&sentinel);
+            ports.flat_map(|port| port.clients.all()).for_each(|client| login::review(&settings, &client));
+        }
+    });
 }
 
 /// What the server has, and what it needs for itself.
@@ -246,6 +289,7 @@ fn open_sentinel(
     let id = node.server().server_hex;
     let mut port = Port::new(address.port(), peer_port, id, Arc::clone(settings), control.clone());
     port.allowance = Arc::clone(allowance);
+    port.is_sentinel = true;
     node.announce_sentinel(announced.unwrap_or(address.port()));
     info!(%address, "serving clients of Sentinel");
     Ok(Some(sentinel::open(listener, port, announced, node.clone())))
@@ -274,8 +318,8 @@ impl http::Subject for Figures {
         self.hosts.iter().any(|name| name.eq_ignore_ascii_case(host)) || self.console.is_server(host)
     }
 
-    fn admits(&self, password: &[u8]) -> bool {
-        self.settings.requirepass.admits(password)
+    fn settings(&self) -> &Settings {
+        &self.settings
     }
 
     fn overview(&self, after_ms: u64) -> BoxFuture<'_, Bytes> {
@@ -301,6 +345,7 @@ impl http::Subject for Figures {
             metrics::sentinel(&sentinel.port, self.node.events_told(), &mut out);
         }
         self.node.metrics(&mut out);
+        metrics::access(&self.settings, &mut out);
         metrics::process(&mut out);
         out.text()
     }
@@ -324,6 +369,10 @@ pub(crate) fn occupy(port: &PortState<NodeBackend>, node: &Node, shard: &Shard) 
     true
 }
 
+fn is_placed(view: &View, shard: ShardId, server: ServerId) -> bool {
+    view.topology.shard(shard).is_none_or(|shard| shard.replica_on(server).is_some())
+}
+
 /// The open ports of a server.
 struct Ports {
     node: Node,
@@ -334,6 +383,8 @@ struct Ports {
     all_ports: Arc<AllPorts>,
     allowance: Arc<Allowance>,
     channels: Arc<Channels>,
+    /// The base port while shard 0 has no replica here. Dropping the sender closes it.
+    stand_in: Option<(watch::Sender<()>, JoinHandle<()>)>,
 }
 
 struct OpenPort {
@@ -346,17 +397,23 @@ struct OpenPort {
 }
 
 impl Ports {
-    /// Opens a port for each new replica, and closes the ports of replicas that have left.
+    /// Opens a port for each new replica, closes the ports of replicas that have left, and keeps the base port open.
     async fn follow(&mut self) -> Result<(), ServeError> {
-        const BASE: ShardId = ShardId(0);
         let shards = self.node.shards().borrow().clone();
         let server = self.node.server();
+        self.node.view().inspect(|view| self.settings.follow(&view.topology));
         if server.cluster_id.is_none() && !self.open.contains_key(&BASE) {
             let runtime = self.node.runtime_of_first_shard().clone();
             self.open_port(BASE, &runtime).await?;
         }
         for (id, shard) in shards {
             if !self.open.contains_key(&id) {
+                if id == BASE {
+                    if !self.is_placed(BASE) {
+                        continue;
+                    }
+                    self.close_stand_in().await;
+                }
                 self.open_port(id, shard.runtime()).await?;
             }
             let shared = &self.open[&id].shared;
@@ -378,7 +435,7 @@ impl Ports {
             {
                 port.shared.record_leader(&view, replica.id());
             }
-            let placed = view.topology.shard(*id).is_none_or(|shard| shard.replica_on(server).is_some());
+            let placed = is_placed(&view, *id, server);
             port.closes = match port.closes {
                 _ if placed => None,
                 // Closes at once when no client was served here yet, or when clients cannot be redirected.
@@ -396,7 +453,43 @@ impl Ports {
             info!(shard = id.0, port = port.shared.port.number, "no replica is here: the port closes");
             port.close().await;
         }
+        if self.stand_in.is_none() && !self.open.contains_key(&BASE) && !self.is_placed(BASE) {
+            self.open_stand_in()?;
+        }
         Ok(())
+    }
+
+    /// Whether the topology places a replica of the shard here, or is not known.
+    fn is_placed(&self, id: ShardId) -> bool {
+        self.node
+            .server()
+            .server_id
+            .zip(self.node.view())
+            .is_none_or(|(server, view)| is_placed(&view, id, server))
+    }
+
+    fn open_stand_in(&mut self) -> Result<(), ServeError> {
+        let _there = self.node.runtime_of_first_shard().enter();
+        let address = SocketAddr::new(self.settings.start.bind, self.node.config().base_port);
+        let listener = listener::open(address).map_err(|source| ServeError::Listen { address, source })?;
+        let port = LeaderPort {
+            node: self.node.clone(),
+            ports: Arc::clone(&self.shown),
+            settings: Arc::clone(&self.settings),
+            allowance: Arc::clone(&self.allowance),
+            is_base_port: true,
+        };
+        let (stop, stopped) = watch::channel(());
+        self.stand_in = Some((stop, tokio::spawn(port.listen((Some(listener), None), stopped))));
+        info!(%address, "no replica of shard 0 is here: the base port passes clients on to its leader");
+        Ok(())
+    }
+
+    async fn close_stand_in(&mut self) {
+        if let Some((stop, task)) = self.stand_in.take() {
+            drop(stop);
+            let _ = task.await;
+        }
     }
 
     /// Resolves when the next port has to close.
@@ -429,15 +522,21 @@ impl Ports {
         let occupant: Weak<PortState<NodeBackend>> = Arc::downgrade(&shared);
         self.all_ports.add(occupant);
         let (stop, stopped) = watch::channel(());
-        let task = tokio::spawn(listen(listener, Arc::clone(&shared), stopped));
         self.shown.write().insert(id, Arc::clone(&shared));
+        let task = tokio::spawn(listen(listener, Arc::clone(&shared), stopped));
         self.open.insert(id, OpenPort { shared, stop, task, closes: None });
         Ok(())
     }
 
     /// Sets what clients may take, disconnects those that hold too much memory, and turns on huge pages when the data are large.
     fn look_at_memory(&self) {
-        process::look_at_data(|| self.all_ports.used_bytes());
+        process::look_at_data(|| self.all_ports.used_bytes(), || self.node.unready().is_empty());
+        for OpenPort { shared, .. } in self.open.values() {
+            shared
+                .port
+                .stats
+                .record_fullness(shared.replica().is_some_and(|replica| replica.is_full()), SAMPLE_INTERVAL);
+        }
         let ports = self.open.values().map(|port| &*port.shared.port);
         let shares = resources(&self.node, &self.settings).shares();
         self.allowance.set(shares);
@@ -453,8 +552,9 @@ impl Ports {
         }
     }
 
-    async fn close(self) {
-        futures::future::join_all(self.open.into_values().map(OpenPort::close)).await;
+    async fn close(mut self) {
+        let ports = std::mem::take(&mut self.open).into_values().map(OpenPort::close);
+        tokio::join!(futures::future::join_all(ports), self.close_stand_in());
     }
 }
 

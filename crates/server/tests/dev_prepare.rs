@@ -89,7 +89,7 @@ fn a_server_refuses_a_configuration_it_does_not_understand() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("kvorum.toml"), "base-port = 7100\nbase-prot = 7200\n").unwrap();
     let error = refusal(&kvorum(dir.path(), &["server", "--config", "kvorum.toml"]));
-    assert!(error.starts_with("kvorum.toml:2: unknown setting `base-prot`, expected one of "), "{error}");
+    assert_eq!(error, "kvorum.toml:2: unknown setting `base-prot`; did you mean `base-port`?");
     let error = refusal(&kvorum(dir.path(), &["server", "--config", "absent.toml"]));
     assert_eq!(error, "absent.toml: No such file or directory (os error 2)");
 }

@@ -39,6 +39,19 @@ pub(crate) fn in_workspace(program: &OsStr) -> Command {
     command
 }
 
+/// Runs a command, and returns its standard output.
+pub(crate) fn output(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("starting {}", command.get_program().display()))?;
+    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Cargo's description of all packages that are built on this platform.
+pub(crate) fn metadata() -> Result<Value> {
+    let arguments = ["metadata", "--locked", "--format-version=1", "--filter-platform=host-tuple"];
+    Ok(serde_json::from_str(&output(&mut command(&arguments))?)?)
+}
+
 /// Runs a command that builds. Returns its executables by the names of their targets; the unit tests of libraries and programs are left out.
 pub(crate) fn build(arguments: &[&str]) -> Result<BTreeMap<String, PathBuf>> {
     let (task, rest) = arguments.split_at(1);

@@ -3,7 +3,9 @@
 #![allow(clippy::print_stdout, reason = "a task talks to the person who runs it")]
 
 pub mod cargo;
+mod licences;
 mod linters;
+pub mod package;
 pub mod prepare;
 pub mod report;
 pub mod suites;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use kvorum_xtask::{cargo, suites};
+use kvorum_xtask::{cargo, package, suites};
 
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
@@ -22,6 +22,8 @@ enum Task {
     Test(suites::Args),
     /// Installs the tools that the tests need, or prints how to install them
     Prepare,
+    /// Builds the static program, and makes an archive and a Debian package of it
+    Package(package::Args),
     /// Builds the static program and its container image
     Image(Passed),
     /// Performance measurements
@@ -61,6 +63,7 @@ fn run(task: Task) -> Result<()> {
         Task::Ci => suites::ci(),
         Task::Test(args) => suites::test(&args),
         Task::Prepare => suites::prepare_all(),
+        Task::Package(args) => package::run(&args),
         _ => {
             let mut bench = cargo::command(&["run", "--quiet", "--package", "kvorum-bench", "--"]);
             // Paths among the arguments are those of the caller's directory.

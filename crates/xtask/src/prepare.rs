@@ -49,6 +49,9 @@ const RAILS: Need = Need {
     },
     packages: &["ruby-activesupport", "ruby-redis"],
 };
+const HAPROXY: Need = Need { is_missing: || not_on_path(&["haproxy"]), packages: &["haproxy"] };
+const PACKAGE: Need =
+    Need { is_missing: || not_on_path(&["dpkg-deb", "systemd-analyze"]), packages: &["dpkg", "systemd"] };
 const LINTERS: Need = Need {
     is_missing: || not_on_path(&["eslint", "tsc", "shellcheck"]),
     packages: &["eslint", "node-typescript", "shellcheck"],
@@ -80,7 +83,9 @@ pub fn prepare(suites: &[&str]) -> Result<PathBuf> {
     needs.extend(suites.contains(&"client_failover").then_some(HIREDIS));
     needs.extend(suites.contains(&"browser").then_some(BROWSER));
     needs.extend(suites.contains(&"programs").then_some(RAILS));
+    needs.extend(suites.contains(&"programs").then_some(HAPROXY));
     needs.extend(suites.contains(&"compose").then_some(COMPOSE));
+    needs.extend(suites.contains(&"package").then_some(PACKAGE));
     needs.extend(suites.contains(&"linters").then_some(LINTERS));
     let missing = || needs.iter().flat_map(|need| (need.is_missing)()).collect::<Vec<_>>();
     let packages = || {

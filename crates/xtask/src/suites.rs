@@ -17,14 +17,17 @@ use crate::report::Report;
 // The end-to-end suites are the modules of the test program `e2e`.
 
 /// Suites without narrow time limits or fixed ports, the longest first. Several of them run at a time.
-const TOGETHER: [&str; 20] = [
+const TOGETHER: [&str; 25] = [
     "programs",
     "crash_loop",
     "scripts",
+    "operate",
     "handshakes",
     "membership",
     "first_slice",
     "standalone",
+    "configuration",
+    "acl",
     "lua",
     "leader_port",
     "power_loss",
@@ -38,11 +41,15 @@ const TOGETHER: [&str; 20] = [
     "differential",
     "interfaces",
     "survive",
+    "secure",
+    "package",
 ];
 const AT_A_TIME: usize = 3;
 
 /// Suites that measure time, or load the machine.
-const ALONE: [&str; 20] = [
+const ALONE: [&str; 22] = [
+    "cache",
+    "tls",
     "sentinel",
     "metrics",
     "console",
@@ -69,8 +76,14 @@ const ALONE: [&str; 20] = [
 const SHIPPED: &str = "first_slice";
 
 /// Suites, and single tests of other suites, that need root.
-const AS_ROOT: [&str; 5] =
-    ["full_disk", "namespaces", "client_failover", "compose", "released::a_full_disk_is_refused"];
+const AS_ROOT: [&str; 6] = [
+    "cache::ten_times_the_limit",
+    "full_disk",
+    "namespaces",
+    "client_failover",
+    "compose",
+    "released::a_full_disk_is_refused",
+];
 
 /// The suites of the simulation, with the arguments that select their tests. Both use one optimised build.
 const SIMULATED: [(&str, &[&str]); 2] =
@@ -114,6 +127,7 @@ pub fn ci() -> Result<()> {
     let Some(python) = python else { return report.close() };
     report.run("format", cargo::command(&["fmt", "--all", "--check"]), false);
     report.perform("linters", || linters::run(&python));
+    report.perform("licences", crate::licences::check);
     let clippy = ["clippy", "--locked", "--workspace", "--all-targets", "--", "-D", "warnings"];
     report.run("clippy", cargo::command(&clippy), false);
     let mut docs = cargo::command(&["doc", "--locked", "--workspace", "--no-deps"]);
@@ -229,8 +243,9 @@ fn run_suites(suites: &[&str], program: Option<PathBuf>, python: &Path, report: 
     if !simulated.is_empty() {
         report.run("build simulation", cargo::command(&[&SIMULATION[..], &["--no-run"]].concat()), false);
     }
-    let static_program =
-        suites.contains(&"compose").then(|| report.perform("build static", build_static)).flatten();
+    let static_program = (suites.contains(&"compose") || suites.contains(&"package"))
+        .then(|| report.perform("build static", build_static))
+        .flatten();
     let (together, alone) = (wanted(&TOGETHER), wanted(&ALONE));
     let is_needed = !together.is_empty() || !alone.is_empty();
     let program =

@@ -123,7 +123,7 @@ async fn last_one_left(stage: &mut ScenarioContext) -> Result<()> {
             );
             let fields = info_of(stage, 1).await?;
             ensure!(fields.get("role").is_some_and(|role| role != "master"), "INFO says role:master");
-            let ready = http::get(&http_addr(stage, 1), "/readyz").await?;
+            let ready = http::get(&stage.cluster().http_addr(1), "/readyz").await?;
             ensure!(ready.status == 503, "/readyz answers {}", ready.status);
             Ok(())
         })
@@ -134,11 +134,6 @@ async fn last_one_left(stage: &mut ScenarioContext) -> Result<()> {
     stage.run(&[2, 3])?;
     stage.heals().await;
     Ok(())
-}
-
-fn http_addr(stage: &mut ScenarioContext, server: u16) -> String {
-    let map = stage.cluster().map();
-    kvorum_testkit::client::addresses::join(map.host(server), map.base_port(server) + 99)
 }
 
 async fn waits_show(stage: &mut ScenarioContext) -> Result<()> {
@@ -166,7 +161,7 @@ async fn waits_show(stage: &mut ScenarioContext) -> Result<()> {
     }
     keys.await??;
     stage.say(format_args!("A client sets a value {asked} times at {addr} beside KEYS of another one."));
-    let metrics = http::get(&http_addr(stage, 1), "/metrics").await?;
+    let metrics = http::get(&stage.cluster().http_addr(1), "/metrics").await?;
     let text = metrics.body;
     Exposition::parse(&text)?;
     // The upper bound of the smallest bucket that contains every SET.

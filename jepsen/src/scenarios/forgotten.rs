@@ -363,8 +363,17 @@ async fn old_majority(stage: &mut ScenarioContext) -> Result<()> {
         stage.restore(server, copy, "")?;
     }
     stage.run(&[1, 2, 3])?;
-    let leader = stage.elects(&[1, 2, 3]).await;
-    if leader.is_none() {
+    // For a moment after their start, all servers still name the leader of their last term. So only an answer shows that the shard serves.
+    let answers = async |stage: &mut ScenarioContext| {
+        for server in [1, 2, 3] {
+            if stage.call(server, 0, &["EXISTS", "row1:0"]).await.is_ok_and(|reply| reply.integer().is_some())
+            {
+                return Ok(());
+            }
+        }
+        anyhow::bail!("no server answers")
+    };
+    if stage.wait(std::time::Duration::from_secs(10), answers).await.is_some() {
         stage.check("nothing is lost silently", true, "the shard does not serve");
         return Ok(());
     }

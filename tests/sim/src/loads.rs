@@ -79,7 +79,7 @@ impl Loads {
     }
 }
 
-fn client(town: &Town) -> Client {
+pub(crate) fn client(town: &Town) -> Client {
     let seeds = (1..=town.servers).map(|machine| format!("{}:{}", host(machine), base_port()));
     Client::new(seeds).with_timeouts(TIMEOUT).with_network(Arc::new(Pipes(town.clone())))
 }

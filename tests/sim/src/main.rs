@@ -8,6 +8,7 @@
 //! Left out: the wire protocol between servers, the server crate except for its client ports, and threads.
 
 mod bounds;
+mod cache;
 mod client;
 mod clock;
 mod detour;
@@ -73,6 +74,13 @@ enum Arguments {
         #[arg(long, default_value_t = 10)]
         seeds: u64,
     },
+    /// Simulate caches that evict under faults; seven seeds have all policies
+    Cache {
+        #[arg(long, default_value_t = 1)]
+        first: u64,
+        #[arg(long, default_value_t = 14)]
+        seeds: u64,
+    },
     /// Simulate one seed twice, in two processes: the traces must be equal
     Gate {
         #[arg(long, default_value_t = 1)]
@@ -106,6 +114,19 @@ fn main() -> Result<ExitCode> {
         }
         Arguments::Check { first, seeds, jobs, bug, hunt } => check(first, seeds, jobs, bug.as_deref(), hunt),
         Arguments::Steady { first, seeds } => steady(first, seeds),
+        Arguments::Cache { first, seeds } => {
+            let run =
+                |seed| cache::run(seed).map_err(|why| anyhow::anyhow!("VIOLATION in seed {seed}: {why}"));
+            let seen: Vec<_> = (first..first + seeds).map(run).collect::<Result<_>>()?;
+            let sum = |figure: fn(&cache::Seen) -> u64| seen.iter().map(figure).sum::<u64>();
+            let [evictions, aborted, woken] =
+                [sum(|seen| seen.evictions), sum(|seen| seen.aborted), sum(|seen| seen.woken)];
+            println!(
+                "{seeds} caches: {evictions} evictions, {aborted} transactions aborted, {woken} waits ended"
+            );
+            ensure!(evictions > 0 && aborted > 0 && woken > 0, "too little happened");
+            Ok(ExitCode::SUCCESS)
+        }
         Arguments::Gate { seed } => {
             let once = simulate(seed, None, true)?;
             let again = simulate(seed, None, true)?;

@@ -233,7 +233,13 @@ async fn found(
         id_seed: random.next(),
         level: kvorum_cluster::FEATURE_LEVEL,
         servers: (1..=servers)
-            .map(|id| NewServer { id: ServerId(id), host: host(id), base_port: base_port(), peer: None })
+            .map(|id| NewServer {
+                id: ServerId(id),
+                host: host(id),
+                base_port: base_port(),
+                peer: None,
+                zone: None,
+            })
             .collect(),
     });
     let create = serde_json::to_vec(&create).map_err(|error| error.to_string())?;
@@ -370,7 +376,7 @@ fn has_settled(nemesis: &Nemesis) -> Result<(), String> {
     Ok(())
 }
 
-fn replicas_are_equal(nemesis: &Nemesis) -> Result<(), String> {
+pub(crate) fn replicas_are_equal(nemesis: &Nemesis) -> Result<(), String> {
     let topology =
         topology(&nemesis.directory, nemesis.machines.len() as u64).ok_or("nobody has a topology")?;
     let mut states: BTreeMap<ShardId, BTreeMap<u64, (u64, u64)>> = BTreeMap::new();

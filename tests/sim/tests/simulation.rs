@@ -33,3 +33,8 @@ fn no_seed_breaks_an_invariant() {
 fn leaders_stay_and_are_replaced_at_once() {
     assert_passes(&simulator(&["steady", "--first", "1", "--seeds", "10"]));
 }
+
+#[test]
+fn caches_evict_under_faults_and_stay_equal() {
+    assert_passes(&simulator(&["cache", "--first", "1", "--seeds", "14"]));
+}

@@ -63,7 +63,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     for round in 0..args.rounds {
         // The order changes from round to round, so that neither of them always follows the other.
         for row in [round % 2, 1 - round % 2] {
-            let (close, pages) = open_pages(format!("127.0.0.1:{}", cluster.base_port(1) + 99), row * PAGES)?;
+            let (close, pages) = open_pages(cluster.http_addr(1), row * PAGES)?;
             // All pages have asked for everything once.
             tokio::time::sleep(Duration::from_secs(1)).await;
             let busy = Busy::since_now(&pids)?;

@@ -1,7 +1,10 @@
 //! Measurements of the delays that other clients and background work cause.
 
+pub(crate) mod cache;
 pub(crate) mod connections;
 pub(crate) mod console;
+pub(crate) mod multiplexed;
 pub(crate) mod sessions;
 pub(crate) mod snapshot;
+pub(crate) mod tls;
 pub(crate) mod waiting;

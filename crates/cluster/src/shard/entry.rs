@@ -31,6 +31,8 @@ const CHUNK: u8 = 5;
 const ASSEMBLED: u8 = 6;
 const GUARD: u8 = 7;
 const EFFECTS: u8 = 8;
+const EVICT: u8 = 9;
+const USES: u8 = 10;
 
 /// The leader's decisions for a whole entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,6 +95,10 @@ pub enum Part<'a> {
     },
     /// The writes of a command that has run Lua, as [records](kvorum_keyspace::records). They count as one command. From level 2 on.
     Effects(&'a [u8]),
+    /// [Removes](kvorum_keyspace::Keyspace::evict) the keys that the leader has chosen, unless they have changed. From level 2 on.
+    Evict(&'a [u8]),
+    /// [Counters](kvorum_keyspace::Keyspace::learn_uses) that reads have raised on the leader. They change no data. From level 2 on.
+    Uses(&'a [u8]),
 }
 
 /// The configuration of a shard, as its own log has it: the only authority on the slots that the shard owns.
@@ -224,9 +230,23 @@ impl EntryBuilder {
 
     /// Adds the records of one command.
     pub fn effects(&mut self, records: &[u8]) -> &mut EntryBuilder {
-        self.bytes.push(EFFECTS);
-        argv::put_varint(&mut self.bytes, records.len() as u64);
-        self.bytes.extend_from_slice(records);
+        self.sized(EFFECTS, records)
+    }
+
+    /// Adds counters of uses and victims, as far as there are any.
+    pub fn eviction(&mut self, uses: &[u8], victims: &[u8]) -> &mut EntryBuilder {
+        for (kind, bytes) in [(USES, uses), (EVICT, victims)] {
+            if !bytes.is_empty() {
+                self.sized(kind, bytes);
+            }
+        }
+        self
+    }
+
+    fn sized(&mut self, kind: u8, bytes: &[u8]) -> &mut EntryBuilder {
+        self.bytes.push(kind);
+        argv::put_varint(&mut self.bytes, bytes.len() as u64);
+        self.bytes.extend_from_slice(bytes);
         self
     }
 
@@ -380,12 +400,16 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
             *rest = after;
             Some(Part::Guard { index: argv::take_varint(rest).ok()?, chunked: argv::take_varint(rest).ok()? })
         }
-        EFFECTS if level > BASE_LEVEL => {
+        EFFECTS | EVICT | USES if level > BASE_LEVEL => {
             *rest = after;
             let len = usize::try_from(argv::take_varint(rest).ok()?).ok()?;
-            let (records, after) = rest.split_at_checked(len)?;
+            let (bytes, after) = rest.split_at_checked(len)?;
             *rest = after;
-            Some(Part::Effects(records))
+            Some(match kind {
+                EFFECTS => Part::Effects(bytes),
+                EVICT => Part::Evict(bytes),
+                _ => Part::Uses(bytes),
+            })
         }
         _ => None,
     }
@@ -410,6 +434,8 @@ pub enum EntryError {
     NoCommand,
     #[error("the effects of a script are no writes")]
     NoEffects,
+    #[error("the victims or the uses of an entry are no keys")]
+    NoKeys,
     #[error("command '{0}' needs a version after Kvorum {VERSION}")]
     UnknownCommand(String),
     #[error("command '{0}' is above the level of its shard")]

@@ -555,6 +555,14 @@ impl ShardMachine {
                         self.keyspace.expire_due(self.clock_ms, usize::try_from(limit).unwrap_or(usize::MAX));
                         self.serve_waiters(header.seed, witness);
                     }
+                    Part::Evict(victims) => {
+                        self.keyspace.set_author(0);
+                        self.keyspace.evict(victims).map_err(|_| EntryError::NoKeys)?;
+                        self.serve_waiters(header.seed, witness);
+                    }
+                    Part::Uses(hints) => {
+                        self.keyspace.learn_uses(hints, self.clock_ms).map_err(|_| EntryError::NoKeys)?;
+                    }
                     Part::Check => self.note(index),
                     Part::Chunk { offset, total, bytes } => {
                         let so_far = self.assembly.take();

@@ -7,13 +7,14 @@
 
 use crate::level::{base_level, is_base_level};
 use crate::{
-    Address, BASE_LEVEL, Durability, Layout, MAX_SHARDS, Mode, NewerLevel, Replica, ReplicaId, RestoreError,
-    Server, ServerId, ServerState, Shard, ShardId, SplitMix64, Stage, Topology, TopologyError,
-    UnknownSetting, VERSION, hex, settings,
+    Address, BASE_LEVEL, Durability, Layout, Location, MAX_SHARDS, Mode, NewerLevel, Replica, ReplicaId,
+    RestoreError, Server, ServerId, ServerState, Shard, ShardId, SplitMix64, Stage, Topology, TopologyError,
+    USERS_LEVEL, UnknownSetting, UserChanges, UsersRefusal, VERSION, ZONES_LEVEL, hex, settings,
     topology::{
-        place::{node_id, place},
+        place::{node_id, place_in_zones},
         spread,
     },
+    users,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
@@ -47,6 +48,11 @@ pub enum MetaCommand {
         /// Its peer address, if it is not `host` with the port 98 above `base_port`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         peer: Option<Address>,
+    },
+    /// Records the new addresses and zones of servers: all of them, or none. So servers can swap their addresses.
+    Relocate {
+        /// The new locations.
+        servers: BTreeMap<ServerId, Location>,
     },
     /// Replaces a replica whose data or log cannot be trusted any more. The new replica gets the next id that was never
     /// given, and joins.
@@ -163,6 +169,11 @@ pub enum MetaCommand {
         /// Their new values by name; see [`SETTINGS`](crate::SETTINGS).
         settings: BTreeMap<String, i64>,
     },
+    /// Changes users: all of them, or none.
+    SetUsers {
+        /// The changes.
+        changes: UserChanges,
+    },
     /// Raises the active level of the cluster. Changes nothing if it has that level already, or a higher one.
     RaiseLevel {
         /// The new level.
@@ -213,6 +224,17 @@ pub struct NewServer {
     /// Its peer address, if it is not `host` with the port 98 above `base_port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<Address>,
+    /// Its zone, from [`ZONES_LEVEL`] on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+}
+
+impl NewServer {
+    /// The server with this id at this location.
+    pub fn at(id: ServerId, location: Location) -> NewServer {
+        let peer = location.unusual_peer();
+        NewServer { id, host: location.host, base_port: location.base_port, peer, zone: location.zone }
+    }
 }
 
 /// The envelope of a command in the log.
@@ -261,6 +283,8 @@ impl MetaCommand {
     fn feature_level(&self) -> u16 {
         match self {
             MetaCommand::Create(Create { level, .. }) | MetaCommand::RaiseLevel { level, .. } => *level,
+            MetaCommand::SetUsers { .. } => USERS_LEVEL,
+            MetaCommand::Relocate { .. } => ZONES_LEVEL,
             _ => BASE_LEVEL,
         }
     }
@@ -279,6 +303,15 @@ impl MetaCommand {
                 server.host.clone_from(host);
                 server.base_port = *base_port;
                 server.peer.clone_from(peer);
+                Ok(())
+            }),
+            MetaCommand::Relocate { servers } => changed(topology, |layout| {
+                for (id, location) in servers {
+                    let server = server_in(layout, *id)?;
+                    server.host.clone_from(&location.host);
+                    server.zone.clone_from(&location.zone);
+                    (server.base_port, server.peer) = (location.base_port, location.unusual_peer());
+                }
                 Ok(())
             }),
             MetaCommand::ReplaceReplica { shard, old, server, id_seed } => changed(topology, |layout| {
@@ -307,8 +340,16 @@ impl MetaCommand {
                 }
                 let id = ServerId(topology.last_server().0 + 1);
                 let (host, peer, hex) = (host.clone(), peer.clone(), Some(hex.clone()));
-                let server =
-                    Server { id, host, base_port: *base_port, peer, up: false, hex, tenure: *tenure };
+                let server = Server {
+                    id,
+                    host,
+                    base_port: *base_port,
+                    peer,
+                    up: false,
+                    hex,
+                    tenure: *tenure,
+                    zone: None,
+                };
                 layout.servers.insert(id, server);
                 layout.last_server = id.0;
                 Ok(())
@@ -413,6 +454,9 @@ impl MetaCommand {
                 layout.settings.extend(settings.clone());
                 Ok(())
             }),
+            MetaCommand::SetUsers { changes } => {
+                changed(topology, |layout| Ok(users::change(&mut layout.users, changes)?))
+            }
             MetaCommand::RaiseLevel { level, servers } => changed(topology, |layout| {
                 if *level > layout.level
                     && let Some(server) = layout.servers.keys().find(|server| !servers.contains(server))
@@ -476,6 +520,8 @@ pub enum MetaRefusal {
     Setting(String, i64),
     #[error("server {0} has joined meanwhile, and its version is not known")]
     LevelNotReported(ServerId),
+    #[error(transparent)]
+    Users(#[from] UsersRefusal),
     #[error(transparent)]
     Topology(#[from] TopologyError),
 }
@@ -671,11 +717,11 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
         return Err(MetaRefusal::Shards(create.shards));
     }
     let mut servers = BTreeMap::new();
-    for NewServer { id, host, base_port, peer } in create.servers {
+    for NewServer { id, host, base_port, peer, zone } in create.servers {
         if servers
             .insert(
                 id,
-                Server { id, host, base_port, peer, up: true, hex: None, tenure: ServerState::Settled },
+                Server { id, host, base_port, peer, up: true, hex: None, tenure: ServerState::Settled, zone },
             )
             .is_some()
         {
@@ -688,7 +734,7 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
     if !(1..=servers.len()).contains(&usize::from(create.replicas)) {
         return Err(MetaRefusal::Replicas { replicas: create.replicas, servers: servers.len() });
     }
-    let ids: Vec<ServerId> = servers.keys().copied().collect();
+    let zones: Vec<_> = servers.values().map(|server| (server.id, server.zone.as_deref())).collect();
     let layout = Layout {
         version: 1,
         cluster_id: create.cluster_id,
@@ -696,10 +742,11 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
         durability: create.durability,
         databases: create.databases,
         hash_seed: create.hash_seed,
-        shards: place(&ids, create.shards, create.replicas, create.id_seed),
+        shards: place_in_zones(&zones, create.shards, create.replicas, create.id_seed),
         last_replica: 0,
         last_server: 0,
         wanted_replicas: 0,
+        users: BTreeMap::new(),
         settings: BTreeMap::new(),
         level: create.level,
         servers,

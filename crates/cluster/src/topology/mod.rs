@@ -5,6 +5,7 @@ pub(crate) mod meta;
 pub(crate) mod place;
 pub(crate) mod recovered;
 pub mod spread;
+pub(crate) mod zones;
 
 use crate::level::{base_level, is_base_level};
 use crate::{
@@ -72,6 +73,9 @@ pub struct Layout {
     /// The active [level](crate::level) of the cluster. It never falls.
     #[serde(default = "base_level", skip_serializing_if = "is_base_level")]
     pub level: u16,
+    /// The users of ACL.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub users: crate::StoredUsers,
 }
 
 /// A server process.
@@ -97,6 +101,31 @@ pub struct Server {
     /// Whether the server joins, stays or leaves.
     #[serde(default, skip_serializing_if = "ServerState::is_settled")]
     pub tenure: ServerState,
+    /// Its zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+}
+
+/// The addresses and the zone of a [`Server`]: the part that follows the server's own settings.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Location {
+    /// Address that clients connect to.
+    pub host: String,
+    /// Client port of shard 0 at that address.
+    pub base_port: u16,
+    /// Address for the other servers.
+    pub peer: Address,
+    /// Its zone.
+    pub zone: Option<String>,
+}
+
+impl Location {
+    /// The peer address as a [`Server`] stores it: only if it does not follow from the address for clients.
+    pub fn unusual_peer(&self) -> Option<Address> {
+        Some(self.peer.clone())
+            .filter(|peer| *peer != Address::new(&self.host, self.base_port.saturating_add(98)))
+    }
 }
 
 /// Whether a server joins, stays or leaves.
@@ -244,9 +273,14 @@ pub enum TopologyError {
     Host(ServerId, String),
     #[error("server {0}: base port {1} is not between 1 and 65436")]
     BasePort(ServerId, u16),
-    #[error("servers {0} and {1} have the same peer address")]
+    #[error("server {0}: '{1}' is no zone: 1 to 63 letters, digits, '-', '_' and '.'")]
+    Zone(ServerId, String),
+    #[error("servers {0} and {1} have the same peer address: give each its own peer-host or base-port")]
     PeerTwice(ServerId, ServerId),
-    #[error("servers {0} and {1} use the same ports of one host")]
+    #[error(
+        "servers {0} and {1} use the same ports of one host: give each its own announce-host, or a base-port or \
+         announce-port at least 100 from the other's"
+    )]
     PortsOverlap(ServerId, ServerId),
     #[error("shard {0} is not in order, stands twice or is beyond 97")]
     ShardOrder(ShardId),
@@ -285,7 +319,21 @@ impl Server {
 
     /// Address at which the other servers reach it, `host:port`.
     pub fn peer_addr(&self) -> String {
-        self.peer.clone().unwrap_or_else(|| Address::new(&self.host, self.peer_port())).to_string()
+        self.peer().to_string()
+    }
+
+    fn peer(&self) -> Address {
+        self.peer.clone().unwrap_or_else(|| Address::new(&self.host, self.peer_port()))
+    }
+
+    /// Its addresses and its zone.
+    pub fn location(&self) -> Location {
+        Location {
+            host: self.host.clone(),
+            base_port: self.base_port,
+            peer: self.peer(),
+            zone: self.zone.clone(),
+        }
     }
 
     /// Port of the HTTP service.
@@ -305,7 +353,10 @@ impl Server {
         if self.base_port == 0 || self.base_port.checked_add(Server::PORTS - 1).is_none() {
             return Err(TopologyError::BasePort(self.id, self.base_port));
         }
-        Ok(())
+        match self.zone.as_ref().filter(|zone| !zones::is_zone(zone)) {
+            Some(zone) => Err(TopologyError::Zone(self.id, zone.clone())),
+            None => Ok(()),
+        }
     }
 }
 

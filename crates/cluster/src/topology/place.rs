@@ -13,6 +13,16 @@ pub const MAX_SHARDS: u16 = 98;
 ///
 /// `servers` are distinct; `shards` is 1 to [`MAX_SHARDS`]; `replicas` per shard is 1 to the number of servers.
 pub fn place(servers: &[ServerId], shards: u16, replicas: u16, seed: u64) -> Vec<Shard> {
+    place_in_zones(&Vec::from_iter(servers.iter().map(|server| (*server, None))), shards, replicas, seed)
+}
+
+/// Like [`place`], for servers with their zones. Spreading a shard over the zones comes before an even load.
+pub(super) fn place_in_zones(
+    servers: &[(ServerId, Option<&str>)],
+    shards: u16,
+    replicas: u16,
+    seed: u64,
+) -> Vec<Shard> {
     assert!((1..=MAX_SHARDS).contains(&shards), "{shards} shards");
     assert!(
         (1..=servers.len()).contains(&usize::from(replicas)),
@@ -21,14 +31,23 @@ pub fn place(servers: &[ServerId], shards: u16, replicas: u16, seed: u64) -> Vec
     );
     let mut random = SplitMix64::new(seed);
     let mut leads: BTreeMap<ServerId, usize> = BTreeMap::new();
-    let mut next = 0;
+    let mut turns = servers.to_vec();
     let mut replica_id = 0;
     (0..shards)
         .map(|index| {
-            // The servers take turns: each gets its next replica only when all others have got theirs.
-            let mut hosts: Vec<ServerId> =
-                (0..usize::from(replicas)).map(|n| servers[(next + n) % servers.len()]).collect();
-            next = (next + hosts.len()) % servers.len();
+            // The servers take turns. A server waits for a later shard while its zone has more of this one than another zone.
+            let mut chosen: Vec<(ServerId, Option<&str>)> = Vec::new();
+            for _ in 0..replicas {
+                let neighbours = |zone: Option<&str>| {
+                    chosen.iter().filter(|(_, other)| zone.is_some() && *other == zone).count()
+                };
+                let next = (0..turns.len())
+                    .min_by_key(|&n| neighbours(turns[n].1))
+                    .expect("there are enough servers");
+                chosen.push(turns.remove(next));
+            }
+            turns.extend(&chosen);
+            let mut hosts: Vec<ServerId> = chosen.into_iter().map(|(server, _)| server).collect();
             let leader = (0..hosts.len())
                 .min_by_key(|&n| leads.get(&hosts[n]).copied().unwrap_or(0))
                 .expect("a shard has replicas");

@@ -1,6 +1,6 @@
 //! The first topology of a cluster that continues with the data of another cluster, whose majority is lost for good.
 //!
-//! Contract: shards, slots, mode, durability, databases, settings and hash seed stay. The level is the newest. All identities are new: the cluster's id,
+//! Contract: shards, slots, mode, durability, databases, settings, users and hash seed stay. The level is the newest. All identities are new: the cluster's id,
 //! and the ids of servers, replicas and groups, which are higher than any id of the old cluster. So no message, vote or
 //! log of the old cluster is valid in the new one. Out of scope: where the data comes from.
 
@@ -39,6 +39,7 @@ impl Topology {
             up: true,
             hex: Some(server_hex),
             tenure: ServerState::Settled,
+            zone: server.zone,
         };
         let mut random = SplitMix64::new(id_seed);
         let last_group = self.shards.iter().map(|shard| shard.group).max().unwrap_or(0);

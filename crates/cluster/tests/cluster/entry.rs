@@ -245,7 +245,7 @@ proptest! {
                 Part::Assembled { db, total } => {
                     builder.assembled(*db, *total);
                 }
-                Part::Guard { .. } | Part::Effects(_) => unreachable!("only level 2 has them"),
+                Part::Guard { .. } | Part::Effects(_) | Part::Evict(_) | Part::Uses(_) => unreachable!("only level 2 has them"),
             }
         }
         let bytes = builder.finish();

@@ -94,7 +94,7 @@ impl<'a> Reader<'a> {
     pub fn get(&self, key: &[u8]) -> Option<Record<'_>> {
         let record = self.look(key)?;
         if self.touches {
-            record.used.touch(self.now_ms);
+            self.note_use(key, &record);
         }
         Some(record)
     }
@@ -102,8 +102,21 @@ impl<'a> Reader<'a> {
     /// The record of a key, counted as a hit or a miss. Counts as a use of the key, even after CLIENT NO-TOUCH.
     pub(crate) fn touch(&self, key: &[u8]) -> Option<Record<'_>> {
         let record = self.look(key)?;
-        record.used.touch(self.now_ms);
+        self.note_use(key, &record);
         Some(record)
+    }
+
+    #[inline]
+    fn note_use(&self, key: &[u8], record: &Record<'_>) {
+        match self.keyspace.rules.limits.eviction.counts_uses() {
+            true => self.keyspace.count_read(
+                record,
+                self.db,
+                self.keyspace.key(&self.context, key).at,
+                self.now_ms,
+            ),
+            false => record.used.touch_under(&self.keyspace.rules.limits.eviction, self.now_ms),
+        }
     }
 
     /// The record of a key, counted as a hit or a miss, but not as a use of the key: OBJECT IDLETIME does not

@@ -35,6 +35,8 @@ pub struct Writer<'a> {
     event: Option<&'static str>,
     /// Set when the command has found nothing and waits: its arguments, if they differ from those that it got.
     wait: Option<Option<Vec<Vec<u8>>>>,
+    /// The hash of the key whose use was counted last. A command often looks at its key several times.
+    counted: Option<u64>,
 }
 
 impl Keyspace {
@@ -59,6 +61,7 @@ impl<'a> Writer<'a> {
             serving: None,
             event: None,
             wait: None,
+            counted: None,
         }
     }
 
@@ -76,6 +79,11 @@ impl<'a> Writer<'a> {
     /// Whether a command that may wait looks at this key.
     pub(crate) fn serves(&self, key: &[u8]) -> bool {
         self.serving.is_none_or(|serving| serving == key)
+    }
+
+    /// Whether the command has waited, and now runs again.
+    pub(crate) fn has_waited(&self) -> bool {
+        self.serving.is_some()
     }
 
     /// The command has found nothing. It waits if it may, and otherwise its reply is null. `args` are its arguments from now on, if they differ.
@@ -103,10 +111,17 @@ impl<'a> Writer<'a> {
         self
     }
 
-    /// Tells that a key is new, if it is.
-    fn announce(&mut self, db: u16, key: Key<'_>) {
-        if self.keyspace.effects.is_some() && self.keyspace.tables(db).get(key.bytes, key.at).is_none() {
-            self.keyspace.notify(db, "new", key.bytes);
+    /// Adds a further event to the last change of a key.
+    pub(crate) fn notify(&mut self, event: &'static str, key: &[u8]) {
+        self.keyspace.notify(self.db, event, key);
+    }
+
+    /// Runs `change`. With `is_quiet`, subscribers and caches are not told of it, because it concerns only an encoding.
+    pub(crate) fn quietly(&mut self, is_quiet: bool, change: impl FnOnce(&mut Writer<'a>)) {
+        let effects = self.keyspace.effects.take_if(|_| is_quiet);
+        change(self);
+        if is_quiet {
+            self.keyspace.effects = effects;
         }
     }
 
@@ -170,6 +185,7 @@ impl<'a> Writer<'a> {
     /// Begins the next command of a transaction. It gets a change sequence and a random seed of its own.
     pub(crate) fn begin_command(&mut self) {
         self.event = None;
+        self.counted = None;
         self.sequence = None;
         self.seed = SplitMix64::new(self.seed).draw();
     }
@@ -212,19 +228,37 @@ impl<'a> Writer<'a> {
     /// The record of a key. Counts as a use of the key.
     pub fn get(&mut self, key: Key<'_>) -> Option<Record<'_>> {
         self.expire(key);
+        self.count_frequency(key);
         self.look(key)
+    }
+
+    /// Counts a use of a key under an LFU policy.
+    #[inline]
+    fn count_frequency(&mut self, key: Key<'_>) {
+        let policy = &self.keyspace.rules.limits.eviction;
+        if policy.counts_uses()
+            && self.counted.replace(key.at.hash) != Some(key.at.hash)
+            && let Some(record) = self.keyspace.tables(self.db).get(key.bytes, key.at)
+        {
+            match self.keyspace.journal {
+                None => _ = self.keyspace.count_frequency(&record, key.at, self.now_ms),
+                // The write of a trial is counted when it is applied.
+                Some(_) => record.used.set_frequency(record.used.frequency(policy, self.now_ms), self.now_ms),
+            }
+        }
     }
 
     /// The record of a key that has not expired. Counts as a use of the key.
     fn look(&self, key: Key<'_>) -> Option<Record<'_>> {
         let record = self.keyspace.tables(self.db).get(key.bytes, key.at)?;
-        record.used.touch(self.now_ms);
+        record.used.touch_under(&self.keyspace.rules.limits.eviction, self.now_ms);
         Some(record.as_of(Moment::of_entry(self.now_ms)))
     }
 
     /// The record of a key, counted as a hit or a miss: for commands that also reply with the value.
     pub fn read(&mut self, key: Key<'_>) -> Option<Record<'_>> {
         self.expire(key);
+        self.count_frequency(key);
         let record = self.look(key);
         let reads = &self.keyspace.reads;
         // The write of a trial is counted when it is applied.
@@ -294,7 +328,13 @@ impl<'a> Writer<'a> {
             self.remove(key);
             return;
         }
-        self.announce(self.db, key);
+        self.count_frequency(key);
+        // A restored value, like a copied one, counts as a new key even if it replaces another.
+        if self.keyspace.effects.is_some()
+            && (dump.is_some() || self.keyspace.tables(self.db).get(key.bytes, key.at).is_none())
+        {
+            self.notify("new", key.bytes);
+        }
         let expires = deadline_ms.is_some() && self.event.is_none();
         let content = value.content();
         let change = Change {
@@ -355,6 +395,7 @@ impl<'a> Writer<'a> {
         edit: impl FnOnce(Option<Encoding>, &mut Data, &Rules) -> Result<Option<Encoding>, Error>,
     ) -> Result<bool, Error> {
         self.expire(key);
+        self.count_frequency(key);
         self.save(key);
         let sequence = self.sequence.unwrap_or(self.keyspace.sequence + 1);
         let at = (sequence, self.now_ms);
@@ -386,6 +427,25 @@ impl<'a> Writer<'a> {
             self.keyspace.notify(self.db, "del", key.bytes);
         }
         Ok(true)
+    }
+
+    /// Changes a detail of an existing value that WATCH, tracking and notifications do not notice. Its form and size stay.
+    pub(crate) fn change_unnoticed(
+        &mut self,
+        key: Key<'_>,
+        event: &'static str,
+        detail: &[&[u8]],
+        edit: impl FnOnce(&mut Data),
+    ) {
+        let Some(unchanged) = self.look(key).map(|record| record.sequence) else { return };
+        self.save(key);
+        let at = (unchanged, self.now_ms);
+        self.database().edit(key.bytes, key.at, at, |form, data| {
+            edit(data);
+            form
+        });
+        let sequence = self.advance();
+        self.keyspace.checksum.note(self.db, sequence, &Change { detail, ..Change::of(event, key.bytes) });
     }
 
     /// A view of the database for the reads of the same command. It decides by the entry's clock and seed.
@@ -422,7 +482,7 @@ impl<'a> Writer<'a> {
 
     /// Gives another key, of this database or another, the value and the deadline of an existing key.
     pub fn copy(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>) {
-        self.announce(to_db, to);
+        self.keyspace.notify(to_db, "new", to.bytes);
         self.record_copy("copy_to", key, to_db, to);
         self.keyspace.notify(to_db, "copy_to", to.bytes);
         self.copy_noted(key, to_db, to, |record| record.form.copied(record.value));
@@ -430,13 +490,19 @@ impl<'a> Writer<'a> {
 
     /// Like [`copy`](Self::copy), then removes the key, which must not be `to`.
     pub fn rename(&mut self, key: Key<'_>, to_db: u16, to: Key<'_>) {
-        self.announce(to_db, to);
+        self.keyspace.notify(to_db, "new", to.bytes);
         self.record_copy("rename_to", key, to_db, to);
         let (from_event, to_event) =
             if to_db == self.db { ("rename_from", "rename_to") } else { ("move_from", "move_to") };
         self.keyspace.notify(self.db, from_event, key.bytes);
         self.keyspace.notify(to_db, to_event, to.bytes);
         self.copy_noted(key, to_db, to, |record| record.form);
+        let policy = self.keyspace.rules.limits.eviction;
+        if policy.counts_uses()
+            && let Some(counter) = self.look(key).map(|record| record.used.frequency(&policy, self.now_ms))
+        {
+            self.with_db(to_db, |writer| writer.set_frequency(to, counter));
+        }
         self.save(key);
         let sequence = self.advance();
         self.delete(key, sequence);
@@ -497,6 +563,13 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Sets the counter of the uses of an existing key. Like its idle time, that is no change of the key.
+    pub(crate) fn set_frequency(&mut self, key: Key<'_>, counter: u8) {
+        if let Some(record) = self.look(key) {
+            record.used.set_frequency(counter, self.now_ms);
+        }
+    }
+
     /// Sets or removes the deadline of an existing key; returns false when the key does not exist. When the clock
     /// has reached the deadline, removes the key instead.
     pub fn set_deadline(&mut self, key: Key<'_>, deadline_ms: Option<u64>) -> bool {
@@ -534,11 +607,13 @@ impl<'a> Writer<'a> {
     /// Removes all keys of the database.
     pub fn flush(&mut self) {
         self.flush_database(self.db);
+        self.notify("flushdb", b"");
     }
 
     /// Removes all keys of all databases.
     pub fn flush_all(&mut self) {
         (0..self.keyspace.databases()).for_each(|db| self.flush_database(db));
+        self.notify("flushdb", b"");
     }
 
     fn flush_database(&mut self, db: u16) {
@@ -559,7 +634,7 @@ impl<'a> Writer<'a> {
             self.keyspace.databases[usize::from(db)].discard(unwanted);
         }
         self.keyspace.waiters.changed_all(db);
-        self.keyspace.note(db, sequence, &Change::of("flushdb", b""));
+        self.keyspace.checksum.note(db, sequence, &Change::of("flushdb", b""));
     }
 
     /// Gives a database the keys back that a flush has removed.
@@ -644,7 +719,13 @@ impl<'a> Writer<'a> {
             self.delete(key, sequence);
             self.keyspace.expired_keys += 1;
             self.notify_waiters(key, None);
+            if !is_due {
+                // The last field of a hash has expired.
+                self.notify("hexpired", key.bytes);
+            }
+            let named = self.event.replace(if is_due { "expired" } else { "del" });
             self.note(&Change::of("expired", key.bytes));
+            self.event = named;
         }
     }
 

@@ -20,7 +20,7 @@ const BITFIELD_RO: Command = read("bitfield_ro", -2, bitfield_ro)
 
 pub(super) static COMMANDS: &[Command] = &[
     write("setbit", 4, setbit)
-        .flags("denyoom")
+        .flags("denyoom bit_offset")
         .keys(&[key(1, "RW access update")])
         .work(Work::Other(|reader, args| {
             work::of_extension(reader, args[1], work::magnitude(args[2]).map(|bit| bit / 8))
@@ -99,12 +99,14 @@ fn setbit(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
     if !is_kept {
         writer.keyspace().admit_extension(len, at / 8 + 1)?;
         writer.will_patch(key, std::iter::once(at / 8..at / 8 + 1));
-        writer.change(key, "setbit", &args[2..], |data, _| {
-            let string = data.flat_mut();
-            extend_to(string, at / 8 + 1);
-            let mask = 0x80 >> (at % 8);
-            string[at / 8] = if bit { string[at / 8] | mask } else { string[at / 8] & !mask };
-            Encoding::Edited
+        writer.quietly(old == bit && at / 8 < len, |writer| {
+            writer.change(key, "setbit", &args[2..], |data, _| {
+                let string = data.flat_mut();
+                extend_to(string, at / 8 + 1);
+                let mask = 0x80 >> (at % 8);
+                string[at / 8] = if bit { string[at / 8] | mask } else { string[at / 8] & !mask };
+                Encoding::Edited
+            })
         });
     }
     out.int(i64::from(old));
@@ -376,21 +378,23 @@ fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outc
         operations.replies(string, out);
         return Ok(());
     }
-    let len = string.len();
+    let (len, is_same) = (string.len(), string.len() >= end && operations.0.iter().all(is_kept));
     writer.keyspace().admit_extension(len, end)?;
     out.array(operations.0.len());
     writer.will_patch(key, operations.0.iter().map(|one| one.field.at / 8..one.field.end_byte()));
-    writer.named("setbit").change(key, "bitfield", &args[2..], |data, _| {
-        let string = data.flat_mut();
-        extend_to(string, end);
-        for one in &operations.0 {
-            let (shown, stored) = one.run(string);
-            if let Some(new) = stored {
-                one.field.set(string, new);
+    writer.quietly(is_same, |writer| {
+        writer.named("setbit").change(key, "bitfield", &args[2..], |data, _| {
+            let string = data.flat_mut();
+            extend_to(string, end);
+            for one in &operations.0 {
+                let (shown, stored) = one.run(string);
+                if let Some(new) = stored {
+                    one.field.set(string, new);
+                }
+                reply(shown, out);
             }
-            reply(shown, out);
-        }
-        Encoding::Edited
+            Encoding::Edited
+        })
     });
     Ok(())
 }

@@ -8,7 +8,7 @@ pub struct Flags(u64);
 const SHOWN: usize = 19;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 39] = [
+const NAMES: [&str; 49] = [
     "write",
     "readonly",
     "denyoom",
@@ -48,6 +48,16 @@ const NAMES: [&str; 39] = [
     "kills_function",
     "runs_script",
     "compiles",
+    "ends_watches",
+    "subscribes",
+    "patterns",
+    "sorts",
+    "byte_offset",
+    "bit_offset",
+    "inspects",
+    "audited",
+    "user_names",
+    "user_rules",
 ];
 
 impl Flags {
@@ -90,6 +100,8 @@ impl Flags {
     pub const RUNS_TRANSACTION: Flags = Flags::of("runs_transaction");
     /// Makes the next transaction depend on its keys.
     pub const WATCHES: Flags = Flags::of("watches");
+    /// Makes the connection forget its watched keys.
+    pub const ENDS_WATCHES: Flags = Flags::of("ends_watches");
     /// Allowed for a client that has subscriptions and speaks RESP2.
     pub const FOR_SUBSCRIBERS: Flags = Flags::of("for_subscribers");
     /// Begins or ends subscriptions.
@@ -122,6 +134,24 @@ impl Flags {
     pub const RUNS_SCRIPT: Flags = Flags::of("runs_script");
     /// Compiles a script or loads libraries.
     pub const COMPILES: Flags = Flags::of("compiles");
+    /// Subscribes to the channels that its arguments name.
+    pub const SUBSCRIBES: Flags = Flags::of("subscribes");
+    /// Its channels are patterns.
+    pub const PATTERNS: Flags = Flags::of("patterns");
+    /// Has the options BY and GET, which read keys that it does not name.
+    pub const SORTS: Flags = Flags::of("sorts");
+    /// Writes its third argument into a string, at the byte that the second names.
+    pub const BYTE_OFFSET: Flags = Flags::of("byte_offset");
+    /// Writes into a string, at the bit that its second argument names.
+    pub const BIT_OFFSET: Flags = Flags::of("bit_offset");
+    /// Is administrative, but changes nothing beyond its connection, and so is not logged.
+    pub const INSPECTS: Flags = Flags::of("inspects");
+    /// Is logged as an administrative act, whatever its other flags are.
+    pub const AUDITED: Flags = Flags::of("audited");
+    /// Its arguments are names of users.
+    pub const USER_NAMES: Flags = Flags::of("user_names");
+    /// Its arguments are a user's name and rules, which may have passwords.
+    pub const USER_RULES: Flags = Flags::of("user_rules");
 
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {

@@ -79,7 +79,7 @@ fn pfadd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
     // On a copy, because a later element may show that the old bytes are corrupt.
     let mut new = old.map_or_else(hyperloglog::empty, <[u8]>::to_vec);
     for mark in marks {
-        hyperloglog::raise(&mut new, mark)?;
+        hyperloglog::raise(&mut new, mark, writer.rules().limits.sparse_bytes)?;
     }
     store(writer, key, "pfadd", &args[2..], new);
     out.int(1);
@@ -128,7 +128,7 @@ fn pfmerge(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
         hyperloglog::make_dense(&mut new)?;
     }
     for mark in registers.marks() {
-        hyperloglog::raise(&mut new, mark)?;
+        hyperloglog::raise(&mut new, mark, writer.rules().limits.sparse_bytes)?;
     }
     store(writer.named("pfadd"), key, "pfmerge", &[registers.values()], new);
     out.ok();

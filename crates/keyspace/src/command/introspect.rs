@@ -261,15 +261,12 @@ fn get_keys(table: &Table, args: Args<'_>, with_flags: bool, out: &mut dyn Sink)
     }
     row.check_arity(args).map_err(|_| Error::new("ERR Invalid number of arguments specified for command"))?;
     let needs_keys = !row.flags.has(Flags::NO_MANDATORY_KEYS);
-    let keys = row.keys.iter().flat_map(|spec| spec.find(args).map(|index| (args[index], spec.access)));
     let lacks_keys =
         |spec: &KeySpec| matches!(spec.begin, Begin::Index(_)) && spec.find(args).next().is_none();
     if needs_keys && row.keys.iter().any(lacks_keys) {
         return Err(INVALID);
     }
-    let in_options = row.key_in_options.and_then(|find| find(args));
-    let keys: Vec<(&[u8], &str)> =
-        keys.chain(in_options.map(|(index, access)| (args[index], access))).collect();
+    let keys: Vec<_> = row.accesses(args).map(|(index, access)| (args[index], access)).collect();
     if needs_keys && keys.is_empty() {
         return Err(INVALID);
     }
@@ -278,7 +275,7 @@ fn get_keys(table: &Table, args: Args<'_>, with_flags: bool, out: &mut dyn Sink)
         if with_flags {
             out.array(2);
             out.bulk(key);
-            statuses(row.access_with.map_or(access, |access| access(args)).split(' '), out);
+            statuses(access.split(' '), out);
         } else {
             out.bulk(key);
         }

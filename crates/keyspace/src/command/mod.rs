@@ -15,6 +15,7 @@ mod hyperloglog;
 pub mod introspect;
 mod key_spec;
 mod list;
+pub mod message;
 mod number;
 mod random;
 mod script;
@@ -30,7 +31,7 @@ pub mod work;
 
 use crate::{Args, Error, Outcome, Reader, Sink, Writer};
 pub use flags::Flags;
-pub use key_spec::{KeySpec, key, keys};
+pub use key_spec::{Begin, Find, KeySpec, key, keys};
 use key_spec::{counted, unknown};
 pub use number::integer;
 pub use server::{debug, memory};
@@ -401,7 +402,7 @@ impl Command {
     /// Calls `f` with each key, in the order of the arguments. Skips missing arguments.
     pub fn for_each_key(&self, args: Args<'_>, f: &mut dyn FnMut(&[u8])) {
         if self.transaction {
-            return transaction::for_each_key(args, f);
+            return transaction::for_each_command(args, &mut |command, args| command.for_each_key(args, f));
         }
         for spec in self.keys {
             match spec.only() {
@@ -411,6 +412,27 @@ impl Command {
         }
         if let Some((index, _)) = self.key_in_options.and_then(|find| find(args)) {
             f(args[index]);
+        }
+    }
+
+    /// The keys among the arguments, by index, each with the accesses that [`KeySpec::access`] names.
+    pub fn accesses<'a>(&'a self, args: Args<'a>) -> impl Iterator<Item = (usize, &'static str)> + 'a {
+        let keys = self.keys.iter().flat_map(move |spec| spec.find(args).map(|index| (index, spec.access)));
+        let keys = keys.chain(self.key_in_options.and_then(|find| find(args)));
+        keys.map(move |(index, access)| (index, self.access_with.map_or(access, |access| access(args))))
+    }
+
+    /// Whether a client may keep its reply until one of its keys changes.
+    pub fn shows_keys(&self) -> bool {
+        self.flags.has(Flags::READONLY) || self.is_scripting()
+    }
+
+    /// Like [`for_each_key`](Self::for_each_key), without the keys of those commands of a transaction that do not [show](Self::shows_keys) them.
+    pub fn for_each_shown_key(&self, args: Args<'_>, f: &mut dyn FnMut(&[u8])) {
+        if self.transaction {
+            transaction::for_each_command(args, &mut |command, args| command.for_each_shown_key(args, f));
+        } else if self.shows_keys() {
+            self.for_each_key(args, f);
         }
     }
 
@@ -424,6 +446,11 @@ impl Command {
         let may_create = self.flags.has(Flags::DENYOOM) || self.flags.has(Flags::BLOCKING);
         let does_more = self.transaction || self.refused_in_cluster.is_some() || self.is_scripting();
         self.is_write() && !may_create && !self.keys.is_empty() && !does_more
+    }
+
+    /// Whether it is SCRIPT KILL or FUNCTION KILL.
+    pub fn kills_scripts(&self) -> bool {
+        self.flags.has(Flags::KILLS_SCRIPT) || self.flags.has(Flags::KILLS_FUNCTION)
     }
 
     /// Whether the command runs a script or a function, or is about them.

@@ -377,8 +377,8 @@ fn sintercard(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
 
 fn sscan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let members = of_record(reader.get(args[1]));
-    scan_elements((reader, args, Scanned::Members), members, out, |members, cursor, options, found| {
-        members.scan(cursor, options.count, |member| {
+    scan_elements((reader, args, Scanned::Members), members, out, |members, step, options, found| {
+        members.scan(step, |member| {
             if options.matches(&member) {
                 found.push(&member);
             }

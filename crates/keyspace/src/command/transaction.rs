@@ -10,7 +10,7 @@
 //!
 //! Left out: which commands a client may queue, and commands that are not about data. The server has encoded their replies before.
 
-use super::{Command, Flags, Run};
+use super::{Command, Flags, Run, message};
 use crate::{
     ArgVec, Args, Called, Error, Outcome, Reader, Seen, Sink, Watched, Writer,
     argv::{self, Malformed},
@@ -143,11 +143,11 @@ pub fn level(args: Args<'_>) -> Result<u16, Vec<u8>> {
     args[2..].iter().map(level_of).try_fold(1, |highest, level| Ok(level?.max(highest)))
 }
 
-/// Calls `f` with each key of the commands.
-pub(super) fn for_each_key(args: Args<'_>, f: &mut dyn FnMut(&[u8])) {
+/// Calls `f` with each command on data, and its arguments.
+pub(super) fn for_each_command(args: Args<'_>, f: &mut dyn FnMut(&Command, Args<'_>)) {
     for packed in args.iter().skip(2) {
         if let Ok(Part::Data(command, _, argv)) = part(packed) {
-            command.for_each_key(&argv, f);
+            f(command, &argv);
         }
     }
 }
@@ -238,7 +238,7 @@ fn run_reads(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
     for part in parts {
         match part {
             Part::Encoded(reply) => out.encoded(reply),
-            Part::Message(argv, sharded) => publish(&argv, sharded, out),
+            Part::Message(argv, sharded) => message::send(reader.keyspace(), &argv, sharded, out),
             Part::Data(command, db, argv) => {
                 call(command, db, &argv, out, |out| {
                     reader.with_db(db, |reader| read(reader, command, &argv, out))
@@ -263,7 +263,7 @@ fn run(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     for part in parts {
         match part {
             Part::Encoded(reply) => out.encoded(reply),
-            Part::Message(argv, sharded) => publish(&argv, sharded, out),
+            Part::Message(argv, sharded) => message::send(writer.keyspace(), &argv, sharded, out),
             Part::Data(command, db, argv) => {
                 call(command, db, &argv, out, |out| {
                     writer.with_db(db, |writer| write(writer, command, &argv, out))
@@ -275,11 +275,6 @@ fn run(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
         }
     }
     Ok(())
-}
-
-fn publish(argv: Args<'_>, sharded: bool, out: &mut dyn Sink) {
-    out.publish(argv[0], argv[1], sharded);
-    out.count(out.receivers(argv[0], sharded));
 }
 
 /// Runs one command of a transaction, and reports it to the sink.

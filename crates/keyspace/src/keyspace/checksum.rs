@@ -50,6 +50,9 @@ pub struct Effect {
     pub author: u64,
 }
 
+/// The event of a change for which Redis sends no notification.
+pub(crate) const UNANNOUNCED: &str = "changed";
+
 impl Effect {
     /// Whether the change concerns a whole database.
     pub fn is_of_database(&self) -> bool {

@@ -9,7 +9,7 @@ use crate::{
     SLOTS, Slot,
     keyspace::{
         big_keys::BigKeys,
-        table::{Hash, KeyTimes, NewRecord, Record, Table, ValueMut},
+        table::{Hash, KeyTimes, NewRecord, Record, Sample, Table, ValueMut},
         tombstones::{Displaced, Tombstones},
     },
     slot_of,
@@ -40,6 +40,8 @@ pub(crate) struct Database {
     deadlines: Deadlines,
     /// The sum of the deadlines of all keys.
     deadlines_sum_ms: u128,
+    /// Number of keys a part of whose value expires.
+    with_expiring_parts: usize,
     garbage: Vec<Remains>,
     big_keys: BigKeys,
 }
@@ -129,6 +131,33 @@ fn earliest(deadline_ms: Option<u64>, content: Content<'_>) -> Option<u64> {
     content.next_deadline().map(|of_part| deadline_ms.map_or(of_part, |own| own.min(of_part))).or(deadline_ms)
 }
 
+/// 1 if a part of the value expires, otherwise 0.
+#[inline]
+fn has_expiring_part(content: Content<'_>) -> usize {
+    usize::from(content.next_deadline().is_some())
+}
+
+/// The share of a key in the totals of its database.
+struct Removal {
+    old: Totals,
+    old_deadline: Option<u64>,
+    old_due: Option<u64>,
+    expiring_parts: usize,
+}
+
+impl Removal {
+    #[inline]
+    fn of(key: &[u8], record: &Record<'_>) -> Removal {
+        let (old_deadline, old_due) = (record.deadline_ms, record.next_due());
+        Removal {
+            old: Totals::of(key, record),
+            old_deadline,
+            old_due,
+            expiring_parts: has_expiring_part(record.content),
+        }
+    }
+}
+
 /// The value of a record that is about to be removed, if it takes long to free.
 fn remains(record: &Record<'_>) -> Option<Remains> {
     let big = record.big?;
@@ -169,6 +198,7 @@ impl Database {
             tables,
             deadlines: Deadlines::new(),
             deadlines_sum_ms: 0,
+            with_expiring_parts: 0,
             garbage: Vec::new(),
             big_keys: BigKeys::default(),
         }
@@ -185,6 +215,7 @@ impl Database {
             tables: self.tables.clone(),
             deadlines: self.deadlines.first().copied().into_iter().collect(),
             deadlines_sum_ms: self.deadlines_sum_ms,
+            with_expiring_parts: self.with_expiring_parts,
             garbage: Vec::new(),
             big_keys: BigKeys::default(),
         }
@@ -205,6 +236,15 @@ impl Database {
         self.deadlines.first().copied()
     }
 
+    /// The positions of the keys that expire, or a part of whose value does, the earliest first.
+    pub(crate) fn deadlines(&self) -> impl Iterator<Item = (u64, Locator)> {
+        self.deadlines.iter().copied()
+    }
+
+    pub(crate) fn with_expiring_parts(&self) -> usize {
+        self.with_expiring_parts
+    }
+
     /// The mean of all deadlines; 0 without any.
     pub(crate) fn mean_deadline(&self) -> u64 {
         let mean = self.deadlines_sum_ms.checked_div(self.tables.expiring() as u128);
@@ -218,11 +258,13 @@ impl Database {
         let new_due = earliest(deadline_ms, record.value.content());
         let hash = self.tables.hash;
         let slot = self.tables.slot_mut(at.slot);
-        let garbage = &mut self.garbage;
+        let (garbage, with_parts) = (&mut self.garbage, &mut self.with_expiring_parts);
+        *with_parts += has_expiring_part(record.value.content());
         let (old, old_deadline, old_due) =
             slot.table.put(&hash, key, at.hash, record, |before| match before {
                 Some(before) => {
                     garbage.extend(remains(&before));
+                    *with_parts -= has_expiring_part(before.content);
                     (Totals::of(key, &before), before.deadline_ms, before.next_due())
                 }
                 None => (Totals::default(), None, None),
@@ -287,6 +329,7 @@ impl Database {
             ValueMut::Big(big) => big.content(),
         };
         let (old_size, old_due) = state(content);
+        let had_part = has_expiring_part(content);
         let (form, size, new_due);
         if matches!(content, Content::Flat(_)) && old_size <= MAX_PACKED {
             // With room, so that most changes need no second allocation.
@@ -297,11 +340,13 @@ impl Database {
             if form.is_collection() && data.is_empty() {
                 return Some((form, size));
             }
+            self.with_expiring_parts += has_expiring_part(data.content());
             entry.replace(NewRecord { value: NewValue::of(&mut data), form, sequence, deadline_ms, now_ms });
         } else {
             let ValueMut::Big(big) = value else { unreachable!("a packed value is short") };
             form = big.edit(|data| edit(Some(form_before), data))?;
             (size, new_due) = state(big.content());
+            self.with_expiring_parts = self.with_expiring_parts + has_expiring_part(big.content()) - had_part;
             entry.stamp(form, sequence);
         }
         if size != old_size {
@@ -334,10 +379,34 @@ impl Database {
     /// Removes a key; returns false when it does not exist.
     pub(crate) fn remove(&mut self, key: &[u8], at: Locator, sequence: u64) -> bool {
         let Some(changed) = self.take(key, at, sequence) else { return false };
+        self.bury(at, changed);
+        true
+    }
+
+    /// Removes the key at this position that has the sequence `changed`, and puts its name into `key`. Returns whether there was one.
+    pub(crate) fn remove_unchanged(
+        &mut self,
+        at: Locator,
+        changed: u64,
+        sequence: u64,
+        key: &mut Vec<u8>,
+    ) -> bool {
+        let unchanged = self.tables.at(at).filter(|(_, record)| record.sequence == changed);
+        // Keys with the same hash lie in another order on another replica.
+        let Some((name, record)) = unchanged.min_by_key(|(name, _)| *name) else { return false };
+        key.clear();
+        key.extend_from_slice(name);
+        let removal = Removal::of(key, &record);
+        self.garbage.extend(remains(&record));
+        self.unlink(key, at, sequence, removal);
+        self.bury(at, changed);
+        true
+    }
+
+    fn bury(&mut self, at: Locator, changed: u64) {
         if let Some(tombstones) = &mut self.tables.tombstones {
             Arc::make_mut(tombstones).push(at.hash, changed);
         }
-        true
     }
 
     /// Gives a key the record that it had before a trial, and its slot the sequence of the last deletion.
@@ -362,10 +431,17 @@ impl Database {
     #[inline]
     fn take(&mut self, key: &[u8], at: Locator, sequence: u64) -> Option<u64> {
         let before = self.tables.get(key, at)?;
-        let (old_deadline, old_due) = (before.deadline_ms, before.next_due());
-        let old = Totals::of(key, &before);
+        let (removal, changed) = (Removal::of(key, &before), before.sequence);
         self.garbage.extend(remains(&before));
-        let changed = before.sequence;
+        self.unlink(key, at, sequence, removal);
+        Some(changed)
+    }
+
+    /// Takes a key that exists out of its table, the totals and the index of deadlines.
+    #[inline]
+    fn unlink(&mut self, key: &[u8], at: Locator, sequence: u64, removal: Removal) {
+        let Removal { old, old_deadline, old_due, expiring_parts } = removal;
+        self.with_expiring_parts -= expiring_parts;
         let hash = self.tables.hash;
         let slot = self.tables.slot_mut(at.slot);
         slot.table.remove(&hash, key, at.hash);
@@ -374,7 +450,6 @@ impl Database {
         self.resized(key, old.bytes, 0);
         self.sum_deadline(old_deadline, None);
         self.move_due(at, old_due, None);
-        Some(changed)
     }
 
     /// Number of removed pieces of data that take long to free.
@@ -466,6 +541,7 @@ impl Loader {
         let deadline_ms = record.deadline_ms;
         let totals = Totals::of_parts(key, record.value.content().size(), deadline_ms);
         let due = earliest(deadline_ms, record.value.content());
+        self.database.with_expiring_parts += has_expiring_part(record.value.content());
         let hash = self.database.tables.hash;
         let slot = self.database.tables.slot_mut(at.slot);
         slot.table.put(&hash, key, at.hash, record, |_| ());
@@ -536,6 +612,33 @@ impl Tables {
         self.slot(at.slot)?.table.get(key, at.hash)
     }
 
+    /// The keys of this slot and hash.
+    pub(crate) fn at(&self, at: Locator) -> impl Iterator<Item = (&[u8], Record<'_>)> {
+        self.slot(at.slot).into_iter().flat_map(move |slot| slot.table.with_hash(&self.hash, at.hash))
+    }
+
+    /// Calls `visit` with `count` neighbours, or all keys if there are fewer. Nearly all keys have the same chance to be among them.
+    pub(crate) fn sample<'a>(
+        &'a self,
+        [first, second]: [u64; 2],
+        count: usize,
+        visit: &mut impl FnMut(Slot, Sample<'a>),
+    ) {
+        let Some((mut slot, mut rank)) = self.rank(first) else { return };
+        let mut left = count.min(self.len());
+        for _ in 0..=count {
+            for sample in
+                self.slot(slot).into_iter().flat_map(|slot| slot.table.run(rank, count, second)).take(left)
+            {
+                visit(slot, sample);
+                left -= 1;
+            }
+            let next = || self.next_slot(slot.number() + 1).or_else(|| self.next_slot(0));
+            let Some(next) = (left > 0).then(next).flatten() else { return };
+            (slot, rank) = (next, 0);
+        }
+    }
+
     /// A key of this slot and hash that is due then.
     pub(crate) fn key_due(&self, at: Locator, deadline_ms: u64) -> Option<&[u8]> {
         self.slot(at.slot)?.table.key_due(&self.hash, at.hash, deadline_ms)
@@ -567,9 +670,9 @@ impl Tables {
         let mut number = from;
         while let Some(slot) = Slot::new(number) {
             match &self.pages[slot.index() / PAGE_SLOTS] {
-                None => number = (number / PAGE_SLOTS as u16 + 1) * PAGE_SLOTS as u16,
-                Some(page) if page.slots[slot.index() % PAGE_SLOTS].totals.keys == 0 => number += 1,
-                Some(_) => return Some(slot),
+                Some(page) if page.slots[slot.index() % PAGE_SLOTS].totals.keys > 0 => return Some(slot),
+                Some(page) if page.keys > 0 => number += 1,
+                _ => number = (number / PAGE_SLOTS as u16 + 1) * PAGE_SLOTS as u16,
             }
         }
         None
@@ -602,17 +705,23 @@ impl Tables {
         found
     }
 
-    /// The slot of the key that a number selects among all keys, and the rank of that key in the slot.
     fn slot_by_rank(&self, number: u64) -> Option<(&SlotTable, usize)> {
+        let (slot, rank) = self.rank(number)?;
+        Some((self.slot(slot)?, rank))
+    }
+
+    /// The slot of the key that a number selects among all keys, and the rank of that key in the slot.
+    fn rank(&self, number: u64) -> Option<(Slot, usize)> {
         let mut left = usize::try_from(number.checked_rem(self.totals.keys as u64)?).ok()?;
-        for page in self.pages.iter().flatten() {
+        for (first, page) in (0..).step_by(PAGE_SLOTS).zip(&self.pages) {
+            let Some(page) = page else { continue };
             if left >= page.keys {
                 left -= page.keys;
                 continue;
             }
-            for slot in &page.slots {
+            for (number, slot) in (first..).zip(&page.slots) {
                 if left < slot.totals.keys {
-                    return Some((slot, left));
+                    return Some((Slot::new(number)?, left));
                 }
                 left -= slot.totals.keys;
             }

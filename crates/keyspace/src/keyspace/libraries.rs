@@ -4,7 +4,9 @@
 
 use super::scripts::{COMPILE, guarded};
 use crate::{Error, argv};
-use kvorum_script::{Answer, CompileError, Flags, FunctionInfo, Host, Level, Library, Protocol, Reply};
+use kvorum_script::{
+    Answer, CompileError, Flags, FunctionInfo, Host, Level, Library, Protocol, RedisVersion, Reply,
+};
 use std::sync::{Arc, OnceLock};
 
 /// A library with its source.
@@ -13,20 +15,18 @@ pub(crate) struct StoredLibrary {
     pub(crate) source: Box<[u8]>,
     pub(crate) name: String,
     pub(crate) functions: Vec<FunctionInfo>,
-    /// Each server compiles at the first call.
-    compiled: OnceLock<Arc<Library>>,
+    /// Each server compiles at the first call, for the version that scripts see then.
+    compiled: [OnceLock<Arc<Library>>; 2],
 }
 
 impl StoredLibrary {
     /// Compiles a source and runs it, to learn its functions.
-    pub(crate) fn load(source: &[u8]) -> Result<StoredLibrary, Error> {
-        let library = compile(source)?;
-        Ok(StoredLibrary {
-            source: source.into(),
-            name: library.name().to_owned(),
-            functions: library.functions().to_vec(),
-            compiled: library.into(),
-        })
+    pub(crate) fn load(version: RedisVersion, source: &[u8]) -> Result<StoredLibrary, Error> {
+        let library = compile(version, source)?;
+        let (name, functions) = (library.name().to_owned(), library.functions().to_vec());
+        let mut compiled = <[OnceLock<_>; 2]>::default();
+        compiled[version as usize] = library.into();
+        Ok(StoredLibrary { source: source.into(), name, functions, compiled })
     }
 
     /// The library that another server has [described](Self::description). `None` if the bytes are no description.
@@ -48,7 +48,7 @@ impl StoredLibrary {
             source: source.into(),
             name: text(texts[0])?,
             functions,
-            compiled: OnceLock::new(),
+            compiled: Default::default(),
         })
     }
 
@@ -71,23 +71,26 @@ impl StoredLibrary {
     }
 
     /// Whether [`compiled`](Self::compiled) returns at once.
-    pub(crate) fn is_compiled(&self) -> bool {
-        self.compiled.get().is_some()
+    pub(crate) fn is_compiled(&self, version: RedisVersion) -> bool {
+        self.compiled[version as usize].get().is_some()
     }
 
-    pub(crate) fn compiled(&self) -> Result<&Library, Error> {
-        if let Some(library) = self.compiled.get() {
+    pub(crate) fn compiled(&self, version: RedisVersion) -> Result<&Library, Error> {
+        let compiled = &self.compiled[version as usize];
+        if let Some(library) = compiled.get() {
             return Ok(library);
         }
-        let library = compile(&self.source)?;
-        Ok(self.compiled.get_or_init(|| library))
+        let library = compile(version, &self.source)?;
+        Ok(compiled.get_or_init(|| library))
     }
 }
 
-fn compile(source: &[u8]) -> Result<Arc<Library>, Error> {
-    guarded(|| Library::load(source, COMPILE, &mut NoCommands)).map(Arc::new).map_err(|error| match error {
-        CompileError::Invalid(text) => Error::owned(text),
-        CompileError::OutOfBudget => Error::new("ERR FUNCTION LOAD timeout"),
+fn compile(version: RedisVersion, source: &[u8]) -> Result<Arc<Library>, Error> {
+    guarded(|| Library::load(version, source, COMPILE, &mut NoCommands)).map(Arc::new).map_err(|error| {
+        match error {
+            CompileError::Invalid(text) => Error::owned(text),
+            CompileError::OutOfBudget => Error::new("ERR FUNCTION LOAD timeout"),
+        }
     })
 }
 
@@ -118,12 +121,12 @@ mod tests {
     fn a_description_gives_the_functions_without_compiling() {
         let source = b"#!lua name=l\nredis.register_function('a', function() end)\n\
             redis.register_function{function_name='b', callback=function() end, flags={'no-writes', 'no-cluster'}, description=''}";
-        let loaded = StoredLibrary::load(source).unwrap();
+        let loaded = StoredLibrary::load(RedisVersion::V7_4, source).unwrap();
         assert_eq!(loaded.description(), b"\x05\x01l\x01a\x01\x00\x01b\x01\x29");
         let described = StoredLibrary::described(source, &loaded.description()).unwrap();
         assert_eq!((&described.name, &described.functions), (&loaded.name, &loaded.functions));
-        assert!(!described.is_compiled());
-        assert_eq!(described.compiled().unwrap().functions(), loaded.functions);
+        assert!(!described.is_compiled(RedisVersion::V7_4));
+        assert_eq!(described.compiled(RedisVersion::V7_4).unwrap().functions(), loaded.functions);
         assert!(StoredLibrary::described(source, b"\x02\x01l\x01a").is_none());
     }
 }

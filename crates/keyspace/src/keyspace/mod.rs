@@ -7,6 +7,7 @@
 mod big_keys;
 pub(crate) mod checksum;
 pub(crate) mod database;
+pub(crate) mod eviction;
 pub(crate) mod hot_keys;
 pub(crate) mod journal;
 pub(crate) mod libraries;
@@ -87,6 +88,12 @@ pub struct Stats {
     pub keyspace_hits: u64,
     /// Reads on this server that did not find their key; not replicated.
     pub keyspace_misses: u64,
+    /// Fields of hashes that active expiry has removed on this server; not replicated.
+    pub expired_fields: u64,
+    /// Scripts of EVAL that made room for others on this server; not replicated.
+    pub evicted_scripts: u64,
+    /// Keys that were evicted on this server; not replicated.
+    pub evicted_keys: u64,
 }
 
 /// A large key.
@@ -102,11 +109,18 @@ pub struct BigKey {
     pub bytes: u64,
 }
 
-/// Counters of reads. They are not part of the replicated state: the effect of a command never depends on them.
+/// Counters of this server. They are not part of the replicated state: the effect of a command never depends on them.
 #[derive(Debug, Default)]
 pub(crate) struct ReadCounters {
     pub(crate) hits: AtomicU64,
     pub(crate) misses: AtomicU64,
+    expired_fields: AtomicU64,
+    pub(crate) evicted_scripts: AtomicU64,
+    evicted_keys: AtomicU64,
+    /// Calls of [`Keyspace::evict`].
+    evictions: AtomicU64,
+    /// See [`Keyspace::take_hints`].
+    hints: std::sync::Mutex<Vec<u8>>,
     /// Random numbers drawn for reads.
     draws: AtomicU64,
 }
@@ -145,6 +159,11 @@ impl Keyspace {
         self.author = client;
     }
 
+    /// Number of changes that [`take_effects`](Self::take_effects) would take.
+    pub fn effects(&self) -> usize {
+        self.effects.as_ref().map_or(0, Vec::len)
+    }
+
     /// Takes the changes since the last call, in order.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         self.effects.as_mut().map(std::mem::take).unwrap_or_default()
@@ -178,7 +197,7 @@ impl Keyspace {
         if level >= 2 && self.rules.level < 2 {
             self.databases.iter_mut().for_each(Database::keep_tombstones);
         }
-        self.rules.level = level;
+        (self.rules.level, self.scripts.level) = (level, level);
     }
 
     /// Removes keys and fields of hashes whose deadline is `now_ms` or earlier, earliest first, at most `limit` of them. Returns how many were
@@ -205,6 +224,10 @@ impl Keyspace {
                 let detail: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
                 let change = Change { detail: &detail, after, ..Change::of("hexpired", &key) };
                 self.note(db, sequence, &change);
+                if is_empty {
+                    self.notify(db, "del", &key);
+                }
+                self.reads.expired_fields.fetch_add(names.len() as u64, Ordering::Relaxed);
                 removed += names.len();
                 continue;
             }
@@ -268,6 +291,16 @@ impl Keyspace {
         self.tables(db).expiring()
     }
 
+    /// Number of hashes in a database that have fields with a deadline.
+    pub fn with_expiring_fields(&self, db: u16) -> usize {
+        self.database(db).with_expiring_parts()
+    }
+
+    /// The numbers of scripts, libraries and functions.
+    pub fn script_counts(&self) -> [usize; 3] {
+        self.scripts.counts()
+    }
+
     /// The mean of the deadlines in a database, in milliseconds since the epoch; 0 without any.
     pub fn mean_deadline(&self, db: u16) -> u64 {
         self.database(db).mean_deadline()
@@ -308,6 +341,9 @@ impl Keyspace {
             expired_keys: self.expired_keys,
             keyspace_hits: self.reads.hits.load(Ordering::Relaxed),
             keyspace_misses: self.reads.misses.load(Ordering::Relaxed),
+            expired_fields: self.reads.expired_fields.load(Ordering::Relaxed),
+            evicted_scripts: self.reads.evicted_scripts.load(Ordering::Relaxed),
+            evicted_keys: self.reads.evicted_keys.load(Ordering::Relaxed),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::{
     read_number,
     snapshot::chunks::{Chunks, read_text},
 };
-use kvorum_script::{Budget, CompileError, FunctionInfo, Script};
+use kvorum_script::{Budget, CompileError, FunctionInfo, RedisVersion, Script};
 use sha1::{Digest, Sha1};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,6 +36,8 @@ pub(super) const COMPILE: Budget = Budget { work: 100_000_000, memory: 64 << 20 
 pub(crate) struct Scripts {
     known: Arc<Known>,
     compiled: Arc<Mutex<Compiled>>,
+    /// The feature level of the shard.
+    pub(crate) level: u16,
     /// During a trial: the scripts and libraries that were replaced.
     undo: Option<Vec<Replaced>>,
 }
@@ -103,8 +105,8 @@ pub(crate) fn parse_sha(text: &[u8]) -> Option<Sha> {
     Some(sha)
 }
 
-fn compile(source: &[u8]) -> Result<Script, Error> {
-    guarded(|| Script::compile(source, COMPILE)).map_err(|error| match error {
+fn compile(version: RedisVersion, source: &[u8]) -> Result<Script, Error> {
+    guarded(|| Script::compile_for(version, source, COMPILE)).map_err(|error| match error {
         CompileError::Invalid(text) => Error::owned(text),
         CompileError::OutOfBudget => Error::new("ERR Error compiling script: it is too large"),
     })
@@ -117,6 +119,11 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, CompileError>) -> Resu
 }
 
 impl Scripts {
+    /// The version of Redis that scripts see. Those in logs of level 1 must see what they saw when they were written.
+    pub(crate) fn version(&self) -> RedisVersion {
+        if self.level >= 2 { RedisVersion::V7_4 } else { RedisVersion::V7_0 }
+    }
+
     /// The compiled script with this name, if the shard knows it.
     pub(crate) fn find(&self, sha: &Sha) -> Option<Result<Arc<Script>, Error>> {
         let known = self.known.scripts.get(sha)?;
@@ -137,7 +144,8 @@ impl Scripts {
         let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
         compiled.uses += 1;
         let uses = compiled.uses;
-        let (script, used) = compiled.scripts.get_mut(sha)?;
+        let (script, used) =
+            compiled.scripts.get_mut(sha).filter(|(script, _)| script.version() == self.version())?;
         *used = uses;
         Some(Arc::clone(script))
     }
@@ -147,7 +155,7 @@ impl Scripts {
         if let Some(script) = self.cached(sha) {
             return Ok(script);
         }
-        let script = Arc::new(compile(source)?);
+        let script = Arc::new(compile(self.version(), source)?);
         let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
         compiled.add(*sha, Arc::clone(&script));
         Ok(script)
@@ -208,10 +216,23 @@ impl Scripts {
         &self.known.libraries
     }
 
-    /// A function, and the library that has it.
+    /// A function, and the library that has it. From level 2 on, the case of its name matters only among functions that differ in nothing else.
     pub(crate) fn function(&self, name: &[u8]) -> Option<(&Arc<StoredLibrary>, &FunctionInfo)> {
-        let (library, place) = self.known.functions.get(std::str::from_utf8(name).ok()?)?;
+        let (name, functions) = (std::str::from_utf8(name).ok()?, &self.known.functions);
+        let in_any_case =
+            || functions.iter().find(|(own, _)| self.level >= 2 && own.eq_ignore_ascii_case(name));
+        let (library, place) = functions.get(name).or_else(|| Some(in_any_case()?.1))?;
         Some((library, &library.functions[*place]))
+    }
+
+    /// Checks that no other library has a function whose name differs only in case from one of this library.
+    pub(crate) fn admit_names(&self, library: &StoredLibrary) -> Result<(), Error> {
+        let others = self.known.functions.iter().filter(|(_, (owner, _))| owner.name != library.name);
+        let taken: BTreeSet<String> = others.map(|(name, _)| name.to_ascii_lowercase()).collect();
+        match library.functions.iter().find(|function| taken.contains(&function.name.to_ascii_lowercase())) {
+            Some(function) => Err(Error::owned(format!("ERR Function {} already exists", function.name))),
+            None => Ok(()),
+        }
     }
 
     /// Checks that a library may be added, or may replace the one with its name. Its functions must not exist elsewhere.
@@ -282,6 +303,11 @@ impl Scripts {
         }
     }
 
+    /// The numbers of scripts, libraries and functions.
+    pub(crate) fn counts(&self) -> [usize; 3] {
+        [self.known.scripts.len(), self.known.libraries.len(), self.known.functions.len()]
+    }
+
     /// Accounted bytes.
     pub(crate) fn used_memory(&self) -> u64 {
         self.known.bytes
@@ -294,7 +320,7 @@ impl Scripts {
 
     /// Reads what [`Known::write`] wrote.
     pub(crate) fn restore<R: BufRead>(level: u16, from: &mut R) -> Result<Scripts, RestoreError> {
-        let mut scripts = Scripts::default();
+        let mut scripts = Scripts { level, ..Scripts::default() };
         let known = Arc::make_mut(&mut scripts.known);
         known.uses = read_number(from)?;
         let (mut last, mut evaluated) = (None, 0);
@@ -316,7 +342,7 @@ impl Scripts {
         for _ in 0..read_number(from)? {
             let source = read_text(from)?;
             let library = match level {
-                ..2 => StoredLibrary::load(&source).ok(),
+                ..2 => StoredLibrary::load(scripts.version(), &source).ok(),
                 _ => StoredLibrary::described(&source, &read_text(from)?),
             };
             let library = library.filter(|library| scripts.admit_library(library, false).is_ok());

@@ -275,6 +275,12 @@ impl Keyspace {
         self.waiters.len()
     }
 
+    /// Number of keys that commands wait for, and of those among them whose removal ends a wait.
+    pub fn awaited_keys(&self) -> (usize, usize) {
+        let queues = self.waiters.waiting.by_key.values();
+        (queues.len(), queues.filter(|queue| queue.watching > 0).count())
+    }
+
     /// Whether a command still waits.
     pub fn is_waiting(&self, waiter: u64) -> bool {
         self.waiters.waiting.waiters.contains_key(&waiter)

@@ -387,7 +387,7 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
             hash::build_expiring(triples.iter().map(field).collect::<Option<Vec<_>>>()?, rules)
         }
         stream::OLDEST | stream::KIND | stream::NEWEST => {
-            let value = stream::decode(kind, rest)?;
+            let value = stream::decode(kind, rules.level, rest)?;
             Some((Encoding::Stream, Data::Large(Large::Stream(Box::new(value)))))
         }
         HASH => {

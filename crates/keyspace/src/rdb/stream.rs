@@ -56,7 +56,7 @@ fn read_id(rest: &mut &[u8]) -> Option<Id> {
     Some(Id { ms: read_len(rest)?.number(), seq: read_len(rest)?.number() })
 }
 
-pub(super) fn decode(kind: u8, rest: &mut Input<'_>) -> Option<Stream> {
+pub(super) fn decode(kind: u8, level: u16, rest: &mut Input<'_>) -> Option<Stream> {
     let mut stream = Stream::default();
     let (entries, mut bytes) = (&mut stream.entries, 0);
     for _ in 0..read_len(rest)?.number() {
@@ -80,7 +80,7 @@ pub(super) fn decode(kind: u8, rest: &mut Input<'_>) -> Option<Stream> {
     }
     for _ in 0..read_len(rest)?.number() {
         let name = read(rest)?;
-        let group = decode_group(kind, rest, &stream.entries)?;
+        let group = decode_group(kind, level, rest, &stream.entries)?;
         if !stream.add_group(&name, group) {
             return None;
         }
@@ -88,7 +88,7 @@ pub(super) fn decode(kind: u8, rest: &mut Input<'_>) -> Option<Stream> {
     Some(stream)
 }
 
-fn decode_group(kind: u8, rest: &mut Input<'_>, entries: &Entries) -> Option<Group> {
+fn decode_group(kind: u8, level: u16, rest: &mut Input<'_>, entries: &Entries) -> Option<Group> {
     let last = read_id(rest)?;
     let read_entries = match kind {
         OLDEST => entries.count_up_to(last),
@@ -106,13 +106,14 @@ fn decode_group(kind: u8, rest: &mut Input<'_>, entries: &Entries) -> Option<Gro
     for _ in 0..read_len(rest)?.number() {
         let name = read(rest)?;
         let seen_ms = i64::from_le_bytes(array(rest)?);
-        if kind == NEWEST {
-            array::<8>(rest)?;
-        }
+        let active_ms = if kind == NEWEST { i64::from_le_bytes(array(rest)?) } else { seen_ms };
         if group.consumer(&name).is_some() {
             return None;
         }
         let consumer = group.see(&name, seen_ms);
+        if level >= 2 {
+            group.set_active_ms(consumer, active_ms);
+        }
         for _ in 0..read_len(rest)?.number() {
             let id = Id::of_bytes(array(rest)?);
             let index = pending.binary_search_by_key(&id, |pending| pending.id).ok()?;

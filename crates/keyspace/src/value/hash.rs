@@ -4,7 +4,7 @@
 //! [`LargeHash`], and so is a hash with a field that has a deadline.
 
 use super::{
-    Content, Data, Encoding, Large, LargeHash, Rules, flat,
+    Content, Data, Encoding, Large, LargeHash, Rules, ScanStep, flat,
     large_hash::{Field, Moment},
 };
 
@@ -122,13 +122,13 @@ impl<'a> Fields<'a> {
     }
 
     /// Visits fields from a cursor on, and returns the next cursor. A small hash is visited in one step.
-    pub(crate) fn scan(self, cursor: u64, count: usize, mut visit: impl FnMut(&'a [u8], &'a [u8])) -> u64 {
+    pub(crate) fn scan(self, step: ScanStep, mut visit: impl FnMut(&'a [u8], &'a [u8])) -> u64 {
         match self.0 {
             Kind::Small(_) => {
                 self.iter().for_each(|(field, value)| visit(field, value));
                 0
             }
-            Kind::Large(hash, at) => hash.scan(cursor, count, |name, field| {
+            Kind::Large(hash, at) => hash.scan(step, |name, field| {
                 if field.lives(at) {
                     visit(name, field.value);
                 }

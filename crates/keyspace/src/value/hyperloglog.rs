@@ -22,7 +22,7 @@ const SPARSE: u8 = 1;
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
 const DENSE_BYTES: usize = HEAD_BYTES + REGISTERS * 6 / 8;
-/// Redis's default `hll-sparse-max-bytes`: a longer one becomes dense.
+/// The default of `hll-sparse-max-bytes`, for the self-test.
 const SPARSE_BYTES: usize = 3000;
 
 /// Longest run of zeros that takes one byte.
@@ -181,8 +181,8 @@ pub(crate) fn is_below(bytes: &[u8], mark: Mark) -> Result<bool, Corrupt> {
     Ok(value < mark.value)
 }
 
-/// Raises a register to a mark if it is below.
-pub(crate) fn raise(bytes: &mut Vec<u8>, mark: Mark) -> Result<(), Corrupt> {
+/// Raises a register to a mark if it is below. A sparse HyperLogLog becomes dense when it would exceed `sparse_bytes`.
+pub(crate) fn raise(bytes: &mut Vec<u8>, mark: Mark, sparse_bytes: usize) -> Result<(), Corrupt> {
     let Mark { register, value } = mark;
     if !is_dense(bytes) && value <= SPARSE_VALUE {
         let (at, before, first, run) = locate(bytes, register)?;
@@ -193,7 +193,7 @@ pub(crate) fn raise(bytes: &mut Vec<u8>, mark: Mark) -> Result<(), Corrupt> {
         put_run(&mut parts, run.value, register - first);
         put_run(&mut parts, value, 1);
         put_run(&mut parts, run.value, first + run.len - 1 - register);
-        if parts.len() <= run.bytes || bytes.len() + parts.len() - run.bytes <= SPARSE_BYTES {
+        if parts.len() <= run.bytes || bytes.len() + parts.len() - run.bytes <= sparse_bytes {
             let end = (at + run.bytes).min(bytes.len());
             bytes.splice(at..end, parts);
             join_runs(bytes, before);
@@ -368,7 +368,8 @@ pub(crate) fn self_test() -> Result<(), &'static str> {
     let mut checkpoint = 10;
     for element in 1..=ELEMENTS {
         for bytes in [&mut sparse, &mut dense] {
-            raise(bytes, Mark::of(&element.to_le_bytes())).map_err(|Corrupt| "an element made it corrupt")?;
+            raise(bytes, Mark::of(&element.to_le_bytes()), SPARSE_BYTES)
+                .map_err(|Corrupt| "an element made it corrupt")?;
             outdate_estimate(bytes);
         }
         if element == checkpoint {
@@ -426,7 +427,7 @@ mod tests {
                 expected[register] = value.max(expected[register]);
                 for bytes in [&mut sparse, &mut dense] {
                     prop_assert_eq!(is_below(bytes, mark), Ok(is_higher));
-                    raise(bytes, mark).unwrap();
+                    raise(bytes, mark, SPARSE_BYTES).unwrap();
                     prop_assert!(is_one(bytes));
                 }
             }
@@ -448,7 +449,7 @@ mod tests {
             outdate_estimate(&mut bytes);
             let _ = (estimate(&bytes), Registers::default().merge(&bytes), make_dense(&mut bytes.clone()));
             let mark = Mark { register, value };
-            if raise(&mut bytes, mark).is_ok() {
+            if raise(&mut bytes, mark, SPARSE_BYTES).is_ok() {
                 prop_assert_eq!(is_below(&bytes, mark), Ok(false));
             }
         }

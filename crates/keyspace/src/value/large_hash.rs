@@ -5,6 +5,7 @@
 //! [removed](LargeHash::remove_due); readers skip it.
 
 use super::{
+    ScanStep,
     map::{Builder, Element, Map},
     tree::{At, Edit, Tree},
 };
@@ -182,13 +183,8 @@ impl LargeHash {
     }
 
     /// Like [`Map::scan`].
-    pub(crate) fn scan<'a>(
-        &'a self,
-        cursor: u64,
-        count: usize,
-        mut visit: impl FnMut(&'a [u8], Field<'a>),
-    ) -> u64 {
-        self.fields.scan(cursor, count, |name, packed| visit(name, Field::unpack(packed)))
+    pub(crate) fn scan<'a>(&'a self, step: ScanStep, mut visit: impl FnMut(&'a [u8], Field<'a>)) -> u64 {
+        self.fields.scan(step, |name, packed| visit(name, Field::unpack(packed)))
     }
 
     /// Sets a field. Returns whether it was there at this time.

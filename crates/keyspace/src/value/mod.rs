@@ -24,7 +24,7 @@ use large_hash::LargeHash;
 pub(crate) use large_hash::Moment;
 pub use list::Elements;
 pub(crate) use long_double::LongDouble;
-pub(crate) use map::Map;
+pub(crate) use map::{Map, ScanStep};
 pub use set::{Member, Members};
 pub use sorted_set::Scored;
 use std::time::Duration;
@@ -82,6 +82,12 @@ pub struct EncodingLimits {
     pub sorted_set_value: usize,
     /// The size of the nodes into which a dump cuts a list: a number of elements, or -1 to -5 for 4 to 64 KiB.
     pub list_node: i64,
+    /// Most entries of a block of a stream; 0 for any number.
+    pub stream_entries: usize,
+    /// Most bytes of such a block; 0 for the highest limit.
+    pub stream_bytes: usize,
+    /// Most bytes of a sparse HyperLogLog.
+    pub sparse_bytes: usize,
     /// Most work of a script in a log of level 1: simple instructions, or as much of other work.
     pub script_work: u64,
     /// Most bytes of its memory.
@@ -90,6 +96,8 @@ pub struct EncodingLimits {
     pub supervised_time: Duration,
     /// Most bytes of its memory.
     pub supervised_memory: u64,
+    /// How keys make room when the data have reached a limit.
+    pub eviction: crate::Policy,
 }
 
 impl Default for EncodingLimits {
@@ -104,10 +112,14 @@ impl Default for EncodingLimits {
             sorted_set_entries: 128,
             sorted_set_value: 64,
             list_node: -2,
+            stream_entries: 100,
+            stream_bytes: 4096,
+            sparse_bytes: 3000,
             script_work: 300_000_000,
             script_memory: 64 << 20,
             supervised_time: Duration::from_secs(30),
             supervised_memory: 1 << 30,
+            eviction: crate::Policy::default(),
         }
     }
 }
@@ -361,7 +373,7 @@ impl<'a> NewValue<'a> {
 
 /// Longest string: Redis's default `proto-max-bulk-len`. The effect of a command must not depend on a setting of one
 /// server.
-pub(crate) const MAX_STRING_BYTES: usize = 512 << 20;
+pub const MAX_STRING_BYTES: usize = 512 << 20;
 
 /// Most bytes of a value that is packed with its key.
 pub(crate) const MAX_PACKED: usize = u8::MAX as usize;

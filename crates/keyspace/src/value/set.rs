@@ -4,7 +4,7 @@
 //! which they were added. Any other set is a [`Map`] without values.
 
 use super::{
-    Content, Data, Encoding, Large, Rules, flat, integer,
+    Content, Data, Encoding, Large, Rules, ScanStep, flat, integer,
     map::{self, Map},
 };
 use smallvec::SmallVec;
@@ -114,13 +114,13 @@ impl<'a> Members<'a> {
     }
 
     /// Visits members from a cursor on, and returns the next cursor. A small set is visited in one step.
-    pub(crate) fn scan(self, cursor: u64, count: usize, mut visit: impl FnMut(Member<'a>)) -> u64 {
+    pub(crate) fn scan(self, step: ScanStep, mut visit: impl FnMut(Member<'a>)) -> u64 {
         match self.0 {
             Kind::Integers(_) | Kind::Small(_) => {
                 self.iter().for_each(visit);
                 0
             }
-            Kind::Large(map) => map.scan(cursor, count, |name, _| visit(Member::Text(name))),
+            Kind::Large(map) => map.scan(step, |name, _| visit(Member::Text(name))),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! A small sorted set is a run of texts, a member and its score in turn. A large one has its members twice: ordered, and by name.
 
 use super::{
-    Content, Data, Encoding, Large, Rules, big_endian, flat,
+    Content, Data, Encoding, Large, Rules, ScanStep, big_endian, flat,
     map::{self, Map},
     tree::{At, Edit, Tree},
 };
@@ -190,15 +190,13 @@ impl<'a> Scored<'a> {
     }
 
     /// Visits members from a cursor on, and returns the next cursor. A small sorted set is visited in one step.
-    pub(crate) fn scan(self, cursor: u64, count: usize, mut visit: impl FnMut(&'a [u8], f64)) -> u64 {
+    pub(crate) fn scan(self, step: ScanStep, mut visit: impl FnMut(&'a [u8], f64)) -> u64 {
         match self.0 {
             Kind::Small(run) => {
                 small(run).for_each(|(member, score)| visit(member, score));
                 0
             }
-            Kind::Large(ranking) => {
-                ranking.scores.scan(cursor, count, |member, score| visit(member, unpack(score)))
-            }
+            Kind::Large(ranking) => ranking.scores.scan(step, |member, score| visit(member, unpack(score))),
         }
     }
 }

@@ -11,7 +11,9 @@ use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::admin_client;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::Connector;
+use kvorum_tls::PeerTls;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -19,17 +21,17 @@ use tonic::transport::Channel;
 pub struct AdminClient {
     addr: String,
     client: admin_client::AdminClient<Channel>,
+    has_tls: bool,
 }
 
 impl AdminClient {
-    /// Connects to a server's peer port, `host:port`.
+    /// Connects to a server's peer port, `host:port`, with these credentials if the server speaks TLS.
     ///
     /// # Errors
     /// [`AdminError::Address`] and [`AdminError::Unreachable`].
-    pub fn connect(addr: &str) -> BoxFuture<'_, Result<AdminClient, AdminError>> {
-        Box::pin(async move {
-            AdminClient::connect_by(&Connector::new(CALL_TIMEOUT, BTreeMap::new()), addr).await
-        })
+    pub fn connect(addr: &str, tls: Option<Arc<PeerTls>>) -> BoxFuture<'_, Result<AdminClient, AdminError>> {
+        let connector = Connector::new(CALL_TIMEOUT, BTreeMap::new()).preferring(tls);
+        Box::pin(async move { AdminClient::connect_by(&connector, addr).await })
     }
 
     pub(super) async fn connect_by(connector: &Connector, addr: &str) -> Result<AdminClient, AdminError> {
@@ -37,11 +39,24 @@ impl AdminClient {
             endpoint(addr)?.timeout(CALL_TIMEOUT).connect_with_connector(connector.clone()).await.map_err(
                 |error| AdminError::Unreachable { addr: addr.to_owned(), reason: root_cause(&error) },
             )?;
-        Ok(AdminClient { addr: addr.to_owned(), client: admin_client::AdminClient::new(channel) })
+        Ok(AdminClient {
+            addr: addr.to_owned(),
+            client: admin_client::AdminClient::new(channel),
+            has_tls: connector.has_tls(),
+        })
     }
 
     fn refused(&self, status: &Status) -> AdminError {
-        AdminError::Refused { addr: self.addr.clone(), reason: status.message().to_owned() }
+        let reason = match std::error::Error::source(status) {
+            // The server has sent this status.
+            None => status.message().to_owned(),
+            Some(cause) if self.has_tls => root_cause(cause),
+            Some(cause) => format!(
+                "{}; is this a peer port (base-port + 98)? If the cluster has a secret, name it with --cluster-secret-file",
+                root_cause(cause)
+            ),
+        };
+        AdminError::Refused { addr: self.addr.clone(), reason }
     }
 
     /// Asks for the server's description.
@@ -98,8 +113,23 @@ impl AdminClient {
     /// # Errors
     /// [`AdminError::Refused`], also while the server belongs to no cluster.
     pub fn status(&mut self) -> BoxFuture<'_, Result<ClusterStatus, AdminError>> {
+        self.ask_status(rpc::StatusRequest { with_problems: false })
+    }
+
+    /// Like [`status`](Self::status), with the problems that the console names.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn status_with_problems(&mut self) -> BoxFuture<'_, Result<ClusterStatus, AdminError>> {
+        self.ask_status(rpc::StatusRequest { with_problems: true })
+    }
+
+    fn ask_status(
+        &mut self,
+        request: rpc::StatusRequest,
+    ) -> BoxFuture<'_, Result<ClusterStatus, AdminError>> {
         Box::pin(async move {
-            let reply = self.client.status(rpc::StatusRequest {}).await;
+            let reply = self.client.status(request).await;
             let json = reply.map_err(|status| self.refused(&status))?.into_inner().json;
             serde_json::from_str(&json)
                 .map_err(|error| AdminError::Refused { addr: self.addr.clone(), reason: error.to_string() })
@@ -215,6 +245,19 @@ impl AdminClient {
     /// [`AdminError::Refused`] with the reason.
     pub async fn finish_upgrade(&mut self) -> Result<(), AdminError> {
         self.change(Change::Finish(rpc::FinishUpgrade {})).await
+    }
+
+    /// Makes all servers require TLS on their peer ports.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] when a server cannot reach another one with TLS.
+    pub fn secure(&mut self) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(self.secure_step(rpc::secure_request::Step::Unspecified))
+    }
+
+    pub(super) async fn secure_step(&mut self, step: rpc::secure_request::Step) -> Result<(), AdminError> {
+        let reply = self.client.secure(rpc::SecureRequest { step: step.into() }).await;
+        reply.map(|_| ()).map_err(|status| self.refused(&status))
     }
 
     fn change(&mut self, change: Change) -> BoxFuture<'_, Result<(), AdminError>> {

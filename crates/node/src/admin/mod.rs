@@ -3,6 +3,7 @@
 
 mod client;
 pub(crate) mod recover;
+mod secure;
 mod service;
 mod status;
 

@@ -2,13 +2,15 @@
 
 use super::CALL_TIMEOUT;
 use crate::admin::client::AdminClient;
-use crate::admin::status::cluster_status;
+use crate::admin::status::{ClusterStatus, cluster_status};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
 use crate::node::Node;
 use crate::peer::rpc::{Answer, Call};
 use crate::peer::versions::Build;
 use futures::future::BoxFuture;
-use kvorum_cluster::{BASE_LEVEL, Create, Durability, MetaCommand, MetaMachine, Mode, ServerId, ShardId};
+use kvorum_cluster::{
+    BASE_LEVEL, Create, Durability, MetaCommand, MetaMachine, Mode, ServerId, ShardId, ZONES_LEVEL,
+};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::admin_server::{Admin, AdminServer};
 use kvorum_proto::admin::change_request::Change;
@@ -37,7 +39,7 @@ impl AdminService {
 
     /// Opens connections to other servers.
     fn connector(&self) -> Connector {
-        Connector::new(CALL_TIMEOUT, self.node.config().peer_addresses.clone())
+        self.node.config().connector(CALL_TIMEOUT)
     }
 
     async fn form_cluster(&self, request: rpc::CreateRequest) -> Result<rpc::CreateReply, String> {
@@ -89,6 +91,9 @@ impl AdminService {
         }
         if !seen.contains(&self.node.server().server_hex) {
             return Err("the server that is asked must be one of the new cluster's".to_owned());
+        }
+        if level < ZONES_LEVEL {
+            servers.iter_mut().for_each(|server| server.zone = None);
         }
         let create = MetaCommand::Create(Create {
             cluster_id: cluster_id.clone(),
@@ -155,7 +160,11 @@ impl AdminService {
                     request.addr, new.server_id
                 ));
             }
-            Some(_) => return Ok(ServerId(new.server_id)),
+            Some(_) => {
+                // It may have a new address.
+                self.node.0.addresses.hint(vec![new.peer]);
+                return Ok(ServerId(new.server_id));
+            }
             None => {}
         }
         let server_hex = new.server_hex.clone();
@@ -188,6 +197,7 @@ impl Admin for AdminService {
         &self,
         request: Request<rpc::CreateRequest>,
     ) -> Result<Response<rpc::CreateReply>, Status> {
+        log_act(&request);
         let reply = self.form_cluster(request.into_inner()).await;
         Ok(Response::new(reply.map_err(Status::failed_precondition)?))
     }
@@ -204,8 +214,18 @@ impl Admin for AdminService {
         Ok(Response::new(reply.map_err(Status::failed_precondition)?))
     }
 
-    async fn status(&self, _: Request<rpc::StatusRequest>) -> Result<Response<rpc::StatusReply>, Status> {
-        let status = cluster_status(&self.node, self.connector()).await?;
+    async fn status(
+        &self,
+        request: Request<rpc::StatusRequest>,
+    ) -> Result<Response<rpc::StatusReply>, Status> {
+        let problems = async {
+            match request.get_ref().with_problems {
+                true => self.node.0.console.problems().await,
+                false => None,
+            }
+        };
+        let (status, problems) = tokio::join!(cluster_status(&self.node, self.connector()), problems);
+        let status = ClusterStatus { problems, ..status? };
         let json = serde_json::to_string(&status).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(rpc::StatusReply { json }))
     }
@@ -214,6 +234,9 @@ impl Admin for AdminService {
         &self,
         request: Request<rpc::TransferRequest>,
     ) -> Result<Response<rpc::TransferReply>, Status> {
+        if request.get_ref().cluster_id.is_empty() {
+            log_act(&request);
+        }
         let reply = self.node.0.transfers.answer_transfer(request.into_inner()).await;
         Ok(Response::new(reply.map_err(|error| Status::failed_precondition(error.to_string()))?))
     }
@@ -266,6 +289,7 @@ impl Admin for AdminService {
         &self,
         request: Request<rpc::TrustLogRequest>,
     ) -> Result<Response<rpc::TrustLogReply>, Status> {
+        log_act(&request);
         let rpc::TrustLogRequest { shard, by } = request.into_inner();
         let shard = shard.map(u16::try_from).transpose();
         let shard = shard.map_err(|_| Status::invalid_argument("there is no such shard"))?.map(ShardId);
@@ -277,6 +301,9 @@ impl Admin for AdminService {
         &self,
         request: Request<rpc::ChangeRequest>,
     ) -> Result<Response<rpc::ChangeReply>, Status> {
+        if request.get_ref().from_server == 0 {
+            log_act(&request);
+        }
         let request = request.into_inner();
         let reply = match request.change {
             // Operators may send the request to any server. It is passed on to the leader of the meta group.
@@ -287,8 +314,23 @@ impl Admin for AdminService {
     }
 
     async fn join(&self, request: Request<rpc::JoinRequest>) -> Result<Response<rpc::JoinReply>, Status> {
+        log_act(&request);
         let server = self.take_in(request.into_inner()).await.map_err(Status::failed_precondition)?;
         Ok(Response::new(rpc::JoinReply { server: server.0 }))
+    }
+
+    async fn secure(
+        &self,
+        request: Request<rpc::SecureRequest>,
+    ) -> Result<Response<rpc::SecureReply>, Status> {
+        let step = request.get_ref().step();
+        if step == rpc::secure_request::Step::Unspecified {
+            log_act(&request);
+        }
+        super::secure::secure(self.node.config(), &self.node.0.views, step)
+            .await
+            .map_err(Status::failed_precondition)?;
+        Ok(Response::new(rpc::SecureReply {}))
     }
 
     async fn failover_events(
@@ -365,6 +407,12 @@ impl Node {
         self.0.lifecycle.distrust(&request.why)?;
         Ok(rpc::RenewReply {})
     }
+}
+
+/// Logs the request of an operator. The peer port knows no users, so the address stands for one.
+fn log_act(request: &Request<impl std::fmt::Debug>) {
+    let from = request.remote_addr().map(tracing::field::display);
+    info!(from, request = ?request.get_ref(), "administrative request");
 }
 
 fn hash_seed(environment: &Environment) -> [u8; 16] {

@@ -1,13 +1,15 @@
 //! The reports of a server about itself and about its cluster.
 
 use crate::admin::client::AdminClient;
-use crate::config::{NodeConfig, PEER_PORT_OFFSET};
+use crate::config::NodeConfig;
 use crate::data_dir::set_aside::FormerPlace;
+use crate::local::REMOVED;
 use crate::node::Node;
 use crate::peer::versions::{Build, level_from, upgrade_notice};
 use kvorum_cluster::level::base_level;
 use kvorum_cluster::{
-    Address, BASE_LEVEL, Durability, Mode, ParseAddressError, ServerId, ServerState, Stage, Topology,
+    Address, BASE_LEVEL, Durability, Location, Mode, NewServer, ParseAddressError, ServerId, ServerState,
+    Stage, Topology,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_raft::{Connector, Role};
@@ -30,6 +32,8 @@ pub struct Description {
     pub base_port: u16,
     /// `host:port` that is announced to other servers.
     pub peer: String,
+    /// The zone in its settings.
+    pub zone: Option<String>,
     /// The server's program.
     pub build: Build,
     /// The replicas on the server.
@@ -40,11 +44,9 @@ pub struct Description {
 
 impl Description {
     /// Converts the description into the entry of a new server in a cluster.
-    pub(super) fn new_server(self, id: ServerId) -> Result<kvorum_cluster::NewServer, String> {
-        let usual = Address::new(&self.host, self.base_port.saturating_add(PEER_PORT_OFFSET));
+    pub(super) fn new_server(self, id: ServerId) -> Result<NewServer, String> {
         let peer: Address = self.peer.parse().map_err(|error: ParseAddressError| error.to_string())?;
-        let peer = (peer != usual).then_some(peer);
-        Ok(kvorum_cluster::NewServer { id, host: self.host, base_port: self.base_port, peer })
+        Ok(NewServer::at(id, Location { host: self.host, base_port: self.base_port, peer, zone: self.zone }))
     }
 }
 
@@ -69,6 +71,7 @@ impl From<rpc::DescribeReply> for Description {
             host: reply.host,
             base_port: reply.base_port as u16,
             peer: reply.peer,
+            zone: Some(reply.zone).filter(|zone| !zone.is_empty()),
             build: Build::reported(reply.build),
             replicas: replicas.collect(),
             was: reply.was.map(|rpc::FormerPlace { cluster_id, server_id, why }| FormerPlace {
@@ -106,6 +109,7 @@ impl From<Description> for rpc::DescribeReply {
             host: description.host,
             base_port: description.base_port.into(),
             peer: description.peer,
+            zone: description.zone.unwrap_or_default(),
             build: Some((&description.build).into()),
             version: description.build.version,
             shards: shards.collect(),
@@ -166,6 +170,9 @@ pub struct ClusterStatus {
     /// Says that an upgrade is under way or waits to be finished.
     #[serde(default)]
     pub upgrade: Option<String>,
+    /// The problems that the console names, in its JSON; `None` unless they were asked for.
+    #[serde(default)]
+    pub problems: Option<Vec<serde_json::Value>>,
 }
 
 /// One server in a [`ClusterStatus`].
@@ -190,6 +197,9 @@ pub struct ServerStatus {
     /// The program that it runs, or ran last; `None` when that is not known.
     #[serde(default)]
     pub build: Option<Build>,
+    /// Its zone.
+    #[serde(default)]
+    pub zone: Option<String>,
 }
 
 /// One shard in a [`ClusterStatus`].
@@ -213,7 +223,7 @@ impl Node {
     /// The description of this server and its replicas.
     pub fn describe(&self) -> Description {
         let identity = self.server();
-        let NodeConfig { host, announced_port, .. } = self.config().clone();
+        let NodeConfig { host, announced_port, zone, .. } = self.config().clone();
         let server_id = identity.server_id.map_or(0, |id| id.0);
         let shards = self.0.shards.by_id();
         let open = shards.values().map(|shard| {
@@ -250,6 +260,7 @@ impl Node {
             host,
             base_port: announced_port,
             peer: self.config().peer_addr(),
+            zone,
             build: self.config().build.clone(),
             replicas: open.chain(unopened).collect(),
             was: self.0.lifecycle.former_place(),
@@ -272,8 +283,13 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         })?;
     let topology = &view.topology;
     let me = node.server().server_id;
+    // Its topology is from before the removal, and would show all other servers as down.
+    if node.is_removed() && me.is_some_and(|me| topology.server(me).is_some()) {
+        return Err(Status::failed_precondition(REMOVED));
+    }
     let described = futures::future::join_all(topology.servers.values().map(|server| {
-        let (addr, connector) = (server.peer_addr(), &connector);
+        let (addr, connector) =
+            (node.config().address_book.address_of(server.id.0, &server.peer_addr()), &connector);
         async move {
             if Some(server.id) == me {
                 return Some(node.describe());
@@ -304,6 +320,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         tenure: server.tenure,
         disk_full: node.0.resources.has_full_disk(server.id),
         build: build_of(server.id),
+        zone: server.zone.clone(),
     });
     let shards = topology.shards.iter().map(|shard| {
         let leader = view.leaders.leader(shard.id).filter(|_| !view.is_leaderless(shard.id));
@@ -343,6 +360,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         to_do: to_do(topology).into_iter().chain(waiting).collect(),
         level: topology.level,
         upgrade: upgrade_notice(topology, build_of),
+        problems: None,
     })
 }
 

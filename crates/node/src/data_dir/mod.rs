@@ -6,5 +6,6 @@ pub(crate) mod create;
 pub(crate) mod identity;
 pub(crate) mod old_formats;
 pub(crate) mod running;
+pub(crate) mod secured;
 pub(crate) mod set_aside;
 pub(crate) mod topology;

@@ -42,10 +42,23 @@ pub(crate) fn report(
             &labels,
             serves,
         );
-        if let Some(limit) = shard.memory_limit() {
+        let occupancy = shard.occupancy();
+        out.gauge(
+            "kvorum_memory_full",
+            "1 while the replica serves its shard, and refuses writes for maxmemory or server-memory.",
+            &labels,
+            serves * f64::from(u8::from(occupancy.is_full)),
+        );
+        out.gauge(
+            "kvorum_memory_can_evict",
+            "1 while maxmemory-policy may evict at least a tenth of the keys.",
+            &labels,
+            f64::from(u8::from(occupancy.can_evict)),
+        );
+        if let Some(limit) = occupancy.limit {
             out.gauge(
                     "kvorum_memory_limit_bytes",
-                    "Bytes above which the data do not grow: maxmemory, or what server-memory leaves to the shard.",
+                    "Bytes above which keys are evicted or writes refused: maxmemory, or what server-memory leaves to the shard.",
                     &labels,
                     limit as f64,
                 );

@@ -1,8 +1,8 @@
 //! Whether a server is ready, for load balancers, and for rolling restarts that wait before they stop the next server.
 
-use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
+use crate::local::{LocalServer, REMOVED};
 use crate::shard::Shard;
 use kvorum_raft::wal::Wal;
 
@@ -14,6 +14,9 @@ const LAG_ENTRIES: u64 = 1024;
 pub(crate) fn unready(local: &LocalServer, wal: &Wal, views: &Views, shards: &Shards) -> Vec<String> {
     if let Some(reason) = wal.failure() {
         return vec![format!("the log failed: {reason}")];
+    }
+    if local.is_removed() {
+        return vec![REMOVED.to_owned()];
     }
     let (Some(me), Some(view)) = (local.identity().server_id, views.current()) else {
         return vec!["the server belongs to no cluster".to_owned()];

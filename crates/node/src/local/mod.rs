@@ -13,7 +13,12 @@ use kvorum_cluster::ServerId;
 use kvorum_raft::Environment;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+
+/// What a server says that its cluster has removed.
+pub(crate) const REMOVED: &str =
+    "this server was removed from its cluster; to join again it needs an empty data directory";
 
 /// The identity of a server.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,11 +36,21 @@ pub(crate) struct LocalServer {
     config: NodeConfig,
     platform: Platform,
     identity: Mutex<Identity>,
+    is_removed: AtomicBool,
 }
 
 impl LocalServer {
     pub(crate) fn new(config: NodeConfig, platform: Platform, identity: Identity) -> LocalServer {
-        LocalServer { config, platform, identity: Mutex::new(identity) }
+        LocalServer { config, platform, identity: Mutex::new(identity), is_removed: AtomicBool::new(false) }
+    }
+
+    /// Records that another server no longer counts this one as a member. Returns whether that is new.
+    pub(crate) fn mark_removed(&self) -> bool {
+        !self.is_removed.swap(true, Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Relaxed)
     }
 
     pub(crate) fn config(&self) -> &NodeConfig {

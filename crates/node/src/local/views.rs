@@ -1,11 +1,14 @@
 //! The cluster as this server knows it, published as one immutable [`View`]: the topology from the meta group, and the
 //! leaders from its own replicas and from the announcements of other servers.
 
-use kvorum_cluster::{BASE_LEVEL, Leaders, Liveness, MAX_MEMORY, ReplicaId, ShardId, Topology, View};
+use kvorum_cluster::{
+    BASE_LEVEL, Leaders, Liveness, MAX_MEMORY, MAX_MEMORY_POLICY, ReplicaId, ShardId, Topology, View,
+};
+use kvorum_keyspace::Policy;
 use kvorum_proto::admin::TopologyNote;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use tokio::sync::watch;
 
 /// Owner of this server's [`View`].
@@ -16,6 +19,8 @@ pub(crate) struct Views {
     level: AtomicU16,
     /// The same for `maxmemory`; `u64::MAX` for no limit.
     max_memory: AtomicU64,
+    /// Whether `maxmemory-policy` evicts.
+    evicts: AtomicBool,
 }
 
 #[derive(Default)]
@@ -25,7 +30,10 @@ struct State {
     leaders: Leaders,
     /// Clients are not redirected to a silent leader. They are held until it is heard again or another replica leads.
     liveness: Liveness,
+    on_topology: Option<TakesTopology>,
 }
+
+type TakesTopology = Box<dyn Fn(&Topology) + Send>;
 
 impl Views {
     pub(crate) fn new() -> Arc<Views> {
@@ -34,6 +42,7 @@ impl Views {
             published: watch::Sender::new(None),
             level: AtomicU16::new(BASE_LEVEL),
             max_memory: AtomicU64::new(u64::MAX),
+            evicts: AtomicBool::new(false),
         })
     }
 
@@ -50,6 +59,11 @@ impl Views {
         self.level.load(Ordering::Relaxed)
     }
 
+    /// Whether the cluster's policy evicts. A shard learns that a moment later.
+    pub(crate) fn evicts(&self) -> bool {
+        self.evicts.load(Ordering::Relaxed)
+    }
+
     /// Bytes that the data of a shard may take; `u64::MAX` for no limit.
     pub(crate) fn max_memory(&self) -> u64 {
         self.max_memory.load(Ordering::Relaxed)
@@ -60,6 +74,13 @@ impl Views {
         self.state.lock().note
     }
 
+    /// Calls `take` with the current topology, and with each later one before any view has it. It must not use the views.
+    pub(crate) fn on_topology(&self, take: TakesTopology) {
+        let mut state = self.state.lock();
+        state.topology.iter().for_each(|topology| take(topology));
+        state.on_topology = Some(take);
+    }
+
     /// Learns a topology. Ignores one that is not newer than the current one.
     pub(crate) fn learn_topology(&self, topology: Arc<Topology>) {
         let mut state = self.state.lock();
@@ -68,8 +89,11 @@ impl Views {
             let text = serde_json::to_vec(&*topology).expect("a topology is plain data");
             state.note = Some(TopologyNote { version: topology.version, checksum: crc32c::crc32c(&text) });
             self.level.store(topology.level, Ordering::Relaxed);
+            let policy = Policy::numbered(topology.setting(MAX_MEMORY_POLICY) as usize);
+            self.evicts.store(policy.order.is_some(), Ordering::Relaxed);
             let max_memory = u64::try_from(topology.setting(MAX_MEMORY)).ok().filter(|bytes| *bytes > 0);
             self.max_memory.store(max_memory.unwrap_or(u64::MAX), Ordering::Relaxed);
+            state.on_topology.iter().for_each(|take| take(&topology));
             state.topology = Some(topology);
             self.publish(&state);
         }

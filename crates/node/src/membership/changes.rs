@@ -13,8 +13,8 @@ use crate::peer::liveness::Peers;
 use crate::peer::rpc::{Answer, Call};
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    MetaCommand, ParseAddressError, ReplicaId, ServerId, ServerState, ShardId, Topology, VersionOf, View,
-    spread,
+    ClusterSetting, MetaCommand, ParseAddressError, ReplicaId, ServerId, ServerState, ShardId, Topology,
+    VersionOf, View, needs_upgrade, spread,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
@@ -34,6 +34,7 @@ pub(crate) struct MetaChanges {
     pub(crate) shards: Arc<Shards>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) serving: Arc<Serving>,
+    pub(crate) changing_users: tokio::sync::Mutex<()>,
 }
 
 impl MetaChanges {
@@ -58,7 +59,7 @@ impl MetaChanges {
         let mut views = self.views.subscribe();
         let is_here = |view: &Option<Arc<View>>| {
             view.as_ref().is_some_and(|view| {
-                settings.iter().all(|(name, value)| view.topology.setting(name) == *value)
+                settings.iter().all(|(name, value)| view.topology.settings.get(name) == Some(value))
             })
         };
         let all_here = async {
@@ -96,8 +97,16 @@ impl MetaChanges {
         let change = request.change.ok_or("nothing is to be changed")?;
         let view = self.view_of(&request.cluster_id)?;
         let topology = &view.topology;
-        if let Change::Finish(_) = change {
-            return self.finish_upgrade(topology).await.map(|()| rpc::ChangeReply::default());
+        match change {
+            Change::Finish(_) => {
+                return self.finish_upgrade(topology).await.map(|()| rpc::ChangeReply::default());
+            }
+            Change::Users(changes) => return self.answer_users(&changes).await,
+            Change::AwaitVersion(version) => {
+                self.await_version(version).await;
+                return Ok(rpc::ChangeReply::default());
+            }
+            _ => {}
         }
         if let Change::Rebalance(_) = change {
             for server in topology.servers.values().filter(|server| server.tenure == ServerState::Settled) {
@@ -109,7 +118,7 @@ impl MetaChanges {
         let command = command_for(topology, change, |server| self.peers.heard_within(server, DOWN_AFTER))?;
         let command = match command {
             Asked::Command(command) => command,
-            Asked::KnownAs(server) => return Ok(rpc::ChangeReply { server: server.0 }),
+            Asked::KnownAs(server) => return Ok(rpc::ChangeReply { server: server.0, ..Default::default() }),
         };
         self.change_topology(topology, &command).await?;
         if let MetaCommand::SetTenure { server, tenure } = command {
@@ -128,7 +137,7 @@ impl MetaChanges {
             servers.find(|server| server.hex.as_ref() == Some(&hex)).map(|server| server.id.0)
         });
         let server = added.ok_or("the server was not added: the topology has changed meanwhile")?;
-        Ok(rpc::ChangeReply { server })
+        Ok(rpc::ChangeReply { server, ..Default::default() })
     }
 
     /// On the leader of the meta group: replaces a replica by a new one.
@@ -296,8 +305,16 @@ fn command_for(
             let (shard, replica) = named(shard, replica)?;
             MetaCommand::ReplicaLeft { shard, replica }
         }
-        Change::Set(rpc::Settings { values }) => MetaCommand::Set { settings: values.into_iter().collect() },
-        Change::Rebalance(_) | Change::Finish(_) => return Err("it is no single entry".to_owned()),
+        Change::Set(rpc::Settings { values }) => {
+            let level = values.keys().filter_map(|name| Some(ClusterSetting::named(name)?.level)).max();
+            if let Some(level) = level.filter(|level| *level > topology.level) {
+                return Err(needs_upgrade(level).trim_start_matches("ERR ").to_owned());
+            }
+            MetaCommand::Set { settings: values.into_iter().collect() }
+        }
+        Change::Rebalance(_) | Change::Finish(_) | Change::Users(_) | Change::AwaitVersion(_) => {
+            return Err("it is no single entry".to_owned());
+        }
     };
     Ok(Asked::Command(command))
 }

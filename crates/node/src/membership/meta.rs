@@ -1,5 +1,5 @@
 //! The meta group on this server. Its replica applies the log of the topology. Its leader also proposes the creation of
-//! the cluster and which servers are up.
+//! the cluster, which servers are up, and where they are.
 
 use crate::config::{ANNOUNCE_INTERVAL, DOWN_AFTER};
 use crate::data_dir::identity::Membership;
@@ -8,6 +8,7 @@ use crate::error::Failure;
 use crate::local::LocalServer;
 use crate::local::lifecycle::Lifecycle;
 use crate::local::views::Views;
+use crate::peer::addresses::Addresses;
 use crate::peer::liveness::Peers;
 use kvorum_cluster::{Address, MetaCommand, MetaError, MetaMachine, ServerId, Topology};
 use kvorum_raft::{Committed, Fatal, Group, Image, Machine, ProposeError};
@@ -116,6 +117,7 @@ pub(crate) struct MetaDriver {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) views: Arc<Views>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) addresses: Arc<Addresses>,
 }
 
 impl MetaDriver {
@@ -151,7 +153,9 @@ impl MetaDriver {
                     || self.local.now().saturating_sub(since) < DOWN_AFTER && self.was_up(server)
                     || self.peers.heard_within(server, DOWN_AFTER)
             };
-            lead(&group, &self.views, &membership.create, is_heard).await;
+            let relocation =
+                self.views.current().and_then(|view| self.addresses.relocation(me, &view.topology));
+            lead(&group, &self.views, &membership.create, relocation, is_heard).await;
         }
     }
 
@@ -163,8 +167,14 @@ impl MetaDriver {
     }
 }
 
-/// One turn of the meta group's leader: proposes the creation of the cluster, or the servers that went down or came up.
-async fn lead(group: &Group, views: &Views, create: &serde_json::Value, is_heard: impl Fn(ServerId) -> bool) {
+/// One turn of the meta group's leader: proposes the creation of the cluster, or a relocation and the servers that went down or came up.
+async fn lead(
+    group: &Group,
+    views: &Views,
+    create: &serde_json::Value,
+    relocation: Option<MetaCommand>,
+    is_heard: impl Fn(ServerId) -> bool,
+) {
     let commands = match views.current() {
         None => match serde_json::from_value::<MetaCommand>(create.clone()) {
             Ok(command) => vec![command],
@@ -181,7 +191,8 @@ async fn lead(group: &Group, views: &Views, create: &serde_json::Value, is_heard
             .map(|server| MetaCommand::ServerUp { server: server.id, up: !server.up })
             .collect(),
     };
-    for command in commands {
+    // A new server gets replicas once it is up, so its zone comes first.
+    for command in relocation.into_iter().chain(commands) {
         match propose(group, &command).await {
             Ok(()) => info!(command = name(&command), "meta command applied"),
             Err(error) => {
@@ -200,6 +211,7 @@ pub(crate) fn name(command: &MetaCommand) -> String {
             format!("server {server} is {}", if *up { "up" } else { "down" })
         }
         MetaCommand::ServerAddress { server, .. } => format!("server {server} moved"),
+        MetaCommand::Relocate { servers } => format!("locations {servers:?}"),
         MetaCommand::ReplaceReplica { shard, old, .. } => format!("replica {old} of shard {shard} replaced"),
         MetaCommand::ReplicaJoined { shard, replica } => format!("replica {replica} of shard {shard} joined"),
         MetaCommand::AddServer { host, base_port, .. } => {
@@ -222,6 +234,7 @@ pub(crate) fn name(command: &MetaCommand) -> String {
         MetaCommand::Prefer { shard, replica } => format!("replica {replica} of shard {shard} preferred"),
         MetaCommand::WantReplicas { replicas } => format!("{replicas} replicas wanted"),
         MetaCommand::Set { settings } => format!("settings {settings:?}"),
+        MetaCommand::SetUsers { changes } => format!("users {:?}", changes.keys()),
         MetaCommand::RaiseLevel { level, .. } => format!("level {level}"),
     }
 }

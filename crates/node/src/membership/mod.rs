@@ -33,6 +33,7 @@ pub(crate) mod replicas;
 pub(crate) mod servers;
 pub(crate) mod serving;
 pub(crate) mod upgrade;
+pub(crate) mod users;
 
 use kvorum_cluster::Topology;
 use kvorum_raft::Member;

@@ -182,6 +182,7 @@ impl LocalReplicas {
         let _there = self.local.platform().threads.of(group.id()).map(Handle::enter);
         let proposer = Arc::new(Proposer {
             unshared: AtomicU32::new(0),
+            evictor: parking_lot::Mutex::default(),
             group: group.clone(),
             replica: Arc::clone(&replica),
             wal: self.wal.clone(),

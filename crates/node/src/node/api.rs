@@ -8,8 +8,9 @@ use crate::leadership::timeline::{Peer, TimelineEvent};
 use crate::leadership::transfer::{LeaderTransferError, TransferReason};
 use crate::local::ServerIdentity;
 use crate::membership::meta::META_GROUP;
+use crate::membership::users::UsersError;
 use crate::peer::console::AnswersConsole;
-use crate::peer::forward::{ForwardError, ForwardedReplies, RunsForwarded};
+use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 use crate::peer::publish::Publication;
 use crate::peer::relay::ClientAddresses;
 use crate::peer::rpc::CallError;
@@ -17,16 +18,16 @@ use crate::peer::versions::Build;
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use futures::future::BoxFuture;
-use kvorum_cluster::{ReplicaId, ServerId, ShardId, Topology, View};
+use kvorum_cluster::{ReplicaId, ServerId, ShardId, Topology, UserChanges, View};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::GroupId;
 use kvorum_raft::metrics::Metrics;
+use kvorum_tls::Stream;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
 
@@ -39,6 +40,11 @@ impl Node {
     /// The same, as a channel that reports changes.
     pub fn views(&self) -> watch::Receiver<Option<Arc<View>>> {
         self.0.views.subscribe()
+    }
+
+    /// Calls `take` with the current topology, and with each later one before any view has it. It must not use this node.
+    pub fn on_topology(&self, take: impl Fn(&Topology) + Send + 'static) {
+        self.0.views.on_topology(Box::new(take));
     }
 
     /// This server's replica of a shard, if it has one.
@@ -133,10 +139,10 @@ impl Node {
         &self,
         shard: ShardId,
         database: u16,
-        protocol: u32,
+        client: ForwardedClient,
         batch: Batch,
     ) -> Result<ForwardedReplies, ForwardError> {
-        self.0.forwarder.forward(shard, database, protocol, batch).await
+        self.0.forwarder.forward(shard, database, client, batch).await
     }
 
     /// Opens a connection that carries the bytes of a client to the data port of a server.
@@ -148,12 +154,12 @@ impl Node {
         topology: &Topology,
         server: ServerId,
         addresses: ClientAddresses,
-    ) -> io::Result<TcpStream> {
+    ) -> io::Result<Stream> {
         self.0.relays.open(topology, server, addresses).await
     }
 
     /// Sets what takes such connections from other servers. It writes [`RELAY_TAKEN`](crate::RELAY_TAKEN), or drops the stream. Only the first call has an effect.
-    pub fn on_relay(&self, take: impl Fn(TcpStream, ClientAddresses) + Send + Sync + 'static) {
+    pub fn on_relay(&self, take: impl Fn(Stream, ClientAddresses) + Send + Sync + 'static) {
         let _ = self.0.relays.handler.set(Box::new(take));
     }
 
@@ -285,6 +291,22 @@ impl Node {
         ready::unready(&self.0.local, &self.0.wal, &self.0.views, &self.0.shards)
     }
 
+    /// Whether another server has said that the cluster has removed this one.
+    pub fn is_removed(&self) -> bool {
+        self.0.local.is_removed()
+    }
+
+    /// Whether the topology has other addresses or another zone for this server than its settings have.
+    pub fn is_unrecorded(&self) -> bool {
+        self.0.addresses.is_unrecorded()
+    }
+
+    /// The servers that vote in the meta group.
+    pub fn meta_voters(&self) -> Vec<ServerId> {
+        let voters = self.0.shards.meta_group().map(|group| Arc::clone(&group.status().borrow().voters));
+        voters.iter().flat_map(|voters| voters.iter().copied().map(ServerId)).collect()
+    }
+
     /// Reports the current values of all metrics. The label `shard` is the shard's number, or `meta` for the meta group.
     pub fn metrics(&self, out: &mut dyn Metrics) {
         metrics::report(&self.0.wal, &self.0.views, &self.0.shards, &self.0.publisher, out);
@@ -296,6 +318,15 @@ impl Node {
     /// The reason, for the operator who asked.
     pub fn change(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, String>> {
         self.0.changes.change(change)
+    }
+
+    /// Changes users: all of them, or none. Returns when all servers that are up have the change.
+    ///
+    /// # Errors
+    /// See [`UsersError`].
+    pub fn change_users(&self, changes: UserChanges) -> BoxFuture<'static, Result<(), UsersError>> {
+        let meta = Arc::clone(&self.0.changes);
+        Box::pin(async move { meta.change_users(&changes).await })
     }
 
     /// Changes settings of the whole cluster (see [`kvorum_cluster::SETTINGS`]): all of them, or none. Returns when this server and its replicas have them.

@@ -2,6 +2,7 @@
 
 use super::Node;
 use crate::data_dir::identity::{IdentityError, Membership};
+use crate::data_dir::secured;
 use crate::error::StartError;
 use crate::health::log::LogWatcher;
 use crate::leadership::balance::LeaderBalance;
@@ -51,6 +52,9 @@ impl Node {
         {
             return Err(AdoptError::Waits { cluster_id: was.cluster_id });
         }
+        if self.config().peer_tls.as_ref().is_some_and(|tls| tls.is_required()) {
+            secured::mark(self.config()).map_err(AdoptError::Mark)?;
+        }
         match self.0.local.record_membership(&membership)? {
             Some(current) if current == membership => return Ok(()),
             Some(current) => return Err(AdoptError::Taken { cluster_id: current.cluster_id }),
@@ -85,6 +89,7 @@ impl Node {
             lifecycle: Arc::clone(&inner.lifecycle),
             views: Arc::clone(&inner.views),
             peers: Arc::clone(&inner.peers),
+            addresses: Arc::clone(&inner.addresses),
         };
         lifecycle.spawn(meta.run(group.clone(), machine, membership));
         let servers = ServerSteps {
@@ -124,6 +129,7 @@ impl Node {
         lifecycle.spawn(levels.run());
         lifecycle.spawn(Arc::clone(&inner.announcements).run(me));
         lifecycle.spawn(Arc::clone(&inner.failovers).run(me));
+        lifecycle.spawn(Arc::clone(&inner.addresses).run(me));
         Ok(())
     }
 
@@ -181,4 +187,6 @@ pub(crate) enum AdoptError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Host(HostError),
+    #[error("recording that the peer port requires TLS: {0}")]
+    Mark(std::io::Error),
 }

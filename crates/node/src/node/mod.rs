@@ -24,6 +24,7 @@ use crate::membership::changes::MetaChanges;
 use crate::membership::replacements::Replacements;
 use crate::membership::serving::Serving;
 use crate::node::runtimes::Runtimes;
+use crate::peer::addresses::Addresses;
 use crate::peer::announce::Announcements;
 use crate::peer::console::Console;
 use crate::peer::forward::Forwarder;
@@ -62,6 +63,7 @@ pub(crate) struct Inner {
     pub(crate) replacements: Arc<Replacements>,
     pub(crate) divergence: Arc<Divergence>,
     pub(crate) failovers: Arc<Failovers>,
+    pub(crate) addresses: Arc<Addresses>,
     pub(crate) announcements: Arc<Announcements>,
     pub(crate) greetings: Arc<Greetings>,
     pub(crate) publisher: Arc<Publisher>,

@@ -19,6 +19,7 @@ use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::membership::replacements::Replacements;
 use crate::membership::serving::Serving;
+use crate::peer::addresses::Addresses;
 use crate::peer::announce::Announcements;
 use crate::peer::console::Console;
 use crate::peer::forward::Forwarder;
@@ -88,6 +89,7 @@ impl Node {
             shards: Arc::clone(&shards),
             peers: Arc::clone(&peers),
             serving: Arc::clone(&serving),
+            changing_users: tokio::sync::Mutex::default(),
         });
         let transfers = Arc::new(LeaderTransfers::new(
             Arc::clone(&local),
@@ -118,6 +120,7 @@ impl Node {
             Arc::clone(&peers),
             Arc::clone(&introductions),
         ));
+        let addresses = Arc::new(Addresses::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&peers)));
         let announcements = Arc::new(Announcements {
             local: Arc::clone(&local),
             wal: wal.clone(),
@@ -133,6 +136,7 @@ impl Node {
             serving: Arc::clone(&serving),
             divergence: Arc::clone(&divergence),
             introductions: Arc::clone(&introductions),
+            addresses: Arc::clone(&addresses),
         });
         let greetings = Arc::new(Greetings::new(
             Arc::clone(&local),
@@ -176,6 +180,7 @@ impl Node {
             replacements,
             divergence,
             failovers,
+            addresses,
             announcements,
             greetings,
             publisher,

@@ -3,6 +3,7 @@
 use super::Node;
 use crate::admin::AdminService;
 use crate::config::{NodeConfig, PEER_PORT_OFFSET};
+use crate::data_dir::secured;
 use crate::error::StartError;
 use crate::node::runtimes::Runtimes;
 use crate::platform::Platform;
@@ -45,6 +46,7 @@ impl Node {
                 StartError::Io { what: format!("listening for peers on {address}"), source }
             })?;
             let platform = Platform::real(&config, runtimes.threads())?;
+            secured::enforce(&config)?;
             Ok((Node::open(config, platform)?, listener))
         };
         match started.await {
@@ -52,6 +54,10 @@ impl Node {
                 *node.0.runtimes.lock() = Some(runtimes);
                 // Read the membership before peers can connect. If a peer adopts this server after that, `adopt` itself joins the cluster.
                 let membership = node.0.local.membership();
+                // A new server with credentials is never open. A renewed one stays as it was.
+                if membership.is_none() && node.0.lifecycle.former_place().is_none() {
+                    node.config().peer_tls.iter().for_each(|tls| tls.require());
+                }
                 node.serve_peers(listener);
                 if let Err(error) = node.resume(membership).await {
                     node.shutdown().await;
@@ -93,11 +99,13 @@ impl Node {
             .add_service(self.0.host.peer_service())
             .add_service(AdminService::new(self.clone()).into_server());
         let (relays, views) = (Arc::clone(&self.0.relays), Arc::clone(&self.0.views));
-        let incoming = self.0.host.peer_incoming(listener).on_relay(move |stream, relay| {
-            if let Some(view) = views.current() {
-                relays.accept(&view.topology, stream, &relay);
-            }
-        });
+        let incoming = self.0.host.peer_incoming(listener).with_tls(self.config().peer_tls.clone()).on_relay(
+            move |stream, relay| {
+                if let Some(view) = views.current() {
+                    relays.accept(&view.topology, stream, &relay);
+                }
+            },
+        );
         self.0.lifecycle.spawn(async move {
             if let Err(error) = routes.serve_with_incoming(incoming.into_stream()).await {
                 error!(%error, "the peer listener ended");

@@ -7,10 +7,11 @@ use crate::health::budget::Budgets;
 use crate::health::capacity::{Capacity, Resources, Room};
 use crate::health::divergence::{CHECK_TURNS, Divergence};
 use crate::leadership::timeline::Introductions;
-use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
+use crate::local::{LocalServer, REMOVED};
 use crate::membership::serving::Serving;
+use crate::peer::addresses::Addresses;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
 use crate::shard::clock::WallClocks;
@@ -50,6 +51,7 @@ pub(crate) struct Announcements {
     pub(crate) serving: Arc<Serving>,
     pub(crate) divergence: Arc<Divergence>,
     pub(crate) introductions: Arc<Introductions>,
+    pub(crate) addresses: Arc<Addresses>,
 }
 
 impl Announcements {
@@ -76,6 +78,7 @@ impl Announcements {
             self.shards.all().iter().for_each(Shard::record_lease);
             let Some(view) = views.borrow_and_update().clone() else { continue };
             self.budgets.divide_memory();
+            self.addresses.follow(me, &view.topology);
             let others = || view.topology.servers.values().filter(|server| server.id != me);
             self.views.check_liveness(|topology, leaders| self.peers.check_liveness(me, topology, leaders));
             peers.retain(|server, _| view.topology.server(*server).is_some());
@@ -96,7 +99,6 @@ impl Announcements {
         addrs: watch::Receiver<String>,
         wanted: Arc<Notify>,
     ) {
-        let mut told = false;
         for turn in 0_usize.. {
             wanted.notified().await;
             if addrs.has_changed().is_err() {
@@ -116,6 +118,7 @@ impl Announcements {
             match reply {
                 Ok(reply) => {
                     self.peers.hear(to);
+                    self.addresses.hint(reply.moved);
                     self.clocks.learn(to, reply.wall_ms, asked_us);
                     self.learn_leaders(&reply.leaders, Some(asked));
                     self.divergence.learn_notes(to, &reply.notes);
@@ -123,13 +126,10 @@ impl Announcements {
                     let (disk_full, memory_short) = (reply.disk_full, reply.memory_short);
                     self.capacity.learn(to, Room { disk_full, memory_short }, self.local.now());
                 }
-                Err(error) if error == LEFT && !told => {
-                    told = true;
-                    warn!(
-                        server = me.0,
-                        by = to.0,
-                        "this server was taken out of the cluster; to come again it needs an empty data directory"
-                    );
+                Err(error) if error == LEFT => {
+                    if self.local.mark_removed() {
+                        warn!(server = me.0, by = to.0, "{REMOVED}");
+                    }
                 }
                 Err(error) => debug!(to = to.0, error, "announcement not answered"),
             }
@@ -152,6 +152,7 @@ impl Announcements {
             synced_frame: self.wal.stats().synced_frame,
             topology: self.views.note(),
             holdings: self.budgets.holdings(),
+            location: Some(self.addresses.own_claim()),
         }
     }
 
@@ -199,6 +200,7 @@ impl Announcements {
             warn!(server = from.0, "the log of a server failed");
             self.running.meet(from.0, last_life.clone()).map_err(|error| error.to_string())?;
         }
+        request.location.iter().for_each(|claim| self.addresses.learn(from, claim));
         self.peers.hear(from);
         self.learn_leaders(&request.leaders, None);
         self.divergence.learn_notes(from, &request.notes);
@@ -216,6 +218,7 @@ impl Announcements {
             sentinel_port: Some(introductions.own_port()),
             server_hex: self.local.identity().server_hex,
             wall_ms: self.local.wall_ms(),
+            moved: self.addresses.moved(),
             disk_full: self.resources.is_disk_full(),
             memory_short: self.resources.room().memory_short,
         })

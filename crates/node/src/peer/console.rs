@@ -4,6 +4,7 @@ use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use crate::peer::rpc::{Answer, Call, CallError};
+use futures::future::BoxFuture;
 use kvorum_cluster::ServerId;
 use kvorum_proto::admin as rpc;
 use std::sync::{Arc, OnceLock};
@@ -13,6 +14,9 @@ use std::time::Duration;
 pub trait AnswersConsole: Send + Sync {
     /// Answers a question.
     fn answer(&self, question: &str) -> String;
+
+    /// The present problems of the cluster; `None` when they are not known.
+    fn problems(&self) -> BoxFuture<'_, Option<Vec<serde_json::Value>>>;
 }
 
 /// Asks the consoles of the other servers, and answers them.
@@ -31,6 +35,11 @@ impl Console {
     /// Sets what answers the console's questions of other servers. Only the first call has an effect.
     pub(crate) fn answer_console(&self, host: Arc<dyn AnswersConsole>) {
         let _ = self.handler.set(host);
+    }
+
+    /// The problems that this server's console names.
+    pub(crate) async fn problems(&self) -> Option<Vec<serde_json::Value>> {
+        self.handler.get()?.problems().await
     }
 
     /// Asks the console of another server.

@@ -58,7 +58,7 @@ impl Forwarder {
         &self,
         shard: ShardId,
         database: u16,
-        protocol: u32,
+        ForwardedClient { protocol, user }: ForwardedClient,
         batch: Batch,
     ) -> Result<ForwardedReplies, ForwardError> {
         let Some(view) = self.views.current() else { return Err(ForwardError::NotLeader(batch)) };
@@ -79,6 +79,7 @@ impl Forwarder {
             replica: leader.id.0,
             database: database.into(),
             protocol,
+            user,
             untouching: !batch.touches(),
             commands: Bytes::copy_from_slice(batch.packed()),
         };
@@ -131,7 +132,10 @@ impl Forwarder {
         batch.leave_untouched(request.untouching);
         // A server forwards a batch when its client has all earlier replies.
         batch.comes_next();
-        let outcome = match host.run(shard, batch, request.protocol).await {
+        let outcome = match host
+            .run(shard, batch, ForwardedClient { protocol: request.protocol, user: request.user })
+            .await
+        {
             Ok(replies) => Some(Outcome::Replies(replies.into())),
             Err(ForwardError::NotLeader(_)) => Some(Outcome::NotLeader(true)),
             Err(ForwardError::NotTaken(_)) => None,
@@ -144,14 +148,23 @@ impl Forwarder {
 
 /// Runs batches that other servers forward.
 pub trait RunsForwarded: Send + Sync {
-    /// Runs a batch on a shard of this server and returns its replies in this version of RESP. Returns a definite error
+    /// Runs a batch on a shard of this server and returns its replies. Returns a definite error
     /// only when no command ran.
     fn run(
         &self,
         shard: Shard,
         batch: Batch,
-        protocol: u32,
+        client: ForwardedClient,
     ) -> BoxFuture<'static, Result<ForwardedReplies, ForwardError>>;
+}
+
+/// The client whose batch is forwarded.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ForwardedClient {
+    /// Its version of RESP.
+    pub protocol: u32,
+    /// The name and the rules of its user, for the commands that its scripts call; empty when they need no check.
+    pub user: Vec<String>,
 }
 
 /// All replies of a batch.

@@ -3,11 +3,11 @@
 use crate::config::NodeConfig;
 use kvorum_cluster::{ServerId, Topology};
 use kvorum_proto::peer::Relay;
-use kvorum_raft::{Connector, TcpConfig, open_relay};
+use kvorum_raft::{AddressBook, Connector, TcpConfig, open_relay};
+use kvorum_tls::Stream;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
-use tokio::net::TcpStream;
 
 /// The two ends of a client's connection.
 #[derive(Clone, Copy, Debug)]
@@ -16,21 +16,24 @@ pub struct ClientAddresses {
     pub client: SocketAddr,
     /// The port that it connected to.
     pub local: SocketAddr,
+    /// Whether TLS protects the way between them.
+    pub is_encrypted: bool,
 }
 
 /// Takes a client from another server. It writes [`RELAY_TAKEN`](crate::RELAY_TAKEN), or drops the stream.
-pub(crate) type TakesRelays = Box<dyn Fn(TcpStream, ClientAddresses) + Send + Sync>;
+pub(crate) type TakesRelays = Box<dyn Fn(Stream, ClientAddresses) + Send + Sync>;
 
 /// Opens relays to other servers, and passes on those that arrive.
 pub(crate) struct Relays {
     connector: Connector,
+    book: AddressBook,
     pub(crate) handler: OnceLock<TakesRelays>,
 }
 
 impl Relays {
     pub(crate) fn new(config: &NodeConfig) -> Relays {
-        let connector = Connector::new(TcpConfig::default().connect_timeout, config.peer_addresses.clone());
-        Relays { connector, handler: OnceLock::new() }
+        let connector = config.connector(TcpConfig::default().connect_timeout);
+        Relays { connector, book: config.address_book.clone(), handler: OnceLock::new() }
     }
 
     pub(crate) async fn open(
@@ -38,25 +41,27 @@ impl Relays {
         topology: &Topology,
         server: ServerId,
         addresses: ClientAddresses,
-    ) -> io::Result<TcpStream> {
+    ) -> io::Result<Stream> {
         let server = topology.server(server).ok_or(io::ErrorKind::NotFound)?;
-        let mut stream = self.connector.connect(&server.peer_addr()).await?;
+        let mut stream =
+            self.connector.connect(&self.book.address_of(server.id.0, &server.peer_addr())).await?;
         let relay = Relay {
             cluster: topology.cluster_id.clone(),
             client: addresses.client.to_string(),
             local: addresses.local.to_string(),
+            is_encrypted: addresses.is_encrypted,
         };
         open_relay(&mut stream, &relay).await?;
         Ok(stream)
     }
 
     /// Passes a relay to the handler, unless it is meant for another cluster.
-    pub(crate) fn accept(&self, topology: &Topology, stream: TcpStream, relay: &Relay) {
+    pub(crate) fn accept(&self, topology: &Topology, stream: Stream, relay: &Relay) {
         if relay.cluster == topology.cluster_id
             && let (Ok(client), Ok(local), Some(take)) =
                 (relay.client.parse(), relay.local.parse(), self.handler.get())
         {
-            take(stream, ClientAddresses { client, local });
+            take(stream, ClientAddresses { client, local, is_encrypted: relay.is_encrypted });
         }
     }
 }

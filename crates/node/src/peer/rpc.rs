@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::ServerId;
 use kvorum_proto::admin::{self as rpc, admin_client};
-use kvorum_raft::Connector;
+use kvorum_raft::{AddressBook, Connector};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -162,12 +162,13 @@ impl http_body::Body for CancellableBody {
 /// Sends requests over gRPC, on one connection to each server. The host name is resolved again for each new connection.
 pub(crate) struct GrpcPeerRpc {
     connector: Connector,
+    book: AddressBook,
     channels: Arc<Mutex<BTreeMap<ServerId, (String, Channel)>>>,
 }
 
 impl GrpcPeerRpc {
-    pub(crate) fn new(connector: Connector) -> GrpcPeerRpc {
-        GrpcPeerRpc { connector, channels: Arc::default() }
+    pub(crate) fn new(connector: Connector, book: AddressBook) -> GrpcPeerRpc {
+        GrpcPeerRpc { connector, book, channels: Arc::default() }
     }
 
     fn channel(&self, to: ServerId, addr: &str) -> Result<Channel, String> {
@@ -192,7 +193,7 @@ impl PeerRpc for GrpcPeerRpc {
         call: Call,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Answer, CallError>> {
-        let channel = self.channel(to, addr);
+        let channel = self.channel(to, &self.book.address_of(to.0, addr));
         let channels = Arc::clone(&self.channels);
         let cancellation = Cancellation::default();
         let shared = cancellation.clone();
@@ -265,7 +266,7 @@ mod tests {
     use tokio::io::AsyncReadExt;
 
     fn peer_rpc() -> GrpcPeerRpc {
-        GrpcPeerRpc::new(Connector::new(Duration::from_secs(5), BTreeMap::new()))
+        GrpcPeerRpc::new(Connector::new(Duration::from_secs(5), BTreeMap::new()), AddressBook::default())
     }
 
     async fn call(peer_rpc: &GrpcPeerRpc, addr: &str) -> CallError {

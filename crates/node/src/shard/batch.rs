@@ -24,6 +24,9 @@ pub trait ReplySink: Sink + Any + Send {
     fn draft(&self) -> Box<dyn ReplySink>;
     /// Takes over the reply in a [draft](ReplySink::draft), and everything else that its command has passed to it.
     fn append_draft(&mut self, draft: Box<dyn ReplySink>);
+    /// The commands have run: sends the messages that they have published. Before each, `notify` gets the number of its entry's changes that
+    /// come first.
+    fn send_messages(&mut self, _notify: &mut dyn FnMut(usize)) {}
     /// A command gets BUSY when a script has kept the shard's writes waiting for this long.
     fn busy_after(&self) -> Duration {
         Duration::MAX
@@ -154,7 +157,7 @@ impl Batch {
     }
 
     /// Whether a command runs or compiles Lua.
-    pub(crate) fn runs_lua(&self) -> bool {
+    pub fn runs_lua(&self) -> bool {
         self.runs_lua
     }
 
@@ -276,7 +279,20 @@ impl Batch {
     }
 
     /// The commands in the order of [`push`](Batch::push). The server routes them again when a shard returns the batch.
-    pub fn commands(&self) -> impl Iterator<Item = (&'static Command, ArgVec<'_>)> {
-        self.iter().map(|item| (item.command, item.argv().expect("a batch holds what it packed itself")))
+    pub fn commands(&self) -> impl Iterator<Item = (&'static Command, u16, ArgVec<'_>)> {
+        self.commands_from(0)
+    }
+
+    /// The same without the first `n` commands. Each comes with its database.
+    pub fn commands_from(&self, n: usize) -> impl Iterator<Item = (&'static Command, u16, ArgVec<'_>)> {
+        let items = (n..self.len()).map(|n| self.item(n));
+        items.map(|item| (item.command, item.db, item.argv().expect("a batch holds what it packed itself")))
+    }
+
+    /// Keeps the first `n` commands. The others must be reads without scripts.
+    pub fn truncate(&mut self, n: usize) {
+        debug_assert!(self.items[n..].iter().all(|item| item.command.is_read() && !item.runs_lua));
+        self.items.truncate(n);
+        self.packed.truncate(self.items.last().map_or(0, |item| item.end));
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod batch;
 pub(crate) mod blocked;
 pub(crate) mod clock;
 mod lock;
+pub(crate) mod memory;
 pub(crate) mod proposer;
 mod scripts;
 pub(crate) mod state;
@@ -13,6 +14,7 @@ pub(crate) mod testing;
 
 use crate::config::{NodeConfig, ReadMode};
 use crate::shard::batch::{Batch, ReplySink};
+use crate::shard::memory::{Allowed, Occupancy};
 use crate::shard::proposer::cancellation::Cancellation;
 use crate::shard::proposer::concurrency::Concurrency;
 use crate::shard::proposer::{
@@ -24,6 +26,7 @@ use kvorum_cluster::{Note, ReplicaId, ServerId, ShardId, ShardMachine, Topology}
 use kvorum_keyspace::{NullSink, Slot, command::blocking};
 use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -197,6 +200,11 @@ impl Shard {
         &self.0.group
     }
 
+    /// On a leader: how long ago it sent the last request that each other replica has answered in this term.
+    pub fn member_ages(&self) -> BTreeMap<u64, Duration> {
+        self.0.group.member_ages()
+    }
+
     /// Whether this replica serves and a majority has confirmed lately that it leads. Only then is it announced as the leader that serves.
     pub fn serves_for_sure(&self) -> bool {
         self.serves() && self.holds_lease()
@@ -227,15 +235,19 @@ impl Shard {
         self.0.replica.used_bytes()
     }
 
-    /// Sets what `server-memory` allows the shard.
-    pub(crate) fn limit_memory(&self, ceiling: u64, room: u64) {
-        self.0.replica.limit_memory(ceiling, room);
+    /// Whether the data are above `maxmemory`, so that commands which may grow them are refused.
+    pub fn is_full(&self) -> bool {
+        self.used_bytes() > self.0.replica.budget().max_memory
     }
 
-    /// The size above which the data do not grow, by `maxmemory` or `server-memory`.
-    pub fn memory_limit(&self) -> Option<u64> {
-        let budget = self.0.replica.budget();
-        Some(budget.max_memory.min(budget.ceiling)).filter(|limit| *limit < u64::MAX)
+    /// Sets what `server-memory` allows the shard.
+    pub(crate) fn limit_memory(&self, allowed: Allowed) {
+        self.0.replica.memory.allow(allowed);
+    }
+
+    /// The data beside their limit.
+    pub fn occupancy(&self) -> Occupancy {
+        self.0.replica.occupancy()
     }
 
     /// Whether this replica has applied an entry of this term.

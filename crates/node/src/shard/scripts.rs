@@ -93,8 +93,7 @@ pub(crate) enum Place {
 
 /// Whether a command ends running functions (`Some(true)`) or scripts (`Some(false)`).
 pub(crate) fn kills(command: &Command) -> Option<bool> {
-    let kills_function = command.flags.has(Flags::KILLS_FUNCTION);
-    (kills_function || command.flags.has(Flags::KILLS_SCRIPT)).then_some(kills_function)
+    command.kills_scripts().then(|| command.flags.has(Flags::KILLS_FUNCTION))
 }
 
 fn busy(is_function: bool) -> &'static str {

@@ -130,6 +130,8 @@ impl RaftTypeConfig for Types {
 pub(crate) struct Data {
     pub(crate) payload: Bytes,
     pub(crate) local: Option<Local>,
+    /// Tells the proposer where the entry is appended.
+    pub(crate) placement: Option<crate::group::proposal::Placement>,
 }
 
 impl fmt::Debug for Data {
@@ -175,7 +177,9 @@ pub(crate) fn entry(record: Record) -> Result<EntryOf<Types>, Malformed> {
     let log_id = log_id(record.position());
     let payload = match Payload::decode(&record.payload)? {
         Payload::Blank => EntryPayload::Blank,
-        Payload::Data(_) => EntryPayload::Normal(Data { payload: record.payload, local: record.local }),
+        Payload::Data(_) => {
+            EntryPayload::Normal(Data { payload: record.payload, local: record.local, placement: None })
+        }
         Payload::Members(members) => EntryPayload::Membership(membership(&members)?),
     };
     Ok(openraft::Entry { log_id, payload })
@@ -184,7 +188,12 @@ pub(crate) fn entry(record: Record) -> Result<EntryOf<Types>, Malformed> {
 pub(crate) fn record(entry: EntryOf<Types>) -> Record {
     let (payload, local) = match entry.payload {
         EntryPayload::Blank => (blank_payload(), None),
-        EntryPayload::Normal(Data { payload, local }) => (payload, local),
+        EntryPayload::Normal(Data { payload, local, placement }) => {
+            if let Some(placement) = placement {
+                let _ = placement.set(position(entry.log_id));
+            }
+            (payload, local)
+        }
         EntryPayload::Membership(membership) => {
             let members = Arc::new(membership.nodes().map(|(id, member)| (*id, member.clone())).collect());
             (members_payload(&Membership { voters: membership.get_joint_config().clone(), members }), None)

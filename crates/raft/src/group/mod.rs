@@ -1,14 +1,12 @@
 //! One replica of a group: propose entries, read, watch the status, transfer the leadership.
 
 pub(crate) mod membership;
+pub(crate) mod proposal;
 
-use crate::types::status::{GroupStats, Position, ProposeError, Role, Status};
+use crate::types::status::{GroupStats, ProposeError, Role, Status};
 use std::{
     collections::BTreeMap,
-    future::Future,
-    pin::Pin,
     sync::{Arc, atomic::Ordering},
-    task::{Context, Poll},
     time::Duration,
 };
 
@@ -20,29 +18,14 @@ use tokio::{sync::watch, task::AbortHandle};
 use crate::{
     engine::types::Data,
     lease::NotLeased,
-    replica::{Outcome, RaftNode, State, heartbeats, outcome},
+    replica::{RaftNode, State, heartbeats},
     snapshot::{Managed, SnapshotError, SnapshotStats, Snapshots},
     transport::{ENTRY_BYTES, Inbound},
     types::{Member, data_payload},
     wal::{GroupId, Local, SyncMode},
 };
 
-/// An accepted proposal. The future completes when the entry is applied on this replica, or when the proposal has failed. That
-/// may take as long as the group has no majority.
-#[derive(Debug)]
-#[must_use = "the outcome comes when this is awaited"]
-pub struct Proposal(Result<Outcome, ProposeError>);
-
-impl Future for Proposal {
-    type Output = Result<Position, ProposeError>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        match &mut self.0 {
-            Ok(waiting) => Pin::new(waiting).poll(cx).map(|result| outcome(result.ok())),
-            Err(refused) => Poll::Ready(Err(refused.clone())),
-        }
-    }
-}
+pub use proposal::Proposal;
 
 /// Why the majority did not confirm a read. No data was read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -181,7 +164,9 @@ impl Group {
         if data.len() >= ENTRY_BYTES {
             return Err(ProposeError::TooLarge { bytes: data.len() });
         }
-        Ok(Proposal(self.inner().propose(Data { payload: data_payload(data), local }).await))
+        let placement = proposal::Placement::default();
+        let data = Data { payload: data_payload(data), local, placement: Some(Arc::clone(&placement)) };
+        Ok(Proposal::new(self.inner().propose(data).await, placement, &self.inner().shared))
     }
 
     /// Whether a read of the machine's state is linearizable right now: this replica leads, has applied the first entry of its

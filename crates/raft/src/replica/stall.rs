@@ -6,7 +6,7 @@
 //! [`RaftTiming::stall_ms`] and have not even arrived there, the leader asks a follower to start an election. This is Raft's
 //! leadership transfer with one difference: the follower need not have the whole log, because it cannot get it from this leader.
 //! Voters that have no more entries than the follower elect it. Entries that no majority has may be lost, as in every election,
-//! and their proposals end as [`Lost`](crate::ProposeError::Lost).
+//! and their proposals fail.
 //!
 //! The leader stays when another leader would do no better: when the entries have arrived and wait for slow disks, when the
 //! followers' logs grow slowly, and when it hears no follower that could be elected. If the next leaders are stuck, too, each

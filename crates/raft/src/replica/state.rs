@@ -14,6 +14,7 @@ use std::{
 
 use super::Parts;
 use crate::{
+    group::proposal::Exclusion,
     lease::Standing,
     types::{
         Membership, Payload, StoredMembership, Vote, admits, is_membership,
@@ -38,6 +39,8 @@ pub(crate) struct State {
     applied: u64,
     /// The term of the last applied entry.
     applied_term: Option<u64>,
+    /// Entries before this one may have come with a snapshot.
+    installed: u64,
     /// The standing that the lease knows: term, whether the first entry of that term is applied, and index of the membership.
     stood: Option<(u64, bool, u64)>,
     recovery: Recovery,
@@ -120,6 +123,7 @@ impl State {
             committed: applied,
             applied,
             applied_term: begin.applied.map(|applied| applied.term),
+            installed: applied,
             stood: None,
             recovery: if next > 0 { Recovery::Unknown { end: next } } else { Recovery::Done },
             matched: BTreeMap::new(),
@@ -318,9 +322,21 @@ impl State {
         }
     }
 
+    /// Whether the applied entries rule out that this one is ever committed.
+    pub(crate) fn excludes(&self, entry: Position) -> Exclusion {
+        if self.applied <= entry.index {
+            if self.applied_term > Some(entry.term) { Exclusion::ByLaterTerm } else { Exclusion::Undecided }
+        } else if self.installed <= entry.index {
+            Exclusion::ByEntry
+        } else {
+            Exclusion::Unknown
+        }
+    }
+
     /// The state of a leader's snapshot has taken the place of this replica's. Its last entry is `last`.
     pub(crate) fn installed(&mut self, last: Position, membership: StoredMembership) {
         self.next = self.next.max(last.index + 1);
+        self.installed = last.index + 1;
         if self.commit(last.index + 1).is_ok() {
             self.memberships.committed = membership;
         }

@@ -21,13 +21,26 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use hyper_util::rt::TokioIo;
+use kvorum_tls::{PeerTls, Stream};
 use parking_lot::Mutex;
 use tokio::{net::TcpStream, time::Instant};
 use tonic::transport::Uri;
 
 /// Connects to servers by their announced addresses. Clones share the results of look-ups.
 #[derive(Clone)]
-pub struct Connector(Arc<Inner>);
+pub struct Connector(Arc<Inner>, Security);
+
+/// Whether connections have TLS.
+#[derive(Clone)]
+enum Security {
+    Plain,
+    /// Where the other server has it, or this one requires it.
+    Preferred(Arc<PeerTls>),
+    Always(Arc<PeerTls>),
+}
+
+/// Longest wait for a handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Inner {
     timeout: Duration,
@@ -61,14 +74,50 @@ impl Connector {
         addresses: BTreeMap<String, String>,
         lookup: impl Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync + 'static,
     ) -> Connector {
-        Connector(Arc::new(Inner { timeout, addresses, lookup: Box::new(lookup), names: Mutex::default() }))
+        Connector(
+            Arc::new(Inner { timeout, addresses, lookup: Box::new(lookup), names: Mutex::default() }),
+            Security::Plain,
+        )
+    }
+
+    /// Tries TLS first, if there are credentials. Until TLS is required, a server that speaks none gets a plain connection.
+    #[must_use]
+    pub fn preferring(self, tls: Option<Arc<PeerTls>>) -> Connector {
+        Connector(self.0, tls.map_or(Security::Plain, Security::Preferred))
+    }
+
+    /// Connects only with TLS.
+    #[must_use]
+    pub fn requiring(self, tls: Arc<PeerTls>) -> Connector {
+        Connector(self.0, Security::Always(tls))
+    }
+
+    /// Whether it has credentials.
+    pub fn has_tls(&self) -> bool {
+        !matches!(self.1, Security::Plain)
     }
 
     /// Connects to the server that announces `addr`.
     ///
     /// # Errors
-    /// The error of the look-up or of the last address tried, or a time-out.
-    pub async fn connect(&self, addr: &str) -> io::Result<TcpStream> {
+    /// The error of the look-up, of the last address tried or of the handshake, or a time-out.
+    pub async fn connect(&self, addr: &str) -> io::Result<Stream> {
+        let tcp = self.dial(addr).await?;
+        let (tls, may_be_plain) = match &self.1 {
+            Security::Plain => return Ok(Stream::plain(tcp)),
+            Security::Preferred(tls) => (tls, !tls.is_required()),
+            Security::Always(tls) => (tls, false),
+        };
+        let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
+        match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.connect(tcp, host)).await? {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported && may_be_plain => {
+                Ok(tls.tolerate(self.dial(addr).await?))
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn dial(&self, addr: &str) -> io::Result<TcpStream> {
         let addr = self.0.addresses.get(addr).map_or(addr, String::as_str);
         let deadline = Instant::now() + self.0.timeout;
         let addresses = self.resolve(addr).await?;
@@ -136,9 +185,9 @@ impl fmt::Debug for Connector {
 
 /// tonic calls this whenever it needs a connection.
 impl tower_service::Service<Uri> for Connector {
-    type Response = TokioIo<TcpStream>;
+    type Response = TokioIo<Stream>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<TcpStream>>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Stream>>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -186,7 +235,7 @@ mod tests {
         let (connector, addresses, asked) = connector();
         for (turn, address) in [first, second, first].into_iter().enumerate() {
             *addresses.lock() = vec![address];
-            assert_eq!(connector.connect("name:1").await.unwrap().peer_addr().unwrap(), address);
+            assert_eq!(connector.connect("name:1").await.unwrap().tcp().peer_addr().unwrap(), address);
             assert_eq!(asked.load(Ordering::SeqCst), turn + 1);
         }
     }
@@ -215,7 +264,7 @@ mod tests {
         connector.connect("name:1").await.unwrap();
         addresses.lock().clear();
         let stream = connector.connect("name:1").await.unwrap();
-        assert_eq!(stream.peer_addr().unwrap(), address);
+        assert_eq!(stream.tcp().peer_addr().unwrap(), address);
     }
 
     #[tokio::test]
@@ -225,7 +274,7 @@ mod tests {
         let (_listener, address) = listener().await;
         let (connector, addresses, _) = connector();
         *addresses.lock() = vec![closed, address];
-        assert_eq!(connector.connect("name:1").await.unwrap().peer_addr().unwrap(), address);
+        assert_eq!(connector.connect("name:1").await.unwrap().tcp().peer_addr().unwrap(), address);
     }
 
     #[tokio::test]
@@ -233,7 +282,7 @@ mod tests {
         let (_listener, address) = listener().await;
         let addresses = BTreeMap::from([("announced:7198".to_owned(), address.to_string())]);
         let connector = Connector::new(TIMEOUT, addresses);
-        assert_eq!(connector.connect("announced:7198").await.unwrap().peer_addr().unwrap(), address);
+        assert_eq!(connector.connect("announced:7198").await.unwrap().tcp().peer_addr().unwrap(), address);
     }
 
     #[tokio::test]

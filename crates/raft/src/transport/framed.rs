@@ -9,15 +9,12 @@ use std::{io, sync::Arc, time::Duration};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use kvorum_proto::peer::{Open, Opened, open::Lane};
+use kvorum_tls::{ReadHalf, Stream, WriteHalf};
 use parking_lot::Mutex;
 use prost::Message;
 use rustix::net::Shutdown;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{
-        TcpStream,
-        tcp::{OwnedReadHalf, OwnedWriteHalf},
-    },
     runtime::Handle,
     sync::Notify,
     time::{Instant, MissedTickBehavior},
@@ -39,14 +36,14 @@ const READ_BYTES: usize = 64 << 10;
 const QUEUE_BYTES: usize = 1 << 20;
 
 /// Longest wait for the first messages of a connection.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval at which each side sends a sign of life if it has sent nothing else. The connection ends when the other
 /// side is silent for more than `SILENT_TIMES` of these intervals.
 const SIGN_OF_LIFE: Duration = Duration::from_millis(500);
 const SILENT_TIMES: u32 = 3;
 
-type Reader = FramedRead<OwnedReadHalf, LengthDelimitedCodec>;
+type Reader = FramedRead<ReadHalf, LengthDelimitedCodec>;
 
 /// A connection whose greetings have been exchanged.
 pub(super) struct Connection {
@@ -59,7 +56,7 @@ pub(super) struct Connection {
 pub(super) struct Outbox(Arc<StreamState>);
 
 struct StreamState {
-    socket: OwnedWriteHalf,
+    socket: WriteHalf,
     sending: Mutex<Sending>,
     /// Wakes the connection's task, because there is something to write or the connection is over.
     work: Notify,
@@ -77,7 +74,7 @@ struct Sending {
 }
 
 /// Opens a connection on a stream: sends the greeting and waits for the server's answer.
-pub(super) async fn open(mut stream: TcpStream, open: &Open) -> Result<(Connection, Opened), String> {
+pub(super) async fn open(mut stream: Stream, open: &Open) -> Result<(Connection, Opened), String> {
     let mut greeting = BytesMut::from(&MAGIC[..]);
     put(open, &mut greeting);
     stream.write_all(&greeting).await.map_err(|error| error.to_string())?;
@@ -92,7 +89,7 @@ pub(super) enum Kind {
 }
 
 /// The kind of an accepted stream. No byte of the stream is consumed. Fails if it has none, or does not show it in time.
-pub(super) async fn kind_of(stream: &TcpStream) -> io::Result<Kind> {
+pub(super) async fn kind_of(stream: &mut Stream) -> io::Result<Kind> {
     const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let looking = async {
         let mut first = [0; PREFACE.len()];
@@ -102,6 +99,8 @@ pub(super) async fn kind_of(stream: &TcpStream) -> io::Result<Kind> {
                 [byte, ..] if *byte == MAGIC[0] => return Ok(Kind::Framed),
                 [byte, ..] if *byte == relay::MAGIC[0] => return Ok(Kind::Relay),
                 whole if whole == PREFACE => return Ok(Kind::Grpc),
+                // A peer that has proved itself need not fit its preface into one record.
+                [byte, ..] if *byte == PREFACE[0] && stream.is_encrypted() => return Ok(Kind::Grpc),
                 // A peek does not wait for more bytes.
                 part if bytes > 0 && PREFACE.starts_with(part) => {
                     tokio::time::sleep(GREETING_TIMEOUT / 20).await
@@ -116,7 +115,7 @@ pub(super) async fn kind_of(stream: &TcpStream) -> io::Result<Kind> {
 /// Reads the greeting of a stream of [`Kind::Framed`], and answers it with the result of `evaluate`, which may be a
 /// refusal.
 pub(super) async fn accept(
-    mut stream: TcpStream,
+    mut stream: Stream,
     evaluate: impl FnOnce(&Open) -> Opened,
 ) -> Result<(Connection, Open), String> {
     let mut magic = [0; MAGIC.len()];
@@ -137,7 +136,7 @@ pub(super) async fn accept(
 }
 
 impl Connection {
-    fn new(stream: TcpStream) -> Connection {
+    fn new(stream: Stream) -> Connection {
         let (read, socket) = stream.into_split();
         let codec = LengthDelimitedCodec::builder()
             .length_field_type::<u32>()
@@ -178,9 +177,9 @@ impl Connection {
         }
         let shared =
             Arc::into_inner(self.outbox.0).ok_or_else(|| io::Error::other("somebody writes already"))?;
-        let stream = self.reader.into_inner().reunite(shared.socket).map_err(io::Error::other)?.into_std()?;
+        let stream = self.reader.into_inner().reunite(shared.socket)?.park()?;
         let _there = runtime.enter();
-        Ok(Connection::new(TcpStream::from_std(stream)?))
+        Ok(Connection::new(stream.resume()?))
     }
 
     /// Passes each message that arrives to `take` until the connection is over. An error of `take` ends the connection,
@@ -294,7 +293,7 @@ impl Outbox {
                 self.0.work.notified().await;
                 continue;
             }
-            if let Err(error) = self.0.socket.writable().await {
+            if let Err(error) = self.0.socket.tcp().writable().await {
                 return error.to_string();
             }
             let mut sending = self.0.sending.lock();
@@ -318,7 +317,7 @@ impl Outbox {
         self.0.sending.lock().over = true;
         self.0.room.notify_waiters();
         // The socket closes only when the last clone is dropped, but the peer should learn of the end now.
-        let _ = rustix::net::shutdown(self.0.socket.as_ref(), Shutdown::Both);
+        let _ = rustix::net::shutdown(self.0.socket.tcp(), Shutdown::Both);
     }
 }
 
@@ -335,7 +334,10 @@ fn put(message: &impl Message, buffer: &mut BytesMut) {
 #[cfg(test)]
 mod tests {
     use kvorum_proto::peer::{Frame, frame::Content};
-    use tokio::{net::TcpListener, sync::mpsc};
+    use tokio::{
+        net::{TcpListener, TcpStream},
+        sync::mpsc,
+    };
 
     use super::*;
 
@@ -345,9 +347,9 @@ mod tests {
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let cluster = "c".to_owned();
         let greeting = Open { lane: Lane::Append.into(), cluster, from: 1, to: 2, ..Open::default() };
-        let opening = tokio::spawn(async move { open(stream, &greeting).await });
-        let (accepted, _) = listener.accept().await.unwrap();
-        assert!(matches!(kind_of(&accepted).await, Ok(Kind::Framed)));
+        let opening = tokio::spawn(async move { open(Stream::plain(stream), &greeting).await });
+        let mut accepted = Stream::plain(listener.accept().await.unwrap().0);
+        assert!(matches!(kind_of(&mut accepted).await, Ok(Kind::Framed)));
         let (accepted, open) = accept(accepted, |open| {
             assert_eq!((open.cluster.as_str(), open.from, open.to), ("c", 1, 2));
             Opened::default()

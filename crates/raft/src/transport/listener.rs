@@ -1,32 +1,45 @@
 //! Accepts the connections of the peer port, and limits how many files strangers can take there.
 //!
 //! Contract: a connection that does not greet within seconds is closed. When too many have not greeted yet, the oldest one makes room, so
-//! that a peer always gets in. gRPC connections beyond their limit are closed at once.
+//! that a peer always gets in. gRPC connections beyond their limit are closed at once. Once TLS is required, a connection without
+//! it gets a refusal and nothing else.
 
 use std::{
     collections::VecDeque,
     io,
+    net::SocketAddr,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
-use futures::Stream;
-use kvorum_proto::peer::{Open, Relay};
+use kvorum_proto::peer::{Open, Opened, Relay};
+use kvorum_tls::{PeerTls, Stream, begins_handshake};
 use rustix::process::{Resource, getrlimit};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore},
     task::{AbortHandle, JoinSet},
+    time::{Instant, timeout},
 };
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-use super::{Inbound, framed, framed::Kind, relay, tcp::receive};
+use super::{
+    Inbound, framed,
+    framed::{GREETING_TIMEOUT, Kind},
+    relay,
+    tcp::receive,
+};
 
 /// Pause after a connection could not be accepted, for example because no file descriptor was free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// How often the log reports that a connection has not proved itself.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
+
+const NEEDS_TLS: &str = "this peer port requires TLS: the other side needs the cluster's secret";
 
 /// Most files that the peer port takes beside the byte streams of peers. Half of them are for connections that have not greeted yet, and half
 /// for gRPC.
@@ -47,13 +60,22 @@ pub struct PeerIncoming {
     /// Limit of the connections that have not greeted yet, and of those for gRPC.
     most: usize,
     grpc: Arc<Semaphore>,
-    on_relay: Box<dyn Fn(TcpStream, Relay) + Send>,
+    on_relay: Box<dyn Fn(Stream, Relay) + Send>,
+    tls: Option<Arc<PeerTls>>,
+    /// When the log last reported a refusal.
+    warned: Option<Instant>,
 }
 
 enum Greeted {
-    Stream { connection: framed::Connection, open: Open, unknown: bool },
-    Grpc(TcpStream),
-    Relay(TcpStream, Relay),
+    Stream {
+        connection: framed::Connection,
+        open: Open,
+        unknown: bool,
+    },
+    Grpc(Stream),
+    Relay(Stream, Relay),
+    /// The other side has not proved itself, for this reason.
+    Stranger(SocketAddr, String),
 }
 
 impl PeerIncoming {
@@ -68,17 +90,25 @@ impl PeerIncoming {
             most,
             grpc: Arc::new(Semaphore::new(most)),
             on_relay: Box::new(|_, _| ()),
+            tls: None,
+            warned: None,
         }
+    }
+
+    /// Sets the credentials of this server. Without them, the port speaks no TLS.
+    #[must_use]
+    pub fn with_tls(self, tls: Option<Arc<PeerTls>>) -> PeerIncoming {
+        PeerIncoming { tls, ..self }
     }
 
     /// Sets what takes the connections that carry a client. Without it, they are closed.
     #[must_use]
-    pub fn on_relay(self, take: impl Fn(TcpStream, Relay) + Send + 'static) -> PeerIncoming {
+    pub fn on_relay(self, take: impl Fn(Stream, Relay) + Send + 'static) -> PeerIncoming {
         PeerIncoming { on_relay: Box::new(take), ..self }
     }
 
     /// The stream of connections for tonic.
-    pub fn into_stream(self) -> impl Stream<Item = io::Result<GrpcStream>> + Send {
+    pub fn into_stream(self) -> impl futures::Stream<Item = io::Result<GrpcStream>> + Send {
         futures::stream::unfold(self, |mut incoming| async move {
             let stream = incoming.next().await;
             Some((Ok(stream), incoming))
@@ -98,6 +128,12 @@ impl PeerIncoming {
                         Err(_) => tracing::debug!(most = self.most, "too many gRPC connections: one is closed"),
                     },
                     Ok(Some(Greeted::Relay(stream, relay))) => (self.on_relay)(stream, relay),
+                    Ok(Some(Greeted::Stranger(from, reason))) => {
+                        if self.warned.is_none_or(|at| at.elapsed() >= REFUSAL_INTERVAL) {
+                            self.warned = Some(Instant::now());
+                            tracing::warn!(%from, reason, "a connection to the peer port is refused");
+                        }
+                    }
                     Ok(None) | Err(_) => {}
                 },
                 Some(_) = self.streams.join_next() => {}
@@ -123,15 +159,36 @@ impl PeerIncoming {
         {
             oldest.abort();
         }
-        self.oldest_first.push_back(self.greeting.spawn(greet(stream, self.inbound.clone())));
+        self.oldest_first.push_back(self.greeting.spawn(greet(
+            stream,
+            self.tls.clone(),
+            self.inbound.clone(),
+        )));
     }
 }
 
 /// Finds out what kind of connection this is. `None` when it is refused.
-async fn greet(mut stream: TcpStream, inbound: Inbound) -> Option<Greeted> {
+async fn greet(tcp: TcpStream, tls: Option<Arc<PeerTls>>, inbound: Inbound) -> Option<Greeted> {
     // Fails if the connection is already gone.
-    let _ = stream.set_nodelay(true);
-    match framed::kind_of(&stream).await.ok()? {
+    let _ = tcp.set_nodelay(true);
+    let from = tcp.peer_addr().ok()?;
+    let mut stream = match tls {
+        None => Stream::plain(tcp),
+        Some(tls) if timeout(GREETING_TIMEOUT, begins_handshake(&tcp)).await.ok()?.ok()? => {
+            match timeout(GREETING_TIMEOUT, tls.accept(tcp)).await.unwrap_or_else(|late| Err(late.into())) {
+                Ok(stream) => stream,
+                Err(error) => return Some(Greeted::Stranger(from, error.to_string())),
+            }
+        }
+        Some(tls) if tls.is_required() => {
+            // Only a server understands the reason. Other connections fail at their first bytes.
+            let refusal = Opened { refused: NEEDS_TLS.to_owned(), ..Opened::default() };
+            let _ = framed::accept(Stream::plain(tcp), |_| refusal).await;
+            return Some(Greeted::Stranger(from, NEEDS_TLS.to_owned()));
+        }
+        Some(tls) => tls.tolerate(tcp),
+    };
+    match framed::kind_of(&mut stream).await.ok()? {
         Kind::Grpc => return Some(Greeted::Grpc(stream)),
         Kind::Relay => {
             return relay::accept(&mut stream).await.ok().map(|relay| Greeted::Relay(stream, relay));
@@ -150,7 +207,7 @@ async fn greet(mut stream: TcpStream, inbound: Inbound) -> Option<Greeted> {
 
 /// A connection for gRPC. It counts against their limit until it is dropped.
 pub struct GrpcStream {
-    stream: TcpStream,
+    stream: Stream,
     _place: OwnedSemaphorePermit,
 }
 
@@ -158,7 +215,7 @@ impl Connected for GrpcStream {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
-        self.stream.connect_info()
+        self.stream.tcp().connect_info()
     }
 }
 

@@ -16,6 +16,7 @@
 //! [`TcpTransport`] is the real one. [`LocalNetwork`] connects hosts of one process and can cut them off from each
 //! other.
 
+mod book;
 mod connect;
 mod framed;
 mod inbound;
@@ -30,6 +31,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use kvorum_proto::{peer, raft};
 
+pub use book::AddressBook;
 pub use connect::Connector;
 pub use inbound::{Handshake, Identity, Inbound, MeetError, NoteTaker};
 pub use listener::{GrpcStream, PeerIncoming, peer_port_files};

@@ -3,11 +3,9 @@
 use std::{io, time::Duration};
 
 use kvorum_proto::peer::Relay;
+use kvorum_tls::Stream;
 use prost::Message;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The first bytes of a connection; the last byte is the version.
 pub(super) const MAGIC: [u8; 8] = *b"CLIENT\x00\x01";
@@ -22,7 +20,7 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// When that server refuses the client, or does not answer in time.
-pub async fn open_relay(stream: &mut TcpStream, relay: &Relay) -> io::Result<()> {
+pub async fn open_relay(stream: &mut Stream, relay: &Relay) -> io::Result<()> {
     let message = relay.encode_to_vec();
     let greeting = [&MAGIC[..], &(message.len() as u32).to_le_bytes(), &message].concat();
     stream.write_all(&greeting).await?;
@@ -33,7 +31,7 @@ pub async fn open_relay(stream: &mut TcpStream, relay: &Relay) -> io::Result<()>
 }
 
 /// Reads the greeting of an accepted connection.
-pub(super) async fn accept(stream: &mut TcpStream) -> io::Result<Relay> {
+pub(super) async fn accept(stream: &mut Stream) -> io::Result<Relay> {
     let reading = async {
         let mut magic = [0; MAGIC.len()];
         stream.read_exact(&mut magic).await?;

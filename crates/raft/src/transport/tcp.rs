@@ -40,7 +40,7 @@ use tonic::{
 };
 
 use super::{
-    Answer, Append, Connector, FRAME_BYTES, Inbound, Link, LinkError, Replies, Transport,
+    AddressBook, Answer, Append, Connector, FRAME_BYTES, Inbound, Link, LinkError, Replies, Transport,
     framed::{self, Outbox},
 };
 
@@ -82,6 +82,7 @@ impl Default for TcpConfig {
 pub struct TcpTransport {
     config: TcpConfig,
     connector: Connector,
+    book: AddressBook,
     inbound: OnceLock<Inbound>,
     /// By server and address.
     links: Mutex<HashMap<(u64, String), Arc<TcpLink>>>,
@@ -96,7 +97,19 @@ impl TcpTransport {
 
     /// Like [`TcpTransport::new`], with the given connector. The connector's time-out applies, not the one in `config`.
     pub fn with_connector(config: TcpConfig, connector: Connector) -> TcpTransport {
-        TcpTransport { config, connector, inbound: OnceLock::new(), links: Mutex::default() }
+        TcpTransport {
+            config,
+            connector,
+            book: AddressBook::default(),
+            inbound: OnceLock::new(),
+            links: Mutex::default(),
+        }
+    }
+
+    /// Connects to servers at the addresses in this book, as far as it has them.
+    #[must_use]
+    pub fn with_book(self, book: AddressBook) -> TcpTransport {
+        TcpTransport { book, ..self }
     }
 }
 
@@ -119,6 +132,7 @@ impl Transport for TcpTransport {
             addr: addr.to_owned(),
             config: self.config.clone(),
             connector: self.connector.clone(),
+            book: self.book.clone(),
             inbound,
         };
         let link = Arc::new(TcpLink::open(target));
@@ -139,14 +153,19 @@ struct Target {
     addr: String,
     config: TcpConfig,
     connector: Connector,
+    book: AddressBook,
     inbound: Inbound,
 }
 
 impl Target {
+    fn current_addr(&self) -> String {
+        self.book.address_of(self.server, &self.addr)
+    }
+
     /// The tonic endpoint. It has no time-out for connecting, because the connector has one.
-    fn endpoint(&self) -> Result<Endpoint, tonic::transport::Error> {
+    fn endpoint(&self, addr: &str) -> Result<Endpoint, tonic::transport::Error> {
         let (interval, timeout) = self.config.keep_alive;
-        Ok(Endpoint::from_shared(format!("http://{}", self.addr))?
+        Ok(Endpoint::from_shared(format!("http://{addr}"))?
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .http2_keep_alive_interval(interval)
@@ -154,7 +173,7 @@ impl Target {
     }
 
     async fn connect(&self, lane: LaneKind, place: u32) -> Result<framed::Connection, String> {
-        let stream = self.connector.connect(&self.addr).await.map_err(|error| error.to_string())?;
+        let stream = self.connector.connect(&self.current_addr()).await.map_err(|error| error.to_string())?;
         let (connection, opened) = framed::open(stream, &self.open(lane, place)).await?;
         let peer::Opened { refused, greeting, forgot } = opened;
         if !forgot.is_empty() {
@@ -217,7 +236,7 @@ async fn run_on(
 struct TcpLink {
     target: Arc<Target>,
     /// Connects when it is first used, and again after it broke.
-    snapshots: Option<Channel>,
+    snapshots: Mutex<Option<(String, Channel)>>,
     /// One for each thread of groups.
     append: Vec<Arc<StreamSender<peer::Reply>>>,
     control: Arc<StreamSender<peer::Answer>>,
@@ -321,10 +340,11 @@ impl<A: Answered> StreamSender<A> {
     /// Keeps the connection up until this task is aborted.
     async fn keep_connected(self: Arc<Self>, target: Arc<Target>) {
         let (first_pause, longest_pause) = target.config.reconnect_pause;
-        let (server, addr, lane) = (target.server, target.addr.as_str(), A::LANE.as_str_name());
+        let (server, lane) = (target.server, A::LANE.as_str_name());
         let mut pause = first_pause;
         let mut warned = false;
         loop {
+            let addr = target.current_addr();
             self.state.send_replace(State::Connecting);
             match target.connect(A::LANE, self.place).await {
                 Ok(connection) => {
@@ -375,13 +395,6 @@ impl<A: Answered> StreamSender<A> {
 impl TcpLink {
     fn open(target: Target) -> TcpLink {
         let target = Arc::new(target);
-        let snapshots = match target.endpoint() {
-            Ok(endpoint) => Some(endpoint.connect_with_connector_lazy(target.connector.clone())),
-            Err(error) => {
-                tracing::error!(server = target.server, addr = target.addr, %error, "not a peer address");
-                None
-            }
-        };
         let threads = u32::try_from(target.inbound.threads().groups.len()).unwrap_or(1).max(1);
         let (append, control): (Vec<_>, _) =
             ((0..threads).map(StreamSender::new).collect(), StreamSender::new(0));
@@ -389,7 +402,18 @@ impl TcpLink {
         for lane in &append {
             keepers.push(tokio::spawn(lane.clone().keep_connected(target.clone())).abort_handle());
         }
-        TcpLink { target, snapshots, append, control, keepers }
+        TcpLink { target, snapshots: Mutex::default(), append, control, keepers }
+    }
+
+    /// The channel for snapshots to the server's current address; `None` if that is no peer address.
+    fn snapshot_channel(&self) -> Option<Channel> {
+        let (addr, mut kept) = (self.target.current_addr(), self.snapshots.lock());
+        if kept.as_ref().is_none_or(|(known, _)| *known != addr) {
+            let channel =
+                self.target.endpoint(&addr).ok()?.connect_with_connector_lazy(self.target.connector.clone());
+            *kept = Some((addr, channel));
+        }
+        kept.as_ref().map(|(_, channel)| channel.clone())
     }
 
     fn close(&self) {
@@ -436,7 +460,7 @@ impl Link for TcpLink {
         request: peer::SnapshotRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<peer::SnapshotReply, LinkError>> {
-        let channel = self.snapshots.clone();
+        let channel = self.snapshot_channel();
         let request = self.target.address(request);
         async move {
             let channel = channel.ok_or_else(|| LinkError::unreachable("not a peer address"))?;

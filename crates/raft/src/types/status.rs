@@ -76,7 +76,7 @@ pub struct Position {
 /// Why a proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Definite error: the entry was never appended. While `leader` is `None`, hold the client instead of redirecting it.
+    /// Definite error: the entry was never appended, or the committed log rules it out. While `leader` is `None`, hold the client instead of redirecting it.
     #[error("not the leader")]
     NotLeader {
         /// Replica id of the leader, when known.

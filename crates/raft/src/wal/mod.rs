@@ -263,7 +263,7 @@ pub struct WalStats {
     /// The longest one, microseconds.
     pub sync_max_us: u64,
     /// Number of syncs by duration; see [`crate::host::metrics::wal`].
-    pub sync_times: [u64; 15],
+    pub sync_times: [u64; 19],
     /// Number of the last frame written.
     pub written_frame: u64,
     /// Number of the last frame known to be on disk.

@@ -6,8 +6,10 @@ use std::{
 };
 
 /// Upper bounds of the buckets of sync times, seconds.
-pub(crate) const SYNC_BOUNDS_S: [f64; 14] =
-    [0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0];
+pub(crate) const SYNC_BOUNDS_S: [f64; 18] = [
+    0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    5.0, 10.0, 30.0,
+];
 
 /// Distribution of the times that syncs took.
 #[derive(Debug, Default)]
@@ -32,12 +34,12 @@ mod tests {
     #[test]
     fn sync_times_fall_into_their_buckets() {
         let times = SyncTimes::default();
-        [0, 50, 51, 1_000, 5_000_000]
+        [0, 50, 51, 1_000, 50_000_000]
             .map(Duration::from_micros)
             .into_iter()
             .for_each(|took| times.record(took));
         let counts = times.counts();
-        assert_eq!((counts[0], counts[1], counts[4], counts[14]), (2, 1, 1, 1));
+        assert_eq!((counts[0], counts[1], counts[4], counts[18]), (2, 1, 1, 1));
         assert_eq!(counts.iter().sum::<u64>(), 5);
     }
 }

@@ -67,7 +67,7 @@ async fn the_lease_of_a_leader_that_is_cut_off_ends_before_the_next_leader_answe
 
     cluster.network.heal();
     let outcome = tokio::time::timeout(TIMEOUT, lost).await.expect("no outcome");
-    assert_eq!(outcome, Err(ProposeError::Lost));
+    assert_eq!(outcome, Err(ProposeError::NotLeader { leader: None }), "the log proves that it never runs");
     cluster.agree_on(2).await;
     assert_eq!(cluster.server(old).machine().contents(), [text(0), text(2)]);
 }

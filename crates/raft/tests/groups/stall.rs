@@ -36,8 +36,8 @@ async fn a_leader_whose_entries_reach_no_majority_hands_over() {
     let lost = cluster.server(old).group().propose(large(), None).await.unwrap();
     let behind = cluster.server(old).group().propose(text(1), None).await.unwrap();
     let lost = tokio::time::timeout(TIMEOUT, lost).await.expect("no outcome");
-    assert_eq!(lost, Err(ProposeError::Lost));
-    assert_eq!(behind.await, Err(ProposeError::Lost));
+    assert_eq!(lost, Err(ProposeError::NotLeader { leader: None }));
+    assert_eq!(behind.await, Err(ProposeError::NotLeader { leader: None }));
     let new = cluster.leader_among(&cluster.others(old)).await;
     put(cluster.server(new).group(), large()).await;
     println!("written again after {:?}", begin.elapsed());

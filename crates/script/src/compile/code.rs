@@ -769,7 +769,7 @@ impl<'m> Code<'m> {
     ) -> Result<(), &'static str> {
         if let (Some(a), Some(b)) = (left.number(), right.number()) {
             let divides = matches!(op, Arithmetic::Divide | Arithmetic::Modulo);
-            let result = op.apply(a, b);
+            let result = op.apply(a, b, &self.meter.powers);
             if !(result.is_nan() || divides && b == 0.0) {
                 left.kind = Kind::Constant(Value::Number(result));
                 return Ok(());

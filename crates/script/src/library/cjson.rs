@@ -1,9 +1,10 @@
 //! The library `cjson`: JSON as lua-cjson 2.1 reads and writes it. Strings are bytes and need not be UTF-8.
 
-use super::json_settings::{Invalid, MAX_DEPTH};
+use super::json_settings::{Invalid, JsonSettings, MAX_DEPTH};
 use crate::machine::image::{Field, Fields};
 use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
+use crate::value::heap::Callable;
 use crate::value::number;
 use crate::value::{TableId, Value};
 
@@ -142,13 +143,24 @@ fn decode_invalid_numbers(machine: &mut Machine, arguments: Values) -> Result<us
     machine.give(arguments, Value::Bool(machine.json.decode_invalid_numbers))
 }
 
-/// A copy of the library. Its settings are those of the call, too.
+/// A copy of the library with settings of its own. In a script that runs on every replica, it shares those of the call.
 fn new(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
     let copy = machine.heap.new_table(0, FIELDS.len());
+    let (is_separate, place) = (machine.heap.meter.is_watched(), machine.json_copies.len());
+    if is_separate {
+        machine.heap.meter.hold(2 * size_of::<JsonSettings>());
+        machine.json_copies.push(JsonSettings::default());
+    }
     let image = machine.heap.image;
     if let Some(Value::Table(library)) = image.string(b"cjson").map(|name| image.field(image.functions, name))
     {
         for (key, value) in image.tables()[library.0 as usize].pairs() {
+            let value = match value {
+                Value::Native(native) if is_separate => {
+                    machine.heap.function(Callable::Json { function: image.native(native), copy: place })
+                }
+                other => other,
+            };
             machine.heap.put(copy, key, value);
         }
     }

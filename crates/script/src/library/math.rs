@@ -29,7 +29,7 @@ pub(crate) const FIELDS: Fields = &[
     ("mod", Field::Function(|m, a| combine(m, a, libm::fmod))),
     ("modf", Field::Function(modf)),
     ("pi", Field::Number(std::f64::consts::PI)),
-    ("pow", Field::Function(|m, a| combine(m, a, libm::pow))),
+    ("pow", Field::Function(pow)),
     ("rad", Field::Function(|m, a| calculate(m, a, |x| x * RADIANS_A_DEGREE))),
     ("random", Field::Function(random)),
     ("randomseed", Field::Function(randomseed)),
@@ -52,6 +52,12 @@ fn combine(machine: &mut Machine, arguments: Values, function: fn(f64, f64) -> f
     let b = machine.check_number(arguments, 1)?;
     let a = machine.check_number(arguments, 0)?;
     machine.give(arguments, Value::Number(function(a, b)))
+}
+
+fn pow(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
+    let exponent = machine.check_number(arguments, 1)?;
+    let base = machine.check_number(arguments, 0)?;
+    machine.give(arguments, Value::Number(machine.heap.meter.powers.raise(base, exponent)))
 }
 
 /// `max` and `min`: the first argument, unless a later one is better.

@@ -25,10 +25,22 @@ use crate::machine::{Machine, Values};
 use crate::value::number::truncate;
 use crate::value::{StringId, TableId, Value};
 
+/// The version of Redis that a script sees.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum RedisVersion {
+    /// 7.0.15.
+    V7_0,
+    /// 7.4.0.
+    #[default]
+    V7_4,
+}
+
 /// The image of all libraries.
-pub(crate) fn image() -> &'static Image {
-    static IMAGE: LazyLock<Image> = LazyLock::new(|| Image::build(&LIBRARIES));
-    &IMAGE
+pub(crate) fn image(version: RedisVersion) -> &'static Image {
+    const OLD: Libraries = Libraries { logging: &redis::logging("7.0.15", 0x0007_000f), ..LIBRARIES };
+    static IMAGES: [LazyLock<Image>; 2] =
+        [LazyLock::new(|| Image::build(&OLD)), LazyLock::new(|| Image::build(&LIBRARIES))];
+    &IMAGES[version as usize]
 }
 
 const LIBRARIES: Libraries = Libraries {
@@ -47,7 +59,7 @@ const LIBRARIES: Libraries = Libraries {
         ("bit", bit::FIELDS),
         ("os", os::FIELDS),
     ],
-    logging: redis::LOGGING,
+    logging: &redis::logging("7.4.0", 0x0007_0400),
     calling: redis::CALLING,
     scripting: redis::SCRIPTING,
     registering: redis::REGISTERING,

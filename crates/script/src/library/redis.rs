@@ -11,15 +11,17 @@ use crate::value::number;
 use crate::value::{TableId, Value};
 
 /// Available everywhere, also while a library is loaded.
-pub(crate) const LOGGING: Fields = &[
-    ("LOG_DEBUG", Field::Number(0.0)),
-    ("LOG_VERBOSE", Field::Number(1.0)),
-    ("LOG_NOTICE", Field::Number(2.0)),
-    ("LOG_WARNING", Field::Number(3.0)),
-    ("REDIS_VERSION", Field::Text("7.0.15")),
-    ("REDIS_VERSION_NUM", Field::Number(0x0007_000f as f64)),
-    ("log", Field::Function(log)),
-];
+pub(crate) const fn logging(version: &'static str, number: u32) -> [(&'static str, Field); 7] {
+    [
+        ("LOG_DEBUG", Field::Number(0.0)),
+        ("LOG_VERBOSE", Field::Number(1.0)),
+        ("LOG_NOTICE", Field::Number(2.0)),
+        ("LOG_WARNING", Field::Number(3.0)),
+        ("REDIS_VERSION", Field::Text(version)),
+        ("REDIS_VERSION_NUM", Field::Number(number as f64)),
+        ("log", Field::Function(log)),
+    ]
+}
 
 /// Available in scripts and functions.
 pub(crate) const CALLING: Fields = &[

@@ -131,7 +131,7 @@ impl Machine<'_, '_> {
                     self.mark(Value::String(*text), marks);
                     self.mark(Value::String(*pattern), marks);
                 }
-                Callable::Free => {}
+                Callable::Free | Callable::Json { .. } => {}
             },
             Value::Thread(id) => match self.threads.get(id.0).contents() {
                 Contents::Function(function) => self.mark(function, marks),
@@ -239,7 +239,7 @@ mod tests {
 
     fn run(source: &str, always_collects: bool) -> Option<End> {
         let budget = Budget { work: 3_000_000_000, memory: 64 << 20 };
-        let program = Program::compile(source.as_bytes(), "@user_script", None, budget).ok()?;
+        let program = Program::compile(source.as_bytes(), "@user_script", Default::default(), budget).ok()?;
         let outcome = program.run("f", budget, &mut Echo, |machine, function| {
             machine.keys = machine.texts(&[b"k1", b"k2"]);
             machine.argv = machine.texts(&[b"a1", b"a2"]);

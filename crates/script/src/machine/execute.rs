@@ -178,7 +178,7 @@ impl<'s> Machine<'s, '_> {
                     Op::Arithmetic { op, a, b, c } => {
                         let (left, right) = (&r[usize::from(b)], &r[usize::from(c)]);
                         let result = if let (Value::Number(left), Value::Number(right)) = (left, right) {
-                            Value::Number(op.apply(*left, *right))
+                            Value::Number(op.apply(*left, *right, &self.heap.meter.powers))
                         } else {
                             let (left, right) = (*left, *right);
                             let places = (base + usize::from(b), base + usize::from(c));
@@ -189,7 +189,7 @@ impl<'s> Machine<'s, '_> {
                     Op::ArithmeticConstant { op, a, b, k } => {
                         let (left, right) = (&r[usize::from(b)], &constants[usize::from(k)]);
                         let result = if let (Value::Number(left), Value::Number(right)) = (left, right) {
-                            Value::Number(op.apply(*left, *right))
+                            Value::Number(op.apply(*left, *right, &self.heap.meter.powers))
                         } else {
                             let (left, right) = (*left, *right);
                             slowly!(self.arithmetic(op, left, right, (base + usize::from(b), 0)))

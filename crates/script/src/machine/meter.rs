@@ -2,6 +2,7 @@
 //! A [`Watchdog`] may end the call earlier.
 
 use crate::host::{Demand, Watchdog};
+use crate::machine::powers::Powers;
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -43,6 +44,8 @@ pub(crate) struct Meter {
     watch_below: Cell<i64>,
     budget: i64,
     limit: i64,
+    /// Native under a watchdog.
+    pub(crate) powers: Powers,
     /// Whether the collector runs as often as it can, to find values that it forgets.
     #[cfg(test)]
     pub(crate) always_collects: Cell<bool>,
@@ -62,6 +65,7 @@ impl Meter {
             watch_below: Cell::new(0),
             budget,
             limit,
+            powers: Powers::default(),
             #[cfg(test)]
             always_collects: Cell::new(false),
         }
@@ -71,10 +75,16 @@ impl Meter {
     pub(crate) fn watched(mut self, watchdog: Option<Rc<dyn Watchdog>>) -> Meter {
         if watchdog.is_some() {
             self.watchdog = watchdog;
+            self.powers.are_native = true;
             self.watch_below.set(self.attend_below.get());
             self.collected();
         }
         self
+    }
+
+    /// Whether the script runs once, and not on every replica.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.watchdog.is_some()
     }
 
     /// Fails when no work is left, or the watchdog ends the script.

@@ -17,6 +17,7 @@ pub(crate) mod image;
 pub(crate) mod meter;
 pub(crate) mod op;
 mod operate;
+pub(crate) mod powers;
 
 use crate::header::Flags;
 use crate::host::{Host, Protocol};
@@ -121,6 +122,8 @@ pub(crate) struct Machine<'s, 'h> {
     pub(crate) protocol: Protocol,
     pub(crate) random: Option<Random>,
     pub(crate) json: JsonSettings,
+    /// The settings of the copies that `cjson.new` has made.
+    pub(crate) json_copies: Vec<JsonSettings>,
 }
 
 impl<'s, 'h> Machine<'s, 'h> {
@@ -154,6 +157,7 @@ impl<'s, 'h> Machine<'s, 'h> {
             protocol: Protocol::Resp2,
             random: None,
             json: JsonSettings::default(),
+            json_copies: Vec::new(),
         }
     }
 
@@ -290,6 +294,16 @@ impl<'s, 'h> Machine<'s, 'h> {
             Callable::Matches { next, .. } => {
                 return self
                     .call_native(at, count, is_entry, |machine, arguments| next(machine, id, arguments))
+                    .map(Some);
+            }
+            Callable::Json { function, copy } => {
+                return self
+                    .call_native(at, count, is_entry, |machine, arguments| {
+                        std::mem::swap(&mut machine.json, &mut machine.json_copies[copy]);
+                        let result = function(machine, arguments);
+                        std::mem::swap(&mut machine.json, &mut machine.json_copies[copy]);
+                        result
+                    })
                     .map(Some);
             }
             Callable::Free => unreachable!("the collector keeps functions that are in use"),

@@ -1,5 +1,6 @@
 //! The instructions of compiled functions. Operands named `a`, `b`, `c` are registers; `k` is a constant; `to` is an instruction.
 
+use crate::machine::powers::Powers;
 use crate::value::{StringId, Value};
 
 /// An instruction of eight bytes.
@@ -216,14 +217,14 @@ pub(crate) enum Arithmetic {
 
 impl Arithmetic {
     #[inline]
-    pub(crate) fn apply(self, a: f64, b: f64) -> f64 {
+    pub(crate) fn apply(self, a: f64, b: f64, powers: &Powers) -> f64 {
         match self {
             Arithmetic::Add => a + b,
             Arithmetic::Subtract => a - b,
             Arithmetic::Multiply => a * b,
             Arithmetic::Divide => a / b,
             Arithmetic::Modulo => a - floor(a / b) * b,
-            Arithmetic::Power => libm::pow(a, b),
+            Arithmetic::Power => powers.raise(a, b),
         }
     }
 }

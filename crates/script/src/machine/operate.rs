@@ -151,7 +151,7 @@ impl Machine<'_, '_> {
         (left_place, right_place): (usize, usize),
     ) -> Result<Value, Fault> {
         if let (Some(left), Some(right)) = (self.to_number(left), self.to_number(right)) {
-            return Ok(Value::Number(op.apply(left, right)));
+            return Ok(Value::Number(op.apply(left, right, &self.heap.meter.powers)));
         }
         let event = self.heap.image.names.arithmetic[op as usize];
         if let Some(method) = self.metamethod(left, event).or_else(|| self.metamethod(right, event)) {

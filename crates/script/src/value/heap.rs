@@ -1,6 +1,7 @@
 //! All objects of a call, in lists. An object is named by its place, so nothing depends on addresses, and everything is dropped at once.
 
 use crate::machine::image::Image;
+use crate::machine::image::Native;
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::Function;
 use crate::machine::{Machine, Values};
@@ -74,6 +75,11 @@ pub(crate) enum Callable<'s> {
         text: StringId,
         pattern: StringId,
         from: usize,
+    },
+    /// Made by `cjson.new`: a function of the library, and the place of its settings.
+    Json {
+        function: Native,
+        copy: usize,
     },
 }
 

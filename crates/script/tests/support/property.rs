@@ -32,7 +32,7 @@ pub(crate) fn check(choice: u64, source: &[u8]) -> Option<Outcome> {
         outcome
     });
     let library = [b"#!lua name=lib\n", source].concat();
-    if let Ok(library) = bounded(enough, || Library::load(&library, enough, &mut Echo)) {
+    if let Ok(library) = bounded(enough, || Library::load(Default::default(), &library, enough, &mut Echo)) {
         for function in library.functions() {
             let run = || library.call(&function.name, &[b"k1"], &[b"a1"], budget, &mut Echo);
             same(&bounded(budget, run), &run());

@@ -1,26 +1,31 @@
 //! `kvorum healthcheck`: checks whether the server on this machine works; the exit code is the result.
 //!
 //! It is for container engines and init systems, which restart servers or wait for them and have no Redis client. It asks the
-//! peer port for the server's replicas, and sends `PING` to the client port of each replica. A port that asks for a password also
+//! peer port for the server's replicas, and sends `PING` to the client port of each replica. A port that asks for a password or TLS also
 //! counts as working. A server that waits to be taken into a cluster is healthy.
 //!
 //! This command does not check whether the *cluster* serves clients, because restarting this server would not help if it does
-//! not. `kvorum cluster status` shows that.
+//! not. `kvorum cluster status` shows that. With `--ready` it asks `/readyz` instead, which says whether this server serves its shards.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::PathBuf;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use kvorum::{Config, PEER_PORT_OFFSET, Source};
+use anyhow::{Context, Result, bail, ensure};
+use kvorum::{Config, Source, TlsMode, reachable};
 use kvorum_node::{AdminClient, Description};
+use kvorum_tls::{Dialer, Stream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
+use super::local;
 use super::resp::RespClient;
 
 /// Arguments of `kvorum healthcheck`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The server's configuration file; settings in the environment override it, as for the server
+    /// The server's configuration file; settings in the environment override it, as for the server [default: KVORUM_CONFIG, or
+    /// /etc/kvorum/kvorum.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The server's base port [default: as configured]
@@ -29,6 +34,12 @@ pub(crate) struct Args {
     /// Address that the server listens on [default: as configured]
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<IpAddr>,
+    /// Check that the server belongs to a cluster and serves its shards, as /readyz does
+    #[arg(long)]
+    ready: bool,
+    /// With --ready, where TLS is required: the authority of the server's certificate [default: tls-ca-cert-file, or those of the system]
+    #[arg(long, value_name = "FILE", requires = "ready")]
+    cacert: Option<PathBuf>,
     /// How long to wait for all answers together, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 2000)]
     timeout_ms: u64,
@@ -36,31 +47,51 @@ pub(crate) struct Args {
 
 /// Checks the server. Fails when it is not healthy.
 pub(crate) fn run(args: &Args) -> Result<()> {
-    let env = |name: &str| std::env::var(name).ok();
-    // The check does not use the data directory, so the user need not name one.
-    let dir = args.config.is_none().then(|| PathBuf::from("."));
-    let flags = Source { base_port: args.port, bind: args.bind, dir, ..Source::default() };
-    let config = Config::load(args.config.as_deref(), &env, flags)?;
+    let flags = Source::default().with("base-port", args.port).with("bind", args.bind);
+    let config = local::config(args.config.clone(), flags)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
     let limit = Duration::from_millis(args.timeout_ms);
-    let checked = runtime.block_on(async { tokio::time::timeout(limit, check(&config)).await });
+    let checking = async {
+        if args.ready { check_ready(&config, args.cacert.as_deref()).await } else { check(&config).await }
+    };
+    let checked = runtime.block_on(async { tokio::time::timeout(limit, checking).await });
     // Do not wait for a host name look-up that hangs.
     runtime.shutdown_background();
     checked.with_context(|| format!("no answer within {limit:?}"))?
 }
 
 async fn check(config: &Config) -> Result<()> {
-    let host = match config.bind {
-        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        ip => ip,
-    };
-    let peer = std::net::SocketAddr::new(host, config.base_port + PEER_PORT_OFFSET);
-    let server = AdminClient::connect(&peer.to_string()).await?.describe().await?;
+    let server = AdminClient::connect(&config.local_peer(), config.peer_tls()?).await?.describe().await?;
     for port in ports(&server, config.base_port)? {
-        ping(host, port).await.with_context(|| format!("port {port}"))?;
+        ping(reachable(config.bind), port).await.with_context(|| format!("port {port}"))?;
     }
+    Ok(())
+}
+
+async fn check_ready(config: &Config, authority: Option<&Path>) -> Result<()> {
+    /// Most bytes of the answer that are read.
+    const ANSWER_BYTES: u64 = 64 << 10;
+    let http = config.http().context("--ready asks the HTTP port, but http-port is 0")?;
+    let address = SocketAddr::new(reachable(http.ip()), http.port());
+    let tcp = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
+    let mut stream = if config.tls == TlsMode::Required {
+        let of_clients =
+            Some(Path::new(&config.tls_ca_cert_file)).filter(|file| !file.as_os_str().is_empty());
+        // Where clients need a certificate, the server's own is the only one at hand.
+        let own = of_clients.map(|_| (Path::new(&config.tls_cert_file), Path::new(&config.tls_key_file)));
+        Dialer::load(authority.or(of_clients), own)?
+            .connect(tcp, &config.announce_host)
+            .await
+            .context("TLS")?
+    } else {
+        Stream::plain(tcp)
+    };
+    stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
+    let mut answer = String::new();
+    stream.take(ANSWER_BYTES).read_to_string(&mut answer).await.context("reading /readyz")?;
+    let (head, body) = answer.split_once("\r\n\r\n").with_context(|| format!("{address} is no HTTP port"))?;
+    ensure!(head.starts_with("HTTP/1.1 200"), "not ready: {}", body.trim().replace('\n', "; "));
     Ok(())
 }
 
@@ -78,14 +109,14 @@ fn ports(server: &Description, base_port: u16) -> Result<Vec<u16>> {
 }
 
 async fn ping(host: IpAddr, port: u16) -> Result<()> {
-    RespClient::ping(&std::net::SocketAddr::new(host, port).to_string()).await
+    RespClient::ping(&SocketAddr::new(host, port).to_string()).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use kvorum_node::ReplicaStatus;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use std::net::Ipv4Addr;
     use tokio::net::TcpListener;
 
     fn description(cluster: bool, failed: Option<&str>) -> Description {
@@ -108,6 +139,7 @@ mod tests {
             host: "announced".to_owned(),
             base_port: 17100,
             peer: "inner:7198".to_owned(),
+            zone: None,
             build: kvorum_node::Build::own("test"),
             replicas: if cluster { vec![replica(0), replica(2)] } else { Vec::new() },
             was: None,

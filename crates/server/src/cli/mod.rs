@@ -1,26 +1,57 @@
 //! The command line: `kvorum dev`, `kvorum server`, `kvorum cluster`, `kvorum clients`, `kvorum top`,
-//! `kvorum healthcheck`, `kvorum migrate`.
+//! `kvorum healthcheck`, `kvorum secret`, `kvorum migrate`, `kvorum config`, `kvorum completions`, `kvorum man`.
 //!
 //! Each command is a module with its arguments and a function `run`. Commands write their results to standard output. An
 //! error is one line on standard error that starts with `kvorum: `. The exit code is 0 when the command succeeded, 1 when it
 //! failed, and 2 when its arguments are wrong.
 
+mod access;
 mod clients;
 mod cluster;
+mod config;
 mod dev;
 mod healthcheck;
+mod local;
+mod manual;
 mod migrate;
 mod resp;
+mod secret;
 mod server;
+mod terminal;
 mod top;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use kvorum::Source;
+
+const EXAMPLES: &str = "\
+Examples:
+  kvorum server --standalone    One server, as a plain Redis on port 6379
+  kvorum server redis.conf      The same, with the configuration of a Redis
+  kvorum dev                    A cluster of three servers on this machine
+  kvorum cluster status         The state of the cluster of this machine's server";
+
+const SERVER_EXAMPLES: &str = "\
+Examples:
+  kvorum server --standalone --maxmemory 1GiB
+  kvorum server redis.conf --port 6380
+  kvorum server /etc/kvorum/kvorum.toml
+  kvorum server --dir data --bind 0.0.0.0 --announce-host db1 --seeds db1,db2,db3 --bootstrap cluster --cluster-secret-file secret";
+
+const CLUSTER_EXAMPLES: &str = "\
+Without --server, a command asks the server of this machine, whose configuration is in the environment and in KVORUM_CONFIG or
+/etc/kvorum/kvorum.toml.
+
+Examples:
+  kvorum cluster create --servers db1:7198,db2:7198,db3:7198
+  kvorum cluster status
+  kvorum cluster join --server db1:7198 --new db4:7198";
 
 /// Kvorum: a clustered, replicated, Redis-compatible key-value store. An acknowledged write is never lost.
 #[derive(Debug, Parser)]
-#[command(name = "kvorum", version = kvorum::VERSION, arg_required_else_help = true)]
+#[command(name = "kvorum", version = kvorum::VERSION, arg_required_else_help = true, after_help = EXAMPLES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -31,10 +62,21 @@ enum Command {
     /// Run a whole cluster on this machine, to develop with it or to try it out
     Dev(dev::Args),
     /// Run one server
+    #[command(after_help = SERVER_EXAMPLES)]
     Server(Box<server::Args>),
-    /// Create a cluster of running servers, show its state, or change it
+    /// Check the configuration of a server without starting it
     #[command(subcommand)]
-    Cluster(cluster::Command),
+    Config(config::Command),
+    /// Create a cluster of running servers, show its state, or change it
+    #[command(arg_required_else_help = true, after_help = CLUSTER_EXAMPLES)]
+    Cluster {
+        #[command(subcommand)]
+        command: cluster::Command,
+        #[command(flatten)]
+        credentials: access::AdminArgs,
+    },
+    /// Write a secret with which the servers of a cluster prove themselves, or rotate it
+    Secret(secret::Args),
     /// Show the clients of a cluster, and find those that seem to leak connections
     Clients(clients::Args),
     /// Show what the web console shows, in the terminal: problems, leaders, figures and events
@@ -43,14 +85,29 @@ enum Command {
     Healthcheck(healthcheck::Args),
     /// Convert the data directories of a stopped cluster of the release ae6f4dd for this version
     Migrate(migrate::Args),
+    /// Print the completions of commands and flags for a shell
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Print the manual page, in roff
+    Man,
 }
 
 /// Runs the command in the process's arguments.
 pub(crate) fn run() -> ExitCode {
-    let done = match Cli::parse().command {
+    // Files with data belong to their owner alone.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    let done = match parse().command {
         Command::Dev(args) => dev::run(args),
         Command::Server(args) => server::run(*args),
-        Command::Cluster(command) => cluster::run(command),
+        Command::Cluster { command, credentials } => {
+            credentials.load().and_then(|admin| cluster::run(command, &admin))
+        }
+        Command::Config(command) => config::run(&command),
+        Command::Completions { shell } => manual::completions(Cli::command(), shell),
+        Command::Man => manual::page(Cli::command()),
+        Command::Secret(args) => secret::run(&args),
         Command::Clients(args) => clients::run(&args),
         Command::Top(args) => top::run(&args),
         Command::Healthcheck(args) => healthcheck::run(&args),
@@ -60,9 +117,30 @@ pub(crate) fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("kvorum: {}", with_causes(&error));
-            ExitCode::FAILURE
+            error.downcast_ref::<cluster::Health>().map_or(ExitCode::FAILURE, |health| health.exit_code())
         }
     }
+}
+
+/// Parses the arguments of the process, with the flags of redis-server and the defaults of this machine's server. Exits when they are wrong.
+fn parse() -> Cli {
+    let mut args: Vec<OsString> = std::env::args_os().collect();
+    if args.get(1).is_some_and(|command| command == "server" || command == "config") {
+        args = Source::normalize(args);
+    }
+    let mut matches = Cli::command().get_matches_from(&args);
+    let defaults = local::flags(&matches);
+    if !defaults.is_empty() {
+        matches =
+            Cli::command().get_matches_from(args.into_iter().chain(defaults.into_iter().map(OsString::from)));
+    }
+    Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+}
+
+/// Writes the result of a command to standard output.
+fn say(text: &[u8]) -> anyhow::Result<()> {
+    use anyhow::Context as _;
+    std::io::Write::write_all(&mut std::io::stdout(), text).context("writing to standard output")
 }
 
 /// The text of an error and of its causes. Many errors already quote their cause; it is not repeated.

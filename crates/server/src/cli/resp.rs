@@ -7,7 +7,8 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::BytesMut;
 use redis_protocol::resp2::{decode::decode_bytes, encode::extend_encode, types::BytesFrame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+
+use super::access::ClientAccess;
 
 /// Larger replies are errors: no command that is used here has one. Each part counts with the memory that it takes when it is decoded.
 const MAX_REPLY_BYTES: usize = 256 << 20;
@@ -17,7 +18,7 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 
 /// A connection to a client port.
 pub(crate) struct RespClient {
-    stream: TcpStream,
+    stream: kvorum_tls::Stream,
     received: BytesMut,
 }
 
@@ -36,11 +37,12 @@ pub(crate) enum Reply {
 
 impl RespClient {
     /// Connects, and sends the password if there is one.
-    pub(crate) async fn connect(address: &str, password: Option<&str>) -> Result<RespClient> {
-        let stream = TcpStream::connect(address).await.context("connecting")?;
-        let mut client = RespClient { stream, received: BytesMut::new() };
-        if let Some(password) = password {
-            client.text(&["AUTH", password]).await?;
+    pub(crate) async fn connect(address: &str, access: &ClientAccess) -> Result<RespClient> {
+        let mut client = RespClient { stream: access.connect(address).await?, received: BytesMut::new() };
+        match (&access.user, &access.password) {
+            (Some(user), Some(password)) => drop(client.text(&["AUTH", user, password]).await?),
+            (None, Some(password)) => drop(client.text(&["AUTH", password]).await?),
+            (_, None) => {}
         }
         Ok(client)
     }
@@ -74,11 +76,17 @@ impl RespClient {
         Ok(decoded.context("no reply")?.0.into())
     }
 
-    /// Checks that a port answers. A request for a password counts as an answer.
+    /// Checks that a port answers. A request for a password, for rights or for TLS counts as an answer.
     pub(crate) async fn ping(address: &str) -> Result<()> {
-        match RespClient::connect(address, None).await?.ask(&["PING"]).await? {
+        match RespClient::connect(address, &ClientAccess::default()).await?.ask(&["PING"]).await? {
             Reply::Text(text) if text == "PONG" => Ok(()),
-            Reply::Error(text) if text.starts_with("NOAUTH ") => Ok(()),
+            Reply::Error(text)
+                if ["NOAUTH ", "NOPERM ", "DENIED This server requires TLS"]
+                    .iter()
+                    .any(|words| text.starts_with(words)) =>
+            {
+                Ok(())
+            }
             Reply::Text(text) | Reply::Error(text) => bail!("PING is answered with {text:?}"),
             other => bail!("PING is answered with {other:?}"),
         }
@@ -162,7 +170,7 @@ mod tests {
             stream.read_exact(&mut asked).await?;
             stream.write_all(bytes).await.map(|()| asked)
         });
-        let reply = RespClient::connect(&address, None).await?.ask(&["PING"]).await;
+        let reply = RespClient::connect(&address, &ClientAccess::default()).await?.ask(&["PING"]).await;
         assert_eq!(&server.await??, b"*1\r\n$4\r\nPING\r\n");
         reply
     }

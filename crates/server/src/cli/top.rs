@@ -1,24 +1,27 @@
 //! `kvorum top`: the web console's view of a cluster in a terminal, refreshed every second.
 //!
 //! It reads `/console/overview` of one server, which answers for the whole cluster. When the output is no terminal, it prints the view once.
+//! The most important lines come first, and those that do not fit the terminal are left out.
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
+use super::access::{ClientAccess, ClientArgs};
 use super::cluster::columns;
 use super::cluster::events::utc;
+use super::terminal::{self, Keys, wrapped};
 
 /// Most events shown.
 const EVENTS: usize = 8;
 
 /// Number of characters of the chart.
-const CHART: usize = 60;
+const CHART: usize = 36;
 
 /// Arguments of `kvorum top`.
 #[derive(Debug, clap::Args)]
@@ -29,22 +32,29 @@ pub(crate) struct Args {
     /// Print the view once
     #[arg(long)]
     once: bool,
+    #[command(flatten)]
+    credentials: ClientArgs,
 }
 
-/// Shows the view until it is interrupted, or once.
+/// Shows the view until `q` is pressed, or once.
 pub(crate) fn run(args: &Args) -> Result<()> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
+    let access = args.credentials.load()?;
     let is_terminal = std::io::stdout().is_terminal();
     let has_colours = is_terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    let keys = (is_terminal && !args.once).then(Keys::take);
     loop {
-        let asked = runtime
-            .block_on(async { tokio::time::timeout(Duration::from_secs(5), overview(&args.server)).await });
+        let (columns, rows) = terminal::size();
+        let asked = runtime.block_on(async {
+            tokio::time::timeout(Duration::from_secs(5), overview(&args.server, &access)).await
+        });
         let asked = asked.context("no answer within 5 s").and_then(|asked| asked);
-        if args.once || !is_terminal {
-            let text = view(&asked.with_context(|| args.server.clone())?, has_colours);
-            return std::io::stdout().write_all(text.as_bytes()).context("writing to standard output");
-        }
+        let Some(keys) = &keys else {
+            let text =
+                wrapped(&view(&asked.with_context(|| args.server.clone())?, has_colours), columns).join("\n");
+            return writeln!(std::io::stdout(), "{text}").context("writing to standard output");
+        };
         let text = match asked {
             Ok(overview) => view(&overview, has_colours),
             Err(error) => format!(
@@ -53,21 +63,35 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             ),
         };
         // Moves to the corner, and clears the rest of each line and of the screen, which flickers less than clearing all first.
-        let text = format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"));
-        std::io::stdout().write_all(text.as_bytes()).context("writing to standard output")?;
-        std::thread::sleep(Duration::from_secs(1));
+        let mut lines = wrapped(&text, columns.saturating_sub(1).max(1));
+        lines.truncate(rows.saturating_sub(1).max(1));
+        let mut out = std::io::stdout();
+        writeln!(out, "\x1b[H{}\x1b[0m\x1b[J", lines.join("\x1b[K\n"))
+            .context("writing to standard output")?;
+        if keys.wants_to_quit() {
+            return Ok(());
+        }
     }
 }
 
-async fn overview(server: &str) -> Result<Value> {
-    let mut stream = TcpStream::connect(server).await?;
-    let request = "GET /console/overview HTTP/1.1\r\nHost: localhost\r\n\r\n";
+async fn overview(server: &str, access: &ClientAccess) -> Result<Value> {
+    let mut stream = access.connect(server).await?;
+    let login = access.password.as_ref().map(|password| {
+        let pair = format!("{}:{password}", access.user.as_deref().unwrap_or_default());
+        format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(pair))
+    });
+    let request =
+        format!("GET /console/overview HTTP/1.1\r\nHost: localhost\r\n{}\r\n", login.unwrap_or_default());
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await?;
     let answer = String::from_utf8(answer).context("the answer is no text")?;
     let Some((head, body)) = answer.split_once("\r\n\r\n") else { bail!("this is no HTTP port") };
-    ensure!(head.starts_with("HTTP/1.1 200"), "{}", head.lines().next().unwrap_or_default());
+    ensure!(
+        head.starts_with("HTTP/1.1 200"),
+        "{}",
+        [head, body].map(|part| text(&part.lines().next().into())).join(": ")
+    );
     serde_json::from_str(body).context("this is no console of Kvorum")
 }
 
@@ -101,8 +125,8 @@ fn view(overview: &Value, has_colours: bool) -> String {
     if cluster.is_object() {
         let _ = writeln!(
             out,
-            "Kvorum {} · {} mode · {} · {} UTC, as server {} sees it\n",
-            text(&cluster["id"]),
+            "Kvorum {} · {} mode · {} · {} UTC · from server {}\n",
+            text(&cluster["id"]).chars().take(8).collect::<String>(),
             text(&cluster["mode"]),
             text(&cluster["durability"]),
             clock(&overview["now_ms"]),
@@ -110,22 +134,7 @@ fn view(overview: &Value, has_colours: bool) -> String {
         );
     }
     let now = overview["now_ms"].as_u64().unwrap_or(0);
-    for problem in list(&overview["problems"]) {
-        let (sign, colour) = if problem["level"] == "bad" { ('✕', 31) } else { ('▲', 33) };
-        let lasts = now.saturating_sub(problem["since_ms"].as_u64().unwrap_or(now)) / 1000;
-        let title = format!(
-            "{sign} {} (since {}, for {lasts} s)",
-            text(&problem["title"]),
-            clock(&problem["since_ms"])
-        );
-        let _ = writeln!(out, "{}\n  {}", painted(title, colour, has_colours), text(&problem["means"]));
-        for remedy in list(&problem["remedies"]) {
-            let _ = writeln!(out, "  {}", text(&remedy["text"]));
-            if remedy["command"].is_string() {
-                let _ = writeln!(out, "      {}", text(&remedy["command"]));
-            }
-        }
-    }
+    problems(list(&overview["problems"]), now, has_colours, &mut out);
     if list(&overview["problems"]).next().is_none() {
         let title = format!("✓ All is well since {}", clock(&overview["well_since_ms"]));
         let _ = writeln!(out, "{}", painted(title, 32, has_colours));
@@ -149,6 +158,39 @@ fn view(overview: &Value, has_colours: bool) -> String {
         }
     }
     out
+}
+
+/// The titles of all problems of a console, and the meaning and remedies of the worst.
+pub(super) fn problems<'a>(
+    problems: impl Iterator<Item = &'a Value>,
+    now_ms: u64,
+    has_colours: bool,
+    out: &mut String,
+) {
+    for (rank, problem) in problems.enumerate() {
+        let (sign, colour) = match problem["level"].as_str() {
+            Some("bad") => ('✕', 31),
+            Some("advice") => ('●', 34),
+            _ => ('▲', 33),
+        };
+        let lasts = now_ms.saturating_sub(problem["since_ms"].as_u64().unwrap_or(now_ms)) / 1000;
+        let title = format!(
+            "{sign} {} (since {}, for {lasts} s)",
+            text(&problem["title"]),
+            clock(&problem["since_ms"])
+        );
+        let _ = writeln!(out, "{}", painted(title, colour, has_colours));
+        if rank > 0 && problem["level"] != "advice" {
+            continue;
+        }
+        let _ = writeln!(out, "  {}", text(&problem["means"]));
+        for remedy in list(&problem["remedies"]).filter(|_| rank == 0) {
+            let _ = writeln!(out, "  {}", text(&remedy["text"]));
+            if remedy["command"].is_string() {
+                let _ = writeln!(out, "      {}", text(&remedy["command"]));
+            }
+        }
+    }
 }
 
 fn servers(overview: &Value, out: &mut String) {
@@ -182,7 +224,7 @@ fn shards(overview: &Value, out: &mut String) {
             list(&shard["replicas"]).filter(|replica| replica["role"] != "leader").map(|replica| {
                 let state = match (text(&replica["role"]).as_str(), replica["lag_entries"].as_u64()) {
                     ("follower", Some(lag)) if lag > 1024 => format!("{lag} entries behind"),
-                    ("follower", _) => "level".to_owned(),
+                    ("follower", _) => "in sync".to_owned(),
                     (role, _) => role.to_owned(),
                 };
                 format!("{}: {state}", replica["server"])
@@ -204,13 +246,12 @@ fn figures(overview: &Value, out: &mut String) {
     };
     let _ = writeln!(
         out,
-        "commands/s {}   p50 {} ms   p99 {} ms   errors/s {}   disk sync p99 {} ms   clients {}",
+        "commands/s {}   p50 {} ms   p99 {} ms   errors/s {}   sync p99 {} ms",
         figure("commands_per_second", 0),
         figure("p50_ms", 2),
         figure("p99_ms", 2),
         figure("errors_per_second", 1),
-        figure("sync_p99_ms", 1),
-        figure("connections", 0)
+        figure("sync_p99_ms", 1)
     );
     let Some(commands) = column("commands_per_second") else { return };
     let rates: Vec<f64> = rows.iter().map(|row| row[commands].as_f64().unwrap_or(0.0)).collect();

@@ -1,5 +1,6 @@
 //! The connections of one port, for CLIENT LIST, CLIENT KILL and the like.
 
+pub(crate) mod leak;
 pub(crate) mod monitor;
 pub(crate) mod outcome;
 pub(crate) mod pubsub;
@@ -8,6 +9,9 @@ pub(crate) mod session;
 pub(crate) mod tracking;
 pub(crate) mod watches;
 
+use crate::acl::User;
+use crate::acl::login::Login;
+use crate::client::leak::Activity;
 use crate::client::monitor::Outbox;
 use crate::client::pubsub::Kind;
 use crate::client::tracking::Tracked;
@@ -57,6 +61,13 @@ pub(crate) struct Client {
     pub(crate) needs_leader: Flag,
     /// That port is on another machine.
     pub(crate) is_remote: Flag,
+    /// Its connection has TLS.
+    pub(crate) is_encrypted: Flag,
+    login: Mutex<Login>,
+    /// Its user may not do everything.
+    is_restricted: AtomicBool,
+    /// Set while it changes users: whether it has to be disconnected after the reply.
+    spared: Mutex<Option<bool>>,
     /// Numbers of its subscriptions of each [`Kind`].
     subscriptions: [AtomicUsize; 3],
     /// CLIENT TRACKING.
@@ -109,6 +120,14 @@ pub(crate) struct Profile {
 pub(crate) struct Meters {
     /// When the client last sent bytes or took replies, in milliseconds since it connected.
     active_ms: AtomicU64,
+    /// Commands on data and published messages so far.
+    uses: AtomicU64,
+    /// When the last of them came, on the same scale.
+    used_ms: AtomicU64,
+    /// When the client last got a message, on the same scale; 0 for never.
+    heard_ms: AtomicU64,
+    /// Number of watched keys.
+    pub(crate) watched: AtomicUsize,
     /// Bytes received but not parsed yet.
     pub(crate) input_bytes: AtomicUsize,
     /// Free bytes in the buffer for requests.
@@ -174,6 +193,10 @@ impl Clients {
             monitors: Flag::default(),
             needs_leader: Flag::default(),
             is_remote: Flag::default(),
+            is_encrypted: Flag::default(),
+            login: Mutex::default(),
+            is_restricted: AtomicBool::new(false),
+            spared: Mutex::default(),
             subscriptions: Default::default(),
             profile: Mutex::default(),
             meters: Meters::default(),
@@ -297,6 +320,50 @@ impl Client {
         result
     }
 
+    /// A copy of the names of its subscriptions of a kind on a data port.
+    pub(crate) fn subscription_names(&self, kind: Kind) -> BTreeSet<Vec<u8>> {
+        self.names.lock()[kind as usize].clone()
+    }
+
+    pub(crate) fn login(&self) -> Login {
+        self.login.lock().clone()
+    }
+
+    pub(crate) fn set_login(&self, login: Login) {
+        self.change_login(|own| *own = login);
+    }
+
+    pub(crate) fn change_login(&self, change: impl FnOnce(&mut Login)) {
+        let mut login = self.login.lock();
+        change(&mut login);
+        self.is_restricted
+            .store(login.user.as_ref().is_some_and(|user| user.is_restricted()), Ordering::Release);
+    }
+
+    /// Looks at its user, unless that may do everything.
+    #[inline]
+    pub(crate) fn if_restricted<T>(&self, look: impl FnOnce(&Arc<User>) -> T) -> Option<T> {
+        self.is_restricted.load(Ordering::Acquire).then(|| self.login.lock().user.as_ref().map(look))?
+    }
+
+    /// Ends the connection because of a change of its user. That waits while the client is [spared](Self::spare).
+    pub(crate) fn dismiss(&self) {
+        if self.spared.lock().as_mut().map(|is_dismissed| *is_dismissed = true).is_none() {
+            self.kill();
+        }
+    }
+
+    /// The client changes users, and gets the reply even if it removes its own.
+    pub(crate) fn spare(&self) {
+        self.spared.lock().get_or_insert(false);
+    }
+
+    pub(crate) fn spare_no_more(&self) {
+        if self.spared.lock().take() == Some(true) {
+            self.kill();
+        }
+    }
+
     /// Whether the client has subscriptions.
     pub(crate) fn is_subscriber(&self) -> bool {
         self.subscriptions.iter().any(|count| count.load(Ordering::Relaxed) > 0)
@@ -363,9 +430,36 @@ impl Client {
 
     /// Notes that the client sent bytes or took replies.
     pub(crate) fn record_active(&self, now: Instant) {
-        let age = now.saturating_duration_since(self.created);
-        let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        self.meters.active_ms.store(age, Ordering::Relaxed);
+        self.meters.active_ms.store(self.age_ms(now), Ordering::Relaxed);
+    }
+
+    /// Notes that the bytes which the client sent last had this number of commands on data.
+    pub(crate) fn record_uses(&self, uses: u64) {
+        let meters = &self.meters;
+        meters.uses.store(meters.uses.load(Ordering::Relaxed) + uses, Ordering::Relaxed);
+        meters.used_ms.store(meters.active_ms.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+
+    /// Notes that the client got messages.
+    pub(crate) fn record_messages(&self, now: Instant) {
+        self.meters.heard_ms.store(self.age_ms(now).max(1), Ordering::Relaxed);
+    }
+
+    fn age_ms(&self, now: Instant) -> u64 {
+        u64::try_from(now.saturating_duration_since(self.created).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Whether the connection is busy, only listens, or is unused.
+    pub(crate) fn activity(&self, now: Instant) -> Activity {
+        let [uses, used_ms, heard_ms] = [&self.meters.uses, &self.meters.used_ms, &self.meters.heard_ms]
+            .map(|meter| meter.load(Ordering::Relaxed));
+        let age_ms = self.age_ms(now);
+        let [age, idle] = [age_ms, age_ms.saturating_sub(used_ms)].map(Duration::from_millis);
+        match Activity::of(uses, age, idle) {
+            _ if self.is_blocked() => Activity::Busy,
+            Activity::Unused if 2 * heard_ms > age_ms => Activity::Listening,
+            activity => activity,
+        }
     }
 
     /// How long the client has been idle.
@@ -434,8 +528,8 @@ impl Client {
         format!(
             "id={} addr={} laddr={} fd={} name={} age={age} idle={idle} flags={flags} db={} sub={} psub={} ssub={} \
              multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} multi-mem={multi_bytes} rbs={capacity} rbp={} \
-             obl={} oll={} omem={listed} tot-mem={total} events={} cmd={} user=default redir={redirect} resp={} lib-name={} \
-             lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
+             obl={} oll={} omem={listed} tot-mem={total} events={} cmd={} user={} redir={redirect} resp={} lib-name={} \
+             lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={} watch={} activity={} tls={}",
             self.id,
             self.peer,
             self.local,
@@ -450,12 +544,16 @@ impl Client {
             listed.div_ceil(STATIC_REPLY_BYTES),
             if output > 0 { "rw" } else { "r" },
             if profile.command.is_empty() { "NULL" } else { profile.command },
+            String::from_utf8_lossy(self.login().name()),
             self.protocol().number(),
             String::from_utf8_lossy(&profile.lib_name),
             String::from_utf8_lossy(&profile.lib_ver),
             meters.read_bytes.load(Ordering::Relaxed),
             meters.written_bytes.load(Ordering::Relaxed),
             meters.commands.load(Ordering::Relaxed),
+            get(&meters.watched),
+            self.activity(now).word(),
+            u8::from(self.is_encrypted.is_on()),
         )
     }
 }

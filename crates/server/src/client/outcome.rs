@@ -1,8 +1,9 @@
 //! The outcome of a batch of commands: the encoded replies, and the effects that the connection has to carry out.
 
+use crate::acl::{self, Context, Denied, User};
 use crate::client::{monitor, script_calls};
 use crate::port::backend::own;
-use crate::port::{OpenPort, Port, throttle};
+use crate::port::{OpenPort, Port, PortContext, throttle};
 use crate::resp::{Protocol, RespSink};
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{Tally, clock};
@@ -19,6 +20,8 @@ const WAITING_BYTES: usize = 64;
 
 /// At least so many of the last slow commands of a batch are kept.
 const SLOW_COMMANDS: usize = 1024;
+/// Most denials of one batch that reach ACL LOG.
+const DENIALS: usize = 128;
 
 /// The outcome of a batch. It dereferences to the sink of its replies.
 #[derive(Debug, Default)]
@@ -30,8 +33,12 @@ pub(crate) struct BatchOutcome {
     slow: Vec<SlowCommand>,
     /// Keys that the client watches.
     watched: Vec<Watched>,
-    /// Messages that transactions and scripts publish.
+    /// Messages that are not sent yet.
     publications: Vec<Publication>,
+    /// For the first of them: how many changes of their entry come before each.
+    places: Vec<usize>,
+    /// Whether messages were sent.
+    has_published: bool,
     /// The commands that transactions and scripts have run.
     calls: Tally,
     /// The lines for monitors about the commands of scripts.
@@ -40,6 +47,10 @@ pub(crate) struct BatchOutcome {
     port: Option<Arc<dyn OpenPort>>,
     /// The number of the client.
     author: u64,
+    /// Its user, unless that may do everything.
+    pub(crate) user: Option<Arc<User>>,
+    /// The commands of scripts that this user may not run.
+    denials: Vec<Denied>,
     /// Set when the command waits for a key.
     waiter: Option<Waiter>,
 }
@@ -84,15 +95,25 @@ impl BatchOutcome {
     pub(crate) fn report_calls(&mut self, tally: &mut Tally) -> Option<&Port> {
         tally.take_from(&mut self.calls);
         let lines = std::mem::take(&mut self.monitored);
+        let denials = std::mem::take(&mut self.denials);
         self.port().inspect(|port| {
+            for denied in denials {
+                port.record_denial(denied, port.clients.get(self.author).as_deref());
+            }
             if !lines.is_empty() {
                 port.notify_monitors(&lines);
             }
         })
     }
 
-    /// Takes the messages that are to be published.
+    /// Whether messages were sent since the last call.
+    pub(crate) fn take_has_published(&mut self) -> bool {
+        std::mem::take(&mut self.has_published)
+    }
+
+    /// Takes the messages that are not sent yet.
     pub(crate) fn take_publications(&mut self) -> Vec<Publication> {
+        self.places.clear();
         std::mem::take(&mut self.publications)
     }
 
@@ -116,8 +137,10 @@ impl BatchOutcome {
         self.slow.clear();
         self.watched.clear();
         self.publications.clear();
+        self.places.clear();
         self.calls = Tally::default();
         self.monitored.clear();
+        self.denials.clear();
     }
 
     /// Takes replies and effects, for the server that has forwarded the batch.
@@ -240,8 +263,26 @@ impl Sink for BatchOutcome {
         self.publications.push(Publication { channel: bytes(channel), message: bytes(message), sharded });
     }
 
+    fn place_messages(&mut self, effects: usize) {
+        self.places.resize(self.publications.len(), effects);
+    }
+
     fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
         self.port().map_or(0, |port| port.channels.receivers(channel, sharded))
+    }
+
+    fn permits(&mut self, args: Args<'_>, is_attempt: bool) -> Outcome {
+        let Some(user) = &self.user else { return Ok(()) };
+        let command = acl::named(crate::command::lookup(args[0]).ok_or(Error::SYNTAX)?, args);
+        let Err(denial) = user.check(command, args) else { return Ok(()) };
+        match denial.object(command, args) {
+            None if !is_attempt => return Ok(()),
+            Some((reason, object)) if is_attempt && self.denials.len() < DENIALS => {
+                self.denials.push(Denied::new(reason, Context::Script, object, &user.name));
+            }
+            _ => {}
+        }
+        Err(denial.error(command, Context::Script))
     }
 
     fn server_command(&self, args: Args<'_>) -> Option<&'static Command> {
@@ -333,16 +374,36 @@ impl ReplySink for BatchOutcome {
     fn draft(&self) -> Box<dyn ReplySink> {
         let sink = self.sink.draft(self.port().map(|port| port.allowance.meter()));
         let (slow_after, port, author) = (self.slow_after, self.port.clone(), self.author);
-        Box::new(BatchOutcome { sink, slow_after, port, author, ..BatchOutcome::default() })
+        Box::new(BatchOutcome {
+            sink,
+            slow_after,
+            port,
+            author,
+            user: self.user.clone(),
+            ..BatchOutcome::default()
+        })
     }
 
     fn append_draft(&mut self, draft: Box<dyn ReplySink>) {
         let mut draft = own(draft);
         self.sink.append_draft(&draft.sink);
         self.slow.append(&mut draft.slow);
+        self.denials.append(&mut draft.denials);
         self.publications.append(&mut draft.publications);
         self.calls.take_from(&mut draft.calls);
         self.monitored.append(&mut draft.monitored);
+    }
+
+    fn send_messages(&mut self, notify: &mut dyn FnMut(usize)) {
+        let Some(open) = self.port.as_deref().filter(|_| !self.publications.is_empty()) else { return };
+        let replica = open.backend();
+        let place = PortContext { port: open.port(), replica: replica.as_deref() };
+        let mut places = self.places.drain(..);
+        for publication in self.publications.drain(..) {
+            notify(places.next().unwrap_or(usize::MAX));
+            place.publish(&publication);
+        }
+        self.has_published = true;
     }
 
     fn busy_after(&self) -> Duration {

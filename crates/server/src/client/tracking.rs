@@ -83,8 +83,10 @@ pub(crate) struct Tracking {
 struct Table {
     /// The clients that have read each key.
     readers: BTreeMap<Vec<u8>, BTreeSet<u64>>,
-    /// Their memory.
-    bytes: usize,
+    /// Number of readers of all keys.
+    items: usize,
+    /// Bytes of the keys.
+    key_bytes: usize,
     clients: BTreeMap<u64, Arc<Client>>,
     /// Those that want to be told of all keys with some prefixes.
     broadcast: BTreeSet<u64>,
@@ -92,19 +94,13 @@ struct Table {
 
 /// Bytes of messages that may wait for a client; the default for subscribers.
 const OUTBOX_BYTES: usize = 32 << 20;
-/// Most keys that are remembered. Redis's `tracking-table-max-keys`.
-const MOST_KEYS: usize = 1_000_000;
-/// Most memory of these keys and their readers.
+/// Most memory of the remembered keys and their readers.
 const MOST_BYTES: usize = 256 << 20;
 /// Most prefixes of a client, and most bytes of them together.
 const PREFIXES: usize = 10_000;
 const PREFIX_BYTES: usize = 1 << 20;
 /// Memory of a reader of a key.
 const READER_BYTES: usize = 16;
-
-fn entry_bytes(key: &[u8], readers: &BTreeSet<u64>) -> usize {
-    key.len() + READER_BYTES * readers.len()
-}
 
 /// Checks that a client may have these prefixes.
 pub(crate) fn check_prefixes<'a>(prefixes: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Error> {
@@ -124,6 +120,14 @@ impl Tracking {
     /// Number of clients that are told of changes.
     pub(crate) fn len(&self) -> usize {
         self.count.load(Ordering::Acquire)
+    }
+
+    /// The numbers of remembered keys, of their readers, and of prefixes.
+    pub(crate) fn sizes(&self) -> [usize; 3] {
+        let table = self.table.lock();
+        let wishes = table.broadcast.iter().filter_map(|id| table.clients.get(id)?.tracked.wishes());
+        let prefixes: BTreeSet<Vec<u8>> = wishes.flat_map(|wishes| wishes.prefixes).collect();
+        [table.readers.len(), table.items, prefixes.len()]
     }
 
     /// Begins or changes what a client is told.
@@ -153,37 +157,37 @@ impl Tracking {
         table.broadcast.remove(&client.id);
         if table.clients.is_empty() {
             table.readers.clear();
-            table.bytes = 0;
+            (table.items, table.key_bytes) = (0, 0);
         }
         self.count.store(table.clients.len(), Ordering::Release);
     }
 
     /// A client is about to run a command on data.
-    pub(crate) fn runs(&self, client: &Client, command: &Command, args: Args<'_>) {
+    pub(crate) fn runs(&self, client: &Client, command: &Command, args: Args<'_>, most_keys: usize) {
         let caching = client.tracked.caching.lock().take();
         let Some(wishes) = client.tracked.wishes() else { return };
         let wants = match caching {
             Some(wanted) => wanted,
             None => !wishes.opt_in,
         };
-        let reads = command.is_read() || command.transaction || command.is_scripting();
-        if !reads || wishes.broadcast || !wants {
+        if !(command.transaction || command.shows_keys()) || wishes.broadcast || !wants {
             return;
         }
         client.tracked.reads.fetch_add(1, Ordering::AcqRel);
         let mut table = self.table.lock();
-        command.for_each_key(args, &mut |key| {
-            while (table.readers.len() >= MOST_KEYS && !table.readers.contains_key(key)
-                || table.bytes > MOST_BYTES)
+        command.for_each_shown_key(args, &mut |key| {
+            while (table.readers.len() >= most_keys && !table.readers.contains_key(key)
+                || table.key_bytes + READER_BYTES * table.items > MOST_BYTES)
                 && let Some((oldest, readers)) = table.readers.pop_first()
             {
-                table.bytes -= entry_bytes(&oldest, &readers);
+                table.forget_entry(&oldest, &readers);
                 table.notify(&readers, Some(&[&oldest]));
             }
             let readers = table.readers.entry(key.to_vec()).or_default();
             let name_bytes = if readers.is_empty() { key.len() } else { 0 };
             if readers.insert(client.id) {
-                table.bytes += name_bytes + READER_BYTES;
+                table.key_bytes += name_bytes;
+                table.items += 1;
             }
         });
     }
@@ -194,35 +198,40 @@ impl Tracking {
             return;
         }
         let mut table = self.table.lock();
-        if effects.iter().any(Effect::is_of_database) {
-            table.forget();
-            return;
+        for (n, effects) in effects.split(Effect::is_of_database).enumerate() {
+            if n > 0 {
+                table.forget();
+            }
+            Tracking::keys_changed(&mut table, effects);
         }
-        for Effect { key, author, .. } in effects {
+    }
+
+    fn keys_changed(table: &mut Table, effects: &[Effect]) {
+        // Another event follows each `new`.
+        for Effect { key, author, .. } in effects.iter().filter(|effect| effect.event != "new") {
             let Some(mut readers) = table.readers.remove(key) else { continue };
-            table.bytes -= entry_bytes(key, &readers);
+            table.forget_entry(key, &readers);
             let others = readers.iter().copied().filter(|id| id != author || !table.skips_own(*id)).collect();
             table.notify(&others, Some(&[key]));
             // A read that is on its way may return the new value, and the next change concerns it.
             readers.retain(|id| table.is_reading(*id));
             if !readers.is_empty() {
-                table.bytes += entry_bytes(key, &readers);
+                table.key_bytes += key.len();
+                table.items += readers.len();
                 table.readers.insert(key.clone(), readers);
             }
         }
         for id in &table.broadcast {
             let Some(client) = table.clients.get(id) else { continue };
             let Some(wishes) = client.tracked.wishes() else { continue };
-            let mut told: Vec<&[u8]> = Vec::new();
-            for Effect { key, author, .. } in effects {
-                let is_wanted = wishes.prefixes.iter().any(|prefix| key.starts_with(prefix));
-                if is_wanted && !(wishes.no_loop && author == id) && told.last() != Some(&key.as_slice()) {
-                    told.push(key);
+            let others = effects.iter().filter(|effect| !(wishes.no_loop && effect.author == *id));
+            let mut told: BTreeMap<&[u8], BTreeSet<&[u8]>> = BTreeMap::new();
+            for Effect { key, .. } in others {
+                if let Some(prefix) = wishes.prefixes.iter().find(|prefix| key.starts_with(prefix)) {
+                    told.entry(prefix).or_default().insert(key);
                 }
             }
-            if !told.is_empty() {
-                table.send(client, Some(&told));
-            }
+            told.into_values().for_each(|keys| table.send(client, Some(&Vec::from_iter(keys))));
         }
     }
 
@@ -235,13 +244,20 @@ impl Tracking {
 }
 
 impl Table {
+    /// Updates the sizes after a key was removed.
+    fn forget_entry(&mut self, key: &[u8], readers: &BTreeSet<u64>) {
+        self.key_bytes -= key.len();
+        self.items -= readers.len();
+    }
+
     fn forget(&mut self) {
         let mut readers = std::mem::take(&mut self.readers);
         readers.retain(|_, readers| {
             readers.retain(|id| self.is_reading(*id));
             !readers.is_empty()
         });
-        self.bytes = readers.iter().map(|(key, readers)| entry_bytes(key, readers)).sum();
+        self.key_bytes = readers.keys().map(Vec::len).sum();
+        self.items = readers.values().map(BTreeSet::len).sum();
         self.readers = readers;
         self.clients.values().for_each(|client| self.send(client, None));
     }
@@ -293,7 +309,7 @@ impl Table {
                 out.array(keys.len());
                 keys.iter().for_each(|key| out.bulk(key));
             }
-            None => out.null_array(),
+            None => out.null(),
         }
         push(&receiver, &out);
     }
@@ -324,7 +340,7 @@ fn joined(before: &Wishes, wishes: Wishes) -> Result<Wishes, Error> {
             "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a different mode.",
         ));
     }
-    if (before.opt_in, before.opt_out) != (wishes.opt_in, wishes.opt_out) {
+    if before.opt_in && wishes.opt_out || before.opt_out && wishes.opt_in {
         return Err(Error::new(
             "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.",
         ));

@@ -1,10 +1,16 @@
-//! ACL, as far as it concerns the only user, `default`. There are no other users yet.
+//! ACL: users and their rights.
 
-use super::{Answer, Call, DONE, at_once, help, integer, lookup, serve, table};
-use crate::port::Port;
+use super::{Answer, Call, DONE, Later, at_once, help, in_order, integer, lookup, reply, serve, table};
+use crate::acl::change::{self, UserStore};
+use crate::acl::file::AclFile;
+use crate::acl::{self, DEFAULT, Reason, User, UserMap, offer};
+use crate::client::Client;
+use crate::port::PortContext;
+use crate::port::route::CLUSTER_DOWN;
+use crate::settings::{Settings, replace_file};
 use kvorum_keyspace::{Command, Error, Run, Sink};
-use std::fs::File;
-use std::io::Read;
+use ring::rand::{SecureRandom, SystemRandom};
+use std::sync::Arc;
 
 const ADMIN: &str = "admin noscript loading stale";
 const PLAIN: &str = "noscript loading stale";
@@ -12,43 +18,50 @@ const PLAIN: &str = "noscript loading stale";
 pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Container)
     .about("server", "6.0.0", "Users and their permissions")
     .subcommands(&[
-        serve("acl|deluser", -3, &at_once(deluser))
+        serve("acl|deluser", -3, &in_order(deluser))
+            .flags("user_names")
             .secret(|_, n| n >= 2)
             .flags(ADMIN)
             .usage("username [username ...]")
-            .about("server", "6.0.0", "There is no user to remove"),
-        serve("acl|load", 2, &at_once(no_file)).flags(ADMIN).about(
+            .about("server", "6.0.0", "Removes users, and disconnects their clients"),
+        serve("acl|load", 2, &in_order(load)).flags(ADMIN).about(
             "server",
             "6.0.0",
-            "Refused: there is no ACL file",
+            "Replaces the users of the cluster by those of aclfile",
         ),
-        serve("acl|save", 2, &at_once(no_file)).flags(ADMIN).about(
+        serve("acl|save", 2, &in_order(save)).flags(ADMIN).about(
             "server",
             "6.0.0",
-            "Refused: there is no ACL file",
+            "Writes the users to aclfile",
         ),
         serve("acl|help", 2, &at_once(help)).flags("loading stale").about(
             "server",
             "6.0.0",
             "The subcommands",
         ),
-        serve("acl|list", 2, &at_once(list)).flags(ADMIN).about("server", "6.0.0", "The rules of the users"),
-        serve("acl|users", 2, &at_once(users)).flags(ADMIN).about(
+        serve("acl|list", 2, &at_once(list)).flags("inspects").flags(ADMIN).about(
+            "server",
+            "6.0.0",
+            "The rules of the users",
+        ),
+        serve("acl|users", 2, &at_once(users)).flags("inspects").flags(ADMIN).about(
             "server",
             "6.0.0",
             "The names of the users",
         ),
-        serve("acl|setuser", -3, &at_once(setuser))
+        serve("acl|setuser", -3, &in_order(setuser))
+            .flags("user_rules")
             .secret(|_, n| n >= 2)
             .flags(ADMIN)
             .usage("username [rule [rule ...]]")
-            .about("server", "6.0.0", "Refused: there are no other users yet"),
+            .about("server", "6.0.0", "Creates or changes a user"),
         serve("acl|whoami", 2, &at_once(whoami)).flags(PLAIN).about(
             "server",
             "6.0.0",
             "The user of the connection",
         ),
         serve("acl|getuser", 3, &at_once(getuser))
+            .flags("inspects")
             .secret(|_, n| n >= 2)
             .flags(ADMIN)
             .usage("username")
@@ -59,6 +72,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
             "The categories of commands, or the commands of one",
         ),
         serve("acl|dryrun", -4, &at_once(dryrun))
+            .flags("inspects")
             .flags(ADMIN)
             .usage("username command [arg [arg ...]]")
             .about("server", "7.0.0", "Whether a user may run a command"),
@@ -67,77 +81,138 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Containe
             "6.0.0",
             "A random password",
         ),
-        serve("acl|log", -2, &at_once(log)).flags(ADMIN).usage("[count | RESET]").about(
+        serve("acl|log", -2, &in_order(log)).flags("inspects").flags(ADMIN).usage("[count | RESET]").about(
             "server",
             "6.0.0",
-            "Refused commands: always none",
+            "Refused commands and logins",
         ),
     ])];
 
-const DEFAULT: &[u8] = b"default";
+const NO_FILE: Error = Error::new(
+    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER \
+     command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users \
+     in the Redis configuration.",
+);
 
-fn has_password(port: &Port) -> bool {
-    port.settings.requirepass.is_set()
-}
-
-fn whoami(Call { out, .. }: Call<'_>) -> Answer {
-    out.bulk(DEFAULT);
+fn whoami(Call { session, out, .. }: Call<'_>) -> Answer {
+    out.bulk(session.client.login().name());
     DONE
 }
 
-fn users(Call { out, .. }: Call<'_>) -> Answer {
-    out.array(1);
-    out.bulk(DEFAULT);
+fn users(Call { place, out, .. }: Call<'_>) -> Answer {
+    let users = place.port.settings.all_users();
+    out.array(users.len());
+    users.keys().for_each(|name| out.bulk(name));
     DONE
 }
 
 fn list(Call { place, out, .. }: Call<'_>) -> Answer {
-    out.array(1);
-    // The hash of the password is not shown.
-    let password = if has_password(place.port) { "" } else { "nopass " };
-    out.bulk(format!("user default on {password}~* &* +@all").as_bytes());
+    let users = place.port.settings.all_users();
+    out.array(users.len());
+    users.values().for_each(|user| out.bulk(&user.line()));
     DONE
 }
 
 fn getuser(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    if args[2] != DEFAULT {
-        out.null();
-        return DONE;
+    match place.port.settings.user(args[2]) {
+        Some(user) => user.describe(out),
+        None => out.null(),
     }
-    out.map(6);
-    out.bulk(b"flags");
-    let flags: &[&[u8]] = if has_password(place.port) { &[b"on"] } else { &[b"on", b"nopass"] };
-    out.set(flags.len());
-    flags.iter().for_each(|flag| out.bulk(flag));
-    out.bulk(b"passwords");
-    out.array(0);
-    for (name, rule) in [("commands", "+@all"), ("keys", "~*"), ("channels", "&*")] {
-        out.bulk(name.as_bytes());
-        out.bulk(rule.as_bytes());
-    }
-    out.bulk(b"selectors");
-    out.array(0);
     DONE
 }
 
-fn setuser(_: Call<'_>) -> Answer {
-    Err(Error::new("ERR ACL SETUSER is not supported yet: all clients are the user default, see requirepass"))
+/// The reply of a command that changes users: a number, or OK. A client that has removed its own user gets it before it is disconnected.
+fn changing<F>(
+    client: &Arc<Client>,
+    place: PortContext<'_>,
+    work: impl FnOnce(Arc<Settings>, UserStore) -> F,
+) -> Answer
+where
+    F: Future<Output = Result<Option<usize>, Error>> + Send + 'static,
+{
+    let store = place.replica.ok_or(Error::new(CLUSTER_DOWN))?.user_store();
+    let (client, working) = (Arc::clone(client), work(Arc::clone(&place.port.settings), store));
+    let changed = async move {
+        client.spare();
+        let outcome = working.await;
+        reply(move |out| {
+            client.spare_no_more();
+            match outcome {
+                Ok(Some(number)) => out.count(number),
+                Ok(None) => out.ok(),
+                Err(error) => out.error(error.text()),
+            }
+        })
+    };
+    Later::of_change(changed).answer()
 }
 
-fn deluser(Call { args, out, .. }: Call<'_>) -> Answer {
+fn setuser(Call { session, args, place, .. }: Call<'_>) -> Answer {
+    let (name, rules): (_, Vec<Vec<u8>>) =
+        (args[2].to_vec(), args[3..].iter().map(|rule| rule.to_vec()).collect());
+    let edit = move |users: &mut UserMap, now_ms| {
+        let old = users.get(&name).cloned().unwrap_or_else(|| Arc::new(User::new(&name)));
+        let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
+        users.insert(name.clone(), Arc::new(old.with_rules(&rules, now_ms)?));
+        Ok(None)
+    };
+    changing(&session.client, place, async |settings, store| change::change(&settings, &store, edit).await)
+}
+
+fn deluser(Call { session, args, place, .. }: Call<'_>) -> Answer {
     if args[2..].contains(&DEFAULT) {
         return Err(Error::new("ERR The 'default' user cannot be removed"));
     }
-    out.int(0);
-    DONE
+    let names: Vec<Vec<u8>> = args[2..].iter().map(|name| name.to_vec()).collect();
+    let edit =
+        move |users: &mut UserMap, _| Ok(Some(names.iter().filter_map(|name| users.remove(name)).count()));
+    changing(&session.client, place, async |settings, store| change::change(&settings, &store, edit).await)
 }
 
-fn no_file(_: Call<'_>) -> Answer {
-    Err(Error::new(
-        "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER \
-         command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users \
-         in the Redis configuration.",
-    ))
+/// Runs work with `aclfile` on another thread.
+async fn with_file<T: Send + 'static>(
+    settings: &Arc<Settings>,
+    work: impl FnOnce(&Settings, &str) -> Result<T, String> + Send + 'static,
+) -> Result<T, Error> {
+    let settings = Arc::clone(settings);
+    let done = tokio::task::spawn_blocking(move || work(&settings, &settings.start.aclfile)).await;
+    done.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| Error::one_line(format!("ERR {why}")))
+}
+
+fn load(Call { session, place, .. }: Call<'_>) -> Answer {
+    if place.port.settings.start.aclfile.is_empty() {
+        return Err(NO_FILE);
+    }
+    changing(&session.client, place, async |settings, store| {
+        let file = with_file(&settings, |_, path| {
+            AclFile::read(path).map_err(|why| format!("{why}. No user was changed"))
+        })
+        .await?;
+        let edit = |users: &mut UserMap, now_ms| {
+            change::replace(users, &file.users, now_ms);
+            Ok(())
+        };
+        change::change(&settings, &store, edit).await?;
+        with_file(&settings, move |settings, _| {
+            offer::record_file(settings, &file);
+            Ok(None)
+        })
+        .await
+    })
+}
+
+fn save(Call { session, place, .. }: Call<'_>) -> Answer {
+    if place.port.settings.start.aclfile.is_empty() {
+        return Err(NO_FILE);
+    }
+    let write = |settings: &Settings, path: &str| {
+        let file = AclFile { users: settings.all_users() };
+        let written = std::fs::canonicalize(path).and_then(|path| replace_file(&path, &file.text()));
+        written.map_err(|error| format!("There was an error trying to save the ACLs: {path}: {error}"))?;
+        offer::record_file(settings, &file);
+        Ok(None)
+    };
+    changing(&session.client, place, async move |settings, _| with_file(&settings, write).await)
 }
 
 fn cat(Call { args, out, .. }: Call<'_>) -> Answer {
@@ -161,18 +236,35 @@ fn cat(Call { args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn dryrun(Call { args, out, .. }: Call<'_>) -> Answer {
-    if args[2] != DEFAULT {
-        return Err(Error::quoting("ERR User '", args[2], "' not found"));
-    }
-    let command = lookup(args[3]).and_then(|command| command.resolve(&args[3..]).ok());
-    let command = command.ok_or_else(|| Error::quoting("ERR Command '", args[3], "' not found"))?;
-    command.check_arity(&args[3..])?;
-    out.ok();
+fn dryrun(Call { args, place, out, .. }: Call<'_>) -> Answer {
+    let user = place
+        .port
+        .settings
+        .user(args[2])
+        .ok_or_else(|| Error::quoting("ERR User '", args[2], "' not found"))?;
+    let request = &args[3..];
+    let top = lookup(request[0]).filter(|top| top.opaque || top.resolve(request).is_ok());
+    let command =
+        acl::named(top.ok_or_else(|| Error::quoting("ERR Command '", request[0], "' not found"))?, request);
+    command.check_arity(request)?;
+    let (verb, name, noun) =
+        match user.check(command, request).err().and_then(|denial| denial.object(command, request)) {
+            None => {
+                out.ok();
+                return DONE;
+            }
+            Some((Reason::Key, name)) => ("access", name, "key"),
+            Some((Reason::Channel, name)) => ("access", name, "channel"),
+            Some((_, name)) => ("run", name, "command"),
+        };
+    out.bulk(
+        &[format!("This user has no permissions to {verb} the '").as_bytes(), name, b"' ", noun.as_bytes()]
+            .concat(),
+    );
     DONE
 }
 
-fn genpass(Call { args, out, .. }: Call<'_>) -> Answer {
+fn genpass(Call { session, args, out, .. }: Call<'_>) -> Answer {
     const WRONG: Error = Error::new(
         "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
     );
@@ -182,22 +274,27 @@ fn genpass(Call { args, out, .. }: Call<'_>) -> Answer {
         _ => return Err(Error::unknown_subcommand_or_arity("acl", args[1])),
     };
     let bits = usize::try_from(bits).ok().filter(|bits| (1..=4096).contains(bits)).ok_or(WRONG)?;
+    if session.replies_are_logged {
+        return Err(Error::new(
+            "ERR ACL GENPASS is not allowed in a transaction that writes, whose replies are stored",
+        ));
+    }
     let mut random = vec![0; bits.div_ceil(8)];
-    let read = File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut random));
-    read.map_err(|_| Error::new("ERR The system has no random numbers"))?;
+    SystemRandom::new().fill(&mut random).map_err(|_| Error::new("ERR The system has no random numbers"))?;
     let digits: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     out.bulk(&digits.as_bytes()[..bits.div_ceil(4)]);
     DONE
 }
 
-fn log(Call { args, out, .. }: Call<'_>) -> Answer {
+fn log(Call { args, place, out, .. }: Call<'_>) -> Answer {
+    let denials = &place.port.settings.users.denials;
     match &args[2..] {
-        [] => out.array(0),
-        [word] if word.eq_ignore_ascii_case(b"reset") => out.ok(),
-        [count] => {
-            integer(count)?;
-            out.array(0);
+        [] => denials.write(10, out),
+        [word] if word.eq_ignore_ascii_case(b"reset") => {
+            denials.clear();
+            out.ok();
         }
+        [count] => denials.write(usize::try_from(integer(count)?).unwrap_or(0), out),
         _ => return Err(Error::unknown_subcommand_or_arity("acl", args[1])),
     }
     DONE

@@ -15,7 +15,7 @@ pub(super) static COMMANDS: &[Command] = &[
     Command::new("client", -2, Run::Container)
         .about("connection", "2.4.0", "The client's own connection and the connections of others")
         .subcommands(&[
-            serve("client|tracking", -3, &at_once(tracking))
+            serve("client|tracking", -3, &in_order(tracking))
                 .flags("noscript loading stale")
                 .usage("<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] \
                         [OPTOUT] [NOLOOP]")
@@ -48,22 +48,22 @@ pub(super) static COMMANDS: &[Command] = &[
                 .flags("loading stale")
                 .about("connection", "5.0.0", "Describes the subcommands"),
             serve("client|no-evict", 3, &at_once(no_evict))
-                .flags("admin noscript loading stale")
+                .flags("admin noscript loading stale inspects")
                 .usage("<ON | OFF>")
                 .about("connection", "7.0.0", "Protects the connection when clients take too much memory"),
             serve("client|kill", -3, &at_once(kill))
                 .flags("admin noscript loading stale")
                 .usage("<ip:port | <[ID client-id] | [TYPE <NORMAL | MASTER | SLAVE | REPLICA | PUBSUB>] | \
-                        [USER username] | [ADDR ip:port] | [LADDR ip:port] | [SKIPME yes/no]> [<[ID client-id] \
+                        [USER username] | [ADDR ip:port] | [LADDR ip:port] | [SKIPME yes/no] | [MAXAGE seconds]> [<[ID client-id] \
                         | [TYPE <NORMAL | MASTER | SLAVE | REPLICA | PUBSUB>] | [USER username] | [ADDR \
-                        ip:port] | [LADDR ip:port] | [SKIPME yes/no]> ...]>")
+                        ip:port] | [LADDR ip:port] | [SKIPME yes/no] | [MAXAGE seconds]> ...]>")
                 .about("connection", "2.4.0", "Closes connections"),
             serve("client|setname", 3, &at_once(setname))
                 .flags("noscript loading stale")
                 .usage("connection-name")
                 .about("connection", "2.6.9", "Names the connection"),
             serve("client|list", -2, &in_order(list))
-                .flags("admin noscript loading stale")
+                .flags("admin noscript loading stale inspects")
                 .tips("nondeterministic_output")
                 .usage("[TYPE <NORMAL | MASTER | REPLICA | PUBSUB>] [ID client-id [client-id ...]]")
                 .about("connection", "2.4.0", "Lists the connections"),
@@ -264,7 +264,7 @@ fn check_wishes(wishes: &Wishes) -> Outcome {
 
 fn caching(Call { session, args, out, .. }: Call<'_>) -> Answer {
     let tracked = &session.client.tracked;
-    let wishes = tracked.wishes().filter(|wishes| wishes.opt_in || wishes.opt_out).ok_or(NOT_TRACKING)?;
+    let wishes = tracked.wishes().ok_or(NOT_TRACKING)?;
     let wanted = match args[2].to_ascii_lowercase().as_slice() {
         b"yes" if wishes.opt_in => true,
         b"no" if wishes.opt_out => false,
@@ -288,7 +288,7 @@ fn caching(Call { session, args, out, .. }: Call<'_>) -> Answer {
 fn kill(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     let (filter, by_address) = match &args[2..] {
         [address] => (Filter { addr: Some(address), skip_me: false, ..Filter::default() }, true),
-        options => (Filter::parse(options)?, false),
+        options => (Filter::parse(options, &place.port.settings)?, false),
     };
     let mut killed = 0;
     let mut next = Next::Continue;
@@ -316,20 +316,22 @@ fn kill(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
 struct Filter<'a> {
     addr: Option<&'a [u8]>,
     laddr: Option<&'a [u8]>,
+    user: Option<&'a [u8]>,
     id: Option<u64>,
     kind: Option<Kind>,
-    default_user: bool,
+    /// The least age of a matching connection, in seconds.
+    max_age_s: u64,
     skip_me: bool,
 }
 
 impl Default for Filter<'_> {
     fn default() -> Self {
-        Filter { addr: None, laddr: None, id: None, kind: None, default_user: true, skip_me: true }
+        Filter { addr: None, laddr: None, user: None, id: None, kind: None, max_age_s: 0, skip_me: true }
     }
 }
 
 impl<'a> Filter<'a> {
-    fn parse(options: &[&'a [u8]]) -> Result<Filter<'a>, Error> {
+    fn parse(options: &[&'a [u8]], settings: &crate::settings::Settings) -> Result<Filter<'a>, Error> {
         let mut filter = Filter::default();
         for option in options.chunks(2) {
             let &[name, value] = option else { return Err(Error::SYNTAX) };
@@ -338,10 +340,16 @@ impl<'a> Filter<'a> {
                     let id = integer(value).ok().and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0);
                     filter.id = Some(id.ok_or(Error::new("ERR client-id should be greater than 0"))?);
                 }
+                b"maxage" => {
+                    let age = integer(value)
+                        .map_err(|_| Error::new("ERR maxage is not an integer or out of range"))?;
+                    let age = u64::try_from(age).ok().filter(|age| *age > 0);
+                    filter.max_age_s = age.ok_or(Error::new("ERR maxage should be greater than 0"))?;
+                }
                 b"addr" => filter.addr = Some(value),
                 b"laddr" => filter.laddr = Some(value),
                 b"type" => filter.kind = Some(Kind::parse(value)?),
-                b"user" if value == b"default" => filter.default_user = true,
+                b"user" if settings.user(value).is_some() => filter.user = Some(value),
                 b"user" => return Err(Error::quoting("ERR No such user '", value, "'")),
                 b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.skip_me = true,
                 b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.skip_me = false,
@@ -353,9 +361,10 @@ impl<'a> Filter<'a> {
 
     fn matches(&self, client: &Client, me: &Arc<Client>) -> bool {
         self.kind.is_none_or(|kind| kind.has(client))
-            && self.default_user
+            && clock::since(client.created).as_secs() >= self.max_age_s
             && self.addr.is_none_or(|addr| addr == client.peer.to_string().as_bytes())
             && self.laddr.is_none_or(|addr| addr == client.local.to_string().as_bytes())
+            && self.user.is_none_or(|user| user == client.login().name())
             && self.id.is_none_or(|id| id == client.id)
             && !(self.skip_me && client.id == me.id)
     }
@@ -367,6 +376,9 @@ fn list(Call { session, command, args, place, out }: Call<'_>) -> Answer {
     let all = place.port.clients.all();
     let shown = match &args[2..] {
         [] => all,
+        [option, kind] if option.eq_ignore_ascii_case(b"type") && kind.eq_ignore_ascii_case(b"sentinel") => {
+            place.port.all_ports.sentinel.iter().flat_map(|port| port.clients.all()).collect()
+        }
         [option, kind] if option.eq_ignore_ascii_case(b"type") => {
             let kind = Kind::parse(kind)?;
             all.into_iter().filter(|client| kind.has(client)).collect()

@@ -1,7 +1,7 @@
 //! CLUSTER: shows the cluster as this server knows it. Subcommands that change a cluster get an error that names the
 //! command to use instead, because a Kvorum cluster manages its slots and members itself.
 
-use super::{Answer, Call, DONE, failover, help, in_order, integer, serve};
+use super::{Answer, Call, DONE, failover, help, in_order, integer, observing, serve};
 use crate::stats::clock::wall_time;
 use kvorum_cluster::describe;
 use kvorum_keyspace::{Command, Error, Run, Sink, Slot, slot_of};
@@ -27,11 +27,11 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             "5.0.0",
             "Describes the subcommands",
         ),
-        serve("cluster|info", 2, &in_order(info).in_cluster())
+        serve("cluster|info", 2, &observing(info).in_cluster())
             .flags("stale")
             .tips("nondeterministic_output")
             .about("cluster", "3.0.0", "State of the cluster"),
-        serve("cluster|keyslot", 3, &in_order(keyslot).in_cluster())
+        serve("cluster|keyslot", 3, &observing(keyslot).in_cluster())
             .flags("stale")
             .usage("key:string")
             .about("cluster", "3.0.0", "Slot of a key"),
@@ -39,31 +39,35 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             .flags("stale")
             .tips("nondeterministic_output")
             .about("cluster", "7.0.0", "Lists the connections between nodes"),
-        serve("cluster|myid", 2, &in_order(myid).in_cluster()).flags("stale").about(
+        serve("cluster|myid", 2, &observing(myid).in_cluster()).flags("stale").about(
             "cluster",
             "3.0.0",
             "Id of the node",
         ),
-        serve("cluster|nodes", 2, &in_order(nodes).in_cluster())
+        serve("cluster|myshardid", 2, &observing(myshardid).in_cluster())
+            .flags("stale")
+            .tips("nondeterministic_output")
+            .about("cluster", "7.2.0", "Id of the node's shard"),
+        serve("cluster|nodes", 2, &observing(nodes).in_cluster())
             .flags("stale shows_role")
             .tips("nondeterministic_output")
             .about("cluster", "3.0.0", "Lists the nodes and their slots as text"),
-        serve("cluster|replicas", 3, &in_order(replicas).in_cluster())
-            .flags("admin stale")
+        serve("cluster|replicas", 3, &observing(replicas).in_cluster())
+            .flags("admin stale inspects")
             .tips("nondeterministic_output")
             .usage("node-id")
             .about("cluster", "5.0.0", "Lists the replicas of a master"),
-        serve("cluster|shards", 2, &in_order(shards).in_cluster())
+        serve("cluster|shards", 2, &observing(shards).in_cluster())
             .flags("stale")
             .tips("nondeterministic_output")
             .about("cluster", "7.0.0", "Lists the shards with their slots and nodes"),
-        serve("cluster|slaves", 3, &in_order(replicas).in_cluster())
-            .flags("admin stale")
+        serve("cluster|slaves", 3, &observing(replicas).in_cluster())
+            .flags("admin stale inspects")
             .tips("nondeterministic_output")
             .deprecated("5.0.0", "CLUSTER REPLICAS")
             .usage("node-id")
             .about("cluster", "3.0.0", "Lists the replicas of a master"),
-        serve("cluster|slots", 2, &in_order(slots).in_cluster())
+        serve("cluster|slots", 2, &observing(slots).in_cluster())
             .flags("stale")
             .tips("nondeterministic_output")
             .deprecated("7.0.0", "CLUSTER SHARDS")
@@ -85,7 +89,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             3,
             &in_order(|call| managed(call, FINDS_FAILURES)).in_cluster(),
         )
-        .flags("admin stale")
+        .flags("admin stale inspects")
         .tips("nondeterministic_output")
         .usage("node-id")
         .about("cluster", "3.0.0", "Refused: Raft finds failures"),
@@ -204,6 +208,20 @@ fn slots(Call { place, out, .. }: Call<'_>) -> Answer {
         Some(replica) => describe::slots(&replica.view(), out),
         None => out.array(0),
     }
+    DONE
+}
+
+/// CLUSTER MYSHARDID: 40 hex digits that all replicas of a shard have for as long as the cluster exists.
+fn myshardid(Call { place, out, .. }: Call<'_>) -> Answer {
+    let Some(replica) = place.replica else {
+        out.bulk(place.port.server_hex.as_bytes());
+        return DONE;
+    };
+    let view = replica.view();
+    let (shard, _) =
+        view.topology.replica(replica.id()).ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
+    let cluster: String = view.topology.cluster_id.chars().filter(char::is_ascii_hexdigit).take(36).collect();
+    out.bulk(format!("{cluster:0<36}{:04x}", shard.id.0).as_bytes());
     DONE
 }
 

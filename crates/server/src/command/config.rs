@@ -1,15 +1,19 @@
 //! CONFIG: the settings of the server.
 
-use super::{Answer, Call, DONE, Later, help, in_order, reply, serve};
+use super::{Answer, Call, DONE, Later, help, in_order, observing, reply, serve};
+use crate::acl::UserMap;
+use crate::acl::change::{change, set_password};
 use crate::port::backend::KeyspaceCounts;
-use crate::settings::{self, Extent};
+use crate::settings::{self, ClusterChanges, EventClasses, Extent};
+use kvorum_cluster::NOTIFY_EVENTS;
 use kvorum_keyspace::{Command, Error, Run, Sink};
+use std::sync::Arc;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Container)
     .about("server", "2.0.0", "Settings of the server")
     .subcommands(&[
-        serve("config|get", -3, &in_order(get))
-            .flags("admin noscript loading stale")
+        serve("config|get", -3, &observing(get))
+            .flags("admin noscript loading stale inspects")
             .usage("pattern:string [pattern:string ...]")
             .about("server", "2.0.0", "Lists settings that match patterns"),
         serve("config|set", -4, &in_order(set))
@@ -35,30 +39,48 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Conta
         ),
     ])];
 
-fn get(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    settings::get(place, &args[2..], out);
+fn get(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+    settings::get(place, &args[2..], !session.replies_are_logged, out);
     DONE
 }
 
 fn set(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let of_cluster = settings::set(place, &args[2..])?;
+    let ClusterChanges { values, password } = settings::set(place, &args[2..])?;
     place
         .replica
         .inspect(|replica| replica.set_data_memory(place.port.settings.server_memory.get().for_data()));
-    if of_cluster.is_empty() {
+    if values.is_empty() && password.is_none() {
         out.ok();
         return DONE;
     }
     let replica = place.replica.ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
-    let changing = replica.change_settings(of_cluster);
+    let events = values.get(NOTIFY_EVENTS).copied().map(EventClasses::of);
+    let changing = (!values.is_empty()).then(|| replica.change_settings(values));
+    let (own, store) = (Arc::clone(&place.port.settings), replica.user_store());
     let changed = async move {
-        let changed = changing.await;
+        if let Some(changing) = changing {
+            changing.await.map_err(|why| Error::owned(format!("ERR CONFIG SET failed: {why}")))?;
+            // The next command may come before the ports have followed the topology.
+            events.into_iter().for_each(|events| own.notify_keyspace_events.set(events));
+        }
+        if let Some(password) = password {
+            let edit = |users: &mut UserMap, now_ms| {
+                set_password(users, password.reveal(), now_ms);
+                Ok(())
+            };
+            change(&own, &store, edit).await?;
+            own.requirepass.set(password);
+        }
+        Ok(())
+    };
+    Later::of_change(async move {
+        let changed: Result<(), Error> = changed.await;
         reply(move |out| match changed {
             Ok(()) => out.ok(),
-            Err(why) => out.error(format!("ERR CONFIG SET failed: {why}").as_bytes()),
+            Err(error) => out.error(error.text()),
         })
-    };
-    Later::new(changed).answer()
+    })
+    .answer()
 }
 
 fn resetstat(Call { place, out, .. }: Call<'_>) -> Answer {

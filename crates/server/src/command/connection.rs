@@ -1,6 +1,7 @@
 //! Commands about the client's own connection.
 
-use super::{Answer, Call, DONE, Next, at_once, check_name, integer, serve};
+use super::{Answer, Call, DONE, Next, at_once, check_name, in_order, integer, serve};
+use crate::acl::DEFAULT;
 use crate::client::session::Session;
 use crate::port::Port;
 use crate::resp::{Protocol, RespSink};
@@ -18,12 +19,12 @@ pub(super) static COMMANDS: &[Command] = &[
         "1.0.0",
         "Answers the given text",
     ),
-    serve("hello", -1, &at_once(hello))
+    serve("hello", -1, &in_order(hello))
         .secret(super::secrets::of_hello)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[protover [AUTH username password] [SETNAME clientname]]")
         .about("connection", "6.0.0", "Introduces the client, logs it in and selects the protocol"),
-    serve("auth", -2, &at_once(auth))
+    serve("auth", -2, &in_order(auth))
         .secret(|_, n| n > 0)
         .flags("noscript loading stale fast no_auth allow_busy")
         .usage("[username] password")
@@ -36,7 +37,7 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("quit", -1, &at_once(quit))
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .about("connection", "1.0.0", "Closes the connection"),
-    serve("reset", 1, &at_once(reset))
+    serve("reset", 1, &in_order(reset))
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .about("connection", "6.2.0", "Resets the state of the connection"),
     serve("monitor", 1, &at_once(monitor)).flags("admin noscript loading stale").about(
@@ -129,14 +130,19 @@ fn hello(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
 fn auth(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     let port = place.port;
     match args {
-        [_, password] if port.settings.requirepass.is_set() => session.log_in(b"default", password, port)?,
+        [_, password]
+            if port.settings.users.are_unknown()
+                || port.settings.user(DEFAULT).is_some_and(|user| !user.takes_any_password()) =>
+        {
+            session.log_in(args[0], DEFAULT, password, port)?
+        }
         [_, _] => {
             return Err(Error::new(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
             ));
         }
-        [_, user, password] => session.log_in(user, password, port)?,
+        [_, user, password] => session.log_in(args[0], user, password, port)?,
         _ => return Err(Error::SYNTAX),
     }
     out.ok();
@@ -204,7 +210,7 @@ impl Session {
         let mut options = args.get(2..).unwrap_or_default();
         while let [option, rest @ ..] = options {
             options = if option.eq_ignore_ascii_case(b"auth") && rest.len() >= 2 {
-                self.log_in(rest[0], rest[1], port)?;
+                self.log_in(args[0], rest[0], rest[1], port)?;
                 &rest[2..]
             } else if option.eq_ignore_ascii_case(b"setname") && !rest.is_empty() {
                 check_name(rest[0], "Client names")?;

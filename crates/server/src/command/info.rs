@@ -6,7 +6,8 @@
 
 use super::memory::{Memory, ratio};
 use super::replication::others;
-use super::{Answer, Call, DONE, in_order, serve};
+use super::{Answer, Call, DONE, Timing, serve, timed};
+use crate::acl::Reason;
 use crate::client::pubsub::Kind;
 use crate::stats::process;
 use crate::{
@@ -22,7 +23,7 @@ use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-pub(super) static COMMANDS: &[Command] = &[serve("info", -1, &in_order(info))
+pub(super) static COMMANDS: &[Command] = &[serve("info", -1, &timed(info, timing))
     .flags("loading stale shows_role")
     .categories("dangerous")
     .tips("nondeterministic_output request_policy:all_shards response_policy:special")
@@ -105,6 +106,16 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, sentinel: &str) -> String
     text
 }
 
+/// Libraries ask for these sections on the connections of their applications. The other sections count commands or their data.
+fn timing(args: Args<'_>) -> Timing {
+    let counts_nothing = |asked: &&[u8]| {
+        ["server", "replication", "cluster", "raft"]
+            .iter()
+            .any(|name| asked.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    if args.len() > 1 && args[1..].iter().all(counts_nothing) { Timing::Observing } else { Timing::InOrder }
+}
+
 /// INFO [section …]
 fn info(Call { args, place, out, .. }: Call<'_>) -> Answer {
     let keyspace = place.replica.map(|replica| replica.keyspace()).unwrap_or_default();
@@ -167,6 +178,7 @@ fn server(facts: &Facts<'_>) -> String {
             ("executable", &executable),
             ("config_file", &file),
             ("io_threads_active", &0),
+            ("listener0", &format_args!("name=tcp,bind={},port={}", port.settings.start.bind, port.number)),
         ],
     )
 }
@@ -174,6 +186,8 @@ fn server(facts: &Facts<'_>) -> String {
 fn clients(facts: &Facts<'_>) -> String {
     let port = facts.place.port;
     let (input, output) = port.clients.largest_buffers();
+    let clients = port.clients.all();
+    let watched = clients.iter().map(|client| client.meters.watched.load(Ordering::Relaxed));
     section(
         "Clients",
         &[
@@ -184,7 +198,12 @@ fn clients(facts: &Facts<'_>) -> String {
             ("client_recent_max_output_buffer", &output),
             ("blocked_clients", &port.clients.blocked()),
             ("tracking_clients", &facts.place.port.tracking.len()),
+            ("pubsub_clients", &clients.iter().filter(|client| client.is_subscriber()).count()),
+            ("watching_clients", &watched.clone().filter(|keys| *keys > 0).count()),
             ("clients_in_timeout_table", &0),
+            ("total_watched_keys", &watched.sum::<usize>()),
+            ("total_blocking_keys", &facts.keyspace.awaited_keys.0),
+            ("total_blocking_keys_on_nokey", &facts.keyspace.awaited_keys.1),
         ],
     )
 }
@@ -196,6 +215,7 @@ fn memory(facts: &Facts<'_>) -> String {
     let resident_peak = PEAK.fetch_max(resident, Ordering::Relaxed).max(resident);
     let total = process::total_memory_bytes();
     let limit = u64::try_from(facts.place.setting(MAX_MEMORY)).unwrap_or(0);
+    let [scripts, libraries, functions] = facts.keyspace.scripts;
     let percent = |part, whole| format!("{:.2}%", 100.0 * ratio(part, whole));
     let beyond = resident.cast_signed() - memory.accounted.cast_signed();
     let fragmentation = format!("{:.2}", ratio(resident, memory.accounted));
@@ -217,15 +237,16 @@ fn memory(facts: &Facts<'_>) -> String {
             ("allocator_allocated", &memory.accounted),
             ("allocator_active", &resident),
             ("allocator_resident", &resident),
+            ("allocator_muzzy", &0),
             ("total_system_memory", &total),
             ("total_system_memory_human", &human(total)),
             ("used_memory_lua", &0),
             ("used_memory_vm_eval", &0),
             ("used_memory_lua_human", &human(0)),
             ("used_memory_scripts_eval", &0),
-            ("number_of_cached_scripts", &0),
-            ("number_of_functions", &0),
-            ("number_of_libraries", &0),
+            ("number_of_cached_scripts", &scripts),
+            ("number_of_functions", &functions),
+            ("number_of_libraries", &libraries),
             ("used_memory_vm_functions", &0),
             ("used_memory_vm_total", &0),
             ("used_memory_vm_total_human", &human(0)),
@@ -234,7 +255,10 @@ fn memory(facts: &Facts<'_>) -> String {
             ("used_memory_scripts_human", &human(0)),
             ("maxmemory", &limit),
             ("maxmemory_human", &human(limit)),
-            ("maxmemory_policy", &"noeviction"),
+            (
+                "maxmemory_policy",
+                &kvorum_keyspace::POLICIES[facts.place.setting(kvorum_cluster::MAX_MEMORY_POLICY) as usize],
+            ),
             ("server_memory", &facts.place.port.settings.server_memory.get().bytes().unwrap_or(0)),
             ("allocator_frag_ratio", &fragmentation),
             ("allocator_frag_bytes", &beyond),
@@ -252,6 +276,7 @@ fn memory(facts: &Facts<'_>) -> String {
             ("mem_cluster_links", &0),
             ("mem_aof_buffer", &0),
             ("mem_allocator", &"mimalloc"),
+            ("mem_overhead_db_hashtable_rehashing", &0),
             ("active_defrag_running", &0),
             ("lazyfree_pending_objects", &0),
             ("lazyfreed_objects", &0),
@@ -291,7 +316,7 @@ fn persistence(facts: &Facts<'_>) -> String {
             ("rdb_last_load_keys_loaded", &0),
             ("aof_enabled", &u8::from(synced)),
             ("aof_rewrite_in_progress", &0),
-            ("aof_rewrite_scheduled", &0),
+            ("aof_rewrite_scheduled", &u8::from(port.saves.is_scheduled())),
             ("aof_last_rewrite_time_sec", &seconds(last.took)),
             ("aof_current_rewrite_time_sec", &-1),
             ("aof_last_bgrewrite_status", &status(last.failed)),
@@ -327,6 +352,7 @@ fn stats(facts: &Facts<'_>) -> String {
     let refused = refused.join(",");
     let [commands, input, output] = stats.rates();
     let snapshots = facts.place.replica.map(|replica| replica.snapshots()).unwrap_or_default();
+    let [tracked_keys, readers, prefixes] = facts.place.port.tracking.sizes();
     let kilobits = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     section(
         "Stats",
@@ -346,14 +372,16 @@ fn stats(facts: &Facts<'_>) -> String {
             ("sync_full", &0),
             ("sync_partial_ok", &0),
             ("sync_partial_err", &0),
+            ("expired_subkeys", &facts.counts.expired_fields),
             ("expired_keys", &facts.counts.expired),
             ("expired_stale_perc", &"0.00"),
             ("expired_time_cap_reached_count", &0),
             ("expire_cycle_cpu_milliseconds", &0),
-            ("evicted_keys", &0),
+            ("evicted_keys", &facts.counts.evicted),
             ("evicted_clients", &get(&stats.evicted_clients)),
-            ("total_eviction_exceeded_time", &0),
-            ("current_eviction_exceeded_time", &0),
+            ("evicted_scripts", &facts.counts.evicted_scripts),
+            ("total_eviction_exceeded_time", &get(&stats.exceeded_ms[0])),
+            ("current_eviction_exceeded_time", &get(&stats.exceeded_ms[1])),
             ("keyspace_hits", &facts.counts.hits),
             ("keyspace_misses", &facts.counts.misses),
             ("pubsub_channels", &channels.count(Kind::Channel)),
@@ -369,9 +397,9 @@ fn stats(facts: &Facts<'_>) -> String {
             ("active_defrag_key_misses", &0),
             ("total_active_defrag_time", &0),
             ("current_active_defrag_time", &0),
-            ("tracking_total_keys", &0),
-            ("tracking_total_items", &0),
-            ("tracking_total_prefixes", &0),
+            ("tracking_total_keys", &tracked_keys),
+            ("tracking_total_items", &readers),
+            ("tracking_total_prefixes", &prefixes),
             ("unexpected_error_replies", &0),
             ("total_error_replies", &get(&stats.error_replies)),
             ("dump_payload_sanitizations", &0),
@@ -381,6 +409,15 @@ fn stats(facts: &Facts<'_>) -> String {
             ("io_threaded_writes_processed", &0),
             ("reply_buffer_shrinks", &0),
             ("reply_buffer_expands", &0),
+            ("eventloop_cycles", &0),
+            ("eventloop_duration_sum", &0),
+            ("eventloop_duration_cmd_sum", &0),
+            ("instantaneous_eventloop_cycles_per_sec", &0),
+            ("instantaneous_eventloop_duration_usec", &0),
+            ("acl_access_denied_auth", &get(&stats.denials[Reason::Auth as usize])),
+            ("acl_access_denied_cmd", &get(&stats.denials[Reason::Command as usize])),
+            ("acl_access_denied_key", &get(&stats.denials[Reason::Key as usize])),
+            ("acl_access_denied_channel", &get(&stats.denials[Reason::Channel as usize])),
             ("unknown_outcomes", &get(&stats.unknown_outcomes)),
             ("client_query_buffer_limit_disconnections", &get(&stats.query_limit_disconnections)),
             ("client_output_buffer_limit_disconnections", &get(&stats.output_limit_disconnections)),
@@ -486,6 +523,7 @@ fn commandstats(facts: &Facts<'_>) -> String {
 fn errorstats(facts: &Facts<'_>) -> String {
     let mut text = "# Errorstats\r\n".to_owned();
     for (code, count) in facts.place.port.stats.errors() {
+        let code = code.replace(['#', ':', '\n', '\r'], "_");
         write!(text, "errorstat_{code}:count={count}\r\n").expect("a String takes everything");
     }
     text
@@ -517,8 +555,12 @@ fn keyspace(facts: &Facts<'_>) -> String {
     let now_ms = wall_time().as_millis();
     for (db, facts) in facts.keyspace.databases.iter().enumerate().filter(|(_, facts)| facts.keys > 0) {
         let ttl_ms = u128::from(facts.mean_deadline_ms).saturating_sub(now_ms);
-        write!(text, "db{db}:keys={},expires={},avg_ttl={ttl_ms}\r\n", facts.keys, facts.expiring)
-            .expect("a String takes everything");
+        write!(
+            text,
+            "db{db}:keys={},expires={},avg_ttl={ttl_ms},subexpiry={}\r\n",
+            facts.keys, facts.expiring, facts.with_expiring_fields
+        )
+        .expect("a String takes everything");
     }
     text
 }

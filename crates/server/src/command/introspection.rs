@@ -1,44 +1,44 @@
 //! COMMAND: information about the commands of this port.
 
-use super::{Answer, Call, DONE, in_order, serve, table};
+use super::{Answer, Call, DONE, observing, serve, table};
 use kvorum_keyspace::{Command, command::introspect};
 
 pub(super) static COMMANDS: &[Command] =
-    &[serve("command", -1, &in_order(command))
+    &[serve("command", -1, &observing(command))
         .flags("loading stale")
         .categories("connection")
         .tips("nondeterministic_output_order")
         .about("server", "2.8.13", "Information about all commands")
         .subcommands(&[
-            serve("command|count", 2, &in_order(command))
+            serve("command|count", 2, &observing(command))
                 .flags("loading stale")
                 .categories("connection")
                 .about("server", "2.8.13", "Number of commands"),
-            serve("command|docs", -2, &in_order(command))
+            serve("command|docs", -2, &observing(command))
                 .flags("loading stale")
                 .categories("connection")
                 .tips("nondeterministic_output_order")
                 .usage("[command-name [command-name ...]]")
                 .about("server", "7.0.0", "Documentation of commands"),
-            serve("command|getkeys", -4, &in_order(command))
+            serve("command|getkeys", -4, &observing(command))
                 .flags("loading stale")
                 .categories("connection")
                 .about("server", "2.8.13", "Finds the keys in a command"),
-            serve("command|getkeysandflags", -4, &in_order(command))
+            serve("command|getkeysandflags", -4, &observing(command))
                 .flags("loading stale")
                 .categories("connection")
                 .about("server", "7.0.0", "Finds the keys in a command, and how it uses them"),
-            serve("command|help", 2, &in_order(command))
+            serve("command|help", 2, &observing(command))
                 .flags("loading stale")
                 .categories("connection")
                 .about("server", "5.0.0", "Describes the subcommands"),
-            serve("command|info", -2, &in_order(command))
+            serve("command|info", -2, &observing(command))
                 .flags("loading stale")
                 .categories("connection")
                 .tips("nondeterministic_output_order")
                 .usage("[command-name [command-name ...]]")
                 .about("server", "2.8.13", "Information about commands"),
-            serve("command|list", -2, &in_order(command))
+            serve("command|list", -2, &observing(command))
                 .flags("loading stale")
                 .categories("connection")
                 .tips("nondeterministic_output_order")

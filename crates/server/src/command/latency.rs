@@ -10,26 +10,26 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("latency", -2, Run::Cont
     .about("server", "2.8.13", "Events that took long")
     .subcommands(&[
         serve("latency|doctor", 2, &in_order(doctor))
-            .flags("admin noscript loading stale")
+            .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .about("server", "2.8.13", "Explains the events"),
         serve("latency|graph", 3, &in_order(graph))
-            .flags("admin noscript loading stale")
+            .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .usage("event")
             .about("server", "2.8.13", "Draws the events of a kind"),
         serve("latency|histogram", -2, &in_order(histogram))
-            .flags("admin noscript loading stale")
+            .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .usage("[command [command ...]]")
             .about("server", "7.0.0", "Distribution of the latency of commands"),
         serve("latency|history", 3, &in_order(history))
-            .flags("admin noscript loading stale")
+            .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .usage("event")
             .about("server", "2.8.13", "Lists the events of a kind"),
         serve("latency|latest", 2, &in_order(latest))
-            .flags("admin noscript loading stale")
+            .flags("admin noscript loading stale inspects")
             .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
             .about("server", "2.8.13", "Newest event of each kind"),
         serve("latency|reset", -2, &in_order(reset))

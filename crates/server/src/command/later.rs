@@ -28,6 +28,8 @@ pub(crate) struct Later {
     pub(crate) is_idle: bool,
     /// The command runs until the reply is there. So the whole time counts in the statistics and in the slow log.
     pub(crate) is_busy: bool,
+    /// The command changes the cluster once it is polled, and its reply says whether it has.
+    pub(super) changes_cluster: bool,
 }
 
 impl Later {
@@ -40,6 +42,7 @@ impl Later {
             is_last: false,
             is_idle: false,
             is_busy: false,
+            changes_cluster: false,
         }
     }
 
@@ -50,6 +53,16 @@ impl Later {
     ) -> Later {
         let unblock = Some(unblock);
         Later { unblock, ends_with_client: true, is_last: true, is_idle: true, ..Later::new(reply) }
+    }
+
+    /// The reply to a change of the cluster's settings or users. Nothing behind it runs before.
+    pub(crate) fn of_change(reply: impl Future<Output = Reply> + Send + 'static) -> Later {
+        Later { changes_cluster: true, ..Later::new(reply).before_next() }
+    }
+
+    /// The next request waits for this reply.
+    pub(crate) fn before_next(self) -> Later {
+        Later { is_last: true, ..self }
     }
 
     /// CLIENT UNBLOCK ends the wait, with this reply unless the client asks for an error.

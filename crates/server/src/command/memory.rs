@@ -114,7 +114,7 @@ fn stats(Call { place, out, .. }: Call<'_>) -> Answer {
         ("lua.caches", 0),
         ("functions.caches", 0),
     ];
-    out.map(fields.len() + filled.len() + 12);
+    out.map(fields.len() + filled.len() + 16);
     for (name, value) in fields {
         out.bulk(name.as_bytes());
         out.int(value.cast_signed());
@@ -128,8 +128,11 @@ fn stats(Call { place, out, .. }: Call<'_>) -> Answer {
             out.int(0);
         }
     }
-    let fields: [(&str, u64); 4] = [
+    let fields: [(&str, u64); 7] = [
+        ("overhead.db.hashtable.lut", 0),
+        ("overhead.db.hashtable.rehashing", 0),
         ("overhead.total", memory.clients),
+        ("db.dict.rehashing.count", 0),
         ("keys.count", keys),
         ("keys.bytes-per-key", memory.dataset.checked_div(keys).unwrap_or(0)),
         ("dataset.bytes", memory.dataset),
@@ -148,6 +151,7 @@ fn stats(Call { place, out, .. }: Call<'_>) -> Answer {
         ("allocator.allocated", memory.accounted),
         ("allocator.active", memory.resident),
         ("allocator.resident", memory.resident),
+        ("allocator.muzzy", 0),
     ] {
         out.bulk(name.as_bytes());
         out.int(value.cast_signed());

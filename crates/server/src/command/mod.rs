@@ -1,9 +1,9 @@
 //! The commands that the server runs itself: about connections, the server and the cluster.
 //!
-//! A file has the rows of its commands and their functions. A row also says when its command runs: at once, or after the replies to all
-//! earlier requests of the connection ([`in_order`]). So an INFO after a SET shows its effect.
+//! A file has the rows of its commands and their functions. A row also says when its command runs: see [`Timing`].
 
 mod acl;
+mod audit;
 mod client;
 mod cluster;
 mod config;
@@ -25,12 +25,14 @@ mod slowlog;
 mod tests;
 mod transaction;
 
+pub(crate) use audit::audit;
 pub(crate) use client::check_name;
 pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use kvorum_keyspace::command::integer;
 pub(crate) use later::{Later, Reply, UNBLOCKED, reply};
 pub(crate) use pubsub::not_for_subscribers;
-pub(crate) use transaction::refused_in_multi;
+pub(crate) use secrets::is_secret_setting;
+pub(crate) use transaction::{NOT_INSIDE_MULTI, refused_in_multi};
 
 use crate::client::session::Session;
 use crate::port::PortContext;
@@ -73,18 +75,35 @@ pub(crate) enum Next {
 #[derive(Clone, Copy)]
 struct Service {
     run: fn(Call<'_>) -> Answer,
-    in_order: bool,
+    timing: fn(Args<'_>) -> Timing,
     in_cluster: bool,
 }
 
-/// Runs as soon as the request is read. The reply still takes its place behind those to earlier requests.
-const fn at_once(run: fn(Call<'_>) -> Answer) -> Service {
-    Service { run, in_order: false, in_cluster: false }
+/// When a command runs, if earlier requests of its connection are not answered yet. Its reply always stands behind theirs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Timing {
+    /// As soon as the request is read.
+    AtOnce,
+    /// After the earlier requests. Later commands on data go on meanwhile, because it changes nothing and does not count them.
+    Observing,
+    /// After the earlier requests and before the later ones. So INFO after SET shows exactly its effect.
+    InOrder,
 }
 
-/// Runs after the replies to all earlier requests, because it shows what they may have changed, or has a large reply.
+const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> Service {
+    Service { run, timing, in_cluster: false }
+}
+
+const fn at_once(run: fn(Call<'_>) -> Answer) -> Service {
+    timed(run, |_| Timing::AtOnce)
+}
+
+const fn observing(run: fn(Call<'_>) -> Answer) -> Service {
+    timed(run, |_| Timing::Observing)
+}
+
 const fn in_order(run: fn(Call<'_>) -> Answer) -> Service {
-    Service { run, in_order: true, in_cluster: false }
+    timed(run, |_| Timing::InOrder)
 }
 
 impl Service {
@@ -133,13 +152,14 @@ pub(crate) fn lookup(name: &[u8]) -> Option<&'static Command> {
     TABLE.lookup(name)
 }
 
-/// Whether a command of this crate runs after the replies to all earlier requests.
-pub(crate) fn is_in_order(command: &Command) -> bool {
-    service(command).is_some_and(|service| service.in_order)
+/// When a command of this crate runs.
+pub(crate) fn timing(command: &Command, args: Args<'_>) -> Timing {
+    service(command).map_or(Timing::AtOnce, |service| (service.timing)(args))
 }
 
 /// Runs a command of this crate.
 pub(crate) fn run(call: Call<'_>) -> Answer {
+    audit(&call.session.client, call.command, call.args);
     match service(call.command) {
         Some(service) if service.in_cluster && call.place.mode() == Mode::Standalone => {
             Err(cluster::DISABLED)

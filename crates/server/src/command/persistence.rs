@@ -31,8 +31,6 @@ pub(super) static COMMANDS: &[Command] = &[
 ];
 
 const IN_PROGRESS: Error = Error::new("ERR Background save already in progress");
-const REWRITE_IN_PROGRESS: Error =
-    Error::new("ERR Background append only file rewriting already in progress");
 
 /// LASTSAVE: when the last snapshot was finished.
 fn lastsave(Call { place, out, .. }: Call<'_>) -> Answer {
@@ -66,14 +64,15 @@ fn snapshot(place: PortContext<'_>) -> Option<JoinHandle<bool>> {
         saves.end(Some(0));
         return None;
     };
-    let saving = replica.save();
+    let save = replica.saver();
     Some(tokio::spawn(async move {
-        let saved = saving.await;
-        if let Err(error) = &saved {
-            warn!(port, %error, "cannot write a snapshot");
+        loop {
+            let saving = save();
+            let saved = saving.await.inspect_err(|error| warn!(port, %error, "cannot write a snapshot"));
+            if !saves.end(saved.as_ref().ok().copied()) {
+                return saved.is_ok();
+            }
         }
-        saves.end(saved.as_ref().ok().copied());
-        saved.is_ok()
     }))
 }
 
@@ -111,12 +110,11 @@ fn bgsave(Call { args, place, out, .. }: Call<'_>) -> Answer {
         [option] if option.eq_ignore_ascii_case(b"schedule") => true,
         _ => return Err(Error::SYNTAX),
     };
-    if !place.port.saves.begin() {
-        if scheduled {
-            // The running snapshot or the next one will contain all current data.
-            out.simple("Background saving scheduled");
-            return DONE;
-        }
+    if scheduled && !place.port.saves.begin_or_schedule() {
+        out.simple("Background saving scheduled");
+        return DONE;
+    }
+    if !scheduled && !place.port.saves.begin() {
         return Err(IN_PROGRESS);
     }
     snapshot(place);
@@ -126,8 +124,9 @@ fn bgsave(Call { args, place, out, .. }: Call<'_>) -> Answer {
 
 /// BGREWRITEAOF: writes a snapshot, so that the log before it can be removed.
 fn bgrewriteaof(Call { place, out, .. }: Call<'_>) -> Answer {
-    if !place.port.saves.begin() {
-        return Err(REWRITE_IN_PROGRESS);
+    if !place.port.saves.begin_or_schedule() {
+        out.simple("Background append only file rewriting scheduled");
+        return DONE;
     }
     snapshot(place);
     out.simple("Background append only file rewriting started");

@@ -1,6 +1,6 @@
 //! SUBSCRIBE, PUBLISH and their relatives.
 
-use super::{Answer, Call, DONE, at_once, in_order, serve};
+use super::{Answer, Call, DONE, at_once, in_order, observing, serve};
 use crate::client::Client;
 use crate::client::pubsub::Kind;
 use crate::port::PortContext;
@@ -26,50 +26,50 @@ pub(super) static COMMANDS: &[Command] = &[
         .keys(CHANNEL)
         .usage("shardchannel message")
         .about("pubsub", "7.0.0", "Sends a message to the subscribers of a channel of a shard"),
-    subscribing("subscribe", -2, &at_once(subscribe))
-        .flags("for_subscribers subscription")
+    subscribing("subscribe", -2, &in_order(subscribe))
+        .flags("for_subscribers subscription subscribes")
         .usage("channel [channel ...]")
         .about("pubsub", "2.0.0", "Subscribes to channels"),
-    subscribing("psubscribe", -2, &at_once(psubscribe))
-        .flags("for_subscribers subscription")
+    subscribing("psubscribe", -2, &in_order(psubscribe))
+        .flags("for_subscribers subscription subscribes patterns")
         .usage("pattern [pattern ...]")
         .about("pubsub", "2.0.0", "Subscribes to channels that match patterns"),
-    subscribing("ssubscribe", -2, &at_once(ssubscribe))
-        .flags("for_subscribers subscription")
+    subscribing("ssubscribe", -2, &in_order(ssubscribe))
+        .flags("for_subscribers subscription subscribes")
         .keys(CHANNELS)
         .usage("shardchannel [shardchannel ...]")
         .about("pubsub", "7.0.0", "Subscribes to channels of a shard"),
-    subscribing("unsubscribe", -1, &at_once(unsubscribe))
+    subscribing("unsubscribe", -1, &in_order(unsubscribe))
         .flags("for_subscribers subscription")
         .usage("[channel [channel ...]]")
         .about("pubsub", "2.0.0", "Ends subscriptions to channels"),
-    subscribing("punsubscribe", -1, &at_once(punsubscribe))
+    subscribing("punsubscribe", -1, &in_order(punsubscribe))
         .flags("for_subscribers subscription")
         .usage("[pattern [pattern ...]]")
         .about("pubsub", "2.0.0", "Ends subscriptions to patterns"),
-    subscribing("sunsubscribe", -1, &at_once(sunsubscribe))
+    subscribing("sunsubscribe", -1, &in_order(sunsubscribe))
         .flags("for_subscribers subscription")
         .keys(CHANNELS)
         .usage("[shardchannel [shardchannel ...]]")
         .about("pubsub", "7.0.0", "Ends subscriptions to channels of a shard"),
     Command::new("pubsub", -2, Run::Container).about("pubsub", "2.8.0", "State of pub/sub").subcommands(&[
-        state("pubsub|channels", -2, &in_order(channels)).usage("[pattern]").about(
+        state("pubsub|channels", -2, &observing(channels)).usage("[pattern]").about(
             "pubsub",
             "2.8.0",
             "Channels with subscribers",
         ),
-        state("pubsub|numpat", 2, &in_order(numpat)).about("pubsub", "2.8.0", "Number of patterns"),
-        state("pubsub|numsub", -2, &in_order(numsub)).usage("[channel [channel ...]]").about(
+        state("pubsub|numpat", 2, &observing(numpat)).about("pubsub", "2.8.0", "Number of patterns"),
+        state("pubsub|numsub", -2, &observing(numsub)).usage("[channel [channel ...]]").about(
             "pubsub",
             "2.8.0",
             "Numbers of subscribers",
         ),
-        state("pubsub|shardchannels", -2, &in_order(shardchannels)).usage("[pattern]").about(
+        state("pubsub|shardchannels", -2, &observing(shardchannels)).usage("[pattern]").about(
             "pubsub",
             "7.0.0",
             "Channels of shards with subscribers",
         ),
-        state("pubsub|shardnumsub", -2, &in_order(shardnumsub))
+        state("pubsub|shardnumsub", -2, &observing(shardnumsub))
             .usage("[shardchannel [shardchannel ...]]")
             .about("pubsub", "7.0.0", "Numbers of subscribers of channels of shards"),
         serve("pubsub|help", 2, &at_once(help)).flags("loading stale").about(
@@ -185,7 +185,6 @@ fn ssubscribe(call: Call<'_>) -> Answer {
 
 fn leave(call: Call<'_>, kind: Kind) -> Answer {
     let Call { session, command, args, place, out } = call;
-    let muted = session.is_muted();
     let client: &Arc<Client> = &session.client;
     let all: Vec<Vec<u8>>;
     let names: Vec<&[u8]> = match &args[1..] {
@@ -197,10 +196,8 @@ fn leave(call: Call<'_>, kind: Kind) -> Answer {
     };
     for name in &names {
         place.port.channels.unsubscribe(kind, name, client);
-        // No message comes behind the confirmation. A client without replies gets neither here.
-        if !muted {
-            out.append_raw(&client.feed.take());
-        }
+        // No message comes behind the confirmation.
+        out.append_raw(&client.feed.take());
         confirm(command.name, Some(name), kind, client, out);
     }
     if names.is_empty() {

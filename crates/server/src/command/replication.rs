@@ -1,13 +1,13 @@
 //! The role of a replica, and waiting for others: ROLE, REPLICAOF, WAIT and WAITAOF.
 
 use super::later::Reply;
-use super::{Answer, Call, DONE, Later, at_once, in_order, integer, reply, serve};
+use super::{Answer, Call, DONE, Later, at_once, in_order, integer, observing, reply, serve};
 use kvorum_cluster::{Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShownRole, View};
 use kvorum_keyspace::{Command, Error, Sink};
 use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[
-    serve("role", 1, &in_order(role))
+    serve("role", 1, &observing(role))
         .flags("noscript loading stale fast shows_role")
         .categories("admin dangerous")
         .about("server", "2.8.12", "Role of the server, and its replicas or its master"),

@@ -5,7 +5,12 @@ use kvorum_keyspace::Args;
 const SETTINGS: [&[u8]; 4] = [b"requirepass", b"masterauth", b"masteruser", b"tls-key-file-pass"];
 
 pub(super) fn of_config_set(args: Args<'_>, n: usize) -> bool {
-    n >= 3 && n % 2 == 1 && SETTINGS.iter().any(|name| args[n - 1].eq_ignore_ascii_case(name))
+    n >= 3 && n % 2 == 1 && is_secret_setting(args[n - 1])
+}
+
+/// Whether the value of this setting is a password, or the user name beside one.
+pub(crate) fn is_secret_setting(name: &[u8]) -> bool {
+    SETTINGS.iter().any(|secret| name.eq_ignore_ascii_case(secret))
 }
 
 /// HELLO [protover [AUTH user password] [SETNAME name]]

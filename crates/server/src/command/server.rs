@@ -1,12 +1,12 @@
 //! Commands about the process: TIME, SHUTDOWN, MODULE and LOLWUT.
 
-use super::{Answer, Call, DONE, Later, at_once, help, in_order, integer, reply, serve};
+use super::{Answer, Call, DONE, Later, at_once, help, in_order, integer, observing, reply, serve};
 use crate::{port::REDIS_VERSION, stats::clock::wall_time};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use tracing::info;
 
 pub(super) static COMMANDS: &[Command] = &[
-    serve("time", 1, &in_order(time)).flags("loading stale fast").tips("nondeterministic_output").about(
+    serve("time", 1, &observing(time)).flags("loading stale fast").tips("nondeterministic_output").about(
         "server",
         "2.6.0",
         "Time of the server",

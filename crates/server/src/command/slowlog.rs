@@ -7,12 +7,12 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("slowlog", -2, Run::Cont
     .about("server", "2.2.12", "Slow commands of the past")
     .subcommands(&[
         serve("slowlog|get", -2, &in_order(get))
-            .flags("admin loading stale")
+            .flags("admin loading stale inspects")
             .tips("request_policy:all_nodes nondeterministic_output")
             .usage("[count]")
             .about("server", "2.2.12", "Lists the newest entries"),
         serve("slowlog|len", 2, &in_order(len))
-            .flags("admin loading stale")
+            .flags("admin loading stale inspects")
             .tips("request_policy:all_nodes response_policy:agg_sum nondeterministic_output")
             .about("server", "2.2.12", "Number of entries"),
         serve("slowlog|reset", 2, &in_order(reset))

@@ -11,7 +11,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 /// Rows from later versions of Redis and Valkey, which 7.0 does not have, or has with fewer arguments.
-const NEWER: [&str; 23] = [
+const NEWER: [&str; 24] = [
+    "cluster|myshardid",
     "client|setinfo",
     "client|no-touch",
     "waitaof",

@@ -44,6 +44,7 @@ pub(super) struct Open {
     pub(super) arrived: Instant,
     pub(super) batch: Batch,
     pub(super) commands: Commands,
+    pub(super) between: Interleaved,
 }
 
 /// The commands of a batch, each with the number of times it is repeated in a row.
@@ -57,6 +58,12 @@ impl BatchOptions {
         batch.leave_untouched(self.no_touch);
         batch
     }
+
+    /// Whether a command with the `other` settings fits into a batch with these. Only a forwarded batch needs one database.
+    fn takes(self, other: BatchOptions) -> bool {
+        BatchOptions { db: other.db, ..self } == other
+            && (self.db == other.db || self.executor != Executor::Forward)
+    }
 }
 
 impl Commands {
@@ -65,6 +72,11 @@ impl Commands {
             Some((last, times)) if std::ptr::eq(*last, command) => *times += 1,
             _ => self.0.push((command, 1)),
         }
+    }
+
+    /// Each command with the number of times it is repeated.
+    pub(super) fn runs(&self) -> std::iter::Copied<std::slice::Iter<'_, (&'static Command, usize)>> {
+        self.0.iter().copied()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -103,14 +115,30 @@ pub(super) enum Dispatched {
         ran: bool,
     },
     /// A batch that found no leader: none of its commands ran.
-    Returned { batch: Batch, options: BatchOptions, arrived: Instant },
+    Returned { batch: Batch, between: Interleaved, options: BatchOptions, arrived: Instant },
+    /// Runs when it is the first of the queue.
+    Observer(Observer),
     /// Keeps the place of an entry whose outcome is being processed.
     Settling,
+}
+
+/// A command of the session that [waits](Timing::Observing) for the earlier requests without holding up later ones.
+pub(super) struct Observer {
+    pub(super) command: &'static Command,
+    pub(super) args: Vec<Vec<u8>>,
+    pub(super) muted: bool,
+}
+
+impl Observer {
+    pub(super) fn new(command: &'static Command, args: Args<'_>, muted: bool) -> Observer {
+        Observer { command, args: args.iter().map(|arg| arg.to_vec()).collect(), muted }
+    }
 }
 
 pub(super) struct Running {
     pub(super) work: Work,
     pub(super) commands: Commands,
+    pub(super) between: Interleaved,
     pub(super) options: BatchOptions,
     pub(super) bytes: usize,
     /// When the first request arrived.
@@ -136,7 +164,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let limit = (UNSENT_BYTES / self.reply_bytes.max(1)).clamp(1, BATCH_COMMANDS);
         let bytes: usize = args.iter().map(|arg| arg.len()).sum();
         let full = self.open.as_ref().is_some_and(|open| {
-            open.options != options
+            !open.options.takes(options)
                 || open.batch.len() >= limit
                 || open.batch.size_bytes() + bytes > BATCH_BYTES
         });
@@ -149,7 +177,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let open = self.open.get_or_insert_with(|| {
             let mut batch = options.batch();
             batch.reserve(self.unread.min(RESERVED_BYTES));
-            Open { options, arrived: self.arrived, batch, commands: Commands::default() }
+            Open {
+                options,
+                arrived: self.arrived,
+                batch,
+                commands: Commands::default(),
+                between: Interleaved::default(),
+            }
         });
         open.batch.push(command, options.db, args);
         open.commands.push(command);
@@ -157,6 +191,18 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             // Dispatched at once, so that the bytes in flight are known before the next request is handled.
             self.close_batch().await;
         }
+    }
+
+    /// Whether a batch is being filled whose replies will not be there at once, so that replies of the session can stand in it.
+    pub(super) fn batch_takes_replies(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| {
+            let is_submitted = match open.options.executor {
+                Executor::Leads => open.batch.writes() > 0 || !self.queue.is_empty(),
+                Executor::Forward => true,
+                Executor::Stale => false,
+            };
+            is_submitted && open.between.len() < BATCH_BYTES
+        })
     }
 
     /// Dispatches the batch that is being filled, if there is one.
@@ -168,25 +214,28 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.arrived = arrived;
     }
 
-    async fn dispatch(&mut self, Open { options, arrived, mut batch, commands }: Open) {
+    async fn dispatch(&mut self, Open { options, arrived, mut batch, commands, between }: Open) {
+        if batch.is_empty() {
+            return self.reply(|_, _, out| between.merge(&[], out));
+        }
         let Some(replica) = self.replica.clone() else { return };
         // The writes that a follower takes are scripts, which run until they write.
         let is_read = batch.writes() == 0 || options.executor == Executor::Stale;
-        if is_read && self.queue.is_empty() && options.executor != Executor::Forward {
+        if is_read && self.queue.is_empty() && options.executor != Executor::Forward && between.is_empty() {
             return self.read(&replica, batch, commands, options).await;
         }
         if options.executor != Executor::Leads && !self.queue.is_empty() {
             // Waits for its turn, because the leader could not tell in which order this server sent the batches.
-            return self.defer_batch(batch, options);
+            return self.defer_batch(batch, between, options);
         }
         if self.order == Order::Lost && batch.writes() > 0 {
-            let out = self.refuse(&batch, route::CLUSTER_DOWN, options);
+            let out = self.refuse(&batch, &between, options);
             return self.queue.push_back(Dispatched::Done { out, ran: false });
         }
         if self.queue.is_empty() && self.order == Order::Settled {
             batch.comes_next();
         }
-        let bytes = batch.size_bytes();
+        let bytes = batch.size_bytes() + between.len();
         let out = self.sink(options.protocol);
         let mut work: Pin<Box<dyn Future<Output = _> + Send>> = match options.executor {
             Executor::Forward => Box::pin(replica.forward(options.db, batch, out)),
@@ -202,8 +251,16 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             // Clients that waited for a key get their replies before the one that served them, as in Redis.
             tokio::task::yield_now().await;
         }
-        let running =
-            Running { work: Work::Batch(work), commands, options, bytes, arrived, since, slow: None };
+        let running = Running {
+            work: Work::Batch(work),
+            commands,
+            between,
+            options,
+            bytes,
+            arrived,
+            since,
+            slow: None,
+        };
         let dispatched = match first {
             Poll::Pending => Dispatched::Running(running),
             Poll::Ready(outcome) => self.settle(running, outcome),
@@ -224,6 +281,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.out.watch_for_slow(self.shared.port.settings.slow_after());
         self.out.take_at_most(Some(UNSENT_BYTES));
         self.out.belongs_to(self.client.id, || Arc::clone(&self.shared) as Arc<dyn OpenPort>);
+        self.out.user = self.client.if_restricted(Arc::clone);
         self.out.reset_counts();
         let mark = self.out.mark();
         let read = if options.executor == Executor::Stale {
@@ -240,15 +298,15 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 if done < commands.len() {
                     // The replies are large. The remaining commands run when the client has taken these replies.
                     let mut rest = options.batch();
-                    for (command, args) in batch.commands().skip(done) {
-                        rest.push(command, options.db, &args);
+                    for (command, db, args) in batch.commands_from(done) {
+                        rest.push(command, db, &args);
                     }
-                    self.defer_batch(rest, options);
+                    self.defer_batch(rest, Interleaved::default(), options);
                     commands.truncate(done);
                 }
             }
             Err(ReadError::NotLeader) => {
-                self.defer_batch(batch, options);
+                self.defer_batch(batch, Interleaved::default(), options);
                 // Held since the read began, because asking the majority in vain took time already.
                 return self.hold(since);
             }
@@ -319,7 +377,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             failure => failure,
         };
         let waited = matches!(&running.work, Work::Later(later) if later.is_idle);
-        let Running { commands, options, bytes, mut arrived, mut since, .. } = running;
+        let Running { commands, between, options, bytes, mut arrived, mut since, .. } = running;
         if waited {
             // The time of a wait does not count as the time of the command.
             arrived = clock::now();
@@ -340,7 +398,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 }
                 (out, true)
             }
-            Err(Failure::NotLeader(batch)) => return Dispatched::Returned { batch, options, arrived },
+            Err(Failure::NotLeader(batch)) => {
+                return Dispatched::Returned { batch, between, options, arrived };
+            }
             Err(Failure::Unknown) => {
                 self.order = if options.executor == Executor::Forward { Order::Lost } else { Order::InLog };
                 self.finishing |= self.order == Order::Lost;
@@ -352,7 +412,18 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         };
         self.has_leader();
         self.account(&mut out, 0, &commands, options, (arrived, since));
-        Dispatched::Done { out, ran }
+        Dispatched::Done { out: self.merged(out, &between), ran }
+    }
+
+    /// The replies of a batch with those of the session between them.
+    fn merged(&mut self, replies: Box<BatchOutcome>, between: &Interleaved) -> Box<BatchOutcome> {
+        if between.is_empty() || replies.is_cut() {
+            return replies;
+        }
+        let mut out = self.sink(replies.protocol());
+        between.merge(replies.bytes(), &mut out);
+        self.recycle(replies);
+        out
     }
 
     /// Counts the commands of a batch and finishes its replies, which begin at `mark`. `arrived` is when the batch's
@@ -387,6 +458,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         out.report_calls(&mut self.tally);
         out.take_watched().into_iter().for_each(|watched| self.session.watches.note(watched));
+        self.publishes |= out.take_has_published();
         for publication in out.take_publications() {
             self.publishes = true;
             place(&self.shared, &self.replica).publish(&publication);
@@ -409,9 +481,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Moves replies that are next in order to `out`.
     pub(super) fn take_done(&mut self) {
-        while let Some(Dispatched::Done { .. }) = self.queue.front() {
-            if let Some(Dispatched::Done { out, .. }) = self.queue.pop_front() {
-                self.take_replies(out);
+        let is_next =
+            |next: &mut Dispatched| matches!(next, Dispatched::Done { .. } | Dispatched::Observer(_));
+        while let Some(next) = self.queue.pop_front_if(is_next) {
+            match next {
+                Dispatched::Done { out, .. } => self.take_replies(out),
+                Dispatched::Observer(observer) => self.observe(observer),
+                _ => unreachable!("its replies are not known"),
             }
         }
     }
@@ -427,18 +503,22 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let mut deferred = VecDeque::new();
         for (index, dispatched) in std::mem::take(&mut self.queue).into_iter().enumerate() {
             match dispatched {
-                Dispatched::Returned { batch, options, .. } if ran_last.is_some_and(|last| index < last) => {
-                    let out = self.refuse(&batch, route::CLUSTER_DOWN, options);
+                Dispatched::Returned { batch, between, options, .. }
+                    if ran_last.is_some_and(|last| index < last) =>
+                {
+                    let out = self.refuse(&batch, &between, options);
                     self.take_replies(out);
                 }
-                Dispatched::Returned { batch, options, arrived } => {
+                Dispatched::Returned { batch, between, options, arrived } => {
                     if deferred.is_empty() {
                         self.deferred_arrived = arrived;
                     }
-                    deferred.push_back(Deferred::Batch { batch, options });
+                    deferred.push_back(Deferred::Batch { batch, between, options });
                 }
                 Dispatched::Done { out, .. } if deferred.is_empty() => self.take_replies(out),
                 Dispatched::Done { out, .. } => deferred.push_back(Deferred::Reply(out)),
+                Dispatched::Observer(observer) if deferred.is_empty() => self.observe(observer),
+                Dispatched::Observer(observer) => deferred.push_back(Deferred::Observer(observer)),
                 Dispatched::Running(_) | Dispatched::Settling => unreachable!("nothing is in flight"),
             }
         }
@@ -456,18 +536,29 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         out
     }
 
-    /// The replies to a batch that will not run.
-    pub(super) fn refuse(&mut self, batch: &Batch, text: &str, options: BatchOptions) -> Box<BatchOutcome> {
-        for (command, _) in batch.commands() {
+    /// The replies to a batch that will not run, because it has found no leader.
+    pub(super) fn refuse(
+        &mut self,
+        batch: &Batch,
+        between: &Interleaved,
+        options: BatchOptions,
+    ) -> Box<BatchOutcome> {
+        for (command, ..) in batch.commands() {
             self.tally.reject(command);
-            count_error(&self.shared.port.stats, text.as_bytes());
+            count_error(&self.shared.port.stats, route::CLUSTER_DOWN.as_bytes());
         }
-        self.errors(if options.muted { 0 } else { batch.len() }, text, options)
+        let errors = self.errors(if options.muted { 0 } else { batch.len() }, route::CLUSTER_DOWN, options);
+        self.merged(errors, between)
     }
 
     /// Appends replies that are next in order.
     pub(super) fn take_replies(&mut self, mut out: Box<BatchOutcome>) {
         self.out.append(&mut out);
+        self.recycle(out);
+    }
+
+    /// Keeps a sink for later use.
+    pub(super) fn recycle(&mut self, mut out: Box<BatchOutcome>) {
         if self.spare.len() < SPARE_SINKS {
             out.clear();
             self.spare.push(out);
@@ -481,6 +572,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         out.limit(self.reply_limit(), || self.shared.port.allowance.meter());
         out.watch_for_slow(self.shared.port.settings.slow_after());
         out.belongs_to(self.client.id, || Arc::clone(&self.shared) as Arc<dyn OpenPort>);
+        out.user = self.client.if_restricted(Arc::clone);
         out
     }
 }

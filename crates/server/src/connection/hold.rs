@@ -17,9 +17,11 @@ pub(super) enum Hold {
 /// An entry of `deferred`, which waits until all earlier requests are answered.
 pub(super) enum Deferred {
     /// A batch to be routed, possibly not for the first time.
-    Batch { batch: Batch, options: BatchOptions },
+    Batch { batch: Batch, between: Interleaved, options: BatchOptions },
     /// A request to be handled again.
     Request { args: Vec<Vec<u8>>, muted: bool },
+    /// A [command of the queue](Dispatched::Observer) behind another entry that waits.
+    Observer(Observer),
     /// A finished reply behind another entry that waits.
     Reply(Box<BatchOutcome>),
 }
@@ -28,8 +30,10 @@ impl Deferred {
     /// Bytes that it takes.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Deferred::Batch { batch, .. } => batch.size_bytes(),
-            Deferred::Request { args, .. } => args.iter().map(Vec::len).sum(),
+            Deferred::Batch { batch, between, .. } => batch.size_bytes() + between.len(),
+            Deferred::Request { args, .. } | Deferred::Observer(Observer { args, .. }) => {
+                args.iter().map(Vec::len).sum()
+            }
             Deferred::Reply(out) => out.bytes().len(),
         }
     }
@@ -67,31 +71,26 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                         false => self.deferred.push_back(Deferred::Reply(out)),
                     }
                 }
+                Deferred::Observer(observer) => self.queue_observer(observer).await,
                 Deferred::Request { args, muted } => {
                     let args: SmallVec<[&[u8]; 8]> = args.iter().map(Vec::as_slice).collect();
                     self.session.resume(muted);
                     self.handle_request(&args).await;
                 }
-                Deferred::Batch { batch, options } if !self.draining && self.is_paused(&batch).is_some() => {
+                Deferred::Batch { batch, between, options }
+                    if !self.draining && self.is_paused(&batch).is_some() =>
+                {
                     self.close_batch().await;
                     let until = self.is_paused(&batch);
-                    self.defer_batch(batch, options);
+                    self.defer_batch(batch, between, options);
                     if let Some(until) = until
                         && self.retry.is_none()
                     {
                         self.hold_for_pause(until);
                     }
                 }
-                Deferred::Batch { batch, options } => {
-                    for (command, args) in batch.commands() {
-                        if !self.may_take_replies() {
-                            // The client must take some replies before more are produced.
-                            self.close_batch().await;
-                            self.defer_command(command, &args, options);
-                            continue;
-                        }
-                        self.run_command(command, &args, options).await;
-                    }
+                Deferred::Batch { batch, between, options } => {
+                    self.route_again(&batch, &between, options).await
                 }
             }
         }
@@ -102,6 +101,43 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         if self.retry.is_none() && self.deferred.is_empty() && self.queue.is_empty() {
             self.held = None;
+        }
+    }
+
+    /// Puts a command of the session behind all pending requests.
+    pub(super) async fn queue_observer(&mut self, observer: Observer) {
+        self.close_batch().await;
+        match self.deferred.is_empty() {
+            true => self.queue.push_back(Dispatched::Observer(observer)),
+            false => self.deferred.push_back(Deferred::Observer(observer)),
+        }
+    }
+
+    /// Routes each command of a batch.
+    async fn route_again(&mut self, batch: &Batch, between: &Interleaved, options: BatchOptions) {
+        self.reply_again(between.after(0)).await;
+        for (commands, (command, db, args)) in (1..).zip(batch.commands()) {
+            let options = BatchOptions { db, ..options };
+            if self.may_take_replies() {
+                self.run_command(command, &args, options).await;
+            } else {
+                // The client must take some replies before more are produced.
+                self.close_batch().await;
+                self.defer_command(command, &args, options);
+            }
+            self.reply_again(between.after(commands)).await;
+        }
+    }
+
+    /// Puts replies of the session behind the commands that were routed so far.
+    async fn reply_again(&mut self, replies: &[u8]) {
+        if replies.is_empty() {
+            return;
+        }
+        self.may_answer(false).await;
+        match self.deferred.back_mut() {
+            Some(Deferred::Batch { batch, between, .. }) => between.push(batch.len(), replies),
+            _ => self.reply(|_, _, out| out.append_raw(replies)),
         }
     }
 
@@ -132,9 +168,15 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.retry = None;
         self.held = None;
         // Requests that are not batched yet stay in `deferred` and get a hold time of their own.
-        while let Some(Deferred::Batch { .. } | Deferred::Reply(_)) = self.deferred.front() {
+        while let Some(Deferred::Batch { .. } | Deferred::Reply(_) | Deferred::Observer(_)) =
+            self.deferred.front()
+        {
             let out = match self.deferred.pop_front() {
-                Some(Deferred::Batch { batch, options }) => self.refuse(&batch, route::CLUSTER_DOWN, options),
+                Some(Deferred::Batch { batch, between, options }) => self.refuse(&batch, &between, options),
+                Some(Deferred::Observer(observer)) => {
+                    self.queue.push_back(Dispatched::Observer(observer));
+                    continue;
+                }
                 Some(Deferred::Reply(out)) => out,
                 _ => break,
             };
@@ -184,7 +226,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Until when the gate holds a command of this batch, if it does.
     fn is_paused(&self, batch: &Batch) -> Option<Instant> {
-        batch.commands().find_map(|(command, _)| self.shared.port.pause.holds(Some(command)))
+        batch.commands().find_map(|(command, ..)| self.shared.port.pause.holds(Some(command)))
     }
 
     /// Appends an entry to `deferred`.
@@ -195,20 +237,24 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.deferred.push_back(deferred);
     }
 
-    pub(super) fn defer_batch(&mut self, batch: Batch, options: BatchOptions) {
-        self.defer(Deferred::Batch { batch, options: BatchOptions { executor: Executor::Leads, ..options } });
+    pub(super) fn defer_batch(&mut self, batch: Batch, between: Interleaved, options: BatchOptions) {
+        self.defer(Deferred::Batch {
+            batch,
+            between,
+            options: BatchOptions { executor: Executor::Leads, ..options },
+        });
     }
 
     pub(super) fn defer_command(&mut self, command: &'static Command, args: Args<'_>, options: BatchOptions) {
         let options = BatchOptions { executor: Executor::Leads, ..options };
-        if let Some(Deferred::Batch { batch, options: same }) = self.deferred.back_mut()
-            && *same == options
+        if let Some(Deferred::Batch { batch, options: same, .. }) = self.deferred.back_mut()
+            && *same == (BatchOptions { db: same.db, ..options })
         {
             return batch.push(command, options.db, args);
         }
         let mut batch = options.batch();
         batch.push(command, options.db, args);
-        self.defer(Deferred::Batch { batch, options });
+        self.defer(Deferred::Batch { batch, between: Interleaved::default(), options });
     }
 
     pub(super) fn defer_request(&mut self, args: Args<'_>) {

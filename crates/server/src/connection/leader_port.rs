@@ -1,7 +1,9 @@
-//! The leader port and the unix socket: their connections reach the leader of a standalone cluster, on whichever server it is.
+//! The leader port and the unix socket: their connections reach the leader of a standalone cluster, on whichever server it is. The base port
+//! of a server without a replica of shard 0 reaches that shard's leader in the same way, in both modes.
 //!
 //! Contract: the leader's data port serves such a connection from its first byte to its last, with the client's own address. Another server
-//! only copies the bytes. Until a leader has taken the connection, none of its bytes is read, so no command can run twice.
+//! only copies the bytes. A client's TLS ends at the server that it has connected to, whose certificate it expects. Until a leader has
+//! taken the connection, none of its requests is read, so no command can run twice.
 
 use super::listener::{self, ACCEPT_PAUSE, BACKLOG, Handed};
 use crate::monitoring::console::OpenPorts;
@@ -9,14 +11,15 @@ use crate::port::admission::Refusal;
 use crate::port::allowance::Allowance;
 use crate::port::backend::Backend;
 use crate::port::route::CLUSTER_DOWN;
+use crate::port::tls::{NEEDS_TLS, negotiate};
 use crate::settings::Settings;
 use kvorum_cluster::{Mode, ServerId, ShardId, View};
 use kvorum_node::{ClientAddresses, Node};
+use kvorum_tls::Stream;
 use socket2::SockRef;
 use std::fs::Permissions;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -45,12 +48,14 @@ pub(crate) struct LeaderPort {
     pub(crate) ports: OpenPorts,
     pub(crate) settings: Arc<Settings>,
     pub(crate) allowance: Arc<Allowance>,
+    /// Whether it stands in for the data port of shard 0.
+    pub(crate) is_base_port: bool,
 }
 
 /// The way of a connection to the leader.
 enum Way {
     Here(mpsc::OwnedPermit<Handed>),
-    Relay(ServerId, TcpStream),
+    Relay(ServerId, Stream),
 }
 
 /// Takes the clients that the leader ports of other servers pass on.
@@ -59,7 +64,7 @@ pub(crate) fn take_relays(node: &Node, ports: &OpenPorts) {
     let ports = Arc::downgrade(ports);
     node.on_relay(move |stream, addresses| {
         if let Some(place) = ports.upgrade().and_then(|ports| place_at_leader(&ports))
-            && let Ok(stream) = stream.into_std()
+            && let Ok(stream) = stream.park()
         {
             place.send(Handed { stream, addresses, is_relayed: true });
         }
@@ -70,8 +75,7 @@ pub(crate) fn take_relays(node: &Node, ports: &OpenPorts) {
 fn place_at_leader(ports: &OpenPorts) -> Option<mpsc::OwnedPermit<Handed>> {
     let port = ports.read().get(&SHARD).cloned()?;
     let replica = port.replica()?;
-    let view = replica.view();
-    let leads = view.topology.mode == Mode::Standalone && view.leads(replica.id());
+    let leads = replica.view().leads(replica.id());
     port.hand.get().filter(|_| leads)?.clone().try_reserve_owned().ok()
 }
 
@@ -130,70 +134,86 @@ impl LeaderPort {
 
     async fn serve_tcp(
         self: Arc<Self>,
-        mut stream: TcpStream,
+        tcp: TcpStream,
         client: SocketAddr,
-        stopped: watch::Receiver<()>,
+        mut stopped: watch::Receiver<()>,
     ) {
-        let Ok(local) = stream.local_addr() else { return };
-        let addresses = ClientAddresses { client, local };
-        match self.admit(&stream, addresses, true, stopped.clone()).await {
-            Some((Way::Here(place), files)) => {
+        let Some(files) = self.take_files(client) else {
+            return listener::turn_away(tcp, &self.settings, Refusal::Files.text());
+        };
+        let Ok(local) = tcp.local_addr() else { return };
+        let stream = tokio::select! {
+            stream = negotiate(tcp, &self.settings, NEEDS_TLS) => stream,
+            _ = stopped.changed() => None,
+        };
+        let Some(stream) = stream else { return };
+        let addresses = ClientAddresses { client, local, is_encrypted: stream.is_encrypted() };
+        match self.await_leader(addresses, true, stopped.clone()).await {
+            Ok(Way::Here(place)) => {
                 // The data port counts the connection from now on.
                 drop(files);
-                if let Ok(stream) = stream.into_std() {
+                if let Ok(stream) = stream.park() {
                     place.send(Handed { stream, addresses, is_relayed: false });
                 }
             }
-            Some((Way::Relay(server, leader), _files)) => {
-                listener::keep_alive(&stream, &self.settings);
-                self.relay(stream.split(), (server, leader), stopped).await;
+            Ok(Way::Relay(server, leader)) => {
+                listener::keep_alive(stream.tcp(), &self.settings);
+                self.relay(stream.into_split(), (server, leader), stopped).await;
             }
-            None => {}
+            Err(error) => listener::refuse(&stream, error),
         }
     }
 
     /// A data port serves only TCP, so this connection is relayed even when this server leads.
     async fn serve_unix(self: Arc<Self>, mut stream: UnixStream, stopped: watch::Receiver<()>) {
         let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let addresses = ClientAddresses { client: here, local: here };
-        if let Some((Way::Relay(server, leader), _files)) =
-            self.admit(&stream, addresses, false, stopped.clone()).await
-        {
-            self.relay(stream.split(), (server, leader), stopped).await;
+        let (addresses, files) =
+            (ClientAddresses { client: here, local: here, is_encrypted: false }, self.take_files(here));
+        let way = match files {
+            Some(_) => self.await_leader(addresses, false, stopped.clone()).await,
+            None => Err(Refusal::Files.text()),
+        };
+        match way {
+            Ok(Way::Relay(server, leader)) => self.relay(stream.split(), (server, leader), stopped).await,
+            Ok(Way::Here(_)) => {}
+            Err(error) => {
+                let _ = stream.write_all(format!("-{error}\r\n").as_bytes()).await;
+                listener::discard_request(&SockRef::from(&stream));
+            }
         }
     }
 
-    /// Waits until a leader takes the client. Otherwise sends it an error.
-    async fn admit(
+    /// The files of a client and of its relay, if the server has them to spare.
+    fn take_files(&self, client: SocketAddr) -> Option<[OpenFile<'_>; 2]> {
+        let reserved = self.settings.rules().reserved(client.ip(), self.allowance.most_connections());
+        let file = || self.allowance.take_file(reserved).then(|| OpenFile(&self.allowance));
+        Some([file()?, file()?])
+    }
+
+    /// Waits until a leader takes the client, or returns the error for it.
+    async fn await_leader(
         &self,
-        stream: &impl AsFd,
         addresses: ClientAddresses,
         is_tcp: bool,
         mut stopped: watch::Receiver<()>,
-    ) -> Option<(Way, [OpenFile<'_>; 2])> {
-        let reserved =
-            self.settings.rules().reserved(addresses.client.ip(), self.allowance.most_connections());
-        let file = || self.allowance.take_file(reserved).then(|| OpenFile(&self.allowance));
-        let way = async {
-            let files = [file().ok_or(Refusal::Files.text())?, file().ok_or(Refusal::Files.text())?];
-            let hold = Duration::from_millis(self.settings.failover_hold_ms.get()).max(SILENCE);
-            tokio::select! {
-                way = self.find_way(addresses, is_tcp) => Ok((way?, files)),
-                () = tokio::time::sleep(hold) => Err(CLUSTER_DOWN),
-                _ = stopped.changed() => Err(CLUSTER_DOWN),
-            }
-        };
-        way.await.inspect_err(|error: &&str| listener::refuse(SockRef::from(stream), error)).ok()
+    ) -> Result<Way, &'static str> {
+        let hold = Duration::from_millis(self.settings.failover_hold_ms.get()).max(SILENCE);
+        tokio::select! {
+            way = self.find_way(addresses, is_tcp) => way,
+            () = tokio::time::sleep(hold) => Err(CLUSTER_DOWN),
+            _ = stopped.changed() => Err(CLUSTER_DOWN),
+        }
     }
 
     async fn find_way(&self, addresses: ClientAddresses, is_tcp: bool) -> Result<Way, &'static str> {
         loop {
+            let view = self.node.view();
+            if !self.is_base_port && view.as_ref().is_some_and(|view| view.topology.mode != Mode::Standalone)
+            {
+                return Err(NOT_STANDALONE);
+            }
             if let Some(place) = place_at_leader(&self.ports).filter(|_| is_tcp) {
                 return Ok(Way::Here(place));
-            }
-            let view = self.node.view();
-            if view.as_ref().is_some_and(|view| view.topology.mode != Mode::Standalone) {
-                return Err(NOT_STANDALONE);
             }
             let leader = leader_of(view.as_deref());
             let attempt = async {
@@ -225,11 +245,11 @@ impl LeaderPort {
     async fn relay(
         &self,
         (mut requests, mut replies): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
-        (server, mut leader): (ServerId, TcpStream),
+        (server, leader): (ServerId, Stream),
         mut stopped: watch::Receiver<()>,
     ) {
-        listener::keep_alive(&leader, &self.settings);
-        let (mut from_leader, mut to_leader) = leader.split();
+        listener::keep_alive(leader.tcp(), &self.settings);
+        let (mut from_leader, mut to_leader) = leader.into_split();
         let has_replied = AtomicBool::new(false);
         let sending = async {
             tokio::select! {

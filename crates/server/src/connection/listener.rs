@@ -8,19 +8,21 @@ use crate::connection::{self, PortState};
 use crate::port::Port;
 use crate::port::admission::Refusal;
 use crate::port::backend::Backend;
-use crate::settings::Settings;
+use crate::port::tls::{NEEDS_TLS, negotiate};
+use crate::settings::{Settings, TlsMode};
 use crate::stats::SAMPLE_INTERVAL;
 use futures::FutureExt;
 use kvorum_node::{ClientAddresses, RELAY_TAKEN, next_turn};
+use kvorum_tls::{Parked, Stream};
 use socket2::{SockRef, TcpKeepalive};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{JoinError, JoinSet};
 use tracing::{error, warn};
 
@@ -39,9 +41,17 @@ const EMPTY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the log reports that clients are refused.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Refused clients of all ports that get a handshake at a time, so that they can read the reason, and how long that may take.
+static REFUSING: Semaphore = Semaphore::const_new(16);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Clients know this refusal by its first words.
+const DENIED: &str = "DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. \
+    Only clients on this server's machine may connect. Set requirepass, or protected-mode to false.";
+
 /// A connection that a leader port has accepted, for the data port of the leader.
 pub(crate) struct Handed {
-    pub(crate) stream: std::net::TcpStream,
+    pub(crate) stream: Parked,
     pub(crate) addresses: ClientAddresses,
     /// Whether the stream comes from a server, which waits for [`RELAY_TAKEN`].
     pub(crate) is_relayed: bool,
@@ -76,7 +86,8 @@ pub(crate) async fn listen<R: Backend>(
             report_refusals(&shared.port, &mut refused);
         }
     };
-    let serve = |stream, client| connection::serve(Arc::clone(&shared), stream, client);
+    let state = Arc::clone(&shared);
+    let serve = move |stream, client| connection::serve(Arc::clone(&state), stream, client);
     let (hand, handed) = mpsc::channel(BACKLOG as usize);
     shared.hand.get_or_init(|| hand);
     accept_until((listener, Some(handed), stopped), &shared.port, &shared.draining, serve, on_tick).await;
@@ -86,9 +97,9 @@ pub(crate) async fn listen<R: Backend>(
 /// `draining` and waits for the connections to finish. It calls `on_tick` regularly.
 pub(crate) async fn accept_until<C>(
     (listener, mut handed, mut stopped): (TcpListener, Option<mpsc::Receiver<Handed>>, watch::Receiver<()>),
-    port: &Port,
+    port: &Arc<Port>,
     draining: &AtomicBool,
-    serve: impl Fn(TcpStream, Arc<Client>) -> C,
+    serve: impl Fn(Stream, Arc<Client>) -> C + Clone + Send + 'static,
     mut on_tick: impl FnMut(Instant),
 ) where
     C: Future<Output = ()> + Send + 'static,
@@ -109,8 +120,19 @@ pub(crate) async fn accept_until<C>(
                     let others = std::iter::from_fn(|| listener.accept().now_or_never().and_then(Result::ok));
                     for (stream, peer) in std::iter::once(first).chain(others).take(ACCEPT_TURN) {
                         // A client that has already disconnected has no address.
-                        if let Some(client) = stream.local_addr().ok().and_then(|local| admit(port, &stream, peer, local)) {
-                            connections.spawn(serve(stream, client));
+                        let Ok(local) = stream.local_addr() else { continue };
+                        match admit(port, &stream, peer, local) {
+                            Ok(client) if port.settings.tls.get() == TlsMode::Off => _ = connections.spawn(serve(Stream::plain(stream), client)),
+                            Ok(client) => {
+                                let (port, serve, stopped) = (Arc::clone(port), serve.clone(), stopped.clone());
+                                connections.spawn(async move {
+                                    match open_stream(stream, &port, &client, stopped).await {
+                                        Some(stream) => serve(stream, client).await,
+                                        None => port.leave(&client),
+                                    }
+                                });
+                            }
+                            Err(error) => turn_away(stream, &port.settings, error),
                         }
                     }
                 }
@@ -174,40 +196,89 @@ fn report_refusals(port: &Port, told: &mut u64) {
     *told = total;
 }
 
-/// Admits a client, unless a limit is reached.
-fn admit(port: &Port, stream: &TcpStream, peer: SocketAddr, local: SocketAddr) -> Option<Arc<Client>> {
-    if let Err(refusal) = port.admit(peer.ip(), Instant::now()) {
-        port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
-        refuse(SockRef::from(stream), refusal.text());
-        return None;
-    }
+/// Admits a client, unless a limit is reached or `protected-mode` refuses it.
+fn admit(
+    port: &Port,
+    stream: &TcpStream,
+    peer: SocketAddr,
+    local: SocketAddr,
+) -> Result<Arc<Client>, &'static str> {
+    let is_open = port.settings.protected_mode.get() && !port.settings.needs_login();
+    let admitted = match is_open && !peer.ip().to_canonical().is_loopback() {
+        true => Err(DENIED),
+        false => port.admit(peer.ip(), Instant::now()).map_err(Refusal::text),
+    };
+    admitted.inspect_err(|_| _ = port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed))?;
     keep_alive(stream, &port.settings);
     port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
-    Some(port.clients.enter(peer, local, stream.as_raw_fd()))
+    Ok(port.clients.enter(peer, local, stream.as_raw_fd()))
+}
+
+/// The stream of an admitted client on a port with TLS. `None` when it is refused or disconnected, or the port closes.
+async fn open_stream(
+    tcp: TcpStream,
+    port: &Port,
+    client: &Client,
+    mut stopped: watch::Receiver<()>,
+) -> Option<Stream> {
+    let killed = async {
+        while !client.is_killed() {
+            client.told().await;
+        }
+    };
+    tokio::select! {
+        stream = negotiate(tcp, &port.settings, NEEDS_TLS) => stream.inspect(|stream| client.is_encrypted.set(stream.is_encrypted())),
+        () = killed => None,
+        _ = stopped.changed() => None,
+    }
 }
 
 fn admit_handed(
     port: &Port,
-    Handed { mut stream, addresses, is_relayed }: Handed,
-) -> Option<(TcpStream, Arc<Client>)> {
+    Handed { stream, addresses, is_relayed }: Handed,
+) -> Option<(Stream, Arc<Client>)> {
+    let stream = stream.resume().ok()?;
     if is_relayed {
-        stream.write_all(&[RELAY_TAKEN]).ok()?;
+        stream.write_now(&[RELAY_TAKEN]).ok()?;
     }
-    let (from, to) = (stream.peer_addr().ok()?.ip(), stream.local_addr().ok()?.ip());
-    let stream = TcpStream::from_std(stream).ok()?;
-    let client = admit(port, &stream, addresses.client, addresses.local)?;
+    let (from, to) = (stream.tcp().peer_addr().ok()?.ip(), stream.tcp().local_addr().ok()?.ip());
+    let client = admit(port, stream.tcp(), addresses.client, addresses.local)
+        .inspect_err(|error| refuse(&stream, error))
+        .ok()?;
     client.needs_leader.set(true);
+    client.is_encrypted.set(addresses.is_encrypted);
     client.is_remote.set(is_relayed && from != to && !from.to_canonical().is_loopback());
     Some((stream, client))
 }
 
+/// Sends an error to a connection that is not admitted, within TLS if it may have that.
+pub(super) fn turn_away(tcp: TcpStream, settings: &Arc<Settings>, error: &'static str) {
+    let Some(place) = REFUSING.try_acquire().ok().filter(|_| settings.tls.get() != TlsMode::Off) else {
+        return refuse(&Stream::plain(tcp), error);
+    };
+    let settings = Arc::clone(settings);
+    tokio::spawn(async move {
+        let _place = place;
+        if let Ok(Some(stream)) =
+            tokio::time::timeout(REFUSAL_TIMEOUT, negotiate(tcp, &settings, NEEDS_TLS)).await
+        {
+            // Closing before the first request has arrived would reset the connection.
+            let _ = tokio::time::timeout(REFUSAL_TIMEOUT, stream.tcp().peek(&mut [0])).await;
+            refuse(&stream, error);
+        }
+    });
+}
+
 /// Sends an error to a new connection that is about to be closed.
-pub(crate) fn refuse(socket: SockRef<'_>, error: &str) {
+pub(super) fn refuse(stream: &Stream, error: &str) {
     // As in Redis, one attempt is enough, because the empty buffer of a new connection takes the whole error.
-    let _ = (&*socket).write(format!("-{error}\r\n").as_bytes());
-    // Reads the bytes that the client already sent. Otherwise closing the socket would reset the connection, and
-    // the client might not see the error.
-    let _ = (&*socket).read(&mut [0; 1024]);
+    let _ = stream.write_now(format!("-{error}\r\n").as_bytes());
+    discard_request(&SockRef::from(stream.tcp()));
+}
+
+/// Reads the bytes that a refused client has sent. Otherwise closing the socket would reset the connection, and the client might not see the error.
+pub(super) fn discard_request(mut socket: &socket2::Socket) {
+    let _ = socket.read(&mut [0; 1024]);
 }
 
 /// Applies `tcp-keepalive` to a connection.
@@ -278,6 +349,29 @@ fn report(ended: Result<(), JoinError>) {
 mod tests {
     use super::*;
     use crate::testing::{Scripted, port};
+
+    #[tokio::test]
+    async fn protected_mode_refuses_other_machines_until_there_is_a_password() {
+        let listener = open(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let (address, port) = (listener.local_addr().unwrap(), port());
+        let refusal = async |peer: &str| {
+            let mut client = TcpStream::connect(address).await.unwrap();
+            let (stream, _) = listener.accept().await.unwrap();
+            match admit(&port, &stream, peer.parse().unwrap(), address) {
+                Ok(_) => drop(stream),
+                Err(error) => turn_away(stream, &port.settings, error),
+            }
+            let mut said = String::new();
+            tokio::io::AsyncReadExt::read_to_string(&mut client, &mut said).await.unwrap();
+            said
+        };
+        assert_eq!(refusal("192.0.2.1:1").await, "");
+        port.settings.protected_mode.set(true);
+        assert!(refusal("192.0.2.1:1").await.starts_with("-DENIED Redis is running in protected mode"));
+        assert_eq!(refusal("[::ffff:127.0.0.1]:1").await, "");
+        port.settings.requirepass.set("secret".parse().unwrap());
+        assert_eq!(refusal("192.0.2.1:1").await, "");
+    }
 
     #[tokio::test]
     async fn every_connection_has_its_options_as_they_are_set_when_it_is_let_in() {

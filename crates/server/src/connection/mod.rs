@@ -3,6 +3,7 @@
 //! Contract: replies leave in the order of the requests, and commands run in that order as far as they run at all.
 //! - Consecutive keyspace commands form a batch. A batch of reads runs directly in this task, but only while no earlier
 //!   request of the connection is pending. Every other batch is submitted to the replica, and a few batches may be in flight at a time.
+//! - Replies of the session do not end a batch (`interleaved`), and PUBLISH behind a write is a command of the batch.
 //! - When a batch finds no leader, none of its commands ran. The connection holds the batch and everything behind it
 //!   (`deferred`) until all earlier requests are answered. It then routes the batch again until there is a leader or
 //!   the hold time is over. If a later batch has run meanwhile, the held one would run out of order, so it is answered
@@ -26,19 +27,22 @@ mod batch;
 mod blocking;
 mod flow;
 mod hold;
+mod interleaved;
 pub(crate) mod leader_port;
 pub(crate) mod listener;
 mod promotion;
 mod request;
 pub(crate) mod socket;
+mod transaction;
 pub(crate) mod wire;
 
 #[cfg(test)]
 mod tests;
 
 use self::arrivals::Arrivals;
-use self::batch::{BatchOptions, Commands, Dispatched, Open, Order, Running, Work};
+use self::batch::{BatchOptions, Commands, Dispatched, Observer, Open, Order, Running, Work};
 use self::hold::{Deferred, Hold};
+use self::interleaved::Interleaved;
 use self::listener::{Handed, Registration};
 use self::promotion::Promotion;
 use self::socket::Socket;
@@ -46,7 +50,7 @@ use self::wire::Wire;
 use crate::client::Client;
 use crate::client::outcome::BatchOutcome;
 use crate::client::session::{Action, Session};
-use crate::command::{Later, Next};
+use crate::command::{Later, Next, Timing};
 use crate::port::allowance::Charge;
 use crate::port::backend::{Backend, Failure};
 use crate::port::last_led::{LastLed, Noted};
@@ -96,8 +100,6 @@ const LEAVE_AFTER: Duration = Duration::from_secs(1);
 const LEAVE_SPREAD_MS: u64 = 1000;
 /// A connecting client may have learned the leader's address up to this long ago.
 const LED_LATELY: Duration = Duration::from_secs(1);
-/// The reply to a command that waits for EXEC behind more bytes than `client-query-buffer-limit` allows.
-const TOO_LARGE: &str = "ERR the transaction is larger than client-query-buffer-limit";
 /// A buffer of replies may exceed the hard limit by this much, which a socket can take at once.
 const SOCKET_BYTES: u64 = 4 << 20;
 /// How often a publisher looks whether the other servers have taken its messages.
@@ -229,6 +231,8 @@ struct Connection<R, S> {
     /// Recent size of a reply. Batches are made smaller when replies are large.
     reply_bytes: usize,
     last_command: &'static str,
+    /// Commands on data and published messages of this turn.
+    uses: u64,
     /// Counts the requests that are not answered yet.
     requests: Charge,
     order: Order,
@@ -274,6 +278,7 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         tally: Tally::default(),
         reply_bytes: FIRST_REPLY_BYTES,
         last_command: "",
+        uses: 0,
         requests: Charge::default(),
         order: Order::Settled,
         promotion: Promotion::new(place(&shared, &shared.replica())),
@@ -428,6 +433,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                     requests += 1;
                     self.session.begin();
                     self.handle_request(&args).await;
+                    if !self.session.penalty.is_zero() {
+                        break;
+                    }
                 }
                 Ok(None) => self.wants_bytes = true,
                 Err(error) => {
@@ -441,6 +449,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                     });
                 }
             }
+        }
+        if !self.session.penalty.is_zero() {
+            tokio::time::sleep(std::mem::take(&mut self.session.penalty)).await;
         }
         self.close_batch().await;
         self.decoder = decoder;
@@ -465,12 +476,17 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             return;
         }
         let messages = self.client.feed.take();
+        self.client.record_messages(clock::now());
         if is_settled {
             return self.out.append_raw(&messages);
         }
         // Messages say nothing about the sizes of replies.
         let reply_bytes = self.reply_bytes;
+        // Requests that were not handled yet come after them: such a one may end the subscription.
+        let handled = self.deferred.iter().rposition(|entry| !matches!(entry, Deferred::Request { .. }));
+        let mut unhandled = self.deferred.split_off(handled.map_or(0, |last| last + 1));
         self.reply(|_, _, out| out.append_raw(&messages));
+        self.deferred.append(&mut unhandled);
         self.reply_bytes = reply_bytes;
     }
 
@@ -609,6 +625,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Updates the statistics, and what CLIENT LIST shows of this connection.
     fn record_turn(&mut self) {
         let commands = self.tally.flush(&self.shared.port.stats);
+        if self.uses > 0 {
+            self.client.record_uses(std::mem::take(&mut self.uses));
+        }
         let command = std::mem::take(&mut self.last_command);
         if !command.is_empty() {
             self.client.update(|profile| profile.command = command);
@@ -624,6 +643,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         meters
             .transaction_bytes
             .store(multi.map_or(0, |multi| multi.bytes) + self.session.watches.bytes(), Ordering::Relaxed);
+        meters.watched.store(self.session.watches.len(), Ordering::Relaxed);
         meters.waits.store(waits, Ordering::Release);
         meters.blocked.store(is_blocked, Ordering::Relaxed);
         self.charge_requests();

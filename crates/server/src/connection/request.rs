@@ -2,6 +2,9 @@
 
 use super::*;
 use crate::client::monitor;
+use kvorum_cluster::{USERS_LEVEL, needs_upgrade};
+use kvorum_keyspace::Error;
+use kvorum_keyspace::command::message;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Handles one request. The session already knows whether the client wants its reply.
@@ -26,98 +29,139 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             action => action,
         };
         match action {
-            Action::Run(command) => {
-                let options = self.options();
-                self.last_command = command.name;
-                if !self.shared.port.tracking.is_empty() {
-                    self.shared.port.tracking.runs(&self.client, command, args);
-                }
-                // Monitors are told here and not in `run_command`, which runs again when a batch is routed again.
-                if !self.shared.port.monitors.is_empty() && !self.is_refused(command, args, options) {
-                    self.notify_monitors(command, args);
-                }
-                self.run_command(command, args, options).await;
-            }
-            Action::Serve { command, in_order } => {
-                self.close_batch().await;
-                if !self.deferred.is_empty() || in_order && !self.queue.is_empty() {
-                    return self.defer_request(args);
-                }
-                self.last_command = command.name;
-                self.client
-                    .meters
-                    .argument_bytes
-                    .store(args.iter().map(|arg| arg.len()).sum(), Ordering::Relaxed);
-                if let Some(transaction) = self.serve_command(command, args) {
-                    let (command, args) = transaction.command();
-                    if !self.shared.port.tracking.is_empty() {
-                        self.shared.port.tracking.runs(&self.client, command, &args);
-                    }
-                    self.run_command(command, &args, self.options()).await;
-                }
-            }
+            Action::Run(command) => self.take_command(command, args).await,
+            Action::Serve { command, timing } => match self.publishes_in_batch(command, args) {
+                Some(row) => self.take_command(row, args).await,
+                None => self.take_service(command, args, timing).await,
+            },
             Action::Queue(command) => {
-                self.close_batch().await;
-                if !self.deferred.is_empty() {
-                    return self.defer_request(args);
+                // Earlier writes may free memory, so they decide first.
+                let lacks_memory = self.lacks_memory_for(command);
+                if self.may_answer(lacks_memory).await {
+                    self.last_command = command.name;
+                    self.queue_command(command, args, lacks_memory);
+                } else {
+                    self.defer_request(args);
                 }
-                self.last_command = command.name;
-                self.queue_command(command, args);
             }
             Action::Close => {
                 self.close_batch().await;
                 self.finishing = true;
             }
             Action::Refuse { command, error } => {
-                self.close_batch().await;
-                if !self.deferred.is_empty() {
-                    return self.defer_request(args);
-                }
-                if let Some(command) = command {
-                    self.tally.reject(command);
-                }
-                self.session.record_refusal(command);
-                count_error(&self.shared.port.stats, error.text());
-                let muted = self.session.is_muted();
-                if !muted {
-                    self.reply(|_, _, out| out.error(error.text()));
+                // Such an EXEC ends the watch.
+                let ends_watches = command.is_some_and(|command| command.flags.has(Flags::ENDS_WATCHES));
+                match self.may_answer(ends_watches).await {
+                    true => self.refuse_request(command, &error),
+                    false => self.defer_request(args),
                 }
             }
         }
     }
 
-    /// Keeps a command for EXEC, unless it is known already that it cannot run here.
-    pub(super) fn queue_command(&mut self, command: &'static Command, args: Args<'_>) {
-        let waiting = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
-        let is_data = matches!(command.run, Run::Read(_) | Run::Write(_));
-        let refusal = match (&self.replica, &self.view) {
-            _ if waiting as u64 > self.request_limit() => Some(TOO_LARGE.to_owned()),
-            (Some(replica), Some(view)) if is_data => {
-                match route::decide(view, replica.id(), command, args, self.expected_role(self.options())) {
-                    Decision::Refused(text) => Some(text),
-                    _ => None,
-                }
-            }
-            _ => None,
-        };
-        match &refusal {
-            Some(text) => {
-                self.tally.reject(command);
-                self.session.record_refusal(Some(command));
-                count_error(&self.shared.port.stats, text.as_bytes());
-            }
-            None => {
-                self.session.queue(command, args);
-                if !self.shared.port.monitors.is_empty() {
-                    self.notify_monitors(command, args);
-                }
-            }
+    /// Handles a command on data.
+    async fn take_command(&mut self, command: &'static Command, args: Args<'_>) {
+        let options = self.options();
+        self.last_command = command.name;
+        crate::command::audit(&self.client, command, args);
+        if !self.shared.port.tracking.is_empty() {
+            self.shared.port.track(&self.client, command, args);
         }
+        // Monitors are told here and not in `run_command`, which runs again when a batch is routed again.
+        if !self.shared.port.monitors.is_empty()
+            && !matches!(self.decide(command, args, options), Some(Decision::Refused(_)))
+        {
+            self.notify_monitors(command, args);
+        }
+        self.run_command(command, args, options).await;
+    }
+
+    /// Handles a command that the session answers.
+    async fn take_service(&mut self, command: &'static Command, args: Args<'_>, timing: Timing) {
+        let waits = timing != Timing::AtOnce || self.waits_for_watch(command);
+        if !self.may_answer(waits).await {
+            if timing != Timing::Observing || !self.deferred.is_empty() {
+                return self.defer_request(args);
+            }
+            self.last_command = command.name;
+            return self.queue_observer(Observer::new(command, args, self.session.is_muted())).await;
+        }
+        self.last_command = command.name;
+        self.client.meters.argument_bytes.store(args.iter().map(|arg| arg.len()).sum(), Ordering::Relaxed);
+        if timing == Timing::InOrder {
+            // The command may change which messages the client gets, or their form.
+            self.take_feed();
+        }
+        if let Some(transaction) = self.serve_command(command, args) {
+            let (command, args) = transaction.command();
+            if !self.shared.port.tracking.is_empty() {
+                self.shared.port.track(&self.client, command, &args);
+            }
+            self.run_command(command, &args, self.options()).await;
+        }
+    }
+
+    /// Runs a command of the queue whose earlier requests are answered.
+    pub(super) fn observe(&mut self, Observer { command, args, muted }: Observer) {
+        let args: SmallVec<[&[u8]; 8]> = args.iter().map(Vec::as_slice).collect();
+        // Its reply comes before those of all requests that are pending.
+        let later = (std::mem::take(&mut self.queue), std::mem::take(&mut self.deferred), self.open.take());
+        let was_muted = std::mem::replace(&mut self.session.muted, muted);
+        self.serve_command(command, &args);
+        self.session.muted = was_muted;
+        (self.queue, self.deferred, self.open) = later;
+    }
+
+    /// Whether the session may answer a request now; `waits` says that all earlier ones must be answered for that. Dispatches the open batch
+    /// unless the reply can stand in it.
+    pub(super) async fn may_answer(&mut self, waits: bool) -> bool {
+        if waits || !self.batch_takes_replies() {
+            self.close_batch().await;
+        }
+        if waits && self.deferred.is_empty() {
+            // A replica without followers may have run the batch already.
+            self.take_done();
+        }
+        self.deferred.is_empty() && (!waits || self.queue.is_empty())
+    }
+
+    /// The row by which a PUBLISH joins the pending commands on data. Without such commands, the session sends the message.
+    fn publishes_in_batch(&self, command: &Command, args: Args<'_>) -> Option<&'static Command> {
+        let waits_to_publish = |dispatched: &Dispatched| matches!(dispatched, Dispatched::Observer(waiting) if waiting.command.flags.has(Flags::PUBLISHES));
+        let is_behind_data = command.flags.has(Flags::PUBLISHES)
+            && (self.batch_takes_replies() || !self.queue.is_empty())
+            && self.later_replies().next().is_none()
+            && !self.queue.iter().any(waits_to_publish);
+        let row = is_behind_data.then(|| message::row(args[0]))??;
+        matches!(self.decide(row, args, self.options())?, Decision::Run(Executor::Leads)).then_some(row)
+    }
+
+    /// Lets the session send the message of a batch that has found another leader. Sent by that one, it could be overtaken by the next message,
+    /// which leaves from here.
+    async fn publish_in_turn(&mut self, args: Args<'_>, muted: bool) {
+        if let Some(command) = crate::command::lookup(args[0]) {
+            self.queue_observer(Observer::new(command, args, muted)).await;
+        }
+    }
+
+    /// Answers a request with an error.
+    pub(super) fn refuse_request(&mut self, command: Option<&'static Command>, error: &Error) {
+        if let Some(command) = command {
+            self.tally.reject(command);
+        }
+        self.session.record_refusal(command);
+        let is_exec = command.is_some_and(|command| command.flags.has(Flags::RUNS_TRANSACTION));
+        let aborted = (is_exec && !error.text().starts_with(b"EXECABORT")).then(|| {
+            let why = String::from_utf8_lossy(error.text());
+            Error::owned(format!(
+                "EXECABORT Transaction discarded because of: {}",
+                why.trim_start_matches("ERR ")
+            ))
+        });
+        let error = aborted.as_ref().unwrap_or(error);
+        count_error(&self.shared.port.stats, error.text());
         if !self.session.is_muted() {
-            self.reply(|_, _, out| match refusal {
-                Some(text) => out.error(text.as_bytes()),
-                None => out.simple("QUEUED"),
-            });
+            self.reply(|_, _, out| out.error(error.text()));
         }
     }
 
@@ -130,13 +174,15 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
     }
 
-    /// Whether a command would be answered with an error, as far as is known now.
-    pub(super) fn is_refused(&self, command: &Command, args: Args<'_>, options: BatchOptions) -> bool {
-        let (Some(replica), Some(view)) = (&self.replica, &self.view) else { return false };
-        matches!(
-            route::decide(view, replica.id(), command, args, self.expected_role(options)),
-            Decision::Refused(_)
-        )
+    /// Where a command on data would run now; `None` without a cluster.
+    pub(super) fn decide(
+        &self,
+        command: &Command,
+        args: Args<'_>,
+        options: BatchOptions,
+    ) -> Option<Decision> {
+        let (replica, view) = (self.replica.as_ref()?, self.view.as_ref()?);
+        Some(route::decide(view, replica.id(), command, args, self.expected_role(options)))
     }
 
     /// Routes a keyspace command: adds it to the batch, holds it, or answers with an error.
@@ -146,23 +192,32 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         args: Args<'_>,
         options: BatchOptions,
     ) {
+        self.uses += 1;
         if !self.deferred.is_empty() {
             return self.defer_command(command, args, options);
         }
-        let (Some(replica), Some(view)) = (&self.replica, &self.view) else {
+        let Some(decision) = self.decide(command, args, options) else {
             return self.reply(|_, _, out| {
                 if !options.muted {
                     route::without_cluster(command, args, out);
                 }
             });
         };
-        let decision = route::decide(view, replica.id(), command, args, self.expected_role(options));
         if !matches!(decision, Decision::Refused(_)) {
             self.promotion.takes(command);
         }
-        let kills = command.flags.has(Flags::KILLS_SCRIPT) || command.flags.has(Flags::KILLS_FUNCTION);
+        let kills = command.kills_scripts();
+        let has_no_rights = || {
+            self.view.as_ref().is_some_and(|view| view.topology.level < USERS_LEVEL) && command.runs_lua(args)
+        };
         let refusal = match decision {
-            // The route may differ from an earlier attempt: a command that could not be forwarded may run here now, or the reverse.
+            // At level 1 every replica runs a script, and none knows its user.
+            _ if self.client.if_restricted(|_| has_no_rights()) == Some(true) => {
+                Some(needs_upgrade(USERS_LEVEL))
+            }
+            Decision::Run(Executor::Forward) if command.flags.has(Flags::PUBLISHES) => {
+                return self.publish_in_turn(args, options.muted).await;
+            }
             // The reply of a command that waits would come too late for a call between servers.
             Decision::Run(Executor::Forward) if command.flags.has(Flags::BLOCKING) => {
                 Some(route::READ_ONLY.to_owned())
@@ -208,12 +263,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let since = clock::now();
         self.promotion.serves(command, place(&self.shared, &self.replica));
         self.publishes |= command.flags.has(Flags::PUBLISHES);
+        self.uses += u64::from(command.flags.has(Flags::PUBLISHES));
         let (next, failed) = self.reply(|session, place, out| {
             let mark = out.mark();
             out.reset_counts();
             let next = session.serve(command, args, place, out);
             let error = out.errors().next().map(|(_, text)| text.to_vec());
-            if session.is_muted() {
+            // The confirmation of a subscription is a message, not a reply.
+            if session.is_muted() && (error.is_some() || !command.flags.has(Flags::SUBSCRIPTION)) {
                 out.mute_since(mark);
             }
             (next, error)
@@ -281,10 +338,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Queues a reply that comes later.
     pub(super) fn queue_later(&mut self, later: Later, commands: Commands, slow: Option<SlowCommand>) {
+        debug_assert!(self.open.is_none(), "a command that takes time runs in order");
         self.batches_in_flight += 1;
         self.queue.push_back(Dispatched::Running(Running {
             work: Work::Later(later),
             commands,
+            between: Interleaved::default(),
             options: self.options(),
             bytes: 0,
             arrived: self.arrived,
@@ -305,7 +364,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
     }
 
-    /// Writes a reply behind everything dispatched so far.
+    /// Writes a reply behind those to all earlier requests.
     pub(super) fn reply<T>(
         &mut self,
         write: impl FnOnce(&mut Session, PortContext<'_>, &mut RespSink) -> T,
@@ -316,7 +375,17 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             let mark = out.bytes().len();
             (write(session, place, out), out.bytes().len().saturating_sub(mark))
         };
-        let (result, bytes) = if self.queue.is_empty() && self.deferred.is_empty() {
+        let (result, bytes) = if self.open.is_some() {
+            let mut out = self.sink(protocol);
+            let written = write(&mut self.session, place(&self.shared, &self.replica), &mut out);
+            if out.is_cut() {
+                self.out.append(&mut out);
+            } else if let Some(open) = &mut self.open {
+                open.between.push(open.batch.len(), out.bytes());
+            }
+            self.recycle(out);
+            written
+        } else if self.queue.is_empty() && self.deferred.is_empty() {
             write(&mut self.session, place(&self.shared, &self.replica), &mut self.out)
         } else if self.deferred.is_empty()
             && let Some(Dispatched::Done { out, ran: false }) = self.queue.back_mut()

@@ -1,12 +1,12 @@
 //! The socket of a client, and what the kernel knows about it.
 
+use kvorum_tls::Stream;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 /// A stream of bytes between a client and this server.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
@@ -17,13 +17,13 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     fn since_last_bytes(&self) -> Duration;
 }
 
-impl Socket for TcpStream {
+impl Socket for Stream {
     fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_read_ready(cx)
+        Stream::poll_readable(self, cx)
     }
 
     fn since_last_bytes(&self) -> Duration {
-        since_last_packet(self.as_fd())
+        since_last_packet(self.tcp().as_fd())
     }
 }
 

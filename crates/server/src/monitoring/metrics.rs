@@ -17,8 +17,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Upper bounds of the buckets for command times, in seconds.
-const COMMAND_BOUNDS_S: [f64; 13] =
-    [0.000_025, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.1, 0.25, 0.5, 1.0];
+const COMMAND_BOUNDS_S: [f64; 17] = [
+    0.000_025, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
+    10.0, 30.0,
+];
 
 /// Error codes that are labels of their own; all others count as `other`.
 const ERROR_CODES: [&str; 29] = [
@@ -55,9 +57,8 @@ const ERROR_CODES: [&str; 29] = [
 
 /// Commands that Azure's metrics `Gets` and `Sets` count.
 const GETS: [&str; 7] = ["get", "hget", "hgetall", "hmget", "mget", "getbit", "getrange"];
-const SETS: [&str; 10] =
-    ["set", "hset", "hmset", "hsetnx", "lset", "mset", "msetnx", "setbit", "setex", "setrange"];
-const SETNX: &str = "setnx";
+const SETS: [&str; 11] =
+    ["set", "hset", "hmset", "hsetnx", "lset", "mset", "msetnx", "setbit", "setex", "setnx", "setrange"];
 
 /// Collects metrics into Prometheus's families, sorted by name.
 #[derive(Default)]
@@ -171,7 +172,7 @@ pub(crate) fn port(shard: &str, port: &Port, keyspace: &KeyspaceFacts, out: &mut
         ("kvorum_keyspace_hits_total", "Reads that found their key.", counts.hits as f64),
         ("kvorum_keyspace_misses_total", "Reads that did not find their key.", counts.misses as f64),
         ("kvorum_expired_keys_total", "Keys removed because their time had come.", counts.expired as f64),
-        ("kvorum_evicted_keys_total", "Keys removed for want of memory: none ever.", 0.0),
+        ("kvorum_evicted_keys_total", "Keys removed for want of memory.", counts.evicted as f64),
     ];
     counters.into_iter().for_each(|(name, help, value)| out.counter(name, help, &labels, value));
     commands(shard, stats, out);
@@ -191,15 +192,15 @@ pub(crate) fn port(shard: &str, port: &Port, keyspace: &KeyspaceFacts, out: &mut
     }
 }
 
+/// The calls of GET and its kind, and those of SET and its kind.
+pub(super) fn gets_and_sets(stats: &PortStats) -> [u64; 2] {
+    [&GETS[..], &SETS].map(|names| {
+        stats.commands().filter(|command| names.contains(&command.name)).map(|command| command.calls).sum()
+    })
+}
+
 fn commands(shard: &str, stats: &PortStats, out: &mut dyn Metrics) {
-    let (mut gets, mut sets) = (0, 0);
     for command in stats.commands() {
-        if GETS.contains(&command.name) {
-            gets += command.calls;
-        }
-        if SETS.contains(&command.name) || command.name == SETNX {
-            sets += command.calls;
-        }
         let labels = [("shard", shard), ("command", command.name)];
         out.counter("kvorum_commands_total", "Calls of commands.", &labels, command.calls as f64);
         out.counter(
@@ -231,6 +232,7 @@ fn commands(shard: &str, stats: &PortStats, out: &mut dyn Metrics) {
         );
     }
     let labels = [("shard", shard)];
+    let [gets, sets] = gets_and_sets(stats);
     out.counter("kvorum_gets_total", "Calls of GET and its kind.", &labels, gets as f64);
     out.counter("kvorum_sets_total", "Calls of SET and its kind.", &labels, sets as f64);
 }
@@ -309,7 +311,9 @@ fn clients(
         let name = "kvorum_client_connections_refused_total";
         count(name, "Client connections turned away.", &labels, refused as f64);
     }
-    let mut errors: BTreeMap<&str, u64> = BTreeMap::default();
+    // A counter that begins with the first error would hide that one from `rate`.
+    let mut errors: BTreeMap<&str, u64> =
+        ERROR_CODES.into_iter().chain(["other"]).map(|code| (code, 0)).collect();
     for (code, replies) in stats.errors() {
         let known = ERROR_CODES.iter().find(|known| **known == code).copied();
         *errors.entry(known.unwrap_or("other")).or_default() += replies;
@@ -317,6 +321,28 @@ fn clients(
     for (code, replies) in errors {
         let labels = [labels, &[("code", code)]].concat();
         count("kvorum_errors_total", "Error replies by their codes.", &labels, replies as f64);
+    }
+}
+
+/// Refused logins, commands and handshakes of all ports.
+pub(crate) fn access(settings: &crate::settings::Settings, out: &mut dyn Metrics) {
+    for (reason, count) in crate::acl::Reason::WORDS.into_iter().zip(settings.users.denials.counts()) {
+        out.counter(
+            "kvorum_acl_denied_total",
+            "Failed logins, and commands that their user may not run.",
+            &[("reason", reason)],
+            count as f64,
+        );
+    }
+    let tls = &settings.client_tls;
+    for (outcome, count) in [("accepted", &tls.handshakes), ("refused", &tls.refusals)] {
+        let help = "Connections of clients whose handshake succeeded, and those refused for a failed or missing one.";
+        out.counter(
+            "kvorum_tls_connections_total",
+            help,
+            &[("outcome", outcome)],
+            count.load(Ordering::Relaxed) as f64,
+        );
     }
 }
 

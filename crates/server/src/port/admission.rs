@@ -10,6 +10,9 @@
 //!   one client. They do not apply to trusted addresses, nor does `accept-rate`.
 //! - `maxclients-per-name` counts connections with the same client name, from all addresses: an application that leaks
 //!   connections has one name and often many addresses. Connections without a name are not counted.
+//! - `maxclients-fair-reserve` is the last part of the port. There, a *client* (an address and a name) gets a connection only while it has
+//!   fewer than a third of those that are free, so each leak leaves most of the rest. In its last quarter, the same holds for the address
+//!   and for the name alone, against leaks that have many of either.
 
 use crate::settings::limits::{Networks, Quota};
 use parking_lot::Mutex;
@@ -20,6 +23,8 @@ use std::time::{Duration, Instant};
 
 /// The reserve is at most `maxclients` divided by this.
 const LARGEST_RESERVE: u64 = 100;
+/// A smaller fair reserve would help no client.
+const SMALLEST_FAIR_RESERVE: u64 = 4;
 /// Up to this many addresses are remembered before unused ones are removed.
 const REMEMBERED_ADDRESSES: usize = 1024;
 
@@ -30,6 +35,10 @@ pub(crate) struct Rules {
     pub(crate) per_address: Quota,
     /// Connections with one client name.
     pub(crate) per_name: Quota,
+    /// The part of `maxclients` that is kept for clients with few connections.
+    pub(crate) fair_reserve: Quota,
+    /// Whether connections without a name from trusted addresses may use all of that part.
+    pub(crate) spares_trusted: bool,
     /// The part of `maxclients` that is reserved for trusted addresses.
     pub(crate) reserve: u64,
     /// Addresses of operators.
@@ -52,11 +61,59 @@ impl Default for Rules {
         Rules {
             per_address: Quota::None,
             per_name: Quota::Percent(90),
+            fair_reserve: Quota::Percent(10),
+            spares_trusted: true,
             reserve: 16,
             trusted: Networks::loopback(),
             accept_rate: 0,
             accept_rate_per_address: 0,
         }
+    }
+}
+
+/// How many connections a port can have.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Capacity {
+    pub(crate) maxclients: u64,
+    /// Files that the clients of all ports may still open, the one of this connection included.
+    pub(crate) free_files: u64,
+}
+
+/// The fair reserve, as a connection finds it.
+#[derive(Clone, Copy, Debug)]
+struct FairReserve {
+    size: u64,
+    /// Connections that the port can still take.
+    free: u64,
+}
+
+impl FairReserve {
+    /// `others` is the number of the port's other connections.
+    fn new(rules: &Rules, capacity: Capacity, others: u64) -> FairReserve {
+        let most = capacity.maxclients.min(others.saturating_add(capacity.free_files));
+        let size =
+            if rules.fair_reserve == Quota::None { 0 } else { rules.fair_reserve.of(most).min(most / 2) };
+        FairReserve {
+            size: if size < SMALLEST_FAIR_RESERVE { 0 } else { size },
+            free: most.saturating_sub(others),
+        }
+    }
+
+    fn is_in_use(self) -> bool {
+        self.size > 0 && self.free <= self.size
+    }
+
+    fn is_nearly_used(self) -> bool {
+        self.size > 0 && 4 * self.free <= self.size
+    }
+
+    fn are_many(self, connections: u64) -> bool {
+        connections > 0 && 3 * connections >= self.free
+    }
+
+    /// Whether the reserve is closed to a client with `own` connections, whose address or name has `wider` ones.
+    fn refuses(self, own: u64, wider: u64) -> bool {
+        self.is_in_use() && self.are_many(own) || self.is_nearly_used() && self.are_many(wider)
     }
 }
 
@@ -75,17 +132,29 @@ pub(crate) enum Refusal {
     AddressRate,
     /// The clients of all ports have all files that they may have.
     Files,
+    /// The rest of the port is kept for clients with fewer connections.
+    Fair,
 }
 
 impl Refusal {
-    pub(crate) const ALL: [Refusal; 6] =
-        [Refusal::Full, Refusal::Address, Refusal::Name, Refusal::Rate, Refusal::AddressRate, Refusal::Files];
+    pub(crate) const ALL: [Refusal; 7] = [
+        Refusal::Full,
+        Refusal::Address,
+        Refusal::Name,
+        Refusal::Rate,
+        Refusal::AddressRate,
+        Refusal::Files,
+        Refusal::Fair,
+    ];
 
     /// The error that the client gets.
     pub(crate) fn text(self) -> &'static str {
         match self {
             Refusal::Full => "ERR max number of clients reached",
             Refusal::Files => "ERR max number of clients reached (the limit of open files)",
+            Refusal::Fair => {
+                "ERR max number of clients reached (the rest is kept for other clients: maxclients-fair-reserve)"
+            }
             Refusal::Address => "ERR max number of clients of this address reached (maxclients-per-address)",
             Refusal::Name => "ERR max number of clients of this name reached (maxclients-per-name)",
             Refusal::Rate => "ERR too many new connections, try again in a second (accept-rate)",
@@ -104,6 +173,7 @@ impl Refusal {
             Refusal::Rate => "rate",
             Refusal::AddressRate => "address_rate",
             Refusal::Files => "files",
+            Refusal::Fair => "fair_reserve",
         }
     }
 }
@@ -121,14 +191,39 @@ struct State {
     addresses: HashMap<IpAddr, Address>,
     /// Old addresses are removed when there are this many.
     remember: usize,
-    names: HashMap<Vec<u8>, u64>,
+    names: Names,
     rate: Bucket,
 }
 
 #[derive(Debug, Default)]
 struct Address {
     connections: u64,
+    /// The empty name stands for none.
+    names: Names,
     rate: Bucket,
+}
+
+/// Numbers of connections by name.
+#[derive(Debug, Default)]
+struct Names(HashMap<Vec<u8>, u64>);
+
+impl Names {
+    fn count(&self, name: &[u8]) -> u64 {
+        self.0.get(name).copied().unwrap_or(0)
+    }
+
+    fn add(&mut self, name: &[u8]) {
+        *self.0.entry(name.to_vec()).or_default() += 1;
+    }
+
+    fn remove(&mut self, name: &[u8]) {
+        if let Some(count) = self.0.get_mut(name) {
+            *count -= 1;
+            if *count == 0 {
+                self.0.remove(name);
+            }
+        }
+    }
 }
 
 /// A token bucket. It starts full, each connection takes a token, and `rate` tokens come back per second.
@@ -188,11 +283,11 @@ impl ConnectionLimits {
     pub(crate) fn admit(
         &self,
         rules: &Rules,
-        maxclients: u64,
+        capacity: Capacity,
         address: IpAddr,
         now: Instant,
     ) -> Result<(), Refusal> {
-        let admitted = self.state.lock().admit(rules, maxclients, address, now);
+        let admitted = self.state.lock().admit(rules, capacity, address, now);
         admitted.inspect_err(|refusal| self.count(*refusal))
     }
 
@@ -202,35 +297,45 @@ impl ConnectionLimits {
         state.connections = state.connections.saturating_sub(1);
         if let Some(entry) = state.addresses.get_mut(&client_of(address)) {
             entry.connections = entry.connections.saturating_sub(1);
+            entry.names.remove(name);
             if entry.connections == 0 && entry.rate.at.is_none() {
                 state.addresses.remove(&client_of(address));
             }
         }
-        state.drop_name(name);
+        state.names.remove(name);
     }
 
     /// Changes the name of a connection, unless there are too many with the new one. An empty name means none.
     pub(crate) fn rename(
         &self,
         rules: &Rules,
-        maxclients: u64,
-        old: &[u8],
-        new: &[u8],
+        capacity: Capacity,
+        address: IpAddr,
+        (old, new): (&[u8], &[u8]),
     ) -> Result<(), Refusal> {
         if old == new {
             return Ok(());
         }
-        let mut state = self.state.lock();
+        let State { connections, addresses, names, .. } = &mut *self.state.lock();
+        let own = addresses.entry(client_of(address)).or_default();
         if !new.is_empty() {
-            let count = state.names.get(new).copied().unwrap_or(0);
-            if count >= rules.per_name.of(maxclients) {
-                drop(state);
-                self.count(Refusal::Name);
-                return Err(Refusal::Name);
+            let reserve = FairReserve::new(rules, capacity, connections.saturating_sub(1));
+            let (quota, named) = (rules.per_name.of(capacity.maxclients), names.count(new));
+            let is_unfair = reserve.refuses(own.names.count(new), named);
+            // A quota that ends within the reserve must not shut out another machine whose program has the same name as a leak.
+            let gives_way = reserve.is_in_use()
+                && quota >= capacity.maxclients.saturating_sub(reserve.size)
+                && !is_unfair;
+            let refusal = (named >= quota && !gives_way).then_some(Refusal::Name);
+            if let Some(refusal) = refusal.or(is_unfair.then_some(Refusal::Fair)) {
+                self.count(refusal);
+                return Err(refusal);
             }
-            *state.names.entry(new.to_vec()).or_default() += 1;
+            names.add(new);
         }
-        state.drop_name(old);
+        names.remove(old);
+        own.names.add(new);
+        own.names.remove(old);
         Ok(())
     }
 
@@ -254,11 +359,11 @@ impl State {
     fn admit(
         &mut self,
         rules: &Rules,
-        maxclients: u64,
+        capacity: Capacity,
         address: IpAddr,
         now: Instant,
     ) -> Result<(), Refusal> {
-        let trusted = rules.trusted.contain(address);
+        let (trusted, maxclients) = (rules.trusted.contain(address), capacity.maxclients);
         if self.connections >= maxclients.saturating_sub(rules.reserved(address, maxclients)) {
             return Err(Refusal::Full);
         }
@@ -270,6 +375,11 @@ impl State {
         let own = self.addresses.entry(client_of(address)).or_default();
         let refusal = if !trusted && own.connections >= rules.per_address.of(maxclients) {
             Some(Refusal::Address)
+        } else if !(trusted && rules.spares_trusted)
+            && FairReserve::new(rules, capacity, self.connections)
+                .refuses(own.names.count(b""), own.connections)
+        {
+            Some(Refusal::Fair)
         } else if !own.rate.has(own_rate, now) {
             Some(Refusal::AddressRate)
         } else if !self.rate.has(rate, now) {
@@ -282,6 +392,7 @@ impl State {
         }
         own.rate.take(own_rate);
         own.connections += 1;
+        own.names.add(b"");
         self.rate.take(rate);
         self.connections += 1;
         Ok(())
@@ -296,29 +407,20 @@ impl State {
         self.addresses.retain(|_, address| address.connections > 0 || !address.rate.is_full(now));
         self.remember = 2 * self.addresses.len();
     }
-
-    fn drop_name(&mut self, name: &[u8]) {
-        if let Some(count) = self.names.get_mut(name) {
-            *count -= 1;
-            if *count == 0 {
-                self.names.remove(name);
-            }
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const MAXCLIENTS: u64 = 1_000;
+    const MAXCLIENTS: Capacity = Capacity { maxclients: 1_000, free_files: u64::MAX };
 
     fn address(text: &str) -> IpAddr {
         text.parse().unwrap()
     }
 
     fn rules() -> Rules {
-        Rules { per_name: Quota::None, ..Rules::default() }
+        Rules { per_name: Quota::None, fair_reserve: Quota::None, ..Rules::default() }
     }
 
     /// How many of `tries` connections from an address are admitted, and the result of the last one.
@@ -346,8 +448,56 @@ mod tests {
         assert_eq!(come(&limits, &rules, "::1", 2, now), (1, Err(Refusal::Full)));
         // With few connections there is no reserve, and `maxclients` is the exact limit.
         let few = ConnectionLimits::default();
-        let admitted = (0..20).filter(|_| few.admit(&rules, 10, address("10.0.0.1"), now).is_ok()).count();
+        let admitted = (0..20)
+            .filter(|_| {
+                few.admit(
+                    &Rules::default(),
+                    Capacity { maxclients: 10, ..MAXCLIENTS },
+                    address("10.0.0.1"),
+                    now,
+                )
+                .is_ok()
+            })
+            .count();
         assert_eq!(admitted, 10);
+    }
+
+    /// Connects as a library does that names its connections. Returns how many of `tries` stay.
+    fn named(limits: &ConnectionLimits, capacity: Capacity, from: &str, name: &str, tries: usize) -> usize {
+        let (rules, from) = (Rules::default(), address(from));
+        let stays = |_: &usize| {
+            let free_files = capacity.free_files - limits.state.lock().connections;
+            let capacity = Capacity { free_files, ..capacity };
+            limits.admit(&rules, capacity, from, Instant::now()).is_ok()
+                && limits
+                    .rename(&rules, capacity, from, (b"", name.as_bytes()))
+                    .inspect_err(|_| limits.leave(from, b""))
+                    .is_ok()
+        };
+        (0..tries).filter(stays).count()
+    }
+
+    #[test]
+    fn leaks_leave_the_fair_reserve_to_others() {
+        for capacity in [MAXCLIENTS, Capacity { maxclients: 10_000, free_files: 1_000 }] {
+            let limits = ConnectionLimits::default();
+            let leaks = [("10.0.0.1", "a"), ("10.0.0.1", "b"), ("10.0.0.2", "")];
+            assert_eq!(leaks.map(|(from, name)| named(&limits, capacity, from, name, 2_000)), [900, 25, 19]);
+            for (from, name) in [("10.0.0.1", "web"), ("10.0.0.3", "a"), ("10.0.0.4", "")] {
+                assert_eq!(named(&limits, capacity, from, name, 8), 8, "{from} {name}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_leak_with_many_names_or_addresses_leaves_the_last_quarter() {
+        let (names, addresses) = (ConnectionLimits::default(), ConnectionLimits::default());
+        let by_name: usize =
+            (0..2_000).map(|n| named(&names, MAXCLIENTS, "10.0.0.1", &n.to_string(), 1)).sum();
+        let from = |n: u32| IpAddr::from((10 << 24 | n).to_be_bytes()).to_string();
+        let by_address: usize = (0..2_000).map(|n| named(&addresses, MAXCLIENTS, &from(n), "a", 1)).sum();
+        assert_eq!((by_name, by_address), (975, 975));
+        assert_eq!([names, addresses].map(|limits| named(&limits, MAXCLIENTS, "11.0.0.1", "web", 4)), [4, 4]);
     }
 
     #[test]
@@ -373,7 +523,8 @@ mod tests {
     fn a_name_has_its_quota_wherever_it_comes_from() {
         let limits = ConnectionLimits::default();
         let rules = Rules { per_name: Quota::Count(2), ..rules() };
-        let rename = |old: &[u8], new: &[u8]| limits.rename(&rules, MAXCLIENTS, old, new);
+        let rename =
+            |old: &[u8], new: &[u8]| limits.rename(&rules, MAXCLIENTS, address("10.0.0.1"), (old, new));
         assert_eq!((rename(b"", b"web"), rename(b"", b"web")), (Ok(()), Ok(())));
         assert_eq!(rename(b"", b"web"), Err(Refusal::Name));
         assert_eq!(rename(b"", b"batch"), Ok(()));
@@ -388,7 +539,7 @@ mod tests {
         limits.leave(address("10.0.0.1"), b"web");
         limits.leave(address("10.0.0.1"), b"web");
         limits.leave(address("10.0.0.1"), b"other");
-        assert!(limits.state.lock().names.is_empty());
+        assert!(limits.state.lock().names.0.is_empty());
     }
 
     #[test]

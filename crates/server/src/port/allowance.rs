@@ -101,6 +101,11 @@ impl Allowance {
         self.most_connections.load(Ordering::Relaxed)
     }
 
+    /// Files that further connections may take.
+    pub(crate) fn free_files(&self) -> u64 {
+        self.most_connections().saturating_sub(self.connections.load(Ordering::Relaxed))
+    }
+
     /// Takes a file for a connection, unless no more than `reserved` are left.
     pub(crate) fn take_file(&self, reserved: u64) -> bool {
         let most = self.most_connections().saturating_sub(reserved);

@@ -3,15 +3,17 @@
 //! It is a trait with two implementations: the node's replica, and a scripted one with which tests of connections cause
 //! failures and delays.
 
+use crate::acl::change::UserStore;
+use crate::acl::to_text;
 use crate::client::outcome::BatchOutcome;
 use crate::port::route;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Durability, ReplicaId, View};
-use kvorum_keyspace::Slot;
+use kvorum_keyspace::{Keyspace, Slot};
 use kvorum_node::{
-    Batch, ForwardError, LeaderTransferError, Node, Publication, ReadError, ReplySink, Role, Shard,
-    SnapshotStats, SubmitError,
+    Batch, ForwardError, ForwardedClient, LeaderTransferError, Node, Publication, ReadError, ReplySink, Role,
+    Shard, SnapshotStats, SubmitError,
 };
 use std::any::Any;
 use std::borrow::Cow;
@@ -30,6 +32,9 @@ pub(crate) enum Failure {
     /// Definite: none of its commands ran, and each is answered with this error.
     Refused(Cow<'static, str>),
 }
+
+/// Writes a snapshot of everything applied here. Returns the number of changes to the data that it has at least.
+pub(crate) type Saver = Box<dyn Fn() -> BoxFuture<'static, Result<u64, String>> + Send>;
 
 /// The state of a replica in Raft.
 #[derive(Clone, Debug, Default)]
@@ -65,6 +70,8 @@ pub(crate) struct DatabaseFacts {
     pub(crate) keys: usize,
     /// Keys that expire.
     pub(crate) expiring: usize,
+    /// Hashes with fields that expire.
+    pub(crate) with_expiring_fields: usize,
     /// The mean expiry time of these keys, in milliseconds since the Unix epoch; 0 without any.
     pub(crate) mean_deadline_ms: u64,
 }
@@ -79,6 +86,37 @@ pub(crate) struct KeyspaceFacts {
     pub(crate) counts: KeyspaceCounts,
     /// Number of changes to the data so far.
     pub(crate) sequence: u64,
+    /// Keys that commands wait for, and how many of them end a wait when they are removed.
+    pub(crate) awaited_keys: (usize, usize),
+    /// Numbers of scripts, libraries and functions.
+    pub(crate) scripts: [usize; 3],
+}
+
+impl KeyspaceFacts {
+    pub(crate) fn of(keyspace: &Keyspace) -> KeyspaceFacts {
+        let stats = keyspace.stats();
+        let database = |db| DatabaseFacts {
+            keys: keyspace.len(db),
+            expiring: keyspace.expiring(db),
+            with_expiring_fields: keyspace.with_expiring_fields(db),
+            mean_deadline_ms: keyspace.mean_deadline(db),
+        };
+        KeyspaceFacts {
+            databases: (0..keyspace.databases()).map(database).collect(),
+            used_bytes: keyspace.used_memory(),
+            counts: KeyspaceCounts {
+                hits: stats.keyspace_hits,
+                misses: stats.keyspace_misses,
+                expired: stats.expired_keys,
+                expired_fields: stats.expired_fields,
+                evicted_scripts: stats.evicted_scripts,
+                evicted: stats.evicted_keys,
+            },
+            sequence: keyspace.sequence(),
+            awaited_keys: keyspace.awaited_keys(),
+            scripts: keyspace.script_counts(),
+        }
+    }
 }
 
 /// Counters that the keyspace keeps.
@@ -90,6 +128,12 @@ pub(crate) struct KeyspaceCounts {
     pub(crate) misses: u64,
     /// Keys removed because they had expired.
     pub(crate) expired: u64,
+    /// Fields of hashes removed for that reason.
+    pub(crate) expired_fields: u64,
+    /// Scripts of EVAL that made room for others.
+    pub(crate) evicted_scripts: u64,
+    /// Keys that made room for others.
+    pub(crate) evicted: u64,
 }
 
 /// The replica behind a port. The methods without a future answer quickly.
@@ -132,8 +176,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
         timeout: Option<Duration>,
     ) -> BoxFuture<'static, (bool, usize)>;
 
-    /// Writes a snapshot of everything applied here. Returns the number of changes to the data that it has at least.
-    fn save(&self) -> BoxFuture<'static, Result<u64, String>>;
+    /// The function that writes a snapshot.
+    fn saver(&self) -> Saver;
 
     /// Transfers the leadership of the shard to that replica, or to the follower that lags least.
     fn transfer_leadership(
@@ -143,6 +187,9 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     /// Changes settings of the whole cluster: all of them, or none.
     fn change_settings(&self, settings: BTreeMap<String, i64>) -> BoxFuture<'static, Result<(), String>>;
+
+    /// The function that changes the users of the cluster.
+    fn user_store(&self) -> UserStore;
 
     /// Resolves when there may be another leader.
     fn leadership_changes(&self) -> BoxFuture<'static, ()>;
@@ -179,6 +226,9 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     /// Whether publishers should wait, because the other servers have not taken their earlier messages yet.
     fn publishing_lags(&self) -> bool;
+
+    /// Whether commands that may grow the data are refused now because of `maxmemory`.
+    fn is_full(&self) -> bool;
 
     /// Sets the bytes for the data of this server.
     fn set_data_memory(&self, bytes: u64);
@@ -263,25 +313,7 @@ impl Backend for NodeBackend {
     }
 
     fn keyspace(&self) -> KeyspaceFacts {
-        self.shard.with_keyspace(|keyspace| {
-            let stats = keyspace.stats();
-            KeyspaceFacts {
-                databases: (0..keyspace.databases())
-                    .map(|db| DatabaseFacts {
-                        keys: keyspace.len(db),
-                        expiring: keyspace.expiring(db),
-                        mean_deadline_ms: keyspace.mean_deadline(db),
-                    })
-                    .collect(),
-                used_bytes: keyspace.used_memory(),
-                counts: KeyspaceCounts {
-                    hits: stats.keyspace_hits,
-                    misses: stats.keyspace_misses,
-                    expired: stats.expired_keys,
-                },
-                sequence: keyspace.sequence(),
-            }
-        })
+        self.shard.with_keyspace(KeyspaceFacts::of)
     }
 
     fn snapshots(&self) -> SnapshotStats {
@@ -317,7 +349,11 @@ impl Backend for NodeBackend {
         let (node, shard) = (self.node.clone(), self.shard.id());
         async move {
             let protocol = out.protocol().number().unsigned_abs() as u32;
-            match node.forward(shard, db, protocol, batch).await {
+            let user = out.user.as_ref().filter(|_| batch.runs_lua());
+            let user = user
+                .map(|user| [vec![to_text(&user.name)], user.stored().rules].concat())
+                .unwrap_or_default();
+            match node.forward(shard, db, ForwardedClient { protocol, user }, batch).await {
                 Ok(replies) => {
                     out.append_forwarded(&replies);
                     Ok(out)
@@ -336,6 +372,10 @@ impl Backend for NodeBackend {
 
     fn publishing_lags(&self) -> bool {
         self.node.publishing_lags()
+    }
+
+    fn is_full(&self) -> bool {
+        self.shard.is_full()
     }
 
     fn set_data_memory(&self, bytes: u64) {
@@ -372,14 +412,16 @@ impl Backend for NodeBackend {
         async move { shard.wait_on_disk((local, replicas), synced, timeout).await }.boxed()
     }
 
-    fn save(&self) -> BoxFuture<'static, Result<u64, String>> {
+    fn saver(&self) -> Saver {
         let shard = self.shard.clone();
-        async move {
-            let sequence = shard.with_keyspace(kvorum_keyspace::Keyspace::sequence);
-            shard.snapshot().await.map_err(|error| error.to_string())?;
-            Ok(sequence)
-        }
-        .boxed()
+        Box::new(move || {
+            let shard = shard.clone();
+            Box::pin(async move {
+                let sequence = shard.with_keyspace(Keyspace::sequence);
+                shard.snapshot().await.map_err(|error| error.to_string())?;
+                Ok(sequence)
+            })
+        })
     }
 
     fn transfer_leadership(
@@ -393,6 +435,11 @@ impl Backend for NodeBackend {
     fn change_settings(&self, settings: BTreeMap<String, i64>) -> BoxFuture<'static, Result<(), String>> {
         let node = self.node.clone();
         async move { node.change_settings(settings).await }.boxed()
+    }
+
+    fn user_store(&self) -> UserStore {
+        let node = self.node.clone();
+        Box::new(move |changes| node.change_users(changes))
     }
 
     fn leadership_changes(&self) -> BoxFuture<'static, ()> {

@@ -1,5 +1,6 @@
 //! Runs commands that other servers forward for their clients (see [`Node::forward`]).
 
+use crate::acl::User;
 use crate::client::outcome::BatchOutcome;
 use crate::port::allowance::Allowance;
 use crate::port::backend::{self, Failure};
@@ -9,7 +10,10 @@ use crate::resp::Protocol;
 use crate::stats::Tally;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kvorum_node::{Batch, ForwardError, ForwardedReplies, Node, ReadError, RunsForwarded, Shard};
+use kvorum_cluster::StoredUser;
+use kvorum_node::{
+    Batch, ForwardError, ForwardedClient, ForwardedReplies, Node, ReadError, RunsForwarded, Shard,
+};
 use std::sync::Arc;
 
 /// Runs forwarded commands where this server's own clients are served.
@@ -25,11 +29,14 @@ impl RunsForwarded for Host {
         &self,
         shard: Shard,
         batch: Batch,
-        protocol: u32,
+        ForwardedClient { protocol, user }: ForwardedClient,
     ) -> BoxFuture<'static, Result<ForwardedReplies, ForwardError>> {
         let protocol = if protocol == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
         let runtime = shard.runtime().clone();
         let mut out = Box::new(BatchOutcome::new(protocol));
+        out.user = user.split_first().map(|(name, rules)| {
+            Arc::new(User::from_stored(name, &StoredUser { rules: rules.to_vec(), credentials_ms: 0 }))
+        });
         // The replies are copied once more on their way.
         out.limit(usize::try_from(self.0.reply_bytes(false) / 2).unwrap_or(usize::MAX), || self.0.meter());
         if let Some(port) = self.1.of(shard.replica()) {

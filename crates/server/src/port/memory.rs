@@ -1,6 +1,6 @@
 //! Memory that all ports of a server take together: the data, and the buffers of clients.
 
-use crate::port::OpenPort;
+use crate::port::{OpenPort, Port};
 use kvorum_cluster::ReplicaId;
 use parking_lot::Mutex;
 use std::fmt;
@@ -14,18 +14,25 @@ pub(crate) trait Occupant: OpenPort {
 
 /// All ports of a server.
 #[derive(Default)]
-pub(crate) struct AllPorts(Mutex<Vec<Weak<dyn Occupant>>>);
+pub(crate) struct AllPorts {
+    of_shards: Mutex<Vec<Weak<dyn Occupant>>>,
+    pub(crate) sentinel: Option<Arc<Port>>,
+}
 
 impl fmt::Debug for AllPorts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AllPorts({})", self.0.lock().len())
+        write!(f, "AllPorts({})", self.of_shards.lock().len())
     }
 }
 
 impl AllPorts {
+    pub(crate) fn with_sentinel(sentinel: Option<Arc<Port>>) -> AllPorts {
+        AllPorts { sentinel, ..AllPorts::default() }
+    }
+
     /// Adds a port when it opens.
     pub(crate) fn add(&self, port: Weak<dyn Occupant>) {
-        let mut ports = self.0.lock();
+        let mut ports = self.of_shards.lock();
         ports.retain(|port| port.strong_count() > 0);
         ports.push(port);
     }
@@ -41,6 +48,6 @@ impl AllPorts {
     }
 
     fn open(&self) -> Vec<Arc<dyn Occupant>> {
-        self.0.lock().iter().filter_map(Weak::upgrade).collect()
+        self.of_shards.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }

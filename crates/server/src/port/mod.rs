@@ -15,12 +15,14 @@ pub(crate) mod route;
 mod saves;
 pub(crate) mod shutdown;
 pub(crate) mod throttle;
+pub(crate) mod tls;
 
+use crate::acl::Denied;
 use crate::client::monitor::Monitors;
 use crate::client::pubsub::Channels;
 use crate::client::tracking::Tracking;
 use crate::client::{Client, Clients};
-use crate::port::admission::{ConnectionLimits, Refusal};
+use crate::port::admission::{Capacity, ConnectionLimits, Refusal, Rules};
 use crate::port::allowance::Allowance;
 use crate::port::backend::Backend;
 use crate::port::memory::AllPorts;
@@ -34,7 +36,7 @@ use crate::stats::PortStats;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
 use crate::stats::slowlog::{SlowCommand, SlowLog};
 use kvorum_cluster::{Mode, ShownRole};
-use kvorum_keyspace::{Effect, Flags, slot_of};
+use kvorum_keyspace::{Args, Command, Effect, Flags, slot_of};
 use kvorum_node::{ChangeListener, Publication};
 use std::hash::{BuildHasher, Hasher};
 use std::net::IpAddr;
@@ -44,13 +46,15 @@ use std::time::Instant;
 use tracing::warn;
 
 /// The Redis version whose commands and replies this server follows.
-pub(crate) const REDIS_VERSION: &str = "7.0.15";
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// State that all connections of a port share.
 #[derive(Debug)]
 pub(crate) struct Port {
     /// The TCP port.
     pub(crate) number: u16,
+    /// Whether it is the Sentinel port.
+    pub(crate) is_sentinel: bool,
     /// The server's peer port, which clients see as the cluster bus port.
     pub(crate) peer_port: u16,
     /// 40 hex digits that identify the port from its opening to its closing.
@@ -97,6 +101,7 @@ impl Port {
     ) -> Port {
         Port {
             number,
+            is_sentinel: false,
             peer_port,
             run_id: random_hex(),
             server_hex,
@@ -122,13 +127,25 @@ impl Port {
 
     /// Admits a connection, or says why not. An admitted one counts until [`Port::leave`].
     pub(crate) fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
-        let rules = self.settings.rules();
+        // Libraries give no name on the Sentinel port, so only the address tells a leak there.
+        let rules = Rules { spares_trusted: !self.is_sentinel, ..self.settings.rules() };
         if !self.allowance.take_file(rules.reserved(address, self.allowance.most_connections())) {
             self.limits.count(Refusal::Files);
             return Err(Refusal::Files);
         }
-        let admitted = self.limits.admit(&rules, self.settings.maxclients.get(), address, now);
+        let admitted = self.limits.admit(&rules, self.capacity(), address, now);
         admitted.inspect_err(|_| self.allowance.return_file())
+    }
+
+    /// How many connections the port can have, by `maxclients` and the limit of open files.
+    pub(crate) fn most_connections(&self) -> u64 {
+        self.settings.maxclients.get().min(self.allowance.most_connections())
+    }
+
+    /// The capacity, for a connection that has its file.
+    pub(crate) fn capacity(&self) -> Capacity {
+        let free_files = self.allowance.free_files().saturating_add(1);
+        Capacity { maxclients: self.settings.maxclients.get(), free_files }
     }
 
     /// The limit of `client-output-buffer-limit` for the class of this client.
@@ -148,6 +165,20 @@ impl Port {
     /// Sends a message to the subscribers of this server; returns how many there are.
     pub(crate) fn publish_here(&self, publication: &Publication) -> usize {
         self.channels.publish(publication, outbox_limit(&self.settings), None)
+    }
+
+    /// A client that may be told of changed keys is about to run a command on data.
+    pub(crate) fn track(&self, client: &Client, command: &Command, args: Args<'_>) {
+        let most_keys =
+            usize::try_from(self.settings.tracking_table_max_keys.get()).ok().filter(|most| *most > 0);
+        self.tracking.runs(client, command, args, most_keys.unwrap_or(usize::MAX));
+    }
+
+    /// Counts a refused command and enters it into ACL LOG. The client is missing when it is one of another server.
+    pub(crate) fn record_denial(&self, denied: Denied, client: Option<&Client>) {
+        let client = client.map(|client| client.describe(crate::stats::clock::now())).unwrap_or_default();
+        let reason = self.settings.users.denials.record(denied, client, self.settings.acllog_max_len.get());
+        self.stats.denials[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Sends lines to the monitors.
@@ -182,9 +213,9 @@ impl ChangeListener for Port {
         !self.tracking.is_empty() || self.settings.notify_keyspace_events.get().0 != 0
     }
 
-    fn notify(&self, effects: Vec<Effect>) {
-        self.tracking.changed(&effects);
-        self.notify(&effects);
+    fn notify(&self, effects: &[Effect]) {
+        self.tracking.changed(effects);
+        self.announce(effects);
     }
 
     fn lost(&self) {

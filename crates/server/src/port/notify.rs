@@ -12,10 +12,11 @@ use kvorum_node::Publication;
 /// The class of an event, and its name in Redis; `None` when Redis tells nobody.
 fn event(name: &'static str) -> Option<(u8, &'static str)> {
     let class = match name {
-        "flushdb" | "unflushdb" | "swapdb" => return None,
+        "flushdb" | "unflushdb" | "swapdb" | "xreadgroup" | "xack" | "xclaim" | "xautoclaim" => return None,
         _ if name.starts_with("script") || name.starts_with("func") => return None,
         "new" => b'n',
         "expired" => b'x',
+        "evicted" => b'e',
         "del" | "expire" | "persist" | "rename_from" | "rename_to" | "move_from" | "move_to" | "copy_to"
         | "restore" => b'g',
         "set" | "setrange" | "incrby" | "incrbyfloat" | "append" | "setbit" | "pfadd" | "pfmerge" => b'$',
@@ -34,7 +35,7 @@ fn event(name: &'static str) -> Option<(u8, &'static str)> {
 
 impl Port {
     /// Sends messages about these changes to the subscribers of the port, if the setting asks for them.
-    pub(crate) fn notify(&self, effects: &[Effect]) {
+    pub(super) fn announce(&self, effects: &[Effect]) {
         let classes = self.settings.notify_keyspace_events.get().0;
         let wants = |letter| bit(letter).is_some_and(|bit| classes & bit != 0);
         for effect in effects {

@@ -12,6 +12,8 @@ pub(crate) struct Saves(Mutex<State>);
 struct State {
     /// Since when a save that a client asked for has been running.
     running: Option<Instant>,
+    /// Whether another save follows that one.
+    is_scheduled: bool,
     last: Save,
     /// Number of snapshots that the replica had built at the last look.
     built: Option<u64>,
@@ -33,7 +35,7 @@ pub(crate) struct Save {
 impl Default for Saves {
     fn default() -> Saves {
         let last = Save { at_s: wall_time().as_secs(), sequence: 0, failed: false, took: None };
-        Saves(Mutex::new(State { running: None, last, built: None }))
+        Saves(Mutex::new(State { running: None, is_scheduled: false, last, built: None }))
     }
 }
 
@@ -48,14 +50,30 @@ impl Saves {
         true
     }
 
+    /// Like [`begin`](Self::begin). If a save is running, another one follows it.
+    pub(crate) fn begin_or_schedule(&self) -> bool {
+        let mut state = self.0.lock();
+        state.is_scheduled = state.running.is_some();
+        state.running.get_or_insert_with(Instant::now);
+        !state.is_scheduled
+    }
+
+    /// Whether a save is scheduled.
+    pub(crate) fn is_scheduled(&self) -> bool {
+        self.0.lock().is_scheduled
+    }
+
     /// Ends a save that a client asked for. `saved` is the number of changes to the data that the snapshot has; `None` after an error.
-    pub(crate) fn end(&self, saved: Option<u64>) {
+    /// Returns whether a scheduled one begins now.
+    pub(crate) fn end(&self, saved: Option<u64>) -> bool {
         let mut state = self.0.lock();
         state.last.took = state.running.take().map(|since| since.elapsed());
         state.last.failed = saved.is_none();
         if let Some(sequence) = saved {
             state.last = Save { at_s: wall_time().as_secs(), sequence, ..state.last };
         }
+        state.running = std::mem::take(&mut state.is_scheduled).then(Instant::now);
+        state.running.is_some()
     }
 
     /// Notes the number of snapshots built so far. The server builds most of them itself, because the log has grown.
@@ -89,8 +107,8 @@ mod tests {
         assert!(saves.running().is_some());
         saves.end(None);
         assert!(saves.last().failed && saves.last().sequence == 0 && saves.last().took.is_some());
-        assert!(saves.begin());
-        saves.end(Some(9));
+        assert!(saves.begin_or_schedule() && !saves.begin_or_schedule() && saves.is_scheduled());
+        assert!(saves.end(Some(8)) && saves.running().is_some() && !saves.end(Some(9)));
         assert_eq!((saves.last().failed, saves.last().sequence), (false, 9));
         saves.observe(3, || unreachable!("what was there before is nothing new"));
         saves.observe(4, || 12);

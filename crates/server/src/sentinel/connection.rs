@@ -28,7 +28,7 @@ const UNSENT_BYTES: usize = 1 << 20;
 
 /// State that all connections of the port share.
 pub(crate) struct SentinelState {
-    pub(crate) port: Port,
+    pub(crate) port: Arc<Port>,
     /// The port number that clients know, if it is a different one.
     pub(super) announced: Option<u16>,
     pub(super) node: Node,
@@ -82,6 +82,10 @@ impl<S: Socket> Connection<S> {
         let client = Arc::clone(&self.client);
         let stats = &shared.port.stats;
         loop {
+            let penalty = self.session.take_penalty();
+            if !penalty.is_zero() {
+                tokio::time::sleep(penalty).await;
+            }
             poll_fn(|cx| Poll::Ready(self.wire.poll_write(cx, &mut self.out, stats))).await;
             let unsent = self.wire.unsent(&self.out);
             self.wire.record_buffers(self.session.decoder(), &self.out, unsent);

@@ -23,7 +23,7 @@ pub(crate) struct SentinelPort {
 /// Serves clients of this listener. `announced` is the port number that clients know, if it is a different one.
 pub(crate) fn open(listener: TcpListener, port: Port, announced: Option<u16>, node: Node) -> SentinelPort {
     let shared = Arc::new(SentinelState {
-        port,
+        port: Arc::new(port),
         announced,
         node,
         tunables: Tunables::default(),
@@ -32,7 +32,8 @@ pub(crate) fn open(listener: TcpListener, port: Port, announced: Option<u16>, no
     let (stop, stopped) = watch::channel(());
     let own = Arc::clone(&shared);
     let listening = async move {
-        let serve = |stream, client| connection::serve(Arc::clone(&own), stream, client);
+        let state = Arc::clone(&own);
+        let serve = move |stream, client| connection::serve(Arc::clone(&state), stream, client);
         accept_until((listener, None, stopped), &own.port, &own.draining, serve, |_| ()).await;
     };
     SentinelPort { shared, stop, task: tokio::spawn(listening) }

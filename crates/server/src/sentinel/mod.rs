@@ -23,3 +23,4 @@ mod tests;
 
 pub(crate) use connection::SentinelState;
 pub(crate) use listener::{SentinelPort, open};
+pub(crate) use table::table;

@@ -105,6 +105,11 @@ impl Session {
         self.subscriptions() > 0
     }
 
+    /// Takes the time for which the replies have to wait because of failed logins.
+    pub(super) fn take_penalty(&mut self) -> std::time::Duration {
+        std::mem::take(&mut self.inner.penalty)
+    }
+
     /// The number of commands run since the last call.
     pub(super) fn take_commands(&mut self) -> u64 {
         std::mem::take(&mut self.commands)
@@ -142,7 +147,7 @@ impl Session {
                     Step::Close
                 }
             };
-            if step != Step::Again {
+            if step != Step::Again || !self.inner.penalty.is_zero() {
                 break;
             }
         }
@@ -214,14 +219,18 @@ impl Session {
                 // Servers know each other without these messages.
                 out.int(1);
             }
-            "acl|whoami" => out.bulk(b"default"),
+            "acl|whoami" => out.bulk(self.client.login().name()),
             "acl|users" => {
-                out.array(1);
-                out.bulk(b"default");
+                let users = around.port.settings.all_users();
+                out.array(users.len());
+                users.keys().for_each(|name| out.bulk(name));
             }
             _ if command.container() == "acl" => return Err(Error::SYNTAX),
             _ if command.container() == "command" => introspect::command(table(), args, out)?,
-            _ if command.container() == "sentinel" => return self.sentinel(command, args, around, out),
+            _ if command.container() == "sentinel" => {
+                crate::command::audit(&self.client, command, args);
+                return self.sentinel(command, args, around, out);
+            }
             // This port has no keys, and no commands that could be held or unblocked.
             "client|pause" | "client|unpause" | "client|unblock" | "client|tracking" | "client|caching" => {
                 let name = command.subname().to_ascii_uppercase();
@@ -586,13 +595,14 @@ fn configuration(announced_port: Option<u16>) -> [(&'static str, String); 6] {
     ]
 }
 
-/// SENTINEL CONFIG GET pattern | SET name value
+/// SENTINEL CONFIG GET pattern … | SET name value …
 fn config(args: Args<'_>, announced_port: Option<u16>, out: &mut RespSink) -> Outcome {
     let rows = configuration(announced_port);
     match args {
-        [_, _, get, pattern] if get.eq_ignore_ascii_case(b"get") => {
-            let shown: Vec<_> =
-                rows.iter().filter(|(name, _)| glob::matches(pattern, name.as_bytes(), true)).collect();
+        [_, _, get, patterns @ ..] if get.eq_ignore_ascii_case(b"get") && !patterns.is_empty() => {
+            let matches =
+                |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes(), true));
+            let shown: Vec<_> = rows.iter().filter(|(name, _)| matches(name)).collect();
             out.map(shown.len());
             for (name, value) in shown {
                 out.bulk(name.as_bytes());
@@ -600,21 +610,25 @@ fn config(args: Args<'_>, announced_port: Option<u16>, out: &mut RespSink) -> Ou
             }
             Ok(())
         }
-        [_, _, set, name, value] if set.eq_ignore_ascii_case(b"set") => {
-            let row = rows.iter().find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));
-            let Some((known, current)) = row else {
-                return Err(Error::quoting("ERR Invalid argument '", name, "' to SENTINEL CONFIG SET"));
-            };
-            let is_flag = known.ends_with("hostnames");
-            let is_yes_or_no = value.eq_ignore_ascii_case(b"yes") || value.eq_ignore_ascii_case(b"no");
-            if is_flag && !is_yes_or_no || *known == "announce-port" && integer(value).is_err() {
-                let after = format!("' to SENTINEL CONFIG SET '{known}'");
-                return Err(Error::quoting("ERR Invalid value '", value, &after));
-            }
-            if !value.eq_ignore_ascii_case(current.as_bytes()) {
-                return Err(Error::owned(format!(
-                    "ERR '{known}' cannot be changed: what is announced follows from the servers' announce-host and sentinel-announce-port"
-                )));
+        [_, _, set, pairs @ ..]
+            if set.eq_ignore_ascii_case(b"set") && !pairs.is_empty() && pairs.len().is_multiple_of(2) =>
+        {
+            for &[name, value] in pairs.as_chunks().0 {
+                let row = rows.iter().find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));
+                let Some((known, current)) = row else {
+                    return Err(Error::quoting("ERR Invalid argument '", name, "' to SENTINEL CONFIG SET"));
+                };
+                let is_flag = known.ends_with("hostnames");
+                let is_yes_or_no = value.eq_ignore_ascii_case(b"yes") || value.eq_ignore_ascii_case(b"no");
+                if is_flag && !is_yes_or_no || *known == "announce-port" && integer(value).is_err() {
+                    let after = format!("' to SENTINEL CONFIG SET '{known}'");
+                    return Err(Error::quoting("ERR Invalid value '", value, &after));
+                }
+                if !value.eq_ignore_ascii_case(current.as_bytes()) {
+                    return Err(Error::owned(format!(
+                        "ERR '{known}' cannot be changed: what is announced follows from the servers' announce-host and sentinel-announce-port"
+                    )));
+                }
             }
             out.ok();
             Ok(())

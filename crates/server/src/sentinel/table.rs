@@ -14,7 +14,7 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
 });
 
 /// The table of all commands of this port.
-pub(super) fn table() -> &'static Table {
+pub(crate) fn table() -> &'static Table {
     &TABLE
 }
 
@@ -31,15 +31,17 @@ const fn pubsub(name: &'static str, arity: i8, usage: &'static str, summary: &'s
 }
 
 const fn of_sentinel(name: &'static str, arity: i8, since: &'static str, summary: &'static str) -> Command {
-    row(name, arity).flags("admin").about("sentinel", since, summary)
+    row(name, arity).flags("admin inspects").about("sentinel", since, summary)
 }
 
 static OWN: &[Command] = &[
-    pubsub("subscribe", -2, "channel [channel ...]", "Tells the client about messages in channels"),
-    pubsub("psubscribe", -2, "pattern [pattern ...]", "The same for all channels that match patterns"),
+    pubsub("subscribe", -2, "channel [channel ...]", "Tells the client about messages in channels")
+        .flags("subscribes"),
+    pubsub("psubscribe", -2, "pattern [pattern ...]", "The same for all channels that match patterns")
+        .flags("subscribes patterns"),
     pubsub("unsubscribe", -1, "[channel [channel ...]]", "Ends SUBSCRIBE"),
     pubsub("punsubscribe", -1, "[pattern [pattern ...]]", "Ends PSUBSCRIBE"),
-    row("publish", 3).flags("pubsub loading stale fast").usage("channel message").about(
+    row("publish", 3).flags("pubsub loading stale fast publishes").usage("channel message").about(
         "pubsub",
         "2.0.0",
         "Sends a message to a channel",
@@ -50,7 +52,11 @@ static OWN: &[Command] = &[
             "6.0.0",
             "User of the connection",
         ),
-        row("acl|users", 2).flags("admin noscript loading stale").about("server", "6.0.0", "Lists the users"),
+        row("acl|users", 2).flags("admin noscript loading stale inspects").about(
+            "server",
+            "6.0.0",
+            "Lists the users",
+        ),
     ]),
     Command::new("sentinel", -2, Run::Container)
         .flags("admin")
@@ -62,7 +68,9 @@ static OWN: &[Command] = &[
                 .usage("<GET pattern | SET parameter value>"),
             of_sentinel("sentinel|debug", -2, "7.0.0", "Lists or changes intervals")
                 .usage("[parameter value [parameter value ...]]"),
-            of_sentinel("sentinel|failover", 3, "2.8.4", "Makes a replica the master").usage("name"),
+            of_sentinel("sentinel|failover", 3, "2.8.4", "Makes a replica the master")
+                .flags("audited")
+                .usage("name"),
             of_sentinel("sentinel|flushconfig", 2, "2.8.4", "Writes the configuration file"),
             of_sentinel("sentinel|get-master-addr-by-name", 3, "2.8.4", "Address of a master").usage("name"),
             row("sentinel|help", 2).flags("loading stale").about(
@@ -86,6 +94,7 @@ static OWN: &[Command] = &[
             of_sentinel("sentinel|sentinels", 3, "2.8.4", "Lists the other Sentinels of a master")
                 .usage("name"),
             of_sentinel("sentinel|set", -5, "2.8.4", "Changes settings of a master")
+                .flags("audited")
                 .usage("name option value [option value ...]"),
             of_sentinel("sentinel|simulate-failure", -3, "3.2.0", "Crashes on purpose, for tests"),
             of_sentinel("sentinel|slaves", 3, "2.8.0", "Lists the replicas of a master").usage("name"),

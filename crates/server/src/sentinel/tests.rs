@@ -320,7 +320,7 @@ fn small_commands() {
     );
     client.expect(
         "HELLO 3",
-        "%6\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$6\r\n7.0.15\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:1\r\n\
+        "%6\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:1\r\n\
          $4\r\nmode\r\n$8\r\nsentinel\r\n$7\r\nmodules\r\n*0\r\n",
     );
     client.expect("RESET\nSENTINEL GET-MASTER-ADDR-BY-NAME nosuch", "+RESET\r\n*-1\r\n");

@@ -1,6 +1,5 @@
 //! The classes of `notify-keyspace-events`.
 
-use serde::Deserialize;
 use std::fmt;
 use std::str::FromStr;
 
@@ -35,9 +34,8 @@ fn show(classes: u32) -> String {
 }
 
 /// The value of `notify-keyspace-events`: classes of events.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(try_from = "String")]
-pub struct EventClasses(pub(crate) u32);
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct EventClasses(pub(crate) u32);
 
 impl fmt::Debug for EventClasses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -61,12 +59,13 @@ impl FromStr for EventClasses {
     }
 }
 
-impl TryFrom<String> for EventClasses {
-    type Error = String;
-    fn try_from(text: String) -> Result<EventClasses, String> {
-        text.parse()
+impl EventClasses {
+    /// The classes in the value of the cluster's setting.
+    pub(crate) fn of(value: i64) -> EventClasses {
+        EventClasses(u32::try_from(value).unwrap_or(0))
     }
 }
+
 #[cfg(test)]
 mod tests {
     use super::*;

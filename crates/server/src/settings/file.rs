@@ -1,5 +1,6 @@
 //! CONFIG REWRITE: writes the current settings to the server's configuration file. Its comments and other settings stay.
 
+use super::sources::{Format, Setting};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -30,7 +31,8 @@ pub(super) struct Line {
 fn rewritten(text: &str, lines: Vec<Line>) -> Result<String, RewriteError> {
     let mut document: DocumentMut = text.parse()?;
     for Line { name, mut value, is_default } in lines {
-        match document.get_mut(&name) {
+        let key = document.iter().map(|(key, _)| key).find(|key| means(key, &name)).map(str::to_owned);
+        match key.and_then(|key| document.get_mut(&key)) {
             Some(Item::Value(old)) => {
                 // Keeps the spaces and the comment around the old value.
                 *value.decor_mut() = old.decor().clone();
@@ -43,20 +45,71 @@ fn rewritten(text: &str, lines: Vec<Line>) -> Result<String, RewriteError> {
     Ok(document.to_string())
 }
 
+/// The same for a redis.conf. A setting keeps the last of its lines.
+fn rewritten_redis_conf(text: &str, lines: Vec<Line>) -> String {
+    let mut rows: Vec<String> = text.trim_start_matches('\u{feff}').lines().map(str::to_owned).collect();
+    for Line { name, value, is_default } in lines {
+        let value = match value {
+            Value::Boolean(flag) => if *flag.value() { "yes" } else { "no" }.to_owned(),
+            Value::String(text) => quoted(text.value()),
+            number => number.to_string(),
+        };
+        let key_of =
+            |row: &str| row.split_whitespace().next().filter(|key| means(key, &name)).map(str::to_owned);
+        match rows.iter().enumerate().rev().find_map(|(place, row)| Some((place, key_of(row)?))) {
+            Some((place, key)) => {
+                let mut rest = rows.split_off(place);
+                rest[0] = format!("{key} {value}");
+                rows.retain(|row| key_of(row).is_none());
+                rows.extend(rest);
+            }
+            None if is_default => {}
+            None => rows.push(format!("{name} {value}")),
+        }
+    }
+    rows.join("\n") + "\n"
+}
+
+/// A text as one word of a redis.conf.
+fn quoted(text: &str) -> String {
+    let escaped = text.bytes().map(|byte| match byte {
+        b'"' | b'\\' => format!("\\{}", char::from(byte)),
+        b' '..=b'~' => char::from(byte).to_string(),
+        _ => format!("\\x{byte:02x}"),
+    });
+    format!("\"{}\"", escaped.collect::<String>())
+}
+
+/// Whether a key in a file is a spelling of this setting's name.
+fn means(key: &str, name: &str) -> bool {
+    !key.starts_with('#') && Setting::named(key).is_some_and(|setting| setting.name() == name)
+}
+
 /// Rewrites the file as a whole or not at all.
 pub(super) fn rewrite(path: &Path, lines: Vec<Line>) -> Result<(), RewriteError> {
+    let text = fs::read_to_string(path)?;
+    let text = match Format::of(path, text.as_bytes()) {
+        Format::Toml => rewritten(&text, lines)?,
+        Format::Redis => rewritten_redis_conf(&text, lines),
+    };
     // Replaces the target of a symbolic link, not the link.
-    let path = fs::canonicalize(path)?;
-    let text = rewritten(&fs::read_to_string(&path)?, lines)?;
+    Ok(replace(&fs::canonicalize(path)?, text.as_bytes())?)
+}
+
+/// Writes a file as a whole or not at all. An existing one keeps its permissions.
+///
+/// # Errors
+/// An error of the file system.
+pub fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
     let draft = PathBuf::from(format!("{}.rewrite", path.display()));
     let mut file = File::create(&draft)?;
-    fs::set_permissions(&draft, fs::metadata(&path)?.permissions())?;
-    file.write_all(text.as_bytes())?;
+    if let Ok(old) = fs::metadata(path) {
+        fs::set_permissions(&draft, old.permissions())?;
+    }
+    file.write_all(text)?;
     file.sync_all()?;
-    fs::rename(&draft, &path)?;
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    File::open(folder)?.sync_all()?;
-    Ok(())
+    fs::rename(&draft, path)?;
+    File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
 }
 
 #[cfg(test)]
@@ -78,6 +131,24 @@ mod tests {
             "# Mine.\nbase-port = 7100 # here\n\n# Not too many.\nmaxclients = 7   # for now\nbind = \"::1\"\ntimeout = 9\n\
              requirepass = 'a \"b\"'\n"
         );
+    }
+
+    #[test]
+    fn a_setting_keeps_its_spelling_and_a_redis_conf_its_format() {
+        let lines = || {
+            let line = |name: &str, value: Value| Line { name: name.into(), value, is_default: false };
+            vec![
+                line("slowlog-max-len", 7.into()),
+                line("log-level", "debug".into()),
+                line("http-auth", true.into()),
+            ]
+        };
+        let toml = rewritten("slowlog_max_len = 1\n", lines()).unwrap();
+        assert_eq!(toml, "slowlog_max_len = 7\nlog-level = \"debug\"\nhttp-auth = true\n");
+        let conf = rewritten_redis_conf("# Mine.\nloglevel notice\nport 1\nloglevel warning\n", lines());
+        assert_eq!(conf, "# Mine.\nport 1\nloglevel \"debug\"\nslowlog-max-len 7\nhttp-auth yes\n");
+        let odd = "a \"b\" \\ \n é";
+        assert_eq!(crate::resp::split_words(quoted(odd).as_bytes()).unwrap(), [odd.as_bytes()]);
     }
 
     #[test]

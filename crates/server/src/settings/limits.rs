@@ -1,14 +1,12 @@
 //! The values of the settings that limit clients, and their forms as text.
 
-use crate::settings::units::{Word, parse_bytes, written_as_a_word};
-use serde::Deserialize;
+use crate::settings::units::{debug_as_display, parse_bytes};
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
 /// The number of connections that may share an address or a name.
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Word")]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Quota {
     /// Any number: `0`.
     None,
@@ -58,8 +56,7 @@ impl FromStr for Quota {
 }
 
 /// A list of addresses and networks.
-#[derive(Clone, PartialEq, Eq, Default, Deserialize)]
-#[serde(try_from = "Word")]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct Networks(Vec<(IpAddr, u8)>);
 
 impl Networks {
@@ -122,8 +119,7 @@ impl FromStr for Networks {
 }
 
 /// `client-output-buffer-limit`: how many bytes of replies may wait, for each of Redis's classes of clients.
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Word")]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct OutputLimits([OutputLimit; 3]);
 
 /// How many bytes of replies may wait for a client of a class.
@@ -205,8 +201,7 @@ impl FromStr for OutputLimits {
 }
 
 /// A limit of memory.
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Word")]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum MemoryLimit {
     /// A number of bytes; 0 for no limit.
     Bytes(u64),
@@ -245,7 +240,7 @@ impl FromStr for MemoryLimit {
     }
 }
 
-written_as_a_word!(Quota, Networks, OutputLimits, MemoryLimit);
+debug_as_display!(Quota, Networks, OutputLimits, MemoryLimit);
 
 #[cfg(test)]
 mod tests {

@@ -144,7 +144,18 @@ macro_rules! displayed {
     )*};
 }
 
-displayed!(String, std::net::IpAddr, Quota, Networks, OutputLimits, MemoryLimit, EventClasses);
+displayed!(
+    String,
+    std::net::IpAddr,
+    Quota,
+    Networks,
+    OutputLimits,
+    MemoryLimit,
+    EventClasses,
+    super::TlsMode,
+    super::AuthClients,
+    super::LogLevel
+);
 
 /// Types that fit into an atomic number: how to get that number and the value from each other, and how to parse a text.
 macro_rules! atomic {
@@ -225,13 +236,22 @@ macro_rules! locked {
             }
 
             fn changed(&self, text: &[u8], _: Option<&RangeInclusive<i128>>) -> Result<$type, String> {
-                String::from_utf8_lossy(text).parse()
+                String::from_utf8_lossy(text).parse::<$type>().map_err(|why| why.to_string())
             }
         }
     )*};
 }
 
-locked!(Quota, Networks, MemoryLimit, super::Percentiles, super::ServerMemory);
+locked!(
+    String,
+    super::TlsMode,
+    super::AuthClients,
+    Quota,
+    Networks,
+    MemoryLimit,
+    super::Percentiles,
+    super::ServerMemory
+);
 
 impl Changeable for Password {
     type Cell = RequirePass;

@@ -5,36 +5,53 @@
 //! called `base-port` in the file, `KVORUM_BASE_PORT` in the environment and `--base-port` on the command line.
 //!
 //! Settings of the whole cluster are defined in the crate `cluster`, because the meta group's log has their values. Durability, mode, shards and slots
-//! are properties of the cluster that do not change, so they are no settings.
+//! are properties of the cluster that do not change; the settings that begin with `bootstrap` count only when it is created.
 
+mod bootstrap;
+mod check;
+pub(crate) mod cluster;
 mod commands;
 pub(crate) mod event_classes;
+mod exposure;
 mod file;
 pub(crate) mod limits;
 mod live;
+mod log_level;
+mod offer;
 pub(crate) mod password;
 mod redis;
-mod source;
+mod reload;
+mod sources;
+mod tls;
 mod types;
 pub(crate) mod units;
 
-pub(crate) use commands::{Extent, get, rewrite, set};
-pub use event_classes::EventClasses;
+pub use bootstrap::BootstrapDurability;
+pub use cluster::ClusterValues;
+pub(crate) use commands::{ClusterChanges, Extent, get, rewrite, set};
+pub(crate) use event_classes::EventClasses;
+pub use file::replace as replace_file;
 pub(crate) use live::{Live, Value};
-pub use source::{ConfigError, log_filter};
+pub use log_level::LogLevel;
+pub use reload::{LiveSettings, Reloaded};
+pub use sources::{ConfigError, Source, unknown_variable};
+pub(crate) use tls::watch_files;
+pub use tls::{AuthClients, TlsMode};
 pub use types::{
-    DebugCommand, HttpBind, HttpPort, LogFormat, PeerAddresses, Percentiles, ReadMode, SentinelPort,
-    ServerMemory,
+    Bootstrap, DebugCommand, HttpPort, LogFormat, OwnBind, PeerAddresses, Percentiles, ReadMode,
+    SentinelPort, ServerMemory,
 };
 
 use self::limits::{MemoryLimit, Networks, OutputLimits, Quota};
 use crate::port::admission::Rules;
 use crate::settings::password::Password;
 use crate::settings::units::Bytes;
+use kvorum_cluster::{Address, Durability, NOTIFY_EVENTS, Topology};
 use kvorum_node::{Build, LEADER_CALM, NodeConfig, SnapshotConfig, Timing, WalConfig};
 use live::Changeable;
-use serde::Deserialize;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use sources::{Form, Spelled};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -56,6 +73,14 @@ const I64_MAX: i128 = i64::MAX as i128;
 struct Row {
     /// The name of its field, with `_` instead of `-`.
     field: &'static str,
+    /// Its meaning and its default.
+    help: &'static str,
+    /// The kind of its type.
+    form: Form,
+    /// Gives it the value of this exact text.
+    read: fn(&mut Config, &str) -> Result<(), String>,
+    /// Whether two configurations have different values.
+    differs: fn(&Config, &Config) -> bool,
     /// The numbers that it can have.
     range: Option<RangeInclusive<i128>>,
     /// Its value, if it is a number.
@@ -76,6 +101,8 @@ impl Row {
 /// A setting that CONFIG SET can change.
 struct LiveRow {
     parse: Parse,
+    /// Takes over the value of a configuration.
+    take: fn(&Settings, &Config),
     /// The value for the configuration file.
     in_file: fn(&Settings) -> toml_edit::Value,
 }
@@ -86,53 +113,31 @@ type Parse = fn(&Settings, &[u8], Option<&RangeInclusive<i128>>) -> Result<Chang
 /// A checked change of a setting.
 type Change = Box<dyn FnOnce(&Settings)>;
 
-/// Makes four things of the list of settings: [`Config`], the values at the start of a server; [`Source`], in which every value is optional; [`Settings`],
-/// the current values; and the rows.
+/// Makes three things of the list of settings: [`Config`], the values at the start of a server; [`Settings`], the current values; and the rows.
 macro_rules! settings {
     (
-        at_start { $($(#[$start_doc:meta])* $start:ident: $start_type:ty = $start_default:expr $(, $start_range:expr)?;)* }
-        live { $($(#[$doc:meta])* $name:ident: $type:ty = $default:expr $(, $range:expr)?;)* }
+        at_start { $($(#[doc = $start_doc:literal])* $start:ident: $start_type:ty = $start_default:expr $(, $start_range:expr)?;)* }
+        live { $($(#[doc = $doc:literal])* $name:ident: $type:ty = $default:expr $(, $range:expr)?;)* }
     ) => {
         /// The settings at the start of a server.
         #[derive(Clone, PartialEq, Debug)]
         #[allow(rustdoc::broken_intra_doc_links, reason = "`[default: ]` is no link")]
         pub struct Config {
-            $($(#[$start_doc])* pub $start: $start_type,)*
-            $($(#[$doc])* pub $name: $type,)*
+            $($(#[doc = $start_doc])* pub $start: $start_type,)*
+            $($(#[doc = $doc])* pub $name: $type,)*
+            /// Its values for settings of the whole cluster.
+            pub cluster: ClusterValues,
+            /// What its sources have that does not count as it is written, as lines for the log.
+            pub warnings: Vec<String>,
         }
 
-        /// The settings of one source: a file, the environment or the command line. Those that the source does not contain are `None`.
-        #[derive(Clone, PartialEq, Debug, Default, Deserialize, clap::Args)]
-        #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-        #[command(next_help_heading = "Settings (also in the file, and as KVORUM_<NAME> in the environment)")]
-        #[allow(rustdoc::broken_intra_doc_links, reason = "`[default: ]` is no link")]
-        pub struct Source {
-            $($(#[$start_doc])* #[arg(long, value_name = "VALUE")] pub $start: Option<$start_type>,)*
-            $($(#[$doc])* #[arg(long, value_name = "VALUE")] pub $name: Option<$type>,)*
-        }
-
-        impl Source {
-            /// Merges two sources: takes a value from `below` where `self` has none.
-            fn over(self, below: Source) -> Source {
-                Source {
-                    $($start: self.$start.or(below.$start),)*
-                    $($name: self.$name.or(below.$name),)*
-                }
-            }
-
-            /// Reads the settings in the environment. Ignores unknown variables with our prefix, because the service
-            /// discovery of container platforms creates such variables, too.
-            fn from_env(env: &dyn Fn(&str) -> Option<String>) -> Result<Source, ConfigError> {
-                Ok(Source {
-                    $($start: source::from_variable(env, stringify!($start))?,)*
-                    $($name: source::from_variable(env, stringify!($name))?,)*
-                })
-            }
-
-            fn or_default(self) -> Config {
+        impl Default for Config {
+            fn default() -> Config {
                 Config {
-                    $($start: self.$start.unwrap_or_else(|| $start_default),)*
-                    $($name: self.$name.unwrap_or_else(|| $default),)*
+                    $($start: $start_default,)*
+                    $($name: $default,)*
+                    cluster: ClusterValues::default(),
+                    warnings: Vec::new(),
                 }
             }
         }
@@ -145,17 +150,39 @@ macro_rules! settings {
             /// The server's configuration file, if it has one.
             pub(crate) file: Option<PathBuf>,
             $(pub(crate) $name: Live<$type>,)*
+            /// `notify-keyspace-events`: the cluster's value, and this server's own while the cluster has none.
+            pub(crate) notify_keyspace_events: Live<EventClasses>,
+            /// The values that clients have given to settings without an effect.
+            stored: parking_lot::Mutex<BTreeMap<&'static str, String>>,
+            /// The values for the whole cluster in the configuration that was read last.
+            pub(crate) offered: tokio::sync::watch::Sender<reload::Offered>,
+            pub(crate) users: crate::acl::Users,
+            pub(crate) client_tls: crate::port::tls::ClientTls,
         }
 
         impl Settings {
             pub(crate) fn new(config: Config, file: Option<PathBuf>) -> Settings {
-                Settings { $($name: Live::new(config.$name.clone()),)* start: config, file }
+                let events = EventClasses::of(config.cluster.0.get(NOTIFY_EVENTS).copied().unwrap_or(0));
+                Settings {
+                    $($name: Live::new(config.$name.clone()),)*
+                    notify_keyspace_events: Live::new(events),
+                    stored: Default::default(),
+                    offered: tokio::sync::watch::Sender::new(reload::Offered::without_users(&config)),
+                    users: Default::default(),
+                    client_tls: Default::default(),
+                    start: config,
+                    file,
+                }
             }
         }
 
         static ROWS: &[Row] = &[
             $(Row {
                 field: stringify!($start),
+                help: concat!($($start_doc),*),
+                form: <$start_type>::FORM,
+                read: |config, text| read(&mut config.$start, text),
+                differs: |one, other| one.$start != other.$start,
                 range: settings!(@range $($start_range)?),
                 number: |config| config.$start.number(),
                 shown: |settings| settings.start.$start.shown(),
@@ -163,6 +190,10 @@ macro_rules! settings {
             },)*
             $(Row {
                 field: stringify!($name),
+                help: concat!($($doc),*),
+                form: <$type>::FORM,
+                read: |config, text| read(&mut config.$name, text),
+                differs: |one, other| one.$name != other.$name,
                 range: settings!(@range $($range)?),
                 number: |config| config.$name.number(),
                 shown: |settings| settings.$name.get().shown(),
@@ -171,6 +202,7 @@ macro_rules! settings {
                         let value = settings.$name.get().changed(text, range)?;
                         Ok(Box::new(move |settings| settings.$name.set(value)))
                     },
+                    take: |settings, config| settings.$name.set(config.$name.clone()),
                     in_file: |settings| settings.$name.get().in_file(),
                 }),
             },)*
@@ -187,20 +219,43 @@ settings! {
         announce_host: String = "127.0.0.1".to_owned();
         /// First client port at which clients reach this server, when a container engine or a firewall maps ports; 0 for `base-port` [default: 0]
         announce_port: u16 = 0;
+        /// Whether this server checks that its announced address answers. Turn it off where only clients can reach that address [default: true]
+        announce_check: bool = true;
         /// Host name or address at which the other servers reach this server, when that is not `announce-host`. In a container network, for example,
         /// servers inside and clients outside use different addresses [default: ]
         peer_host: String = String::new();
         /// Addresses to use for other servers instead of the announced ones: a table of "announced:port" = "used:port", or announced:port=used:port
         /// joined by commas [default: ]
         peer_addresses: PeerAddresses = PeerAddresses::default();
-        /// Address to listen on, for all ports [default: 127.0.0.1]
+        /// Peer addresses of servers of the cluster, joined by commas; a host alone has this server's peer port. A server without a cluster joins
+        /// theirs. They are also asked when the other servers do not answer at their known addresses [default: ]
+        seeds: String = String::new();
+        /// The mode of the cluster that the seeds create when all of them answer and none has one: `cluster`, `standalone`, or `off` for no such
+        /// cluster. Give all seeds the same [default: off]
+        bootstrap: Bootstrap = Bootstrap::Off;
+        /// Shards of that cluster; 0 for 3, and for 1 in standalone mode [default: 0]
+        bootstrap_shards: u16 = 0, 0..=MAX_SHARDS as i128;
+        /// Replicas of each of its shards; 0 for 3, or for one per seed when there are fewer [default: 0]
+        bootstrap_replicas: u16 = 0;
+        /// Its durability, and that of `standalone`: `quorum-fsync`, `quorum-memory`, or `none` for one server [default: quorum-fsync]
+        bootstrap_durability: BootstrapDurability = BootstrapDurability(Durability::QuorumFsync);
+        /// Whether a server without a cluster serves alone, as one plain Redis [default: false]
+        standalone: bool = false;
+        /// The zone of this server, such as a rack or an availability zone. No zone gets a majority of a shard's replicas, if there are enough zones
+        /// [default: ]
+        zone: String = String::new();
+        /// Address to listen on, for all ports that have no address of their own [default: 127.0.0.1]
         bind: IpAddr = Ipv4Addr::LOCALHOST.into();
+        /// Address to listen on for other servers and `kvorum cluster` [default: bind]
+        peer_bind: OwnBind = OwnBind::default();
         /// First client port: shard n has base-port + n, other servers connect to base-port + 98, HTTP has base-port + 99 [default: 7100]
         base_port: u16 = 7100, 1..=HIGHEST_BASE_PORT;
         /// Port for HTTP: the web console, /healthz, /readyz, /metrics and /events; 0 for none [default: base-port + 99]
         http_port: HttpPort = HttpPort::default();
         /// Address to listen on for HTTP [default: bind]
-        http_bind: HttpBind = HttpBind::default();
+        http_bind: OwnBind = OwnBind::default();
+        /// Port at which browsers reach this server, when a container engine or a firewall maps ports; 0 for `http-port` [default: 0]
+        http_announce_port: u16 = 0;
         /// Further host names under which browsers may open the web console, joined by commas [default: ]
         http_hosts: String = String::new();
         /// Port that always reaches the leader of a cluster in standalone mode, for clients that know one plain address; 0 for none [default: 0]
@@ -265,19 +320,65 @@ settings! {
         raft_threads: u16 = 0, 0..=1024;
         /// Format of log lines: `human` or `json` [default: human]
         log_format: LogFormat = LogFormat::Human;
-        /// Level of the log: `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,kvorum_raft=debug` [default: info]
-        log_level: String = "info".to_owned();
+        /// File whose first line is `requirepass`, which must not be set beside it; in the file, relative to the file's folder [default: ]
+        requirepass_file: String = String::new();
+        /// File with users, one line each as ACL LIST shows them. It counts like a setting of the whole cluster, and at ACL LOAD [default: ]
+        aclfile: String = String::new();
+        /// File with the cluster's secret, from `kvorum secret`. With it, servers and `kvorum cluster` prove themselves by mutual TLS [default: ]
+        cluster_secret_file: String = String::new();
+        /// In place of a secret: this server's certificate for the peer port, which names its `peer-host` [default: ]
+        tls_peer_cert_file: String = String::new();
+        /// The key of `tls-peer-cert-file` [default: ]
+        tls_peer_key_file: String = String::new();
+        /// The authorities of all servers and administrators. Each of their certificates controls the cluster [default: ]
+        tls_peer_ca_cert_file: String = String::new();
     }
     live {
-        /// Password that clients must send (AUTH, HELLO); empty for none. Set it in the file or the environment, because all users of the machine can
-        /// see the command line [default: ]
+        /// Password of the user `default`; empty for none. It counts like a setting of the whole cluster. Set it in the file or the environment,
+        /// because all users of the machine can see the command line [default: ]
         requirepass: Password = Password::default();
+        /// Whether clients of other machines are refused while there is no password [default: false]
+        protected_mode: bool = false;
+        /// Whether the console and `/metrics` need a user's password, too. `/healthz` and `/readyz` never do [default: false]
+        http_auth: bool = false;
+        /// Level of the log: `error`, `warn`, `info`, `debug`, `trace`, a level of Redis, or a filter such as `info,kvorum_raft=debug`. CONFIG also
+        /// knows it as `loglevel` [default: info]
+        log_level: LogLevel = LogLevel::default();
+        /// Entries of ACL LOG [default: 128]
+        acllog_max_len: u64 = 128, 0..=100_000;
+        /// TLS on the data, leader, Sentinel and HTTP ports: `off`, `optional` or `required`. A change concerns new connections [default: off]
+        tls: TlsMode = TlsMode::Off;
+        /// The server's certificate for clients, in PEM format, followed by its intermediates. All files of TLS are read again when they change
+        /// [default: ]
+        tls_cert_file: String = String::new();
+        /// The key of `tls-cert-file`, without a passphrase [default: ]
+        tls_key_file: String = String::new();
+        /// The authorities of clients' certificates [default: ]
+        tls_ca_cert_file: String = String::new();
+        /// A folder with further authorities, in files that end with `.pem`, `.crt` or `.0` [default: ]
+        tls_ca_cert_dir: String = String::new();
+        /// Whether clients with TLS need a certificate: `yes`, `no`, `optional`, or `auto` for yes when an authority is set [default: auto]
+        tls_auth_clients: AuthClients = AuthClients::Auto;
+        /// `TLSv1.2` and `TLSv1.3`, separated by blanks; empty for both [default: ]
+        tls_protocols: String = String::new();
+        /// The cipher suites of TLS 1.2 by their full names in OpenSSL, joined by colons; empty for all that are safe [default: ]
+        tls_ciphers: String = String::new();
+        /// The same for TLS 1.3 [default: ]
+        tls_ciphersuites: String = String::new();
+        /// Whether the server's order of cipher suites counts, not the client's [default: false]
+        tls_prefer_server_ciphers: bool = false;
+        /// Whether clients can resume sessions [default: true]
+        tls_session_caching: bool = true;
+        /// Sessions that the server keeps for that [default: 20480]
+        tls_session_cache_size: u64 = 20_480, 0..=1_000_000;
         /// Most client connections of one port. The limit of open files bounds those of all ports together [default: 10000]
         maxclients: u64 = 10_000, 1..=U32_MAX;
         /// How many of `maxclients` one address may have: a number, a percentage such as `20%`, or 0 for no limit [default: 0]
         maxclients_per_address: Quota = Quota::None;
         /// How many of `maxclients` may have the same client name [default: 90%]
         maxclients_per_name: Quota = Quota::Percent(90);
+        /// The last part of `maxclients`, which only clients with few connections get: a number or a percentage, at most half; 0 for none [default: 10%]
+        maxclients_fair_reserve: Quota = Quota::Percent(10);
         /// How many of `maxclients` are reserved for trusted addresses; at most one in a hundred [default: 16]
         maxclients_reserve: u64 = 16, 0..=U32_MAX;
         /// Addresses and networks (`10.1.0.0/16`) of operators: they may use the reserve, and limits by address do not apply to them [default: 127.0.0.1 ::1]
@@ -323,14 +424,23 @@ settings! {
         latency_tracking: bool = true;
         /// Percentiles in INFO latencystats [default: 50 99 99.9]
         latency_tracking_info_percentiles: Percentiles = Percentiles(vec![50.0, 99.0, 99.9]);
-        /// Changes of keys that subscribers are told of: classes of events as in Redis, such as `KEA` [default: none]
-        notify_keyspace_events: EventClasses = EventClasses::default();
+        /// Most keys that CLIENT TRACKING remembers on a port; 0 for any number. Above it, clients are told to forget some [default: 1000000]
+        tracking_table_max_keys: u64 = 1_000_000, 0..=I64_MAX;
     }
 }
 
-impl Default for Config {
-    fn default() -> Config {
-        Source::default().or_default()
+fn read<T: std::str::FromStr<Err: ToString>>(value: &mut T, text: &str) -> Result<(), String> {
+    *value = text.parse().map_err(|error: T::Err| error.to_string())?;
+    Ok(())
+}
+
+/// The address at which this machine reaches a port that listens on `bind`.
+#[must_use]
+pub fn reachable(bind: IpAddr) -> IpAddr {
+    match bind {
+        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
     }
 }
 
@@ -383,10 +493,29 @@ impl Config {
         retired.into_iter().filter(|(_, threads)| *threads > 0).map(|(name, _)| name)
     }
 
+    /// The address on which the peer port listens.
+    #[must_use]
+    pub fn peer(&self) -> SocketAddr {
+        SocketAddr::new(self.peer_bind.0.unwrap_or(self.bind), self.peer_port())
+    }
+
+    /// The `host:port` at which this machine reaches the peer port.
+    #[must_use]
+    pub fn local_peer(&self) -> String {
+        // A certificate of a PKI names the host that the peers use.
+        match self.tls_peer_cert_file.is_empty() {
+            true => SocketAddr::new(reachable(self.peer().ip()), self.peer_port()).to_string(),
+            false => Address::new(self.peer_host(), self.peer_port()).to_string(),
+        }
+    }
+
     /// The configuration of the node, the part of the server that stores and replicates data.
     pub fn node(&self) -> NodeConfig {
+        // For a follower that is behind, a leader keeps eight times as much of the log in memory. A small server has no room for that.
+        let affordable = self.server_memory.bytes().map_or(usize::MAX, |bytes| (bytes / 128) as usize);
+        let tail_bytes = WalConfig::default().tail_bytes.min(affordable.max(1 << 20));
         NodeConfig {
-            bind: self.bind.to_string(),
+            bind: self.peer().ip().to_string(),
             timing: Timing {
                 heartbeat_ms: self.heartbeat_ms,
                 election_min_ms: self.election_timeout_min_ms,
@@ -409,12 +538,14 @@ impl Config {
             announced_port: self.announced_port(),
             peer_host: self.peer_host().to_owned(),
             master_name: self.sentinel_master_name.clone(),
+            zone: Some(self.zone.clone()).filter(|zone| !zone.is_empty()),
+            seeds: self.seeds(),
             snapshots: SnapshotConfig {
                 log_bytes: self.snapshot_log_bytes.0,
                 bytes_per_second: self.snapshot_bytes_per_second.0,
                 ..SnapshotConfig::default()
             },
-            wal: WalConfig { reserve_bytes: self.disk_reserve_bytes.0, ..WalConfig::default() },
+            wal: WalConfig { reserve_bytes: self.disk_reserve_bytes.0, tail_bytes, ..WalConfig::default() },
             peer_addresses: self.peer_addresses.announced_to_used(),
             ..NodeConfig::new(self.dir.clone(), &self.announce_host, self.base_port)
         }
@@ -422,6 +553,13 @@ impl Config {
 }
 
 impl Settings {
+    /// Takes over the settings of the cluster that connections read with each command.
+    pub(crate) fn follow(&self, topology: &Topology) {
+        if let Some(classes) = topology.settings.get(NOTIFY_EVENTS) {
+            self.notify_keyspace_events.set(EventClasses::of(*classes));
+        }
+    }
+
     /// How long a connection may be idle.
     pub(crate) fn idle_timeout(&self) -> Option<Duration> {
         match self.timeout.get() {
@@ -471,6 +609,8 @@ impl Settings {
         Rules {
             per_address: self.maxclients_per_address.get(),
             per_name: self.maxclients_per_name.get(),
+            fair_reserve: self.maxclients_fair_reserve.get(),
+            spares_trusted: true,
             reserve: self.maxclients_reserve.get(),
             trusted: self.trusted_addresses.get(),
             accept_rate: self.accept_rate.get(),
@@ -485,23 +625,28 @@ mod tests {
     use kvorum_cluster::SETTINGS;
     use std::fmt::Write;
 
-    /// The settings of a server and those of the cluster as tables in Markdown.
-    fn documented() -> [String; 2] {
-        let command = <Source as clap::Args>::augment_args(clap::Command::new("server"));
+    /// The settings of a server, those of the cluster, and those without an effect, in Markdown.
+    fn documented() -> [String; 3] {
         let mut own = "| setting | default | CONFIG SET | meaning |\n|---|---|---|---|\n".to_owned();
         for row in ROWS {
-            let arg = command.get_arguments().find(|arg| arg.get_id() == row.field).unwrap();
-            let help = arg.get_help().unwrap().to_string();
-            let (about, default) = help.rsplit_once(" [default: ").unwrap();
+            let (about, default) = row.help.trim().rsplit_once(" [default: ").unwrap();
             let default = default.trim_end_matches(']');
             let change = if row.live.is_some() { "yes" } else { "" };
             writeln!(own, "| `{}` | {default} | {change} | {about} |", row.name()).unwrap();
         }
         let mut of_cluster = "| setting | default | meaning |\n|---|---|---|\n".to_owned();
         for setting in SETTINGS {
-            writeln!(of_cluster, "| `{}` | {} | {} |", setting.name, setting.default, setting.about).unwrap();
+            writeln!(
+                of_cluster,
+                "| `{}` | {} | {} |",
+                setting.name,
+                cluster::show(setting, setting.default),
+                setting.about
+            )
+            .unwrap();
         }
-        [own, of_cluster]
+        let stored: Vec<String> = redis::stored().map(|name| format!("`{name}`")).collect();
+        [own, of_cluster, stored.join(", ") + ".\n"]
     }
 
     #[test]

@@ -3,7 +3,6 @@
 //! Contract: it is never shown (`Debug` hides it), and comparing it with a client's input takes a time that depends on that input alone.
 
 use parking_lot::RwLock;
-use serde::Deserialize;
 use std::convert::Infallible;
 use std::fmt;
 use std::hint::black_box;
@@ -11,8 +10,7 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A password; an empty one means that none is required.
-#[derive(Clone, PartialEq, Eq, Default, Deserialize)]
-#[serde(from = "String")]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct Password(Vec<u8>);
 
 impl Password {
@@ -26,6 +24,11 @@ impl Password {
     #[must_use]
     pub fn reveal(&self) -> &[u8] {
         &self.0
+    }
+
+    /// Tells most passwords apart, and is too short to confirm a guess. Empty for no password.
+    pub(crate) fn mark(&self) -> String {
+        if self.is_empty() { String::new() } else { crate::acl::Hash::of(&self.0).text()[..3].to_owned() }
     }
 
     /// Whether `given` is the password.

@@ -1,45 +1,76 @@
-//! Settings of Redis that this server shows and that nobody can change: they follow from the cluster, or Kvorum has only one way.
+//! The settings of Redis that are not Kvorum's own. Each of them follows from the cluster, or is stored without an effect.
 //!
-//! Every value is true of this server. Settings of Redis that have no meaning here are not shown.
+//! A setting that follows from the cluster shows a true value, and can only be set to that value. All those on which durability, consistency or
+//! access depend are of this kind, so that no program believes that it has changed one of them.
 
-use super::live::{parse_flag, parse_number};
+use super::Change;
+use super::commands::IMMUTABLE;
+use super::live::{out_of_range, parse_flag, parse_number};
+use super::units::parse_bytes;
 use crate::port::PortContext;
 use kvorum_cluster::{Durability, Mode};
 
 /// A setting of Redis.
 pub(super) struct Row {
-    pub(super) name: &'static str,
-    /// The format of a new value, if Redis can change the setting at run time. CONFIG SET then accepts the current value.
-    pub(super) form: Option<Form>,
-    pub(super) value: fn(PortContext<'_>) -> String,
+    name: &'static str,
+    kind: Kind,
+}
+
+enum Kind {
+    /// Redis cannot change it at run time either.
+    Fixed(fn(PortContext<'_>) -> String),
+    /// Another value is refused for this reason.
+    Kept(Form, fn(PortContext<'_>) -> String, &'static str),
+    /// It is `log-level`, in the words of Redis.
+    LogLevel,
+    /// It has no effect, and this default.
+    Stored(Form, &'static str),
 }
 
 /// The format of a value.
-pub(super) enum Form {
-    Number,
+#[derive(Clone, Copy)]
+enum Form {
+    /// From the first number to the second.
+    Number(i64, i64),
+    Bytes,
     Flag,
     OneOf(&'static [&'static str]),
+    /// Pairs of numbers.
+    Pairs,
     Text,
 }
 
-const fn only(name: &'static str, form: Form, value: fn(PortContext<'_>) -> String) -> Row {
-    Row { name, form: Some(form), value }
-}
+const COUNT: Form = Form::Number(0, i32::MAX as i64);
+const LARGE: Form = Form::Number(0, i64::MAX);
+
+/// Most bytes of a stored value.
+const TEXT_BYTES: usize = 4096;
 
 const fn fixed(name: &'static str, value: fn(PortContext<'_>) -> String) -> Row {
-    Row { name, form: None, value }
+    Row { name, kind: Kind::Fixed(value) }
 }
 
-const EVICTION: &[&str] = &[
-    "volatile-lru",
-    "volatile-lfu",
-    "volatile-random",
-    "volatile-ttl",
-    "allkeys-lru",
-    "allkeys-lfu",
-    "allkeys-random",
-    "noeviction",
-];
+const fn kept(
+    name: &'static str,
+    form: Form,
+    why: &'static str,
+    value: fn(PortContext<'_>) -> String,
+) -> Row {
+    Row { name, kind: Kind::Kept(form, value, why) }
+}
+
+const fn store(name: &'static str, form: Form, default: &'static str) -> Row {
+    Row { name, kind: Kind::Stored(form, default) }
+}
+
+const fn flag(name: &'static str, default: bool) -> Row {
+    store(name, Form::Flag, if default { "yes" } else { "no" })
+}
+
+const DURABILITY: &str = "the durability is chosen when the cluster is created";
+const MAJORITY: &str = "a write needs a majority of the replicas";
+const PEERS: &str = "TLS between servers follows from cluster-secret-file";
+const STALE: &str = "stale-read-limit-ms says how old the data of a read may be";
 
 pub(super) static ROWS: &[Row] = &[
     fixed("port", |place| place.port.number.to_string()),
@@ -47,18 +78,26 @@ pub(super) static ROWS: &[Row] = &[
     fixed("daemonize", |_| no()),
     fixed("supervised", |_| no()),
     fixed("enable-module-command", |_| no()),
-    only("protected-mode", Form::Flag, |_| no()),
-    only("tls-port", Form::Number, |_| "0".to_owned()),
-    only("hz", Form::Number, |_| "10".to_owned()),
-    only("maxmemory-policy", Form::OneOf(EVICTION), |_| "noeviction".to_owned()),
-    only("lazyfree-lazy-user-del", Form::Flag, |_| yes()),
-    only("lazyfree-lazy-user-flush", Form::Flag, |_| yes()),
-    only("lazyfree-lazy-expire", Form::Flag, |_| yes()),
-    only("lazyfree-lazy-server-del", Form::Flag, |_| yes()),
-    only("sanitize-dump-payload", Form::OneOf(&["no", "yes", "clients"]), |_| yes()),
-    only("save", Form::Text, |_| String::new()),
-    only("appendonly", Form::Flag, |_| yes()),
-    only("appendfsync", Form::OneOf(&["everysec", "always", "no"]), |place| {
+    fixed("durability", |place| {
+        durability(place).map_or_else(String::new, |durability| durability.to_string())
+    }),
+    fixed("cluster-enabled", |place| if place.mode() == Mode::Cluster { yes() } else { no() }),
+    kept("tls-port", COUNT, "TLS uses the same ports; see the setting tls", |place| {
+        if place.port.settings.tls.get() == super::TlsMode::Off { 0 } else { place.port.number }.to_string()
+    }),
+    kept("tls-cluster", Form::Flag, PEERS, has_peer_tls),
+    kept("tls-replication", Form::Flag, PEERS, has_peer_tls),
+    kept("tls-client-cert-file", Form::Text, PEERS, |_| String::new()),
+    kept("tls-client-key-file", Form::Text, PEERS, |_| String::new()),
+    kept("tls-key-file-pass", Form::Text, "a key must have no passphrase", |_| String::new()),
+    kept(
+        "acl-pubsub-default",
+        Form::OneOf(&["allchannels", "resetchannels"]),
+        "give a user the rule allchannels",
+        |_| "resetchannels".to_owned(),
+    ),
+    kept("appendonly", Form::Flag, DURABILITY, |_| yes()),
+    kept("appendfsync", Form::OneOf(&["everysec", "always", "no"]), DURABILITY, |place| {
         match durability(place) {
             Some(Durability::QuorumMemory) => "everysec",
             Some(Durability::None) => "no",
@@ -66,28 +105,99 @@ pub(super) static ROWS: &[Row] = &[
         }
         .to_owned()
     }),
-    only("no-appendfsync-on-rewrite", Form::Flag, |_| no()),
-    only("stop-writes-on-bgsave-error", Form::Flag, |_| no()),
-    fixed("durability", |place| {
-        durability(place).map_or_else(String::new, |durability| durability.to_string())
-    }),
-    only("masterauth", Form::Text, |_| String::new()),
-    only("slave-read-only", Form::Flag, |_| yes()),
-    only("replica-read-only", Form::Flag, |_| yes()),
-    only("slave-serve-stale-data", Form::Flag, |_| no()),
-    only("replica-serve-stale-data", Form::Flag, |_| no()),
-    only("slave-priority", Form::Number, |_| "100".to_owned()),
-    only("replica-priority", Form::Number, |_| "100".to_owned()),
-    only("min-slaves-to-write", Form::Number, |place| (replicas(place) / 2).to_string()),
-    only("min-replicas-to-write", Form::Number, |place| (replicas(place) / 2).to_string()),
-    fixed("cluster-enabled", |place| if place.mode() == Mode::Cluster { yes() } else { no() }),
-    only("cluster-node-timeout", Form::Number, |place| {
+    kept("no-appendfsync-on-rewrite", Form::Flag, DURABILITY, |_| no()),
+    kept("replica-read-only", Form::Flag, MAJORITY, |_| yes()),
+    kept("min-replicas-to-write", COUNT, MAJORITY, |place| (replicas(place) / 2).to_string()),
+    kept("replica-serve-stale-data", Form::Flag, STALE, |_| no()),
+    kept("cluster-allow-reads-when-down", Form::Flag, STALE, |_| no()),
+    kept("cluster-node-timeout", LARGE, "it is election-timeout-max-ms", |place| {
         place.port.settings.start.election_timeout_max_ms.to_string()
     }),
-    only("cluster-require-full-coverage", Form::Flag, |_| no()),
-    only("cluster-allow-replica-migration", Form::Flag, |_| no()),
-    only("cluster-allow-reads-when-down", Form::Flag, |_| no()),
+    Row { name: "loglevel", kind: Kind::LogLevel },
+    store("active-defrag-cycle-max", Form::Number(1, 99), "25"),
+    store("active-defrag-cycle-min", Form::Number(1, 99), "1"),
+    store("active-defrag-ignore-bytes", Form::Bytes, "104857600"),
+    store("active-defrag-max-scan-fields", LARGE, "1000"),
+    store("active-defrag-threshold-lower", Form::Number(0, 1000), "10"),
+    store("active-defrag-threshold-upper", Form::Number(0, 1000), "100"),
+    store("active-expire-effort", Form::Number(1, 10), "1"),
+    flag("activedefrag", false),
+    flag("activerehashing", true),
+    flag("aof-load-truncated", true),
+    flag("aof-rewrite-incremental-fsync", true),
+    flag("aof-timestamp-enabled", false),
+    flag("aof-use-rdb-preamble", true),
+    store("auto-aof-rewrite-min-size", Form::Bytes, "67108864"),
+    store("auto-aof-rewrite-percentage", COUNT, "100"),
+    flag("cluster-allow-pubsubshard-when-down", true),
+    flag("cluster-allow-replica-migration", false),
+    store("cluster-link-sendbuf-limit", Form::Bytes, "0"),
+    store("cluster-migration-barrier", COUNT, "1"),
+    flag("cluster-replica-no-failover", false),
+    store("cluster-replica-validity-factor", COUNT, "10"),
+    flag("cluster-require-full-coverage", false),
+    flag("crash-log-enabled", true),
+    flag("crash-memcheck-enabled", true),
+    flag("dynamic-hz", true),
+    store("hz", COUNT, "10"),
+    flag("jemalloc-bg-thread", true),
+    flag("lazyfree-lazy-eviction", true),
+    flag("lazyfree-lazy-expire", true),
+    flag("lazyfree-lazy-server-del", true),
+    flag("lazyfree-lazy-user-del", true),
+    flag("lazyfree-lazy-user-flush", true),
+    store("masterauth", Form::Text, ""),
+    store("masteruser", Form::Text, ""),
+    store("max-new-connections-per-cycle", Form::Number(1, 1000), "10"),
+    store("maxmemory-eviction-tenacity", Form::Number(0, 100), "10"),
+    store("min-replicas-max-lag", COUNT, "10"),
+    store("oom-score-adj", Form::OneOf(&["no", "yes", "relative", "absolute"]), "no"),
+    store("oom-score-adj-values", Form::Text, "0 200 800"),
+    store("proc-title-template", Form::Text, "{title} {listen-addr} {server-mode}"),
+    store("propagation-error-behavior", Form::OneOf(&["ignore", "panic", "panic-on-replicas"]), "ignore"),
+    flag("rdb-del-sync-files", false),
+    store("rdb-key-save-delay", COUNT, "0"),
+    flag("rdb-save-incremental-fsync", true),
+    flag("rdbcompression", true),
+    store("repl-backlog-size", Form::Bytes, "1048576"),
+    store("repl-backlog-ttl", LARGE, "3600"),
+    flag("repl-disable-tcp-nodelay", false),
+    store("repl-diskless-load", Form::OneOf(&["disabled", "on-empty-db", "swapdb"]), "disabled"),
+    flag("repl-diskless-sync", true),
+    store("repl-diskless-sync-delay", COUNT, "5"),
+    store("repl-diskless-sync-max-replicas", COUNT, "0"),
+    store("repl-ping-replica-period", Form::Number(1, i32::MAX as i64), "10"),
+    store("repl-timeout", Form::Number(1, i32::MAX as i64), "60"),
+    store("replica-announce-ip", Form::Text, ""),
+    store("replica-announce-port", Form::Number(0, 65535), "0"),
+    flag("replica-announced", true),
+    flag("replica-ignore-disk-write-errors", false),
+    flag("replica-ignore-maxmemory", true),
+    flag("replica-lazy-flush", false),
+    store("replica-priority", COUNT, "100"),
+    store("sanitize-dump-payload", Form::OneOf(&["no", "yes", "clients"]), "yes"),
+    store("save", Form::Pairs, ""),
+    store("shutdown-on-sigint", Form::Text, "default"),
+    store("shutdown-on-sigterm", Form::Text, "default"),
+    store("shutdown-timeout", COUNT, "10"),
+    flag("stop-writes-on-bgsave-error", false),
+    store("tls-dh-params-file", Form::Text, ""),
+    store("tls-session-cache-timeout", COUNT, "300"),
 ];
+
+/// The settings with `replica` in their names that never had `slave` there.
+const ONE_NAME: [&str; 4] = [
+    "cluster-allow-replica-migration",
+    "repl-diskless-sync-max-replicas",
+    "replica-announced",
+    "replica-ignore-disk-write-errors",
+];
+
+/// The names of the settings without an effect.
+#[cfg(test)]
+pub(super) fn stored() -> impl Iterator<Item = &'static str> {
+    ROWS.iter().filter(|row| matches!(row.kind, Kind::Stored(..))).map(|row| row.name)
+}
 
 fn yes() -> String {
     "yes".to_owned()
@@ -95,6 +205,11 @@ fn yes() -> String {
 
 fn no() -> String {
     "no".to_owned()
+}
+
+fn has_peer_tls(place: PortContext<'_>) -> String {
+    let config = &place.port.settings.start;
+    if config.cluster_secret_file.is_empty() && config.tls_peer_cert_file.is_empty() { no() } else { yes() }
 }
 
 fn durability(place: PortContext<'_>) -> Option<Durability> {
@@ -108,18 +223,76 @@ fn replicas(place: PortContext<'_>) -> usize {
     })
 }
 
-impl Form {
-    /// Whether `text` means the current value. Otherwise returns Redis's error text.
-    pub(super) fn is_same(&self, text: &[u8], current: &str) -> Result<bool, String> {
-        let words = String::from_utf8_lossy(text);
-        Ok(match self {
-            Form::Number => parse_number(text)? == parse_number(current.as_bytes())?,
-            Form::Flag => parse_flag(text)? == parse_flag(current.as_bytes())?,
-            Form::OneOf(options) if !options.iter().any(|option| option.eq_ignore_ascii_case(&words)) => {
-                return Err(format!("argument(s) must be one of the following: {}", options.join(", ")));
-            }
-            Form::OneOf(_) => words.eq_ignore_ascii_case(current),
-            Form::Text => words == current,
-        })
+impl Row {
+    /// Its name, and the one that it had in earlier versions of Redis.
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        let has_old_name = self.name.contains("replica") && !ONE_NAME.contains(&self.name);
+        has_old_name.then(|| self.name.replace("replica", "slave")).into_iter().chain([self.name.to_owned()])
     }
+
+    /// Whether CONFIG SET refuses every value.
+    pub(super) fn is_fixed(&self) -> bool {
+        matches!(self.kind, Kind::Fixed(_))
+    }
+
+    pub(super) fn value(&self, place: PortContext<'_>) -> String {
+        match self.kind {
+            Kind::Fixed(value) | Kind::Kept(_, value, _) => value(place),
+            Kind::LogLevel => place.port.settings.log_level.get().in_redis().to_owned(),
+            Kind::Stored(_, default) => {
+                place.port.settings.stored.lock().get(self.name).map_or(default, String::as_str).to_owned()
+            }
+        }
+    }
+
+    /// The change for a new value, if there is any, or Redis's error text.
+    pub(super) fn change(&self, text: &[u8], place: PortContext<'_>) -> Result<Option<Change>, String> {
+        match self.kind {
+            Kind::Fixed(_) => Err(IMMUTABLE.to_owned()),
+            Kind::Kept(form, value, _) if form.parse(text)? == value(place) => Ok(None),
+            Kind::Kept(.., why) => Err(format!("{IMMUTABLE}: {why}")),
+            Kind::LogLevel => {
+                let level = Form::OneOf(&["debug", "verbose", "notice", "warning", "nothing"])
+                    .parse(text)?
+                    .parse()?;
+                Ok(Some(Box::new(move |settings| settings.log_level.set(level))))
+            }
+            Kind::Stored(form, _) => {
+                let (name, value) = (self.name, form.parse(text)?);
+                Ok(Some(Box::new(move |settings| _ = settings.stored.lock().insert(name, value))))
+            }
+        }
+    }
+}
+
+impl Form {
+    /// The value as CONFIG GET shows it, or Redis's error text.
+    fn parse(self, text: &[u8]) -> Result<String, String> {
+        if text.len() > TEXT_BYTES {
+            return Err(format!("argument must not be longer than {TEXT_BYTES} bytes"));
+        }
+        let words = String::from_utf8_lossy(text);
+        match self {
+            Form::Number(least, most) => match parse_number(text)? {
+                number if (least..=most).contains(&number) => Ok(number.to_string()),
+                _ => Err(out_of_range(least, most)),
+            },
+            Form::Bytes => Ok(parse_bytes(&words)?.to_string()),
+            Form::Flag => Ok(if parse_flag(text)? { yes() } else { no() }),
+            Form::OneOf(options) => Ok(options[one_of(options, &words)?].to_owned()),
+            Form::Pairs => {
+                let numbers: Vec<&str> = words.split_ascii_whitespace().collect();
+                let are_pairs =
+                    numbers.len().is_multiple_of(2) && numbers.iter().all(|word| word.parse::<u64>().is_ok());
+                if are_pairs { Ok(numbers.join(" ")) } else { Err("Invalid save parameters".to_owned()) }
+            }
+            Form::Text => Ok(words.into_owned()),
+        }
+    }
+}
+
+/// The place of a word among the options, or Redis's error text.
+pub(super) fn one_of(options: &[&str], word: &str) -> Result<usize, String> {
+    let place = options.iter().position(|option| option.eq_ignore_ascii_case(word));
+    place.ok_or_else(|| format!("argument(s) must be one of the following: {}", options.join(", ")))
 }

@@ -5,7 +5,6 @@ use crate::settings::limits::MemoryLimit;
 use crate::stats::process::usable_memory_bytes;
 use clap::ValueEnum;
 use kvorum_cluster::{Address, ParseAddressError};
-use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -13,8 +12,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 /// Port for HTTP; `None` for the default.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(transparent)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct HttpPort(pub Option<u16>);
 
 impl fmt::Debug for HttpPort {
@@ -34,8 +32,7 @@ impl FromStr for HttpPort {
 }
 
 /// Port for clients of Redis Sentinel, if it was set.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(transparent)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct SentinelPort(pub Option<u16>);
 
 impl SentinelPort {
@@ -59,12 +56,11 @@ impl FromStr for SentinelPort {
     }
 }
 
-/// Address to listen on for HTTP; `None` for the address of the other ports.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(transparent)]
-pub struct HttpBind(pub Option<IpAddr>);
+/// Address on which one port listens; `None` for the address of the other ports.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub struct OwnBind(pub Option<IpAddr>);
 
-impl fmt::Debug for HttpBind {
+impl fmt::Debug for OwnBind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(address) => write!(f, "{address}"),
@@ -73,16 +69,15 @@ impl fmt::Debug for HttpBind {
     }
 }
 
-impl FromStr for HttpBind {
+impl FromStr for OwnBind {
     type Err = std::net::AddrParseError;
-    fn from_str(text: &str) -> Result<HttpBind, Self::Err> {
-        text.parse().map(|address| HttpBind(Some(address)))
+    fn from_str(text: &str) -> Result<OwnBind, Self::Err> {
+        text.parse().map(|address| OwnBind(Some(address)))
     }
 }
 
 /// `server-memory`.
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(transparent)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ServerMemory(pub MemoryLimit);
 
 impl ServerMemory {
@@ -130,8 +125,7 @@ impl Value for ServerMemory {
 }
 
 /// Percentiles, each between 0 and 100, separated by blanks.
-#[derive(Clone, PartialEq, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Clone, PartialEq)]
 pub struct Percentiles(pub Vec<f64>);
 
 impl fmt::Debug for Percentiles {
@@ -155,16 +149,8 @@ impl FromStr for Percentiles {
     }
 }
 
-impl TryFrom<String> for Percentiles {
-    type Error = String;
-    fn try_from(text: String) -> Result<Percentiles, String> {
-        text.parse()
-    }
-}
-
 /// Addresses of other servers, to use instead of the announced ones.
-#[derive(Clone, PartialEq, Eq, Default, Deserialize)]
-#[serde(transparent)]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct PeerAddresses(BTreeMap<Address, Address>);
 
 impl PeerAddresses {
@@ -196,8 +182,7 @@ impl FromStr for PeerAddresses {
 }
 
 /// How a leader makes sure that a read is current.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum ReadMode {
     /// By a lease, which the followers' replies to heartbeats extend.
     Lease,
@@ -206,8 +191,7 @@ pub enum ReadMode {
 }
 
 /// Which clients may use DEBUG.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum DebugCommand {
     /// No client.
     No,
@@ -236,9 +220,26 @@ impl FromStr for DebugCommand {
     }
 }
 
+/// The mode of the cluster that the seeds create by themselves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum Bootstrap {
+    /// They create none.
+    Off,
+    /// A Redis Cluster.
+    Cluster,
+    /// One plain Redis with replicas.
+    Standalone,
+}
+
+impl FromStr for Bootstrap {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Bootstrap, String> {
+        variant(text)
+    }
+}
+
 /// Format of log lines.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum LogFormat {
     /// One line of text for people.
     Human,
@@ -294,7 +295,7 @@ macro_rules! shown_by_name {
     )*};
 }
 
-shown_by_name!(ReadMode, DebugCommand, LogFormat);
+shown_by_name!(Bootstrap, ReadMode, DebugCommand, LogFormat);
 
 impl Value for PathBuf {
     fn shown(&self) -> Vec<u8> {
@@ -308,7 +309,7 @@ impl Value for HttpPort {
     }
 }
 
-impl Value for HttpBind {
+impl Value for OwnBind {
     fn shown(&self) -> Vec<u8> {
         self.0.map_or_else(Vec::new, |address| address.to_string().into_bytes())
     }

@@ -1,30 +1,11 @@
-//! Settings that are one word in the configuration file: a number, or a text such as `64mb` or `90%`.
+//! Numbers of bytes with the units of Redis, such as `64mb`.
 
-use serde::Deserialize;
 use std::fmt;
 use std::str::FromStr;
 
-/// A value in a configuration file: text, or a bare number.
-#[derive(Deserialize)]
-#[serde(untagged)]
-pub(crate) enum Word {
-    Number(u64),
-    Text(String),
-}
-
-/// Reads a type from a word of the configuration file, and makes `Debug` show it as it is written there.
-macro_rules! written_as_a_word {
+/// Makes `Debug` show a type as it is written in the configuration file.
+macro_rules! debug_as_display {
     ($($type:ident),*) => {$(
-        impl TryFrom<Word> for $type {
-            type Error = String;
-            fn try_from(word: Word) -> Result<$type, String> {
-                match word {
-                    Word::Number(number) => number.to_string().parse(),
-                    Word::Text(text) => text.parse(),
-                }
-            }
-        }
-
         impl fmt::Debug for $type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 fmt::Display::fmt(self, f)
@@ -33,11 +14,10 @@ macro_rules! written_as_a_word {
     )*};
 }
 
-pub(crate) use written_as_a_word;
+pub(crate) use debug_as_display;
 
 /// A number of bytes. In the file, the environment and CONFIG SET it may have a unit: `64mb`.
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Word")]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Bytes(pub u64);
 
 impl fmt::Display for Bytes {
@@ -53,7 +33,7 @@ impl FromStr for Bytes {
     }
 }
 
-written_as_a_word!(Bytes);
+debug_as_display!(Bytes);
 
 /// A number of bytes: `100`, `64k`, `64kb`, `1gb`, …; kilobytes are 1,000 bytes with a `k` and 1,024 with `kb`.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {

@@ -1,7 +1,7 @@
 //! Distribution of the times that a command takes, counted without a lock.
 //!
-//! As in Redis, it covers times from a nanosecond to a second, exact to about one in two hundred. The width of the
-//! buckets doubles every [`STEPS`] buckets, so that shifting finds a bucket. All buckets together take 12 KiB,
+//! It covers times from a nanosecond to half a minute, the longest time-out, exact to about one in two hundred. The width of the
+//! buckets doubles every [`STEPS`] buckets, so that shifting finds a bucket. All buckets together take 15 KiB,
 //! allocated when the first time is recorded.
 
 use std::sync::OnceLock;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Number of buckets of the same width.
 const STEPS: usize = 128;
 /// Longer times count as this one.
-const MOST_NS: u64 = 1_000_000_000;
+const MOST_NS: u64 = 32_000_000_000;
 /// Below this, every nanosecond has a bucket of its own.
 const EXACT_NS: u64 = 2 * STEPS as u64;
 /// Number of buckets: enough for the bucket of [`MOST_NS`].
@@ -115,7 +115,7 @@ impl Distribution {
     /// longer. A time is left out if it adds no calls.
     pub(crate) fn doubling_us(&self) -> Vec<(u64, u64)> {
         let bounds: Vec<u64> =
-            (10..30).map(|power| highest_of(index_of(1 << power))).chain([(1 << 30) - 1]).collect();
+            (10..35).map(|power| highest_of(index_of(1 << power))).chain([(1 << 35) - 1]).collect();
         let counts = self.cumulative(bounds.iter().copied());
         let mut before = 0;
         let added = |&(_, count): &(u64, u64)| count > std::mem::replace(&mut before, count);
@@ -154,10 +154,13 @@ mod tests {
         let close = |ns: u64, us: u64| ns.abs_diff(us * 1000) <= us * 1000 / 100;
         assert!(close(distribution.percentile_ns(50.0), 500), "{}", distribution.percentile_ns(50.0));
         assert!(close(distribution.percentile_ns(99.0), 991), "{}", distribution.percentile_ns(99.0));
-        assert!(distribution.percentile_ns(100.0) >= 1_000_000_000);
-        assert_eq!(distribution.cumulative([500_000, 2_000_000, 1_100_000_000]), [499, 1000, 1001]);
+        assert!(distribution.percentile_ns(100.0) >= 32_000_000_000);
+        assert_eq!(
+            distribution.cumulative([500_000, 2_000_000, 1_100_000_000, 33_000_000_000]),
+            [499, 1000, 1000, 1001]
+        );
         let shown: Vec<u64> = distribution.doubling_us().into_iter().map(|(us, _)| us).collect();
-        assert_eq!(shown, [1, 2, 4, 8, 16, 33, 66, 132, 264, 528, 1056, 1073741]);
+        assert_eq!(shown, [1, 2, 4, 8, 16, 33, 66, 132, 264, 528, 1056, 34359738]);
         histogram.reset();
         assert_eq!(histogram.distribution().total(), 0);
     }

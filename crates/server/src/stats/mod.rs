@@ -61,6 +61,10 @@ pub(crate) struct PortStats {
     pub(crate) output_limit_disconnections: AtomicU64,
     /// Clients disconnected because the buffers of all clients together took too much memory.
     pub(crate) evicted_clients: AtomicU64,
+    /// Milliseconds in which the data were above `maxmemory` and no key could go: in all, and since that began last.
+    pub(crate) exceeded_ms: [AtomicU64; 2],
+    /// Failed logins and refused commands, by [`Reason`](crate::acl::Reason).
+    pub(crate) denials: [AtomicU64; 4],
     /// Times that a connection was held because there was no leader.
     pub(crate) holds: AtomicU64,
     rates: Mutex<Rates>,
@@ -121,7 +125,9 @@ impl PortStats {
             query_limit_disconnections: AtomicU64::new(0),
             output_limit_disconnections: AtomicU64::new(0),
             evicted_clients: AtomicU64::new(0),
+            exceeded_ms: Default::default(),
             holds: AtomicU64::new(0),
+            denials: Default::default(),
             rates: Mutex::new(Rates {
                 at: Instant::now(),
                 last: [0; 3],
@@ -156,12 +162,28 @@ impl PortStats {
             &self.query_limit_disconnections,
             &self.output_limit_disconnections,
             &self.evicted_clients,
+            &self.exceeded_ms[0],
             &self.holds,
+            &self.denials[0],
+            &self.denials[1],
+            &self.denials[2],
+            &self.denials[3],
         ] {
             counter.store(0, Ordering::Relaxed);
         }
         *self.rates.lock() = Rates { at: Instant::now(), last: [0; 3], samples: [[0; 3]; SAMPLES], next: 0 };
         *self.baseline.lock() = keyspace;
+    }
+
+    /// Notes whether the data were above `maxmemory` in the last `interval`.
+    pub(crate) fn record_fullness(&self, is_full: bool, interval: std::time::Duration) {
+        match is_full {
+            true => self
+                .exceeded_ms
+                .iter()
+                .for_each(|ms| _ = ms.fetch_add(interval.as_millis() as u64, Ordering::Relaxed)),
+            false => self.exceeded_ms[1].store(0, Ordering::Relaxed),
+        }
     }
 
     /// The keyspace's counters since the last reset.
@@ -171,6 +193,9 @@ impl PortStats {
             hits: keyspace.hits.saturating_sub(baseline.hits),
             misses: keyspace.misses.saturating_sub(baseline.misses),
             expired: keyspace.expired.saturating_sub(baseline.expired),
+            evicted: keyspace.evicted.saturating_sub(baseline.evicted),
+            expired_fields: keyspace.expired_fields.saturating_sub(baseline.expired_fields),
+            evicted_scripts: keyspace.evicted_scripts.saturating_sub(baseline.evicted_scripts),
         }
     }
 

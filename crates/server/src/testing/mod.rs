@@ -12,7 +12,7 @@ pub mod simulation;
 
 use crate::client::outcome::BatchOutcome;
 use crate::port::Port;
-use crate::port::backend::{Backend, DatabaseFacts, Failure, KeyspaceFacts, Standing};
+use crate::port::backend::{Backend, Failure, KeyspaceFacts, Saver, Standing};
 use crate::port::shutdown::Control;
 use crate::settings::{Config, Settings};
 use futures::FutureExt;
@@ -82,13 +82,14 @@ impl Scripted {
                 .map(|(n, id)| {
                     let host = format!("10.0.0.{n}");
                     let (peer, hex, tenure) = (None, None, kvorum_cluster::ServerState::Settled);
-                    (id, Server { id, host, base_port: 7000, peer, up: true, hex, tenure })
+                    (id, Server { id, host, base_port: 7000, peer, up: true, hex, tenure, zone: None })
                 })
                 .collect(),
             shards: place(&servers, shards, 3, 1),
             last_replica: 0,
             last_server: 0,
             settings: Default::default(),
+            users: Default::default(),
             wanted_replicas: 0,
         };
         let topology = Arc::new(Topology::new(layout).unwrap());
@@ -165,6 +166,11 @@ impl Scripted {
         self.0.steps.lock().extend(steps);
     }
 
+    /// Number of expected batches that were not submitted yet.
+    pub(crate) fn expected(&self) -> usize {
+        self.0.steps.lock().len()
+    }
+
     /// Makes the next batch wait for the test's decision.
     pub(crate) fn expect_later(&self) -> oneshot::Sender<Step> {
         let (decide, decision) = oneshot::channel();
@@ -217,10 +223,10 @@ impl Scripted {
     pub(crate) fn run(&self, batch: &Batch, out: &mut BatchOutcome) {
         const NOW_MS: u64 = 1_700_000_000_000;
         let mut keyspace = self.0.keyspace.lock();
-        for (command, args) in batch.commands() {
+        for (command, db, args) in batch.commands() {
             let outcome = match command.run {
-                Run::Read(run) => run(&keyspace.reader(0, NOW_MS, NOW_MS), &args, out),
-                Run::Write(run) => run(&mut keyspace.writer(0, NOW_MS, 1), &args, out),
+                Run::Read(run) => run(&keyspace.reader(db, NOW_MS, NOW_MS), &args, out),
+                Run::Write(run) => run(&mut keyspace.writer(db, NOW_MS, 1), &args, out),
                 Run::Server(_) | Run::Container => panic!("no command of the keyspace"),
             };
             if let Err(error) = outcome {
@@ -269,6 +275,10 @@ impl Backend for Scripted {
         false
     }
 
+    fn is_full(&self) -> bool {
+        false
+    }
+
     fn set_data_memory(&self, _: u64) {}
 
     fn served_waiters(&self) -> u64 {
@@ -288,19 +298,7 @@ impl Backend for Scripted {
     }
 
     fn keyspace(&self) -> KeyspaceFacts {
-        let keyspace = self.0.keyspace.lock();
-        KeyspaceFacts {
-            databases: (0..keyspace.databases())
-                .map(|db| DatabaseFacts {
-                    keys: keyspace.len(db),
-                    expiring: keyspace.expiring(db),
-                    mean_deadline_ms: keyspace.mean_deadline(db),
-                })
-                .collect(),
-            used_bytes: keyspace.used_memory(),
-            sequence: keyspace.sequence(),
-            ..KeyspaceFacts::default()
-        }
+        KeyspaceFacts { counts: Default::default(), ..KeyspaceFacts::of(&self.0.keyspace.lock()) }
     }
 
     fn snapshots(&self) -> SnapshotStats {
@@ -350,7 +348,7 @@ impl Backend for Scripted {
                     replica.run(&batch, &mut out);
                     let words = batch
                         .commands()
-                        .map(|(_, args)| String::from_utf8(args.join(&b' ')).expect("tests send text"));
+                        .map(|(.., args)| String::from_utf8(args.join(&b' ')).expect("tests send text"));
                     replica.0.log.lock().extend(words);
                     Ok(out)
                 }
@@ -391,9 +389,9 @@ impl Backend for Scripted {
         async move { (local, others.await) }.boxed()
     }
 
-    fn save(&self) -> BoxFuture<'static, Result<u64, String>> {
+    fn saver(&self) -> Saver {
         self.wish(None, || "save".to_owned());
-        std::future::ready(Ok(0)).boxed()
+        Box::new(|| std::future::ready(Ok(0)).boxed())
     }
 
     fn transfer_leadership(
@@ -415,6 +413,10 @@ impl Backend for Scripted {
             }
         });
         std::future::ready(Ok(())).boxed()
+    }
+
+    fn user_store(&self) -> crate::acl::change::UserStore {
+        Box::new(|_| std::future::ready(Ok(())).boxed())
     }
 
     fn leadership_changes(&self) -> BoxFuture<'static, ()> {

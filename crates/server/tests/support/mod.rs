@@ -1,6 +1,6 @@
 //! A server in this process.
 
-use kvorum::{Config, Control, HttpPort, SentinelPort, serve};
+use kvorum::{Config, Control, HttpPort, LiveSettings, SentinelPort, serve};
 use kvorum_cluster::{Durability, Mode};
 use kvorum_node::{AdminClient, CreateCluster, Node};
 use kvorum_testkit::os::ports::PortBlock;
@@ -32,7 +32,8 @@ impl Server {
         let node = Node::start(config.node()).await.unwrap();
         let (stop, stopped) = oneshot::channel();
         let file = Some(dir.join("kvorum.toml")).filter(|file| file.exists());
-        let serving = serve(node.clone(), config, file, Control::default(), async move {
+        let settings = LiveSettings::new(config, file).unwrap();
+        let serving = serve(node.clone(), &settings, Control::default(), oneshot::channel().0, async move {
             let _ = stopped.await;
         });
         let task = tokio::spawn(async move { serving.await.unwrap() });
@@ -54,7 +55,7 @@ impl Server {
 
 pub(crate) async fn create(base_port: u16, mode: Mode, shards: u16, databases: u16) {
     let peer = format!("127.0.0.1:{}", base_port + 98);
-    let mut admin = AdminClient::connect(&peer).await.unwrap();
+    let mut admin = AdminClient::connect(&peer, None).await.unwrap();
     let create = CreateCluster {
         servers: vec![peer],
         shards,

@@ -233,6 +233,8 @@ fn usable(connection: Option<Connection>) -> Option<Connection> {
     (!connection.is_spent()).then_some(connection)
 }
 
+const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
+
 /// Time-out for a reply of a Sentinel. After it the client asks the next one.
 const SENTINEL_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -336,11 +338,14 @@ impl Client {
         range.ok_or_else(|| format!("no server serves slot {slot}"))
     }
 
-    /// Asks a server for the slots.
+    /// Asks a server for the slots. One in standalone mode has all.
     async fn ask_slots(&mut self) -> Result<Vec<SlotRange>, String> {
         let seed = self.any_seed();
         let learned = async { cluster_slots(&mut self.open(&seed).await?).await };
         match tokio::time::timeout(self.timeout.reply, learned).await {
+            Ok(Err(error)) if error.kind() == io::ErrorKind::Unsupported => {
+                Ok(vec![SlotRange { first: 0, last: SLOTS - 1, leader: seed, followers: self.seeds.clone() }])
+            }
             Ok(learned) => learned.map_err(|e| format!("{seed}: {e}")),
             Err(_) => {
                 self.forget(&seed);
@@ -545,7 +550,12 @@ pub struct SlotRange {
 /// When the connection fails, or the reply does not have the format of Redis.
 pub async fn cluster_slots(connection: &mut Connection) -> io::Result<Vec<SlotRange>> {
     let reply = connection.call_within(Duration::from_secs(5), &["CLUSTER", "SLOTS"]).await?;
-    let odd = || io::Error::new(io::ErrorKind::InvalidData, format!("CLUSTER SLOTS answered {reply}"));
+    let kind = if reply.error() == Some(NO_CLUSTER) {
+        io::ErrorKind::Unsupported
+    } else {
+        io::ErrorKind::InvalidData
+    };
+    let odd = || io::Error::new(kind, format!("CLUSTER SLOTS answered {reply}"));
     let node = |value: &Value| -> Option<String> {
         let parts = value.items()?;
         Some(join(&parts.first()?.text()?, parts.get(1)?.integer()?))

@@ -7,7 +7,7 @@
 //! process id. Dropping this removes containers, volumes, network and image.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -23,6 +23,8 @@ const SHARDS: u16 = 3;
 const BASE_PORT: u16 = 7100;
 /// The file for users.
 const FILE: &str = "deploy/docker/docker-compose.yml";
+/// That file as version 0.1 had it.
+const RELEASED_FILE: &str = "tests/released/docker-compose.yml";
 
 /// A cluster in containers.
 #[derive(Debug)]
@@ -30,6 +32,8 @@ pub struct Compose {
     map: Map,
     /// The compose files, relative to the workspace. Later ones add to the first.
     files: Vec<&'static str>,
+    /// The variables that the user has set for compose.
+    variables: &'static [(&'static str, &'static str)],
     project: String,
     image: String,
     cut: Vec<(u16, u16)>,
@@ -40,12 +44,39 @@ pub struct Compose {
 }
 
 impl Compose {
-    /// Creates an image of a static program and starts the cluster. Returns when `up` returns, which may be before the cluster serves.
+    /// Creates an image of a static program and starts the cluster with these variables. With docker-compose 1.29, it may return
+    /// before the cluster serves.
     ///
     /// # Errors
     /// When this machine lacks something, or a step fails.
-    pub fn up(program: &std::path::Path) -> Result<Compose> {
-        Compose::start(program, 3, vec![FILE])
+    pub fn up(program: &Path, variables: &'static [(&str, &str)]) -> Result<Compose> {
+        let compose = Compose::new(program, 3, vec![FILE], variables)?;
+        compose.up_and_wait()?;
+        Ok(compose)
+    }
+
+    /// Like [`up`](Self::up), with the compose file of version 0.1.
+    ///
+    /// # Errors
+    /// Like [`up`](Self::up).
+    pub fn released(program: &Path) -> Result<Compose> {
+        let compose = Compose::new(program, 3, vec![RELEASED_FILE], &[])?;
+        compose.compose(&["up", "--detach"])?;
+        Ok(compose)
+    }
+
+    /// Runs `up` with today's compose file, and with `--wait` if this machine's compose has that option.
+    ///
+    /// # Errors
+    /// When the command fails, with its output.
+    pub fn up_again(&mut self) -> Result<()> {
+        self.files = vec![FILE];
+        self.up_and_wait()
+    }
+
+    fn up_and_wait(&self) -> Result<()> {
+        let can_wait = succeed(program()?.args(["up", "--help"]))?.contains("--wait");
+        self.compose(&["up", "--remove-orphans", if can_wait { "--wait" } else { "--detach" }]).map(drop)
     }
 
     /// Like [`up`](Self::up), with the three or five servers of `tests/chaos`: a server that crashes stays down, so that the test sees it,
@@ -53,16 +84,24 @@ impl Compose {
     ///
     /// # Errors
     /// Like [`up`](Self::up), and for another number of servers.
-    pub fn chaos(program: &std::path::Path, servers: u16) -> Result<Compose> {
+    pub fn chaos(program: &Path, servers: u16) -> Result<Compose> {
         let more = match servers {
             3 => "tests/chaos/three.yml",
             5 => "tests/chaos/five.yml",
             _ => bail!("there are compose files for 3 and for 5 servers, not for {servers}"),
         };
-        Compose::start(program, servers, vec![FILE, more])
+        let compose = Compose::new(program, servers, vec![FILE, more], &[])?;
+        compose.up_and_wait()?;
+        Ok(compose)
     }
 
-    fn start(program: &std::path::Path, servers: u16, files: Vec<&'static str>) -> Result<Compose> {
+    /// Makes the image, and starts nothing.
+    fn new(
+        program: &Path,
+        servers: u16,
+        files: Vec<&'static str>,
+        variables: &'static [(&str, &str)],
+    ) -> Result<Compose> {
         ensure!(
             rustix::process::geteuid().is_root(),
             "faults in containers need root: run this as root, for example `sudo -E cargo xtask test compose`"
@@ -73,6 +112,7 @@ impl Compose {
         let compose = Compose {
             map: Map::new(vec!["127.0.0.1".to_owned(); servers.into()], SHARDS, false, BASE_PORT),
             files,
+            variables,
             project: format!("kvorum-test-{own}"),
             image: format!("kvorum:test-{own}"),
             cut: Vec::new(),
@@ -81,7 +121,6 @@ impl Compose {
             harmed: Vec::new(),
         };
         image::make(program, &compose.image, "scratch")?;
-        compose.compose(&["up", "--detach"])?;
         Ok(compose)
     }
 
@@ -91,16 +130,17 @@ impl Compose {
     /// When the command fails, with its output.
     pub fn compose(&self, arguments: &[&str]) -> Result<String> {
         let mut command = program()?;
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("KVORUM_"))
+        {
+            command.env_remove(name);
+        }
         command.arg("--project-name").arg(&self.project);
         for file in &self.files {
             command.arg("--file").arg(workspace().join(file));
         }
-        command.args(arguments).env("KVORUM_IMAGE", &self.image);
+        command.args(arguments).env("KVORUM_IMAGE", &self.image).envs(self.variables.iter().copied());
         for (number, ahead_ms) in &self.clocks {
             command.env(format!("CLOCK_{number}"), ahead_ms.to_string());
-        }
-        for setting in ["KVORUM_PUBLISH", "KVORUM_ANNOUNCE_HOST"] {
-            command.env_remove(setting);
         }
         succeed(&mut command)
     }
@@ -225,8 +265,7 @@ impl Compose {
         let mut failure = None;
         for number in self.map.numbers() {
             let container = self.container(&Compose::service(number))?;
-            let server = format!("kvorum-{number}:{}", self.map.base_port(number) + 98);
-            let ask = ["exec", &container, "/kvorum", "cluster", "status", "--json", "--server", &server];
+            let ask = ["exec", &container, "kvorum", "cluster", "status", "--json"];
             match succeed(Command::new("docker").args(ask)) {
                 Ok(json) => return serde_json::from_str(&json).context("cluster status printed no JSON"),
                 Err(error) => failure = Some(error),
@@ -319,7 +358,10 @@ impl Drop for Compose {
 }
 
 /// The form of compose that this machine has.
-fn program() -> Result<Command> {
+///
+/// # Errors
+/// When it has none.
+pub fn program() -> Result<Command> {
     let works = |command: &mut Command| {
         command.arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|s| s.success())
     };

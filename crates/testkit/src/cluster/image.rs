@@ -21,6 +21,17 @@ pub fn build_static(profile: &str) -> Result<PathBuf> {
     Ok(aside)
 }
 
+/// The static program under test: the one that `KVORUM_STATIC_BIN` names, else one that is built now with the profile `e2e`.
+///
+/// # Errors
+/// When cargo fails.
+pub fn static_program() -> Result<PathBuf> {
+    match std::env::var_os("KVORUM_STATIC_BIN") {
+        Some(program) => Ok(workspace().join(program)),
+        None => build_static("e2e"),
+    }
+}
+
 /// Creates the image `tag` from a static program, based on `base`.
 ///
 /// # Errors
@@ -32,15 +43,25 @@ pub fn make(program: &Path, tag: &str, base: &str) -> Result<()> {
         program.display()
     );
     let context = tempfile::tempdir().context("making a directory")?;
-    std::fs::create_dir(context.path().join("data"))?;
+    let root = context.path();
+    // The files that the Dockerfile's build stage would make.
+    std::fs::create_dir(root.join("data"))?;
+    std::fs::create_dir_all(root.join("image/usr/local/bin"))?;
+    std::os::unix::fs::symlink("usr/local/bin/kvorum", root.join("image/kvorum"))?;
     // Removes the line tables, which are most of the file.
-    succeed(
-        Command::new("strip").arg("--strip-debug").arg("-o").arg(context.path().join("kvorum")).arg(program),
-    )?;
-    let mut build = Command::new("docker");
-    build.args(["build", "--quiet", "--tag", tag, "--build-arg", &format!("BASE={base}"), "--file"]);
-    build.arg(workspace().join("deploy/docker/Dockerfile")).arg(context.path());
-    succeed(&mut build).map(drop)
+    let stripped = root.join("image/usr/local/bin/kvorum");
+    succeed(Command::new("strip").arg("--strip-debug").arg("-o").arg(stripped).arg(program))?;
+    succeed(Command::new("chmod").args(["-R", "go=rX"]).arg(root.join("image")))?;
+    std::fs::write(root.join("Dockerfile"), last_stage(base)?)?;
+    succeed(Command::new("docker").args(["build", "--quiet", "--tag", tag]).arg(root)).map(drop)
+}
+
+/// The last stage of the Dockerfile, changed to copy from the build context. Docker's legacy builder cannot skip the build stage.
+fn last_stage(base: &str) -> Result<String> {
+    let dockerfile = std::fs::read_to_string(workspace().join("deploy/docker/Dockerfile"))?;
+    let (_, stage) =
+        dockerfile.split_once("\nFROM ${BASE}\n").context("the Dockerfile has no stage from BASE")?;
+    Ok(format!("FROM {base}\n{}", stage.replace("--from=build ", "")))
 }
 
 /// Whether an ELF file needs no dynamic loader.

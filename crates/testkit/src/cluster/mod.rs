@@ -10,6 +10,7 @@
 pub mod compose;
 pub mod dev;
 pub mod image;
+pub mod tls;
 
 use std::fs::{File, OpenOptions};
 use std::net::IpAddr;
@@ -24,6 +25,7 @@ use crate::client::addresses::{LIMIT, Map, join};
 use crate::client::connection::{Connection, Value};
 use crate::client::{Client, SlotRange};
 use crate::fault::disk::Disk;
+use crate::fault::memory::MemoryGroup;
 use crate::fault::namespaces::Namespaces;
 use crate::fault::proxy::Proxies;
 use crate::fault::{Fault, Nemesis};
@@ -33,6 +35,8 @@ use crate::os::ports::PortBlock;
 const LOOPBACK: &str = "127.0.0.1";
 /// Sentinel port of server 1 of a playground, unless it is configured.
 const USUAL_SENTINEL_PORT: u16 = 26_379;
+/// Distance from the first port of a cluster to its leader ports.
+const LEADER_PORTS: u16 = 900;
 const LOG_TAIL_LINES: usize = 40;
 
 /// The cluster to start.
@@ -56,6 +60,10 @@ pub struct Shape {
     pub host: &'static str,
     /// The disks of the servers.
     pub disks: Disks,
+    /// Whether every server has a leader port.
+    pub leader_ports: bool,
+    /// The bytes of memory to which the kernel limits each server on the loopback interface. Needs root.
+    pub memory: Option<u64>,
 }
 
 /// The disks of the servers.
@@ -95,6 +103,8 @@ impl Default for Shape {
             network: Network::Direct,
             host: LOOPBACK,
             disks: Disks::Shared,
+            leader_ports: false,
+            memory: None,
         }
     }
 }
@@ -140,6 +150,7 @@ struct Server {
     boots: u32,
     /// How far its wall clock is ahead, in milliseconds, as the server is told.
     clock_offset_ms: i64,
+    group: Option<MemoryGroup>,
 }
 
 impl Cluster {
@@ -235,6 +246,9 @@ impl Cluster {
             let usual = format!("sentinel-port = {}\n", USUAL_SENTINEL_PORT + number - 1);
             let own = format!("sentinel-port = {}\n", cluster.ports.sentinel() + number - 1);
             text = text.replace(&usual, &own);
+            if cluster.shape.leader_ports {
+                text.push_str(&format!("leader-port = {}\n", base + LEADER_PORTS + number));
+            }
             for line in &cluster.shape.settings {
                 text.push_str(line);
                 text.push('\n');
@@ -254,6 +268,8 @@ impl Cluster {
                 Disks::Shared | Disks::Thin(..) => None,
             };
             cluster.disks.extend(disk.map(|disk| (number, disk)));
+            let name = format!("kvorum-test-{}-{base}-{number}", std::process::id());
+            let group = cluster.shape.memory.map(|bytes| MemoryGroup::make(&name, bytes));
             cluster.servers.push(Server {
                 number,
                 config,
@@ -261,12 +277,17 @@ impl Cluster {
                 process: None,
                 boots: 1,
                 clock_offset_ms: 0,
+                group: group.transpose()?,
             });
         }
         Ok(cluster)
     }
 
-    async fn bring_up(&mut self) -> Result<()> {
+    /// Starts the servers of a prepared cluster, creates it, and waits until every shard serves.
+    ///
+    /// # Errors
+    /// When a step fails.
+    pub async fn bring_up(&mut self) -> Result<()> {
         self.spawn_founders().await?;
         succeed(&mut self.create())?;
         self.ready().await
@@ -299,7 +320,11 @@ impl Cluster {
     /// A command that runs the program under test with these arguments.
     pub fn kvorum(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(args);
+        command.args(args).envs(
+            Some(self.tls_file("secret"))
+                .filter(|file| file.exists())
+                .map(|file| ("KVORUM_CLUSTER_SECRET_FILE", file)),
+        );
         command
     }
 
@@ -336,6 +361,16 @@ impl Cluster {
     /// `host:port` at which a server serves clients of Redis Sentinel.
     pub fn sentinel_addr(&self, number: u16) -> String {
         join(self.map.host(number), self.ports.sentinel() + number - 1)
+    }
+
+    /// `host:port` of the leader port of a server, if the shape has these ports.
+    pub fn leader_port(&self, number: u16) -> String {
+        join(self.map.host(number), self.ports.base() + LEADER_PORTS + number)
+    }
+
+    /// `host:port` of the HTTP port of a server.
+    pub fn http_addr(&self, number: u16) -> String {
+        join(self.map.host(number), self.base_port(number) + 99)
     }
 
     /// `host:port` of the peer port of a server.
@@ -467,7 +502,10 @@ impl Cluster {
         ensure!(self.server(number).process.is_none(), "server {number} runs already");
         let mut command = match &self.wires {
             Wires::Namespaces(namespaces) => namespaces.command(number, &program),
-            Wires::Direct | Wires::Proxied(_) => Command::new(program),
+            Wires::Direct | Wires::Proxied(_) => match &self.server(number).group {
+                Some(group) => group.command(&program),
+                None => Command::new(program),
+            },
         };
         let server = self.server_mut(number);
         command.arg("server").arg("--config").arg(&server.config);

@@ -9,6 +9,8 @@
 
 mod collections;
 mod commands;
+mod conversations;
+mod rights;
 mod streams;
 
 use std::collections::BTreeSet;
@@ -18,6 +20,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 pub use commands::{Commands, KEYS};
+pub use conversations::converse;
+pub use rights::compare_rights;
 
 use crate::client::blocking::Plain;
 use crate::client::connection::encode;
@@ -184,7 +188,7 @@ fn episode(
                     NO_ERROR_BEFORE.split(' ').map(|word| word.as_bytes().to_vec()).collect(),
                 ));
             }
-            history.push((connection, command));
+            history.extend(consumer_first(command).into_iter().map(|command| (connection, command)));
         }
         let bytes: Vec<u8> = history[begin..].iter().flat_map(|(_, argv)| encode(argv)).collect();
         ours.0[connection].send(&bytes)?;
@@ -233,6 +237,27 @@ fn episode(
         return Ok(Some(stop));
     }
     if random.chance(10) { expiry(pair, history) } else { Ok(None) }
+}
+
+/// A command, after those that create the consumer that it names. Since 7.2 Redis creates it even if it gets nothing, and so does Kvorum.
+pub fn consumer_first(command: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
+    let (keys, names) = match command.as_slice() {
+        [_, _, group, consumer, rest @ ..] if is(&command, "XREADGROUP") => (rest, [group, consumer]),
+        [_, _, group, consumer, ..] if is(&command, "XCLAIM") || is(&command, "XAUTOCLAIM") => {
+            (&command[1..2], [group, consumer])
+        }
+        _ => return vec![command],
+    };
+    let keys = keys.rsplit(|word| word.eq_ignore_ascii_case(b"STREAMS")).next().unwrap_or_default();
+    let create = |key: &Vec<u8>| {
+        [&b"XGROUP"[..], b"CREATECONSUMER", key, names[0], names[1]].map(<[u8]>::to_vec).to_vec()
+    };
+    keys.iter().map(create).chain([command.clone()]).collect()
+}
+
+/// Whether Redis 7.0 refuses a command only because it is newer: `+` in XREAD stands for the last entry since 7.4.
+pub fn is_newer(argv: &[Vec<u8>]) -> bool {
+    (is(argv, "XREAD") || is(argv, "XREADGROUP")) && argv.iter().any(|word| word == b"+")
 }
 
 /// Redis counts a key that was set with a past deadline until a command looks at it; Kvorum never stores it.
@@ -419,6 +444,21 @@ pub fn without_times(argv: &[Vec<u8>], reply: Reply) -> Reply {
             other => changed(other, &|_, item| without_dates(item)),
         }
     }
+    /// Without the times of consumers that Redis 7.0 does not have.
+    fn as_in_7_0(reply: Reply) -> Reply {
+        let is_new = |name: &Reply| matches!(name.bytes(), Some(b"inactive" | b"active-time"));
+        match changed(reply, &|_, item| as_in_7_0(item)) {
+            Reply::Array(mut items) => {
+                if let Some(at) = items.iter().position(is_new) {
+                    items.drain(at..(at + 2).min(items.len()));
+                }
+                Reply::Array(items)
+            }
+            Reply::Map(pairs) => Reply::Map(pairs.into_iter().filter(|(name, _)| !is_new(name)).collect()),
+            other => other,
+        }
+    }
+    let reply = if is(argv, "XINFO") { as_in_7_0(reply) } else { reply };
     // The place of the idle time in each entry.
     let idle = match argv.get(1) {
         Some(_) if is(argv, "XPENDING") => 2,
@@ -436,7 +476,7 @@ pub fn without_times(argv: &[Vec<u8>], reply: Reply) -> Reply {
 
 /// Whether the replies to a command are equal, apart from accepted differences.
 fn agree(argv: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
-    if ours == theirs {
+    if ours == theirs || is_newer(argv) {
         return true;
     }
     let word = |at: usize| {

@@ -14,6 +14,7 @@
 //! machines lack.
 
 pub mod disk;
+pub(crate) mod memory;
 pub mod namespaces;
 pub mod proxy;
 pub mod wal;

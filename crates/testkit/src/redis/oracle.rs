@@ -37,6 +37,17 @@ impl Redis {
         Redis::start_program(Path::new("redis-server"), "redis_version:7.0.", arguments)
     }
 
+    /// Redis 7.4 if `KVORUM_REDIS_7_4` is the path of its server, otherwise Redis 7.0.
+    ///
+    /// # Errors
+    /// When the server does not start or is another version.
+    pub fn up_to_7_4() -> Result<Redis> {
+        match std::env::var_os("KVORUM_REDIS_7_4") {
+            Some(program) => Redis::start_program(Path::new(&program), "redis_version:7.4.", &[]),
+            None => Redis::start(&[]),
+        }
+    }
+
     /// Valkey 9.1, for commands that Redis 7.0 does not have. `KVORUM_VALKEY` is the path of its server.
     ///
     /// # Errors

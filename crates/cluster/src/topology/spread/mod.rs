@@ -4,7 +4,8 @@
 //! wanted number of replicas per shard) and the progress. The driver takes the first step that is possible, has it
 //! entered in the meta log, and asks again. So it does not matter which server drives, or drove before. The steps come
 //! to an end. Then no replica is joining or leaving, and a leaving server has no replica that could be on another
-//! server. After a server has settled in, no server has two replicas, or two preferred leaders, more than another.
+//! server. After a server has settled in, no server has two replicas, or two preferred leaders, more than another, as far
+//! as the zones allow: no zone has more than its share of a shard if a move can change that.
 //!
 //! Out of scope: whether a step is safe at this moment (for example, whether the shard has a leader other than the lost
 //! replica), and how much data it copies. All replicas count alike.
@@ -110,6 +111,7 @@ pub fn due(topology: &Topology, at_a_time: usize) -> Vec<Step> {
     if under_way < 2 * at_a_time {
         steps.extend(parting(topology, &load));
         steps.extend(counted(topology, &load));
+        steps.extend(crowded(topology, &load));
         let settling = topology.servers.values().filter(|server| server.tenure == ServerState::Settling);
         let settling: Vec<ServerId> = settling.filter(|server| server.up).map(|server| server.id).collect();
         if !settling.is_empty() && steps.is_empty() {
@@ -172,20 +174,22 @@ pub fn cannot_remove(topology: &Topology, server: ServerId) -> Option<String> {
 
 /// The servers that should vote in the meta group, given the current voters `now`: an odd number (except for two), at
 /// most [`META_VOTERS_MAX`]. A current voter stays unless it is leaving the cluster, or is away and another server can
-/// replace it.
+/// replace it, or its zone has more than its share. Three voters in three zones are preferred to five in two.
 pub fn meta_voters(topology: &Topology, now: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
     let stays = |id: &ServerId| topology.server(*id).filter(|server| !server.tenure.is_parting());
     let away = |id: &ServerId| stays(id).is_some_and(|server| server.tenure == ServerState::Away);
     let present = now.iter().copied().filter(|id| stays(id).is_some() && !away(id));
     let others = topology.servers.values().filter(|server| !now.contains(&server.id));
     let others = others.filter(|server| server.up && server.tenure.takes_replicas()).map(|server| server.id);
-    let mut candidates: Vec<ServerId> =
-        present.chain(others).chain(now.iter().copied().filter(away)).collect();
-    candidates.truncate(META_VOTERS_MAX);
-    if candidates.len() > 2 && candidates.len().is_multiple_of(2) {
-        candidates.pop();
-    }
-    if candidates.is_empty() { now.clone() } else { candidates.into_iter().collect() }
+    let candidates: Vec<ServerId> = present.chain(others).chain(now.iter().copied().filter(away)).collect();
+    let count = match candidates.len().min(META_VOTERS_MAX) {
+        0 => return now.clone(),
+        4 => 3,
+        count => count,
+    };
+    let spread =
+        [count, count.min(3)].into_iter().find_map(|count| topology.across_zones(&candidates, count));
+    spread.unwrap_or(candidates).into_iter().take(count).collect()
 }
 
 /// Number of replicas on each server that may get more.
@@ -203,11 +207,13 @@ impl Load {
         Load(load)
     }
 
-    /// Server for another replica of a shard: the one with the fewest replicas among those without a replica of this
-    /// shard.
-    fn place_for(&self, shard: &Shard) -> Option<ServerId> {
+    /// Server for another replica of a shard, perhaps in place of the one on `leaving`: among those without a replica of this shard, the one
+    /// whose zone has least of the shard, and then the one with the fewest replicas.
+    fn place_for(&self, topology: &Topology, shard: &Shard, leaving: Option<ServerId>) -> Option<ServerId> {
         let free = self.0.iter().filter(|(server, _)| shard.replica_on(**server).is_none());
-        free.min_by_key(|(server, count)| (**count, **server)).map(|(server, _)| *server)
+        let best = free
+            .min_by_key(|&(&server, &count)| (topology.neighbours_in(shard, server, leaving), count, server));
+        best.map(|(server, _)| *server)
     }
 }
 
@@ -235,7 +241,7 @@ fn lost(topology: &Topology, load: &Load) -> Vec<Step> {
             let others_settled =
                 shard.replicas.iter().all(|other| other.id == replica.id || other.stage.is_settled());
             let (shard_id, old) = (shard.id, replica.id);
-            match (replica.stage, load.place_for(shard)) {
+            match (replica.stage, load.place_for(topology, shard, Some(replica.server))) {
                 (Stage::Outgoing, _) => steps.push(Step::Drop { shard: shard_id, replica: old }),
                 (_, Some(server)) if others_settled || !replica.stage.has_arrived() => {
                     steps.push(Step::Replace { shard: shard_id, old, server });
@@ -262,7 +268,7 @@ fn parting(topology: &Topology, load: &Load) -> Vec<Step> {
             ServerState::Settled | ServerState::Settling | ServerState::Away | ServerState::Gone => None,
         });
         let Some((replica, with_fewer)) = leaving else { continue };
-        match load.place_for(shard) {
+        match load.place_for(topology, shard, Some(replica.server)) {
             Some(server) => steps.push(Step::Move { shard: shard.id, old: replica.id, server }),
             None if with_fewer && shard.replicas.len() > 1 => {
                 steps.push(Step::Retire { shard: shard.id, replica: replica.id });
@@ -280,16 +286,34 @@ fn counted(topology: &Topology, load: &Load) -> Vec<Step> {
     for shard in topology.shards.iter().filter(|shard| wanted > 0 && is_quiet(shard)) {
         let has = shard.replicas.len();
         if has < wanted {
-            let server = load.place_for(shard);
+            let server = load.place_for(topology, shard, None);
             steps.extend(server.map(|server| Step::Add { shard: shard.id, server }));
         } else if has > wanted {
-            // The preferred leader stays. Of the other replicas, the one on the fullest server leaves.
+            // The preferred leader stays. Of the other replicas, the one in the fullest zone and on the fullest server leaves.
             let others = shard.replicas.iter().skip(1);
-            let fullest = others.max_by_key(|replica| (load.0.get(&replica.server), replica.id));
+            let fullest = others.max_by_key(|replica| {
+                (topology.neighbours_in(shard, replica.server, None), load.0.get(&replica.server), replica.id)
+            });
             steps.extend(fullest.map(|replica| Step::Retire { shard: shard.id, replica: replica.id }));
         }
     }
     steps
+}
+
+/// Steps for shards of which a zone has more than its share.
+fn crowded(topology: &Topology, load: &Load) -> Vec<Step> {
+    let steps = topology.shards.iter().filter(|shard| is_quiet(shard)).filter_map(|shard| {
+        topology.crowded_zone(shard.members().map(|replica| replica.server))?;
+        let neighbours = |replica: &Replica| topology.neighbours_in(shard, replica.server, None);
+        let old = shard
+            .replicas
+            .iter()
+            .max_by_key(|replica| (neighbours(replica), load.0.get(&replica.server), replica.id))?;
+        let server = load.place_for(topology, shard, Some(old.server))?;
+        let helps = topology.neighbours_in(shard, server, Some(old.server)) < neighbours(old);
+        helps.then_some(Step::Move { shard: shard.id, old: old.id, server })
+    });
+    steps.collect()
 }
 
 /// Moves a replica from a server with more replicas to one with fewer.
@@ -307,7 +331,9 @@ fn levelling(topology: &Topology, load: &Load) -> Option<Step> {
                 topology.shards.iter().filter(|shard| is_quiet(shard) && shard.replica_on(to).is_none());
             let movable = movable.filter_map(|shard| {
                 let at = shard.replicas.iter().position(|replica| replica.server == from)?;
-                Some((shard, at))
+                let keeps_zones = topology.neighbours_in(shard, to, Some(from))
+                    <= topology.neighbours_in(shard, from, None);
+                keeps_zones.then_some((shard, at))
             });
             // The replica is the shard's preferred leader if that evens out the preferred leaders too.
             let wants_lead = lead_count(from) > lead_count(to);

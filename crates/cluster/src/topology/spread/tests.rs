@@ -7,10 +7,20 @@ fn host(server: u64) -> String {
 }
 
 fn created(servers: u64, shards: u16, replicas: u16) -> Topology {
-    let servers =
-        (1..=servers).map(|id| NewServer { id: ServerId(id), host: host(id), base_port: 7100, peer: None });
+    created_in(&"-".repeat(usize::try_from(servers).unwrap()), shards, replicas)
+}
+
+/// Each letter is the zone of a server, and `-` stands for none.
+fn created_in(zones: &str, shards: u16, replicas: u16) -> Topology {
+    let servers = (1..).zip(zones.chars()).map(|(id, zone)| NewServer {
+        id: ServerId(id),
+        host: host(id),
+        base_port: 7100,
+        peer: None,
+        zone: (zone != '-').then(|| zone.to_string()),
+    });
     let create = MetaCommand::Create(Create {
-        level: 1,
+        level: 2,
         cluster_id: "test".to_owned(),
         mode: Mode::Cluster,
         durability: Durability::QuorumFsync,
@@ -359,4 +369,75 @@ proptest! {
             topology = next;
         }
     }
+}
+
+fn with_zones(topology: &Topology, zones: &str) -> Topology {
+    let servers = topology.servers.values().zip(zones.chars());
+    let servers = servers.map(|(server, zone)| {
+        (server.id, crate::Location { zone: Some(zone.to_string()), ..server.location() })
+    });
+    after(topology, &MetaCommand::Relocate { servers: servers.collect() })
+}
+
+fn crowded_shards(topology: &Topology) -> usize {
+    topology
+        .shards
+        .iter()
+        .filter_map(|shard| topology.crowded_zone(shard.members().map(|replica| replica.server)))
+        .count()
+}
+
+#[test]
+fn no_zone_has_a_majority_at_the_creation_or_after_zones_are_set() {
+    for zones in ["aabbcc", "abcabc", "aaabbbccc", "aaaabc", "aabbccdd"] {
+        for shards in [1, 3, 7] {
+            let new = created_in(zones, shards, 3);
+            assert_eq!((crowded_shards(&new), due(&new, 2)), (0, Vec::new()), "{zones}");
+            let later = driven(with_zones(&created(zones.len() as u64, shards, 3), zones)).0;
+            assert_eq!(crowded_shards(&later), 0, "{zones}");
+        }
+    }
+    assert_balanced(&created_in("aabbcc", 6, 3));
+    assert_eq!(crowded_shards(&created_in("aaabbbccc", 4, 5)), 0);
+    let two = created_in("aabb", 3, 3);
+    assert_eq!((crowded_shards(&two), due(&two, 2)), (3, Vec::new()), "no move helps with two zones");
+}
+
+#[test]
+fn servers_that_join_leave_and_return_keep_the_zones_apart() {
+    let topology = joined(&created_in("aabbcc", 6, 3), ServerState::Settling);
+    let topology = driven(with_zones(&topology, "aabbcca")).0;
+    assert_eq!((crowded_shards(&topology), topology.replicas_on(ServerId(7)).count()), (0, 2));
+    let topology = driven(with_tenure(&topology, 3, ServerState::Leaving)).0;
+    assert_eq!((crowded_shards(&topology), topology.replicas_on(ServerId(4)).count()), (0, 6));
+    let without_b = driven(with_tenure(&down(&topology, 4), 4, ServerState::Away)).0;
+    assert_eq!(crowded_shards(&without_b), 6);
+    let back = after(&without_b, &MetaCommand::ServerUp { server: ServerId(4), up: true });
+    assert_eq!(crowded_shards(&driven(with_tenure(&back, 4, ServerState::Settled)).0), 0);
+}
+
+#[test]
+fn no_zone_has_a_majority_of_the_meta_group() {
+    for (zones, count, is_crowded) in
+        [("aaabbc", 5, false), ("aaabc", 3, false), ("aabc", 3, false), ("aaabbb", 5, true)]
+    {
+        let topology = created_in(zones, 1, 3);
+        let voters = meta_voters(&topology, &topology.servers.keys().copied().collect());
+        assert_eq!(
+            (voters.len(), topology.crowded_zone(voters.iter().copied()).is_some()),
+            (count, is_crowded),
+            "{zones}"
+        );
+        assert_eq!(meta_voters(&topology, &voters), voters);
+    }
+}
+
+#[test]
+fn servers_swap_their_addresses_in_one_entry() {
+    let topology = created(2, 1, 2);
+    let [one, two] = [1, 2].map(|id| topology.servers[&ServerId(id)].location());
+    let mut servers = BTreeMap::from([(ServerId(1), two.clone())]);
+    assert!(MetaCommand::Relocate { servers: servers.clone() }.applied_to(&topology).is_err());
+    servers.insert(ServerId(2), one);
+    assert_eq!(after(&topology, &MetaCommand::Relocate { servers }).servers[&ServerId(1)].location(), two);
 }

@@ -41,8 +41,10 @@ pub(super) fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
     // When the deadline has passed, the old value is removed and nothing is stored.
     let deadline = deadline.map(|deadline| u64::try_from(deadline).unwrap_or(0));
     writer.named("restore").put_restored(key, (form, value), args[3], deadline);
-    if let Some(seconds) = options.idle {
-        writer.set_idle(key, seconds);
+    match (writer.rules().limits.eviction.counts_uses(), options.idle, options.frequency) {
+        (false, Some(seconds), _) => writer.set_idle(key, seconds),
+        (true, _, Some(counter)) => writer.set_frequency(key, counter),
+        _ => {}
     }
     out.ok();
     Ok(())
@@ -54,7 +56,7 @@ struct RestoreOptions {
     absolute: bool,
     /// Seconds since the value was last used.
     idle: Option<u64>,
-    /// Checked, but not used: this server does not count how often a key is used.
+    /// The counter of its uses.
     frequency: Option<u8>,
 }
 

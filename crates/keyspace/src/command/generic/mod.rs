@@ -145,8 +145,8 @@ pub(super) static COMMANDS: &[Command] =
             .usage("cursor [MATCH pattern] [COUNT count] [TYPE type]")
             .about("generic", "2.8.0", "Lists keys step by step"),
         object::OBJECT,
-    write("sort", -2, sort::sort).flags("denyoom movablekeys").keys(&[key(1, "RO access"), unknown("RO access"), unknown("OW update")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).key_in_options(sort::destination).reads_as(sort::reads_as).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]").about("generic", "1.0.0", "Sorts the elements of a list, set or sorted set"),
-    read("sort_ro", -2, sort::sort_ro).flags("movablekeys").keys(&[key(1, "RO access"), unknown("RO access")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]").about("generic", "7.0.0", "SORT without STORE"),
+    write("sort", -2, sort::sort).flags("denyoom movablekeys sorts").keys(&[key(1, "RO access"), unknown("RO access"), unknown("OW update")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).key_in_options(sort::destination).reads_as(sort::reads_as).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]").about("generic", "1.0.0", "Sorts the elements of a list, set or sorted set"),
+    read("sort_ro", -2, sort::sort_ro).flags("movablekeys sorts").keys(&[key(1, "RO access"), unknown("RO access")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]").about("generic", "7.0.0", "SORT without STORE"),
     ];
 
 fn del(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {

@@ -54,6 +54,11 @@ fn encoding(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
 
 fn idletime(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     of_key(reader, args, out, |record, out| {
+        if reader.keyspace().limits().eviction.counts_uses() {
+            return Err(crate::Error::new(
+                "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.",
+            ));
+        }
         out.int(record.idle_seconds(reader.now_ms()).into());
         Ok(())
     })
@@ -67,9 +72,14 @@ fn refcount(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     })
 }
 
-/// Redis has a number from 0 to 255, too, which also grows with the logarithm of the uses.
+/// Without an LFU policy, the hot keys give a number that also grows with the logarithm of the uses.
 fn freq(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    of_key(reader, args, out, |_, out| {
+    of_key(reader, args, out, |record, out| {
+        let policy = &reader.keyspace().limits().eviction;
+        if policy.counts_uses() {
+            out.int(record.used.frequency(policy, reader.now_ms()).into());
+            return Ok(());
+        }
         let hot_keys = reader.keyspace().hot_keys(reader.now_ms());
         let found = hot_keys.iter().find(|hot| hot.db == reader.db() && hot.key == args[2]);
         out.int(found.map_or(0, |hot| 12 * i64::from(hot.per_second.max(1).ilog2())).min(255));

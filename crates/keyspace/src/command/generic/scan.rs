@@ -1,7 +1,7 @@
 //! Listing keys: KEYS, RANDOMKEY and SCAN.
 
 use super::number;
-use crate::{Args, Context, Error, Outcome, Reader, Record, SLOTS, Sink};
+use crate::{Args, Context, Error, Outcome, Reader, Record, SLOTS, Sink, value::ScanStep};
 
 pub(super) fn keys(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let pattern = args[1];
@@ -48,17 +48,40 @@ pub(super) fn randomkey(reader: &Reader<'_>, _: Args<'_>, out: &mut dyn Sink) ->
     Ok(())
 }
 
-/// HSCAN, SSCAN and ZSCAN; `of` decides about the options. `scan` adds the elements from a cursor on, and returns the next cursor.
+/// The highest cursor that a signed integer of 32 bits holds.
+const SHORT: u64 = i32::MAX as u64;
+
+/// A short cursor of a collection has the first bits of a hash, and then this byte. So nearly all cursors of level 1, which are whole hashes,
+/// keep their meaning after an upgrade.
+const MARK: u8 = 0xa5;
+const IGNORED_BITS: u32 = u8::BITS + 1;
+
+/// Whether cursors are at most [`SHORT`]. Scripts in logs of level 1 depend on the longer ones.
+fn has_short_cursors(reader: &Reader<'_>) -> bool {
+    reader.keyspace().rules.level >= 2
+}
+
+/// HSCAN, SSCAN and ZSCAN; `of` decides about the options. `scan` adds the elements of a step, and returns the hash of the next one.
 pub(in crate::command) fn scan_elements<C>(
     (reader, args, of): (&Reader<'_>, Args<'_>, Scanned),
     collection: Result<Option<C>, Error>,
     out: &mut dyn Sink,
-    scan: impl FnOnce(C, u64, &ScanOptions<'_>, &mut Found) -> u64,
+    scan: impl FnOnce(C, ScanStep, &ScanOptions<'_>, &mut Found) -> u64,
 ) -> Outcome {
     let cursor = cursor_number(args[2])?;
     let (mut next, mut found) = (0, Found::default());
     if let Some(collection) = collection? {
-        next = scan(collection, cursor, &ScanOptions::parse(&args[3..], of, reader.context())?, &mut found);
+        let options = ScanOptions::parse(&args[3..], of, reader.context())?;
+        let is_short = has_short_cursors(reader);
+        let from = match is_short && cursor <= SHORT && cursor as u8 == MARK {
+            true => cursor >> u8::BITS << IGNORED_BITS,
+            false => cursor,
+        };
+        let ignored_bits = if is_short { IGNORED_BITS } else { 0 };
+        next = scan(collection, ScanStep { from, count: options.count, ignored_bits }, &options, &mut found);
+        if is_short && next != 0 {
+            next = next >> IGNORED_BITS << u8::BITS | u64::from(MARK);
+        }
     }
     out.array(2);
     out.bulk(next.to_string().as_bytes());
@@ -67,20 +90,21 @@ pub(in crate::command) fn scan_elements<C>(
 }
 
 pub(super) fn scan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let cursor = Cursor::parse(args[1])?;
+    let bits = if has_short_cursors(reader) { Cursor::SHORT_BITS } else { Cursor::LONG_BITS };
+    let cursor = Cursor::parse(args[1], bits)?;
     let options = ScanOptions::parse(&args[2..], Scanned::Keys, reader.context())?;
     let mut found = Found::default();
     let mut examined = 0usize;
     let mut next = None;
     let mut from = cursor;
     while let Some(slot) = reader.next_slot(from.slot) {
-        let first = if slot.number() == from.slot { from.first_hash() } else { 0 };
+        let first = if slot.number() == from.slot { from.hash } else { 0 };
         // Keys with the same prefix are returned together, because the cursor cannot point between them.
         let mut last_prefix = None;
         reader.visit_slot(slot, first, &mut |hash, key, record| {
-            let prefix = Cursor::prefix_of(hash);
+            let prefix = hash >> (u64::BITS - bits);
             if examined >= options.count && last_prefix != Some(prefix) {
-                next = Some(Cursor { slot: slot.number(), prefix });
+                next = Some(Cursor { slot: slot.number(), hash });
                 return false;
             }
             last_prefix = Some(prefix);
@@ -93,14 +117,14 @@ pub(super) fn scan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
         if next.is_some() {
             break;
         }
-        from = Cursor { slot: slot.number() + 1, prefix: 0 };
+        from = Cursor { slot: slot.number() + 1, hash: 0 };
         if examined >= options.count {
-            next = reader.next_slot(from.slot).map(|slot| Cursor { slot: slot.number(), prefix: 0 });
+            next = reader.next_slot(from.slot).map(|slot| Cursor { slot: slot.number(), hash: 0 });
             break;
         }
     }
     out.array(2);
-    out.bulk(next.map_or(0, Cursor::number).to_string().as_bytes());
+    out.bulk(next.map_or(0, |next| next.number(bits)).to_string().as_bytes());
     found.reply(out);
     Ok(())
 }
@@ -108,35 +132,32 @@ pub(super) fn scan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
 /// A position in (slot, hash) order: all keys before it have been returned, the others have not.
 ///
 /// The order depends only on the keys and the cluster's seed, so a cursor stays valid while tables grow and after a
-/// failover. Its number consists of the slot and the first bits of the hash, 53 bits together: JavaScript, Lua and JSON
-/// keep numbers in doubles, which are exact up to 53 bits. Zero is the start and, in a reply, the end.
+/// failover. Its number consists of the slot and the first bits of the hash. Zero is the start and, in a reply, the end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Cursor {
     slot: u16,
-    prefix: u64,
+    hash: u64,
 }
 
 impl Cursor {
-    /// Number of bits that a double holds exactly, less those of the slot.
-    const PREFIX_BITS: u32 = f64::MANTISSA_DIGITS - SLOTS.ilog2();
+    /// Bits of the hash in a number that is at most [`SHORT`].
+    const SHORT_BITS: u32 = SHORT.count_ones() - SLOTS.ilog2();
+    /// Bits of the hash in a number that a double holds exactly.
+    const LONG_BITS: u32 = f64::MANTISSA_DIGITS - SLOTS.ilog2();
 
-    fn prefix_of(hash: u64) -> u64 {
-        hash >> (u64::BITS - Cursor::PREFIX_BITS)
-    }
-
-    fn first_hash(self) -> u64 {
-        self.prefix << (u64::BITS - Cursor::PREFIX_BITS)
-    }
-
-    fn number(self) -> u64 {
-        u64::from(self.slot) << Cursor::PREFIX_BITS | self.prefix
+    fn number(self, bits: u32) -> u64 {
+        u64::from(self.slot) << bits | self.hash >> (u64::BITS - bits)
     }
 
     /// A slot number that is too high stands for a position after the last key.
-    fn parse(text: &[u8]) -> Result<Cursor, Error> {
+    fn parse(text: &[u8], bits: u32) -> Result<Cursor, Error> {
         let number = cursor_number(text)?;
-        let slot = u16::try_from(number >> Cursor::PREFIX_BITS).unwrap_or(u16::MAX);
-        Ok(Cursor { slot, prefix: number & ((1 << Cursor::PREFIX_BITS) - 1) })
+        // The scan may have begun before an upgrade.
+        let bits = if number > SHORT { Cursor::LONG_BITS } else { bits };
+        Ok(Cursor {
+            slot: u16::try_from(number >> bits).unwrap_or(u16::MAX),
+            hash: number << (u64::BITS - bits),
+        })
     }
 }
 

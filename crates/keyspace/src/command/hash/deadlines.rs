@@ -58,8 +58,12 @@ fn retime(
     }
     let number = deadline_ms.unwrap_or(0).to_le_bytes();
     let detail: Vec<&[u8]> = [&number[..]].into_iter().chain(fields.iter().copied()).collect();
-    writer
-        .change(key, "hexpire", &detail, |data, rules| hash::set_deadline(data, &fields, deadline_ms, rules));
+    writer.named(if deadline_ms.is_some() { "hexpire" } else { "hpersist" }).change(
+        key,
+        "hexpire",
+        &detail,
+        |data, rules| hash::set_deadline(data, &fields, deadline_ms, rules),
+    );
     Ok(())
 }
 
@@ -266,6 +270,9 @@ pub(super) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
                 None => Life::Endless,
             };
             set(writer, key, ("hset", life), pairs)?;
+            if deadline.is_some() {
+                writer.notify("hexpire", args[1]);
+            }
         }
     }
     out.int(i64::from(is_set));

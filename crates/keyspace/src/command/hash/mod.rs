@@ -320,8 +320,8 @@ fn hrandfield(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
 
 fn hscan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let hash = reader.get(args[1]).map(|record| record.value.hash()).transpose();
-    scan_elements((reader, args, Scanned::Fields), hash, out, |hash, cursor, options, found| {
-        hash.scan(cursor, options.count, |field, value| {
+    scan_elements((reader, args, Scanned::Fields), hash, out, |hash, step, options, found| {
+        hash.scan(step, |field, value| {
             if options.matches(field) {
                 found.push(field);
                 if !options.no_values {

@@ -35,17 +35,17 @@ pub(super) const FUNCTION: Command = Command::new("function", -2, Run::Container
     .subcommands(&[
         subcommand("function|dump", 2, Run::Read(dump)).about("scripting", "7.0.0", "All libraries as bytes"),
         subcommand("function|flush", -2, Run::Write(flush))
-            .flags("write")
+            .flags("write audited")
             .tips(ALL_SHARDS)
             .usage("[ASYNC | SYNC]")
             .about("scripting", "7.0.0", "Removes all libraries"),
         subcommand("function|delete", 3, Run::Write(delete))
-            .flags("write")
+            .flags("write audited")
             .tips(ALL_SHARDS)
             .usage("library-name")
             .about("scripting", "7.0.0", "Removes a library"),
         subcommand("function|restore", -3, Run::Write(restore))
-            .flags("write denyoom compiles")
+            .flags("write denyoom compiles audited")
             .tips(ALL_SHARDS)
             .usage("serialized-value [FLUSH | APPEND | REPLACE]")
             .about("scripting", "7.0.0", "Adds the libraries of a FUNCTION DUMP"),
@@ -55,7 +55,7 @@ pub(super) const FUNCTION: Command = Command::new("function", -2, Run::Container
             .usage("[REPLACE] function-code")
             .about("scripting", "7.0.0", "Adds a library"),
         subcommand("function|kill", 2, Run::Read(kill))
-            .flags("allow_busy kills_function")
+            .flags("allow_busy kills_function audited")
             .tips("request_policy:all_shards response_policy:one_succeeded")
             .about("scripting", "7.0.0", "Ends the functions that run"),
         Command::new("function|help", 2, Run::Read(help)).flags("loading stale").about(
@@ -78,13 +78,17 @@ const BAD_NUMBER: Error = Error::new("ERR Bad number of keys provided");
 
 fn fcall(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let (stored, function) = data.keyspace().scripts.function(args[1]).ok_or(NOT_FOUND)?;
-    let (stored, permissions) = (Arc::clone(stored), Some(function.flags));
+    let (stored, name, permissions) = (Arc::clone(stored), function.name.clone(), Some(function.flags));
     let (keys, others) = split(args, BAD_NUMBER)?;
-    let library = data.context().run(!stored.is_compiled(), || stored.compiled())?;
+    let version = data.keyspace().scripts.version();
+    let library = data.context().run(!stored.is_compiled(version), || stored.compiled(version))?;
+    // A library that was loaded at level 1 may register other functions when it sees another version.
+    if !library.has(&name) {
+        return Err(NOT_FOUND);
+    }
     if let Data::Writes(writer) = &mut data {
         writer.savepoint();
     }
-    let name = String::from_utf8_lossy(args[1]);
     let script = |budget, host: &mut dyn Host| {
         library.call(&name, keys, others, budget, host).expect("the library has this function")
     };
@@ -98,8 +102,11 @@ fn prepare(
     source: &[u8],
     replaces: bool,
 ) -> Result<Arc<StoredLibrary>, Error> {
-    let library = writer.context().run(true, || StoredLibrary::load(source))?;
+    let library = writer.context().run(true, || StoredLibrary::load(scripts.version(), source))?;
     scripts.admit_library(&library, replaces)?;
+    if writer.context().supervisor.is_some() {
+        scripts.admit_names(&library)?;
+    }
     Ok(Arc::new(library))
 }
 

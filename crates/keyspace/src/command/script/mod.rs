@@ -54,11 +54,11 @@ pub(super) static COMMANDS: &[Command] = &[
     Command::new("script", -2, Run::Container)
         .about("scripting", "2.6.0", "Commands about scripts")
         .subcommands(&[
-            subcommand("script|flush", -2, Run::Write(flush)).tips(ALL_NODES).usage("[ASYNC | SYNC]").about(
-                "scripting",
-                "2.6.0",
-                "Forgets all scripts",
-            ),
+            subcommand("script|flush", -2, Run::Write(flush))
+                .flags("audited")
+                .tips(ALL_NODES)
+                .usage("[ASYNC | SYNC]")
+                .about("scripting", "2.6.0", "Forgets all scripts"),
             subcommand("script|exists", -3, Run::Read(exists))
                 .tips("request_policy:all_shards response_policy:agg_logical_and")
                 .usage("sha1 [sha1 ...]")
@@ -79,7 +79,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 "There is no debugger: only NO is accepted",
             ),
             subcommand("script|kill", 2, Run::Read(kill))
-                .flags("allow_busy kills_script")
+                .flags("allow_busy kills_script audited")
                 .tips("request_policy:all_shards response_policy:one_succeeded")
                 .about("scripting", "2.6.0", "Ends the scripts that run"),
         ]),

@@ -5,7 +5,7 @@ use crate::{
     command::{Command, Run},
     keyspace::{libraries::StoredLibrary, scripts::sha_of},
 };
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 const ADD_SCRIPT: &[u8] = b"script-add";
 const ADD_LIBRARY: &[u8] = b"library-add";
@@ -42,6 +42,9 @@ pub(super) fn add_library(writer: &mut Writer<'_>, library: &StoredLibrary) -> O
 /// `script-add source is-loaded forgotten`. The last one is the SHA-1 of a script, or empty.
 fn script_add(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let sha = sha_of(args[1]);
+    if !args[3].is_empty() && writer.keyspace().journal.is_none() {
+        writer.keyspace().reads.evicted_scripts.fetch_add(1, Ordering::Relaxed);
+    }
     writer.change_scripts("scriptadd", &[&sha, args[2], args[3]], |scripts| {
         args[3].try_into().into_iter().for_each(|forgotten| scripts.forget(forgotten));
         scripts.add(&sha, args[1], args[2] == b"1");

@@ -73,7 +73,13 @@ impl Supervised<'_, '_, '_> {
     fn run(&mut self, args: Args<'_>, reply: &mut Collector) -> Outcome {
         let on_data = self.access.lookup(args[0]).and_then(|command| command.resolve(args).ok());
         let command = on_data.or_else(|| self.out.server_command(args));
-        command.map_or(Ok(()), |command| self.access.admit(command, args))?;
+        if let Some(command) = command {
+            // As in Redis, errors of the call itself come before the user's rights, and those before all others.
+            if command.check_arity(args).is_ok() && !command.flags.has(Flags::NOSCRIPT) {
+                self.out.permits(args, true)?;
+            }
+            self.access.admit(command, args)?;
+        }
         let (db, began) = (self.access.db, self.out.begins_call());
         let outcome = match on_data {
             Some(command) => self.run_on_data(command, args, reply),
@@ -184,7 +190,9 @@ impl Host for Supervised<'_, '_, '_> {
 
     fn may_call(&mut self, arguments: &[&[u8]]) -> Option<bool> {
         let on_data = self.access.lookup(arguments[0]).and_then(|command| command.resolve(arguments).ok());
-        on_data.or_else(|| self.out.server_command(arguments)).map(|_| true)
+        on_data
+            .or_else(|| self.out.server_command(arguments))
+            .map(|_| self.out.permits(arguments, false).is_ok())
     }
 
     fn seed(&mut self) -> u64 {

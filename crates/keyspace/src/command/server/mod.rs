@@ -13,17 +13,19 @@ pub(super) static COMMANDS: &[Command] = &[
         .tips("request_policy:all_shards response_policy:agg_sum")
         .about("server", "1.0.0", "Number of keys in the database"),
     write("flushall", -1, flushall)
+        .flags("audited")
         .categories("dangerous keyspace")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[ASYNC | SYNC]")
         .about("server", "1.0.0", "Removes all keys of all databases"),
     write("flushdb", -1, flushdb)
+        .flags("audited")
         .categories("dangerous keyspace")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[ASYNC | SYNC]")
         .about("server", "1.0.0", "Removes all keys of the database"),
     write("swapdb", 3, swapdb)
-        .flags("fast")
+        .flags("fast audited")
         .categories("dangerous keyspace")
         .refused_in_cluster(|_, _| Some(Error::new("ERR SWAPDB is not allowed in cluster mode")))
         .usage("index1 index2")

@@ -662,8 +662,8 @@ fn reply<M: AsRef<[u8]>>(
 
 fn zscan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let members = of_record(reader.get(args[1]));
-    scan_elements((reader, args, Scanned::Members), members, out, |members, cursor, options, found| {
-        members.scan(cursor, options.count, |member, score| {
+    scan_elements((reader, args, Scanned::Members), members, out, |members, step, options, found| {
+        members.scan(step, |member, score| {
             if options.matches(member) {
                 found.push(member);
                 found.push(double::format(score).as_bytes());

@@ -1,6 +1,6 @@
 //! Pending entries: XACK, XCLAIM, XAUTOCLAIM and XPENDING.
 
-use super::{change, end_id, exact_id, no_group, of_record, reply_entry, reply_id, start_id};
+use super::{change, end_id, exact_id, no_group, of_record, reply_entry, reply_id, see_consumer, start_id};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
@@ -116,6 +116,7 @@ pub(super) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
     }
     let delivered_ms = delivered.filter(|at| (0..=now_ms).contains(at)).unwrap_or(now_ms);
     let claim = Claim { consumer: args[3], now_ms, min_idle_ms, delivered_ms, deliveries, only_ids };
+    see_consumer(writer, args[1], args[2], args[3]);
     let mut claimed = Vec::new();
     let group = of_record(writer.get(key))?.and_then(|stream| stream.group(args[2]));
     let is_known = |id: &Id| group.is_some_and(|group| group.get(*id).is_some());
@@ -177,6 +178,7 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
     let group = of_record(writer.get(key))?.and_then(|stream| stream.group(args[2]));
     let group = group.ok_or_else(|| no_group(args[1], args[2], "'"))?;
     let has_any = group.pending(start).next().is_some();
+    see_consumer(writer, args[1], args[2], args[3]);
     let now_ms = writer.now_ms().cast_signed();
     let claim =
         Claim { consumer: args[3], now_ms, min_idle_ms, delivered_ms: now_ms, deliveries: None, only_ids };

@@ -1,6 +1,8 @@
 //! XGROUP: consumer groups and their consumers.
 
-use super::{Command, Run, change, exact_id, id_or_end, key, no_group_of_key, of_record, write};
+use super::{
+    Command, Run, change, exact_id, id_or_end, key, no_group_of_key, of_record, see_consumer, write,
+};
 use crate::command::help;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
@@ -140,7 +142,9 @@ fn createconsumer(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -
     let (key, now_ms) = (writer.key(args[2]), writer.now_ms().cast_signed());
     let group = of_record(writer.get(key))?.and_then(|stream| stream.group(args[3]));
     let is_new = group.is_some_and(|group| group.consumer(args[4]).is_none());
-    if is_new {
+    if is_new && writer.rules().level >= 2 {
+        see_consumer(writer, args[2], args[3], args[4]);
+    } else if is_new {
         change(writer, args[2], "xgroup-createconsumer", &args[3..], |stream| {
             stream.edit_group(args[3], |group, _| group.see(args[4], now_ms))
         });

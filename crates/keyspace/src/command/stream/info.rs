@@ -7,7 +7,7 @@ use crate::command::help;
 use crate::{
     Args, Error, Outcome, Reader, Sink,
     command::number,
-    value::stream::{Entries, Entry, Group, Id, Stream},
+    value::stream::{Entries, Entry, Group, Id, NEVER, Stream},
 };
 
 pub(super) const XINFO: Command = Command::new("xinfo", -2, Run::Container)
@@ -43,6 +43,11 @@ fn help(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 
 fn read_stream<'a>(reader: &'a Reader<'_>, args: Args<'_>) -> Result<&'a Stream, Error> {
     of_record(reader.get(args[2]))?.ok_or(Error::NO_SUCH_KEY)
+}
+
+/// Whether consumers have the second time, which came with Redis 7.2.
+fn shows_activity(reader: &Reader<'_>) -> bool {
+    reader.keyspace().rules.level >= 2
 }
 
 fn number_field(name: &str, number: u64, out: &mut dyn Sink) {
@@ -97,7 +102,9 @@ fn stream(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
             reply_entries(entries.iter(), count, out);
             out.bulk(b"groups");
             out.array(stream.groups().len());
-            stream.groups().for_each(|(name, group)| whole_group(name, group, entries, count, out));
+            stream.groups().for_each(|(name, group)| {
+                whole_group((name, group), entries, count, shows_activity(reader), out)
+            });
         }
     }
     Ok(())
@@ -112,7 +119,13 @@ fn entry_field(name: &str, entry: Option<Entry<'_>>, out: &mut dyn Sink) {
 }
 
 /// A group with up to `count` pending entries of its own and of each consumer; 0 stands for all.
-fn whole_group(name: &[u8], group: &Group, entries: &Entries, count: usize, out: &mut dyn Sink) {
+fn whole_group(
+    (name, group): (&[u8], &Group),
+    entries: &Entries,
+    count: usize,
+    shows_activity: bool,
+    out: &mut dyn Sink,
+) {
     let most = if count == 0 { usize::MAX } else { count };
     out.map(7);
     out.bulk(b"name");
@@ -132,11 +145,15 @@ fn whole_group(name: &[u8], group: &Group, entries: &Entries, count: usize, out:
     out.bulk(b"consumers");
     out.array(group.consumers().len());
     for (name, consumer) in group.consumers() {
-        out.map(4);
+        out.map(4 + usize::from(shows_activity));
         out.bulk(b"name");
         out.bulk(name);
         out.bulk(b"seen-time");
         out.int(group.seen_ms(consumer));
+        if shows_activity {
+            out.bulk(b"active-time");
+            out.int(group.active_ms(consumer));
+        }
         let len = group.len_of(consumer);
         number_field("pel-count", len as u64, out);
         out.bulk(b"pending");
@@ -178,12 +195,19 @@ fn consumers(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
     let now_ms = reader.now_ms().cast_signed();
     out.array(group.consumers().len());
     for (name, consumer) in group.consumers() {
-        out.map(3);
+        out.map(3 + usize::from(shows_activity(reader)));
         out.bulk(b"name");
         out.bulk(name);
         number_field("pending", group.len_of(consumer) as u64, out);
         out.bulk(b"idle");
         out.int(now_ms.wrapping_sub(group.seen_ms(consumer)).max(0));
+        if shows_activity(reader) {
+            out.bulk(b"inactive");
+            out.int(match group.active_ms(consumer) {
+                NEVER => NEVER,
+                active_ms => now_ms.wrapping_sub(active_ms).max(0),
+            });
+        }
     }
     Ok(())
 }

@@ -15,6 +15,8 @@ use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     argv::ArgVec,
     error::until_zero,
+    keyspace::checksum::UNANNOUNCED,
+    value::Rules,
     value::{
         Encoding,
         stream::{self, Entry, Id, Kept, Stream},
@@ -151,6 +153,22 @@ fn change<T>(
     result.expect("a change calls its function")
 }
 
+/// Notes that a consumer of an existing group asks for entries, and creates it if it is new. Level 1 does that only for one that gets entries.
+fn see_consumer(writer: &mut Writer<'_>, name: &[u8], group: &[u8], consumer: &[u8]) {
+    let (key, now_ms) = (writer.key(name), writer.now_ms().cast_signed());
+    if writer.rules().level < 2 {
+        return;
+    }
+    let found = of_record(writer.get(key)).ok().flatten().and_then(|stream| stream.group(group));
+    let seen_ms = found.and_then(|group| Some(group.seen_ms(group.consumer(consumer)?)));
+    let see = |stream: &mut Stream| _ = stream.edit_group(group, |group, _| group.see_idle(consumer, now_ms));
+    match seen_ms {
+        None => change(writer, name, "xgroup-createconsumer", &[group, consumer], see),
+        Some(seen_ms) if seen_ms == now_ms => {}
+        Some(_) => writer.change_unnoticed(key, "xseen", &[group, consumer], |data| see(stream::edit(data))),
+    }
+}
+
 const INVALID_ID: Error = Error::new("ERR Invalid stream ID specified as stream command argument");
 
 /// An id in an argument that does not accept `-` and `+`.
@@ -251,9 +269,12 @@ impl NewId {
 
 impl Options {
     /// Reads the options of XADD with its id, or those of XTRIM. Returns the index of the argument behind them.
-    fn parse(args: Args<'_>, is_add: bool) -> Result<(Options, usize), Error> {
-        /// A hundred full blocks.
-        const DEFAULT_LIMIT: usize = 10_000;
+    fn parse(args: Args<'_>, is_add: bool, rules: &Rules) -> Result<(Options, usize), Error> {
+        // A hundred full blocks.
+        let default_limit = match rules.limits.stream_entries {
+            0 => 10_000,
+            entries => 100 * entries.min(10_000),
+        };
         let (mut options, mut limit, mut is_rough, mut at) = (Options::default(), None, false, 2);
         while let Some(option) = args.get(at) {
             let rest = &args[at + 1..];
@@ -312,7 +333,7 @@ impl Options {
         if limit.is_some() && !is_rough {
             return Err(Error::new("ERR syntax error, LIMIT cannot be used without the special ~ option"));
         }
-        options.limit = is_rough.then(|| limit.unwrap_or(DEFAULT_LIMIT));
+        options.limit = is_rough.then(|| limit.unwrap_or(default_limit));
         Ok((options, at))
     }
 }
@@ -320,7 +341,7 @@ impl Options {
 fn xadd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     /// Most bytes of the fields and values of an entry.
     const MOST_BYTES: usize = 1 << 30;
-    let (options, at) = Options::parse(args, true)?;
+    let (options, at) = Options::parse(args, true, writer.rules())?;
     let fields = args.get(at..).unwrap_or_default();
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
         return Err(Error::wrong_arity("xadd"));
@@ -350,18 +371,20 @@ fn xadd(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     let id_bytes = id.bytes();
     let mut detail = ArgVec::from_slice(&args[2..]);
     detail.push(&id_bytes);
-    change(writer, args[1], "xadd", &detail, |stream| {
-        stream.entries.add(id, fields);
-        if let Some(kept) = options.kept {
-            stream.entries.trim(kept, options.limit);
-        }
+    let limits = writer.rules().limits;
+    let removed = change(writer, args[1], "xadd", &detail, |stream| {
+        stream.entries.add(id, fields, &limits);
+        options.kept.map_or(0, |kept| stream.entries.trim(kept, options.limit))
     });
+    if removed > 0 {
+        writer.notify("xtrim", args[1]);
+    }
     reply_id(id, out);
     Ok(())
 }
 
 fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    let (options, _) = Options::parse(args, false)?;
+    let (options, _) = Options::parse(args, false, writer.rules())?;
     let key = writer.key(args[1]);
     let excess = of_record(writer.get(key))?.zip(options.kept).filter(|(stream, kept)| match *kept {
         Kept::Newest(count) => stream.entries.len() > count,
@@ -369,10 +392,14 @@ fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
     });
     let removed = match excess.map(|(_, kept)| kept) {
         Some(kept) => {
-            change(writer, args[1], "xtrim", &args[2..], |stream| stream.entries.trim(kept, options.limit))
+            let trim = |stream: &mut Stream| stream.entries.trim(kept, options.limit);
+            change(writer.named(UNANNOUNCED), args[1], "xtrim", &args[2..], trim)
         }
         None => 0,
     };
+    if removed > 0 {
+        writer.notify("xtrim", args[1]);
+    }
     out.count(removed);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! XREAD and XREADGROUP.
 
-use super::{change, exact_id, no_group, of_record, reply_entries, reply_entry, reply_id};
+use super::{change, exact_id, no_group, of_record, reply_entries, reply_entry, reply_id, see_consumer};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
@@ -122,6 +122,9 @@ fn read(
         let stream = of_record(reader.get(key))?;
         let after = match until_zero(id) {
             b"$" => stream.map_or(Id::MIN, |stream| stream.entries.last),
+            b"+" if reader.keyspace().rules.level >= 2 => {
+                stream.and_then(|stream| stream.entries.newest()?.previous()).unwrap_or(Id::MIN)
+            }
             b">" => {
                 return Err(Error::new(
                     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
@@ -172,13 +175,8 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
             return Err(no_group(name, group, "' in XREADGROUP with GROUP option"));
         }
         let after = match until_zero(id) {
-            b"$" => {
-                return Err(Error::new(
-                    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this \
-                     consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just \
-                     return an empty result set.",
-                ));
-            }
+            b"$" => return Err(meaningless('$')),
+            b"+" if writer.rules().level >= 2 => return Err(meaningless('+')),
             b">" => NEW,
             _ => exact_id(id, 0)?,
         };
@@ -200,12 +198,19 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         let has_new = |stream: &Stream| {
             stream.group(group).is_some_and(|group| stream.entries.newest() > Some(group.last))
         };
-        if after == NEW && !of_record(writer.get(key))?.is_some_and(has_new) {
+        let finds_nothing = after == NEW && !of_record(writer.get(key))?.is_some_and(has_new);
+        // Otherwise each new entry would change all consumers that wait.
+        if !(finds_nothing && writer.has_waited()) {
+            see_consumer(writer, name, group, consumer);
+        }
+        if finds_nothing {
             continue;
         }
+        let is_active = writer.rules().level < 2 || after == NEW && !request.is_acknowledged;
         let given = change(writer, name, "xreadgroup", &args[1..], |stream| {
             stream.edit_group(group, |group, entries| {
-                let consumer = group.see(consumer, now_ms);
+                let consumer =
+                    if is_active { group.see(consumer, now_ms) } else { group.see_idle(consumer, now_ms) };
                 match after {
                     NEW => {
                         deliver(group, entries, (!request.is_acknowledged).then_some(consumer), limit, now_ms)
@@ -248,6 +253,14 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         }
     }
     Ok(())
+}
+
+/// The error for an id that only XREAD has.
+fn meaningless(id: char) -> Error {
+    Error::owned(format!(
+        "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+         specifying a proper ID, or use the > ID to get new messages. The {id} ID would just return an empty result set."
+    ))
 }
 
 /// Checks that up to `limit` new entries of each of these streams may become pending.

@@ -77,7 +77,7 @@ pub(super) static COMMANDS: &[Command] = &[
         "Length of a string in bytes",
     ),
     write("setrange", 4, substring::setrange)
-        .flags("denyoom")
+        .flags("denyoom byte_offset")
         .keys(&[key(1, "RW update")])
         .work(Work::Other(|reader, args| super::work::of_extension(reader, args[1], super::work::magnitude(args[2]))))
         .usage("key offset value")

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 /// The place of a record: number of the chunk, and offset in it.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Place([u8; 3]);
+pub(super) struct Place(pub(super) [u8; 3]);
 
 /// Number of bits of a place that hold the offset.
 const OFFSET_BITS: u32 = 11;
@@ -25,7 +25,7 @@ const LEAST: usize = 64;
 /// Number of chunks that a segment can list without another allocation.
 const INLINE: usize = 6;
 /// Holes with fewer bytes in all are not worth a new layout.
-const WORTHWHILE: usize = 128;
+const WORTHWHILE: usize = 256;
 
 impl Place {
     fn new(chunk: usize, offset: usize) -> Place {
@@ -48,14 +48,20 @@ pub(super) struct Chunks {
     chunks: SmallVec<[Box<[u8]>; INLINE]>,
     /// Used bytes of the last chunk.
     end: u16,
-    /// Bytes that belonged to removed records.
-    holes: u32,
+    /// Bytes that belonged to removed records. A new layout is due long before they reach the end of this type.
+    holes: u16,
+    /// The last hole of a short record and its size; 0 for none. In a cache, the next record often has that size.
+    spare: (Place, u8),
 }
 
 impl Chunks {
     /// Reserves `size` bytes for a record; their content is arbitrary. `coming` is the number of bytes known to be needed
     /// in all, including these.
     pub(super) fn allocate(&mut self, size: usize, coming: usize) -> Place {
+        if size == usize::from(self.spare.1) {
+            self.holes -= size as u16;
+            return std::mem::take(&mut self.spare).0;
+        }
         let limit = (4 * size).next_power_of_two().clamp(USUAL, MOST);
         let end = usize::from(self.end);
         let wanted = |end: usize| (end + coming.max(size)).next_power_of_two().clamp(LEAST, limit);
@@ -82,7 +88,8 @@ impl Chunks {
         if chunk + 1 == self.chunks.len() && offset + size == usize::from(self.end) {
             self.end = offset as u16;
         } else {
-            self.holes += size as u32;
+            self.holes = self.holes.saturating_add(size as u16);
+            self.spare = u8::try_from(size).map_or(self.spare, |size| (place, size));
         }
     }
 

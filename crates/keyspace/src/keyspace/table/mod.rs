@@ -76,6 +76,27 @@ impl Entry<'_> {
     }
 }
 
+/// A key of a sample. Its record is read only on demand.
+#[derive(Clone, Copy)]
+pub(crate) struct Sample<'a> {
+    segment: &'a Segment,
+    cell: usize,
+}
+
+impl<'a> Sample<'a> {
+    pub(crate) fn used(self) -> &'a AccessClock {
+        self.segment.used(self.cell)
+    }
+
+    pub(crate) fn key(self) -> &'a [u8] {
+        self.segment.key(self.cell)
+    }
+
+    pub(crate) fn record(self) -> Record<'a> {
+        self.segment.record(self.cell)
+    }
+}
+
 /// Bits of the hash that one branch consumes.
 const BRANCH_BITS: u32 = 8;
 
@@ -115,6 +136,33 @@ impl Table {
             .filter(|&cell| segment.record(cell).next_due() == Some(deadline_ms))
             .map(|cell| segment.key(cell))
             .find(|key| keys.of(key) == hash)
+    }
+
+    /// The keys with this hash. There is hardly ever more than one.
+    pub(crate) fn with_hash<'a>(
+        &'a self,
+        keys: &'a Hash,
+        hash: u64,
+    ) -> impl Iterator<Item = (&'a [u8], Record<'a>)> {
+        let cells = self
+            .segment(hash)
+            .into_iter()
+            .flat_map(move |segment| segment.candidates(hash).map(move |cell| Sample { segment, cell }));
+        cells
+            .filter(move |sample| keys.of(sample.key()) == hash)
+            .map(|sample| (sample.key(), sample.record()))
+    }
+
+    /// The keys of a table of at most `count` keys, from the one with this rank on. Of a larger table, `count` keys of a random segment. They are
+    /// spread over it, because its neighbours have the same age.
+    pub(crate) fn run(&self, rank: usize, count: usize, random: u64) -> impl Iterator<Item = Sample<'_>> {
+        let is_small = self.root.len().is_some_and(|len| len <= count);
+        self.segment(random).into_iter().flat_map(move |segment| {
+            let (len, start) = (segment.len(), (random % MAX_RECORDS.pow(2) as u64) as usize);
+            let taken = count.min(len);
+            let cell = move |n| if is_small { n } else { (start + n * len / taken) % len };
+            (if is_small { rank } else { 0 }..taken).map(move |n| Sample { segment, cell: cell(n) })
+        })
     }
 
     /// Stores a record, whether the key exists or not. `before` gets the record that the key had.

@@ -103,8 +103,27 @@ pub(super) struct Segment {
 /// The data about a record beside its bytes.
 #[derive(Clone, Debug)]
 struct Cell {
-    place: Place,
+    /// The first bytes of its place. The rest is in the spare bits of the clock.
+    place: [u8; 2],
     used: AccessClock,
+}
+
+impl Cell {
+    fn new(place: Place, used: AccessClock) -> Cell {
+        let mut cell = Cell { place: [0; 2], used };
+        cell.set_place(place);
+        cell
+    }
+
+    #[inline]
+    fn place(&self) -> Place {
+        Place([self.place[0], self.place[1], self.used.spare()])
+    }
+
+    fn set_place(&mut self, Place([a, b, c]): Place) {
+        self.place = [a, b];
+        self.used.set_spare(c);
+    }
 }
 
 /// The sequence and the deadline of a record.
@@ -185,6 +204,10 @@ impl Segment {
         }
     }
 
+    pub(super) fn used(&self, cell: usize) -> &AccessClock {
+        &self.cells[cell].used
+    }
+
     /// Adds a key that does not exist yet.
     pub(super) fn insert(&mut self, key: &[u8], hash: u64, record: NewRecord<'_>) {
         let (value, value_outside) = place(record.value);
@@ -194,7 +217,7 @@ impl Segment {
         let timing = KeyTimes { sequence: record.sequence, deadline_ms: record.deadline_ms };
         let parts = Parts { key: inline.then_some(key), value, form: record.form, timing, outside };
         let place = self.add_record(&parts);
-        self.add_cell(tag_of(hash), Cell { place, used: AccessClock::at(record.now_ms) });
+        self.add_cell(tag_of(hash), Cell::new(place, AccessClock::at(record.now_ms)));
     }
 
     fn add_cell(&mut self, tag: u8, cell: Cell) {
@@ -208,8 +231,8 @@ impl Segment {
     pub(super) fn replace(&mut self, cell: usize, record: NewRecord<'_>) {
         let (value, value_outside) = place(record.value);
         let timing = KeyTimes { sequence: record.sequence, deadline_ms: record.deadline_ms };
-        let Cell { place, ref used } = self.cells[cell];
-        used.touch(record.now_ms);
+        let place = self.cells[cell].place();
+        self.cells[cell].used.touch(record.now_ms);
         let bytes = self.chunks.at(place);
         let key_outside = bytes[0] & KEY_OUTSIDE != 0;
         let key_len = usize::from(bytes[KEY_LEN_AT]);
@@ -242,13 +265,14 @@ impl Segment {
         self.chunks.release(place, old_size);
         let key = (!key_outside).then_some(&*key);
         let parts = Parts { key, value, form: record.form, timing, outside };
-        self.cells[cell].place = self.add_record(&parts);
+        let place = self.add_record(&parts);
+        self.cells[cell].set_place(place);
         self.compact_when_due();
     }
 
     /// Gives a key another sequence, deadline and form; its value stays unchanged in its place.
     pub(super) fn retime(&mut self, cell: usize, form: Encoding, timing: KeyTimes) {
-        let place = self.cells[cell].place;
+        let place = self.cells[cell].place();
         let bytes = self.chunks.at_mut(place);
         let head = bytes[0];
         let key_len = usize::from(bytes[KEY_LEN_AT]);
@@ -278,7 +302,8 @@ impl Segment {
             timing,
             outside,
         };
-        self.cells[cell].place = self.add_record(&parts);
+        let place = self.add_record(&parts);
+        self.cells[cell].set_place(place);
         self.compact_when_due();
     }
 
@@ -295,9 +320,9 @@ impl Segment {
     /// The form, the deadline and the value of a key that is about to change. Counts as a use of the key.
     #[inline]
     pub(super) fn open(&mut self, cell: usize, now_ms: u64) -> (Encoding, Option<u64>, ValueMut<'_>) {
-        let Cell { place, used } = &self.cells[cell];
-        used.touch(now_ms);
-        let (form, deadline_ms, packed, outside) = read(self.chunks.at(*place));
+        let place = self.cells[cell].place();
+        self.cells[cell].used.touch(now_ms);
+        let (form, deadline_ms, packed, outside) = read(self.chunks.at(place));
         let big = outside.and_then(|number| self.outside[number].as_mut()?.value.as_mut());
         (form, deadline_ms, big.map_or(ValueMut::Packed(packed), ValueMut::Big))
     }
@@ -305,7 +330,7 @@ impl Segment {
     /// Gives a key another form and sequence.
     #[inline]
     pub(super) fn stamp(&mut self, cell: usize, form: Encoding, sequence: u64) {
-        let bytes = self.chunks.at_mut(self.cells[cell].place);
+        let bytes = self.chunks.at_mut(self.cells[cell].place());
         bytes[0] = bytes[0] & !FORM | form as u8;
         write_sequence(bytes, sequence);
     }
@@ -316,7 +341,7 @@ impl Segment {
         }
         let size = size_of_record(self.bytes(cell));
         self.tags.swap_remove(cell);
-        let Cell { place, .. } = self.cells.swap_remove(cell);
+        let place = self.cells.swap_remove(cell).place();
         self.chunks.release(place, size);
         self.compact_when_due();
     }
@@ -352,7 +377,7 @@ impl Segment {
             let to = self.chunks.at_mut(place);
             to[..size].copy_from_slice(&bytes[..size]);
             write_outside(&mut to[..size], outside);
-            self.add_cell(from.tags[cell], Cell { place, used: from.cells[cell].used.clone() });
+            self.add_cell(from.tags[cell], Cell::new(place, from.cells[cell].used.clone()));
         }
     }
 
@@ -373,7 +398,7 @@ impl Segment {
     }
 
     fn bytes(&self, cell: usize) -> &[u8] {
-        self.chunks.at(self.cells[cell].place)
+        self.chunks.at(self.cells[cell].place())
     }
 
     fn outside_number(&self, cell: usize) -> Option<usize> {
@@ -581,7 +606,7 @@ mod tests {
     /// No byte belongs to two records, and none is lost.
     fn invariant_every_byte_is_used_once(segment: &Segment) {
         let sizes =
-            segment.cells.iter().map(|cell| (cell.place, size_of_record(segment.chunks.at(cell.place))));
+            segment.cells.iter().map(|cell| (cell.place(), size_of_record(segment.chunks.at(cell.place()))));
         segment.chunks.invariant_every_byte_is_used_once(sizes);
     }
 

@@ -60,6 +60,17 @@ pub(super) fn hash(seed: &[u8; 16], name: &[u8]) -> u32 {
     (SipHasher13::new_with_key(seed).hash(name) >> 32) as u32
 }
 
+/// One call of a scan.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ScanStep {
+    /// The lowest hash.
+    pub(crate) from: u64,
+    /// About how many names are wanted.
+    pub(crate) count: usize,
+    /// Number of the last bits of a hash that do not count when hashes are compared.
+    pub(crate) ignored_bits: u32,
+}
+
 impl Map {
     pub(crate) fn new(seed: [u8; 16]) -> Map {
         Map { tree: Tree::default(), seed, bytes: 0 }
@@ -201,18 +212,13 @@ impl Map {
         self.rank(name) == self.len() && self.put(name, value)
     }
 
-    /// Visits about `count` names from a cursor on, and returns the next cursor; 0 begins and ends a scan. Names with the same hash are
+    /// Visits the names of a step, and returns the hash at which the next one begins; 0 begins and ends a scan. Names with the same hash are
     /// visited together. So a scan finds each name that is there all the time, whatever is added or removed meanwhile.
-    pub(crate) fn scan<'a>(
-        &'a self,
-        cursor: u64,
-        count: usize,
-        mut visit: impl FnMut(&'a [u8], &'a [u8]),
-    ) -> u64 {
+    pub(crate) fn scan<'a>(&'a self, step: ScanStep, mut visit: impl FnMut(&'a [u8], &'a [u8])) -> u64 {
         let mut last = 0;
-        let from = self.tree.rank(cursor.min(u64::from(u32::MAX) + 1), &[]);
+        let from = self.tree.rank(step.from.min(u64::from(u32::MAX) + 1), &[]);
         for (seen, (key, element)) in self.tree.iter(from).enumerate() {
-            if seen >= count && key != last {
+            if seen >= step.count && key >> step.ignored_bits != last >> step.ignored_bits {
                 return key;
             }
             last = key;
@@ -289,7 +295,7 @@ mod tests {
             (0..1_000u16).for_each(|n| _ = map.put(&name(2 * n), b""));
             let (mut cursor, mut found, mut steps) = (0, std::collections::BTreeSet::new(), changes.chunks(9));
             loop {
-                cursor = map.scan(cursor, count, |name, _| _ = found.insert(name.to_vec()));
+                cursor = map.scan(ScanStep { from: cursor, count, ignored_bits: 0 }, |name, _| _ = found.insert(name.to_vec()));
                 if cursor == 0 {
                     break;
                 }

@@ -18,6 +18,7 @@
 
 use super::Id;
 use crate::{
+    EncodingLimits,
     rdb::listpack::{self, Item},
     value::Member,
 };
@@ -26,10 +27,8 @@ use std::borrow::Cow;
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// Most entries of a block, deleted ones included: Redis's default `stream-node-max-entries`.
-const MOST_ENTRIES: usize = 100;
-/// A block does not grow beyond this: Redis's default `stream-node-max-bytes`.
-const MOST_BYTES: usize = 4096;
+/// No setting lets a block grow beyond this size, because each change of a block may copy it.
+const MOST_BYTES: usize = 1 << 20;
 
 /// A block to be read.
 #[derive(Clone, Copy, Debug)]
@@ -125,9 +124,11 @@ impl<'a> Block<'a> {
     }
 
     /// Whether a listpack has room for an entry with so many bytes of fields and values.
-    pub(super) fn has_room(self, bytes: usize) -> bool {
-        let entries = self.head().map_or(MOST_ENTRIES, |head| head.entries + head.deleted);
-        self.bytes.len() + bytes < MOST_BYTES && entries < MOST_ENTRIES
+    pub(super) fn has_room(self, bytes: usize, limits: &EncodingLimits) -> bool {
+        let or_any = |limit: usize| if limit == 0 { usize::MAX } else { limit };
+        let entries = self.head().map_or(usize::MAX, |head| head.entries + head.deleted);
+        self.bytes.len() + bytes < or_any(limits.stream_bytes).min(MOST_BYTES)
+            && entries < or_any(limits.stream_entries)
     }
 
     /// All entries, deleted ones included.

@@ -28,6 +28,7 @@ pub(crate) struct Group {
 struct Consumer {
     name: Arc<[u8]>,
     seen_ms: i64,
+    active_ms: i64,
 }
 
 /// An entry that was delivered and not acknowledged yet.
@@ -41,6 +42,9 @@ pub(crate) struct Pending {
     /// How often it was delivered.
     pub(crate) deliveries: u64,
 }
+
+/// The active time of a consumer that has got no entry yet.
+pub(crate) const NEVER: i64 = -1;
 
 const PACKED_BYTES: usize = 28;
 
@@ -104,11 +108,30 @@ impl Group {
         self.slot(consumer).map_or(0, |consumer| consumer.seen_ms)
     }
 
-    /// Creates a consumer if there is none with this name. Either way it was seen now. Returns its number.
+    /// The last time at which a consumer got entries; [`NEVER`] before the first.
+    pub(crate) fn active_ms(&self, consumer: u32) -> i64 {
+        self.slot(consumer).map_or(NEVER, |consumer| consumer.active_ms)
+    }
+
+    pub(crate) fn set_active_ms(&mut self, consumer: u32, active_ms: i64) {
+        if let Some(Some(consumer)) = self.consumers.get_mut(consumer as usize) {
+            consumer.active_ms = active_ms;
+        }
+    }
+
+    /// Like [`see`](Self::see), for a consumer that gets no entries now.
+    pub(crate) fn see_idle(&mut self, name: &[u8], now_ms: i64) -> u32 {
+        let active_ms = self.consumer(name).map_or(NEVER, |consumer| self.active_ms(consumer));
+        let consumer = self.see(name, now_ms);
+        self.set_active_ms(consumer, active_ms);
+        consumer
+    }
+
+    /// Creates a consumer if there is none with this name. Either way it was seen and active now. Returns its number.
     pub(crate) fn see(&mut self, name: &[u8], now_ms: i64) -> u32 {
         if let Some(number) = self.consumer(name) {
             if let Some(Some(consumer)) = self.consumers.get_mut(number as usize) {
-                consumer.seen_ms = now_ms;
+                (consumer.seen_ms, consumer.active_ms) = (now_ms, now_ms);
             }
             return number;
         }
@@ -122,7 +145,7 @@ impl Group {
         let name: Arc<[u8]> = Arc::from(name);
         self.names += name.len();
         self.numbers.insert_mut(name.clone(), number);
-        self.consumers[index] = Some(Consumer { name, seen_ms: now_ms });
+        self.consumers[index] = Some(Consumer { name, seen_ms: now_ms, active_ms: now_ms });
         number
     }
 

@@ -9,11 +9,11 @@ mod group;
 mod id;
 mod texts;
 
-use super::{Content, Data, Large};
+use super::{Content, Data, EncodingLimits, Large};
 use block::Block;
 pub(crate) use block::{Entry, Order};
 use blocks::Blocks;
-pub(crate) use group::{Group, PENDING_CHARGE, Pending};
+pub(crate) use group::{Group, NEVER, PENDING_CHARGE, Pending};
 pub(crate) use id::Id;
 use rpds::RedBlackTreeMapSync;
 use std::{borrow::Cow, sync::LazyLock};
@@ -108,10 +108,10 @@ impl Entries {
     }
 
     /// Adds an entry with a higher id than all others. `fields` has each field, and its value after it.
-    pub(crate) fn add(&mut self, id: Id, fields: &[&[u8]]) {
+    pub(crate) fn add(&mut self, id: Id, fields: &[&[u8]], limits: &EncodingLimits) {
         let bytes = fields.iter().map(|text| text.len()).sum();
         let last = self.blocks.len().checked_sub(1);
-        let fits = |index: &usize| self.blocks.get(*index).is_some_and(|block| block.has_room(bytes));
+        let fits = |index: &usize| self.blocks.get(*index).is_some_and(|block| block.has_room(bytes, limits));
         match last.filter(fits) {
             Some(index) => self.blocks.edit(index, |first, block| {
                 block::append(first, block, id, fields);
@@ -410,7 +410,7 @@ mod tests {
                         let id = Id::after(entries.last, entries.last.ms + ms).unwrap();
                         let names = [&b"name"[..], b"7", if n % 5 == 0 { b"odd" } else { b"third" }];
                         let fields: Fields = names[..count].iter().flat_map(|name| [name.to_vec(), vec![b'0' + n as u8 % 10; len]]).collect();
-                        entries.add(id, &fields.iter().map(Vec::as_slice).collect::<Vec<_>>());
+                        entries.add(id, &fields.iter().map(Vec::as_slice).collect::<Vec<_>>(), &EncodingLimits::default());
                         model.push((id, fields));
                     }
                     Step::Remove(at) if !model.is_empty() => {
@@ -451,7 +451,7 @@ mod tests {
                 prop_assert_eq!((copy.size(), copy.entries.first()), (stream.size(), stream.entries.first()));
                 let mut stream = stream.clone();
                 for stream in [&mut copy, &mut stream] {
-                    stream.entries.add(Id { ms: u64::MAX, seq: 1 }, &[b"name", b"value"]);
+                    stream.entries.add(Id { ms: u64::MAX, seq: 1 }, &[b"name", b"value"], &EncodingLimits::default());
                 }
                 prop_assert_eq!(texts(&copy), texts(&stream));
             }
@@ -498,7 +498,7 @@ mod tests {
         fn damaged_texts_are_not_believed(at: usize, byte: usize, value: u8) {
             let mut stream = Stream::default();
             for ms in 1..150 {
-                stream.entries.add(Id { ms, seq: 0 }, &[b"a", b"1", b"text", b"-70000"]);
+                stream.entries.add(Id { ms, seq: 0 }, &[b"a", b"1", b"text", b"-70000"], &EncodingLimits::default());
             }
             stream.entries.remove(Id { ms: 7, seq: 0 });
             stream.add_group(b"group", Group::new(Id::MIN, None));

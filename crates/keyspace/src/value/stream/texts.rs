@@ -9,6 +9,8 @@ const BLOCK: u8 = 0;
 const GROUP: u8 = 1;
 const CONSUMER: u8 = 2;
 const PENDING: u8 = 3;
+/// From level 2 on: a consumer whose two times differ.
+const IDLE_CONSUMER: u8 = 4;
 
 /// Stands for a counter that is not known.
 const UNKNOWN: u64 = u64::MAX;
@@ -31,7 +33,12 @@ impl Stream {
             let read = group.read.unwrap_or(UNKNOWN).to_le_bytes();
             visit(&[&[GROUP], &group.last.bytes()[..], &read, name].concat());
             for (name, consumer) in group.consumers() {
-                visit(&[&[CONSUMER], &group.seen_ms(consumer).to_le_bytes()[..], name].concat());
+                let [seen, active] =
+                    [group.seen_ms(consumer), group.active_ms(consumer)].map(i64::to_le_bytes);
+                match seen == active {
+                    true => visit(&[&[CONSUMER], &seen[..], name].concat()),
+                    false => visit(&[&[IDLE_CONSUMER], &seen[..], &active, name].concat()),
+                }
                 for pending in group.owned(consumer, Id::MIN).filter_map(|id| group.get(id)) {
                     let numbers = [pending.delivered_ms.to_le_bytes(), pending.deliveries.to_le_bytes()];
                     visit(&[&[PENDING], &pending.id.bytes()[..], numbers.as_flattened()].concat());
@@ -86,10 +93,16 @@ impl Builder {
                 self.group = Some((text.to_vec(), group));
                 is_next.then_some(())
             }
-            [CONSUMER] => {
+            [kind @ (CONSUMER | IDLE_CONSUMER)] => {
                 let seen_ms = i64::from_le_bytes(take(text)?);
+                let active_ms = match kind {
+                    CONSUMER => seen_ms,
+                    _ => Some(i64::from_le_bytes(take(text)?)).filter(|active_ms| *active_ms != seen_ms)?,
+                };
                 let is_next = self.consumer.as_ref().is_none_or(|(before, _)| before.as_slice() < *text);
-                let number = self.group.as_mut()?.1.see(text, seen_ms);
+                let (_, group) = self.group.as_mut()?;
+                let number = group.see(text, seen_ms);
+                group.set_active_ms(number, active_ms);
                 (self.consumer, self.pending) = (Some((text.to_vec(), number)), Id::MIN);
                 is_next.then_some(())
             }

@@ -9,7 +9,7 @@
 //! data are on disk, and a server refuses to start in an unfinished one. This module cannot check whether the missing
 //! servers are really lost.
 
-use crate::config::{NodeConfig, PEER_PORT_OFFSET};
+use crate::config::NodeConfig;
 use crate::data_dir::create::{NewDirectory, WriteError};
 use crate::data_dir::identity::{Identity, random_hex};
 use crate::data_dir::old_formats::OldData;
@@ -289,17 +289,10 @@ impl NewCluster {
     async fn begin(config: &NodeConfig, old: &Topology) -> Result<NewCluster, WriteError> {
         let (dir, environment) = (&config.dir, Environment::real());
         let server_hex = random_hex::<20>(&environment);
-        let usual = Address::new(&config.host, config.announced_port.saturating_add(PEER_PORT_OFFSET));
-        let peer: Address = config.peer_addr().parse().map_err(WriteError::at(dir))?;
         let successor = Successor {
             cluster_id: random_hex::<16>(&environment),
             id_seed: environment.draw(),
-            server: NewServer {
-                id: ServerId(0),
-                host: config.host.clone(),
-                base_port: config.announced_port,
-                peer: (peer != usual).then_some(peer),
-            },
+            server: NewServer::at(ServerId(0), config.location()),
             server_hex: server_hex.clone(),
         };
         let topology = old.succeeded_by(successor).map_err(WriteError::at(dir))?;

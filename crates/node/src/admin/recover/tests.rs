@@ -20,6 +20,7 @@ fn topology(cluster_id: &str, seed: u8) -> Topology {
         host: "::1".to_owned(),
         base_port: 7000 + 100 * u16::try_from(n).unwrap(),
         peer: None,
+        zone: None,
     });
     let create = Create {
         level: 1,

@@ -40,7 +40,7 @@ impl Cluster {
             databases: 1,
             servers,
         };
-        let mut admin = AdminClient::connect(&create.servers[0]).await.unwrap();
+        let mut admin = AdminClient::connect(&create.servers[0], None).await.unwrap();
         admin.create_cluster(&create).await.unwrap();
         Cluster { nodes, _dir: dir, _ports: ports }
     }

@@ -50,7 +50,10 @@ async fn a_batch_that_never_left_for_a_dead_leader_comes_back() {
     town.kill(leader);
     assert_eq!(town.leader_seen_by(asked, SHARD), leader, "nobody knows yet");
     let (node, environment) = town.process(asked);
-    let forwarding = async move { node.forward(SHARD, 0, 2, batch("SET a b")).await };
+    let forwarding = async move {
+        node.forward(SHARD, 0, crate::ForwardedClient { protocol: 2, user: Vec::new() }, batch("SET a b"))
+            .await
+    };
     let outcome = environment.spawn(forwarding).await.unwrap();
     assert!(matches!(&outcome, Err(ForwardError::NotLeader(batch)) if batch.len() == 1), "{outcome:?}");
 }
@@ -205,7 +208,7 @@ impl ChangeListener for Losses {
         true
     }
 
-    fn notify(&self, _effects: Vec<Effect>) {}
+    fn notify(&self, _effects: &[Effect]) {}
 
     fn lost(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);

@@ -132,8 +132,13 @@ impl Town {
     /// Creates a cluster: of one server without durability, otherwise of all three. Only the first `reached` servers are adopted at first.
     async fn create(&self, durability: Durability, shards: u16, reached: u64) {
         let all = if durability == Durability::None { 1 } else { 3 };
-        let servers =
-            (1..=all).map(|id| NewServer { id: ServerId(id), host: host(id), base_port: 7000, peer: None });
+        let servers = (1..=all).map(|id| NewServer {
+            id: ServerId(id),
+            host: host(id),
+            base_port: 7000,
+            peer: None,
+            zone: None,
+        });
         let create = MetaCommand::Create(Create {
             cluster_id: "test".to_owned(),
             mode: if shards == 1 { Mode::Standalone } else { Mode::Cluster },

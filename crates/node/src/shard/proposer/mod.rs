@@ -9,6 +9,7 @@
 
 pub(crate) mod cancellation;
 pub(crate) mod concurrency;
+mod eviction;
 mod linger;
 pub(crate) mod submission;
 mod trial;
@@ -27,7 +28,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::{BASE_LEVEL, Configure, EntryBuilder, Header};
-use kvorum_keyspace::{argv, command::blocking};
+use kvorum_keyspace::{Evictor, argv, command::blocking};
 use kvorum_raft::wal::{Purpose, Wal};
 use kvorum_raft::{Environment, Group, NotLeased, ProposeError};
 use std::collections::VecDeque;
@@ -107,6 +108,7 @@ pub(crate) struct Proposer {
     pub(crate) timeout: Duration,
     /// Number of entries since the last one with batches of several clients.
     pub(crate) unshared: AtomicU32,
+    pub(crate) evictor: parking_lot::Mutex<Evictor>,
 }
 
 /// Submissions with large writes, and the one upload that runs.
@@ -164,7 +166,7 @@ impl Proposer {
         let mut due = tokio::time::interval(TICK_INTERVAL);
         due.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut tick_in_flight = false;
-        let mut is_quiet = false;
+        let (mut is_quiet, mut evicts_more) = (false, false);
         // Whether scripts wait until all entries are applied, and whether the entry of a trial is in flight.
         let (mut is_draining, mut trial_in_flight) = (false, false);
         let mut checked = self.environment.now();
@@ -178,7 +180,7 @@ impl Proposer {
                 Some((pending, outcome)) = in_flight.next() => {
                     if pending.is_none() {
                         tick_in_flight = false;
-                        if outcome.is_ok() && self.replica.is_overdue() {
+                        if outcome.is_ok() && (std::mem::take(&mut evicts_more) || self.replica.is_overdue()) {
                             due.reset_immediately();
                         }
                     }
@@ -225,17 +227,20 @@ impl Proposer {
                     } else {
                         let now = self.environment.now();
                         let mut check = now.saturating_sub(checked) >= CHECK_INTERVAL;
+                        let eviction = self.eviction(in_flight.is_empty(), check);
+                        evicts_more = eviction.is_behind();
                         if check {
                             checked = now;
                             check = self.is_check_due();
                         }
                         let abandoned = self.abandoned();
                         let is_old = self.is_clock_old() || self.replica.level() < self.replica.active_level();
-                        if check || self.is_due() || is_old || !abandoned.is_empty() {
+                        if check || self.is_due() || is_old || !abandoned.is_empty() || eviction.len_bytes() > 0 {
                             tick_in_flight = true;
                             let limit = self.tick_limit();
                             let fill = |builder: &mut EntryBuilder| {
                                 builder.tick(limit);
+                                eviction.add_to(builder);
                                 abandoned.iter().for_each(|packed| _ = builder.command(0, packed));
                                 if check {
                                     builder.check();
@@ -377,7 +382,7 @@ impl Proposer {
     }
 
     async fn propose(&self, in_flight: &mut FuturesUnordered<InFlight>, submissions: Vec<Submission>) {
-        let Some((entry, pending)) = self.entry(submissions) else { return };
+        let Some((entry, pending)) = self.entry(submissions, in_flight.is_empty()) else { return };
         let proposal = self.send(entry, pending).await;
         in_flight.push(proposal);
     }
@@ -421,7 +426,7 @@ impl Proposer {
     }
 
     /// Makes an entry of these batches. Answers those that cannot go into the log.
-    fn entry(&self, submissions: Vec<Submission>) -> Option<(Bytes, Arc<Pending>)> {
+    fn entry(&self, submissions: Vec<Submission>, is_alone: bool) -> Option<(Bytes, Arc<Pending>)> {
         let mut submissions = self.admit(submissions);
         submissions.retain(|submission| submission.cancellation.start());
         if submissions.is_empty() {
@@ -431,11 +436,12 @@ impl Proposer {
         if kvorum_bugs::has(kvorum_bugs::Bug::ChangesToldEarly) {
             self.replica.notify_early(&submissions);
         }
+        let eviction = self.eviction(is_alone, true);
         let header = self.header_for(&mut submissions);
         // Allocate the exact size: the log keeps the last entries in memory with their whole capacity.
         let items = submissions.iter().flat_map(Submission::writes);
         let bytes: usize = items.map(|item| item.packed.len() + PART_BYTES).sum();
-        let mut builder = EntryBuilder::with_capacity(header, OVERHEAD_BYTES + bytes);
+        let mut builder = EntryBuilder::with_capacity(header, OVERHEAD_BYTES + bytes + eviction.len_bytes());
         if self.replica.is_due(header.clock_ms) {
             let writes: usize = submissions.iter().map(|submission| submission.batch.writes()).sum();
             builder.tick(TICK_LIMIT.max(TICK_PER_WRITE * writes as u64));
@@ -449,6 +455,7 @@ impl Proposer {
                 builder.assembled(item.db, item.packed.len() as u64);
             }
         }
+        eviction.add_to(&mut builder);
         // Writes that may grow the data were refused one by one before.
         if self.wal.admit(Purpose::Upkeep, builder.len_bytes() as u64).is_err() {
             submissions.into_iter().for_each(Submission::no_space);

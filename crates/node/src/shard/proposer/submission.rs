@@ -73,7 +73,8 @@ impl std::fmt::Debug for SubmitError {
 
 impl Submission {
     /// Sends the replies, which are all in `out`. The client may have disconnected; that is no error.
-    pub(crate) fn answered(self) {
+    pub(crate) fn answered(mut self) {
+        self.out.send_messages(&mut |_| ());
         let _ = self.reply.send(Ok(self.out));
     }
 

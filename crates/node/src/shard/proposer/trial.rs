@@ -51,6 +51,8 @@ impl Proposer {
         if taken.is_empty() {
             return None;
         }
+        // Scripts that change nothing get no entry, and the counters would be lost.
+        let eviction = self.eviction(true, false);
         let header = self.header_for(&mut taken);
         let is_leased = self.holds_lease();
         // A long trial and the chunks of a large one count against no client's time-out.
@@ -96,6 +98,7 @@ impl Proposer {
             let writes: usize = taken.iter().map(|submission| submission.batch.writes()).sum();
             parts.tick(TICK_LIMIT.max(TICK_PER_WRITE * writes as u64));
         }
+        eviction.add_to(&mut parts);
         self.replica.after_trial().await;
         if is_large {
             stall.get_or_insert_with(|| self.replica.scripts.stall(&taken[0]));

@@ -1,17 +1,18 @@
 //! Applies entries and snapshots to a shard's state. On a leader, applying an entry also answers the batches that the
 //! entry was made of.
 
-use super::ShardState;
 use super::read::{read_between, refuse};
+use super::{ChangeListener, ShardState};
 use crate::data_dir::applying::Trail;
 use crate::shard::blocked::Waiter as Waits;
 use crate::shard::blocked::Wakeups;
+use crate::shard::memory::Size;
 use crate::shard::proposer::submission::Submission;
 use crate::shard::stopwatch::Stopwatch;
 use bytes::Bytes;
 use kvorum_cluster::{ApplyObserver, Loading, Refusal, ShardMachine, ShardSnapshot};
 use kvorum_keyspace::command::blocking;
-use kvorum_keyspace::{Clients, Command, Decoded, Garbage, NullSink, Purpose, Sink, slot_of};
+use kvorum_keyspace::{Clients, Command, Decoded, Effect, Garbage, NullSink, Purpose, Sink, slot_of};
 use kvorum_raft::{Committed, Fatal, Image, Local, Machine, block_in_place};
 use parking_lot::Mutex;
 use std::io;
@@ -187,7 +188,8 @@ impl ShardState {
         if let Some(change_listener) = change_listener
             && !effects.is_empty()
         {
-            change_listener.notify(effects);
+            let senders = submissions.as_deref_mut().filter(|_| verdict == Verdict::Equal);
+            notify(&**change_listener, &effects, senders.unwrap_or_default());
         }
         match (verdict, pending) {
             (Verdict::Skipped, Some(pending)) => pending.skip(submissions),
@@ -214,7 +216,7 @@ impl ShardState {
         self.next_deadline_ms.store(after.next_deadline_ms, Ordering::Relaxed);
         self.level.store(after.level, Ordering::Relaxed);
         self.term.store(after.term, Ordering::Relaxed);
-        self.used_bytes.store(after.used_bytes, Ordering::Relaxed);
+        self.memory.record(after.size);
         self.applied_clock_ms.store(after.clock_ms, Ordering::SeqCst);
         self.assembling_bytes.store(after.assembling_bytes, Ordering::Relaxed);
         if after.configured && !self.is_configured() {
@@ -231,19 +233,36 @@ impl ShardState {
     }
 }
 
+/// Tells the changes of an entry. The messages that its batches have published are sent at their places between them.
+fn notify(listener: &dyn ChangeListener, effects: &[Effect], submissions: &mut [Submission]) {
+    let mut told = 0;
+    let mut notify_up_to = |end: usize| {
+        let end = end.clamp(told, effects.len());
+        if end > told {
+            listener.notify(&effects[told..end]);
+        }
+        told = end;
+    };
+    submissions.iter_mut().for_each(|submission| submission.out.send_messages(&mut notify_up_to));
+    notify_up_to(effects.len());
+}
+
 /// Frees removed data on a thread for which no client waits.
 fn free(garbage: Garbage) {
     match Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
-            runtime.spawn_blocking(|| {
-                let began = Instant::now();
-                drop(garbage);
-                if began.elapsed() > LONG_FREEING {
-                    kvorum_allocator::release();
-                }
-            });
+            runtime.spawn_blocking(|| drop_and_release(garbage));
         }
         _ => drop(garbage),
+    }
+}
+
+/// Drops data, and returns their memory to the system if they were large.
+fn drop_and_release<T>(data: T) {
+    let began = Instant::now();
+    drop(data);
+    if began.elapsed() > LONG_FREEING {
+        kvorum_allocator::release();
     }
 }
 
@@ -253,7 +272,7 @@ struct After {
     level: u16,
     clock_ms: u64,
     next_deadline_ms: u64,
-    used_bytes: u64,
+    size: Size,
     configured: bool,
     assembling_bytes: u64,
 }
@@ -265,7 +284,7 @@ impl After {
             level: machine.level(),
             clock_ms: machine.clock_ms(),
             next_deadline_ms: machine.next_deadline().unwrap_or(u64::MAX),
-            used_bytes: machine.keyspace().used_memory(),
+            size: Size::of(machine.keyspace()),
             configured: machine.configured().is_some(),
             assembling_bytes: machine.assembling_bytes(),
         }
@@ -277,7 +296,10 @@ pub(crate) struct Frozen(pub(crate) ShardSnapshot);
 
 impl Image for Frozen {
     fn write(self: Box<Self>, out: &mut dyn io::Write) -> io::Result<()> {
-        self.0.write(out)
+        let written = self.0.write(out);
+        // This frees the old copy of all data that have changed meanwhile.
+        drop_and_release(self);
+        written
     }
 }
 
@@ -424,7 +446,10 @@ impl ApplyObserver for Replies<'_, '_> {
         self.watch.restart();
         let Some(Submission { out, drafts, .. }) = self.submissions.get_mut(self.batch) else { return };
         match drafts.pop_front().filter(|draft| draft.changes == after.keyspace().changes()) {
-            Some(draft) => out.append_draft(draft.out),
+            Some(draft) => {
+                out.append_draft(draft.out);
+                out.place_messages(after.keyspace().effects());
+            }
             None => self.verdict = Verdict::Different,
         }
     }

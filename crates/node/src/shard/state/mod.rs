@@ -15,6 +15,7 @@ use crate::platform::{Observer, Platform};
 use crate::shard::blocked::BlockedClients;
 use crate::shard::clock::LogClock;
 use crate::shard::lock::StateLock;
+use crate::shard::memory::{Memory, Occupancy};
 #[cfg(feature = "bugs")]
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::Scripts;
@@ -30,7 +31,7 @@ pub trait ChangeListener: Send + Sync {
     fn is_there(&self) -> bool;
 
     /// These changes are visible now.
-    fn notify(&self, effects: Vec<Effect>);
+    fn notify(&self, effects: &[Effect]);
 
     /// This leader has lost its lease, another leader begins, or the data come from another server. Changes may have been missed.
     fn lost(&self);
@@ -53,10 +54,7 @@ pub(crate) struct ShardState {
     next_deadline_ms: AtomicU64,
     /// Copy of the machine's feature level.
     level: AtomicU16,
-    /// Copy of the memory that the data take.
-    used_bytes: AtomicU64,
-    /// The [ceiling](Budget::ceiling) and the [room](Budget::room) for the entries that this replica proposes.
-    memory: (AtomicU64, AtomicU64),
+    pub(crate) memory: Memory,
     /// Copy of the machine's term.
     term: AtomicU64,
     /// Bytes of a large write of which some chunks have arrived.
@@ -107,8 +105,7 @@ impl ShardState {
             applied_clock_ms: AtomicU64::new(0),
             next_deadline_ms: AtomicU64::new(u64::MAX),
             level: AtomicU16::new(BASE_LEVEL),
-            used_bytes: AtomicU64::new(0),
-            memory: (AtomicU64::new(u64::MAX), AtomicU64::new(u64::MAX)),
+            memory: Memory::new(),
             term: AtomicU64::new(0),
             assembling_bytes: AtomicU64::new(0),
             clock_waiters: AtomicU64::new(0),
@@ -150,7 +147,7 @@ impl ShardState {
                 effects.push(Effect { db: item.db, event: "set", key: key.to_vec(), author: 0 });
             });
         }
-        change_listener.notify(effects);
+        change_listener.notify(&effects);
     }
 
     /// Reads the state under its lock. `look` must be short. While a long write has the lock, other tasks run.
@@ -196,19 +193,18 @@ impl ShardState {
 
     /// Bytes that the data take.
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.used_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Sets what `server-memory` allows the shard.
-    pub(crate) fn limit_memory(&self, ceiling: u64, room: u64) {
-        self.memory.0.store(ceiling, Ordering::Relaxed);
-        self.memory.1.store(room, Ordering::Relaxed);
+        self.memory.bytes()
     }
 
     /// The budget of the next entry.
     pub(crate) fn budget(&self) -> Budget {
-        let (ceiling, room) = (self.memory.0.load(Ordering::Relaxed), self.memory.1.load(Ordering::Relaxed));
-        Budget { max_memory: self.views.max_memory(), ceiling, room }
+        // A limit that came together with a policy counts only when the shard has that, too.
+        let awaits_policy = self.views.evicts() && !self.memory.evicts();
+        self.memory.budget(if awaits_policy { u64::MAX } else { self.views.max_memory() })
+    }
+
+    pub(crate) fn occupancy(&self) -> Occupancy {
+        self.memory.occupancy(self.views.max_memory())
     }
 
     /// The term of the last entry that this replica has applied.

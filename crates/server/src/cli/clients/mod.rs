@@ -5,6 +5,7 @@
 
 mod report;
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use self::report::{Node, Report, ReportLimits};
+use super::access::{ClientAccess, ClientArgs};
 use super::resp::{Reply, RespClient};
 use kvorum_cluster::Address;
 
@@ -22,9 +24,6 @@ pub(crate) struct Args {
     /// Nodes to ask, by host and client port; the other nodes of their cluster are found and asked, too
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:7100")]
     connect: Vec<String>,
-    /// The password of the nodes [default: KVORUM_REQUIREPASS or REDISCLI_AUTH in the environment]
-    #[arg(long, value_name = "PASSWORD")]
-    pass: Option<String>,
     /// Ask the named nodes only
     #[arg(long)]
     only: bool,
@@ -37,17 +36,15 @@ pub(crate) struct Args {
     /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    credentials: ClientArgs,
 }
 
 /// Asks all nodes and prints the report. Fails when a node did not answer.
 pub(crate) fn run(args: &Args) -> Result<()> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
-    let password = args.pass.clone().or_else(|| {
-        ["KVORUM_REQUIREPASS", "REDISCLI_AUTH"].into_iter().find_map(|name| std::env::var(name).ok())
-    });
-    let report =
-        runtime.block_on(ask_all(args, password.as_deref().filter(|password| !password.is_empty())))?;
+    let report = runtime.block_on(ask_all(args, &args.credentials.load()?))?;
     let text = if args.json { serde_json::to_string_pretty(&report)? + "\n" } else { report.text() };
     std::io::stdout().write_all(text.as_bytes()).context("writing to standard output")?;
     match report.silent() {
@@ -56,25 +53,36 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     }
 }
 
-async fn ask_all(args: &Args, password: Option<&str>) -> Result<Report> {
+async fn ask_all(args: &Args, access: &ClientAccess) -> Result<Report> {
     let time_limit = Duration::from_millis(args.timeout_ms);
     let addresses =
-        if args.only { args.connect.clone() } else { members(&args.connect, password, time_limit).await? };
+        if args.only { args.connect.clone() } else { members(&args.connect, access, time_limit).await? };
     let measure = Duration::from_millis(args.measure_ms);
-    let asked = addresses.iter().map(|address| async move {
-        let answer = ask(address, password, measure, time_limit).await;
-        (address.clone(), answer.map_err(|error| format!("{error:#}")))
-    });
-    Ok(Report::new(join_all(asked).await))
+    let asked = addresses
+        .iter()
+        .map(|address| async move { (address.clone(), ask(address, access, measure, time_limit).await) });
+    let (mut nodes, mut sentinels) = (Vec::new(), BTreeMap::new());
+    for (address, answer) in join_all(asked).await {
+        let answer = answer.map(|(node, list)| {
+            // All ports of a server show the same Sentinel port.
+            if let (Some((port, sentinel)), Ok(own)) = (node.sentinel(&list), address.parse::<Address>()) {
+                sentinels.insert(String::from(Address::new(own.host(), port)), Ok(sentinel));
+            }
+            node
+        });
+        nodes.push((address, answer.map_err(|error| format!("{error:#}"))));
+    }
+    nodes.extend(sentinels);
+    Ok(Report::new(nodes))
 }
 
 /// Returns the addresses of all nodes of the clusters that the named nodes belong to.
-async fn members(named: &[String], password: Option<&str>, time_limit: Duration) -> Result<Vec<String>> {
+async fn members(named: &[String], access: &ClientAccess, time_limit: Duration) -> Result<Vec<String>> {
     let mut addresses: Vec<String> = Vec::new();
     let mut last = None;
     for address in named {
         let asked = timeout(time_limit, async {
-            RespClient::connect(address, password).await?.ask(&["CLUSTER", "NODES"]).await
+            RespClient::connect(address, access).await?.ask(&["CLUSTER", "NODES"]).await
         });
         let named: Address = address.parse()?;
         let found = match asked.await {
@@ -112,9 +120,15 @@ async fn members(named: &[String], password: Option<&str>, time_limit: Duration)
     }
 }
 
-async fn ask(address: &str, password: Option<&str>, measure: Duration, time_limit: Duration) -> Result<Node> {
+/// Returns the node, and the list of the clients of its server's Sentinel port.
+async fn ask(
+    address: &str,
+    access: &ClientAccess,
+    measure: Duration,
+    time_limit: Duration,
+) -> Result<(Node, String)> {
     let late = || format!("no answer within {time_limit:?}");
-    let connected = timeout(time_limit, RespClient::connect(address, password));
+    let connected = timeout(time_limit, RespClient::connect(address, access));
     let mut client = connected.await.with_context(late)??;
     let limits = ["CONFIG", "GET", "maxclients", "maxclients-per-name", "maxclients-per-address"];
     let limits = match timeout(time_limit, client.ask(&limits)).await.with_context(late)?? {
@@ -127,5 +141,9 @@ async fn ask(address: &str, password: Option<&str>, measure: Duration, time_limi
     tokio::time::sleep(measure).await;
     let now = timeout(time_limit, client.text(&list)).await.with_context(late)??;
     let me = timeout(time_limit, client.text(&["CLIENT", "ID"])).await.with_context(late)??;
-    Ok(Node::new(limits, &before, &now, start.elapsed(), me.parse().unwrap_or(0)))
+    let node = Node::new(limits, &before, &now, start.elapsed(), me.parse().unwrap_or(0));
+    // Redis answers with an error.
+    let sentinel =
+        timeout(time_limit, client.text(&["CLIENT", "LIST", "TYPE", "SENTINEL"])).await.with_context(late)?;
+    Ok((node, sentinel.unwrap_or_default()))
 }

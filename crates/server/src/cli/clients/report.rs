@@ -1,11 +1,6 @@
 //! What the lists of clients say: groups by library, name and address, and what looks wrong.
 //!
 //! Pure: lines of CLIENT LIST in, a report out.
-//!
-//! What counts as a likely leak: many connections of one group on one node that are *abandoned* (silent for at least half of
-//! their lives, or never used but for the handshake), that are nearly all of the group, and that either keep coming (the
-//! newest is much younger than the oldest) or are a large part of what the node can take. A pool that was filled once and
-//! sleeps has connections of one age, and is none.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,12 +10,9 @@ use serde::Serialize;
 
 use super::super::cluster::columns;
 use super::super::resp::Reply;
+use kvorum::{Activity, Suspect};
 use kvorum_cluster::Address;
 
-/// Fewer abandoned connections than this are nobody's leak.
-const LEAST_LEAK: usize = 20;
-/// Commands of a handshake.
-const HANDSHAKE_COMMANDS: u64 = 8;
 /// A client with more unread bytes than this is said not to read.
 const UNREAD_BYTES: u64 = 1_000_000;
 
@@ -87,6 +79,8 @@ struct Connection {
     commands: Option<u64>,
     /// In a second, while it was measured.
     rate: Option<f64>,
+    /// As far as the server tells it.
+    activity: Option<Activity>,
 }
 
 impl Connection {
@@ -113,13 +107,14 @@ impl Connection {
             unread_bytes: number("omem").unwrap_or(0) + number("obl").unwrap_or(0),
             commands: number("tot-cmds"),
             rate: None,
+            activity: text("activity").parse().ok(),
         })
     }
 
-    /// Whether nobody seems to use it.
-    fn is_abandoned(&self) -> bool {
-        self.commands.is_some_and(|commands| commands <= HANDSHAKE_COMMANDS)
-            || self.age_s > 0 && 2 * self.idle_s >= self.age_s
+    /// Without the server's word, keep-alives look like use.
+    fn activity(&self) -> Activity {
+        let [age, idle] = [self.age_s, self.idle_s].map(Duration::from_secs);
+        self.activity.unwrap_or_else(|| Activity::of(self.commands.unwrap_or(u64::MAX), age, idle))
     }
 }
 
@@ -128,6 +123,7 @@ impl Connection {
 pub(super) struct Node {
     limits: ReportLimits,
     connections: Vec<Connection>,
+    is_sentinel: bool,
 }
 
 impl Node {
@@ -149,7 +145,15 @@ impl Node {
                 connection
             })
             .collect();
-        Node { limits, connections }
+        Node { limits, connections, is_sentinel: false }
+    }
+
+    /// The Sentinel port of this node's server, from the list of its clients: its number, and the port. `None` without clients.
+    pub(super) fn sentinel(&self, list: &str) -> Option<(u16, Node)> {
+        let local = list.split(' ').find_map(|field| field.strip_prefix("laddr="))?;
+        let connections = list.lines().filter_map(Connection::parse).collect();
+        let node = Node { limits: self.limits.clone(), connections, is_sentinel: true };
+        Some((local.rsplit_once(':')?.1.parse().ok()?, node))
     }
 }
 
@@ -188,6 +192,8 @@ struct Group {
     unread_bytes: u64,
     /// `None` when the nodes do not count commands.
     commands_per_second: Option<f64>,
+    #[serde(skip)]
+    suspect: Suspect,
 }
 
 /// Something that looks wrong.
@@ -219,32 +225,33 @@ impl Group {
         let mut idle: Vec<u64> = connections.iter().map(|connection| connection.idle_s).collect();
         idle.sort_unstable();
         let ages = || connections.iter().map(|connection| connection.age_s);
+        let mut suspect = Suspect::default();
+        connections.iter().for_each(|one| suspect.add(one.activity(), Duration::from_secs(one.age_s)));
         Group {
+            suspect,
             library: library.to_owned(),
             name: name.to_owned(),
             address: address.to_owned(),
             connections: connections.len(),
-            abandoned: connections.iter().filter(|connection| connection.is_abandoned()).count(),
+            abandoned: connections
+                .iter()
+                .filter(|connection| connection.activity() == Activity::Unused)
+                .count(),
             oldest_s: ages().max().unwrap_or(0),
             newest_s: ages().min().unwrap_or(0),
             idle_most_s: idle.last().copied().unwrap_or(0),
             idle_median_s: idle.get(idle.len() / 2).copied().unwrap_or(0),
             memory_bytes: connections.iter().map(|connection| connection.memory_bytes).sum(),
             unread_bytes: connections.iter().map(|connection| connection.unread_bytes).sum(),
-            commands_per_second: connections.iter().map(|connection| connection.rate).sum(),
+            commands_per_second: connections
+                .iter()
+                .filter_map(|connection| connection.rate)
+                .reduce(|a, b| a + b),
         }
     }
 
     fn who(&self) -> String {
         who(&self.name, &self.address, &self.library)
-    }
-
-    /// Whether these connections of one node look like a leak.
-    fn leaks(&self, maxclients: Option<u64>) -> bool {
-        let many = self.abandoned >= LEAST_LEAK && self.abandoned * 10 >= self.connections * 8;
-        let keep_coming = self.oldest_s >= 60 && self.newest_s * 4 <= self.oldest_s;
-        let large = maxclients.is_some_and(|most| self.connections as u64 * 5 >= most);
-        many && (keep_coming || large)
     }
 }
 
@@ -262,9 +269,10 @@ impl Report {
         for (address, answer) in answers {
             let (node, error) = match answer {
                 Ok(node) => (node, None),
-                Err(error) => {
-                    (Node { limits: ReportLimits::default(), connections: Vec::new() }, Some(error))
-                }
+                Err(error) => (
+                    Node { limits: ReportLimits::default(), connections: Vec::new(), is_sentinel: false },
+                    Some(error),
+                ),
             };
             report.findings.extend(findings(&address, &node));
             report.nodes.push(NodeRow {
@@ -352,7 +360,7 @@ fn findings(address: &str, node: &Node) -> Vec<Finding> {
     let groups: Vec<Group> =
         grouped(&node.connections).into_iter().map(|(key, group)| Group::new(key, &group)).collect();
     let mut found = Vec::new();
-    for group in groups.iter().filter(|group| group.leaks(node.limits.maxclients)) {
+    for group in groups.iter().filter(|group| group.suspect.leaks(node.limits.maxclients, node.is_sentinel)) {
         let text = format!(
             "likely leak: {} has {} connections and does not use {} of them; the oldest is {} old, the newest {}",
             group.who(),

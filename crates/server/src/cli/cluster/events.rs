@@ -1,7 +1,9 @@
 //! `kvorum cluster events`: shows the failover timeline of a server, as a table or as JSON.
 
 use anyhow::{Context, Result};
-use kvorum_node::{AdminClient, TimelineEvent};
+use kvorum_node::TimelineEvent;
+
+use crate::cli::access::Admin;
 
 use super::columns;
 
@@ -17,8 +19,8 @@ pub(crate) struct Args {
 }
 
 /// Returns the text to print.
-pub(crate) async fn report(args: &Args) -> Result<String> {
-    let events = AdminClient::connect(&args.server).await?.failover_events().await?;
+pub(crate) async fn report(admin: &Admin, args: &Args) -> Result<String> {
+    let events = admin.connect(&args.server).await?.failover_events().await?;
     if args.json {
         return Ok(serde_json::to_string_pretty(&events).context("writing JSON")? + "\n");
     }

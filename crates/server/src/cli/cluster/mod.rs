@@ -4,23 +4,30 @@
 //! [`Overview`] as JSON, so the field names must not change: scripts use them.
 
 pub(crate) mod events;
+mod health;
 mod recover;
 pub(crate) mod upgrade;
 
 use std::fmt::Write as _;
 use std::io::Write as _;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_cluster::{
     Address, Durability, Mode, ParseAddressError, ReplicaId, ServerId, ServerState, ShardId,
 };
-use kvorum_node::{AdminClient, Build, ClusterStatus, CreateCluster, Created, ShardStatus};
+use kvorum_node::{Build, ClusterStatus, CreateCluster, Created, ShardStatus};
 use serde::Serialize;
 
+use super::access::Admin;
+pub(crate) use health::Health;
 use kvorum::MAX_SHARDS;
 
 /// Replicas of a shard, if there are enough servers.
 const DEFAULT_REPLICAS: u16 = 3;
+
+/// An election ends within this time, and the other servers learn of its winner.
+const NAMING_TIME: Duration = Duration::from_secs(3);
 
 /// The subcommands of `kvorum cluster`.
 #[derive(Debug, clap::Subcommand)]
@@ -39,13 +46,15 @@ pub(crate) enum Command {
     /// Remove a server that is gone for good, and replace its replicas on other servers
     Remove(RemoveArgs),
     /// Spread replicas and preferred leaders evenly over the servers
-    Rebalance(RebalanceArgs),
+    Rebalance(ServerArgs),
     /// Set the number of replicas of each shard
     Replicas(ReplicasArgs),
     /// Set the preferred leader of a shard, which leads it whenever all is well
     Prefer(HandoverArgs),
     /// Show the version of each server, or finish an upgrade when all run the new one
     Upgrade(upgrade::Args),
+    /// Require TLS between the servers, when all of them run with the cluster's secret
+    Secure(ServerArgs),
     /// Show the failover timeline of a server: which leaders were lost, which replicas took over, when and why
     Events(events::Args),
     /// Open replicas whose logs may have lost their end, when too few other replicas are left to replace them
@@ -76,6 +85,9 @@ pub(crate) struct CreateArgs {
     /// If the servers form a cluster already, report it and do nothing
     #[arg(long)]
     if_needed: bool,
+    /// With --if-needed: make a cluster that exists already require TLS between its servers, as `kvorum cluster secure` does
+    #[arg(long, requires = "if_needed")]
+    secure: bool,
 }
 
 /// Arguments of `kvorum cluster status`.
@@ -142,9 +154,9 @@ pub(crate) struct RemoveArgs {
     id: u64,
 }
 
-/// Arguments of `kvorum cluster rebalance`.
+/// Arguments of `kvorum cluster rebalance` and `secure`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct RebalanceArgs {
+pub(crate) struct ServerArgs {
     /// A server of the cluster, by host and peer port
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     server: String,
@@ -211,6 +223,10 @@ pub(crate) struct Overview {
     pub(crate) level: u16,
     /// Says that an upgrade is under way or waits to be finished.
     pub(crate) upgrade: Option<String>,
+    /// `well`, `risk` or `bad`, as the exit code without `--json` tells it.
+    pub(crate) health: Health,
+    /// The problems, as in the console's JSON.
+    pub(crate) problems: Vec<serde_json::Value>,
 }
 
 /// A server of an [`Overview`].
@@ -233,6 +249,8 @@ pub(crate) struct ServerRow {
     pub(crate) disk_full: bool,
     /// The program that it runs, or ran last; `None` when that is not known.
     pub(crate) build: Option<Build>,
+    /// Its zone.
+    pub(crate) zone: Option<String>,
 }
 
 /// A shard of an [`Overview`].
@@ -268,7 +286,7 @@ pub(crate) struct ReplicaRow {
 }
 
 /// Runs a subcommand.
-pub(crate) fn run(command: Command) -> Result<()> {
+pub(crate) fn run(command: Command, admin: &Admin) -> Result<()> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
     match command {
@@ -281,11 +299,20 @@ pub(crate) fn run(command: Command) -> Result<()> {
                 mode: args.mode,
             };
             if args.if_needed
-                && let Some(Created { cluster_id, late }) = runtime.block_on(existing(&shape.servers))?
+                && let Some(Created { cluster_id, late }) =
+                    runtime.block_on(existing(admin, &shape.servers))?
             {
+                if args.secure {
+                    runtime.block_on(secure(admin, &shape.servers[0]))?;
+                }
                 return say(&format!("cluster {cluster_id} exists already{}\n", without(&late)));
             }
-            let Created { cluster_id, late } = runtime.block_on(create(&shape))?;
+            let Created { cluster_id, late } = runtime.block_on(create(admin, &shape))?;
+            if late.is_empty() {
+                runtime
+                    .block_on(health::await_service(admin, &shape.servers))
+                    .with_context(|| format!("cluster {cluster_id} is created, but does not serve yet"))?;
+            }
             say(&format!(
                 "cluster {cluster_id} created{}; see `kvorum cluster status --server {}`\n",
                 without(&late),
@@ -293,21 +320,23 @@ pub(crate) fn run(command: Command) -> Result<()> {
             ))
         }
         Command::Status(args) => {
-            let overview = runtime.block_on(overview(&args.server))?;
-            let text = if args.json {
-                serde_json::to_string_pretty(&overview).context("writing JSON")? + "\n"
-            } else {
-                table(&overview)
-            };
-            say(&text)
+            let status = runtime
+                .block_on(async { admin.connect(&args.server).await?.status_with_problems().await })?;
+            let overview = Overview::from(status);
+            if args.json {
+                // Programs read the health from its field, and released ones take any other exit code for a failure to ask.
+                return say(&(serde_json::to_string_pretty(&overview).context("writing JSON")? + "\n"));
+            }
+            say(&(table(&overview) + &health::report(&overview.problems)))?;
+            if overview.health == Health::Well { Ok(()) } else { Err(overview.health.into()) }
         }
         Command::Handover(args) => {
-            let leads = runtime.block_on(handover(&args))?;
+            let leads = runtime.block_on(handover(admin, &args))?;
             say(&format!("{leads} leads shard {}\n", args.shard))
         }
         Command::Join(args) => {
             let server = runtime.block_on(async {
-                AdminClient::connect(&args.server).await?.join(&args.new, !args.no_rebalance).await
+                admin.connect(&args.server).await?.join(&args.new, !args.no_rebalance).await
             })?;
             let share = if args.no_rebalance { "" } else { "; replicas move to it now" };
             say(&format!(
@@ -317,7 +346,7 @@ pub(crate) fn run(command: Command) -> Result<()> {
         }
         Command::Leave(args) => {
             runtime.block_on(async {
-                let mut client = AdminClient::connect(&args.server).await?;
+                let mut client = admin.connect(&args.server).await?;
                 client.leave(ServerId(args.id), args.fewer_replicas).await
             })?;
             say(&format!(
@@ -326,40 +355,40 @@ pub(crate) fn run(command: Command) -> Result<()> {
             ))
         }
         Command::Remove(args) => {
-            runtime.block_on(async {
-                AdminClient::connect(&args.server).await?.remove(ServerId(args.id)).await
-            })?;
-            say(&format!("server {} is given up; its replicas are made anew where there is room\n", args.id))
+            runtime.block_on(async { admin.connect(&args.server).await?.remove(ServerId(args.id)).await })?;
+            say(&format!("server {} is given up; its replicas are replaced where there is room\n", args.id))
         }
         Command::Rebalance(args) => {
-            runtime.block_on(async { AdminClient::connect(&args.server).await?.rebalance().await })?;
+            runtime.block_on(async { admin.connect(&args.server).await?.rebalance().await })?;
             say("replicas and preferred leaders are being spread\n")
         }
         Command::Replicas(args) => {
-            runtime.block_on(async {
-                AdminClient::connect(&args.server).await?.want_replicas(args.count).await
-            })?;
+            runtime.block_on(async { admin.connect(&args.server).await?.want_replicas(args.count).await })?;
             say(&match args.count {
                 0 => "each shard keeps the replicas that it has\n".to_owned(),
                 count => format!("each shard gets {count} replicas, as far as there are servers\n"),
             })
         }
         Command::Prefer(args) => {
-            let preferred = runtime.block_on(prefer(&args))?;
+            let preferred = runtime.block_on(prefer(admin, &args))?;
             say(&format!(
                 "{preferred} shall lead shard {}, and will when all has been well for a while\n",
                 args.shard
             ))
         }
-        Command::Upgrade(args) => say(&runtime.block_on(upgrade::run(&args))?),
-        Command::Events(args) => say(&runtime.block_on(events::report(&args))?),
+        Command::Secure(args) => {
+            runtime.block_on(secure(admin, &args.server))?;
+            say("all servers require TLS on their peer ports\n")
+        }
+        Command::Upgrade(args) => say(&runtime.block_on(upgrade::run(admin, &args))?),
+        Command::Events(args) => say(&runtime.block_on(events::report(admin, &args))?),
         Command::Recover(args) => say(&runtime.block_on(recover::run(&args))?),
         Command::TrustLog(args) => {
             let shard = match args.shard.as_str() {
                 "all" => None,
                 number => Some(ShardId(number.parse().with_context(|| format!("--shard {number:?}"))?)),
             };
-            let trusted = runtime.block_on(trust_log(&args.server, shard))?;
+            let trusted = runtime.block_on(trust_log(admin, &args.server, shard))?;
             for shard in trusted {
                 say(&format!("the log of shard {shard} on {} is trusted and opened\n", args.server))?;
             }
@@ -369,8 +398,8 @@ pub(crate) fn run(command: Command) -> Result<()> {
 }
 
 /// Transfers the leadership. Returns the address of the new leader.
-async fn handover(args: &HandoverArgs) -> Result<String> {
-    let overview = overview(&args.server).await?;
+async fn handover(admin: &Admin, args: &HandoverArgs) -> Result<String> {
+    let overview = overview_with_leader(admin, args, None).await?;
     let shard = overview.shards.iter().find(|shard| shard.id == args.shard);
     let shard = shard.with_context(|| format!("there is no shard {}", args.shard))?;
     let target = shard.transfer_target(args.to.as_deref())?;
@@ -381,24 +410,47 @@ async fn handover(args: &HandoverArgs) -> Result<String> {
     let hosts_leader =
         |row: &&ServerRow| Address::new(&row.host, row.base_port + shard.id).to_string() == leader;
     let server = overview.servers.iter().find(hosts_leader).context("the leader is on no known server")?;
-    AdminClient::connect(&server.peer).await?.transfer(ShardId(shard.id), ReplicaId(target.id)).await?;
+    admin.connect(&server.peer).await?.transfer(ShardId(shard.id), ReplicaId(target.id)).await?;
+    // The next command asks the same server. The transfer is done even if that server does not answer.
+    let _ = overview_with_leader(admin, args, Some(&target.addr)).await;
     Ok(target.addr.clone())
+}
+
+/// The overview once the server names a leader of the shard, or the wanted one. Returns the last one after [`NAMING_TIME`].
+async fn overview_with_leader(admin: &Admin, args: &HandoverArgs, wanted: Option<&str>) -> Result<Overview> {
+    let deadline = Instant::now() + NAMING_TIME;
+    loop {
+        let overview = overview(admin, &args.server).await?;
+        let is_named = overview.shards.iter().filter(|shard| shard.id == args.shard).all(|shard| {
+            shard.leader_addr().is_some_and(|leader| wanted.is_none_or(|wanted| wanted == leader))
+        });
+        if is_named || Instant::now() > deadline {
+            return Ok(overview);
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Sets the preferred leader. Returns its address.
-async fn prefer(args: &HandoverArgs) -> Result<String> {
-    let overview = overview(&args.server).await?;
+async fn prefer(admin: &Admin, args: &HandoverArgs) -> Result<String> {
+    let overview = overview(admin, &args.server).await?;
     let shard = overview.shards.iter().find(|shard| shard.id == args.shard);
     let shard = shard.with_context(|| format!("there is no shard {}", args.shard))?;
     let target = shard.transfer_target(args.to.as_deref())?;
-    AdminClient::connect(&args.server).await?.prefer(ShardId(shard.id), ReplicaId(target.id)).await?;
+    admin.connect(&args.server).await?.prefer(ShardId(shard.id), ReplicaId(target.id)).await?;
     Ok(target.addr.clone())
 }
 
-async fn trust_log(server: &str, shard: Option<ShardId>) -> Result<Vec<ShardId>> {
+async fn secure(admin: &Admin, server: &str) -> Result<()> {
+    // A connection without TLS would end before the answer.
+    admin.0.as_ref().context("name the cluster's secret with --cluster-secret-file")?.require();
+    Ok(admin.connect(server).await?.secure().await?)
+}
+
+async fn trust_log(admin: &Admin, server: &str, shard: Option<ShardId>) -> Result<Vec<ShardId>> {
     let who = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
     let by = who.unwrap_or_else(|_| "somebody unnamed".to_owned());
-    Ok(AdminClient::connect(server).await?.trust_log(shard, &by).await?)
+    Ok(admin.connect(server).await?.trust_log(shard, &by).await?)
 }
 
 impl Shape {
@@ -484,13 +536,16 @@ fn table(overview: &Overview) -> String {
             ServerState::Settling => format!("{up}, gets its share"),
             ServerState::Leaving => format!("{up}, leaves"),
             ServerState::LeavingWithFewer => format!("{up}, leaves with fewer replicas"),
-            ServerState::Away => format!("{up}, away: its replicas are made anew elsewhere"),
+            ServerState::Away => format!("{up}, away: its replicas are replaced elsewhere"),
             ServerState::Gone => format!("{up}, gone for good"),
         };
         let version = s.build.as_ref().map_or("-".to_owned(), Build::to_string);
-        [s.id.to_string(), Address::new(&s.host, s.base_port).into(), state, version].to_vec()
+        let zone = s.zone.clone().unwrap_or_else(|| "-".to_owned());
+        [s.id.to_string(), Address::new(&s.host, s.base_port).into(), state, version, zone].to_vec()
     });
-    columns(&mut text, &["server", "address", "state", "version"], rows.collect());
+    let has_zones = servers.iter().any(|server| server.zone.is_some());
+    let headings = ["server", "address", "state", "version", "zone"];
+    columns(&mut text, &headings[..4 + usize::from(has_zones)], rows.collect());
     text.push('\n');
     let number = |n: Option<u64>| n.map_or("-".to_owned(), |n| n.to_string());
     let mut rows = Vec::new();
@@ -549,16 +604,16 @@ fn say(text: &str) -> Result<()> {
 }
 
 /// Id of the cluster that the server at this peer address belongs to; `None` if it belongs to none.
-pub(crate) async fn cluster_of(peer: &str) -> Result<Option<String>> {
-    Ok(AdminClient::connect(peer).await?.describe().await?.cluster_id)
+pub(crate) async fn cluster_of(admin: &Admin, peer: &str) -> Result<Option<String>> {
+    Ok(admin.connect(peer).await?.describe().await?.cluster_id)
 }
 
 /// The cluster that these servers already form, with the servers that do not belong to it yet; `None` if there is no cluster.
-async fn existing(peers: &[String]) -> Result<Option<Created>> {
+async fn existing(admin: &Admin, peers: &[String]) -> Result<Option<Created>> {
     let mut found: Option<(&String, String)> = None;
     let mut late = Vec::new();
     for peer in peers {
-        match (cluster_of(peer).await?, &found) {
+        match (cluster_of(admin, peer).await?, &found) {
             (None, _) => late.push(peer.clone()),
             (Some(theirs), None) => found = Some((peer, theirs)),
             (Some(theirs), Some((other, cluster))) => ensure!(
@@ -579,7 +634,7 @@ fn without(late: &[String]) -> String {
 }
 
 /// Creates a cluster.
-pub(crate) async fn create(shape: &Shape) -> Result<Created> {
+pub(crate) async fn create(admin: &Admin, shape: &Shape) -> Result<Created> {
     shape.check()?;
     let servers = u16::try_from(shape.servers.len()).context("that many servers")?;
     let request = CreateCluster {
@@ -591,20 +646,20 @@ pub(crate) async fn create(shape: &Shape) -> Result<Created> {
         // As in Redis: one database in a cluster, sixteen in a single server.
         databases: if shape.mode == Mode::Cluster { 1 } else { 16 },
     };
-    Ok(AdminClient::connect(&shape.servers[0]).await?.create_cluster(&request).await?)
+    Ok(admin.connect(&shape.servers[0]).await?.create_cluster(&request).await?)
 }
 
 /// The state of the cluster, as the server at this peer address sees it.
-pub(crate) async fn overview(peer: &str) -> Result<Overview> {
-    let status = AdminClient::connect(peer).await?.status().await?;
+pub(crate) async fn overview(admin: &Admin, peer: &str) -> Result<Overview> {
+    let status = admin.connect(peer).await?.status().await?;
     Ok(Overview::from(status))
 }
 
 /// The state of the cluster, as the first of these servers that answers sees it.
-pub(crate) async fn first_overview(peers: &[String]) -> Result<Overview> {
+pub(crate) async fn first_overview(admin: &Admin, peers: &[String]) -> Result<Overview> {
     let mut last = None;
     for peer in peers {
-        match overview(peer).await {
+        match overview(admin, peer).await {
             Ok(overview) => return Ok(overview),
             Err(e) => last = Some(e),
         }
@@ -626,10 +681,17 @@ impl From<ClusterStatus> for Overview {
                 tenure: server.tenure,
                 disk_full: server.disk_full,
                 build: server.build,
+                zone: server.zone,
             })
             .collect();
-        let shards = status.shards.into_iter().map(|shard| shard_row(shard, &servers)).collect();
+        let shards: Vec<ShardRow> =
+            status.shards.into_iter().map(|shard| shard_row(shard, &servers)).collect();
         Overview {
+            health: status
+                .problems
+                .as_deref()
+                .map_or_else(|| Health::of_shards(&shards), Health::of_problems),
+            problems: status.problems.unwrap_or_default(),
             cluster_id: status.cluster_id,
             mode: status.mode.to_string(),
             durability: status.durability.to_string(),
@@ -714,6 +776,7 @@ mod tests {
             up,
             tenure: ServerState::Settled,
             disk_full: false,
+            zone: None,
             build: up.then(|| Build { version: "0.2.0".to_owned(), commit: "0a1b2c3".to_owned(), level: 2 }),
         };
         ClusterStatus {
@@ -737,6 +800,7 @@ mod tests {
             to_do: Vec::new(),
             level: 2,
             upgrade: None,
+            problems: None,
         }
     }
 

@@ -6,10 +6,11 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use kvorum_cluster::level::changes_between;
 use kvorum_cluster::{Address, FEATURE_LEVEL, VersionOf};
-use kvorum_node::{AdminClient, ClusterStatus};
+use kvorum_node::ClusterStatus;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::columns;
+use crate::cli::access::Admin;
 
 /// Time-out for the version of a server.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,11 +30,11 @@ pub(crate) struct Args {
 }
 
 /// Runs the command, and returns its output.
-pub(crate) async fn run(args: &Args) -> Result<String> {
+pub(crate) async fn run(admin: &Admin, args: &Args) -> Result<String> {
     if !args.finish {
-        return Ok(report(&status(&args.server).await?, &args.server));
+        return Ok(report(&status(admin, &args.server).await?, &args.server));
     }
-    Ok(match finish(&args.server).await? {
+    Ok(match finish(admin, &args.server).await? {
         (before, level) if before == level => format!("the cluster is at level {level} already\n"),
         (_, level) => {
             format!("the upgrade to {} is finished: the cluster is at level {level}\n", VersionOf(level))
@@ -42,15 +43,15 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
 }
 
 /// Raises the level of the cluster, and waits until each shard has it. Returns the levels before and after.
-pub(crate) async fn finish(server: &str) -> Result<(u16, u16)> {
-    let before = status(server).await?;
+pub(crate) async fn finish(admin: &Admin, server: &str) -> Result<(u16, u16)> {
+    let before = status(admin, server).await?;
     let mut builds = before.servers.iter().filter_map(|row| Some((row.id, row.build.as_ref()?)));
     let newest = newest_level(&before);
     // A server of Kvorum 0.1 would not understand the request.
     if let Some((id, build)) = builds.find(|(_, build)| build.level <= before.level && build.level < newest) {
         bail!("server {id} runs version {build}: start it with {} first", VersionOf(newest));
     }
-    let mut client = AdminClient::connect(server).await?;
+    let mut client = admin.connect(server).await?;
     if newest > before.level {
         client.finish_upgrade().await?;
     }
@@ -77,11 +78,11 @@ pub(crate) async fn finish(server: &str) -> Result<(u16, u16)> {
 }
 
 /// The status, with the versions that a server of Kvorum 0.1 leaves out.
-async fn status(server: &str) -> Result<ClusterStatus> {
-    let mut status = AdminClient::connect(server).await?.status().await?;
+async fn status(admin: &Admin, server: &str) -> Result<ClusterStatus> {
+    let mut status = admin.connect(server).await?.status().await?;
     let unknown = status.servers.iter_mut().filter(|row| row.up && row.build.is_none());
     let asking = unknown.map(async |row| {
-        let described = async { AdminClient::connect(&row.peer).await?.describe().await };
+        let described = async { admin.connect(&row.peer).await?.describe().await };
         row.build = timeout(DESCRIBE_TIMEOUT, described).await.ok().and_then(|found| Some(found.ok()?.build));
     });
     futures::future::join_all(asking).await;

@@ -23,7 +23,16 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Log lines that are shown of a server that failed.
 const LAST_LINES: usize = 5;
 /// Environment variables that are not passed on to the servers, because these settings differ between servers on one machine.
-const PER_SERVER: [&str; 4] = ["KVORUM_ANNOUNCE_HOST", "KVORUM_BIND", "KVORUM_BASE_PORT", "KVORUM_DIR"];
+const PER_SERVER: [&str; 8] = [
+    "KVORUM_ANNOUNCE_HOST",
+    "KVORUM_BIND",
+    "KVORUM_BASE_PORT",
+    "KVORUM_DIR",
+    "KVORUM_SEEDS",
+    "KVORUM_BOOTSTRAP",
+    "KVORUM_STANDALONE",
+    "NOTIFY_SOCKET",
+];
 
 /// A server process ended.
 #[derive(Debug)]

@@ -7,6 +7,7 @@
 mod children;
 pub(crate) mod plan;
 pub(crate) mod ports;
+mod tls;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -24,6 +25,8 @@ use tokio::time::{Instant, sleep, timeout};
 use self::children::{Children, Ended};
 use self::plan::{Plan, PlannedServer, Wishes};
 use self::ports::PortError;
+use self::tls::TlsFolder;
+use super::access::Admin;
 use super::cluster::upgrade;
 use super::cluster::{self, Overview};
 use super::migrate;
@@ -71,9 +74,17 @@ pub(crate) struct Args {
     /// Interface for clients: Redis Cluster (cluster), or one plain Redis with one shard (standalone) [default: cluster]
     #[arg(long, value_name = "cluster|standalone")]
     mode: Option<Mode>,
+    /// Require TLS of clients and between the servers, with a certificate and a secret in DIR/tls; later starts keep it
+    #[arg(long)]
+    tls: bool,
     /// Write the configurations and print the commands that start the servers, but start nothing
     #[arg(long)]
     prepare: bool,
+    /// Memory of each server: bytes such as 512mb, or a percentage of the machine [default: 75%]
+    #[arg(long, value_name = "BYTES|PERCENT")]
+    server_memory: Option<kvorum::ServerMemory>,
+    #[command(flatten)]
+    cluster: kvorum::ClusterValues,
 }
 
 /// Runs the playground until it is told to stop.
@@ -90,17 +101,24 @@ pub(crate) fn run(args: Args) -> Result<()> {
     let plan = Plan::settle(&dir, &wishes)?;
     let _lock = DirLock::take(&dir, "`kvorum dev`")?;
     let mut servers = plan.servers_in(&dir);
+    let memory = args.server_memory.map(|memory| format!("--server-memory={memory:?}"));
+    let tls = TlsFolder::of(&dir, args.tls);
+    let settings: Vec<String> =
+        args.cluster.flags().chain(memory).chain(tls.iter().flat_map(TlsFolder::flags)).collect();
+    servers.iter_mut().for_each(|server| server.settings.clone_from(&settings));
     let usual = (plan.mode == Mode::Standalone && !args.prepare).then_some(REDIS_PORT);
     choose_leader_ports(&mut servers, plan.mode, args.leader_port, usual)?;
     migrate::refuse_old_playground(&dir, &servers)?;
     if args.prepare {
         plan.write(&dir)?;
+        tls.iter().try_for_each(TlsFolder::write)?;
         let text = start_commands(&plan, &servers, &dir)?;
         return std::io::stdout().write_all(text.as_bytes()).context("writing to standard output");
     }
     // Check the ports first, because a plan that is refused must not be recorded for the next start.
     refuse_busy_ports(&servers)?;
     plan.write(&dir)?;
+    tls.iter().try_for_each(TlsFolder::write)?;
     // Only this thread, because the servers watch the thread that starts them.
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
@@ -164,10 +182,18 @@ async fn watch(
     dir: &Path,
     children: &mut Children,
 ) -> Result<std::convert::Infallible> {
+    let admin = &match TlsFolder::of(dir, false) {
+        Some(tls) => tls.admin()?,
+        // The user may have given the servers a secret.
+        None => Admin(
+            Config::load(Some(&servers[0].config), &|name| std::env::var(name).ok(), Source::default())?
+                .peer_tls()?,
+        ),
+    };
     let exists = Cell::new(plan.cluster_id.is_some());
     let mut up = false;
     let ended = RefCell::new(BTreeSet::new());
-    let coming_up = bring_up(plan, servers, dir, (&exists, &ended));
+    let coming_up = bring_up(admin, plan, servers, dir, (&exists, &ended));
     tokio::pin!(coming_up);
     loop {
         tokio::select! {
@@ -196,6 +222,7 @@ async fn watch(
 
 /// Waits for the servers, creates the cluster if there is none, and waits until every shard serves.
 async fn bring_up(
+    admin: &Admin,
     plan: &Plan,
     servers: &[PlannedServer],
     dir: &Path,
@@ -213,7 +240,7 @@ async fn bring_up(
         let mut virgin = Vec::new();
         let mut cluster_id = None;
         for peer in &peers {
-            match cluster::cluster_of(peer).await {
+            match cluster::cluster_of(admin, peer).await {
                 Ok(Some(id)) => cluster_id = Some(id),
                 Ok(None) => virgin.push(peer.clone()),
                 Err(e) => waiting_for(&format!("{e:#}")),
@@ -228,7 +255,7 @@ async fn bring_up(
                 mode: plan.mode,
             };
             // After an error, the servers finish the creation, or the next turn of this loop tries again.
-            match cluster::create(&shape).await {
+            match cluster::create(admin, &shape).await {
                 Ok(created) => cluster_id = Some(created.cluster_id),
                 Err(e) => waiting_for(&format!("creating the cluster: {e:#}")),
             }
@@ -243,7 +270,7 @@ async fn bring_up(
     }
     let mut complete_by = None;
     loop {
-        match ready(servers, &peers).await {
+        match ready(admin, servers, &peers).await {
             Ok(overview) => {
                 let runs = |server: &&PlannedServer| !ended.borrow().contains(&server.number);
                 let missing = servers.iter().filter(runs).find(|server| !overview.is_up(&server.peer_addr()));
@@ -253,7 +280,8 @@ async fn bring_up(
                         waiting_for(&format!("server {} is not in the cluster yet", server.number));
                     }
                     _ => {
-                        finish_upgrade(&overview).await;
+                        finish_upgrade(admin, &overview).await;
+                        secure(admin, &overview).await;
                         return Ok(overview);
                     }
                 }
@@ -265,19 +293,34 @@ async fn bring_up(
 }
 
 /// Finishes the upgrade of a playground that an earlier version made.
-async fn finish_upgrade(overview: &Overview) {
+async fn finish_upgrade(admin: &Admin, overview: &Overview) {
     let Some(server) = overview.servers.iter().find(|server| server.up && overview.upgrade.is_some()) else {
         return;
     };
-    match upgrade::finish(&server.peer).await {
+    match upgrade::finish(admin, &server.peer).await {
         Ok((_, level)) => say(format!("kvorum: the playground is upgraded to {}\n", VersionOf(level))),
         Err(e) => say(format!("kvorum: the upgrade of the playground is not finished: {e:#}\n")),
     }
 }
 
+/// Makes the servers require TLS of each other, also in a playground that began without it.
+async fn secure(admin: &Admin, overview: &Overview) {
+    let Some(server) = overview.servers.first().filter(|_| admin.0.is_some()) else { return };
+    if let Err(e) = async { admin.connect(&server.peer).await?.secure().await }.await {
+        say(format!("kvorum: the servers may still accept peers without TLS: {e}\n"));
+    }
+}
+
+/// The flag of `kvorum cluster` for a playground with TLS, with a blank in front.
+fn secret_flag(dir: &Path) -> String {
+    let flag =
+        |tls: TlsFolder| format!(" --cluster-secret-file {}", quoted(&tls.secret().display().to_string()));
+    TlsFolder::of(dir, false).map(flag).unwrap_or_default()
+}
+
 /// Returns the state of the cluster when every shard has a leader that answers clients; otherwise an error.
-async fn ready(servers: &[PlannedServer], peers: &[String]) -> Result<Overview> {
-    let overview = cluster::first_overview(peers).await?;
+async fn ready(admin: &Admin, servers: &[PlannedServer], peers: &[String]) -> Result<Overview> {
+    let overview = cluster::first_overview(admin, peers).await?;
     for shard in &overview.shards {
         let Some(leader) = shard.leader_addr() else { bail!("shard {} has no leader yet", shard.id) };
         answers(leader).await.with_context(|| format!("shard {} at {leader}", shard.id))?;
@@ -335,12 +378,15 @@ fn how_to_connect(
             .or_else(|| overview.shards.first()?.leader_addr()?.rsplit_once(':')?.1.parse().ok())
             .unwrap_or(*base_port),
     };
+    let authority = TlsFolder::of(dir, false).map(|tls| quoted(&tls.authority().display().to_string()));
+    let tls = authority.as_ref().map(|file| format!(" --tls --cacert {file}")).unwrap_or_default();
+    let (http, redis) = if authority.is_some() { ("https", "rediss") } else { ("http", "redis") };
     let cli = match mode {
-        Mode::Cluster => format!("redis-cli -c -p {port}"),
-        Mode::Standalone => format!("redis-cli -p {port}"),
+        Mode::Cluster => format!("redis-cli -c -p {port}{tls}"),
+        Mode::Standalone => format!("redis-cli -p {port}{tls}"),
     };
     let _ = writeln!(text, "\nKvorum {} is up.\n", kvorum::VERSION);
-    let _ = writeln!(text, "  console   http://{}/", running.http_addr());
+    let _ = writeln!(text, "  console   {http}://{}/", running.http_addr());
     let durability = match durability {
         Durability::None => "durability none".to_owned(),
         quorum => quorum.to_string(),
@@ -355,7 +401,16 @@ fn how_to_connect(
     if *mode == Mode::Cluster {
         let _ = writeln!(text, "  nodes     {cli} cluster nodes");
     }
-    let _ = writeln!(text, "  status    {} cluster status --server {}", program()?, running.peer_addr());
+    let _ = writeln!(
+        text,
+        "  status    {} cluster status --server {}{}",
+        program()?,
+        running.peer_addr(),
+        secret_flag(dir)
+    );
+    if let Some(file) = authority {
+        let _ = writeln!(text, "  tls       required; clients and browsers have to trust {file}");
+    }
     for shard in &overview.shards {
         let leader = shard.leader_addr().unwrap_or("nobody");
         let followers = shard.follower_addrs().join(" ");
@@ -366,7 +421,7 @@ fn how_to_connect(
         let _ = writeln!(text, "  missing   server {} is not in the cluster now: see status", server.number);
     }
     let http: Vec<String> =
-        servers.iter().map(|server| format!("http://{}/metrics", server.http_addr())).collect();
+        servers.iter().map(|server| format!("{http}://{}/metrics", server.http_addr())).collect();
     let _ = writeln!(text, "  metrics   {}", http.join(" "));
     let sentinels: Vec<String> = servers
         .iter()
@@ -376,7 +431,7 @@ fn how_to_connect(
         let _ = writeln!(text, "  sentinel  {}", sentinels.join(" "));
     }
     let url =
-        |server: &PlannedServer| Some(format!("redis://{}:{}", PlannedServer::HOST, server.leader_port?));
+        |server: &PlannedServer| Some(format!("{redis}://{}:{}", PlannedServer::HOST, server.leader_port?));
     let urls: Vec<String> = servers.iter().filter_map(url).collect();
     if !urls.is_empty() {
         let _ = writeln!(text, "  leader    {}", urls.join(" "));
@@ -400,11 +455,12 @@ fn start_commands(plan: &Plan, servers: &[PlannedServer], dir: &Path) -> Result<
     let _ = writeln!(text, "# Then, once, make a cluster of them:");
     let _ = writeln!(
         text,
-        "{program} cluster create --servers {} --shards {} --durability {} --mode {}",
+        "{program} cluster create --servers {} --shards {} --durability {} --mode {}{}",
         peers.join(","),
         plan.shards,
         plan.durability,
-        plan.mode
+        plan.mode,
+        secret_flag(dir)
     );
     Ok(text)
 }

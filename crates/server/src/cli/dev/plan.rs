@@ -200,6 +200,7 @@ impl Plan {
                 shards: self.shards,
                 sentinel_port: self.sentinel_port.filter(|port| *port > 0).map(|port| port + number - 1),
                 leader_port: None,
+                settings: Vec::new(),
                 config: dir.join(format!("server-{number}")).join("kvorum.toml"),
             })
             .collect()
@@ -218,6 +219,8 @@ pub(crate) struct PlannedServer {
     pub(crate) sentinel_port: Option<u16>,
     /// The leader port of this start, if its configuration names none.
     pub(crate) leader_port: Option<u16>,
+    /// Further flags of this start.
+    pub(crate) settings: Vec<String>,
     /// Its configuration file.
     pub(crate) config: PathBuf,
 }
@@ -249,13 +252,18 @@ impl PlannedServer {
     /// The flags of `kvorum server` beside its configuration. Another program may take the leader port before the server does.
     pub(crate) fn flags(&self) -> Vec<String> {
         let flags = |port| [format!("--leader-port={port}"), "--leader-port-optional=true".to_owned()];
-        self.leader_port.into_iter().flat_map(flags).collect()
+        self.leader_port.into_iter().flat_map(flags).chain(self.settings.iter().cloned()).collect()
     }
 
     /// The arguments that start it, for a shell.
     pub(crate) fn arguments(&self) -> String {
         let config = super::quoted(&self.config.display().to_string());
-        [vec![format!("server --config {config}")], self.flags()].concat().join(" ")
+        [
+            vec![format!("server --config {config}")],
+            self.flags().iter().map(|flag| super::quoted(flag)).collect(),
+        ]
+        .concat()
+        .join(" ")
     }
 
     /// Its client ports, one per shard.

@@ -4,25 +4,42 @@ use std::fmt;
 use std::io::{IsTerminal, stderr};
 
 use anyhow::{Result, anyhow};
+use tokio::sync::watch;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::prelude::*;
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
-use kvorum::{Config, LogFormat, log_filter};
+use kvorum::{Config, LogFormat, LogLevel};
+
+/// Changes the level of this process's log.
+pub(crate) struct Log(reload::Handle<EnvFilter, Registry>);
 
 /// Installs the log subscriber of this process, as `config` sets it.
-pub(crate) fn start(config: &Config) -> Result<()> {
-    let filter = log_filter(&config.log_level).map_err(|why| anyhow!("log-level: {why}"))?;
+pub(crate) fn start(config: &Config) -> Result<Log> {
+    let (filter, handle) = reload::Layer::new(config.log_level.filter());
     // When standard error is closed, log lines are lost. Reporting that error on standard error, too, would panic.
-    let lines =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).log_internal_errors(false);
-    let installed = match config.log_format {
+    let lines = tracing_subscriber::fmt::layer().with_writer(stderr).log_internal_errors(false);
+    let lines = match config.log_format {
         LogFormat::Human => {
             let colored = stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-            lines.with_ansi(colored).with_target(false).compact().fmt_fields(OneLine).try_init()
+            lines.with_ansi(colored).with_target(false).compact().fmt_fields(OneLine).boxed()
         }
-        LogFormat::Json => lines.json().flatten_event(true).try_init(),
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    installed.map_err(|e| anyhow!("starting the log: {e}"))
+    Registry::default().with(filter).with(lines).try_init().map_err(|e| anyhow!("starting the log: {e}"))?;
+    Ok(Log(handle))
+}
+
+impl Log {
+    /// Takes over each change of the level.
+    pub(crate) async fn follow(self, mut levels: watch::Receiver<LogLevel>) {
+        while levels.changed().await.is_ok() {
+            let filter = levels.borrow_and_update().filter();
+            // It fails only when the subscriber is gone.
+            let _ = self.0.reload(filter);
+        }
+    }
 }
 
 /// Escapes control characters in fields, so that no text of a client begins a line of the log or controls a terminal.

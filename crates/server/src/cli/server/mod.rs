@@ -1,22 +1,23 @@
 //! `kvorum server`: runs one server in the foreground until it is told to stop.
 //!
 //! It reads the configuration, locks the data directory, and starts the node and the client listeners. On SIGTERM
-//! or SIGINT it transfers its leaderships, stops and exits with 0. If it cannot start, it prints one line on standard
-//! error and exits with 1. A server that no longer trusts its data directory starts again by itself, in the same process.
+//! or SIGINT it transfers its leaderships, stops and exits with 0. On SIGHUP it reads the configuration again.
+//! If it cannot start, it prints one line on standard error and exits with 1. A server that no longer trusts its data directory starts again by itself, in the same process.
 
 pub(crate) mod lock;
 mod logging;
+mod reload;
 pub(crate) mod signals;
+mod systemd;
 
 use std::fs::File;
 use std::io;
-use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use kvorum::{Config, Control, ServeError, Source};
+use kvorum::{Config, Control, LiveSettings, ServeError};
 use kvorum_cluster::BASE_LEVEL;
 use kvorum_node::{Failure, Node};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
@@ -26,7 +27,10 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use self::lock::DirLock;
+use self::logging::Log;
+use self::reload::Reloads;
 use self::signals::StopSignals;
+use super::config::Sources;
 use super::dev::ports::{self, PortError};
 
 /// How long a server that stops may take to finish with its clients, to transfer its leaderships and to close its log.
@@ -38,14 +42,11 @@ const TEST_VARIABLES: [&str; 2] = ["KVORUM_BOOT_ID", "KVORUM_CLOCK_OFFSET_MS"];
 /// Arguments of `kvorum server`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Configuration file (TOML)
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
     /// Stop when this process, which must be the parent, ends
     #[arg(long, value_name = "PID", hide = true)]
     exit_with_parent: Option<i32>,
     #[command(flatten)]
-    settings: Source,
+    sources: Sources,
 }
 
 /// Runs the server until it is told to stop.
@@ -55,19 +56,16 @@ pub(crate) fn run(args: Args) -> Result<()> {
     if let Some(parent) = args.exit_with_parent {
         exit_with_parent(parent)?;
     }
-    let env = |name: &str| std::env::var(name).ok();
-    let config = Config::load(args.config.as_deref(), &env, args.settings)?;
-    logging::start(&config)?;
-    for setting in config.without_effect() {
-        warn!(setting, "this setting has no effect; `threads` sets the number of threads");
-    }
+    let config = args.sources.load()?;
+    let log = logging::start(&config)?;
+    config.warnings.iter().for_each(|warning| warn!("{warning}"));
     // The program of the tests always runs with them.
     if !cfg!(feature = "simulation") {
-        for variable in TEST_VARIABLES.into_iter().filter(|name| env(name).is_some()) {
+        for variable in TEST_VARIABLES.into_iter().filter(|name| std::env::var_os(name).is_some()) {
             warn!(variable, "this variable is for tests, and can lose data or expire keys early; unset it");
         }
     }
-    match run_once(config, args.config)? {
+    match run_once(config, args.sources, log)? {
         Ended::Stopped => Ok(()),
         Ended::ToStartAgain => start_again(),
     }
@@ -91,11 +89,12 @@ fn start_again() -> Result<()> {
     Err(error).with_context(|| format!("starting {} again", program.display()))
 }
 
-fn run_once(config: Config, file: Option<PathBuf>) -> Result<Ended> {
+fn run_once(config: Config, sources: Sources, log: Log) -> Result<Ended> {
+    let settings = LiveSettings::new(config.clone(), sources.file())?;
     super::migrate::refuse_old_directory(&config.dir)?;
     overwrite_in_place(&config.dir);
     let _lock = DirLock::take(&config.dir, "server")?;
-    ports::check_free(SocketAddr::new(config.bind, config.peer_port()))?;
+    ports::check_free(config.peer())?;
     if let Some(http) = config.http() {
         ports::check_free(http)?;
     }
@@ -106,12 +105,15 @@ fn run_once(config: Config, file: Option<PathBuf>) -> Result<Ended> {
     // This thread only waits for signals. The node has its own threads.
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
-    runtime.block_on(serve(config, file))
+    runtime.spawn(log.follow(settings.log_level()));
+    runtime.block_on(serve(config, sources, settings))
 }
 
-async fn serve(config: Config, file: Option<PathBuf>) -> Result<Ended> {
+async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Result<Ended> {
     let mut stop = StopSignals::new()?;
+    let reloads = Reloads::new(sources)?;
     let mut of_node = config.node();
+    of_node.peer_tls = config.peer_tls()?;
     // For tests, which have no earlier version at hand.
     if let Some(level) =
         std::env::var("KVORUM_FEATURE_LEVEL").ok().and_then(|level| level.parse::<u16>().ok())
@@ -127,15 +129,20 @@ async fn serve(config: Config, file: Option<PathBuf>) -> Result<Ended> {
         dir = %config.dir.display(),
         "server started"
     );
-    if node.server().cluster_id.is_none() && node.describe().was.is_none() {
-        info!("this server belongs to no cluster yet; `kvorum cluster create` makes one");
-    }
     let (finish, finished) = oneshot::channel::<()>();
     let control = Control::default();
     let finished = async move {
         let _ = finished.await;
     };
-    let clients = node.runtime().spawn(kvorum::serve(node.clone(), config, file, control.clone(), finished));
+    let (listening, listens) = oneshot::channel();
+    let clients =
+        node.runtime().spawn(kvorum::serve(node.clone(), &settings, control.clone(), listening, finished));
+    let reloading = tokio::spawn(async move {
+        if listens.await.is_ok() {
+            systemd::ready();
+            reloads.run(settings).await;
+        }
+    });
     tokio::pin!(clients);
     let (failure, mut ended) = loop {
         let mut asked = false;
@@ -170,6 +177,13 @@ async fn serve(config: Config, file: Option<PathBuf>) -> Result<Ended> {
         info!("not stopping after all: SHUTDOWN ABORT");
     };
     control.commit(false);
+    reloading.abort();
+    let starts_again = failure
+        .as_ref()
+        .is_some_and(|failure| matches!(failure.downcast_ref(), Some(Failure::StartAgain(_))));
+    if !starts_again {
+        systemd::stopping();
+    }
     let stopped = async {
         drop(finish);
         if !std::mem::replace(&mut ended, true)
@@ -194,9 +208,7 @@ async fn serve(config: Config, file: Option<PathBuf>) -> Result<Ended> {
     }
     match failure {
         None => Ok(Ended::Stopped),
-        Some(failure) if !asked_twice && matches!(failure.downcast_ref(), Some(Failure::StartAgain(_))) => {
-            Ok(Ended::ToStartAgain)
-        }
+        Some(_) if starts_again && !asked_twice => Ok(Ended::ToStartAgain),
         Some(failure) => Err(failure),
     }
 }

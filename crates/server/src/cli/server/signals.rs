@@ -1,6 +1,4 @@
 //! The signals that ask a process to stop: SIGINT and SIGTERM.
-//!
-//! SIGHUP keeps its default: it ends a process whose terminal was closed, unless the process was started with `nohup`.
 
 use anyhow::{Context, Result};
 use tokio::signal::unix::{Signal, SignalKind, signal};

@@ -1,29 +1,29 @@
 //! One client's session, without IO: what the client has set on its connection, and what may run there.
 //!
-//! Contract: [`Session::on_request`] decides what to do with a request. If it is a command of this crate, [`Session::serve`] runs it. Commands
-//! that show the data or the cluster must run after everything before them has been answered ([`Action::Serve`]'s `in_order`).
-//!
-//! Left out: users (there is one, `default`).
+//! Contract: [`Session::on_request`] decides what to do with a request. If it is a command of this crate, [`Session::serve`] runs it. The
+//! caller keeps its [`Timing`].
 
 #[cfg(test)]
 mod tests;
 
+use crate::acl::{self, Context, Denial, Denied, Reason, login};
 use crate::client::Client;
 use crate::client::watches::Watches;
 use crate::command::{
-    self, Call, DEBUG_NOT_ALLOWED, Next, is_in_order, not_for_subscribers, refused_in_multi,
+    self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, Timing, not_for_subscribers, refused_in_multi,
 };
 use crate::port::{Port, PortContext};
 use crate::resp::{Protocol, RespSink};
+use crate::stats::clock;
 use kvorum_keyspace::command::Table;
-use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Run, Sink, unknown_command};
+use kvorum_keyspace::{Args, Command, Error, Flags, MAX_STRING_BYTES, Outcome, Run, Sink, unknown_command};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
-/// Such an EXEC ends the transaction, like any other that is refused.
-const EXEC_ARITY: Error =
-    Error::new("EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command");
 const WRONG_PASSWORD: Error = Error::new("WRONGPASS invalid username-password pair or user is disabled.");
+const USERS_UNKNOWN: Error = Error::new("LOADING This server does not know the users of its cluster yet");
 /// Redis treats monitors as a kind of replica.
 const MONITOR_ON_KEYSPACE: Error = Error::new("ERR Replica can't interact with the keyspace");
 
@@ -32,6 +32,10 @@ const MONITOR_ON_KEYSPACE: Error = Error::new("ERR Replica can't interact with t
 pub(crate) struct Session {
     /// Whether the client gave the password, or connected while none was required.
     pub(crate) authenticated: bool,
+    /// How long the connection has to pause before its next reply, because of failed logins.
+    pub(crate) penalty: Duration,
+    /// The current request is a transaction that writes. The replies to its other commands become part of its entry.
+    pub(crate) replies_are_logged: bool,
     pub(crate) replies: Replies,
     /// Whether the client has to be disconnected, because too many others have the name that it chose.
     refused: bool,
@@ -72,8 +76,8 @@ pub(crate) enum Action {
     Serve {
         /// The command, or its subcommand.
         command: &'static Command,
-        /// Whether everything before it must have been answered.
-        in_order: bool,
+        /// When it runs.
+        timing: Timing,
     },
     /// Keep it for EXEC.
     Queue(&'static Command),
@@ -92,7 +96,9 @@ impl Session {
     /// The session of a newly accepted connection.
     pub(crate) fn new(client: Arc<Client>, port: &Port) -> Session {
         Session {
-            authenticated: !port.settings.requirepass.is_set(),
+            authenticated: login::begin(&port.settings, &client),
+            penalty: Duration::ZERO,
+            replies_are_logged: false,
             replies: Replies::On,
             refused: false,
             muted: false,
@@ -114,6 +120,7 @@ impl Session {
 
     /// Begins a request, and determines whether the client wants its reply.
     pub(crate) fn begin(&mut self) {
+        self.replies_are_logged = false;
         self.muted = match self.replies {
             Replies::On => false,
             Replies::Off => true,
@@ -132,11 +139,11 @@ impl Session {
     /// Whether the client has to give the password before any other command. A client that connected while no password
     /// was required need not give one later, and no client needs one while none is required.
     pub(crate) fn lacks_password(&self, port: &Port) -> bool {
-        !self.authenticated && port.settings.requirepass.is_set()
+        !self.authenticated && port.settings.needs_login()
     }
 
     /// The first step of every request, on every kind of port: finds its command in the port's table, and checks its arguments and the
-    /// client's password. `args` is not empty. Fails with [`Action::Refuse`] or [`Action::Close`].
+    /// client's password and rights. `args` is not empty. Fails with [`Action::Refuse`] or [`Action::Close`].
     #[inline]
     pub(crate) fn admit(
         &self,
@@ -148,23 +155,58 @@ impl Session {
         if args[0].eq_ignore_ascii_case(b"post") || args[0].eq_ignore_ascii_case(b"host:") {
             return Err(Action::Close);
         }
-        let found = table.lookup(args[0]).ok_or_else(|| unknown_command(args));
-        let (top, command) = found
-            .and_then(|top| Ok((top, top.resolve(args)?)))
-            .map_err(|error| Action::Refuse { command: None, error })?;
+        let context = if self.multi.is_some() { Context::Queue } else { Context::Request };
+        let unknown = |error| Action::Refuse { command: None, error };
+        let top = table.lookup(args[0]).ok_or_else(|| unknown(unknown_command(args)))?;
+        let command = top.resolve(args).map_err(|error| {
+            // For Redis, DEBUG is one command, whose rights are checked before its first argument.
+            let is_one = top.shown_subcommands().is_empty() && args.len() > 1 && !self.lacks_password(port);
+            unknown(is_one.then(|| self.permit(top, args, context, port).err()).flatten().unwrap_or(error))
+        })?;
         let error = match command.check_arity(args) {
-            Err(_) if command.flags.has(Flags::RUNS_TRANSACTION) => EXEC_ARITY,
             Err(error) => error,
-            Ok(()) if self.lacks_password(port) && !command.flags.has(Flags::NO_AUTH) => NO_AUTH,
+            Ok(()) if self.lacks_password(port) && !command.flags.has(Flags::NO_AUTH) => {
+                if port.settings.users.are_unknown() { USERS_UNKNOWN } else { NO_AUTH }
+            }
             Ok(())
                 if top.flags.has(Flags::PROTECTED)
                     && !port.settings.start.enable_debug_command.allows(self.client.is_local()) =>
             {
                 DEBUG_NOT_ALLOWED
             }
-            Ok(()) => return Ok(command),
+            Ok(()) if context == Context::Queue && command.flags.has(Flags::NO_MULTI) => NOT_INSIDE_MULTI,
+            Ok(()) => match self.permit(top, args, context, port) {
+                Ok(()) => return Ok(command),
+                Err(error) => error,
+            },
         };
         Err(Action::Refuse { command: Some(command), error })
+    }
+
+    /// Checks that the client's user may run a request of this top-level command, and records it if not.
+    #[inline]
+    pub(crate) fn permit(
+        &self,
+        top: &'static Command,
+        args: Args<'_>,
+        context: Context,
+        port: &Port,
+    ) -> Outcome {
+        match self.client.if_restricted(|user| user.check(acl::named(top, args), args)) {
+            // As in Redis, SORT looks at its options when it runs.
+            Some(Err(Denial::Sort(_))) if context == Context::Queue => Ok(()),
+            None | Some(Ok(())) => Ok(()),
+            Some(Err(denial)) => {
+                let command = acl::named(top, args);
+                if let Some((reason, object)) = denial.object(command, args) {
+                    port.record_denial(
+                        Denied::new(reason, context, object, self.client.login().name()),
+                        Some(&self.client),
+                    );
+                }
+                Err(denial.error(command, context))
+            }
+        }
     }
 
     /// Decides what to do with a request on a data port. `args` is not empty.
@@ -182,6 +224,9 @@ impl Session {
         {
             return Action::Refuse { command: Some(command), error: not_for_subscribers(command) };
         }
+        if let Err(error) = check_offset(command, args, port.settings.proto_max_bulk_len.get().0) {
+            return Action::Refuse { command: Some(command), error };
+        }
         if self.multi.is_some() && !command.flags.has(Flags::RUNS_IN_MULTI) {
             return match refused_in_multi(command) {
                 Some(error) => Action::Refuse { command: Some(command), error },
@@ -191,11 +236,11 @@ impl Session {
         match command.run {
             Run::Read(_) | Run::Write(_) => Action::Run(command),
             Run::Server(_) | Run::Container => {
-                // EXEC needs the results of WATCH, and may run commands that need their order.
-                let is_exec = command.flags.has(Flags::RUNS_TRANSACTION);
-                let in_order =
-                    is_in_order(command) || is_exec && (!self.watches.is_empty() || self.queues_in_order());
-                Action::Serve { command, in_order }
+                let waits = command.flags.has(Flags::RUNS_TRANSACTION) && self.queues_in_order();
+                Action::Serve {
+                    command,
+                    timing: if waits { Timing::InOrder } else { command::timing(command, args) },
+                }
             }
         }
     }
@@ -203,7 +248,8 @@ impl Session {
     /// Whether a command that waits for EXEC must run after the replies to all earlier requests.
     fn queues_in_order(&self) -> bool {
         let queued = self.multi.iter().flat_map(|multi| &multi.commands);
-        queued.map(|(command, _)| command).any(|command| is_in_order(command))
+        let mut served = queued.filter(|(command, _)| !command.flags.has(Flags::PUBLISHES));
+        served.any(|(command, _)| command::timing(command, &[]) != Timing::AtOnce)
     }
 
     /// The command that decides whether a request has to wait: for EXEC, a write among the commands that it runs.
@@ -267,9 +313,19 @@ impl Session {
     }
 
     /// Logs in. A failed attempt does not log a client out.
-    pub(crate) fn log_in(&mut self, user: &[u8], password: &[u8], port: &Port) -> Outcome {
-        let admitted = port.settings.requirepass.admits(password);
-        if user != b"default" || !admitted {
+    pub(crate) fn log_in(&mut self, command: &[u8], user: &[u8], password: &[u8], port: &Port) -> Outcome {
+        let (settings, client) = (&port.settings, &self.client);
+        if settings.users.are_unknown() {
+            return Err(USERS_UNKNOWN);
+        }
+        // A transaction could try any number of passwords before the first pause.
+        if self.penalty >= login::LONGEST_PAUSE {
+            return Err(WRONG_PASSWORD);
+        }
+        if !login::log_in(settings, client, user, Some(password)) {
+            port.stats.denials[Reason::Auth as usize].fetch_add(1, Ordering::Relaxed);
+            self.penalty +=
+                login::fail(settings, (user, command), client.peer.ip(), client.describe(clock::now()));
             return Err(WRONG_PASSWORD);
         }
         self.authenticated = true;
@@ -281,7 +337,7 @@ impl Session {
         port.channels.leave(&self.client);
         port.tracking.stop(&self.client);
         self.client.feed.take();
-        self.authenticated = !port.settings.requirepass.is_set();
+        self.authenticated = login::begin(&port.settings, &self.client);
         self.replies = Replies::On;
         self.muted = false;
         self.multi = None;
@@ -297,13 +353,36 @@ impl Session {
     }
 
     pub(crate) fn set_name(&mut self, name: &[u8], port: &Port) -> Result<(), Error> {
-        let most = port.settings.maxclients.get();
-        let named = port.limits.rename(&port.settings.rules(), most, &self.client.name(), name);
+        let (rules, address) = (port.settings.rules(), self.client.peer.ip());
+        let named = port.limits.rename(&rules, port.capacity(), address, (&self.client.name(), name));
         if let Err(refusal) = named {
             self.refused = true;
             return Err(Error::new(refusal.text()));
         }
         self.client.update(|profile| profile.name = name.to_vec());
         Ok(())
+    }
+}
+
+/// Refuses a write beyond a lowered `proto-max-bulk-len`. The keyspace checks only the default, because the setting is one server's.
+#[inline]
+fn check_offset(command: &Command, args: Args<'_>, limit: u64) -> Outcome {
+    if limit >= MAX_STRING_BYTES as u64 {
+        return Ok(());
+    }
+    let offset =
+        || std::str::from_utf8(args[2]).ok()?.parse::<u64>().ok().filter(|offset| *offset <= u64::MAX / 2);
+    match command.flags {
+        flags
+            if flags.has(Flags::BYTE_OFFSET)
+                && !args[3].is_empty()
+                && offset().is_some_and(|at| at + args[3].len() as u64 > limit) =>
+        {
+            Err(Error::new("ERR string exceeds maximum allowed size (proto-max-bulk-len)"))
+        }
+        flags if flags.has(Flags::BIT_OFFSET) && offset().is_some_and(|bit| bit / 8 >= limit) => {
+            Err(Error::new("ERR bit offset is not an integer or out of range"))
+        }
+        _ => Ok(()),
     }
 }

@@ -127,7 +127,7 @@ fn stack_exchange_redis() {
         "{replication}"
     );
     let server = client.say("INFO server");
-    for field in ["redis_version:7.0.15", "redis_mode:cluster", "tcp_port:7000", "run_id:"] {
+    for field in ["redis_version:7.4.0", "redis_mode:cluster", "tcp_port:7000", "run_id:"] {
         assert!(server.contains(&format!("\r\n{field}")), "{field} in {server}");
     }
     let nodes = client.say("CLUSTER NODES");
@@ -232,7 +232,8 @@ const WRONG_PASSWORD: &str = "-WRONGPASS invalid username-password pair or user 
 /// Each reply is that of a Redis 7.0.15 with `requirepass secret`.
 #[test]
 fn a_client_without_the_password_gets_nowhere() {
-    let mut client = Conversation::standalone();
+    // Without a cluster, the password is this server's own.
+    let mut client = Conversation::with(None);
     client.expect(
         "CONFIG SET requirepass secret\nPING\nAUTH wrong\nPING",
         &format!("+OK\r\n+PONG\r\n{WRONG_PASSWORD}+PONG\r\n"),
@@ -275,7 +276,7 @@ fn a_client_without_the_password_gets_nowhere() {
 
 #[test]
 fn a_removed_password_is_not_required() {
-    let mut client = Conversation::standalone();
+    let mut client = Conversation::with(None);
     client.expect("CONFIG SET requirepass secret\nRESET\nPING", &format!("+OK\r\n+RESET\r\n{NO_AUTH}"));
     client.port.settings.requirepass.set(crate::Password::default());
     client.expect("PING", "+PONG\r\n");
@@ -396,7 +397,7 @@ fn errors_are_those_of_redis() {
         ("CLIENT KILL ID 999 SKIPME maybe", "ERR syntax error"),
         ("CLIENT KILL USER nobody", "ERR No such user 'nobody'"),
         ("CLIENT KILL TYPE foo", "ERR Unknown client type 'foo'"),
-        ("CLIENT KILL MAXAGE 100", "ERR syntax error"),
+        ("CLIENT KILL MINAGE 100", "ERR syntax error"),
         ("CLIENT PAUSE", "ERR wrong number of arguments for 'client|pause' command"),
         ("CLIENT PAUSE x", "ERR timeout is not an integer or out of range"),
         ("CLIENT PAUSE -1", "ERR timeout is negative"),
@@ -591,7 +592,13 @@ fn settings_are_shown_and_changed_as_in_redis() {
         ),
         ("CONFIG SET timeout abc databases 16", &failed("databases", "can't set immutable config")),
         ("CONFIG SET appendonly maybe", &failed("appendonly", "argument must be 'yes' or 'no'")),
-        ("CONFIG SET appendonly no", &failed("appendonly", "can't set immutable config")),
+        (
+            "CONFIG SET appendonly no",
+            &failed(
+                "appendonly",
+                "can't set immutable config: the durability is chosen when the cluster is created",
+            ),
+        ),
         ("CONFIG SET maxmemory abc", &failed("maxmemory", "argument must be a memory value")),
         (
             "CONFIG SET appendfsync foo",
@@ -674,13 +681,14 @@ fn saves_are_snapshots_one_at_a_time() {
     client.expect_errors(&[
         ("SAVE", running),
         ("BGSAVE", running),
-        ("BGREWRITEAOF", "ERR Background append only file rewriting already in progress"),
         ("BGSAVE now", "ERR syntax error"),
         ("BGSAVE SCHEDULE x", "ERR syntax error"),
     ]);
     client.expect("BGSAVE SCHEDULE", "+Background saving scheduled\r\n");
+    client.expect("BGREWRITEAOF", "+Background append only file rewriting scheduled\r\n");
     assert!(client.say("INFO persistence").contains("\r\nrdb_bgsave_in_progress:1\r\n"));
-    client.port.saves.end(None);
+    assert!(client.port.saves.end(None), "one more snapshot follows for both");
+    assert!(!client.port.saves.end(None));
     let info = client.say("INFO persistence");
     assert!(
         info.contains("\r\nrdb_bgsave_in_progress:0\r\n")
@@ -831,7 +839,7 @@ fn a_reload_takes_nothing_back() {
 fn memory_modules_and_other_small_things() {
     let mut client = Conversation::cluster();
     client.expect("MODULE LIST\nMEMORY PURGE", "*0\r\n+OK\r\n");
-    client.expect("LOLWUT VERSION 7", "$18\r\nRedis ver. 7.0.15\n\r\n");
+    client.expect("LOLWUT VERSION 7", "$17\r\nRedis ver. 7.4.0\n\r\n");
     assert!(client.say("MEMORY DOCTOR").contains("Hi Sam, this instance is empty"));
     assert!(client.say("MODULE LOAD x").starts_with("-ERR MODULE command not allowed."));
     let stats = client.say("HELLO 3\nMEMORY STATS");
@@ -920,7 +928,7 @@ fn info_says_how_long_keys_live_on_average() {
     client.replica.clone().unwrap().run(&batch, &mut BatchOutcome::default());
     let info = client.say("INFO keyspace");
     let (_, average) = info.split_once("db0:keys=3,expires=2,avg_ttl=").unwrap();
-    let average: u64 = average.trim_end().parse().unwrap();
+    let average: u64 = average.trim_end().strip_suffix(",subexpiry=0").unwrap().parse().unwrap();
     assert!((190_000..=200_000).contains(&average), "{info}");
 }
 

@@ -328,6 +328,17 @@ async fn a_soft_limit_may_be_exceeded_for_its_time() {
 }
 
 #[tokio::test]
+async fn a_lower_limit_of_strings_bounds_offsets() {
+    let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
+    let mut client = server.client().await;
+    client.send("CONFIG SET proto-max-bulk-len 1mb\r\nSETRANGE k 1048576 x\r\nSETBIT k 8388608 1\r\n").await;
+    client.expect("+OK\r\n-ERR string exceeds maximum allowed size (proto-max-bulk-len)\r\n").await;
+    client.expect("-ERR bit offset is not an integer or out of range\r\n").await;
+    client.send("SETRANGE k 1048575 x\r\nSETBIT k 8388607 1\r\n").await;
+    client.expect(":1048576\r\n:0\r\n").await;
+}
+
+#[tokio::test]
 async fn a_request_that_is_too_large_ends_its_connection() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let stats = &server.shared.port.stats;

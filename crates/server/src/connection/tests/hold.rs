@@ -220,6 +220,26 @@ async fn followers_pass_scripts_on_to_their_leader() {
 }
 
 #[tokio::test]
+async fn the_messages_of_a_client_of_a_former_leader_all_leave_from_here() {
+    let replica = Scripted::leading(Mode::Standalone);
+    let server = Server::start(Some(&replica)).await;
+    let (mut client, mut listener) = (server.client().await, server.client().await);
+    listener.send("SUBSCRIBE c\r\n").await;
+    listener.expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
+    let decide = replica.expect_later();
+    client.send("INCR n\r\nPUBLISH c 1\r\nINCR n\r\n").await;
+    until("the batch is submitted", || replica.expected() == 0).await;
+    replica.elect(0, 2, 2);
+    assert!(decide.send(Step::NotLeader).is_ok());
+    client.send("PUBLISH c 2\r\nINCR n\r\nPUBLISH c 3\r\n").await;
+    client.expect(":1\r\n:1\r\n:2\r\n:1\r\n:3\r\n:1\r\n").await;
+    for n in 1..=3 {
+        listener.expect(&format!("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n{n}\r\n")).await;
+    }
+    assert!(!replica.log().iter().any(|line| line.starts_with("PUBLISH")), "{:?}", replica.log());
+}
+
+#[tokio::test]
 async fn a_client_of_a_standalone_leader_is_served_by_the_next_one() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
@@ -230,7 +250,7 @@ async fn a_client_of_a_standalone_leader_is_served_by_the_next_one() {
     client.send("INCR bar\r\nGET bar\r\nPING\r\nINCRBY bar x\r\n").await;
     client.expect(":2\r\n$1\r\n2\r\n+PONG\r\n-ERR value is not an integer or out of range\r\n").await;
     let forwarded = replica.log().iter().filter(|line| *line == "forwarded to database 3").count();
-    assert!(forwarded >= 2, "{:?}", replica.log());
+    assert!(forwarded >= 1, "{:?}", replica.log());
 
     // The new leader does not lead at the first attempt, but does at the second.
     replica.expect([Step::NotLeader]);

@@ -192,7 +192,7 @@ async fn hello_switches_the_protocol_of_later_replies() {
     assert!(decide.send(Step::Run).is_ok());
     client
         .expect(
-            "$-1\r\n%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$6\r\n7.0.15\r\n$5\r\nproto\r\n:3\r\n\
+            "$-1\r\n%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n$5\r\nproto\r\n:3\r\n\
              $2\r\nid\r\n:1\r\n$4\r\nmode\r\n$7\r\ncluster\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n\
              *0\r\n_\r\n",
         )
@@ -301,8 +301,8 @@ async fn a_standalone_leader_takes_keys_of_all_slots() {
         )
         .await;
     replica.elect(0, 2, 2);
-    client.send("GET a\r\n").await;
-    client.expect("$1\r\n1\r\n").await;
+    client.send("GET a\r\nSELECT 0\r\nGET a\r\n").await;
+    client.expect("$-1\r\n+OK\r\n$1\r\n1\r\n").await;
     tokio::time::sleep(Duration::from_millis(1100)).await;
     let mut client = server.client().await;
     client.send("SELECT 0\r\nSET a 1\r\nGET a\r\n").await;
@@ -454,6 +454,7 @@ async fn a_refused_client_gets_the_reason_and_operators_still_get_in() {
     .await;
     // The last connections are reserved for operators.
     port.settings.maxclients_per_address.set(crate::Quota::None);
+    port.settings.maxclients_fair_reserve.set(crate::Quota::None);
     let mut all = Vec::new();
     while port.clients.len() < 198 {
         let mut client = stranger(&server, 4).await;
@@ -492,7 +493,9 @@ async fn a_refused_client_gets_the_reason_and_operators_still_get_in() {
     let read = operator.0.read(&mut info).await.unwrap();
     let info = String::from_utf8_lossy(&info[..read]).into_owned();
     assert!(
-        info.contains("clients_refused:maxclients=1,address=1,name=2,rate=0,address_rate=1,files=0\r\n"),
+        info.contains(
+            "clients_refused:maxclients=1,address=1,name=2,rate=0,address_rate=1,files=0,fair_reserve=0\r\n"
+        ),
         "{info}"
     );
 }

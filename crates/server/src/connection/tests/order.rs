@@ -51,6 +51,59 @@ async fn a_read_does_not_overtake_a_write_that_is_pending() {
     assert_eq!(replica.log(), ["SET bar 1", "GET bar"], "the read went behind the write");
 }
 
+/// The first batch stays pending, so a command that waited for it would not be in the same one.
+#[tokio::test]
+async fn commands_of_the_session_do_not_end_a_batch() {
+    for (requests, replies) in [
+        ("INCR a\r\nPUBLISH c x\r\n", ":N\r\n:0\r\n"),
+        ("INCR b\r\nWATCH a\r\nMULTI\r\nINCR a\r\nEXEC\r\n", ":N\r\n+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n:N\r\n"),
+        ("INCR a\r\nWATCH a\r\nUNWATCH\r\nPING\r\n", ":N\r\n+OK\r\n+OK\r\n+PONG\r\n"),
+        ("MULTI\r\nINCR a\r\nPUBLISH c x\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:N\r\n:0\r\n"),
+        ("SELECT 0\r\nINCR a\r\nSELECT 1\r\nINCR a\r\n", "+OK\r\n:N\r\n+OK\r\n:N\r\n"),
+    ] {
+        for first in [Step::Run, Step::NotLeader] {
+            let replica = Scripted::leading(Mode::Standalone);
+            let server = Server::start(Some(&replica)).await;
+            let decide = replica.expect_later();
+            // A second batch would show as an error.
+            let returns = matches!(first, Step::NotLeader);
+            replica.expect(returns.then_some(Step::Run).into_iter().chain([Step::Unknown]));
+            let mut client = server.client().await;
+            client.send(&requests.repeat(5)).await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            assert!(decide.send(first).is_ok());
+            client
+                .expect(&(1..=5).map(|n| replies.replace(":N", &format!(":{n}"))).collect::<String>())
+                .await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn later_writes_go_on_while_a_command_waits_to_look() {
+    let replica = Scripted::leading(Mode::Standalone);
+    let server = Server::start(Some(&replica)).await;
+    let (first, second) = (replica.expect_later(), replica.expect_later());
+    let mut client = server.client().await;
+    client.send("INCR a\r\nPUBSUB NUMPAT\r\nINCR a\r\n").await;
+    drop(second);
+    until("both batches are submitted", || replica.expected() == 0).await;
+    client.expect_silence().await;
+    assert!(first.send(Step::Run).is_ok());
+    client.expect(":1\r\n:0\r\n-UNKNOWN").await;
+}
+
+#[tokio::test]
+async fn a_watch_with_a_command_behind_it_keeps_its_guard() {
+    let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
+    let mut client = server.client().await;
+    client.send("INCR a\r\nWATCH a\r\nINCR a\r\nWATCH a\r\nMULTI\r\nINCR a\r\nEXEC\r\n").await;
+    client.expect(":1\r\n+OK\r\n:2\r\n+OK\r\n+OK\r\n+QUEUED\r\n*-1\r\n").await;
+    // An EXEC without MULTI ends no watch.
+    client.send("INCR a\r\nWATCH a\r\nEXEC\r\nINCR a\r\nMULTI\r\nEXEC\r\n").await;
+    client.expect(":3\r\n+OK\r\n-ERR EXEC without MULTI\r\n:4\r\n+OK\r\n*-1\r\n").await;
+}
+
 /// Random numbers from a seed (SplitMix64).
 struct Random(u64);
 
@@ -174,7 +227,7 @@ async fn each_reply_is_in_the_protocol_of_its_moment() {
     client.send("HELLO 2\r\nCLIENT GETNAME\r\nCLIENT TRACKINGINFO\r\n").await;
     client.expect_silence().await;
     assert!(decide.send(Step::Run).is_ok());
-    client.expect("+OK\r\n$-1\r\n%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$6\r\n7.0.15\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:1\r\n").await;
+    client.expect("+OK\r\n$-1\r\n%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:1\r\n").await;
     client
         .expect(
             "$4\r\nmode\r\n$7\r\ncluster\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*0\r\n_\r\n_\r\n",

@@ -3,7 +3,7 @@
 //! Values never leave this module: of a slow command only its name and its first key are taken.
 
 use super::keys::Keys;
-use crate::client::Client;
+use crate::client::leak::{Activity, LEAST_LEAK, Suspect};
 use crate::command::lookup;
 use crate::port::Port;
 use kvorum_keyspace::Command;
@@ -11,19 +11,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
 
 /// Most characters shown of a name or key.
 const SHOWN: usize = 80;
 
 /// Most groups of clients, and most groups of slow commands, of one answer.
 const GROUPS: usize = 50;
-
-/// Fewer abandoned connections than this are no leak.
-const LEAST_LEAK: u64 = 20;
-
-/// Commands that a client sends when it connects. One that sent no others does not use its connection.
-const HANDSHAKE_COMMANDS: u64 = 8;
 
 /// Slow commands, clients and keys of one server, or of all.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -65,7 +58,7 @@ pub(super) struct ClientGroup {
     pub(super) address: String,
     /// Number of connections.
     pub(super) connections: u64,
-    /// Connections that were silent for at least half of their lives, or were never used but for the handshake.
+    /// Connections that are [unused](Activity::Unused).
     pub(super) unused: u64,
     /// Commands per second since they connected.
     pub(super) commands_per_second: f64,
@@ -186,47 +179,21 @@ pub(super) fn slow_commands(port: &Port, after_ms: u64) -> Vec<Slow> {
     slow.collect()
 }
 
-/// Adds up the connections of a group on one port.
-#[derive(Default)]
-struct Tally {
-    group: ClientGroup,
-    oldest: Duration,
-    newest: Option<Duration>,
-}
-
-impl Tally {
-    fn count(&mut self, client: &Client, now: Instant) {
-        let age = now.saturating_duration_since(client.created);
-        let commands = client.meters.commands.load(Ordering::Relaxed);
-        let is_unused =
-            commands <= HANDSHAKE_COMMANDS || client.idle(now) * 2 >= age.max(Duration::from_secs(1));
-        self.group.connections += 1;
-        self.group.unused += u64::from(is_unused && !client.is_blocked() && !client.is_subscriber());
-        self.group.commands_per_second += commands as f64 / age.as_secs_f64().max(1.0);
-        self.oldest = self.oldest.max(age);
-        self.newest = Some(self.newest.map_or(age, |newest| newest.min(age)));
-    }
-
-    /// Whether this looks like a leak, by the same rule as `kvorum clients`: nearly all connections are unused, and they keep coming or are a
-    /// large part of what the port can take. A pool that was filled once and sleeps has connections of one age.
-    fn leaks(&self, most: u64) -> bool {
-        let ClientGroup { connections, unused, .. } = self.group;
-        let keep_coming = self.oldest >= Duration::from_secs(60)
-            && self.newest.is_some_and(|newest| newest * 4 <= self.oldest);
-        unused >= LEAST_LEAK && unused * 10 >= connections * 8 && (keep_coming || connections * 5 >= most)
-    }
-}
-
 fn groups(port: &Port) -> Vec<ClientGroup> {
     let now = crate::stats::clock::now();
-    let mut groups: BTreeMap<(Vec<u8>, IpAddr), Tally> = BTreeMap::new();
+    let mut groups: BTreeMap<(Vec<u8>, IpAddr), (ClientGroup, Suspect)> = BTreeMap::new();
     for client in port.clients.all() {
-        groups.entry((client.name(), client.peer.ip().to_canonical())).or_default().count(&client, now);
+        let (group, suspect) = groups.entry((client.name(), client.peer.ip().to_canonical())).or_default();
+        let (age, activity) = (now.saturating_duration_since(client.created), client.activity(now));
+        group.connections += 1;
+        group.unused += u64::from(activity == Activity::Unused);
+        group.commands_per_second +=
+            client.meters.commands.load(Ordering::Relaxed) as f64 / age.as_secs_f64().max(1.0);
+        suspect.add(activity, age);
     }
-    let most = port.settings.maxclients.get();
-    let groups = groups.into_iter().map(|((name, address), tally)| {
-        let leaks = tally.leaks(most);
-        ClientGroup { name: shown(&name), address: address.to_string(), leaks, ..tally.group }
+    let groups = groups.into_iter().map(|((name, address), (group, suspect))| {
+        let leaks = suspect.leaks(Some(port.most_connections()), port.is_sentinel);
+        ClientGroup { name: shown(&name), address: address.to_string(), leaks, ..group }
     });
     groups.collect()
 }
@@ -283,18 +250,5 @@ mod tests {
         }
         assert_eq!(details.slow.len(), 2);
         assert_eq!((details.slow[0].key.as_str(), details.slow[0].count), ("user:8:name", 2));
-    }
-
-    #[test]
-    fn a_leak_keeps_coming_or_takes_a_large_part() {
-        let tally = |unused, oldest, newest| Tally {
-            group: ClientGroup { connections: 60, unused, ..ClientGroup::default() },
-            oldest: Duration::from_secs(oldest),
-            newest: Some(Duration::from_secs(newest)),
-        };
-        assert!(tally(59, 600, 2).leaks(10_000));
-        assert!(!tally(59, 600, 590).leaks(10_000), "a pool that was filled once");
-        assert!(!tally(20, 600, 2).leaks(10_000), "most are used");
-        assert!(tally(59, 5, 2).leaks(200), "a large part of what the port takes");
     }
 }

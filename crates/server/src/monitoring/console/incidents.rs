@@ -224,7 +224,7 @@ fn outage(
 ) -> Incident {
     let title = match (until_ms, stopped) {
         (None, true) => format!("Server {server} was stopped"),
-        (None, false) => format!("Server {server} is not heard any more"),
+        (None, false) => format!("Server {server} is unreachable"),
         (Some(until), true) => {
             format!("Server {server} was stopped, and was back after {}", span(until.saturating_sub(at_ms)))
         }

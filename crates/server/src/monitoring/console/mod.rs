@@ -8,13 +8,16 @@
 //! Contract: the console changes nothing in the cluster, and no command waits for it. It reads counters that exist for INFO and `/metrics`.
 //! Names of clients and keys are only in [`details`], which `http` gives to nobody without the password. Values are nowhere.
 
+mod cache;
 mod details;
 mod history;
 mod incidents;
 mod journal;
 mod keys;
+mod launcher;
 mod overview;
 mod problems;
+mod proofs;
 mod samples;
 mod watch;
 
@@ -25,6 +28,7 @@ use crate::stats::process;
 use crate::{port::Port, stats::clock::wall_time};
 use bytes::Bytes;
 use details::Details;
+use futures::future::BoxFuture;
 pub(crate) use history::Span;
 use history::{History, News};
 use incidents::{Kind, incidents};
@@ -51,6 +55,12 @@ const EXCHANGE: Duration = Duration::from_secs(10);
 /// A server that does not answer within this time counts as silent.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
 
+/// `kvorum cluster status` gets reports that are at most this old.
+const FRESH_FOR_STATUS: Duration = Duration::from_millis(50);
+
+/// A server that is heard, but has answered no question for this long, cannot be reached.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
+
 /// After a start, a server looks for its earlier samples until it has this many new ones.
 const LOST_FOR: usize = 30;
 
@@ -66,7 +76,7 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often leaders are looked at without news. The ports are looked at in the same turns.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// How often clients that leak connections are looked for.
+/// How often clients that leak connections, and voters that confirm nothing, are looked for.
 const LEAKS_MS: u64 = 1_000;
 
 /// Figures of a step are shown this long after its end, when all servers have them.
@@ -79,10 +89,13 @@ pub(crate) type OpenPorts = Arc<RwLock<BTreeMap<ShardId, Arc<PortState<NodeBacke
 pub(crate) struct Console {
     node: Node,
     ports: OpenPorts,
+    sentinel: Option<Arc<Port>>,
     settings: Arc<Settings>,
     /// Port of the page; 0 when there is none.
     port: u16,
     own: Mutex<Own>,
+    /// The command that starts this server again.
+    start_command: String,
     journal: Journal,
     /// Opened when the cluster is known.
     history: OnceLock<History>,
@@ -100,9 +113,14 @@ pub(crate) struct Console {
 struct Own {
     samples: VecDeque<Sample>,
     rates: BTreeMap<u16, f64>,
+    /// The numbers of the ports on which a client seems to leak connections.
     leaks: BTreeSet<u16>,
     /// Whether the samples from before this start were found on another server.
     is_complete: bool,
+    /// See [`Report::unconfirmed`].
+    unconfirmed: Vec<u64>,
+    /// See [`Report::announce_error`].
+    announce_error: Option<String>,
 }
 
 /// The last answers of another server.
@@ -110,6 +128,10 @@ struct Own {
 struct Other {
     /// Its report, if it answered the last question.
     report: Option<Report>,
+    /// When the first question was asked that it has not answered since, while it was heard.
+    unanswered_since: Option<Instant>,
+    /// The command that starts it again, from its last report.
+    start_command: Option<String>,
     samples: VecDeque<Sample>,
 }
 
@@ -193,10 +215,21 @@ impl Own {
 
 impl Console {
     /// The console of a node whose ports are these. It answers other servers from now on.
-    pub(crate) fn new(node: &Node, ports: OpenPorts, settings: Arc<Settings>, port: u16) -> Arc<Console> {
+    pub(crate) fn new(
+        node: &Node,
+        (ports, sentinel): (OpenPorts, Option<Arc<Port>>),
+        settings: Arc<Settings>,
+        port: u16,
+    ) -> Arc<Console> {
         let console = Arc::new(Console {
             node: node.clone(),
+            start_command: launcher::start_command(
+                &|name| std::env::var(name).ok(),
+                std::process::id(),
+                settings.file.as_deref(),
+            ),
             ports,
+            sentinel,
             settings,
             port,
             own: Mutex::default(),
@@ -219,6 +252,11 @@ impl Console {
         self.ports.read().iter().map(|(id, shared)| (id.0, Arc::clone(&shared.port))).collect()
     }
 
+    /// The ports of the shards, and the Sentinel port.
+    fn all_ports(&self) -> Vec<Arc<Port>> {
+        self.open_ports().into_iter().map(|(_, port)| port).chain(self.sentinel.clone()).collect()
+    }
+
     /// Takes samples, writes the journal and exchanges both with the other servers, until it is dropped.
     pub(crate) async fn run(self: Arc<Console>) {
         let mut views = self.node.views();
@@ -235,11 +273,13 @@ impl Console {
             self.settings.start.history_days,
         ));
         tokio::spawn(Arc::clone(&self).recall());
+        tokio::spawn(Arc::clone(&self).check_announced());
         self.in_background(move |console| console.journal.load(&cluster_id)).await;
         let mut watch = watch::Watch::begin(&self.node, &view, self.me(), &self.journal);
         // A server that is killed soon finds this note at its next start.
         self.in_background(|console| console.journal.save()).await;
         let mut sampler = Sampler::default();
+        let mut confirmations = proofs::Confirmations::default();
         let mut turn = tokio::time::interval(LOOK);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut leaks_step, mut step, mut exchange_at) = (0, 0, Instant::now() + EXCHANGE);
@@ -255,9 +295,10 @@ impl Console {
             }
             if now_ms / LEAKS_MS != leaks_step {
                 leaks_step = now_ms / LEAKS_MS;
-                let leaks = self.open_ports().into_iter().filter(|(_, port)| details::has_leak(port));
-                let leaks = leaks.map(|(shard, _)| shard).collect();
+                let leaks = self.all_ports().into_iter().filter(|port| details::has_leak(port));
+                let leaks = leaks.map(|port| port.number).collect();
                 self.own.lock().leaks = leaks;
+                self.own.lock().unconfirmed = confirmations.look(&self.node, now_ms);
             }
             if now_ms / STEP_MS == step {
                 continue;
@@ -267,6 +308,7 @@ impl Console {
             self.sample(&mut sampler, now_ms);
             if Instant::now() >= exchange_at {
                 exchange_at = Instant::now() + EXCHANGE;
+                tokio::spawn(Arc::clone(&self).check_announced());
                 let console = Arc::clone(&self);
                 tokio::spawn(async move {
                     console.ask_others(EXCHANGE / 2).await;
@@ -275,6 +317,13 @@ impl Console {
                     console.write_history().await;
                 });
             }
+        }
+    }
+
+    async fn check_announced(self: Arc<Console>) {
+        if self.settings.start.announce_check {
+            let error = proofs::check_announced(self.node.config(), self.settings.start.bind).await;
+            self.own.lock().announce_error = error;
         }
     }
 
@@ -394,7 +443,12 @@ impl Console {
             let mut others = self.others.lock();
             let other = others.entry(id.0).or_default();
             other.report = None;
+            let heard = self.node.peers().get(id).and_then(|peer| peer.heard);
+            let is_heard = heard.is_some_and(|heard| millis(heard) < overview::HEARD_MS);
+            other.unanswered_since =
+                (answer.is_none() && is_heard).then(|| other.unanswered_since.unwrap_or(began));
             if let Some(answer) = answer {
+                other.start_command.clone_from(&answer.report.start_command);
                 keep(&mut other.samples, answer.samples);
                 other.report = Some(answer.report);
                 drop(others);
@@ -424,25 +478,26 @@ impl Console {
     fn report(&self) -> Report {
         let own = self.own.lock();
         let last = own.samples.back();
-        let ports = self.open_ports().into_iter().map(|(shard, port)| {
-            let report = PortReport {
-                connections: port.clients.len() as u64,
-                max_connections: port.settings.maxclients.get(),
-                commands_per_second: own.rates.get(&shard).copied().unwrap_or(0.0),
-                leak: own.leaks.contains(&shard),
-                slow: port.slowlog.count_since(wall_time().as_secs().saturating_sub(SLOW_SECONDS), SLOW),
-            };
-            (shard, report)
-        });
+        let of_port = |port: &Port, commands_per_second| PortReport {
+            connections: port.clients.len() as u64,
+            max_connections: port.most_connections(),
+            commands_per_second,
+            leak: own.leaks.contains(&port.number),
+            slow: port.slowlog.count_since(wall_time().as_secs().saturating_sub(SLOW_SECONDS), SLOW),
+        };
+        let rate = |shard| own.rates.get(&shard).copied().unwrap_or(0.0);
+        let ports = self.open_ports().into_iter().map(|(shard, port)| (shard, of_port(&port, rate(shard))));
         let replicas = self.node.describe().replicas.into_iter().map(|status| {
             let shard = self.node.shard(ShardId(status.shard));
             ReplicaReport {
+                data: shard.as_ref().map(kvorum_node::Shard::occupancy),
                 serves: shard.as_ref().is_some_and(kvorum_node::Shard::serves_for_sure),
                 age_ms: shard.and_then(|shard| shard.data_age()).map(millis),
                 status,
             }
         });
         let heard = self.node.peers().into_iter().filter_map(|(id, peer)| Some((id.0, millis(peer.heard?))));
+        let offered = self.settings.offered.borrow();
         Report {
             server: self.me(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -453,6 +508,15 @@ impl Console {
             disk_full: self.node.is_disk_full(),
             cpu_cores: last.map_or(0.0, |last| last.cpu_ms as f64 / last.step_ms.max(1) as f64),
             ports: ports.collect(),
+            sentinel: self.sentinel.as_deref().map(|port| of_port(port, 0.0)),
+            settings: Some(offered.values.0.clone()),
+            password_mark: Some(offered.password.mark()),
+            exposures: self.settings.exposures(self.node.config()),
+            start_command: Some(self.start_command.clone()),
+            unready: self.node.unready(),
+            announce_error: own.announce_error.clone(),
+            is_unrecorded: self.node.is_unrecorded(),
+            unconfirmed: own.unconfirmed.clone(),
             replicas: replicas.collect(),
             heard_ms: heard.collect(),
             led_ms: self.node.since_led().into_iter().map(|(shard, ago)| (shard.0, millis(ago))).collect(),
@@ -479,10 +543,19 @@ impl Console {
             let build = self.node.build_of(ServerId(server.id)).filter(|_| server.version.is_some());
             server.commit = build.map(|build| build.commit);
             server.has_other_topology = self.node.has_other_topology(ServerId(server.id));
+            let others = self.others.lock();
+            let other = others.get(&server.id);
+            let command = other.and_then(|other| other.start_command.clone());
+            server.start_command = command.unwrap_or_else(|| launcher::for_another(&self.start_command));
+            let since = other.and_then(|other| other.unanswered_since);
+            server.is_unreachable =
+                server.up && since.is_some_and(|since| since.elapsed() >= UNREACHABLE_AFTER);
         }
         let stopped = Console::stopped(notes);
         let hold_ms = self.settings.failover_hold_ms.get();
-        let scene = Observations { me, servers: &servers, shards: &shards, hold_ms, stopped: &stopped };
+        let crowded = &problems::crowded_zones(&view.topology, self.node.meta_voters());
+        let scene =
+            Observations { me, servers: &servers, shards: &shards, hold_ms, stopped: &stopped, crowded };
         let problems = {
             let (seen, over) = &mut *self.seen.lock();
             let had = !seen.is_empty();
@@ -515,7 +588,7 @@ impl Console {
             moves: moves.collect(),
             upgrade: self.node.upgrade_notice(),
             events: Vec::new(),
-            columns: samples::COLUMNS,
+            columns: &samples::COLUMNS,
             rows: Vec::new(),
         }
     }
@@ -533,7 +606,9 @@ impl Console {
             let text = serde_json::to_string(overview).expect("numbers and texts have a JSON form");
             Bytes::from(text + "\n")
         };
-        let Some(view) = self.node.view() else { return text(&self.alone()) };
+        let Some(view) = self.node.view().filter(|_| !self.node.is_removed()) else {
+            return text(&self.alone());
+        };
         let asked = Some(self.ask_others(FRESH).await);
         let mut shown = self.shown.lock();
         if (shown.asked, shown.after_ms) != (asked, after_ms) {
@@ -567,6 +642,11 @@ impl Console {
         let (now_ms, peer) = (wall_ms(), self.node.config().peer_addr());
         let was = self.node.describe().was;
         let (title, means, remedy) = match (&was, self.node.server().cluster_id) {
+            _ if self.node.is_removed() => (
+                "This server was removed from its cluster".to_owned(),
+                "It serves no data. The cluster goes on without it.".to_owned(),
+                problems::Remedy { text: "Stop it. To add it again, empty its data directory and use `kvorum cluster join`.".to_owned(), command: None },
+            ),
             (Some(was), _) => (
                 "This server waits to be taken in again".to_owned(),
                 format!("Its data directory cannot be trusted ({}). The cluster gives it a new place by itself when a majority is up.", was.why),
@@ -604,7 +684,7 @@ impl Console {
             moves: Vec::new(),
             upgrade: None,
             events: Vec::new(),
-            columns: samples::COLUMNS,
+            columns: &samples::COLUMNS,
             rows: Vec::new(),
         }
     }
@@ -629,7 +709,7 @@ impl Console {
         let mut has = self.history.get().map(History::summary).unwrap_or_default();
         let (older, after_ms) =
             span.and_then(|span| has.slow.remove(&span)).map(|slow| (slow, has.slow_ms)).unwrap_or_default();
-        let mut details = details::of_ports(ports.iter().map(|(_, port)| &**port), after_ms);
+        let mut details = details::of_ports(self.all_ports().iter().map(|port| &**port), after_ms);
         details.add(Details { slow: older, ..Details::default() });
         for (id, _) in &ports {
             if let Some(shard) = self.node.shard(ShardId(*id))
@@ -689,6 +769,20 @@ impl AnswersConsole for Desk {
         let question = serde_json::from_str(question).unwrap_or_default();
         let answer = self.0.upgrade().map(|console| console.answer(question)).unwrap_or_default();
         serde_json::to_string(&answer).expect("numbers and texts have a JSON form")
+    }
+
+    fn problems(&self) -> BoxFuture<'_, Option<Vec<serde_json::Value>>> {
+        Box::pin(async move {
+            let console = self.0.upgrade()?;
+            let problems = match console.node.view().filter(|_| !console.node.is_removed()) {
+                Some(view) => {
+                    console.ask_others(FRESH_FOR_STATUS).await;
+                    console.state(&view, &console.journal.notes()).problems
+                }
+                None => console.alone().problems,
+            };
+            problems.iter().map(|problem| serde_json::to_value(problem).ok()).collect()
+        })
     }
 }
 

@@ -1,12 +1,13 @@
 //! The state of the whole cluster: what each server reports about itself, joined with the view of the server that is asked.
 //!
-//! Pure, apart from reading the view. Without the password, this is all that anybody learns: counts, sizes, times, and addresses of servers.
+//! Pure, apart from reading the view. Without the password, this is all that anybody learns: counts, sizes, times, the addresses of servers,
+//! and the commands that start them.
 
 use super::incidents::Incident;
 use super::problems::Problem;
 use super::samples::Row;
 use kvorum_cluster::{ServerId, View};
-use kvorum_node::ReplicaStatus;
+use kvorum_node::{Occupancy, ReplicaStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 const LEADERLESS_MS: u64 = 300;
 
 /// A server that does not answer counts as up while it was heard within this time. Servers send a sign of life every 200 ms.
-const HEARD_MS: u64 = 500;
+pub(super) const HEARD_MS: u64 = 500;
 
 /// A server's report about itself.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -38,6 +39,24 @@ pub(super) struct Report {
     pub(super) cpu_cores: f64,
     /// Its client ports, by shard.
     pub(super) ports: BTreeMap<u16, PortReport>,
+    /// Its Sentinel port.
+    pub(super) sentinel: Option<PortReport>,
+    /// The values that its own sources give to settings of the whole cluster; `None` from version 0.1.
+    pub(super) settings: Option<BTreeMap<String, i64>>,
+    /// The first digits of a hash of its own `requirepass`, or none; `None` from version 0.1.
+    pub(super) password_mark: Option<String>,
+    /// The ways in which other machines get in without a password or a secret.
+    pub(super) exposures: Vec<String>,
+    /// The command that starts it again; `None` from version 0.1.
+    pub(super) start_command: Option<String>,
+    /// Why `/readyz` says that it is not ready.
+    pub(super) unready: Vec<String>,
+    /// Why its announced address does not answer.
+    pub(super) announce_error: Option<String>,
+    /// Whether the topology has other addresses or another zone for it than its settings have.
+    pub(super) is_unrecorded: bool,
+    /// The ids of the voters that confirm nothing, in the shards that it leads.
+    pub(super) unconfirmed: Vec<u64>,
     /// Its replicas.
     pub(super) replicas: Vec<ReplicaReport>,
     /// How long ago it heard each other server, in milliseconds.
@@ -69,6 +88,8 @@ pub(super) struct ReplicaReport {
     pub(super) status: ReplicaStatus,
     /// Whether it leads and serves, with a majority behind it.
     pub(super) serves: bool,
+    /// Its data; `None` for the meta group, and from version 0.1.
+    pub(super) data: Option<Occupancy>,
     /// How old its data can be, in milliseconds; `None` when that is not known.
     pub(super) age_ms: Option<u64>,
 }
@@ -97,7 +118,7 @@ pub(super) struct Overview {
     /// Events, the newest first.
     pub(super) events: Vec<Incident>,
     /// Names of the columns of `rows`.
-    pub(super) columns: [&'static str; 9],
+    pub(super) columns: &'static [&'static str],
     /// Figures of the last minutes, the oldest first.
     pub(super) rows: Vec<Row>,
 }
@@ -146,9 +167,37 @@ pub(super) struct ServerRow {
     /// Client port on which a client seems to leak connections.
     #[serde(skip)]
     pub(super) leak: Option<String>,
+    /// Whether a client seems to leak connections to its Sentinel port.
+    #[serde(skip)]
+    pub(super) sentinel_leak: bool,
+    /// See [`Report::password_mark`].
+    #[serde(skip)]
+    pub(super) password_mark: Option<String>,
+    /// See [`Report::exposures`].
+    #[serde(skip)]
+    pub(super) exposures: Vec<String>,
+    /// See [`Report::settings`].
+    #[serde(skip)]
+    pub(super) settings: Option<BTreeMap<String, i64>>,
     /// The client port with the most slow commands of the last seconds, and their number.
     #[serde(skip)]
     pub(super) slow: Option<(String, u64)>,
+    pub(super) zone: Option<String>,
+    /// The command that starts it again.
+    #[serde(skip)]
+    pub(super) start_command: String,
+    /// See [`Report::unready`].
+    #[serde(skip)]
+    pub(super) unready: Vec<String>,
+    /// See [`Report::announce_error`].
+    #[serde(skip)]
+    pub(super) announce_error: Option<String>,
+    /// See [`Report::is_unrecorded`].
+    #[serde(skip)]
+    pub(super) is_unrecorded: bool,
+    /// Whether it has answered no question on its peer port for some seconds.
+    #[serde(skip)]
+    pub(super) is_unreachable: bool,
 }
 
 /// A shard.
@@ -161,6 +210,8 @@ pub(super) struct ShardRow {
     /// Since when there has been no leader.
     pub(super) leaderless_since_ms: Option<u64>,
     pub(super) commands_per_second: f64,
+    /// Its data, as its leader knows them.
+    pub(super) data: Option<Occupancy>,
     pub(super) replicas: Vec<ReplicaRow>,
 }
 
@@ -180,6 +231,9 @@ pub(super) struct ReplicaRow {
     /// Whether it counts for a majority.
     #[serde(skip)]
     pub(super) votes: bool,
+    /// Whether its leader reports that it confirms nothing.
+    #[serde(skip)]
+    pub(super) is_unconfirmed: bool,
 }
 
 /// Joins the reports of the servers that answered.
@@ -203,8 +257,11 @@ pub(super) fn join(
             let heard = own.and_then(|own| own.heard_ms.get(&id)).copied();
             let up = report.is_some() || heard.is_some_and(|heard| heard < HEARD_MS);
             let ports = || report.into_iter().flat_map(|report| &report.ports);
-            let fullest =
-                ports().max_by_key(|(_, port)| port.connections * 1_000 / port.max_connections.max(1));
+            let sentinel = report.and_then(|report| report.sentinel.as_ref());
+            let fullest = ports()
+                .map(|(_, port)| port)
+                .chain(sentinel)
+                .max_by_key(|port| port.connections * 1_000 / port.max_connections.max(1));
             let leak = ports().find(|(_, port)| port.leak);
             let slow = ports().max_by_key(|(_, port)| port.slow);
             let port_of = |shard: &u16| address(&server.host, server.base_port + shard);
@@ -230,9 +287,19 @@ pub(super) fn join(
                 disk_full: report.is_some_and(|report| report.disk_full),
                 cpu_cores: report.map(|report| report.cpu_cores),
                 connections: report.map(|_| ports().map(|(_, port)| port.connections).sum()),
-                fullest: fullest.map_or((0, 0), |(_, port)| (port.connections, port.max_connections)),
+                fullest: fullest.map_or((0, 0), |port| (port.connections, port.max_connections)),
                 leak: leak.map(|(shard, _)| port_of(shard)),
+                sentinel_leak: sentinel.is_some_and(|port| port.leak),
+                settings: report.and_then(|report| report.settings.clone()),
+                password_mark: report.and_then(|report| report.password_mark.clone()),
+                exposures: report.map(|report| report.exposures.clone()).unwrap_or_default(),
                 slow: slow.map(|(shard, port)| (port_of(shard), port.slow)),
+                zone: server.zone.clone(),
+                start_command: String::new(),
+                unready: report.map(|report| report.unready.clone()).unwrap_or_default(),
+                announce_error: report.and_then(|report| report.announce_error.clone()),
+                is_unrecorded: report.is_some_and(|report| report.is_unrecorded),
+                is_unreachable: false,
             }
         })
         .collect();
@@ -272,6 +339,7 @@ pub(super) fn join(
                 age_ms: report.and_then(|report| report.age_ms),
                 failed: report.and_then(|report| report.status.failed.clone()),
                 votes: replica.stage.has_arrived(),
+                is_unconfirmed: reports.values().any(|report| report.unconfirmed.contains(&replica.id.0)),
             }
         });
         let commands = reports.values().filter_map(|report| report.ports.get(&shard.id.0));
@@ -281,6 +349,7 @@ pub(super) fn join(
             leader: leading,
             leaderless_since_ms: (leading.is_none() && !is_led).then(|| led.map_or(now_ms, ago)),
             commands_per_second: commands.map(|port| port.commands_per_second).sum::<f64>().round(),
+            data: leader.and_then(|leader| leader.data),
             replicas: replicas.collect(),
         }
     });

@@ -5,6 +5,9 @@
 
 use super::incidents::several;
 use super::overview::{ServerRow, ShardRow};
+use crate::settings::cluster::show;
+use kvorum_cluster::{SETTINGS, ServerId, Topology};
+use kvorum_node::Occupancy;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +22,8 @@ pub(super) enum Level {
     Bad,
     /// Clients are served, but the next failure may harm them.
     Risk,
+    /// Servers and shards work, but their set-up or their use should change.
+    Advice,
 }
 
 /// Something that is wrong now.
@@ -56,6 +61,27 @@ pub(super) struct Observations<'a> {
     pub(super) hold_ms: u64,
     /// Servers that stopped in order.
     pub(super) stopped: &'a BTreeSet<u64>,
+    /// See [`crowded_zones`].
+    pub(super) crowded: &'a BTreeMap<String, Vec<String>>,
+}
+
+/// The zones whose loss would stop Raft groups, with the names of these groups.
+pub(super) fn crowded_zones(
+    topology: &Topology,
+    meta_voters: Vec<ServerId>,
+) -> BTreeMap<String, Vec<String>> {
+    let mut shards: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
+    for shard in &topology.shards {
+        if let Some(zone) = topology.crowded_zone(shard.members().map(|replica| replica.server)) {
+            shards.entry(zone).or_default().insert(shard.id.0.into());
+        }
+    }
+    let mut zones: BTreeMap<_, _> =
+        shards.iter().map(|(zone, ids)| ((*zone).to_owned(), vec![several("shard", ids)])).collect();
+    if let Some(zone) = topology.crowded_zone(meta_voters.into_iter()) {
+        zones.entry(zone.to_owned()).or_default().push("changes of the topology".to_owned());
+    }
+    zones
 }
 
 /// When each problem was first seen, by its title. It is used for problems whose beginning is not known otherwise.
@@ -66,7 +92,15 @@ pub(super) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     let mut found = leaderless(scene);
     found.extend(down(scene));
     found.extend(servers(scene));
+    found.extend(scene.servers.iter().filter_map(connections));
+    found.extend(memory(scene));
+    found.extend(settings(scene));
+    found.extend(access(scene));
     found.extend(replicas(scene));
+    found
+        .extend(scene.servers.iter().filter(|server| server.up).filter_map(|server| unproven(scene, server)));
+    found.extend(scene.servers.iter().flat_map(location));
+    found.extend(scene.crowded.iter().map(|(zone, groups)| crowded(zone, groups)));
     found.sort_by_key(|(problem, _)| problem.level);
     let titles: BTreeSet<String> = found.iter().map(|(problem, _)| problem.title.clone()).collect();
     seen.retain(|title, _| titles.contains(title));
@@ -112,12 +146,16 @@ fn leaderless(scene: &Observations<'_>) -> Vec<Found> {
         .filter(|server| is_down(*server))
         .collect();
     let mut remedies = Vec::new();
-    if missing.is_empty() {
+    if without.iter().flat_map(|shard| &shard.replicas).any(|replica| replica.failed.is_some())
+        && missing.is_empty()
+    {
+        remedies.push(remedy("Replicas have stopped. `kvorum cluster status` has their reasons, and docs/recovery.md the steps.", None));
+    } else if missing.is_empty() {
         remedies.push(remedy("The replicas elect a leader now. This takes about half a second.", None));
     } else {
         remedies.push(remedy(
             format!("A majority of its replicas is missing. Start {} again; it is enough when most replicas are back.", several("server", &missing)),
-            Some("kvorum server --config kvorum.toml".to_owned()),
+            scene.servers.iter().find(|server| missing.contains(&server.id)).map(|server| server.start_command.clone()),
         ));
         if 2 * down.len() >= scene.servers.len() {
             remedies.push(remedy(
@@ -156,7 +194,7 @@ fn down(scene: &Observations<'_>) -> Vec<Found> {
         let was_stopped = scene.stopped.contains(&server.id);
         let title = format!("Server {} {}", server.id, if was_stopped { "is stopped" } else { "is down" });
         let means = match (is_served, is_on_edge) {
-            (false, _) => "It is missing for a majority.",
+            (false, _) => "Without it, shards lack a majority.",
             (true, true) => "Clients are served and nothing is lost. If one more server fails, shards stop.",
             (true, false) => "Clients are served and nothing is lost.",
         };
@@ -166,7 +204,7 @@ fn down(scene: &Observations<'_>) -> Vec<Found> {
         } else {
             format!("If it runs, check the machine {host} and its network. If not, start it again. It catches up by itself:")
         };
-        let mut remedies = vec![remedy(text, Some("kvorum server --config kvorum.toml".to_owned()))];
+        let mut remedies = vec![remedy(text, Some(server.start_command.clone()))];
         if is_served && !was_stopped {
             remedies.push(remedy(
                 "Only if its machine is gone for good:",
@@ -215,33 +253,9 @@ fn servers(scene: &Observations<'_>) -> Vec<Found> {
                 )],
             ));
         }
-        let (connections, most) = server.fullest;
-        if let Some(port) = &server.leak {
-            all.push(found(
-                Level::Risk,
-                format!("A client leaks connections to server {}", server.id),
-                None,
-                "When no connection is left there, other clients are turned away.",
-                vec![remedy(
-                    "Find the client and restart it:",
-                    Some(format!("kvorum clients --connect {port}")),
-                )],
-            ));
-        } else if most > 0 && connections * 10 >= most * 9 {
-            all.push(found(
-                Level::Risk,
-                format!("Server {} has nearly all the connections that it accepts", server.id),
-                None,
-                format!("A port has {connections} of {most}. Then clients are turned away."),
-                vec![remedy(
-                    "See which clients have them:",
-                    Some(format!("kvorum clients --connect {}", server.address)),
-                )],
-            ));
-        }
         if let Some((port, count)) = server.slow.as_ref().filter(|(_, count)| *count >= MANY_SLOW) {
             all.push(found(
-                Level::Risk,
+                Level::Advice,
                 format!("Commands on server {} are slow", server.id),
                 None,
                 format!("In ten seconds, {count} took 10 ms or longer. Other commands of the same shard wait for them."),
@@ -251,6 +265,130 @@ fn servers(scene: &Observations<'_>) -> Vec<Found> {
                 )],
             ));
         }
+    }
+    all
+}
+
+fn connections(server: &ServerRow) -> Option<Found> {
+    let (id, (connections, most)) = (server.id, server.fullest);
+    // The last connections are for operators.
+    let is_full = most > 0 && connections * 100 >= most * 99;
+    let (title, remedy_text) = match (&server.leak, server.sentinel_leak) {
+        (Some(_), _) => {
+            (format!("A client leaks connections to server {id}"), "Find the client and restart it:")
+        }
+        (None, true) => (
+            format!("A client leaks connections to the Sentinel port of server {id}"),
+            "Find the client and restart it:",
+        ),
+        _ if is_full => (format!("Server {id} accepts no more connections"), "See which clients have them:"),
+        _ if most > 0 && connections * 10 >= most * 9 => (
+            format!("Server {id} has nearly all the connections that it accepts"),
+            "See which clients have them:",
+        ),
+        _ => return None,
+    };
+    let (level, effect) = match is_full {
+        true => (Level::Bad, "New clients are turned away."),
+        false => (Level::Risk, "The last of them are kept for clients that have few."),
+    };
+    let command = format!("kvorum clients --connect {}", server.leak.as_ref().unwrap_or(&server.address));
+    let means = format!("Its fullest port has {connections} of {most} connections. {effect}");
+    Some(found(level, title, None, means, vec![remedy(remedy_text, Some(command))]))
+}
+
+/// Shards that refuse writes for their limit, or soon will.
+fn memory(scene: &Observations<'_>) -> Vec<Found> {
+    let level_of = |data: Occupancy| {
+        let is_near = !data.can_evict && data.limit.is_some_and(|limit| data.bytes >= limit - limit / 10);
+        if data.is_full { Some(Level::Bad) } else { is_near.then_some(Level::Risk) }
+    };
+    let kinds = [
+        (
+            Level::Bad,
+            "No memory is left for",
+            "Writes that may grow the data get OOM. Reads and deletions work.",
+        ),
+        (
+            Level::Risk,
+            "Little memory is left for",
+            "Nine tenths of the limit are taken, and few keys or none may be evicted. At the limit, writes get OOM.",
+        ),
+    ];
+    let problems = kinds.into_iter().filter_map(|(level, title, means)| {
+        let shards = scene.shards.iter().filter(|shard| shard.data.and_then(level_of) == Some(level));
+        let ids: BTreeSet<u64> = shards.map(|shard| shard.id.into()).collect();
+        let remedies = vec![
+            remedy("Delete keys, or raise maxmemory, or server-memory on each server.", None),
+            remedy(
+                "Only if all data are a cache that may lose keys:",
+                Some("redis-cli CONFIG SET maxmemory-policy allkeys-lfu".to_owned()),
+            ),
+        ];
+        (!ids.is_empty())
+            .then(|| found(level, format!("{title} {}", several("shard", &ids)), None, means, remedies))
+    });
+    problems.collect()
+}
+
+/// Settings of the whole cluster to which the servers' own sources give different values.
+fn settings(scene: &Observations<'_>) -> Vec<Found> {
+    let differing = SETTINGS.iter().filter_map(|setting| {
+        let mut servers: BTreeMap<Option<i64>, BTreeSet<u64>> = BTreeMap::new();
+        for server in scene.servers {
+            if let Some(own) = &server.settings {
+                servers.entry(own.get(setting.name).copied()).or_default().insert(server.id);
+            }
+        }
+        let values = servers.iter().map(|(value, servers)| {
+            let value = value.map_or_else(|| "nothing".to_owned(), |value| format!("\"{}\"", show(setting, value)));
+            format!("{}: {value}.", several("Server", servers))
+        });
+        let means = format!("{} The cluster has one value: the one that was changed last.", Vec::from_iter(values).join(" "));
+        let remedies = vec![remedy("Give it the same value in the file, environment or flags of all servers, and restart those that change.", None)];
+        (servers.len() > 1).then(|| found(Level::Advice, format!("The servers' configurations differ in {}", setting.name), None, means, remedies))
+    });
+    differing.collect()
+}
+
+/// Servers that other machines can use without a password or a secret, and passwords that differ.
+fn access(scene: &Observations<'_>) -> Vec<Found> {
+    let mut all = Vec::new();
+    let open: Vec<&ServerRow> = scene.servers.iter().filter(|server| !server.exposures.is_empty()).collect();
+    if let Some(first) = open.first() {
+        let ids = open.iter().map(|server| server.id).collect();
+        let remedies = first
+            .exposures
+            .iter()
+            .map(|exposure| remedy(format!("On server {}, {exposure}.", first.id), None));
+        let means = "Any machine on the network can read and change all data. docs/security.md has the steps that close this without an outage.";
+        all.push(found(
+            Level::Advice,
+            format!("Nothing protects {}", several("server", &ids)),
+            None,
+            means,
+            remedies.collect(),
+        ));
+    }
+    let mut passwords: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
+    for server in scene.servers {
+        server.password_mark.iter().for_each(|mark| _ = passwords.entry(mark).or_default().insert(server.id));
+    }
+    if passwords.len() > 1 {
+        let groups = passwords.iter().map(|(mark, ids)| {
+            format!("{}: {}.", several("Server", ids), if mark.is_empty() { "none" } else { "a password" })
+        });
+        let remedies = vec![remedy(
+            "Give all servers the same password in their file, environment or flags, and restart those that change.",
+            None,
+        )];
+        all.push(found(
+            Level::Advice,
+            "The servers' configurations differ in requirepass".to_owned(),
+            None,
+            groups.collect::<Vec<_>>().join(" "),
+            remedies,
+        ));
     }
     all
 }
@@ -297,6 +435,71 @@ fn replicas(scene: &Observations<'_>) -> Vec<Found> {
     all
 }
 
+/// A server that is up, but does not show that it does its part: it answers the others, confirms entries, and is ready.
+fn unproven(scene: &Observations<'_>, server: &ServerRow) -> Option<Found> {
+    let id = server.id;
+    let own = || {
+        scene
+            .shards
+            .iter()
+            .filter_map(|shard| Some((shard, shard.replicas.iter().find(|one| one.server == id)?)))
+    };
+    let unconfirmed: BTreeSet<u64> = own()
+        .filter(|(_, replica)| replica.is_unconfirmed && replica.failed.is_none())
+        .map(|(shard, _)| shard.id.into())
+        .collect();
+    let is_explained = own().any(|(shard, replica)| {
+        shard.leaderless_since_ms.is_some()
+            || replica.failed.is_some()
+            || replica.lag_entries.is_some_and(|lag| lag > LEVEL_ENTRIES)
+    });
+    let (title, means, text) = if server.is_unreachable {
+        (
+            format!("Server {id} is unreachable on its peer port"),
+            "It reaches the other servers, but they cannot connect to it. Its replicas may get no writes, and then do not count for a majority.".to_owned(),
+            format!("Check that {} is open in the firewall, and the settings bind, peer-bind and peer-host.", server.peer),
+        )
+    } else if !unconfirmed.is_empty() {
+        (
+            format!("Server {id} confirms no writes of {}", several("shard", &unconfirmed)),
+            "Its replicas do not count for a majority.".to_owned(),
+            format!("Check its disk, and that the leaders can connect to {}.", server.peer),
+        )
+    } else if !server.unready.is_empty() && !is_explained {
+        (
+            format!("Server {id} is not ready"),
+            format!("/readyz says: {}.", server.unready.join("; ")),
+            "Wait, and stop no other server meanwhile. If it stays so, read its log.".to_owned(),
+        )
+    } else {
+        return None;
+    };
+    Some(found(Level::Risk, title, None, means, vec![remedy(text, None)]))
+}
+
+/// A server to which clients may be sent in vain.
+fn location(server: &ServerRow) -> Vec<Found> {
+    let id = server.id;
+    let dead = server.announce_error.as_ref().map(|error| {
+        let means = format!("Clients are sent to that address, and the server itself cannot connect to it: {error}.");
+        let text = "Correct announce-host and announce-port, and restart it. If only clients can reach the address, turn announce-check off.";
+        found(Level::Risk, format!("The announced address of server {id} does not answer"), None, means, vec![remedy(text, None)])
+    });
+    let unrecorded = server.is_unrecorded.then(|| {
+        let means = format!("Clients are still sent to {}, and replicas are placed as before.", server.address);
+        let text = "The topology follows within seconds, unless the new ports overlap with those of another server, the others cannot reach \
+                    the new peer address, or zones wait for the end of an upgrade.";
+        found(Level::Risk, format!("The topology lacks the new address or zone of server {id}"), None, means, vec![remedy(text, None)])
+    });
+    dead.into_iter().chain(unrecorded).collect()
+}
+
+fn crowded(zone: &str, groups: &[String]) -> Found {
+    let means = format!("The loss of this zone would stop {}.", groups.join(", and "));
+    let text = "Replicas move by themselves where that helps. It needs running servers in at least three zones, and three replicas or more.";
+    found(Level::Advice, format!("Zone {zone} has too many voters"), None, means, vec![remedy(text, None)])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -326,7 +529,14 @@ mod tests {
 
     fn found_in((servers, shards): &(Vec<ServerRow>, Vec<ShardRow>), stopped: &[u64]) -> Vec<Problem> {
         let stopped = stopped.iter().copied().collect();
-        let scene = Observations { me: 1, servers, shards, hold_ms: 5_000, stopped: &stopped };
+        let scene = Observations {
+            me: 1,
+            servers,
+            shards,
+            hold_ms: 5_000,
+            stopped: &stopped,
+            crowded: &BTreeMap::new(),
+        };
         problems(&scene, 9_000, &mut FirstSeen::new())
     }
 
@@ -361,6 +571,23 @@ mod tests {
     }
 
     #[test]
+    fn a_server_that_is_up_has_to_prove_its_health() {
+        let mut cluster = cluster([true; 3]);
+        cluster.0[0].unready = vec!["shard 0: no leader is known".to_owned()];
+        cluster.1[1].replicas[1].is_unconfirmed = true;
+        cluster.0[2].is_unreachable = true;
+        cluster.0[2].is_unrecorded = true;
+        let titles: Vec<String> = found_in(&cluster, &[]).into_iter().map(|problem| problem.title).collect();
+        let wanted = [
+            "Server 1 is not ready",
+            "Server 2 confirms no writes of shard 1",
+            "Server 3 is unreachable on its peer port",
+            "The topology lacks the new address or zone of server 3",
+        ];
+        assert_eq!(titles, wanted);
+    }
+
+    #[test]
     fn a_problem_keeps_its_beginning_until_it_is_over() {
         let mut cluster = cluster([true; 3]);
         cluster.0[0].disk_full = true;
@@ -374,6 +601,7 @@ mod tests {
                 shards: &cluster.1,
                 hold_ms: 5_000,
                 stopped: &stopped,
+                crowded: &BTreeMap::new(),
             };
             problems(&scene, now, &mut seen)
                 .into_iter()

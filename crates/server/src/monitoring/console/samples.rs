@@ -4,9 +4,11 @@
 //! the wall clock, so that those of different servers belong together. Times of commands are kept as a distribution, because percentiles of
 //! different servers cannot be added.
 
+use super::cache::{CacheFigures, CacheTotals};
 use crate::command::lookup;
 use crate::port::Port;
 use crate::stats::process;
+use kvorum_cluster::ShardId;
 use kvorum_keyspace::Flags;
 use kvorum_node::{Buckets, Metrics, Node};
 use serde::{Deserialize, Serialize};
@@ -20,11 +22,21 @@ pub(super) const STEP_MS: u64 = 2_000;
 /// Number of samples that are kept.
 pub(super) const SAMPLES: usize = 360;
 
-/// Number of buckets of a distribution. Bucket `n` ends at 2^(n/4) microseconds, so the last one ends at a second.
-const BUCKETS: u8 = 81;
+/// Number of buckets of a distribution. Bucket `n` ends at 2^(n/4) microseconds, so the last one ends after half a minute.
+const BUCKETS: u8 = 101;
 
 /// Errors that are part of the normal work of a cluster client.
 const REDIRECTIONS: [&str; 2] = ["MOVED", "ASK"];
+
+/// The error codes of each kind but the last two. Those are refused connections, and all other errors.
+const KINDS: [&[&str]; 3] = [
+    &["OOM", "MISCONF"],
+    &["CLUSTERDOWN", "MASTERDOWN", "READONLY", "TRYAGAIN", "LOADING", "BUSY"],
+    &["UNKNOWN"],
+];
+
+/// Numbers of errors by kind.
+type Errors = [u64; KINDS.len() + 2];
 
 /// Numbers of times by bucket. Empty buckets are missing.
 type Distribution = Vec<(u8, u64)>;
@@ -40,6 +52,11 @@ pub(super) struct Sample {
     pub(super) commands: u64,
     /// Error replies, redirections apart, and refused connections.
     pub(super) errors: u64,
+    /// The same by kind.
+    #[serde(default)]
+    pub(super) kinds: Errors,
+    /// `None` from version 0.1.
+    pub(super) cache: Option<CacheFigures>,
     /// Client connections.
     pub(super) clients: u64,
     /// Resident memory of the process.
@@ -59,6 +76,8 @@ impl Sample {
         self.step_ms += part.step_ms;
         self.commands += part.commands;
         self.errors += part.errors;
+        self.kinds = std::array::from_fn(|kind| self.kinds[kind] + part.kinds[kind]);
+        self.cache = part.cache.map(|next| self.cache.unwrap_or_default().followed_by(next)).or(self.cache);
         self.cpu_ms += part.cpu_ms;
         self.clients = self.clients.max(part.clients);
         self.memory_bytes = self.memory_bytes.max(part.memory_bytes);
@@ -87,12 +106,13 @@ pub(super) struct Sampler {
 #[derive(Default)]
 struct PortTotals {
     commands: u64,
-    errors: u64,
+    errors: Errors,
     times: Distribution,
+    cache: Option<CacheTotals>,
 }
 
 /// The growth of a counter. A counter that was reset has grown from zero.
-fn growth(now: u64, before: u64) -> u64 {
+pub(super) fn growth(now: u64, before: u64) -> u64 {
     now.checked_sub(before).unwrap_or(now)
 }
 
@@ -127,24 +147,30 @@ impl Sampler {
         }
         let step_ms = began.map_or(STEP_MS, |(at, _)| (now - at).as_millis() as u64).max(1);
         let mut sample = Sample { at_ms, step_ms, ..Sample::default() };
-        let mut seen = BTreeMap::new();
+        let (mut seen, mut cache) = (BTreeMap::new(), CacheFigures::default());
         self.rates.clear();
         for (shard, port) in ports {
-            let totals = PortTotals::of(port);
+            let mut totals = PortTotals::of(port);
             let before = self.ports.remove(&shard).unwrap_or_default();
             let commands = growth(totals.commands, before.commands);
             sample.commands += commands;
-            sample.errors += growth(totals.errors, before.errors);
+            for (kind, count) in sample.kinds.iter_mut().enumerate() {
+                *count += growth(totals.errors[kind], before.errors[kind]);
+            }
+            totals.cache =
+                node.shard(ShardId(shard)).map(|replica| cache.add_shard(port, &replica, before.cache));
             sample.clients += port.clients.len() as u64;
             add(&mut sample.times, &growth_of_all(&totals.times, &before.times));
             self.rates.insert(shard, commands as f64 * 1000.0 / step_ms as f64);
             seen.insert(shard, totals);
         }
         self.ports = seen;
-        let mut syncs = Syncs::default();
-        node.metrics(&mut syncs);
-        sample.syncs = growth_of_all(&syncs.0, &self.syncs);
-        self.syncs = syncs.0;
+        let mut disk = Disk::default();
+        node.metrics(&mut disk);
+        sample.errors = sample.kinds.iter().sum();
+        sample.cache = Some(CacheFigures { disk_free_bytes: disk.free_bytes, ..cache });
+        sample.syncs = growth_of_all(&disk.syncs, &self.syncs);
+        self.syncs = disk.syncs;
         let cpu = process::cpu_time();
         let cpu_ms = ((cpu.user + cpu.system) * 1000.0) as u64;
         sample.cpu_ms = growth(cpu_ms, self.cpu_ms);
@@ -171,25 +197,39 @@ impl PortTotals {
             }
             add(&mut times, &these);
         }
-        let errors =
-            port.stats.errors().into_iter().filter(|(code, _)| !REDIRECTIONS.contains(&code.as_str()));
-        let refused: u64 = port.limits.refused().map(|(_, count)| count).sum();
+        let mut errors = Errors::default();
+        for (code, count) in
+            port.stats.errors().into_iter().filter(|(code, _)| !REDIRECTIONS.contains(&code.as_str()))
+        {
+            errors
+                [KINDS.iter().position(|codes| codes.contains(&code.as_str())).unwrap_or(KINDS.len() + 1)] +=
+                count;
+        }
+        errors[KINDS.len()] = port.limits.refused().map(|(_, count)| count).sum();
         PortTotals {
             commands: port.stats.commands_processed.load(Ordering::Relaxed),
-            errors: errors.map(|(_, count)| count).sum::<u64>() + refused,
+            errors,
             times,
+            cache: None,
         }
     }
 }
 
-/// Picks the times of syncs out of the node's metrics.
+/// Picks the figures of the disk out of the node's metrics.
 #[derive(Default)]
-struct Syncs(Distribution);
+struct Disk {
+    syncs: Distribution,
+    free_bytes: u64,
+}
 
-impl Metrics for Syncs {
+impl Metrics for Disk {
     fn counter(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: f64) {}
 
-    fn gauge(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: f64) {}
+    fn gauge(&mut self, name: &'static str, _: &'static str, _: &[(&'static str, &str)], value: f64) {
+        if name == "kvorum_disk_free_bytes" {
+            self.free_bytes = value as u64;
+        }
+    }
 
     fn histogram(
         &mut self,
@@ -202,11 +242,11 @@ impl Metrics for Syncs {
             return;
         }
         let mut before = 0;
-        let bounds = distribution.bounds.iter().copied().chain([1.0]);
+        let bounds = distribution.bounds.iter().copied().chain([f64::INFINITY]);
         for (bound, count) in bounds.zip(distribution.counts.iter().copied().chain([distribution.count])) {
             let bucket =
                 (0..BUCKETS).find(|bucket| bound_ms(*bucket) >= bound * 1000.0).unwrap_or(BUCKETS - 1);
-            add(&mut self.0, &vec![(bucket, count - before)]);
+            add(&mut self.syncs, &vec![(bucket, count - before)]);
             before = count;
         }
     }
@@ -214,10 +254,10 @@ impl Metrics for Syncs {
 
 /// The figures of all servers for one step. The names of the columns are in [`COLUMNS`].
 #[derive(Clone, PartialEq, Debug, Serialize)]
-pub(super) struct Row(u64, f32, f32, Option<f32>, Option<f32>, Option<f32>, u64, u64, f32);
+pub(super) struct Row(Vec<serde_json::Value>);
 
 /// The columns of a [`Row`].
-pub(super) const COLUMNS: [&str; 9] = [
+pub(super) const COLUMNS: [&str; 25] = [
     "at_ms",
     "commands_per_second",
     "errors_per_second",
@@ -227,6 +267,22 @@ pub(super) const COLUMNS: [&str; 9] = [
     "connections",
     "memory_bytes",
     "cpu_cores",
+    "hits_per_second",
+    "misses_per_second",
+    "hit_ratio",
+    "gets_per_second",
+    "sets_per_second",
+    "expired_per_second",
+    "evicted_per_second",
+    "keys",
+    "data_bytes",
+    "limit_bytes",
+    "disk_free_bytes",
+    "full_errors_per_second",
+    "unavailable_errors_per_second",
+    "unknown_errors_per_second",
+    "refused_connections_per_second",
+    "command_errors_per_second",
 ];
 
 /// Adds up the samples of all servers, for the steps that ended after `after_ms` and not after `until_ms`.
@@ -247,40 +303,57 @@ pub(super) fn rows<'a>(
 }
 
 fn row(at_ms: u64, samples: &[&Sample]) -> Row {
-    let rate = |figure: fn(&Sample) -> u64| {
+    let rate = |figure: &dyn Fn(&Sample) -> u64| {
         let rates =
             samples.iter().map(|sample| figure(sample) as f64 * 1000.0 / sample.step_ms.max(1) as f64);
         short(rates.sum())
     };
-    let sum = |figure: fn(&Sample) -> u64| samples.iter().map(|sample| figure(sample)).sum();
+    let sum = |figure: &dyn Fn(&Sample) -> u64| {
+        samples.iter().map(|sample| figure(sample)).fold(0, u64::saturating_add)
+    };
+    let cache = |sample: &Sample| sample.cache.unwrap_or_default();
     let mut times = Distribution::new();
     samples.iter().for_each(|sample| add(&mut times, &sample.times));
     // Syncs of different disks are not mixed: the slowest disk counts.
-    let sync = samples.iter().filter_map(|sample| percentile_ms(&sample.syncs, 0.99)).reduce(f32::max);
-    Row(
-        at_ms,
-        rate(|sample| sample.commands),
-        rate(|sample| sample.errors),
-        percentile_ms(&times, 0.5),
-        percentile_ms(&times, 0.99),
-        sync,
-        sum(|sample| sample.clients),
-        sum(|sample| sample.memory_bytes),
-        rate(|sample| sample.cpu_ms) / 1000.0,
-    )
+    let sync = samples.iter().filter_map(|sample| percentile_ms(&sample.syncs, 0.99)).reduce(f64::max);
+    let (hits, misses) = (sum(&|sample| cache(sample).hits), sum(&|sample| cache(sample).misses));
+    let mut row = vec![
+        at_ms.into(),
+        rate(&|sample| sample.commands).into(),
+        rate(&|sample| sample.errors).into(),
+        percentile_ms(&times, 0.5).into(),
+        percentile_ms(&times, 0.99).into(),
+        sync.into(),
+        sum(&|sample| sample.clients).into(),
+        sum(&|sample| sample.memory_bytes).into(),
+        short(rate(&|sample| sample.cpu_ms) / 1000.0).into(),
+        rate(&|sample| cache(sample).hits).into(),
+        rate(&|sample| cache(sample).misses).into(),
+        (hits + misses > 0).then(|| short(hits as f64 / (hits + misses) as f64)).into(),
+        rate(&|sample| cache(sample).gets).into(),
+        rate(&|sample| cache(sample).sets).into(),
+        rate(&|sample| cache(sample).expired).into(),
+        rate(&|sample| cache(sample).evicted).into(),
+        sum(&|sample| cache(sample).keys).into(),
+        sum(&|sample| cache(sample).data_bytes).into(),
+        Some(sum(&|sample| cache(sample).limit_bytes)).filter(|limit| *limit > 0).into(),
+        samples.iter().filter_map(|sample| Some(sample.cache?.disk_free_bytes)).min().into(),
+    ];
+    row.extend((0..KINDS.len() + 2).map(|kind| serde_json::Value::from(rate(&|sample| sample.kinds[kind]))));
+    Row(row)
 }
 
 /// Three significant digits, which keeps the JSON small.
-fn short(value: f64) -> f32 {
+fn short(value: f64) -> f64 {
     if value == 0.0 {
         return 0.0;
     }
     let scale = 10_f64.powf(2.0 - value.abs().log10().floor());
-    if scale < 1.0 { value.round() as f32 } else { ((value * scale).round() / scale) as f32 }
+    if scale < 1.0 { value.round() } else { (value * scale).round() / scale }
 }
 
 /// The time that this part of all times did not exceed, in milliseconds; `None` without any times.
-fn percentile_ms(times: &Distribution, part: f64) -> Option<f32> {
+fn percentile_ms(times: &Distribution, part: f64) -> Option<f64> {
     let total: u64 = times.iter().map(|(_, count)| count).sum();
     let wanted = total as f64 * part;
     let mut seen = 0.0;
@@ -311,8 +384,10 @@ mod tests {
         let other = VecDeque::from([sample(4_000, 30, &[(60, 2)]), sample(6_000, 40, &[])]);
         let rows = rows([&one, &other].into_iter(), 2_000, 4_000);
         assert_eq!(rows.len(), 1);
-        let Row(at_ms, commands, _, p50, p99, sync, connections, memory, _) = rows[0].clone();
-        assert_eq!((at_ms, commands, connections, memory), (4_000, 25.0, 6, 20));
+        assert_eq!(rows[0].0.len(), COLUMNS.len());
+        let [at_ms, commands, _, p50, p99, sync, connections, memory] =
+            std::array::from_fn(|n| rows[0].0[n].as_f64());
+        assert_eq!([at_ms, commands, connections, memory], [4_000.0, 25.0, 6.0, 20.0].map(Some));
         assert!((0.8..=1.03).contains(&p50.unwrap()), "{p50:?}");
         assert!((27.0..=33.0).contains(&p99.unwrap()), "the slow server counts: {p99:?}");
         assert_eq!(sync, None);

@@ -9,13 +9,16 @@
 //! Browsers are asked for more than others, because any page can make them send requests ([`guard`]).
 
 mod guard;
+mod login;
 
 use crate::connection::listener;
 use crate::monitoring::console::Span;
+use crate::port::tls::negotiate;
+use crate::settings::Settings;
 use futures::future::BoxFuture;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -46,15 +49,13 @@ const LIFETIME: Duration = Duration::from_secs(15);
 const HEAD_BYTES: usize = 16 * 1024;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The answer to a wrong password takes this long.
-const WRONG_PASSWORD_PAUSE: Duration = Duration::from_millis(500);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The header with the password: its UTF-8 bytes, with percent signs as in an address, so that it fits into a header.
-const PASSWORD: HeaderName = HeaderName::from_static("x-kvorum-password");
+/// The answer to a request without TLS where that is required.
+const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\nThis server requires TLS: use https://\n";
 
 /// The page: path, type and content of its files.
 const PAGE: [(&str, &str, &str); 3] = [
@@ -87,8 +88,8 @@ pub(crate) trait Subject: Send + Sync + 'static {
     fn metrics(&self) -> String;
     /// Whether this is a host name of the cluster.
     fn is_own_host(&self, host: &str) -> bool;
-    /// Whether this is the password of the database, or none is required.
-    fn admits(&self, password: &[u8]) -> bool;
+    /// The settings of the server, with its users and certificates.
+    fn settings(&self) -> &Settings;
     /// The state of the cluster in JSON, with figures that are newer than `after_ms`.
     fn overview(&self, after_ms: u64) -> BoxFuture<'_, Bytes>;
     /// Figures and events of a span in JSON, if there is a history.
@@ -166,10 +167,12 @@ async fn answer(
     pages: Arc<Semaphore>,
     has_asked: Arc<AtomicBool>,
 ) {
+    let Ok(from) = stream.peer_addr() else { return };
+    let Some(stream) = negotiate(stream, subject.settings(), NEEDS_TLS).await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
         let (subject, pages) = (Arc::clone(&subject), Arc::clone(&pages));
-        async move { Ok::<_, Infallible>(respond(&request, &*subject, &pages).await) }
+        async move { Ok::<_, Infallible>(respond((&request, from), &*subject, &pages).await) }
     });
     let served = http1::Builder::new()
         .keep_alive(false)
@@ -184,7 +187,7 @@ async fn answer(
 }
 
 async fn respond(
-    request: &Request<Incoming>,
+    (request, from): (&Request<Incoming>, SocketAddr),
     subject: &dyn Subject,
     pages: &Semaphore,
 ) -> Response<Full<Bytes>> {
@@ -206,14 +209,23 @@ async fn respond(
     if !is_probe && let Err(refusal) = guard::check(headers, path == "/", is_known) {
         return text(StatusCode::FORBIDDEN, PLAIN, refusal.text());
     }
+    let part = match path {
+        "/console/details" => Some(login::Part::Names),
+        _ => (!is_probe && subject.settings().http_auth.get()).then_some(login::Part::Figures),
+    };
+    let Ok(_place) = (is_console || part.is_some()).then(|| pages.try_acquire()).transpose() else {
+        return text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, "too many pages\n");
+    };
+    if let Some(part) = part
+        && let Err(refusal) = login::check(subject.settings(), headers, from, part).await
+    {
+        return refused(part, refusal);
+    }
     if let Some((_, kind, content)) = page {
         return text(StatusCode::OK, kind, *content);
     }
     if is_console {
-        let Ok(_place) = pages.try_acquire() else {
-            return text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, "too many pages\n");
-        };
-        return console(path, request.uri().query(), headers, subject).await;
+        return console(path, request.uri().query(), subject).await;
     }
     match path {
         "/healthz" => text(StatusCode::OK, PLAIN, "ok\n"),
@@ -226,12 +238,7 @@ async fn respond(
     }
 }
 
-async fn console(
-    path: &str,
-    query: Option<&str>,
-    headers: &HeaderMap,
-    subject: &dyn Subject,
-) -> Response<Full<Bytes>> {
+async fn console(path: &str, query: Option<&str>, subject: &dyn Subject) -> Response<Full<Bytes>> {
     if path == "/console/overview" {
         let after = query.and_then(|query| query.strip_prefix("after="));
         let after = after.map_or(Ok(0), str::parse);
@@ -258,38 +265,32 @@ async fn console(
             ),
         };
     }
-    let password = headers.get(PASSWORD).map(|value| decoded(value.as_bytes()));
-    if !subject.admits(password.as_deref().unwrap_or_default()) {
-        if password.is_some() {
-            // Guessing is slow, and uses up the places of pages only.
-            tokio::time::sleep(WRONG_PASSWORD_PAUSE).await;
-        }
-        return text(
-            StatusCode::UNAUTHORIZED,
-            PLAIN,
-            "the header X-Kvorum-Password must have the password of the database\n",
-        );
-    }
     text(StatusCode::OK, JSON, subject.details(span).await + "\n")
 }
 
-/// Replaces `%41` by the byte that it stands for.
-fn decoded(text: &[u8]) -> Vec<u8> {
-    let digit = |at: usize| text.get(at).and_then(|byte| char::from(*byte).to_digit(16));
-    let (mut bytes, mut at) = (Vec::with_capacity(text.len()), 0);
-    while let Some(&byte) = text.get(at) {
-        match (byte, digit(at + 1), digit(at + 2)) {
-            (b'%', Some(high), Some(low)) => {
-                bytes.push((high * 16 + low) as u8);
-                at += 3;
-            }
-            _ => {
-                bytes.push(byte);
-                at += 1;
-            }
+fn refused(part: login::Part, refusal: login::Refusal) -> Response<Full<Bytes>> {
+    use login::{Part, Refusal};
+    let (status, why) = match (part, refusal) {
+        (Part::Names, Refusal::Password) => (
+            StatusCode::UNAUTHORIZED,
+            "the header X-Kvorum-Password must have the password of the database\n",
+        ),
+        (Part::Names, Refusal::Rights) => {
+            (StatusCode::FORBIDDEN, "this user needs the rights +client|list +slowlog|get %R~*\n")
         }
+        (Part::Figures, Refusal::Password) => {
+            (StatusCode::UNAUTHORIZED, "this server needs a user and a password\n")
+        }
+        (Part::Figures, Refusal::Rights) => (StatusCode::FORBIDDEN, "this user needs the right +info\n"),
+    };
+    let mut response = text(status, PLAIN, why);
+    // The page has a form of its own for the names.
+    if (part, refusal) == (Part::Figures, Refusal::Password) {
+        response
+            .headers_mut()
+            .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"Kvorum\", charset=\"UTF-8\""));
     }
-    bytes
+    response
 }
 
 fn text(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
@@ -307,14 +308,6 @@ fn text(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Respo
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn passwords_of_any_bytes_fit_into_a_header() {
-        assert_eq!(decoded(b"plain"), b"plain");
-        assert_eq!(decoded(b"p%C3%A4ss%25w%20rd"), "päss%w rd".as_bytes());
-        assert_eq!(decoded(b"100%"), b"100%");
-        assert_eq!(decoded(b"%zz%4"), b"%zz%4");
-    }
 
     #[test]
     fn the_page_loads_nothing_from_elsewhere() {

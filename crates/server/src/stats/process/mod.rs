@@ -16,6 +16,10 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Size of the data from which the process uses huge pages. Pipelines over 100,000 keys are already slower without them.
 const HUGE_PAGES_FROM_BYTES: u64 = 1 << 20;
+/// The same while a server reads its snapshots and its log, as resident memory. The buffers of that work touch about 50 MB of huge pages.
+const HUGE_PAGES_AT_START_FROM_BYTES: u64 = 1 << 30;
+/// A process with less memory uses none. The kernel goes on counting the freed parts of huge pages, some tens of megabytes.
+const HUGE_PAGES_MEMORY_BYTES: u64 = 1 << 30;
 
 /// Huge pages are off, and will be turned on when the data are large.
 static HUGE_PAGES_WAIT: AtomicBool = AtomicBool::new(false);
@@ -70,8 +74,12 @@ pub fn defer_huge_pages() {
 }
 
 /// Turns huge pages on as soon as the data are large. Must be called regularly.
-pub(crate) fn look_at_data(bytes: impl FnOnce() -> u64) {
-    if HUGE_PAGES_WAIT.load(Ordering::Relaxed) && bytes() >= HUGE_PAGES_FROM_BYTES {
+pub(crate) fn look_at_data(bytes: impl FnOnce() -> u64, is_ready: impl FnOnce() -> bool) {
+    if HUGE_PAGES_WAIT.load(Ordering::Relaxed)
+        && usable_memory_bytes() >= HUGE_PAGES_MEMORY_BYTES
+        && (bytes() >= HUGE_PAGES_FROM_BYTES && is_ready()
+            || memory_bytes().0 >= HUGE_PAGES_AT_START_FROM_BYTES)
+    {
         HUGE_PAGES_WAIT.store(false, Ordering::Relaxed);
         // Turning them off has worked before, so this does, too.
         let _ = disable_transparent_huge_pages(false);

@@ -84,7 +84,7 @@ pub(super) struct Summary {
 pub(super) struct Past {
     /// The time between two rows.
     pub(super) step_ms: u64,
-    pub(super) columns: [&'static str; 9],
+    pub(super) columns: &'static [&'static str],
     pub(super) rows: Vec<Row>,
     pub(super) events: Vec<Incident>,
 }

@@ -241,7 +241,7 @@ impl Store {
             .filter(|event| event.until_ms.is_none_or(|until_ms| until_ms >= from_ms));
         Ok(Past {
             step_ms: span.steps_ms().0,
-            columns: COLUMNS,
+            columns: &COLUMNS,
             rows: samples::rows(servers.iter(), 0, now_ms),
             events: events.take(EVENTS).collect(),
         })

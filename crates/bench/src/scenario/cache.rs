@@ -1,0 +1,251 @@
+//! `bench cache`: hit rates of cache-aside under a Zipf load, before and after a failover, and the cost of eviction, beside Redis.
+//!
+//! The load has a fixed rate, because both servers measure the time of a use in seconds.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::cluster::{info_fields, succeed};
+use kvorum_testkit::os::process::peak_resident_bytes;
+use kvorum_testkit::random::Random;
+use kvorum_testkit::redis::oracle::Redis;
+use kvorum_testkit::{Cluster, Connection, Shape, Value};
+
+use crate::footprint::memory::settled;
+use crate::harness::figures::{Rounds, thousands};
+use crate::harness::program::Program;
+use crate::harness::report::Table;
+
+/// Keys that are asked for, and those of them that fit.
+const KEYS: usize = 1_000_000;
+const ROOM: usize = 100_000;
+const ZIPF: f64 = 0.9;
+const VALUE_BYTES: usize = 64;
+const PIPELINE: usize = 200;
+/// Requests a second.
+const RATE: u32 = 20_000;
+const WINDOW: Duration = Duration::from_secs(10);
+/// The least rate of SET with eviction, as a part of that without.
+const SET_BAR: f64 = 0.75;
+
+/// Arguments of `cargo xtask bench cache`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Seconds of load before the hit rate is measured
+    #[arg(long, default_value_t = 40)]
+    warm_seconds: u64,
+    #[command(flatten)]
+    program: Program,
+}
+
+/// An application that reads an entity, and stores it when it is missing.
+struct Load {
+    /// The sum of the weights up to each key.
+    weights: Vec<f64>,
+    random: Random,
+    value: String,
+}
+
+impl Load {
+    fn new() -> Load {
+        let weights = (1..=KEYS).scan(0.0, |sum, rank| {
+            *sum += (rank as f64).powf(-ZIPF);
+            Some(*sum)
+        });
+        Load { weights: weights.collect(), random: Random::new(1), value: "x".repeat(VALUE_BYTES) }
+    }
+
+    fn key(&mut self) -> String {
+        let point = self.random.next() as f64 / u64::MAX as f64 * self.weights[KEYS - 1];
+        format!("entity:{:07}", self.weights.partition_point(|sum| *sum < point))
+    }
+
+    async fn store(&self, connection: &mut Connection, keys: impl Iterator<Item = &String>) -> Result<()> {
+        let requests: Vec<_> = keys.map(|key| words(&format!("SET {key} {}", self.value))).collect();
+        let replies = connection.pipeline(&requests).await?;
+        ensure!(replies.iter().all(|reply| *reply == Value::ok()), "a write failed");
+        Ok(())
+    }
+
+    /// Sends the same requests to all servers. Returns their hit rates, in per cent.
+    async fn run(&mut self, connections: &mut [Connection], time: Duration) -> Result<Vec<f64>> {
+        let rounds = time.as_secs() as u32 * RATE / PIPELINE as u32;
+        let (began, mut hits) = (tokio::time::Instant::now(), vec![0; connections.len()]);
+        for round in 0..rounds {
+            tokio::time::sleep_until(began + time * round / rounds).await;
+            let keys: Vec<String> = (0..PIPELINE).map(|_| self.key()).collect();
+            let requests: Vec<_> = keys.iter().map(|key| words(&format!("GET {key}"))).collect();
+            for (connection, hits) in connections.iter_mut().zip(&mut hits) {
+                let replies = connection.pipeline(&requests).await?;
+                let missing = keys.iter().zip(replies).filter(|(_, reply)| *reply == Value::Null);
+                let missing: Vec<&String> = missing.map(|(key, _)| key).collect();
+                *hits += PIPELINE - missing.len();
+                self.store(connection, missing.into_iter()).await?;
+            }
+        }
+        Ok(hits.into_iter().map(|hits| 100.0 * hits as f64 / f64::from(rounds) / PIPELINE as f64).collect())
+    }
+
+    /// Stores this number of keys that the load never reads, and makes their size the limit.
+    async fn limit(
+        &self,
+        connection: &mut Connection,
+        keys: usize,
+        (policy, field): (&str, &str),
+    ) -> Result<String> {
+        let names: Vec<String> = (0..keys).map(|n| format!("filler:{n:07}")).collect();
+        for names in names.chunks(PIPELINE) {
+            self.store(connection, names.iter()).await?;
+        }
+        let bytes =
+            info_fields(&connection.call(&["INFO", "memory"]).await?).remove(field).context("the memory")?;
+        let setting = format!("CONFIG SET maxmemory {bytes} maxmemory-policy {policy}");
+        connection.call(&["FLUSHALL"]).await?;
+        ensure!(connection.call(&words(&setting)).await? == Value::ok(), "{setting}");
+        Ok(setting)
+    }
+}
+
+/// Runs the measurements and prints the results.
+pub(crate) async fn run(args: &Args) -> Result<()> {
+    ensure!((10..=600).contains(&args.warm_seconds), "--warm-seconds must be in 10..=600");
+    kvorum_xtask::prepare::prepare(&[])?;
+    let mut table = Table::new(["", "keys", "hits, %", "in the 10 s after a failover"]);
+    let (mut missed, more_keys) = (Vec::new(), density(args).await?);
+    for policy in ["allkeys-lru", "allkeys-lfu"] {
+        hit_rates(args, (policy, more_keys), &mut table, &mut missed).await?;
+    }
+    println!(
+        "Zipf {ZIPF} over {KEYS} keys with {VALUE_BYTES} bytes, {RATE} requests a second; {}\n\n{table}",
+        args.program
+    );
+    let ratio = sets(args).await?;
+    missed.extend((ratio < SET_BAR).then(|| format!("SET with eviction keeps {ratio:.2}")));
+    ensure!(missed.is_empty(), "{}", missed.join("; "));
+    Ok(())
+}
+
+/// Sends SETs of new keys.
+fn write(addr: &str, sets: usize) -> Result<()> {
+    let (mut command, port) = (std::process::Command::new("redis-benchmark"), addr.rsplit(':').next());
+    command.args(["-q", "-t", "set", "-P", "16", "-r", "1000000000", "-p", port.unwrap_or_default()]);
+    succeed(command.args(["-d", &VALUE_BYTES.to_string(), "-n", &sets.to_string()])).map(drop)
+}
+
+/// How many times as many keys as Redis Kvorum has in the same resident memory, in a full cache whose keys were all replaced.
+async fn density(args: &Args) -> Result<f64> {
+    let (redis, load) = (Redis::start(&[])?, Load::new());
+    let ours = Cluster::start_program(&args.program.get()?, Shape::standalone(1, "none")).await?;
+    let subjects = [
+        ("Redis", redis.addr(), redis.pid(), "used_memory"),
+        ("Kvorum", ours.addr(1, 0), ours.pid(1).context("it runs")?, "used_memory_dataset"),
+    ];
+    let (mut table, mut bytes) =
+        (Table::new(["resident bytes for a key", "keys", "at rest", "peak"]), Vec::new());
+    for (name, addr, pid, field) in subjects {
+        let mut connection = Connection::open(&addr).await?;
+        load.limit(&mut connection, KEYS, ("allkeys-lru", field)).await?;
+        write(&addr, 3 * KEYS)?;
+        // SAVE waits for a snapshot that has begun.
+        connection.call_within(Duration::from_secs(120), &["SAVE"]).await?;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let keys = connection.call(&["DBSIZE"]).await?.integer().context("a number")?;
+        let [rest, peak] =
+            [settled(pid).await?, peak_resident_bytes(pid)? as f64].map(|bytes| bytes / keys as f64);
+        table.row([name.to_owned(), keys.to_string(), format!("{rest:.0}"), format!("{peak:.0}")]);
+        bytes.push(rest);
+    }
+    println!("{table}");
+    Ok(bytes[0] / bytes[1])
+}
+
+/// Compares Redis with a replica, Kvorum with as many keys, and Kvorum with as much resident memory.
+async fn hit_rates(
+    args: &Args,
+    (policy, more_keys): (&str, f64),
+    table: &mut Table,
+    missed: &mut Vec<String>,
+) -> Result<()> {
+    let (program, mut load) = (args.program.get()?, Load::new());
+    let mut master = Redis::start(&["--repl-diskless-sync-delay", "0"])?;
+    let replica = Redis::start(&["--replicaof", "127.0.0.1", &master.port().to_string()])?;
+    let shape = || Shape {
+        settings: vec!["leader-balance = false".to_owned()],
+        ..Shape::standalone(3, "quorum-memory")
+    };
+    let mut ours = Cluster::start_program(&program, shape()).await?;
+    let alone = Cluster::start_program(&program, Shape::standalone(1, "none")).await?;
+    let leader = ours.server_of(&ours.leader(0).await?);
+    let mut connections = vec![
+        Connection::open(&master.addr()).await?,
+        ours.connect(leader, 0).await?,
+        alone.connect(1, 0).await?,
+    ];
+    let setting = load.limit(&mut connections[0], ROOM, (policy, "used_memory")).await?;
+    let mut promoted = Connection::open(&replica.addr()).await?;
+    promoted.call(&words(&setting)).await?;
+    for (n, keys) in [(1, ROOM), (2, (ROOM as f64 * more_keys) as usize)] {
+        load.limit(&mut connections[n], keys, (policy, "used_memory_dataset")).await?;
+    }
+    load.run(&mut connections, Duration::from_secs(args.warm_seconds)).await?;
+    let steady = load.run(&mut connections, WINDOW).await?;
+    let mut rows = Vec::new();
+    for (n, name) in ["Redis", "Kvorum, as many keys", "Kvorum, as much resident memory"].iter().enumerate() {
+        let keys = connections[n].call(&["DBSIZE"]).await?.integer().context("a number")?;
+        rows.push([format!("{policy}: {name}"), keys.to_string(), format!("{:.1}", steady[n])]);
+    }
+    missed.extend((steady[1] < steady[0] - 1.0).then(|| format!("{policy}: the hit rate is a point lower")));
+    missed.extend((steady[2] <= steady[0]).then(|| format!("{policy}: no more hits for the memory")));
+    master.stop()?;
+    promoted.call(&words("REPLICAOF NO ONE")).await?;
+    ours.kill(leader)?;
+    ours.wait("another server leads", async |ours: &mut Cluster| ours.leader(0).await.map(drop)).await?;
+    let after = load.run(&mut [promoted, Connection::open(&ours.leader(0).await?).await?], WINDOW).await?;
+    for (n, row) in rows.into_iter().enumerate() {
+        let [name, keys, hits] = row;
+        table.row([name, keys, hits, after.get(n).map_or_else(String::new, |hits| format!("{hits:.1}"))]);
+    }
+    let forgets = policy.ends_with("lfu") && steady[1] - after[1] > (steady[0] - after[0]) / 2.0;
+    missed
+        .extend(forgets.then(|| format!("{policy}: a failover costs more than half of what it costs Redis")));
+    Ok(())
+}
+
+/// Pipelined SETs of new keys, without a limit and at one. Returns Kvorum's ratio.
+async fn sets(args: &Args) -> Result<f64> {
+    const SETS: usize = 4 * ROOM;
+    let redis = Redis::start(&[])?;
+    let ours = Cluster::start_program(&args.program.get()?, Shape::standalone(3, "quorum-fsync")).await?;
+    let subjects =
+        [("Redis", redis.addr(), "used_memory"), ("Kvorum", ours.leader(0).await?, "used_memory_dataset")];
+    let (mut rates, load) = (Rounds::new(subjects.len(), 2), Load::new());
+    for (row, (_, addr, field)) in subjects.iter().enumerate().cycle().take(5 * subjects.len()) {
+        let mut connection = Connection::open(addr).await?;
+        for column in 0..2 {
+            connection
+                .pipeline(&["FLUSHALL", "CONFIG SET maxmemory 0 maxmemory-policy noeviction"].map(words))
+                .await?;
+            if column == 1 {
+                load.limit(&mut connection, ROOM, ("allkeys-lru", field)).await?;
+            }
+            write(addr, ROOM)?;
+            let began = Instant::now();
+            write(addr, SETS)?;
+            rates.push(row, column, SETS as f64 / began.elapsed().as_secs_f64());
+        }
+    }
+    let mut table = Table::new([
+        "SET a second, 50 connections, 16 at a time",
+        "without a limit",
+        "with eviction",
+        "ratio",
+    ]);
+    let ratio = |row| rates.spread(row, 1).middle / rates.spread(row, 0).middle;
+    for (row, (name, ..)) in subjects.iter().enumerate() {
+        let [without, with] = [0, 1].map(|column| rates.spread(row, column).shown(thousands));
+        table.row([(*name).to_owned(), without, with, format!("{:.2}", ratio(row))]);
+    }
+    println!("{table}");
+    Ok(ratio(1))
+}

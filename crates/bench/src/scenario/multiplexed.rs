@@ -1,0 +1,109 @@
+//! `bench multiplexed`: what an application pays that sends all its commands over one connection, to one plain address.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::os::process::cpu_time;
+use kvorum_testkit::redis::oracle::Redis;
+use kvorum_testkit::{Cluster, Connection, Shape};
+
+use crate::harness::figures::{Rounds, digits};
+use crate::harness::program::Program;
+use crate::harness::report::Table;
+
+/// Each is sent `REPEATS` times in one pipeline. The others may take `PIPELINE_BAR` times as long as the first.
+const PIPELINES: [&str; 5] = [
+    "INCR n",
+    "INCR n, PUBLISH room x",
+    "WATCH w, MULTI, INCR w, EXEC",
+    "SELECT 1, INCR n, SELECT 0, INCR n",
+    "MULTI, INCR n, EXEC",
+];
+const REPEATS: usize = 200;
+const PIPELINE_BAR: f64 = 3.0;
+/// The highest ratio of the processor time of a GET through a follower's leader port to that of a direct one.
+const RELAY_BAR: f64 = 2.0;
+const GETS: u32 = 100_000;
+
+/// Arguments of `cargo xtask bench multiplexed`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of rounds; the result is their median
+    #[arg(long, default_value_t = 5)]
+    rounds: u32,
+    #[command(flatten)]
+    program: Program,
+}
+
+/// Runs the measurement and prints the result.
+pub(crate) async fn run(args: &Args) -> Result<()> {
+    ensure!((3..=100).contains(&args.rounds), "--rounds must be in 3..=100");
+    kvorum_xtask::prepare::prepare(&[])?;
+    let redis = Redis::start(&["--appendonly", "yes", "--appendfsync", "always"])?;
+    let settings = vec!["leader-balance = false".to_owned()];
+    let shape = Shape { settings, leader_ports: true, ..Shape::standalone(3, "quorum-fsync") };
+    let ours = Cluster::start_program(&args.program.get()?, shape).await?;
+    let leader = ours.leader(0).await?;
+    let relay = ours.leader_port(ours.server_of(&leader) % 3 + 1);
+    println!("median of {} interleaved rounds (lowest–highest); {}\n", args.rounds, args.program);
+    let pipelines = pipelines([&leader, &relay, &redis.addr()], args.rounds).await?;
+    let relayed = gets(&ours, [&leader, &relay], args.rounds)?;
+    ensure!(pipelines <= PIPELINE_BAR, "a pipeline takes {pipelines:.2} times as long as plain INCR");
+    ensure!(relayed <= RELAY_BAR, "a relayed GET takes {relayed:.2} times the processor time");
+    Ok(())
+}
+
+/// Returns the highest ratio to the first pipeline, at the first address.
+async fn pipelines(addrs: [&str; 3], rounds: u32) -> Result<f64> {
+    let mut times = Rounds::new(PIPELINES.len(), addrs.len());
+    for (column, addr) in addrs.iter().enumerate().cycle().take(addrs.len() * rounds as usize) {
+        let mut connection = Connection::open(addr).await?;
+        for (row, pipeline) in PIPELINES.iter().enumerate().cycle().take(10 * PIPELINES.len()) {
+            let requests: Vec<_> = (0..REPEATS).flat_map(|_| pipeline.split(", ").map(words)).collect();
+            let began = Instant::now();
+            let replies = connection.pipeline(&requests).await?;
+            times.push(row, column, began.elapsed().as_secs_f64() * 1e3);
+            ensure!(replies.iter().all(|reply| reply.error().is_none()), "{pipeline} fails at {addr}");
+        }
+    }
+    let first = format!("{REPEATS} times in one pipeline, ms");
+    let mut table =
+        Table::new([&first, "Kvorum", "relayed", "Redis, `appendfsync always`", "Kvorum's ratio to INCR"]);
+    let ratio = |row| times.spread(row, 0).middle / times.spread(0, 0).middle;
+    for (row, pipeline) in PIPELINES.iter().enumerate() {
+        let [direct, relayed, redis] = [0, 1, 2].map(|column| times.spread(row, column).shown(digits));
+        table.row([(*pipeline).to_owned(), direct, relayed, redis, format!("{:.2}", ratio(row))]);
+    }
+    println!("{table}");
+    Ok((0..PIPELINES.len()).map(ratio).fold(0.0, f64::max))
+}
+
+/// Returns the highest ratio of the processor time at the second address to that at the first.
+fn gets(cluster: &Cluster, addrs: [&str; 2], rounds: u32) -> Result<f64> {
+    let used = || -> Result<Duration> {
+        cluster.numbers().map(|number| cpu_time(cluster.pid(number).context("the server runs")?)).sum()
+    };
+    let loads = [("50 connections", "50", 1), ("one connection, 16 at a time", "1", 16)];
+    let mut times = Rounds::new(loads.len(), addrs.len());
+    for (row, (_, connections, depth)) in loads.iter().enumerate().cycle().take(loads.len() * rounds as usize)
+    {
+        for (column, addr) in addrs.iter().enumerate() {
+            let (port, gets) = (addr.rsplit(':').next().unwrap_or_default(), GETS * (*depth).min(5));
+            let mut load = std::process::Command::new("redis-benchmark");
+            load.args(["-q", "-t", "get", "-p", port, "-c", connections]);
+            let before = used()?;
+            succeed(load.args(["-P", &depth.to_string(), "-n", &gets.to_string()]))?;
+            times.push(row, column, used()?.saturating_sub(before).as_secs_f64() * 1e6 / f64::from(gets));
+        }
+    }
+    let mut table = Table::new(["µs of all servers for a GET", "direct", "relayed", "ratio"]);
+    let ratio = |row| times.spread(row, 1).middle / times.spread(row, 0).middle;
+    for (row, (name, ..)) in loads.iter().enumerate() {
+        let [direct, relayed] = [0, 1].map(|column| times.spread(row, column).shown(digits));
+        table.row([(*name).to_owned(), direct, relayed, format!("{:.2}", ratio(row))]);
+    }
+    println!("{table}");
+    Ok((0..loads.len()).map(ratio).fold(0.0, f64::max))
+}

@@ -1,0 +1,144 @@
+//! `bench tls`: the share of their plain speed that GET and SET keep with TLS and with a restricted user, beside Redis, and a burst of handshakes.
+
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::cluster::{info_fields, succeed, tls};
+use kvorum_testkit::os::ports::PortBlock;
+use kvorum_testkit::redis::oracle::Redis;
+use kvorum_testkit::{Cluster, Connection, Shape, Value};
+
+use crate::harness::figures::{Rounds, thousands};
+use crate::harness::program::Program;
+use crate::harness::report::Table;
+
+/// The command, its pipeline, and the number of requests of a round.
+const LOADS: [(&str, u32, u32); 4] =
+    [("get", 1, 50_000), ("get", 16, 400_000), ("set", 1, 30_000), ("set", 16, 200_000)];
+const HANDSHAKES: u32 = 10_000;
+
+/// Arguments of `cargo xtask bench tls`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of rounds; the result is their median
+    #[arg(long, default_value_t = 5)]
+    rounds: u32,
+    #[command(flatten)]
+    program: Program,
+}
+
+/// Requests a second of redis-benchmark with 50 connections.
+fn rate(addr: &str, flags: &str, requests: u32) -> Result<f64> {
+    let (mut load, began) = (Command::new("redis-benchmark"), Instant::now());
+    load.args(["-p", addr.rsplit(':').next().unwrap_or_default(), "-q", "-n", &requests.to_string()]);
+    succeed(load.args(flags.split_ascii_whitespace()))?;
+    Ok(f64::from(requests) / began.elapsed().as_secs_f64())
+}
+
+async fn term(leader: &str) -> Result<String> {
+    info_fields(&Connection::open(leader).await?.call(&["INFO", "everything"]).await?)
+        .remove("raft_term")
+        .context("a term")
+}
+
+/// Runs the measurement and prints the result.
+pub(crate) async fn run(args: &Args) -> Result<()> {
+    ensure!((3..=100).contains(&args.rounds), "--rounds must be in 3..=100");
+    kvorum_xtask::prepare::prepare(&[])?;
+    let (program, shape) = (
+        args.program.get()?,
+        Shape { settings: vec!["leader-balance = false".to_owned()], ..Shape::standalone(3, "quorum-fsync") },
+    );
+    let (plain, mut secure) =
+        (Cluster::start_program(&program, shape.clone()).await?, Cluster::prepare(&program, shape)?);
+    secure.make_tls_files()?;
+    secure.numbers().try_for_each(|number| {
+        secure.configure(number, &[&tls::SETTINGS[..], &["tls = \"optional\""]].concat())
+    })?;
+    secure.bring_up().await?;
+    let (ports, [certificate, key]) = (
+        PortBlock::take()?,
+        ["server.crt", "server.key"].map(|name| secure.tls_file(name).display().to_string()),
+    );
+    let port = ports.base().to_string();
+    let redis = Redis::start(&[
+        "--tls-port",
+        &port,
+        "--tls-cert-file",
+        &certificate,
+        "--tls-key-file",
+        &key,
+        "--tls-auth-clients",
+        "no",
+    ])?;
+    let (plain_leader, secure_leader, of_redis) =
+        (plain.leader(0).await?, secure.leader(0).await?, redis.addr());
+    for addr in [&plain_leader, &of_redis] {
+        ensure!(
+            Connection::open(addr)
+                .await?
+                .call(&words("ACL SETUSER app on >pw ~key:* +@all -@dangerous +config|get"))
+                .await?
+                == Value::ok()
+        );
+    }
+    let (with_tls, as_user) = ("--tls --insecure", "--user app -a pw");
+    let subjects = [
+        (&plain_leader, ""),
+        (&secure_leader, with_tls),
+        (&plain_leader, as_user),
+        (&of_redis, ""),
+        (&port, with_tls),
+        (&of_redis, as_user),
+    ];
+    let mut rates = Rounds::new(LOADS.len(), subjects.len());
+    for (row, (command, depth, requests)) in
+        LOADS.iter().enumerate().cycle().take(LOADS.len() * args.rounds as usize)
+    {
+        for (column, (addr, flags)) in subjects.iter().enumerate() {
+            rates.push(row, column, rate(addr, &format!("-t {command} -P {depth} {flags}"), *requests)?);
+        }
+    }
+    println!("median of {} interleaved rounds (lowest–highest); {}\n", args.rounds, args.program);
+    let mut table = Table::new([
+        "50 connections",
+        "Kvorum a second",
+        "with TLS",
+        "as a restricted user",
+        "Redis a second",
+        "with TLS",
+        "as a restricted user",
+    ]);
+    let share =
+        |row, column: usize| rates.spread(row, column).middle / rates.spread(row, column / 3 * 3).middle;
+    for (row, (command, depth, _)) in LOADS.iter().enumerate() {
+        let cell = |column| {
+            if column % 3 == 0 {
+                rates.spread(row, column).shown(thousands)
+            } else {
+                format!("{:.2}", share(row, column))
+            }
+        };
+        table.row([
+            format!("{}, {depth} at a time", command.to_uppercase()),
+            cell(0),
+            cell(1),
+            cell(2),
+            cell(3),
+            cell(4),
+            cell(5),
+        ]);
+    }
+    println!("{table}");
+    let before = term(&secure_leader).await?;
+    let handshakes = rate(&secure_leader, &format!("-t ping_mbulk -k 0 {with_tls}"), HANDSHAKES)?;
+    println!("{HANDSHAKES} handshakes, {handshakes:.0} a second");
+    ensure!(term(&secure_leader).await? == before, "the handshakes have caused an election");
+    ensure!(
+        (0..LOADS.len()).all(|row| share(row, 1) >= share(row, 4)),
+        "Redis keeps more of its speed with TLS"
+    );
+    Ok(())
+}

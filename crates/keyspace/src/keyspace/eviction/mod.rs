@@ -1,0 +1,149 @@
+//! Eviction: the leader [chooses](Evictor) victims by its own knowledge of their use, and every replica removes those that the log names.
+//!
+//! Contract: the log names a key by its position and its change sequence, so a key that has changed since it was chosen stays. The log also
+//! carries counters that reads have raised, so that the next leader knows what is hot. Those are not part of the replicated state.
+
+mod evictor;
+mod policy;
+
+pub use evictor::{Choice, Evictor};
+pub use policy::{Order, POLICIES, Policy};
+
+use crate::{
+    Keyspace, Slot,
+    access::random::SplitMix64,
+    argv,
+    keyspace::{
+        checksum::Change,
+        database::Locator,
+        table::{Record, Table},
+    },
+};
+use std::sync::atomic::Ordering;
+
+/// Raised counters beyond this many bytes are dropped until an entry has taken the others.
+const HINT_BYTES: usize = 256 << 10;
+/// Number of keys whose data are prefetched together.
+const FETCHED: usize = 16;
+
+/// A key in the log, with a number: its change sequence, or its counter.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    db: u16,
+    at: Locator,
+    number: u64,
+}
+
+/// Bytes that are no list of keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NoMarks;
+
+impl Mark {
+    fn write(self, out: &mut Vec<u8>) {
+        argv::put_varint(out, self.db.into());
+        out.extend_from_slice(&self.at.slot.number().to_le_bytes());
+        out.extend_from_slice(&self.at.hash.to_le_bytes());
+        argv::put_varint(out, self.number);
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Mark> {
+        let db = u16::try_from(argv::take_varint(rest).ok()?).ok()?;
+        let (slot, after) = rest.split_first_chunk()?;
+        let (hash, after) = after.split_first_chunk()?;
+        *rest = after;
+        let at = Locator { slot: Slot::new(u16::from_le_bytes(*slot))?, hash: u64::from_le_bytes(*hash) };
+        Some(Mark { db, at, number: argv::take_varint(rest).ok()? })
+    }
+}
+
+impl Keyspace {
+    fn marks(&self, mut bytes: &[u8]) -> Result<Vec<Mark>, NoMarks> {
+        let next =
+            || (!bytes.is_empty()).then(|| Mark::take(&mut bytes).filter(|mark| mark.db < self.databases()));
+        std::iter::from_fn(next).collect::<Option<_>>().ok_or(NoMarks)
+    }
+
+    fn fetch_marks(&self, marks: &[Mark]) {
+        let tables = marks.iter().filter_map(|mark| self.tables(mark.db).table(mark.at));
+        Table::fetch(tables.map(|(table, hash)| (0, table, hash)), |_, _| {});
+    }
+
+    /// Removes the [victims](Choice::victims) that have not changed. All of them have the same change sequence.
+    ///
+    /// # Errors
+    /// When the bytes are no victims. Then nothing has changed.
+    pub fn evict(&mut self, victims: &[u8]) -> Result<(), NoMarks> {
+        let (sequence, mut key, mut evicted) = (self.sequence + 1, Vec::new(), 0);
+        for marks in self.marks(victims)?.chunks(FETCHED) {
+            self.fetch_marks(marks);
+            for &Mark { db, at, number } in marks {
+                if !self.databases[usize::from(db)].remove_unchanged(at, number, sequence, &mut key) {
+                    continue;
+                }
+                self.waiters.changed(db, &key, None);
+                self.note(db, sequence, &Change::of("evicted", &key));
+                evicted += 1;
+            }
+        }
+        if evicted > 0 {
+            self.sequence = sequence;
+        }
+        self.reads.evicted_keys.fetch_add(evicted, Ordering::Relaxed);
+        self.reads.evictions.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Counts a use of a key under an LFU policy. Returns its counter if that has risen.
+    pub(crate) fn count_frequency(&self, record: &Record<'_>, at: Locator, now_ms: u64) -> Option<u8> {
+        let random =
+            SplitMix64::new(at.hash ^ self.reads.hits.load(Ordering::Relaxed) ^ self.sequence << 32).draw();
+        record.used.count(&self.rules.limits.eviction, now_ms, random)
+    }
+
+    /// Like [`count_frequency`](Self::count_frequency) for a read, of which the other replicas know nothing.
+    pub(crate) fn count_read(&self, record: &Record<'_>, db: u16, at: Locator, now_ms: u64) {
+        if let Some(counter) = self.count_frequency(record, at, now_ms)
+            && let Ok(mut hints) = self.reads.hints.try_lock()
+            && hints.len() < HINT_BYTES
+        {
+            Mark { db, at, number: counter.into() }.write(&mut hints);
+        }
+    }
+
+    /// Takes the counters that reads have raised since the last call, for [`learn_uses`](Self::learn_uses) on all replicas.
+    pub fn take_hints(&self) -> Vec<u8> {
+        self.reads.hints.lock().map(|mut hints| std::mem::take(&mut *hints)).unwrap_or_default()
+    }
+
+    /// Raises the counters of keys to those that the leader has.
+    ///
+    /// # Errors
+    /// When the bytes are no hints.
+    pub fn learn_uses(&self, hints: &[u8], now_ms: u64) -> Result<(), NoMarks> {
+        for marks in self.marks(hints)?.chunks(FETCHED) {
+            self.fetch_marks(marks);
+            for mark in marks {
+                for (_, record) in self.tables(mark.db).at(mark.at) {
+                    let own = record.used.frequency(&self.rules.limits.eviction, now_ms);
+                    record.used.set_frequency(own.max(u8::try_from(mark.number).unwrap_or(u8::MAX)), now_ms);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Number of keys in all databases, and of those that the policy may evict.
+    pub fn evictable(&self) -> (usize, usize) {
+        let policy = &self.rules.limits.eviction;
+        let count = |(keys, evictable), db| (keys + self.len(db), evictable + self.evictable_in(db, policy));
+        (0..self.touched as u16).fold((0, 0), count)
+    }
+
+    fn evictable_in(&self, db: u16, policy: &Policy) -> usize {
+        match policy.order {
+            None => 0,
+            Some(_) if policy.is_volatile => self.expiring(db),
+            Some(_) => self.len(db),
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The settings of eviction.
+
+/// The values of `maxmemory-policy`. The number of a name is persisted.
+pub const POLICIES: &[&str] = &[
+    "volatile-lru",
+    "volatile-lfu",
+    "volatile-random",
+    "volatile-ttl",
+    "allkeys-lru",
+    "allkeys-lfu",
+    "allkeys-random",
+    "noeviction",
+];
+
+/// Which keys go first.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Order {
+    /// Those that were not used for the longest time.
+    Lru,
+    /// Those that are used least often.
+    Lfu,
+    /// Any.
+    Random,
+    /// Those with the nearest deadline.
+    Ttl,
+}
+
+/// How keys are evicted. No effect of a command depends on it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Policy {
+    /// `None` for `noeviction`.
+    pub order: Option<Order>,
+    /// Whether only keys with a deadline may go.
+    pub is_volatile: bool,
+    /// Number of keys that are looked at for each victim.
+    pub samples: usize,
+    /// The higher it is, the more uses raise the counter of a key by one.
+    pub log_factor: u64,
+    /// Minutes without a use in which the counter loses one; 0 for never.
+    pub decay_minutes: u64,
+}
+
+impl Policy {
+    /// The policy with this number in [`POLICIES`], and the defaults of Redis.
+    pub fn numbered(number: usize) -> Policy {
+        use Order::*;
+        let order = [Lru, Lfu, Random, Ttl, Lru, Lfu, Random].get(number).copied();
+        Policy { order, is_volatile: number < 4, samples: 5, log_factor: 10, decay_minutes: 1 }
+    }
+
+    /// Whether keys have counters of their uses.
+    #[inline]
+    pub(crate) fn counts_uses(&self) -> bool {
+        self.order == Some(Order::Lfu)
+    }
+}
+
+impl Default for Policy {
+    fn default() -> Policy {
+        Policy::numbered(POLICIES.len() - 1)
+    }
+}

@@ -1,0 +1,46 @@
+//! `kvorum cluster secure`: makes all servers of a running cluster require TLS on their peer ports.
+//!
+//! Contract: no server requires TLS before each one has reached every other one with it. An interrupted run can be repeated.
+
+use super::CALL_TIMEOUT;
+use super::client::AdminClient;
+use crate::config::NodeConfig;
+use crate::data_dir::secured;
+use crate::local::views::Views;
+use kvorum_proto::admin::secure_request::Step;
+use tracing::info;
+
+/// Takes a step on this server, or both steps on all servers.
+pub(super) async fn secure(config: &NodeConfig, views: &Views, step: Step) -> Result<(), String> {
+    match step {
+        Step::Unspecified => {
+            for step in [Step::Check, Step::Require] {
+                for mut server in all_servers(config, views).await? {
+                    server.secure_step(step).await.map_err(|error| error.to_string())?;
+                }
+            }
+        }
+        Step::Check => {
+            for mut server in all_servers(config, views).await? {
+                server.describe().await.map_err(|error| error.to_string())?;
+            }
+        }
+        Step::Require => {
+            secured::mark(config).map_err(|error| error.to_string())?;
+            info!("the peer port requires TLS from now on");
+        }
+    }
+    Ok(())
+}
+
+/// Connects to every server of the cluster with TLS.
+async fn all_servers(config: &NodeConfig, views: &Views) -> Result<Vec<AdminClient>, String> {
+    let view = views.current().ok_or("this server belongs to no cluster")?;
+    let tls = config.peer_tls.clone().ok_or("this server has no cluster secret")?;
+    let connector = config.connector(CALL_TIMEOUT).requiring(tls);
+    let connecting = view.topology.servers.values().map(async |server| {
+        let connected = AdminClient::connect_by(&connector, &server.peer_addr()).await;
+        connected.map_err(|error| format!("{error}; all servers must run with the cluster's secret"))
+    });
+    futures::future::try_join_all(connecting).await
+}

@@ -1,0 +1,125 @@
+//! Changes of users, through the leader of the meta group.
+//!
+//! Contract: a change is acknowledged when all servers that are up have it. A server that does not answer within [`SPREAD_TIMEOUT`] gets it later.
+
+use super::changes::MetaChanges;
+use crate::config::DOWN_AFTER;
+use crate::peer::rpc::Call;
+use kvorum_cluster::{
+    MetaCommand, MetaRefusal, Topology, USERS_LEVEL, UserChanges, UsersRefusal, View, needs_upgrade,
+};
+use kvorum_proto::admin as rpc;
+use kvorum_proto::admin::change_request::Change;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Longest wait until a server has a change.
+const SPREAD_TIMEOUT: Duration = DOWN_AFTER;
+
+/// Pause before the meta group is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Why a change of users was not acknowledged.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum UsersError {
+    /// Definite: another change of the same user came first. This server has that one now.
+    Outdated,
+    /// Definite: the meta group has no leader.
+    NoLeader,
+    /// Definite, with the error for the client.
+    Refused(String),
+    /// Indefinite: the users may have changed.
+    Unknown,
+}
+
+impl MetaChanges {
+    /// Changes users: all of them, or none.
+    pub(crate) async fn change_users(&self, changes: &UserChanges) -> Result<(), UsersError> {
+        let change = Change::Users(serde_json::to_vec(changes).expect("texts have a JSON form").into());
+        let (deadline, mut may_have_run) = (Instant::now() + self.local.config().write_timeout, false);
+        let reply = loop {
+            if self.shards.meta_group().is_some_and(|group| group.status().borrow().leader.is_some()) {
+                match self.change(change.clone()).await {
+                    Ok(reply) => break reply,
+                    Err(_) => may_have_run = true,
+                }
+            }
+            if Instant::now() >= deadline {
+                return Err(if may_have_run { UsersError::Unknown } else { UsersError::NoLeader });
+            }
+            sleep(RETRY_PAUSE).await;
+        };
+        match reply {
+            rpc::ChangeReply { is_outdated: true, .. } if may_have_run => Err(UsersError::Unknown),
+            rpc::ChangeReply { is_outdated: true, version, .. } => {
+                self.await_version(version).await;
+                Err(UsersError::Outdated)
+            }
+            rpc::ChangeReply { refused, .. } if !refused.is_empty() => Err(UsersError::Refused(refused)),
+            rpc::ChangeReply { version, .. } => {
+                tokio::join!(self.await_version(version), self.await_others(version));
+                Ok(())
+            }
+        }
+    }
+
+    /// On the leader of the meta group: changes users.
+    pub(super) async fn answer_users(&self, changes: &[u8]) -> Result<rpc::ChangeReply, String> {
+        let changes =
+            serde_json::from_slice(changes).map_err(|error| format!("no changes of users: {error}"))?;
+        let command = MetaCommand::SetUsers { changes };
+        // One at a time, so that the topology after an entry shows the outcome of that entry.
+        let _alone = self.changing_users.lock().await;
+        let topology =
+            || self.views.current().map(|view| Arc::clone(&view.topology)).ok_or("there is no cluster");
+        let reply =
+            |topology: &Topology| rpc::ChangeReply { version: topology.version, ..Default::default() };
+        let before = topology()?;
+        if before.level < USERS_LEVEL {
+            return Ok(rpc::ChangeReply { refused: needs_upgrade(USERS_LEVEL), ..reply(&before) });
+        }
+        match command.applied_to(&before) {
+            Err(MetaRefusal::Users(UsersRefusal::Outdated)) => {
+                return Ok(rpc::ChangeReply { is_outdated: true, ..reply(&before) });
+            }
+            Err(refusal) => {
+                return Ok(rpc::ChangeReply { refused: format!("ERR {refusal}"), ..reply(&before) });
+            }
+            Ok(_) => self.change_topology(&before, &command).await?,
+        }
+        let after = topology()?;
+        let has_happened = matches!(command.applied_to(&after), Ok(None));
+        Ok(rpc::ChangeReply { is_outdated: !has_happened, ..reply(&after) })
+    }
+
+    /// Waits until this server has a version of the topology.
+    pub(super) async fn await_version(&self, version: u64) {
+        let has_it =
+            |view: &Option<Arc<View>>| view.as_ref().is_some_and(|view| view.topology.version >= version);
+        let _ = timeout(SPREAD_TIMEOUT, self.views.subscribe().wait_for(has_it)).await;
+    }
+
+    async fn await_others(&self, version: u64) {
+        let (Some(view), Some(me)) = (self.views.current(), self.local.identity().server_id) else { return };
+        let request = rpc::ChangeRequest {
+            cluster_id: view.topology.cluster_id.clone(),
+            from_server: me.0,
+            change: Some(Change::AwaitVersion(version)),
+        };
+        let up = view
+            .topology
+            .servers
+            .values()
+            .filter(|server| server.id != me && self.peers.heard_within(server.id, DOWN_AFTER));
+        let asking = up.map(|server| {
+            self.peers.rpc().call(
+                server.id,
+                &server.peer_addr(),
+                Call::Change(request.clone()),
+                SPREAD_TIMEOUT,
+            )
+        });
+        futures::future::join_all(asking).await;
+    }
+}

@@ -1,0 +1,78 @@
+//! Changes the users of the cluster. This server works out the new users, and the meta group stores them if the old ones are still there.
+
+use super::{DEFAULT, User, UserMap, to_text};
+use crate::port::route::{CLUSTER_DOWN, UNKNOWN};
+use crate::settings::Settings;
+use crate::stats::clock::{self, wall_time};
+use futures::future::BoxFuture;
+use kvorum_cluster::{UserChange, UserChanges};
+use kvorum_keyspace::Error;
+use kvorum_node::UsersError;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Passes changes to the cluster.
+pub(crate) type UserStore =
+    Box<dyn Fn(UserChanges) -> BoxFuture<'static, Result<(), UsersError>> + Send + Sync>;
+
+/// Lets `edit` change all users, at the given time in milliseconds since the Unix epoch. It runs again when another change came first.
+pub(crate) async fn change<T>(
+    settings: &Settings,
+    store: &UserStore,
+    edit: impl Fn(&mut UserMap, u64) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let (_alone, began) = (settings.users.changing.lock().await, clock::now());
+    loop {
+        let (before, stored, is_of_file) = {
+            let state = settings.users.state.read();
+            (
+                settings.with_default(state.current().clone()),
+                state.stored.clone(),
+                state.of_cluster.is_empty() && !state.of_file.is_empty(),
+            )
+        };
+        let mut after = before.clone();
+        let outcome = edit(&mut after, wall_time().as_millis() as u64)?;
+        let names: BTreeSet<&Vec<u8>> = before.keys().chain(after.keys()).collect();
+        let is_edited = |name: &&Vec<u8>| {
+            is_of_file || before.get(*name).map(Arc::as_ptr) != after.get(*name).map(Arc::as_ptr)
+        };
+        let changes = names.into_iter().filter(is_edited).map(|name| {
+            let (text, to) = (to_text(name), after.get(name).map(|user| user.stored()));
+            let from = stored.get(&text).cloned();
+            (text, UserChange { from, to })
+        });
+        // Also a change that seems to have no effect goes to the meta group, because this server may have old users.
+        return match store(changes.collect()).await {
+            Ok(()) => Ok(outcome),
+            Err(UsersError::Outdated)
+                if clock::since(began) < Duration::from_millis(settings.start.write_timeout_ms) =>
+            {
+                continue;
+            }
+            Err(UsersError::Outdated) => {
+                Err(Error::new("TRYAGAIN The user is being changed on other servers"))
+            }
+            Err(UsersError::NoLeader) => Err(Error::new(CLUSTER_DOWN)),
+            Err(UsersError::Refused(error)) => Err(Error::one_line(error)),
+            Err(UsersError::Unknown) => Err(Error::new(UNKNOWN)),
+        };
+    }
+}
+
+/// Gives `default` this password, as `requirepass` does.
+pub(crate) fn set_password(users: &mut UserMap, password: &[u8], now_ms: u64) {
+    if let Some(user) = users.get_mut(DEFAULT) {
+        *user = Arc::new(user.with_password(password, now_ms));
+    }
+}
+
+/// Replaces all users by those of a file. A file without `default` leaves that user as it is, so that it opens no server.
+pub(crate) fn replace(users: &mut UserMap, of_file: &UserMap, now_ms: u64) {
+    users.retain(|name, _| name == DEFAULT || of_file.contains_key(name));
+    for (name, user) in of_file {
+        let old = users.remove(name).unwrap_or_else(|| Arc::new(User::new(name)));
+        users.insert(name.clone(), Arc::new(User::clone(user).after(&old, now_ms)));
+    }
+}

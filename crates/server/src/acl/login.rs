@@ -1,0 +1,136 @@
+//! The user of a connection: logging in, the pause after wrong passwords, and the effect of changed users on open connections.
+//!
+//! Contract: as in Redis, a client stays logged in when its password is changed. That holds only for a login from before the change. A server
+//! that learns of a change late disconnects the clients that it has admitted since then by the old password.
+
+use super::{Context, DEFAULT, Denied, Hash, Reason, User};
+use crate::client::Client;
+use crate::client::pubsub::Kind;
+use crate::settings::Settings;
+use crate::stats::clock::{self, wall_time};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tracing::warn;
+
+/// Failed logins of an address that cost no time. Each further one takes [`PAUSE_STEP`] longer, up to [`LONGEST_PAUSE`].
+const FREE_FAILURES: u32 = 5;
+const PAUSE_STEP: Duration = Duration::from_millis(50);
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The failures of an address are forgotten after this long without one.
+const MEMORY: Duration = Duration::from_secs(60);
+/// Most addresses that are remembered. All others share one count.
+const ADDRESSES: usize = 4096;
+
+/// The user of a connection.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Login {
+    /// `None` for `default` while the cluster has no such user.
+    pub(crate) user: Option<Arc<User>>,
+    /// When the client got in, and with which password; `None` until it has.
+    proof: Option<(u64, Option<Hash>)>,
+}
+
+impl Login {
+    pub(crate) fn name(&self) -> &[u8] {
+        self.user.as_ref().map_or(DEFAULT, |user| &user.name)
+    }
+}
+
+/// The recent failed logins of each address.
+#[derive(Debug, Default)]
+pub(crate) struct Failures(Mutex<HashMap<Option<IpAddr>, (u32, Instant)>>);
+
+impl Failures {
+    /// Counts a failure, and returns the number of recent ones.
+    fn count(&self, address: IpAddr) -> u32 {
+        let (mut known, now) = (self.0.lock(), clock::now());
+        let is_recent = |at: &Instant| now.saturating_duration_since(*at) < MEMORY;
+        if known.len() >= ADDRESSES {
+            known.retain(|_, (_, at)| is_recent(at));
+        }
+        let key =
+            Some(address).filter(|address| known.len() < ADDRESSES || known.contains_key(&Some(*address)));
+        let (count, at) = known.entry(key).or_insert((0, now));
+        (*count, *at) = (if is_recent(at) { count.saturating_add(1) } else { 1 }, now);
+        *count
+    }
+}
+
+/// Records a failed login in ACL LOG and in the server's log. `client` describes the connection. Returns how long its answer has to wait.
+pub(crate) fn fail(
+    settings: &Settings,
+    (name, command): (&[u8], &[u8]),
+    address: IpAddr,
+    client: String,
+) -> Duration {
+    let denied = Denied::new(Reason::Auth, Context::Request, command, name);
+    settings.users.denials.record(denied, client, settings.acllog_max_len.get());
+    let failures = settings.users.failures.count(address);
+    if failures.is_power_of_two() {
+        // A name that no user has may be a password in the wrong place.
+        let user = settings.user(name).map(|_| String::from_utf8_lossy(name));
+        warn!(%address, user = ?user.as_deref().unwrap_or("(no such user)"), failures, "a login failed");
+    }
+    (PAUSE_STEP * failures.saturating_sub(FREE_FAILURES)).min(LONGEST_PAUSE)
+}
+
+/// Logs a client in. Returns false, and changes nothing, when the user does not admit it.
+pub(crate) fn log_in(settings: &Settings, client: &Client, name: &[u8], password: Option<&[u8]>) -> bool {
+    // Held until the client has its user, so that no change of the users passes in between.
+    let state = settings.users.state.read();
+    let (user, hash) = (state.current().get(name), password.map(Hash::of));
+    let is_admitted = match user {
+        _ if settings.users.are_unknown() => false,
+        Some(user) => user.admits(hash.as_ref()),
+        None => name == DEFAULT && settings.requirepass.admits(password.unwrap_or_default()),
+    };
+    if is_admitted {
+        client.set_login(Login { user: user.cloned(), proof: Some((wall_time().as_millis() as u64, hash)) });
+    }
+    is_admitted
+}
+
+/// Makes a client one of `default`, as a new connection is. Returns whether it needs no password.
+pub(crate) fn begin(settings: &Settings, client: &Client) -> bool {
+    log_in(settings, client, DEFAULT, None) || {
+        let state = settings.users.state.read();
+        client.set_login(Login { user: state.current().get(DEFAULT).cloned(), proof: None });
+        false
+    }
+}
+
+/// Gives a client the current rights of its user. Disconnects it when the user is gone, or may not have its subscriptions.
+pub(crate) fn review(settings: &Settings, client: &Client) {
+    client.change_login(|login| {
+        let known = settings.users.state.read_recursive().current().get(login.name()).cloned();
+        if known.as_ref().map(Arc::as_ptr) == login.user.as_ref().map(Arc::as_ptr) {
+            return;
+        }
+        let user = known.or_else(|| (login.name() == DEFAULT).then(|| settings.own_default()));
+        let stays = |user: &Arc<User>| {
+            let is_late = login
+                .proof
+                .is_some_and(|(at_ms, hash)| at_ms > user.credentials_ms && !user.admits(hash.as_ref()));
+            !is_late && keeps_subscriptions(client, login.user.as_deref(), user)
+        };
+        login.user = Some(user.filter(stays).unwrap_or_else(|| {
+            client.dismiss();
+            Arc::new(User::new(login.name()))
+        }));
+    });
+}
+
+fn keeps_subscriptions(client: &Client, old: Option<&User>, new: &User) -> bool {
+    if !client.is_subscriber() || !new.is_restricted() || old.is_some_and(|old| new.has_channels_of(old)) {
+        return true;
+    }
+    [Kind::Channel, Kind::Pattern, Kind::Sharded].into_iter().all(|kind| {
+        let names = client.subscription_names(kind);
+        // The Sentinel port keeps the names to itself.
+        names.len() == client.subscriptions(kind)
+            && names.iter().all(|name| new.allows_channel(name, kind == Kind::Pattern))
+    })
+}

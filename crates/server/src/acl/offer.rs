@@ -1,0 +1,108 @@
+//! Passes a server's own `requirepass` and `aclfile` on to the cluster.
+//!
+//! Contract: as with every setting of the cluster, they count when the cluster is created, and when a server starts or reloads with another value than
+//! before. A missing password never counts. Neither does the password of a server from before this record, which may differ from the others'.
+
+use super::change::{UserStore, change, replace, set_password};
+use super::file::AclFile;
+use super::{DEFAULT, Hash, UserMap};
+use crate::settings::password::Password;
+use crate::settings::{Settings, replace_file};
+use kvorum_cluster::USERS_LEVEL;
+use kvorum_node::Node;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::{info, warn};
+
+/// The file in the data directory.
+const RECORD: &str = "access.json";
+
+/// Pause after the cluster has not taken the users.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The hashes of the values that the cluster has got from this server; empty for none.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+struct Record {
+    format: u32,
+    requirepass: String,
+    aclfile: String,
+}
+
+fn read(settings: &Settings) -> Option<Record> {
+    let text = std::fs::read(settings.start.dir.join(RECORD)).ok()?;
+    serde_json::from_slice(&text).ok().filter(|record: &Record| record.format == 1)
+}
+
+fn write(settings: &Settings, record: Record) {
+    let text = serde_json::to_vec(&Record { format: 1, ..record }).expect("texts have a JSON form");
+    if let Err(error) = replace_file(&settings.start.dir.join(RECORD), &text) {
+        warn!(%error, "{RECORD} cannot be written, so this server's password and users may count again at its next start");
+    }
+}
+
+/// Records that the cluster has the users of the file, after ACL LOAD or SAVE. Waits for the disk.
+pub(crate) fn record_file(settings: &Settings, file: &AclFile) {
+    write(settings, Record { aclfile: file.digest(), ..read(settings).unwrap_or_default() });
+}
+
+/// Lets the users of the file count until the cluster has some. Returns the task that offers them, and the password.
+pub(crate) fn offer(
+    node: Node,
+    settings: Arc<Settings>,
+    password: Password,
+    file: Option<AclFile>,
+) -> impl Future<Output = ()> {
+    let (last, is_new) = (read(&settings), node.server().cluster_id.is_none());
+    let own = Record {
+        format: 1,
+        requirepass: if password.is_empty() { String::new() } else { Hash::of(password.reveal()).text() },
+        aclfile: file.as_ref().map(AclFile::digest).unwrap_or_default(),
+    };
+    let file = file.filter(|_| last.as_ref().is_none_or(|last| last.aclfile != own.aclfile));
+    if let Some(file) = &file {
+        settings.users.state.write().of_file = file.users.clone();
+    }
+    async move {
+        let mut views = node.views();
+        let is_member = |view: &kvorum_cluster::View| {
+            node.server().server_id.and_then(|id| view.topology.server(id).cloned())
+        };
+        let has_users = |view: &Option<Arc<_>>| {
+            view.as_deref()
+                .is_some_and(|view| is_member(view).is_some() && view.topology.level >= USERS_LEVEL)
+        };
+        let Some(view) = views.wait_for(has_users).await.ok().and_then(|view| view.clone()) else { return };
+        let has_joined = is_new && is_member(&view).is_some_and(|server| server.hex.is_some());
+        let cluster = node.clone();
+        let store: UserStore = Box::new(move |changes| cluster.change_users(changes));
+        let edit = |users: &mut UserMap, now_ms| {
+            let state = settings.users.state.read_recursive();
+            let password_counts = match &last {
+                _ if is_new => !has_joined && !state.of_cluster.contains_key(DEFAULT),
+                last => last.as_ref().is_some_and(|last| last.requirepass != own.requirepass),
+            };
+            let file = file.as_ref().filter(|_| !is_new || state.of_cluster.is_empty());
+            if password_counts
+                && !password.is_empty()
+                && file.is_none_or(|file| !file.users.contains_key(DEFAULT))
+            {
+                set_password(users, password.reveal(), now_ms);
+            }
+            file.inspect(|file| replace(users, &file.users, now_ms));
+            Ok(())
+        };
+        if last.as_ref() == Some(&own) {
+            return;
+        }
+        while (file.is_some() || !password.is_empty())
+            && let Err(error) = change(&settings, &store, &edit).await
+        {
+            info!(error = %String::from_utf8_lossy(error.text()), "the cluster has not taken this server's password and users yet");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        settings.users.state.write().of_file.clear();
+        let settings = Arc::clone(&settings);
+        let _ = tokio::task::spawn_blocking(move || write(&settings, own)).await;
+    }
+}

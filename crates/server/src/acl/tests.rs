@@ -1,0 +1,141 @@
+//! Users, their rules and their files, without a cluster. The suite `acl` compares the verdicts with those of Redis.
+
+use super::file::AclFile;
+use super::*;
+use crate::testing::port;
+use kvorum_keyspace::Flags;
+use proptest::prelude::*;
+use std::time::Duration;
+
+fn split(line: &str) -> Vec<&[u8]> {
+    line.split(' ').map(str::as_bytes).collect()
+}
+
+fn user(rules: &str) -> User {
+    User::new(b"ann").with_rules(&split(rules), 1).unwrap()
+}
+
+fn check(user: &User, line: &str) -> Result<(), Denial> {
+    let args = split(line);
+    user.check(named(crate::command::lookup(args[0]).unwrap(), &args), &args)
+}
+
+#[test]
+fn every_command_of_every_port_needs_a_right() {
+    let (nothing, no_keys) = (user("on allkeys allchannels"), user("on +@all"));
+    for entry in catalog::entries() {
+        let (command, name) = (entry.command, entry.command.name);
+        assert_eq!(nothing.check(command, &[b"x"]).is_ok(), command.flags.has(Flags::NO_AUTH), "{name}");
+        assert_eq!(user(&format!("+{name}")).check(command, &[b"x"]), Ok(()), "{name}");
+        // A command that names a key or a channel in its usage has to say where it is.
+        let words =
+            command.usage.split(|letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter));
+        let names_data = words
+            .into_iter()
+            .any(|word| ["key", "source", "destination", "channel", "shardchannel"].contains(&word));
+        let only_names =
+            ["debug", "cluster|keyslot", "pubsub|", "unsubscribe"].iter().any(|other| name.contains(other));
+        if names_data && !only_names {
+            let forms = ["1 1 1 1 1 1", "1 1 1 1 1 STREAMS 1 1"]
+                .map(|rest| format!("{} {rest}", name.replace('|', " ")));
+            assert!(forms.iter().any(|line| no_keys.check(command, &split(line)).is_err()), "{name}");
+        }
+    }
+    assert_eq!(catalog::entries().iter().filter(|entry| entry.command.flags.has(Flags::NO_AUTH)).count(), 4);
+}
+
+#[test]
+fn no_option_reaches_a_key_that_the_user_may_not_use() {
+    let ann = user("+@all ~a*");
+    assert_eq!(check(&ann, "GEORADIUS a 0 0 1 km STORE a STORE b"), Err(Denial::Key(9)));
+    assert_eq!(check(&ann, "SORT a STORE a STORE b"), Err(Denial::Key(5)));
+    assert_eq!(check(&ann, "SORT a BY b*"), Err(Denial::Sort("BY")));
+    assert_eq!(check(&ann, "SORT_RO a LIMIT 0 1 GET b*"), Err(Denial::Sort("GET")));
+    assert_eq!(check(&ann, "SORT a BY nosort"), Ok(()));
+    assert_eq!(check(&user("+@all ~a* %R~*"), "SORT a BY b* GET c* STORE a"), Ok(()));
+    // The right is that of the command that the client names, not of the read that it runs as.
+    assert_eq!(check(&user("+sort_ro allkeys"), "SORT a"), Err(Denial::Command));
+}
+
+#[test]
+fn rules_of_a_later_version_never_give_more() {
+    let stored = |rules: &str| {
+        let rules = rules.split(' ').map(str::to_owned).collect();
+        User::from_stored("ann", &kvorum_cluster::StoredUser { rules, credentials_ms: 0 })
+    };
+    assert_eq!(check(&stored("on ~* +@all -later +@later"), "GET a"), Ok(()));
+    for rules in ["on ~* +@all -@later", "on ~* +@all databases=1"] {
+        assert_eq!(check(&stored(rules), "GET a"), Err(Denial::Command), "{rules}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_user_comes_back_from_the_cluster_and_from_a_file(
+        rules in prop::collection::vec(
+            r"on|off|nopass|reset|>\PC{0,3}|(~|%R~|%W~|%RW~|&)[a*\\ä)(]{0,2}|[+-](@read|@all|get|client|client\|id|select)|\+select\|0|\(~[a*] \+get\)",
+            0..8,
+        )
+    ) {
+        let rules: Vec<&[u8]> = rules.iter().map(String::as_bytes).collect();
+        let Ok(user) = User::new("änn".as_bytes()).with_rules(&rules, 0) else { return Ok(()) };
+        prop_assert_eq!(&User::from_stored(&to_text(&user.name), &user.stored()), &user);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, user.line()).unwrap();
+        prop_assert_eq!(&*AclFile::read(file.path().to_str().unwrap()).unwrap().users[&user.name], &user);
+    }
+}
+
+#[test]
+fn a_file_is_read_as_people_write_it_and_its_errors_quote_no_password() {
+    let read = |text: &str| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        let path = file.path().to_str().unwrap();
+        AclFile::read(path).map(|file| file.users.len()).map_err(|why| why.replace(path, ""))
+    };
+    assert_eq!(read("\u{feff}# users\r\n\r\n  user  a\ton >x (~a +get)\r\nuser b"), Ok(2));
+    assert_eq!(read("user a\nuser a").unwrap_err(), ":2: Duplicate user 'a' found");
+    assert_eq!(read("user a +nope").unwrap_err(), ":1: +nope: Unknown command or category name in ACL");
+    assert_eq!(read("user a secret").unwrap_err(), ":1: Syntax error");
+    assert!(read("a on").unwrap_err().starts_with(":1: should start with user"));
+}
+
+#[test]
+fn a_login_by_an_old_password_ends_when_it_came_after_the_change() {
+    let (port, address) = (port(), "127.0.0.1:1".parse().unwrap());
+    let settings = &port.settings;
+    let follow = |rules: &str, credentials_ms| {
+        let stored = kvorum_cluster::StoredUser { credentials_ms, ..user(rules).stored() };
+        assert!(
+            settings
+                .users
+                .follow(&[("ann".to_owned(), stored.clone()), ("default".to_owned(), stored)].into())
+        );
+        port.clients.all().iter().for_each(|client| login::review(settings, client));
+    };
+    let [open, ann] = [(); 2].map(|()| port.clients.enter(address, address, 0));
+    assert!(login::begin(settings, &open));
+    follow("on >old +@all", u64::MAX);
+    assert!(login::log_in(settings, &ann, b"ann", Some(b"old")));
+    follow("on >new +@all", u64::MAX);
+    assert!(!open.is_killed() && !ann.is_killed());
+    follow("on >old >new +@all", 1);
+    assert!(open.is_killed() && !ann.is_killed());
+    follow("on >new +@all", 2);
+    assert!(ann.is_killed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_logins_of_an_address_get_slower_and_are_forgotten() {
+    let port = port();
+    let fail = |last: u8| {
+        login::fail(&port.settings, (b"ann", b"AUTH"), [192, 0, 2, last].into(), String::new()).as_millis()
+    };
+    let pauses: Vec<_> = (0..30).map(|_| fail(1)).collect();
+    assert_eq!((&pauses[3..7], pauses[29], fail(2)), (&[0, 0, 50, 100][..], 1000, 0));
+    tokio::time::advance(Duration::from_secs(60)).await;
+    assert_eq!(fail(1), 0);
+}

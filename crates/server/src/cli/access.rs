@@ -1,0 +1,110 @@
+//! The flags with which subcommands prove themselves: on the peer port, and on the ports for clients.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use kvorum::Config;
+use kvorum_cluster::Address;
+use kvorum_node::{AdminClient, AdminError};
+use kvorum_tls::{Dialer, PeerTls, Stream};
+use tokio::net::TcpStream;
+
+/// The credentials of an administrator.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Credentials (also as KVORUM_<NAME> in the environment)")]
+pub(crate) struct AdminArgs {
+    /// File with the cluster's secret
+    #[arg(long, global = true, value_name = "FILE")]
+    cluster_secret_file: Option<String>,
+    /// In place of a secret: a certificate of the peers' authority
+    #[arg(long, global = true, value_name = "FILE")]
+    tls_peer_cert_file: Option<String>,
+    /// The key of that certificate
+    #[arg(long, global = true, value_name = "FILE")]
+    tls_peer_key_file: Option<String>,
+    /// The peers' authority
+    #[arg(long, global = true, value_name = "FILE")]
+    tls_peer_ca_cert_file: Option<String>,
+}
+
+/// Connects to peer ports.
+#[derive(Clone, Debug)]
+pub(crate) struct Admin(pub(crate) Option<Arc<PeerTls>>);
+
+impl AdminArgs {
+    pub(crate) fn load(self) -> Result<Admin> {
+        let value =
+            |flag: Option<String>, name: &str| flag.or_else(|| std::env::var(name).ok()).unwrap_or_default();
+        let config = Config {
+            cluster_secret_file: value(self.cluster_secret_file, "KVORUM_CLUSTER_SECRET_FILE"),
+            tls_peer_cert_file: value(self.tls_peer_cert_file, "KVORUM_TLS_PEER_CERT_FILE"),
+            tls_peer_key_file: value(self.tls_peer_key_file, "KVORUM_TLS_PEER_KEY_FILE"),
+            tls_peer_ca_cert_file: value(self.tls_peer_ca_cert_file, "KVORUM_TLS_PEER_CA_CERT_FILE"),
+            ..Config::default()
+        };
+        Ok(Admin(config.peer_tls()?))
+    }
+}
+
+impl Admin {
+    pub(crate) async fn connect(&self, peer: &str) -> Result<AdminClient, AdminError> {
+        AdminClient::connect(peer, self.0.clone()).await
+    }
+}
+
+/// The credentials of a client, with the flags of redis-cli.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Credentials")]
+pub(crate) struct ClientArgs {
+    /// The user [default: default]
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Its password [default: KVORUM_REQUIREPASS or REDISCLI_AUTH in the environment]
+    #[arg(long, value_name = "PASSWORD")]
+    pass: Option<String>,
+    /// Connect with TLS
+    #[arg(long)]
+    tls: bool,
+    /// The authority of the servers' certificates; implies --tls [default: those of the system]
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// The client's certificate; implies --tls
+    #[arg(long, value_name = "FILE", requires = "key")]
+    cert: Option<PathBuf>,
+    /// The key of that certificate
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+}
+
+/// Connects to ports for clients. The default has no password and no TLS.
+#[derive(Default)]
+pub(crate) struct ClientAccess {
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<String>,
+    tls: Option<Dialer>,
+}
+
+impl ClientArgs {
+    pub(crate) fn load(&self) -> Result<ClientAccess> {
+        let variables =
+            ["KVORUM_REQUIREPASS", "REDISCLI_AUTH"].into_iter().filter_map(|name| std::env::var(name).ok());
+        let password = self.pass.clone().into_iter().chain(variables).find(|password| !password.is_empty());
+        let has_tls = self.tls || self.cacert.is_some() || self.cert.is_some();
+        let tls = has_tls
+            .then(|| Dialer::load(self.cacert.as_deref(), self.cert.as_deref().zip(self.key.as_deref())));
+        // A user without a password takes any.
+        let password = password.or_else(|| self.user.as_ref().map(|_| String::new()));
+        Ok(ClientAccess { user: self.user.clone(), password, tls: tls.transpose()? })
+    }
+}
+
+impl ClientAccess {
+    pub(crate) async fn connect(&self, address: &str) -> Result<Stream> {
+        let tcp = TcpStream::connect(address).await.context("connecting")?;
+        match &self.tls {
+            Some(tls) => tls.connect(tcp, address.parse::<Address>()?.host()).await.context("TLS"),
+            None => Ok(Stream::plain(tcp)),
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The server of this machine or container. Its configuration gives `kvorum cluster`, `top`, `clients` and `healthcheck` their defaults.
+//!
+//! Contract: the password in its file is sent only when the command names no address.
+
+use std::fs::File;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use kvorum::{Config, PEER_PORT_OFFSET, Source, TlsMode, reachable};
+use kvorum_cluster::Address;
+use kvorum_node::AdminClient;
+
+/// The file of a server that was installed from a package.
+const USUAL_FILE: &str = "/etc/kvorum/kvorum.toml";
+
+/// Time-out of the question for the servers of the cluster.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The configuration of the server, from `file` or else from the file that this machine has.
+pub(super) fn config(file: Option<PathBuf>, flags: Source) -> Result<Config> {
+    let usual = || File::open(USUAL_FILE).is_ok().then(|| USUAL_FILE.into());
+    let file = file.or_else(super::config::file_in_environment).or_else(usual);
+    Ok(Config::read(file.as_deref(), &|name| std::env::var(name).ok(), flags)?)
+}
+
+/// The flags that a command lacks to reach the server. What cannot be read is reported, and leaves the command with its own defaults.
+pub(super) fn flags(matches: &ArgMatches) -> Vec<String> {
+    let mut flags = Vec::new();
+    let found = match matches.subcommand() {
+        Some(("cluster", matches)) => {
+            matches.subcommand().map_or(Ok(()), |(_, matches)| of_admin(matches, &mut flags))
+        }
+        Some(("top", matches)) if is_default(matches, "server") => of_top(matches, &mut flags),
+        Some(("clients", matches)) if is_default(matches, "connect") => of_clients(matches, &mut flags),
+        _ => Ok(()),
+    };
+    if let Err(error) = found {
+        eprintln!("kvorum: warning: the configuration of this machine's server is not used: {error:#}");
+    }
+    flags
+}
+
+fn source_of(matches: &ArgMatches, flag: &str) -> Option<ValueSource> {
+    matches.ids().find(|id| *id == flag).and_then(|_| matches.value_source(flag))
+}
+
+fn is_default(matches: &ArgMatches, flag: &str) -> bool {
+    source_of(matches, flag) == Some(ValueSource::DefaultValue)
+}
+
+fn is_given(matches: &ArgMatches, flag: &str) -> bool {
+    source_of(matches, &flag.replace('-', "_")) == Some(ValueSource::CommandLine)
+}
+
+fn of_admin(matches: &ArgMatches, flags: &mut Vec<String>) -> Result<()> {
+    let config = config(None, Source::default())?;
+    if is_default(matches, "server") {
+        flags.push(format!("--server={}", config.local_peer()));
+    }
+    let credentials = [
+        ("cluster-secret-file", &config.cluster_secret_file),
+        ("tls-peer-cert-file", &config.tls_peer_cert_file),
+        ("tls-peer-key-file", &config.tls_peer_key_file),
+        ("tls-peer-ca-cert-file", &config.tls_peer_ca_cert_file),
+    ];
+    if !credentials.iter().any(|(flag, _)| is_given(matches, flag)) {
+        let named = credentials.iter().filter(|(_, file)| !file.is_empty());
+        for (flag, file) in named.clone() {
+            File::open(file).with_context(|| format!("{flag}: {file}"))?;
+        }
+        flags.extend(named.map(|(flag, file)| format!("--{flag}={file}")));
+    }
+    Ok(())
+}
+
+fn of_top(matches: &ArgMatches, flags: &mut Vec<String>) -> Result<()> {
+    let config = config(None, Source::default())?;
+    let http = config.http().context("http-port is 0")?;
+    flags.push(format!("--server={}", address(&config, http)));
+    of_client(matches, config, flags)
+}
+
+fn of_clients(matches: &ArgMatches, flags: &mut Vec<String>) -> Result<()> {
+    let config = config(None, Source::default())?;
+    let is_loopback =
+        |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    // In a container whose ports are published on the host, the announced addresses of the others lead to the container itself.
+    let is_inside =
+        is_loopback(&config.announce_host) && !is_loopback(config.peer_host()) && !is_given(matches, "only");
+    match is_inside.then(|| ports_at_peer_hosts(&config).ok()).flatten() {
+        Some(ports) => flags.extend(["--only".to_owned(), format!("--connect={}", ports.join(","))]),
+        None => flags
+            .push(format!("--connect={}", address(&config, SocketAddr::new(config.bind, config.base_port)))),
+    }
+    of_client(matches, config, flags)
+}
+
+/// Adds the credentials of a client.
+fn of_client(matches: &ArgMatches, mut config: Config, flags: &mut Vec<String>) -> Result<()> {
+    if config.tls == TlsMode::Required && !["tls", "cacert"].iter().any(|flag| is_given(matches, flag)) {
+        flags.push(match config.tls_ca_cert_file.as_str() {
+            "" => "--tls".to_owned(),
+            authority => format!("--cacert={authority}"),
+        });
+    }
+    let is_in_environment = std::env::var_os("REDISCLI_AUTH").is_some_and(|password| !password.is_empty());
+    if !is_in_environment && !["user", "pass"].iter().any(|flag| is_given(matches, flag)) {
+        config.read_password()?;
+        let password = String::from_utf8_lossy(config.requirepass.reveal());
+        flags.extend((!password.is_empty()).then(|| format!("--pass={password}")));
+    }
+    Ok(())
+}
+
+/// The address of a port for clients. With TLS it is the announced host, which the certificate names.
+fn address(config: &Config, port: SocketAddr) -> String {
+    match config.tls {
+        TlsMode::Required => Address::new(&config.announce_host, port.port()).to_string(),
+        _ => SocketAddr::new(reachable(port.ip()), port.port()).to_string(),
+    }
+}
+
+/// The client port of each replica, at the host by which the servers reach each other.
+fn ports_at_peer_hosts(config: &Config) -> Result<Vec<String>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let asking = async {
+        anyhow::Ok(AdminClient::connect(&config.local_peer(), config.peer_tls()?).await?.status().await?)
+    };
+    let status = runtime.block_on(async { tokio::time::timeout(TIMEOUT, asking).await })??;
+    let replicas = status.shards.iter().flat_map(|shard| &shard.replicas);
+    let ports = replicas.filter_map(|replica| {
+        let peer: Address =
+            status.servers.iter().find(|server| server.id == replica.server)?.peer.parse().ok()?;
+        Some(
+            Address::new(peer.host(), peer.port().checked_sub(PEER_PORT_OFFSET)? + replica.shard).to_string(),
+        )
+    });
+    Ok(ports.collect())
+}

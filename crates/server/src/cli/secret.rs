@@ -1,0 +1,74 @@
+//! `kvorum secret`: writes the file for `cluster-secret-file`, or takes it through the steps of a rotation.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use kvorum_tls::{Rotation, Secrets};
+
+/// Arguments of `kvorum secret`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The file to write, which only its owner can read [default: standard output]
+    file: Option<PathBuf>,
+    /// If the file has a secret already, keep it
+    #[arg(long, requires = "file")]
+    if_needed: bool,
+    /// Take the next step of a rotation in the file. Give the file to all servers after each step; they read it within a second
+    #[arg(long, value_name = "STEP", requires = "file", conflicts_with = "if_needed")]
+    rotate: Option<Step>,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Step {
+    /// First: trust a new secret, too
+    Add,
+    /// Second: use the new secret
+    Switch,
+    /// Third: trust the old secret no more
+    Drop,
+}
+
+pub(crate) fn run(args: &Args) -> Result<()> {
+    let Some(file) = &args.file else { return say(&Secrets::generate()?.text()) };
+    let shown = file.display();
+    if let Some(step) = args.rotate {
+        let (step, next) = match step {
+            Step::Add => (Rotation::Add, "then run --rotate switch"),
+            Step::Switch => (Rotation::Switch, "then run --rotate drop"),
+            Step::Drop => (Rotation::Drop, "that ends the rotation"),
+        };
+        let secrets = Secrets::read(file)?.rotated(step)?;
+        kvorum::replace_file(&file.canonicalize()?, secrets.text().as_bytes())
+            .with_context(|| shown.to_string())?;
+        return say(&format!("give {shown} to all servers; {next}\n"));
+    }
+    match create(file)? {
+        true => say(&format!("{shown} has a new secret; give it to all servers as cluster-secret-file\n")),
+        false if args.if_needed => say(&format!("{shown} has a secret already\n")),
+        false => bail!("{shown} has a secret already; see --rotate"),
+    }
+}
+
+/// Writes a new secret, whole or not at all. Returns false when the file has one already.
+pub(crate) fn create(file: &Path) -> Result<bool> {
+    if file.exists() {
+        return Ok(Secrets::read(file).map(|_| false)?);
+    }
+    let (draft, text) =
+        (file.with_added_extension(format!("{}.new", std::process::id())), Secrets::generate()?.text());
+    let written =
+        File::create(&draft).and_then(|mut new| new.write_all(text.as_bytes()).and_then(|()| new.sync_all()));
+    // Unlike a renaming, a link replaces no file that another process has made meanwhile.
+    let linked = written.and_then(|()| std::fs::hard_link(&draft, file));
+    let _ = std::fs::remove_file(&draft);
+    match linked {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        linked => linked.map(|()| true).with_context(|| file.display().to_string()),
+    }
+}
+
+fn say(text: &str) -> Result<()> {
+    io::stdout().write_all(text.as_bytes()).context("writing to standard output")
+}

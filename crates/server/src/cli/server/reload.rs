@@ -1,0 +1,50 @@
+//! SIGHUP: reads the configuration again, and logs what has changed.
+
+use anyhow::{Context, Result};
+use kvorum::{LiveSettings, Reloaded};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tracing::{error, info, warn};
+
+use super::systemd;
+use crate::cli::config::Sources;
+
+/// Catches SIGHUP from its creation on.
+pub(super) struct Reloads {
+    signal: Signal,
+    sources: Sources,
+}
+
+impl Reloads {
+    /// Must be called on a tokio runtime.
+    pub(super) fn new(sources: Sources) -> Result<Reloads> {
+        Ok(Reloads { signal: signal(SignalKind::hangup()).context("catching signals")?, sources })
+    }
+
+    /// Reloads after each signal.
+    pub(super) async fn run(mut self, mut settings: LiveSettings) {
+        while self.signal.recv().await.is_some() {
+            systemd::reloading();
+            if let Err(error) = reload(&self.sources, &mut settings) {
+                error!(%error, "the configuration cannot be used, so nothing has changed");
+            }
+            systemd::ready();
+        }
+    }
+}
+
+fn reload(sources: &Sources, settings: &mut LiveSettings) -> Result<()> {
+    let config = sources.load()?;
+    config.warnings.iter().for_each(|warning| warn!("{warning}"));
+    let Reloaded { changed, need_restart, kept } = settings.reload(config)?;
+    if !need_restart.is_empty() {
+        warn!(settings = need_restart.join(", "), "these settings change at the next start");
+    }
+    if !kept.is_empty() {
+        warn!(
+            settings = kept.join(", "),
+            "these settings are gone from the configuration, but keep their values until CONFIG SET changes them"
+        );
+    }
+    info!(changed = changed.join(", "), "configuration reloaded");
+    Ok(())
+}

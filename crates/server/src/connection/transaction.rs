@@ -1,0 +1,74 @@
+//! The part of a transaction that depends on the pipeline: queues commands, and lets EXEC go on without the outcome of WATCH where it can.
+
+use super::*;
+use kvorum_keyspace::Error;
+
+/// The reply to a command that waits for EXEC behind more bytes than `client-query-buffer-limit` allows.
+const TOO_LARGE: &str = "ERR the transaction is larger than client-query-buffer-limit";
+
+fn watches(command: &Command) -> bool {
+    command.flags.has(Flags::WATCHES)
+}
+
+impl<R: Backend, S: Socket> Connection<R, S> {
+    /// Whether `maxmemory` refuses a command now.
+    pub(super) fn lacks_memory_for(&self, command: &Command) -> bool {
+        command.flags.has(Flags::DENYOOM) && self.replica.as_deref().is_some_and(Backend::is_full)
+    }
+
+    /// Keeps a command for EXEC, unless it is known already that it cannot run here.
+    pub(super) fn queue_command(&mut self, command: &'static Command, args: Args<'_>, lacks_memory: bool) {
+        let waiting = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
+        let is_data = matches!(command.run, Run::Read(_) | Run::Write(_));
+        let refusal = match is_data.then(|| self.decide(command, args, self.options())).flatten() {
+            _ if waiting as u64 > self.request_limit() => Error::new(TOO_LARGE),
+            Some(Decision::Refused(text)) => Error::owned(text),
+            Some(Decision::Run(Executor::Leads)) if lacks_memory => Error::OVER_MAX_MEMORY,
+            _ => {
+                self.session.queue(command, args);
+                if !self.shared.port.monitors.is_empty() {
+                    self.notify_monitors(command, args);
+                }
+                if !self.session.is_muted() {
+                    self.reply(|_, _, out| out.simple("QUEUED"));
+                }
+                return;
+            }
+        };
+        self.refuse_request(Some(command), &refusal);
+    }
+
+    /// Whether a command has to wait for the outcome of a WATCH, because it ends the watch.
+    ///
+    /// No key can change between a WATCH and an EXEC that directly follows it in one batch. Such a WATCH is taken out of the batch here.
+    pub(super) fn waits_for_watch(&mut self, command: &Command) -> bool {
+        let is_in_vain = command.flags.has(Flags::RUNS_IN_MULTI) && self.session.multi.is_none();
+        if !command.flags.has(Flags::ENDS_WATCHES) || is_in_vain || self.session.watches.is_empty() {
+            return false;
+        }
+        let is_watching = |dispatched: &Dispatched| match dispatched {
+            Dispatched::Running(running) => running.commands.runs().any(|(command, _)| watches(command)),
+            Dispatched::Returned { .. } => true,
+            _ => false,
+        };
+        if self.queue.iter().any(is_watching) {
+            return true;
+        }
+        let takes_replies = self.batch_takes_replies();
+        let Some(open) = &mut self.open else { return false };
+        let mut runs = open.commands.runs().skip_while(|(command, _)| !watches(command));
+        let Some((watch, times)) = runs.next() else { return false };
+        if runs.next().is_some() || !takes_replies {
+            return true;
+        }
+        let (kept, all) = (open.batch.len() - times, open.batch.len());
+        open.batch
+            .commands_from(kept)
+            .for_each(|(_, db, args)| self.session.watches.withdraw(db, &args[1..]));
+        open.batch.truncate(kept);
+        open.commands.truncate(kept);
+        open.between.replace_commands(kept, all, if open.options.muted { b"" } else { b"+OK\r\n" });
+        self.tally.call(watch, times as u64, Duration::ZERO);
+        false
+    }
+}

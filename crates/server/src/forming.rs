@@ -1,0 +1,230 @@
+//! Brings a server without a cluster into one: it joins the cluster of its seeds, creates one with them, or stands alone.
+//!
+//! Contract: a cluster is created only when all seeds answer and none of them has or had one, and only by the seed with the lowest identity. A
+//! server at an address that the cluster knows is left to the cluster, which takes it in for the server that lost its data.
+
+use crate::settings::{Bootstrap, Config};
+use futures::future::join_all;
+use kvorum_node::{AdminClient, Description, Node};
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::info;
+
+/// Pause between two rounds of questions to the seeds.
+const TURN: Duration = Duration::from_millis(300);
+
+/// Time-out of a question to a seed.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the only seed waits before it creates a cluster. No other seed can tell it that it has lost its data, so its cluster gets this time to
+/// take it in again.
+const ONLY_SEED_WAITS: Duration = Duration::from_secs(15);
+
+/// How long a server that stands alone keeps its client ports closed for its election, at most.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a server without a cluster does next.
+#[derive(PartialEq, Eq, Debug)]
+enum Step<'a> {
+    /// Asks this seed to take it in.
+    Join(&'a str),
+    /// Creates the cluster of the seeds, of which it is this one.
+    Create(&'a str),
+    Wait(String),
+}
+
+/// A seed, and its description or why there is none.
+type Answer<'a> = (&'a str, Result<Description, String>);
+
+/// Whether the server neither belongs to a cluster, nor waits for its former one.
+fn is_new(node: &Node) -> bool {
+    node.server().cluster_id.is_none() && node.describe().was.is_none()
+}
+
+/// Creates a cluster of this server alone, if it is new and was told to stand alone. Waits for its election.
+pub(crate) async fn stand_alone(node: &Node, config: &Config) -> Result<(), String> {
+    if !config.standalone {
+        return Ok(());
+    }
+    if is_new(node) {
+        let own = config.local_peer();
+        create(node, config, &own, vec![own.clone()]).await?;
+    }
+    let deadline = Instant::now() + ELECTION_TIMEOUT;
+    while !node.unready().is_empty() && Instant::now() < deadline {
+        sleep(Duration::from_millis(10)).await;
+    }
+    Ok(())
+}
+
+/// Asks the seeds until this server has a cluster.
+pub(crate) async fn follow_seeds(node: Node, config: Config) {
+    let (seeds, began, mut told) = (config.seeds(), Instant::now(), String::new());
+    if seeds.is_empty() && is_new(&node) {
+        info!(
+            "this server belongs to no cluster yet; `kvorum cluster create` makes one, and `--standalone` serves without others"
+        );
+    }
+    while !seeds.is_empty() && is_new(&node) {
+        let asking = seeds.iter().map(async |seed| {
+            let described =
+                async { connect(&node, seed).await?.describe().await.map_err(|error| error.to_string()) };
+            (
+                seed.as_str(),
+                timeout(TIMEOUT, described).await.unwrap_or_else(|_| Err(format!("{seed} does not answer"))),
+            )
+        });
+        let answers = join_all(asking).await;
+        let done = match decide(&answers, &node.server().server_hex, config.bootstrap, began.elapsed()) {
+            Step::Join(seed) => join(&node, seed).await,
+            Step::Create(own) => match check_names(&answers).await {
+                Ok(()) => create(&node, &config, own, seeds.clone()).await,
+                wrong => wrong,
+            },
+            Step::Wait(reason) => Err(reason),
+        };
+        if let Err(reason) = done
+            && reason != told
+            && is_new(&node)
+        {
+            info!(reason, "this server has no cluster yet");
+            told = reason;
+        }
+        sleep(TURN).await;
+    }
+}
+
+/// `own` is the identity of this server, which has asked the seeds for the time `waited`.
+fn decide<'a>(answers: &[Answer<'a>], own: &str, bootstrap: Bootstrap, waited: Duration) -> Step<'a> {
+    let described = || answers.iter().filter_map(|(seed, answer)| Some((*seed, answer.as_ref().ok()?)));
+    let members: Vec<(&str, &String)> =
+        described().filter_map(|(seed, it)| Some((seed, it.cluster_id.as_ref()?))).collect();
+    if let Some((first, cluster)) = members.first() {
+        return match members.iter().find(|(_, other)| other != cluster) {
+            Some((other, _)) => Step::Wait(format!("{first} and {other} belong to different clusters")),
+            // They take turns, because one of them may be cut off from the others.
+            None => Step::Join(members[waited.as_secs() as usize % members.len()].0),
+        };
+    }
+    if let Some(silent) = answers.iter().find_map(|(_, answer)| answer.as_ref().err()) {
+        return Step::Wait(silent.clone());
+    }
+    if let Some((seed, _)) = described().find(|(_, it)| it.was.is_some()) {
+        return Step::Wait(format!("{seed} waits for its former cluster"));
+    }
+    match described().min_by_key(|(_, it)| &it.server_hex).filter(|_| bootstrap != Bootstrap::Off) {
+        None => Step::Wait("no seed has a cluster; set bootstrap, or run `kvorum cluster create`".to_owned()),
+        Some((seed, it)) if it.server_hex != own => {
+            Step::Wait(format!("{seed} creates the cluster, if it has bootstrap, too"))
+        }
+        Some(_) if answers.len() == 1 && waited < ONLY_SEED_WAITS => Step::Wait(format!(
+            "the only seed waits {ONLY_SEED_WAITS:?} for a cluster that knows its address"
+        )),
+        Some((seed, _)) => Step::Create(seed),
+    }
+}
+
+/// Makes sure that each seed is the address of one server. With a name that leads to any of several servers, each could create a cluster.
+async fn check_names(answers: &[Answer<'_>]) -> Result<(), String> {
+    for (seed, answer) in answers {
+        let announced = &answer.as_ref().map_err(String::clone)?.peer;
+        if announced != seed && !is_among(&resolve(seed).await, &resolve(announced).await) {
+            return Err(format!(
+                "the seed {seed} calls itself {announced}; each seed must be the peer-host or announce-host of one server"
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn resolve(address: &str) -> Vec<SocketAddr> {
+    tokio::net::lookup_host(address).await.into_iter().flatten().collect()
+}
+
+/// Whether a seed's addresses are all among the announced ones, as far as those have their version of IP.
+fn is_among(of_seed: &[SocketAddr], announced: &[SocketAddr]) -> bool {
+    let is_comparable =
+        |address: &&SocketAddr| announced.iter().any(|other| other.is_ipv4() == address.is_ipv4());
+    let mut comparable = of_seed.iter().filter(is_comparable).peekable();
+    comparable.peek().is_some() && comparable.all(|address| announced.contains(address))
+}
+
+async fn join(node: &Node, seed: &str) -> Result<(), String> {
+    let (own, mut client) = (node.describe().peer, connect(node, seed).await?);
+    let status = client.status().await.map_err(|error| error.to_string())?;
+    if let Some(known) = status.servers.iter().find(|server| server.peer == own) {
+        return Err(format!(
+            "the cluster has server {} at {own}, and takes this one in when that one is silent",
+            known.id
+        ));
+    }
+    let server = client.join(&own, true).await.map_err(|error| error.to_string())?;
+    info!(seed, server = server.0, "joined the cluster of the seeds");
+    Ok(())
+}
+
+/// `own` is the peer address of this server.
+async fn create(node: &Node, config: &Config, own: &str, servers: Vec<String>) -> Result<(), String> {
+    let cluster = config.new_cluster(servers);
+    connect(node, own).await?.create_cluster(&cluster).await.map(drop).map_err(|error| error.to_string())
+}
+
+async fn connect(node: &Node, peer: &str) -> Result<AdminClient, String> {
+    let config = node.config();
+    let used = config.peer_addresses.get(peer).map_or(peer, String::as_str);
+    AdminClient::connect(used, config.peer_tls.clone()).await.map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A seed whose identity is its name.
+    fn seed<'a>(name: &'a str, cluster: Option<&str>) -> Answer<'a> {
+        let description = serde_json::json!({
+            "server_hex": name, "cluster_id": cluster, "server_id": 0, "host": name, "base_port": 7100, "peer": name,
+            "build": kvorum_node::Build::own("test"), "replicas": [],
+        });
+        (name, Ok(serde_json::from_value(description).unwrap()))
+    }
+
+    fn step<'a>(answers: &[Answer<'a>], own: &str) -> Option<Step<'a>> {
+        Some(decide(answers, own, Bootstrap::Cluster, Duration::ZERO))
+            .filter(|step| !matches!(step, Step::Wait(_)))
+    }
+
+    #[test]
+    fn exactly_one_seed_creates_the_cluster_in_any_order() {
+        for seeds in [["a", "b", "c"], ["c", "a", "b"]] {
+            let answers = seeds.map(|name| seed(name, None));
+            assert_eq!(
+                ["a", "b", "c", "0"].map(|own| step(&answers, own)),
+                [Some(Step::Create("a")), None, None, None]
+            );
+            assert!(matches!(decide(&answers, "a", Bootstrap::Off, Duration::MAX), Step::Wait(_)));
+        }
+    }
+
+    #[test]
+    fn a_server_without_data_creates_no_second_cluster() {
+        let silent = || ("c", Err("no answer".to_owned()));
+        assert_eq!(step(&[seed("a", None), seed("b", None), silent()], "a"), None);
+        assert_eq!(step(&[seed("a", None), seed("b", Some("x")), silent()], "a"), Some(Step::Join("b")));
+        assert_eq!(step(&[seed("a", None), seed("b", Some("x")), seed("c", Some("y"))], "a"), None);
+        let mut waiting = seed("b", None);
+        let was = serde_json::json!({"cluster_id": "x", "server_id": 2, "why": "a test"});
+        waiting.1.as_mut().unwrap().was = serde_json::from_value(was).unwrap();
+        assert_eq!(step(&[seed("a", None), waiting], "a"), None);
+        assert_eq!(step(&[seed("a", None)], "a"), None);
+        assert_eq!(decide(&[seed("a", None)], "a", Bootstrap::Cluster, ONLY_SEED_WAITS), Step::Create("a"));
+    }
+
+    #[test]
+    fn a_name_for_several_servers_is_no_seed_of_a_new_cluster() {
+        let [one, two, six] =
+            ["127.0.0.1:1", "127.0.0.2:1", "[::1]:1"].map(|address| address.parse().unwrap());
+        assert!(is_among(&[six, one], &[one]));
+        assert!(!is_among(&[one, two], &[one]) && !is_among(&[two], &[one]) && !is_among(&[], &[one]));
+    }
+}

@@ -1,0 +1,109 @@
+//! The user of a request: from `X-Kvorum-User` and `X-Kvorum-Password`, or from basic authentication.
+
+use crate::acl::{self, DEFAULT, Hash, login};
+use crate::settings::Settings;
+use base64::Engine;
+use hyper::HeaderMap;
+use hyper::header::{AUTHORIZATION, HeaderName};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// The headers with the user and the password: their UTF-8 bytes, with percent signs as in an address, so that they fit into a header.
+const USER: HeaderName = HeaderName::from_static("x-kvorum-user");
+const PASSWORD: HeaderName = HeaderName::from_static("x-kvorum-password");
+
+/// The answer to a wrong password takes at least this long.
+const WRONG_PASSWORD_PAUSE: Duration = Duration::from_millis(500);
+
+/// The parts of the port that need different rights.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Part {
+    /// Figures and events.
+    Figures,
+    /// Names of clients and keys.
+    Names,
+}
+
+/// Why a request is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Refusal {
+    Password,
+    Rights,
+}
+
+/// Checks that the user of a request may run the commands that show the same as this part.
+pub(super) async fn check(
+    settings: &Settings,
+    headers: &HeaderMap,
+    from: SocketAddr,
+    part: Part,
+) -> Result<(), Refusal> {
+    let (name, password) = credentials(headers);
+    let user = settings.user(&name).filter(|_| !settings.users.are_unknown());
+    let Some(user) = user.filter(|user| user.admits(password.as_deref().map(Hash::of).as_ref())) else {
+        if password.is_some() {
+            let pause = login::fail(settings, (&name, b"HTTP"), from.ip(), format!("addr={from}"));
+            // Guessing is slow, and uses up the places of pages only.
+            tokio::time::sleep(pause.max(WRONG_PASSWORD_PAUSE)).await;
+        }
+        return Err(Refusal::Password);
+    };
+    let may_run = |args: &[&[u8]]| {
+        crate::command::lookup(args[0]).is_some_and(|top| user.check(acl::named(top, args), args).is_ok())
+    };
+    let has_rights = match part {
+        Part::Figures => may_run(&[b"info"]),
+        Part::Names => {
+            may_run(&[b"client", b"list"]) && may_run(&[b"slowlog", b"get"]) && user.reads_all_keys()
+        }
+    };
+    if has_rights { Ok(()) } else { Err(Refusal::Rights) }
+}
+
+fn credentials(headers: &HeaderMap) -> (Vec<u8>, Option<Vec<u8>>) {
+    let header = |name| headers.get(name).map(|value| decoded(value.as_bytes()));
+    let basic = || {
+        let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        let pair = base64::prelude::BASE64_STANDARD
+            .decode(encoded)
+            .ok()
+            .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        let colon = pair.iter().position(|byte| *byte == b':')?;
+        Some((pair[..colon].to_vec(), Some(pair[colon + 1..].to_vec())))
+    };
+    let own = header(PASSWORD).map(|password| (header(USER).unwrap_or_default(), Some(password)));
+    let (name, password) = own.or_else(basic).unwrap_or_default();
+    (if name.is_empty() { DEFAULT.to_vec() } else { name }, password)
+}
+
+/// Replaces `%41` by the byte that it stands for.
+fn decoded(text: &[u8]) -> Vec<u8> {
+    let digit = |at: usize| text.get(at).and_then(|byte| char::from(*byte).to_digit(16));
+    let (mut bytes, mut at) = (Vec::with_capacity(text.len()), 0);
+    while let Some(&byte) = text.get(at) {
+        match (byte, digit(at + 1), digit(at + 2)) {
+            (b'%', Some(high), Some(low)) => {
+                bytes.push((high * 16 + low) as u8);
+                at += 3;
+            }
+            _ => {
+                bytes.push(byte);
+                at += 1;
+            }
+        }
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_of_any_bytes_fit_into_a_header() {
+        assert_eq!(decoded(b"plain"), b"plain");
+        assert_eq!(decoded(b"p%C3%A4ss%25w%20rd"), "päss%w rd".as_bytes());
+        assert_eq!(decoded(b"100%"), b"100%");
+        assert_eq!(decoded(b"%zz%4"), b"%zz%4");
+    }
+}

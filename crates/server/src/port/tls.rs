@@ -1,0 +1,86 @@
+//! The first step of a client's connection on every port: finds out by its first byte whether it has TLS, and runs the handshake.
+//!
+//! Contract: it ends within [`HANDSHAKE_TIMEOUT`]. With `tls = optional`, a client that is silent for that long counts as one without TLS.
+
+use crate::settings::{Settings, TlsMode};
+use kvorum_tls::{Acceptor, Stream, begins_handshake};
+use parking_lot::{Mutex, RwLock};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::warn;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a refused client may take to read its error. Closing earlier would reset the connection.
+const LINGER: Duration = Duration::from_secs(1);
+/// How often the log reports a refusal.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The refusal of a client of RESP that has no TLS.
+pub(crate) const NEEDS_TLS: &[u8] =
+    b"-DENIED This server requires TLS. Connect with rediss://, ssl=true or redis-cli --tls.\r\n";
+
+/// The server's end of TLS for the clients of all its ports.
+#[derive(Debug, Default)]
+pub(crate) struct ClientTls {
+    /// `None` until TLS was on.
+    acceptor: RwLock<Option<Acceptor>>,
+    /// Held while the settings change or the files are read.
+    pub(crate) loading: Mutex<()>,
+    /// Handshakes that succeeded.
+    pub(crate) handshakes: AtomicU64,
+    /// Handshakes that failed, and connections without TLS where it is required.
+    pub(crate) refusals: AtomicU64,
+    warned: Mutex<Option<Instant>>,
+}
+
+impl ClientTls {
+    pub(crate) fn set(&self, acceptor: Acceptor) {
+        *self.acceptor.write() = Some(acceptor);
+    }
+}
+
+/// The stream of an accepted connection, or `None` when it is refused or closed. `refusal` is sent to a client that lacks TLS.
+pub(crate) async fn negotiate(mut tcp: TcpStream, settings: &Settings, refusal: &[u8]) -> Option<Stream> {
+    let (mode, state) = (settings.tls.get(), &settings.client_tls);
+    if mode == TlsMode::Off {
+        return Some(Stream::plain(tcp));
+    }
+    let (deadline, client) = (Instant::now() + HANDSHAKE_TIMEOUT, tcp.peer_addr().ok()?);
+    let reason = if timeout_at(deadline, begins_handshake(&tcp)).await.unwrap_or(Ok(false)).ok()? {
+        let acceptor = state.acceptor.read().clone()?;
+        // Most connections of a port are past this, so their tasks should not have room for it.
+        match timeout_at(deadline, Box::pin(acceptor.accept(tcp))).await {
+            Ok(Ok(stream)) => {
+                state.handshakes.fetch_add(1, Ordering::Relaxed);
+                return Some(stream);
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("the handshake is not over after {HANDSHAKE_TIMEOUT:?}"),
+        }
+    } else if mode == TlsMode::Optional {
+        return Some(Stream::plain(tcp));
+    } else {
+        let refusing = async {
+            tcp.write_all(refusal).await?;
+            tcp.shutdown().await?;
+            tokio::io::copy(&mut tcp, &mut tokio::io::sink()).await
+        };
+        let _ = timeout(LINGER, refusing).await;
+        // `kvorum healthcheck` is such a client.
+        if client.ip().to_canonical().is_loopback() {
+            state.refusals.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
+        "it has no TLS".to_owned()
+    };
+    let since_start = state.refusals.fetch_add(1, Ordering::Relaxed) + 1;
+    let mut warned = state.warned.lock();
+    if warned.is_none_or(|at| at.elapsed() >= REFUSAL_INTERVAL) {
+        *warned = Some(Instant::now());
+        warn!(%client, reason, since_start, "TLS: a client is refused");
+    }
+    None
+}

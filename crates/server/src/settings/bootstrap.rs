@@ -1,0 +1,110 @@
+//! The settings with which servers form a cluster by themselves: `seeds`, `bootstrap` and `standalone`.
+
+use super::sources::items;
+use super::{Bootstrap, Config, Value};
+use kvorum_cluster::{Address, Durability, Mode, is_host};
+use kvorum_node::CreateCluster;
+use std::fmt;
+use std::str::FromStr;
+
+/// Most seeds. A server asks all of them at once.
+const MOST_SEEDS: usize = 100;
+
+/// `bootstrap-durability`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct BootstrapDurability(pub Durability);
+
+impl FromStr for BootstrapDurability {
+    type Err = <Durability as FromStr>::Err;
+    fn from_str(text: &str) -> Result<BootstrapDurability, Self::Err> {
+        text.parse().map(BootstrapDurability)
+    }
+}
+
+impl fmt::Debug for BootstrapDurability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
+
+impl Value for BootstrapDurability {
+    fn shown(&self) -> Vec<u8> {
+        self.0.to_string().into_bytes()
+    }
+}
+
+impl Config {
+    /// The peer addresses in `seeds`, as `host:port`. A loaded configuration has only valid ones.
+    #[must_use]
+    pub fn seeds(&self) -> Vec<String> {
+        items(&self.seeds).filter_map(|seed| self.seed(seed)).map(String::from).collect()
+    }
+
+    /// A seed without a port has the peer port of this server.
+    fn seed(&self, text: &str) -> Option<Address> {
+        text.parse().ok().or_else(|| is_host(text).then(|| Address::new(text, self.peer_port())))
+    }
+
+    /// The cluster that `bootstrap` or `standalone` creates of these servers. The defaults are those of `kvorum cluster create`.
+    pub(crate) fn new_cluster(&self, servers: Vec<String>) -> CreateCluster {
+        let (mode, shards, databases) = match self.bootstrap {
+            Bootstrap::Cluster => (Mode::Cluster, 3, 1),
+            Bootstrap::Standalone | Bootstrap::Off => (Mode::Standalone, 1, 16),
+        };
+        let or = |set: u16, default: u16| if set == 0 { default } else { set };
+        CreateCluster {
+            shards: or(self.bootstrap_shards, shards),
+            replicas: or(self.bootstrap_replicas, servers.len().min(3) as u16),
+            durability: self.bootstrap_durability.0,
+            servers,
+            mode,
+            databases,
+        }
+    }
+
+    /// Returns the name of the setting that cannot work, with the reason.
+    pub(super) fn check_bootstrap(&self) -> Result<(), (&'static str, String)> {
+        if let Some(wrong) = items(&self.seeds).find(|seed| self.seed(seed).is_none()) {
+            return Err((
+                "seeds",
+                format!("{wrong:?} is neither a host nor host:port, with the peer port of a server"),
+            ));
+        }
+        let seeds = self.seeds();
+        if seeds.len() > MOST_SEEDS {
+            return Err(("seeds", format!("there are more than {MOST_SEEDS}")));
+        }
+        if let Some((_, seed)) = seeds.iter().enumerate().find(|(place, seed)| seeds[..*place].contains(seed))
+        {
+            return Err(("seeds", format!("{seed} stands there twice")));
+        }
+        let servers = seeds.len().max(1);
+        let (name, why) = match (self.standalone, self.bootstrap) {
+            (false, Bootstrap::Off) => return Ok(()),
+            (true, _) if !seeds.is_empty() => (
+                "standalone",
+                "it is for one server without seeds; for several, set bootstrap to standalone".to_owned(),
+            ),
+            (_, Bootstrap::Cluster | Bootstrap::Standalone) if seeds.is_empty() => (
+                "bootstrap",
+                "it needs seeds, the servers of the new cluster; for one server, set standalone instead"
+                    .to_owned(),
+            ),
+            (_, Bootstrap::Standalone | Bootstrap::Off) if self.bootstrap_shards > 1 => {
+                ("bootstrap-shards", "standalone mode has exactly one shard".to_owned())
+            }
+            _ if usize::from(self.bootstrap_replicas) > servers => (
+                "bootstrap-replicas",
+                format!(
+                    "{} needs as many seeds, but the cluster begins with {servers}",
+                    self.bootstrap_replicas
+                ),
+            ),
+            _ if self.bootstrap_durability.0 == Durability::None && servers > 1 => {
+                ("bootstrap-durability", "none works with one server only".to_owned())
+            }
+            _ => return Ok(()),
+        };
+        Err((name, why))
+    }
+}

@@ -1,0 +1,116 @@
+//! Checks the values of a configuration, each by itself and together. An error begins with the name of the setting.
+
+use super::{Config, ConfigError, HIGHEST_BASE_PORT, ROWS};
+use kvorum_cluster::{is_host, is_zone};
+use std::net::IpAddr;
+
+impl Config {
+    /// Checks each setting, and the settings that depend on each other.
+    pub(super) fn checked(self) -> Result<Config, ConfigError> {
+        let refuse = |key: &str, why: String| Err(ConfigError(format!("{key}: {why}")));
+        for row in ROWS {
+            if let (Some(range), Some(number)) = (&row.range, (row.number)(&self))
+                && !range.contains(&number)
+            {
+                return refuse(
+                    &row.name(),
+                    format!("{number} is not in {}..={}", range.start(), range.end()),
+                );
+            }
+        }
+        let announced_port = i128::from(self.announced_port());
+        if announced_port > HIGHEST_BASE_PORT {
+            return refuse("announce-port", format!("{announced_port} is not in 0..={HIGHEST_BASE_PORT}"));
+        }
+        for (key, host) in [("announce-host", self.announce_host.as_str()), ("peer-host", self.peer_host())] {
+            if let Err(why) = check_host(host) {
+                return refuse(key, why);
+            }
+        }
+        if !self.zone.is_empty() && !is_zone(&self.zone) {
+            return refuse(
+                "zone",
+                format!("{:?} is not up to 63 letters, digits, '-', '_' and '.'", self.zone),
+            );
+        }
+        if let Some(http) = self.http()
+            && (self.base_port..=self.peer_port()).contains(&http.port())
+        {
+            let why = format!("{} is one of the ports for clients and peers", http.port());
+            return refuse("http-port", why);
+        }
+        if let Some(port) = self.sentinel_port.0.filter(|port| *port > 0) {
+            let taken = (self.base_port..=self.peer_port()).contains(&port)
+                || self.http().is_some_and(|http| http.port() == port);
+            if taken {
+                return refuse(
+                    "sentinel-port",
+                    format!("{port} is one of the ports for clients, peers and HTTP"),
+                );
+            }
+        }
+        let own = [self.http(), self.sentinel()].map(|address| address.map(|address| address.port()));
+        let is_taken = (self.base_port..=self.peer_port()).contains(&self.leader_port)
+            || own.contains(&Some(self.leader_port));
+        if is_taken && !self.leader_port_optional {
+            return refuse(
+                "leader-port",
+                format!("{} is one of the other ports of this server", self.leader_port),
+            );
+        }
+        if self.unix_socket_mode().is_none() {
+            return refuse(
+                "unixsocketperm",
+                format!("{:?} is no octal number up to 777", self.unixsocketperm),
+            );
+        }
+        if self.sentinel().is_none() && self.sentinel_announce_port > 0 {
+            return refuse(
+                "sentinel-announce-port",
+                "sentinel-port is 0, so there is nothing to announce".to_owned(),
+            );
+        }
+        let name = &self.sentinel_master_name;
+        let plain = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+        if name.is_empty() || name.len() > 64 || !name.chars().all(plain) || name.starts_with("shard-") {
+            let why =
+                format!("{name:?} is not up to 64 letters, digits, '.', '-' and '_', or begins with shard-");
+            return refuse("sentinel-master-name", why);
+        }
+        let least = self.heartbeat_ms * 3 / 2;
+        if self.election_timeout_min_ms < least {
+            let why = format!("{} is below {least}: one and a half heartbeats", self.election_timeout_min_ms);
+            return refuse("election-timeout-min-ms", why);
+        }
+        if self.election_timeout_max_ms <= self.election_timeout_min_ms {
+            let why = format!(
+                "{} is not above election-timeout-min-ms ({})",
+                self.election_timeout_max_ms, self.election_timeout_min_ms
+            );
+            return refuse("election-timeout-max-ms", why);
+        }
+        if self.stale_read_limit_ms < self.election_timeout_max_ms {
+            let why = format!(
+                "{} is below election-timeout-max-ms ({}): every failover would stop stale reads",
+                self.stale_read_limit_ms, self.election_timeout_max_ms
+            );
+            return refuse("stale-read-limit-ms", why);
+        }
+        if self.server_replace_after != 0 && !(5..=31_536_000).contains(&self.server_replace_after) {
+            let why = format!("{} is neither 0 nor in 5..=31536000", self.server_replace_after);
+            return refuse("server-replace-after", why);
+        }
+        Ok(self)
+    }
+}
+
+fn check_host(host: &str) -> Result<(), String> {
+    if !is_host(host) {
+        let hint = if host.starts_with('[') { ": an IPv6 address has no brackets here" } else { "" };
+        return Err(format!("{host:?} is no host name and no address{hint}"));
+    }
+    if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+        return Err(format!("{host} means \"any address\"; others cannot connect to it"));
+    }
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Settings of the whole cluster as text: in CONFIG, and in a server's file, environment and flags.
+
+use super::live::{out_of_range, parse_number};
+use super::sources::Setting;
+use super::units::parse_bytes;
+use super::{Config, EventClasses};
+use clap::{Arg, ArgMatches};
+use kvorum_cluster::{ClusterSetting, SETTINGS, Unit};
+use std::collections::BTreeMap;
+
+/// The values that a server's own sources give to settings of the whole cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ClusterValues(pub(crate) BTreeMap<String, i64>);
+
+/// Parses a value, or returns Redis's error text.
+pub(super) fn parse(setting: &ClusterSetting, text: &[u8]) -> Result<i64, String> {
+    let words = String::from_utf8_lossy(text);
+    let number = match setting.unit {
+        Unit::Bytes => i64::try_from(parse_bytes(&words)?).unwrap_or(i64::MAX),
+        Unit::Events => words.parse::<EventClasses>()?.0.into(),
+        Unit::Word(options) => super::redis::one_of(options, &words)?.cast_signed() as i64,
+        Unit::Count => parse_number(text)?,
+    };
+    let range = &setting.range;
+    if range.contains(&number) { Ok(number) } else { Err(out_of_range(range.start(), range.end())) }
+}
+
+/// A value as CONFIG GET shows it.
+pub(crate) fn show(setting: &ClusterSetting, value: i64) -> String {
+    match setting.unit {
+        Unit::Bytes | Unit::Count => value.to_string(),
+        Unit::Word(options) => {
+            options.get(value as usize).map_or_else(|| value.to_string(), |&word| word.to_owned())
+        }
+        Unit::Events => EventClasses::of(value).to_string(),
+    }
+}
+
+impl ClusterValues {
+    /// The values as flags of `kvorum server`.
+    pub fn flags(&self) -> impl Iterator<Item = String> {
+        let flag = |setting: &ClusterSetting| {
+            Some(format!("--{}={}", setting.name, show(setting, *self.0.get(setting.name)?)))
+        };
+        SETTINGS.iter().filter_map(flag)
+    }
+}
+
+/// The flags of `kvorum dev`.
+impl clap::Args for ClusterValues {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command.args(SETTINGS.iter().map(|setting| {
+            described(Arg::new(setting.name).long(setting.name), setting)
+                .value_name("VALUE")
+                .allow_negative_numbers(true)
+                .value_parser(move |text: &str| {
+                    let mut config = Config::default();
+                    Setting::Cluster(setting)
+                        .set(&mut config, text.as_bytes())
+                        .map(|_| config.cluster.0[setting.name])
+                })
+        }))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        ClusterValues::augment_args(command)
+    }
+}
+
+impl clap::FromArgMatches for ClusterValues {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<ClusterValues, clap::Error> {
+        let given =
+            |setting: &ClusterSetting| Some((setting.name.to_owned(), *matches.get_one(setting.name)?));
+        Ok(ClusterValues(SETTINGS.iter().filter_map(given).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0.extend(ClusterValues::from_arg_matches(matches)?.0);
+        Ok(())
+    }
+}
+
+/// Gives the flag of a setting its help.
+pub(super) fn described(flag: Arg, setting: &ClusterSetting) -> Arg {
+    flag.help(format!("{} [default: {}]", setting.about, show(setting, setting.default)))
+        .help_heading("Settings of the whole cluster")
+}

@@ -1,0 +1,56 @@
+//! Guards against a server that is open by mistake: reads the password file, and finds open ports.
+
+use super::{Config, ConfigError, Password, Settings};
+use kvorum_node::NodeConfig;
+use std::io::{BufRead, BufReader, Read};
+
+/// Most bytes of a password in a file.
+const PASSWORD_BYTES: usize = 4096;
+
+impl Config {
+    /// Takes the password from `requirepass-file`, if there is one. A file without a password is an error, so that none is off by mistake.
+    ///
+    /// # Errors
+    /// When the file cannot be read, has no password, or contradicts `requirepass`.
+    pub fn read_password(&mut self) -> Result<(), ConfigError> {
+        let path = &self.requirepass_file;
+        let refuse = |why: String| ConfigError(format!("requirepass-file: {path}: {why}"));
+        if path.is_empty() {
+            return Ok(());
+        }
+        let mut line = Vec::new();
+        let file = std::fs::File::open(path).map(|file| BufReader::new(file.take(PASSWORD_BYTES as u64 + 2)));
+        file.and_then(|mut file| file.read_until(b'\n', &mut line))
+            .map_err(|error| refuse(error.to_string()))?;
+        let line = line.strip_suffix(b"\n").unwrap_or(&line);
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+        if !(1..=PASSWORD_BYTES).contains(&line.len()) {
+            return Err(refuse(format!("its first line must have 1 to {PASSWORD_BYTES} bytes")));
+        }
+        if !self.requirepass.is_empty() && self.requirepass.reveal() != line {
+            return Err(refuse("requirepass is set to another password".to_owned()));
+        }
+        self.requirepass = Password::from(line);
+        Ok(())
+    }
+}
+
+impl Settings {
+    /// A sentence for each way in which other machines get in without a password or a secret.
+    pub(crate) fn exposures(&self, node: &NodeConfig) -> Vec<String> {
+        let (bind, peer) = (self.start.bind, self.start.peer());
+        let is_open = !self.needs_login() && !self.protected_mode.get() && !self.needs_client_certificates();
+        let clients = (is_open && !bind.to_canonical().is_loopback())
+            .then(|| format!("clients on {bind} need no password; set requirepass or protected-mode"));
+        let remedy = match &node.peer_tls {
+            _ if peer.ip().to_canonical().is_loopback() => None,
+            Some(tls) if tls.is_required() => None,
+            Some(_) => Some("run `kvorum cluster secure` when all servers have the secret"),
+            None => Some("set cluster-secret-file"),
+        };
+        let peers =
+            remedy.map(|remedy| format!("any machine that reaches {peer} controls the cluster; {remedy}"));
+        clients.into_iter().chain(peers).collect()
+    }
+}

@@ -1,0 +1,113 @@
+//! Passes the settings of the whole cluster that stand in a server's own sources on to the cluster.
+//!
+//! Contract: such a value counts when the cluster is created, and when a server starts or reloads with another value than before. Otherwise
+//! CONFIG SET wins. A value is recorded in the data directory only when the cluster has it, so that an interrupted change is repeated.
+
+use super::{ClusterValues, file};
+use kvorum_cluster::{ClusterSetting, Topology};
+use kvorum_node::Node;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+use tracing::{debug, info, warn};
+
+/// The file in the data directory.
+const RECORD: &str = "settings.json";
+
+/// Pause after the cluster has not taken a change, for example because its meta group has no leader yet.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+type Values = BTreeMap<String, i64>;
+
+/// The content of [`RECORD`].
+#[derive(Serialize, Deserialize)]
+struct Record {
+    format: u32,
+    settings: Values,
+}
+
+/// How a server came to its cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Arrival {
+    /// It was a member before this start.
+    Restarted,
+    Founded,
+    Joined,
+}
+
+/// Runs until the cluster has all values that count. `is_new` says that the server belonged to no cluster at its start.
+pub(crate) async fn offer(node: Node, ClusterValues(own): ClusterValues, is_new: bool) {
+    let path = node.config().dir.join(RECORD);
+    let mut last = read(&path);
+    let mut views = node.views();
+    while last != own {
+        let view = views.borrow_and_update().clone();
+        if let Some(view) = view
+            && let Some(server) = node.server().server_id.and_then(|id| view.topology.server(id))
+        {
+            let arrival = match (is_new, &server.hex) {
+                (false, _) => Arrival::Restarted,
+                (true, None) => Arrival::Founded,
+                (true, Some(_)) => Arrival::Joined,
+            };
+            let (changes, record) = plan(&own, &last, arrival, &view.topology);
+            if !changes.is_empty() {
+                if let Err(error) = node.change_settings(changes.clone()).await {
+                    debug!(error, "the cluster has not taken this server's settings yet");
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+                info!(?changes, "this server's settings count for the whole cluster");
+            }
+            if record != last {
+                write(&path, &record).await;
+                last = record;
+                continue;
+            }
+        }
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The changes that the cluster should get now, and the record after them. A setting of a level that is not active yet waits.
+fn plan(own: &Values, last: &Values, arrival: Arrival, topology: &Topology) -> (Values, Values) {
+    let (mut changes, mut record) = (Values::new(), Values::new());
+    for (name, value) in own {
+        let counts = match arrival {
+            Arrival::Restarted => last.get(name) != Some(value),
+            Arrival::Founded => !last.contains_key(name) && !topology.settings.contains_key(name),
+            Arrival::Joined => false,
+        };
+        if counts && ClusterSetting::named(name).is_some_and(|setting| setting.level > topology.level) {
+            continue;
+        }
+        if counts && topology.settings.get(name) != Some(value) {
+            changes.insert(name.clone(), *value);
+        }
+        record.insert(name.clone(), *value);
+    }
+    (changes, record)
+}
+
+/// The values of the last start. Without a record, all values count as new.
+fn read(path: &Path) -> Values {
+    let Ok(text) = std::fs::read(path) else { return Values::new() };
+    match serde_json::from_slice(&text) {
+        Ok(Record { format: 1, settings }) => settings,
+        _ => {
+            warn!(path = %path.display(), "this file cannot be read, so this server's settings of the cluster count again");
+            Values::new()
+        }
+    }
+}
+
+async fn write(path: &Path, settings: &Values) {
+    let record = Record { format: 1, settings: settings.clone() };
+    let (path, text) = (path.to_owned(), serde_json::to_string(&record).expect("numbers have a JSON form"));
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || file::replace(&path, text.as_bytes())).await {
+        warn!(%error, "{RECORD} cannot be written, so this server's settings of the cluster count again at its next start");
+    }
+}

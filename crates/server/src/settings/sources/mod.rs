@@ -1,0 +1,195 @@
+//! Reads the settings: a TOML file or a redis.conf, overridden by the environment, overridden by flags.
+//!
+//! Each source yields [`Directive`]s, which are text, and one parser reads their values. Errors name the setting, and the place where it was set.
+
+mod directives;
+mod environment;
+mod files;
+mod flags;
+mod name;
+mod paths;
+mod redis_conf;
+mod spelling;
+#[cfg(test)]
+mod tests;
+mod toml;
+
+pub use environment::unknown_variable;
+pub(super) use files::Format;
+pub use flags::Source;
+pub(super) use name::Setting;
+pub(super) use spelling::{Form, Spelled, items};
+
+use self::directives::{Translation, USUAL_PORT};
+use super::{Bootstrap, Config, HTTP_PORT_OFFSET};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+
+/// The data directory of a server that stands alone and was given none, in the working directory.
+const STANDALONE_DIR: &str = "kvorum-standalone";
+
+/// A look-up of environment variables.
+type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// An error in a configuration. The message names the setting, and the place where it was set.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(pub(super) String);
+
+/// A name and its value, as one source has them.
+#[derive(Clone)]
+struct Directive {
+    /// In lower case and with hyphens.
+    name: String,
+    /// Several words are joined by blanks.
+    value: Vec<u8>,
+    place: Place,
+}
+
+/// Where a directive stands.
+#[derive(Clone, Debug)]
+enum Place {
+    Line { file: PathBuf, line: usize, format: Format },
+    Variable(String),
+    Flag,
+}
+
+impl Config {
+    /// Loads the configuration of a server from `file`, `env` (a look-up of environment variables) and `flags`. Later sources override
+    /// earlier ones.
+    ///
+    /// # Errors
+    /// When a source cannot be read, or a value is not valid.
+    pub fn load(file: Option<&Path>, env: Env<'_>, flags: Source) -> Result<Config, ConfigError> {
+        let mut config = Config::read(file, env, flags)?;
+        if config.dir.as_os_str().is_empty() {
+            return Err(ConfigError("dir: without a TOML file the data directory must be named".to_owned()));
+        }
+        config.check_bootstrap().map_err(|(name, why)| ConfigError(format!("{name}: {why}")))?;
+        config.read_password()?;
+        let has = |name: &str| config.dir.join(name).exists();
+        if !has(paths::IDENTITY) && ["dump.rdb", "appendonlydir", "appendonly.aof"].into_iter().any(has) {
+            config
+                .warnings
+                .push(format!("{} has data of a Redis, which are not loaded", config.dir.display()));
+        }
+        Ok(config)
+    }
+
+    /// Like [`Config::load`], for a program that only connects to the server: it needs no data directory and no seeds, which may be among the
+    /// server's flags, and does not read `requirepass-file`.
+    ///
+    /// # Errors
+    /// When a source cannot be read, or a value is not valid.
+    pub fn read(file: Option<&Path>, env: Env<'_>, flags: Source) -> Result<Config, ConfigError> {
+        let (format, of_file) = file.map(files::read).transpose()?.unzip();
+        let all = [of_file.unwrap_or_default(), environment::read(env), flags.0].concat();
+        let Translation { settings, port, is_cluster, warnings } =
+            directives::translate(files::with_includes(all)?)?;
+        let (mut config, mut given) = (Config { warnings, ..Config::default() }, BTreeMap::new());
+        for (setting, directive) in settings {
+            directive.set(setting, &mut config)?;
+            given.insert(setting.name(), directive);
+        }
+        paths::resolve(&mut config, &given, env)?;
+        let is_unset = |name: &str| !given.contains_key(name);
+        let is_like_redis = format == Some(Format::Redis) || port.is_some();
+        if is_like_redis && is_unset("standalone") {
+            config.standalone = !is_cluster && config.seeds.is_empty() && config.bootstrap == Bootstrap::Off;
+        }
+        match port {
+            Some(port) => {
+                let name = if is_unset("base-port") { "base-port" } else { "leader-port" };
+                let mut ports = Config::default();
+                port.set(Setting::named("base-port").expect("the list has it"), &mut ports)?;
+                match ports.base_port {
+                    number if name == "base-port" => config.base_port = number,
+                    number if number == config.base_port => {}
+                    _ if is_cluster || !is_unset(name) => {
+                        return Err(port.refused(
+                            "base-port is set, too, so this port would not be opened; remove one of them",
+                        ));
+                    }
+                    number => config.leader_port = number,
+                }
+            }
+            None if !is_unset("base-port") => {}
+            None if is_like_redis => config.base_port = USUAL_PORT,
+            None if config.standalone && is_unset("leader-port") => {
+                (config.leader_port, config.leader_port_optional) = (USUAL_PORT, true);
+            }
+            None => {}
+        }
+        if is_unset("dir") {
+            match file.filter(|_| format == Some(Format::Toml)) {
+                Some(file) => config.dir = paths::folder_of(file).components().collect(),
+                None if config.standalone => config.dir = STANDALONE_DIR.into(),
+                None => {}
+            }
+        }
+        // No other server can call this one at the address that it announces, so the peer port need not be open to other machines.
+        if config.standalone && config.peer_host() == Ipv4Addr::LOCALHOST.to_string() {
+            config.peer_bind.0.get_or_insert(Ipv4Addr::LOCALHOST.into());
+        }
+        // The `bind` of a Redis opens only a port that its password protects.
+        if config.standalone && is_like_redis {
+            config.http_bind.0.get_or_insert(Ipv4Addr::LOCALHOST.into());
+        }
+        let mut config = config.checked()?;
+        // CONFIG GET shows the port and the address in use.
+        config.http_port.0.get_or_insert(config.base_port + HTTP_PORT_OFFSET);
+        config.http_bind.0.get_or_insert(config.bind);
+        config.peer_bind.0.get_or_insert(config.bind);
+        Ok(config)
+    }
+}
+
+impl Directive {
+    fn set(&self, setting: Setting, config: &mut Config) -> Result<(), ConfigError> {
+        let warning = setting.set(config, &self.value).map_err(|why| self.refused(why))?;
+        config.warnings.extend(warning.map(|warning| self.remark(warning)));
+        Ok(())
+    }
+
+    fn refused(&self, why: impl fmt::Display) -> ConfigError {
+        ConfigError(self.remark(why))
+    }
+
+    /// A text about this directive, behind its place. Only the value of a setting is quoted, because that of a directive may be a password.
+    fn remark(&self, text: impl fmt::Display) -> String {
+        let value = String::from_utf8_lossy(&self.value);
+        match &self.place {
+            Place::Line { .. } => format!("{}: {}: {text}", self.place, self.name),
+            Place::Variable(name) => format!("{name}={value:?}: {text}"),
+            Place::Flag if Setting::named(&self.name).is_some() => {
+                format!("--{} {value:?}: {text}", self.name)
+            }
+            Place::Flag => format!("--{}: {text}", self.name),
+        }
+    }
+}
+
+/// Leaves the value out, because it may be a password.
+impl fmt::Debug for Directive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.place, self.name)
+    }
+}
+
+impl Place {
+    fn is_redis_conf(&self) -> bool {
+        matches!(self, Place::Line { format: Format::Redis, .. })
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Place::Line { file, line, .. } => write!(f, "{}:{line}", file.display()),
+            Place::Variable(name) => f.write_str(name),
+            Place::Flag => f.write_str("the command line"),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Finds a setting by a name as people write it, and gives it a value.
+
+use super::spelling::Form;
+use crate::settings::{Config, LogLevel, ROWS, Row, cluster};
+use kvorum_cluster::{ClusterSetting, SETTINGS, Unit};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+/// Names that Redis has for settings of a server.
+const ALIASES: [(&str, &str); 5] = [
+    ("loglevel", "log-level"),
+    ("lua-time-limit", "busy-reply-threshold"),
+    ("cluster-announce-ip", "announce-host"),
+    ("cluster-announce-hostname", "announce-host"),
+    ("cluster-announce-port", "announce-port"),
+];
+
+/// A setting of a server, or of the whole cluster.
+#[derive(Clone, Copy)]
+pub(in crate::settings) enum Setting {
+    Own(&'static Row),
+    Cluster(&'static ClusterSetting),
+}
+
+/// A name in lower case and with hyphens.
+pub(super) fn normal(name: &str) -> String {
+    name.to_ascii_lowercase().replace('_', "-")
+}
+
+impl Setting {
+    pub(in crate::settings) fn all() -> impl Iterator<Item = Setting> {
+        ROWS.iter().map(Setting::Own).chain(SETTINGS.iter().map(Setting::Cluster))
+    }
+
+    pub(in crate::settings) fn named(name: &str) -> Option<Setting> {
+        let name = normal(name);
+        let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name.as_str(), |(_, name)| name);
+        let field = name.replace('-', "_");
+        Setting::all().find(|setting| match setting {
+            Setting::Own(row) => row.field == field,
+            Setting::Cluster(setting) => setting.name == name || setting.old_name == Some(name),
+        })
+    }
+
+    /// The setting whose name differs from this one by a typing error.
+    pub(super) fn similar_to(name: &str) -> Option<Setting> {
+        let name: String = normal(name).chars().take(64).collect();
+        let distances = Setting::all().map(|setting| (strsim::osa_distance(&setting.name(), &name), setting));
+        let near = distances.filter(|(distance, _)| *distance <= (name.len() / 4).min(2));
+        near.min_by_key(|(distance, _)| *distance).map(|(_, setting)| setting)
+    }
+
+    pub(in crate::settings) fn name(self) -> String {
+        match self {
+            Setting::Own(row) => row.name(),
+            Setting::Cluster(setting) => setting.name.to_owned(),
+        }
+    }
+
+    pub(super) fn form(self) -> Form {
+        let of_type = match self {
+            Setting::Own(row) => row.form,
+            Setting::Cluster(setting) => match setting.unit {
+                Unit::Bytes => Form::Bytes,
+                Unit::Count => Form::Number,
+                Unit::Word(_) => Form::Word,
+                Unit::Events => Form::Text,
+            },
+        };
+        of_type.of_setting(&self.name())
+    }
+
+    /// Gives the setting a value. Returns a warning if the value does not count as it is written.
+    pub(in crate::settings) fn set(
+        self,
+        config: &mut Config,
+        value: &[u8],
+    ) -> Result<Option<String>, String> {
+        match (self, std::str::from_utf8(value)) {
+            (Setting::Own(Row { field: "dir", .. }), Err(_)) => config.dir = OsStr::from_bytes(value).into(),
+            (Setting::Own(Row { field: "requirepass", .. }), Err(_)) => config.requirepass = value.into(),
+            (_, Err(_)) => return Err("the value is not UTF-8".to_owned()),
+            (Setting::Own(Row { field: "log_level", .. }), Ok(text)) => {
+                let (level, warning) = LogLevel::at_start(text)?;
+                config.log_level = level;
+                return Ok(warning);
+            }
+            (Setting::Own(row), Ok(text)) => return self.form().read(text, |text| (row.read)(config, text)),
+            (Setting::Cluster(setting), Ok(text)) => {
+                return self.form().read(text, |text| {
+                    config
+                        .cluster
+                        .0
+                        .insert(setting.name.to_owned(), cluster::parse(setting, text.as_bytes())?);
+                    Ok(())
+                });
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Why a name is refused that is no setting.
+pub(super) fn unknown(name: &str) -> String {
+    let advice = match Setting::similar_to(name) {
+        Some(similar) => format!("did you mean `{}`?", similar.name()),
+        None if ["mode", "shards", "replicas", "durability"].contains(&normal(name).as_str()) => {
+            "it is chosen when the cluster is created; see the settings that begin with `bootstrap`"
+                .to_owned()
+        }
+        None => "`kvorum server --help` lists the settings".to_owned(),
+    };
+    format!("unknown setting `{}`; {advice}", name.escape_debug())
+}

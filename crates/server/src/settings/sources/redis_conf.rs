@@ -1,0 +1,40 @@
+//! The syntax of a redis.conf: a name and its words in each line, with Redis's rules for quotes.
+
+use super::files::{Format, trace_of_copying};
+use super::name::{Setting, normal};
+use super::{ConfigError, Directive, Place};
+use crate::resp::split_words;
+use std::path::Path;
+
+pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Vec<Directive>, ConfigError> {
+    let mut found = Vec::new();
+    for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
+        let refuse = |why: &str| ConfigError(format!("{}:{number}: {why}", path.display()));
+        let line = line.trim_ascii();
+        if line.starts_with(b"#") {
+            continue;
+        }
+        let words =
+            split_words(line).map_err(|_| refuse("a quote is not closed, or has text right behind it"))?;
+        let Some((name, words)) = words.split_first() else { continue };
+        let name = normal(&String::from_utf8_lossy(name));
+        if let Some(trace) = trace_of_copying(&name) {
+            return Err(refuse(trace));
+        }
+        if name.contains('=') || words.len() > 1 && words[0] == b"=" {
+            return Err(refuse(
+                "this line is TOML, but the file is a redis.conf, which has no `=` behind a name",
+            ));
+        }
+        if let Some(setting) = Setting::named(&name)
+            && (words.is_empty() || words.len() > 1 && !setting.form().has_several_words())
+        {
+            return Err(refuse(&format!(
+                "{name}: expected one value; in a redis.conf, blanks need quotes, and a comment needs its own line"
+            )));
+        }
+        let place = Place::Line { file: path.to_owned(), line: number, format: Format::Redis };
+        found.push(Directive { name, value: words.join(&b' '), place });
+    }
+    Ok(found)
+}

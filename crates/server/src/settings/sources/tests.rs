@@ -1,0 +1,460 @@
+//! Configurations as people write them, from each source.
+
+use super::*;
+use crate::settings::{PeerAddresses, ROWS, ReadMode, TlsMode};
+use clap::{Args as _, FromArgMatches as _};
+
+fn no_env(_: &str) -> Option<String> {
+    None
+}
+
+fn in_file(text: &str) -> Result<Config, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("kvorum.toml");
+    std::fs::write(&path, text).unwrap();
+    Config::load(Some(&path), &no_env, Source::default())
+        .map_err(|e| e.to_string().replace(&dir.path().display().to_string(), "DIR"))
+}
+
+#[test]
+fn an_empty_variable_turns_no_protection_off() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "requirepass = 'x'\ntls = 'required'\ncluster-secret-file = '/s'\naclfile = '/u'")
+        .unwrap();
+    let names = ["REQUIREPASS", "TLS", "CLUSTER_SECRET_FILE", "ACLFILE"].map(|name| format!("KVORUM_{name}"));
+    let empty = |name: &str| names.iter().any(|other| other == name).then(String::new);
+    let load = |env: &dyn Fn(&str) -> Option<String>| {
+        Config::load(Some(file.path()), env, Source::default()).unwrap()
+    };
+    assert_eq!(load(&empty), load(&no_env));
+}
+
+#[test]
+fn an_empty_file_gives_the_documented_defaults() {
+    let config = in_file("").unwrap();
+    assert_eq!((config.base_port, config.peer_port()), (7100, 7198));
+    assert_eq!(config.http(), Some("127.0.0.1:7199".parse().unwrap()));
+    assert_eq!(config.read_mode, ReadMode::Lease);
+    let timing = (config.heartbeat_ms, config.election_timeout_min_ms, config.election_timeout_max_ms);
+    assert_eq!(timing, (100, 150, 500));
+}
+
+#[test]
+fn settings_of_the_cluster_stand_beside_those_of_the_server() {
+    let config = in_file("maxmemory = \"1kb\" # small\ntimeout = 7\n'hll-sparse-max-bytes' = 1_000").unwrap();
+    assert_eq!(Vec::from_iter(config.cluster.flags()), ["--maxmemory=1024", "--hll-sparse-max-bytes=1000"]);
+    assert_eq!(config.timeout, 7);
+    let error = in_file("\nmaxmemory = true").unwrap_err();
+    assert_eq!(
+        error,
+        "DIR/kvorum.toml:2: maxmemory: expected a number of bytes, such as 1048576, 512mb or 1.5GiB"
+    );
+    assert!(in_file("maxmemory = 1\ntimeout = \"x\"").unwrap_err().contains(":2: timeout"));
+}
+
+#[test]
+fn http_has_a_port_and_an_address_of_its_own_or_none() {
+    let http = |text: &str| in_file(text).map(|config| config.http().map(|address| address.to_string()));
+    assert_eq!(http("base-port = 7000"), Ok(Some("127.0.0.1:7099".to_owned())));
+    assert_eq!(http("http-port = 9000\nhttp-bind = \"::1\""), Ok(Some("[::1]:9000".to_owned())));
+    assert_eq!(http("http-port = 0"), Ok(None));
+    assert!(http("http-port = 7198").is_err_and(|error| error.to_string().contains("http-port")));
+}
+
+#[test]
+fn sentinel_has_the_usual_port_another_one_or_none() {
+    let port = |text: &str| in_file(text).unwrap().sentinel().map(|address| address.to_string());
+    assert_eq!(port(""), Some("127.0.0.1:26379".to_owned()));
+    assert_eq!(in_file("").unwrap().sentinel_port.0, None, "nobody asked for it");
+    assert_eq!(port("sentinel-port = 5000"), Some("127.0.0.1:5000".to_owned()));
+    assert_eq!(port("sentinel-port = 0"), None);
+}
+
+#[test]
+fn the_documented_default_is_the_one_in_force() {
+    let shown = format!("{:?}", Config::default());
+    for row in ROWS.iter().filter(|row| row.field != "dir") {
+        let (_, default) = row.help.rsplit_once("[default: ").unwrap_or_else(|| panic!("{}", row.help));
+        let default = default.trim_end_matches(']');
+        let field = format!(" {}: ", row.field);
+        let (_, value) = shown.split_once(&field).unwrap();
+        assert!(
+            value.to_lowercase().trim_start_matches('"').starts_with(default),
+            "{field}{default} but {value}"
+        );
+    }
+}
+
+#[test]
+fn flags_win_over_the_environment_and_that_over_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("kvorum.toml");
+    std::fs::write(&path, "base-port = 1000\nmaxclients = 7\ntimeout = 3\n").unwrap();
+    let env = |name: &str| match name {
+        "KVORUM_BASE_PORT" => Some("2000".to_owned()),
+        "KVORUM_MAXCLIENTS" => Some("8".to_owned()),
+        _ => None,
+    };
+    let flags = Source::default().with("base-port", Some(3000));
+    let config = Config::load(Some(&path), &env, flags).unwrap();
+    assert_eq!((config.base_port, config.maxclients, config.timeout), (3000, 8, 3));
+}
+
+#[test]
+fn paths_in_the_file_are_relative_to_its_folder() {
+    assert!(in_file("").unwrap().dir.is_absolute());
+    assert!(in_file("dir = \"data\"").unwrap().dir.ends_with("data"));
+    assert_eq!(in_file("dir = \"/srv/kvorum\"").unwrap().dir, Path::new("/srv/kvorum"));
+    let none = Config::load(None, &no_env, Source::default()).unwrap_err();
+    assert_eq!(none.to_string(), "dir: without a TOML file the data directory must be named");
+}
+
+#[test]
+fn clients_and_servers_may_be_told_different_addresses() {
+    let config = in_file("announce-host = \"db.example\"").unwrap();
+    assert_eq!((config.announced_port(), config.peer_host()), (7100, "db.example"));
+    let split = "announce-host = \"db.example\"\nannounce-port = 17100\npeer-host = \"inner\"\n\
+                 [peer-addresses]\n\"inner-2:7198\" = \"127.0.0.1:9000\"\n";
+    let config = in_file(split).unwrap();
+    assert_eq!((config.announced_port(), config.peer_host()), (17100, "inner"));
+    assert_eq!(config.peer_addresses.announced_to_used()["inner-2:7198"], "127.0.0.1:9000");
+    assert_eq!(config.peer_addresses, "inner-2:7198 = 127.0.0.1:9000,".parse().unwrap());
+    assert_eq!(config.announced_sentinel_port(), None);
+    let mapped = in_file("sentinel-announce-port = 36379").unwrap();
+    assert_eq!((mapped.announced_sentinel_port(), mapped.sentinel().unwrap().port()), (Some(36_379), 26_379));
+    for (wrong, why) in [
+        ("peer-host = \"0.0.0.0\"", "peer-host: 0.0.0.0 means"),
+        ("announce-port = 65500", "announce-port: 65500 is not in"),
+        (
+            "[peer-addresses]\n\"inner\" = \"a:1\"",
+            "DIR/kvorum.toml:1: peer-addresses: \"inner\" is not host:port",
+        ),
+    ] {
+        let error = in_file(wrong).unwrap_err();
+        assert!(error.starts_with(why), "{error}");
+    }
+    assert!("inner-2:7198".parse::<PeerAddresses>().is_err());
+}
+
+#[test]
+fn an_unknown_setting_is_an_error_with_its_line() {
+    let error = in_file("# ports\nbase-port = 7100\nbase-prot = 7200\n").unwrap_err();
+    assert_eq!(error, "DIR/kvorum.toml:3: unknown setting `base-prot`; did you mean `base-port`?");
+}
+
+#[test]
+fn a_value_of_the_wrong_kind_names_line_and_setting() {
+    let error = in_file("\nread-mode = \"leas\"\n").unwrap_err();
+    assert_eq!(error, "DIR/kvorum.toml:2: read-mode: expected `lease` or `quorum`");
+    let error = in_file("base-port = 70000\n").unwrap_err();
+    assert!(error.starts_with("DIR/kvorum.toml:1: base-port: 70000 is out of range"), "{error}");
+    let error = in_file("bind = \"localhos\"\n").unwrap_err();
+    assert!(error.starts_with("DIR/kvorum.toml:1: bind: "), "{error}");
+}
+
+#[test]
+fn text_that_is_no_toml_names_the_line() {
+    let error = in_file("base-port = 7100\nbind 127.0.0.1\n").unwrap_err();
+    assert!(error.starts_with("DIR/kvorum.toml:2: "), "{error}");
+}
+
+#[test]
+fn a_bad_environment_variable_is_named() {
+    let env = |name: &str| (name == "KVORUM_READ_MODE").then(|| "fast".to_owned());
+    let error = Config::load(None, &env, Source::default()).unwrap_err();
+    assert_eq!(error.to_string(), "KVORUM_READ_MODE=\"fast\": expected `lease` or `quorum`");
+    let env = |name: &str| (name == "KVORUM_BASE_PORT").then(|| "x".to_owned());
+    let error = Config::load(None, &env, Source::default()).unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "KVORUM_BASE_PORT=\"x\": expected a whole number, without points or commas"
+    );
+}
+
+#[test]
+fn values_that_cannot_work_are_refused_by_name() {
+    for (text, start) in [
+        ("announce-host = \"\"", "announce-host: "),
+        ("announce-host = \"a b\"", "announce-host: "),
+        ("announce-host = \"0.0.0.0\"", "announce-host: 0.0.0.0 means"),
+        ("announce-host = \"::\"", "announce-host: :: means"),
+        ("base-port = 0", "base-port: 0 is not in 1..=65436"),
+        ("base-port = 65437", "base-port: 65437 is not in"),
+        ("sentinel-port = 7100", "sentinel-port: 7100 is one of the ports for clients, peers and HTTP"),
+        ("sentinel-port = 7199", "sentinel-port: 7199 is one of the ports"),
+        ("sentinel-port = 0\nsentinel-announce-port = 1", "sentinel-announce-port: sentinel-port is 0"),
+        ("sentinel-master-name = \"shard-0\"", "sentinel-master-name: \"shard-0\" is not up to 64"),
+        ("sentinel-master-name = \"a b\"", "sentinel-master-name: \"a b\" is not up to 64"),
+        ("heartbeat-ms = 9", "heartbeat-ms: 9 is not in 10..=10000"),
+        ("election-timeout-min-ms = 149", "election-timeout-min-ms: 149 is below 150"),
+        ("election-timeout-max-ms = 150", "election-timeout-max-ms: 150 is not above"),
+        ("write-timeout-ms = 99", "write-timeout-ms: 99 is not in"),
+        ("failover-hold-ms = 600001", "failover-hold-ms: 600001 is not in 0..=600000"),
+        ("stale-read-limit-ms = 499", "stale-read-limit-ms: 499 is below election-timeout-max-ms (500)"),
+        ("server-replace-after = 4", "server-replace-after: 4 is neither 0 nor in 5..=31536000"),
+        ("maxclients = 0", "maxclients: 0 is not in 1..=4294967295"),
+        ("seeds = 'a:x'", "seeds: \"a:x\" is neither"),
+        ("seeds = 'a,a:7198'", "seeds: a:7198 stands there twice"),
+        ("bootstrap = 'cluster'", "bootstrap: it needs seeds"),
+        ("standalone = true\nseeds = 'a'", "standalone: it is for one server"),
+        (
+            "bootstrap = 'standalone'\nseeds = 'a'\nbootstrap-shards = 2",
+            "bootstrap-shards: standalone mode has",
+        ),
+        (
+            "bootstrap = 'cluster'\nseeds = 'a'\nbootstrap-replicas = 2",
+            "bootstrap-replicas: 2 needs as many seeds",
+        ),
+        (
+            "bootstrap = 'cluster'\nseeds = 'a,b'\nbootstrap-durability = 'none'",
+            "bootstrap-durability: none works",
+        ),
+        ("threads = 2000", "threads: 2000 is not in 0..=1024"),
+        ("log-level = \"\"", "DIR/kvorum.toml:1: log-level: expected one of error, warn"),
+        ("log-level = \"kvorum=loud\"", "DIR/kvorum.toml:1: log-level: \"kvorum=loud\": "),
+    ] {
+        let error = in_file(text).unwrap_err();
+        assert!(error.starts_with(start), "{text}: {error}");
+    }
+}
+
+/// Loads these files, of which the first is the configuration, with variables and a command line. `DIR` stands for their folder.
+fn load(files: &[(&str, &str)], variables: &[(&str, &str)], flags: &str) -> Result<Config, String> {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        let path = dir.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+    let command = Source::augment_args(clap::Command::new("server").no_binary_name(true));
+    let matches = command.try_get_matches_from(Source::normalize(flags.split_whitespace().map(Into::into)));
+    let flags =
+        matches.and_then(|matches| Source::from_arg_matches(&matches)).map_err(|error| error.to_string())?;
+    let env =
+        |name: &str| variables.iter().find(|(other, _)| *other == name).map(|(_, value)| (*value).to_owned());
+    let file = files.first().map(|(name, _)| dir.path().join(name));
+    let anonymous = |text: &str| text.replace(&dir.path().display().to_string(), "DIR");
+    let config = Config::read(file.as_deref(), &env, flags).map_err(|error| anonymous(&error.to_string()))?;
+    Ok(Config { dir: anonymous(&config.dir.display().to_string()).into(), ..config })
+}
+
+fn in_redis_conf(text: &str, flags: &str) -> Result<Config, String> {
+    load(&[("redis.conf", text)], &[], flags)
+}
+
+#[test]
+fn a_spelling_means_the_same_in_each_source() {
+    for (name, exact, spellings) in [
+        ("leader-balance", "false", &["no", "OFF", "0", "False"][..]),
+        ("maxclients", "1000", &["1_000", "1k", "1e+03", "1000.0"]),
+        ("maxmemory", "1610612736", &["1.5gb", "1.5GiB", "1536Mi", "1536MB"]),
+        ("server-memory", "2000000000", &["2G", "2e9"]),
+        ("timeout", "120", &["2min", "2m", "120s", "120000ms"]),
+        ("write-timeout-ms", "1100", &["1.1s", "1100ms"]),
+        ("slowlog-log-slower-than", "-1", &["-1.0"]),
+        ("slowlog-log-slower-than", "5000", &["5ms"]),
+        ("bind", "127.0.0.1", &["localhost"]),
+        ("bind", "::1", &["[::1]"]),
+        ("bind", "0.0.0.0", &["*"]),
+        ("trusted-addresses", "10.0.0.0/8 127.0.0.1 ::1", &["10.0.0.0/8,localhost"]),
+        ("maxmemory-policy", "allkeys-lru", &["ALLKEYS_LRU"]),
+        ("tls", "off", &["no", "false"]),
+        ("enable-debug-command", "yes", &["true"]),
+    ] {
+        let wanted = load(&[], &[], &format!("--dir d --{name} {exact}")).unwrap();
+        let (key, variable) =
+            (name.replace('-', "_"), format!("KVORUM_{}", name.replace('-', "_").to_uppercase()));
+        for text in spellings {
+            let all = [
+                load(&[], &[], &format!("--dir d --{key} {text}")),
+                load(&[], &[(&variable, &format!("\"{text}\"\r"))], "--dir d"),
+                load(&[("k.toml", &format!("{key} = '{text}'"))], &[], "--dir d"),
+                load(
+                    &[("k.conf", &format!("{} {text}", name.to_uppercase()))],
+                    &[],
+                    "--dir d --base-port 7100 --standalone no",
+                ),
+            ];
+            all.into_iter().for_each(|config| assert_eq!(config.as_ref(), Ok(&wanted), "{name} {text}"));
+        }
+    }
+}
+
+#[test]
+fn toml_has_arrays_and_bare_values() {
+    let text = "\u{feff}seeds = ['a', 'b:1', '::1']\r\ntrusted-addresses = ['10.0.0.0/8']\r\nrequirepass = 1_0\r\nunixsocketperm = 770\r\n\
+                latency-tracking-info-percentiles = [50, 99.9]\r\ntls = true\r\n";
+    let config = in_file(text).unwrap();
+    assert_eq!(config.seeds(), ["a:7198", "b:1", "[::1]:7198"]);
+    assert_eq!(config.trusted_addresses.to_string(), "10.0.0.0/8");
+    assert_eq!((config.requirepass.reveal(), config.unix_socket_mode()), (&b"1_0"[..], Some(0o770)));
+    assert_eq!(
+        (config.latency_tracking_info_percentiles.0, config.tls),
+        (vec![50.0, 99.9], TlsMode::Required)
+    );
+    assert_eq!(load(&[("redis.conf", "# TOML\nbase-port=9000")], &[], "").unwrap().dir, Path::new("DIR"));
+}
+
+#[test]
+fn each_refusal_names_its_cause() {
+    let large = "#".repeat((1 << 20) + 1);
+    for (name, text, cause) in [
+        ("k.toml", "bind = 0.0.0.0", ":1: bind: this value needs quotes"),
+        ("k.toml", "requirepass = hunter2", ":1: requirepass: this value needs quotes"),
+        ("k.toml", "requirepass = false", "expected a text in quotes"),
+        ("k.toml", "bind 127.0.0.1", "a redis.conf is read when"),
+        ("k.toml", "```toml\ntimeout = 1", "Markdown"),
+        ("k.toml", "timeout\u{a0}= 1", "no-break space"),
+        ("k.toml", "zone = “a”", "typographic quotes"),
+        ("k.toml", "t\0i\0", "UTF-16"),
+        ("k.toml", &large, "larger than 1048576 bytes"),
+        ("k.toml", "[server]\ntimeout = 1", "is a section"),
+        ("k.toml", "[peer-addresses]\ndir = 'x'", "move it above the heading"),
+        ("k.toml", "base-port = 1\nbase_port = 2", ":2: base-port: it is set twice"),
+        ("k.toml", "port = 6379", "set `base-port` or `leader-port`"),
+        ("k.toml", "durability = 'none'", "`bootstrap`"),
+        ("k.toml", "maxclients = 1.000", "without points or commas"),
+        ("k.toml", "maxclients = [1]", "not a list"),
+        ("k.toml", "maxmemory = '1,5gb'", "such as"),
+        ("k.toml", "timeout = '500ms'", "fractions of 1s"),
+        ("k.toml", "bind = '0.0.0.0:7100'", "without a port"),
+        ("c", "replicaof a 1", "c:1: replicaof: Kvorum does not replicate from a Redis"),
+        ("c", "rename-command FLUSHALL hunter2", "would stay open"),
+        ("c", "user ann on >hunter2", "`aclfile`"),
+        ("c", "sentinel monitor m a 1 2", "sentinel.conf"),
+        ("c", "loadmodule x.so", "no modules"),
+        ("c", "tls-replication yes", "`cluster-secret-file`"),
+        ("c", "min-replicas-to-write 1", "majority"),
+        ("c", "cluster-secret-fiel x", "did you mean `cluster-secret-file`"),
+        ("c", "requirepass hunter2 # mine", "a comment needs its own line"),
+        ("c", "requirepass \"hunter2", "a quote is not closed"),
+        ("c", "port 1\nrequirepass = hunter2", "c:2: this line is TOML"),
+        ("c", "port 0", "always listens on TCP"),
+        ("c", "tls-port 6380", "add `port 0`"),
+        ("c", "port 1\nbase-port 2\ncluster-enabled yes", "remove one of them"),
+        ("redis.conf", "# Mine\rrequirepass hunter2\r", "CR alone"),
+        ("c", "include c", "does a file include itself?"),
+        ("c", "include absent", "c:1: include: DIR/absent: No such file"),
+    ] {
+        let error = load(&[(name, text)], &[], "").unwrap_err();
+        assert!(error.contains(cause) && !error.contains("hunter2"), "{cause}: {error}");
+    }
+    for (flags, cause) in [
+        ("--standalone maybe", "expected yes or no"),
+        ("--timeout", "a value is required"),
+        ("--slaveof a 1", "--slaveof: Kvorum"),
+    ] {
+        let error = load(&[], &[], flags).unwrap_err();
+        assert!(error.contains(cause), "{flags}: {error}");
+    }
+}
+
+#[test]
+fn a_redis_conf_makes_a_server_that_stands_alone() {
+    let text = "bind 127.0.0.1 10.0.0.5 -::1\nappendonly no\nsave 1 2\nsave 3 4\nhash-max-ziplist-entries 7\nreplicaof no one\n\
+                client-output-buffer-limit normal 1mb 2 3\nclient-output-buffer-limit pubsub 4 5 6\nrequirepass \"a\\xff #\"\n";
+    let config = in_redis_conf(text, "--appendonly yes --protected-mode").unwrap();
+    assert!(config.standalone && config.protected_mode);
+    assert_eq!(
+        (config.base_port, config.bind.to_string(), config.dir.to_str()),
+        (6379, "10.0.0.5".to_owned(), Some(STANDALONE_DIR))
+    );
+    assert_eq!(
+        [config.peer(), config.http().unwrap()].map(|port| port.to_string()),
+        ["127.0.0.1:6477", "127.0.0.1:6478"]
+    );
+    assert_eq!(
+        config.client_output_buffer_limit.to_string(),
+        "normal 1048576 2 3 slave 268435456 67108864 60 pubsub 4 5 6"
+    );
+    assert_eq!(Vec::from_iter(config.cluster.flags()), ["--hash-max-listpack-entries=7"]);
+    assert_eq!(config.requirepass.reveal(), b"a\xff #");
+    let warnings = config.warnings.join("\n");
+    assert!(
+        warnings.contains("only 10.0.0.5 is used")
+            && warnings.contains("ignored: appendonly, save, replicaof"),
+        "{warnings}"
+    );
+}
+
+#[test]
+fn port_is_the_base_port_unless_that_is_set() {
+    let ports = |text, flags| {
+        in_redis_conf(text, flags).map(|config| (config.base_port, config.leader_port, config.standalone))
+    };
+    assert_eq!(ports("", ""), Ok((6379, 0, true)));
+    assert_eq!(ports("port 1", "--port 7000"), Ok((7000, 0, true)));
+    assert_eq!(ports("port 6379", "--base-port 7100 --seeds a b"), Ok((7100, 6379, false)));
+    assert_eq!(ports("port 7000\ncluster-enabled yes", ""), Ok((7000, 0, false)));
+    let tls = in_redis_conf("port 0\ntls-port 6380", "").unwrap();
+    assert_eq!((tls.base_port, tls.tls), (6380, TlsMode::Required));
+    let alone = load(&[], &[("KVORUM_STANDALONE", "yes")], "").unwrap();
+    assert_eq!((alone.base_port, alone.leader_port, alone.leader_port_optional), (7100, 6379, true));
+}
+
+#[test]
+fn a_flag_takes_its_words_and_leaves_the_file() {
+    for (flags, wanted) in [
+        ("--seeds a b k.toml", "--seeds=a b|k.toml"),
+        ("--save 1 2 redis.conf", "--of-redis=save=1 2|redis.conf"),
+        ("--standalone k.toml --timeout 1 file", "--standalone=yes|k.toml|--timeout=1|file"),
+        ("--config c --zone=a file -h", "--config|c|--zone=a|file|-h"),
+    ] {
+        assert_eq!(Source::normalize(flags.split(' ').map(Into::into)).join("|".as_ref()), wanted);
+    }
+}
+
+#[test]
+fn included_files_count_at_their_place() {
+    let files = [
+        ("redis.conf", "timeout 1\nmaxclients 1\ninclude d/*.conf\nthreads 1"),
+        ("d/b.conf", "timeout 3\ninclude c"),
+        ("d/a.conf", "timeout 2\nthreads 2"),
+        ("d/c", "maxclients 4"),
+    ];
+    let config = load(&files, &[], "").unwrap();
+    assert_eq!((config.timeout, config.maxclients, config.threads), (3, 4, 1));
+}
+
+#[test]
+fn empty_variables_and_those_of_kubernetes_are_no_settings() {
+    let file = [("k.toml", "maxclients = 7\nhttp-port = 9000\npeer-host = 'inner'")];
+    let variables =
+        [("KVORUM_MAXCLIENTS", ""), ("KVORUM_HTTP_PORT", "tcp://10.0.0.1:80"), ("KVORUM_PEER_HOST", "")];
+    let config = load(&file, &variables, "").unwrap();
+    assert_eq!((config.maxclients, config.http_port.0, config.peer_host.as_str()), (7, Some(9000), ""));
+    for name in [
+        "KVORUM_SERVICE_HOST",
+        "KVORUM_A_SERVICE_PORT_HTTP",
+        "KVORUM_PORT_6379_TCP_ADDR",
+        "KVORUM_PORT",
+        "KVORUM_CONFIG",
+    ] {
+        assert_eq!(unknown_variable(name, "tcp://10.0.0.1:80"), None, "{name}");
+    }
+    assert!(unknown_variable("KVORUM_PORT", "6379").is_some());
+    assert!(
+        unknown_variable("KVORUM_MAX_CLIENTS", "5").unwrap().ends_with("did you mean KVORUM_MAXCLIENTS?")
+    );
+}
+
+#[test]
+fn a_tilde_is_the_home_folder_unless_a_folder_of_that_name_has_data() {
+    let (file, home) = (("k.toml", "dir = '~/data'\naclfile = '~/users'"), [("HOME", "/home/ann")]);
+    let config = load(&[file], &home, "").unwrap();
+    assert_eq!(
+        (config.dir.to_str(), config.aclfile.as_str(), config.warnings.len()),
+        (Some("/home/ann/data"), "/home/ann/users", 0)
+    );
+    let config = load(&[file, ("~/data/identity.json", "")], &home, "").unwrap();
+    assert_eq!(config.dir, Path::new("DIR/~/data"));
+    assert!(config.warnings[0].ends_with("move them to /home/ann/data"), "{:?}", config.warnings);
+}
+
+#[test]
+fn the_data_of_a_redis_are_not_left_out_silently() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("dump.rdb"), "").unwrap();
+    let config = Config::load(None, &no_env, Source::default().with("dir", dir.path().to_str())).unwrap();
+    assert!(config.warnings[0].ends_with("has data of a Redis, which are not loaded"));
+}

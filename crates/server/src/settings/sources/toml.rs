@@ -1,0 +1,106 @@
+//! The settings of a TOML file, as text.
+
+use super::files::{Format, trace_of_copying};
+use super::name::{Setting, normal, unknown};
+use super::spelling::Form;
+use super::{ConfigError, Directive, Place, directives};
+use std::ops::Range;
+use std::path::Path;
+use toml_edit::{Document, Item, Value};
+
+pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<Vec<Directive>, ConfigError> {
+    let line_at = |span: Option<Range<usize>>| {
+        1 + bytes.iter().take(span.map_or(0, |span| span.start)).filter(|byte| **byte == b'\n').count()
+    };
+    let refuse = |line: usize, why: &str| ConfigError(format!("{}:{line}: {why}", path.display()));
+    let text = std::str::from_utf8(bytes).map_err(|error| {
+        refuse(line_at(Some(error.valid_up_to()..0)), "the line is not UTF-8; save the file as UTF-8")
+    })?;
+    let document = Document::parse(text).map_err(|error| {
+        let line = line_at(error.span());
+        refuse(line, &cause(text.lines().nth(line - 1).unwrap_or_default(), error.message()))
+    })?;
+    let mut found: Vec<Directive> = Vec::new();
+    for (key, item) in document.iter() {
+        let line = line_at(document.key(key).and_then(toml_edit::Key::span));
+        let Some(setting) = Setting::named(key) else {
+            let why = match normal(key).as_str() {
+                _ if item.is_table() => {
+                    format!("`{key}` is a section, but the settings stand in none; remove its heading")
+                }
+                "port" => {
+                    "`port` is a setting of redis.conf; here, set `base-port` or `leader-port`".to_owned()
+                }
+                name if directives::is_of_redis(name) => {
+                    format!("`{key}` is a setting of redis.conf that Kvorum does not have; remove it")
+                }
+                _ => unknown(key),
+            };
+            return Err(refuse(line, &why));
+        };
+        let name = setting.name();
+        if found.iter().any(|other| other.name == name) {
+            return Err(refuse(line, &format!("{name}: it is set twice")));
+        }
+        let value = text_of(item, setting, text).map_err(|why| refuse(line, &format!("{name}: {why}")))?;
+        let place = Place::Line { file: path.to_owned(), line, format: Format::Toml };
+        found.push(Directive { name, value: value.into_bytes(), place });
+    }
+    Ok(found)
+}
+
+/// A value as it would stand in a flag. `source` is the text of the file.
+fn text_of(item: &Item, setting: Setting, source: &str) -> Result<String, String> {
+    let form = setting.form();
+    let single = |value: &Value| match value {
+        Value::String(text) => Ok(text.value().clone()),
+        Value::Boolean(_) if form == Form::Text => Err("expected a text in quotes".to_owned()),
+        Value::Integer(number) if form != Form::Text => Ok(number.value().to_string()),
+        Value::Array(_) | Value::InlineTable(_) => {
+            Err("expected one value, not a list or a table".to_owned())
+        }
+        other => Ok(other.span().map_or("", |span| &source[span]).to_owned()),
+    };
+    if let Some(table) = item.as_table_like().filter(|_| setting.name() == "peer-addresses") {
+        let pair = |(announced, used): (&str, &Item)| match (Setting::named(announced), used.as_str()) {
+            (Some(_), _) => {
+                Err(format!("`{announced}` stands inside of this table; move it above the heading"))
+            }
+            (None, Some(used)) => Ok(format!("{announced}={used}")),
+            (None, None) => Err("expected \"host:port\" = \"host:port\"".to_owned()),
+        };
+        return Ok(table.iter().map(pair).collect::<Result<Vec<_>, _>>()?.join(","));
+    }
+    match item.as_value() {
+        Some(Value::Array(items)) if form.has_several_words() => {
+            Ok(items.iter().map(single).collect::<Result<Vec<_>, _>>()?.join(" "))
+        }
+        Some(value) => single(value),
+        None => Err("expected a value, not a section".to_owned()),
+    }
+}
+
+/// Why a line is no TOML. The value is not quoted, because it may be a password.
+fn cause(line: &str, message: &str) -> String {
+    let message = message.replace('\n', "; ");
+    let (key, value) =
+        line.split_once('=').map_or((line.trim(), None), |(key, value)| (key.trim(), Some(value.trim())));
+    match (trace_of_copying(line), value) {
+        (Some(trace), _) => trace.to_owned(),
+        _ if message.contains("duplicate") => format!("{key}: it is set twice"),
+        _ if key.starts_with([';', '/']) => "a comment begins with # in TOML".to_owned(),
+        (_, None) if key.starts_with(char::is_alphabetic) => {
+            "TOML has `name = value` in each line; a redis.conf is read when its name does not end with .toml"
+                .to_owned()
+        }
+        (_, Some(value)) if Setting::named(key).is_some() => match value.chars().next() {
+            None | Some('#') => format!("{key}: the value is missing"),
+            Some('"') if value.contains('\\') => {
+                format!("{key}: {message}; a text with \\ needs single quotes in TOML")
+            }
+            Some('"' | '\'' | '[' | '{') => format!("{key}: {message}"),
+            Some(_) => format!("{key}: this value needs quotes in TOML: {key} = \"…\""),
+        },
+        _ => format!("this is no TOML: {message}"),
+    }
+}

@@ -1,0 +1,428 @@
+//! Random conversations of two connections, which subscribe, track keys, publish, write and are paused.
+//!
+//! In each step one connection sends a pipeline. Then both are asked for a marker, and everything that they received before it is compared:
+//! the replies, the messages and the invalidations, each in their order.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use super::{Commands, Pair, consumer_first, is, is_newer, show, shown};
+use crate::client::blocking::Plain;
+use crate::client::connection::encode;
+use crate::client::reply::Reply;
+use crate::golden::words;
+use crate::random::Random;
+
+const STEPS: u64 = 40;
+const KEYS: &[&[u8]] = &[b"a", b"ab", b"b", b"c"];
+const MARKER: &str = "marker";
+const LIMIT: Duration = Duration::from_secs(10);
+
+/// Lines of commands, separated by `;`. `key` and `room` stand for random names, `other` for the id of the other connection.
+const ON_DATA: &[&str] = &[
+    "SET key 1",
+    "SET key 2 EX 5000",
+    "SET key 3 NX",
+    "MSET key 1 key 2",
+    "GET key",
+    "GET key",
+    "MGET key key",
+    "EXISTS key",
+    "INCR key",
+    "APPEND key 1",
+    "GETDEL key",
+    "GETEX key PERSIST",
+    "SETBIT key 3 1",
+    "PFADD key x",
+    "DEL key key",
+    "RENAME key key",
+    "COPY key key REPLACE",
+    "MOVE key 1",
+    "EXPIRE key 5000",
+    "PEXPIRE key -1",
+    "PERSIST key",
+    "PUBLISH room hello",
+    "PUBLISH room again",
+    "SPUBLISH room hello",
+    "EVAL \"return redis.call('INCR', KEYS[1])\" 1 key",
+    "EVAL \"return redis.call('GET', KEYS[1])\" 1 key",
+    "EVAL \"return redis.call('PUBLISH', ARGV[1], 'script')\" 0 room",
+];
+const ON_CONNECTION: &[&str] = &[
+    "SUBSCRIBE room room",
+    "SUBSCRIBE __redis__:invalidate",
+    "SUBSCRIBE __keyspace@0__:a __keyevent@0__:del",
+    "PSUBSCRIBE __key*",
+    "PSUBSCRIBE __key*",
+    "SSUBSCRIBE room",
+    "UNSUBSCRIBE room",
+    "PUNSUBSCRIBE __key*",
+    "SUNSUBSCRIBE room",
+    "PUBSUB NUMSUB room",
+    "PUBSUB NUMPAT",
+    "CLIENT TRACKING ON",
+    "CLIENT TRACKING ON NOLOOP",
+    "CLIENT TRACKING ON REDIRECT other",
+    "CLIENT TRACKING ON BCAST PREFIX a",
+    "CLIENT TRACKING ON OPTIN",
+    "CLIENT CACHING YES; GET key",
+    "CLIENT TRACKING OFF",
+    "CLIENT REPLY SKIP; INCR key",
+    "CLIENT REPLY OFF; PUBLISH room quiet; INCR key; CLIENT REPLY ON",
+    "SELECT 0",
+    "SELECT 1; INCR key; SELECT 0",
+    "UNWATCH",
+    "RESET; HELLO 3",
+    "RESET",
+];
+/// These end a WATCH in Kvorum even if they do not change the value of its key.
+const NOT_WITH_WATCH: &[&str] = &["FLUSHALL", "SETBIT", "BITFIELD", "XGROUP", "XACK", "XSETID"];
+/// Their replies are random, or depend on the clock or the version.
+const INCOMPARABLE: &[&str] = &[
+    "DUMP",
+    "RESTORE",
+    "DEBUG",
+    "OBJECT",
+    "MEMORY",
+    "XINFO",
+    "XPENDING",
+    "HSCAN",
+    "SSCAN",
+    "ZSCAN",
+    "HRANDFIELD",
+    "SRANDMEMBER",
+    "ZRANDMEMBER",
+    "SORT",
+    "SORT_RO",
+    "LPOS",
+    "BITCOUNT",
+    "BITPOS",
+];
+
+/// Commands that belong together, such as a transaction.
+type Group = Vec<Vec<Vec<u8>>>;
+
+#[derive(Clone, Debug)]
+struct Step {
+    speaker: usize,
+    groups: Vec<Group>,
+    /// Writes are paused until the pipeline is answered or waits.
+    is_paused: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Conversation {
+    /// The value of `notify-keyspace-events`.
+    events: &'static str,
+    steps: Vec<Step>,
+}
+
+/// The replies, messages and invalidations that one connection has received in a step.
+#[derive(PartialEq, Debug, Default)]
+struct Heard {
+    has_waited: bool,
+    replies: Vec<String>,
+    messages: Vec<String>,
+    invalidations: Vec<String>,
+}
+
+/// Holds `count` conversations with both servers. Returns a short form of those in which they differ.
+///
+/// # Errors
+/// When a server does not answer.
+pub fn converse(pair: &Pair, seed: u64, count: u64) -> Result<Vec<String>> {
+    let (mut random, mut differences) = (Random::new(seed), Vec::new());
+    for _ in 0..count {
+        let conversation = Conversation::random(&mut random);
+        if let Some(difference) = conversation.difference(pair)? {
+            differences.push(conversation.shrink(pair, difference)?);
+        }
+        if differences.len() == 5 {
+            break;
+        }
+    }
+    Ok(differences)
+}
+
+fn pick<T: Copy>(random: &mut Random, all: &[T]) -> T {
+    all[random.below(all.len() as u64) as usize]
+}
+
+fn group_of(random: &mut Random, lines: &[&str]) -> Group {
+    let commands = pick(random, lines).split("; ").map(|line| words(line).expect("a line of this file"));
+    let mut named = |word: Vec<u8>| match word.as_slice() {
+        b"key" => pick(random, KEYS).to_vec(),
+        b"room" => pick(random, &["hall", "hall", "yard"]).into(),
+        _ => word,
+    };
+    commands.map(|argv| argv.into_iter().map(&mut named).collect()).collect()
+}
+
+fn on_data(random: &mut Random, collections: &mut Commands) -> Group {
+    let command = collections.command();
+    let is_checked_since_7_2 =
+        is(&command, "LREM") && command.iter().any(|word| word == b"-9223372036854775808");
+    let has = |word: &str| command.iter().any(|other| other.eq_ignore_ascii_case(word.as_bytes()));
+    // Kvorum runs these as reads, and PFCOUNT, too.
+    let only_reads = ["BITFIELD", "GEORADIUS", "GEORADIUSBYMEMBER"].into_iter().any(has)
+        && !["SET", "STORE"].into_iter().any(has);
+    if random.chance(60)
+        || only_reads
+        || is(&command, "PFCOUNT")
+        || is_checked_since_7_2
+        || is_newer(&command)
+        || INCOMPARABLE.iter().any(|name| is(&command, name))
+    {
+        return group_of(random, ON_DATA);
+    }
+    consumer_first(command)
+}
+
+impl Conversation {
+    fn random(random: &mut Random) -> Conversation {
+        let mut collections = Commands::on_collections(random.fork(), KEYS);
+        let watches = random.chance(40);
+        let is_allowed = |group: &Group| {
+            !watches || !group.iter().any(|argv| NOT_WITH_WATCH.iter().any(|name| is(argv, name)))
+        };
+        let mut group = |random: &mut Random| match random.below(10) {
+            0 if random.chance(30) => group_of(random, if watches { &["WATCH key"] } else { &["FLUSHALL"] }),
+            0..3 => group_of(random, ON_CONNECTION),
+            3 => {
+                let mut body: Group =
+                    (0..=random.below(3)).flat_map(|_| on_data(random, &mut collections)).collect();
+                if body.iter().any(|argv| is(argv, "EVAL")) {
+                    // Beside a script, the messages of a transaction follow its notifications.
+                    body.retain(|argv| !argv.iter().any(|word| word == b"hall" || word == b"yard"));
+                }
+                [vec![vec![b"MULTI".to_vec()]], body, vec![vec![b"EXEC".to_vec()]]].concat()
+            }
+            _ => on_data(random, &mut collections),
+        };
+        let step = |_| Step {
+            speaker: random.below(2) as usize,
+            is_paused: random.chance(5),
+            groups: (0..=random.below(6)).map(|_| group(random)).filter(is_allowed).collect(),
+        };
+        let steps = (0..STEPS).map(step).collect();
+        Conversation { events: pick(random, &["KEA", "KEAn", "EA", "Kg$", ""]), steps }
+    }
+
+    /// The first step in which the servers differ, and what was heard in it.
+    fn difference(&self, pair: &Pair) -> Result<Option<(usize, String)>> {
+        let (mut ours, mut redis) = (Talkers::meet(&pair.ours, self)?, Talkers::meet(&pair.redis, self)?);
+        for (at, step) in self.steps.iter().enumerate() {
+            let theirs = redis.take(step).with_context(|| format!("Redis, {step:?}"))?;
+            let mut heard = ours.take(step).with_context(|| format!("after\n{}", self.script(at + 1)))?;
+            for (heard, theirs) in heard.iter_mut().zip(&theirs).filter(|_| ours.may_be_told_more) {
+                if theirs.invalidations.iter().all(|told| heard.invalidations.contains(told)) {
+                    heard.invalidations.clone_from(&theirs.invalidations);
+                }
+            }
+            let ours = heard;
+            if let Some(n) = (0..2).find(|&n| ours[n] != theirs[n]) {
+                return Ok(Some((at, format!("# {n} heard: {:?}\n# at Redis: {:?}", ours[n], theirs[n]))));
+            }
+        }
+        Ok(None)
+    }
+
+    fn shrink(mut self, pair: &Pair, (at, mut heard): (usize, String)) -> Result<String> {
+        self.steps.truncate(at + 1);
+        let sizes: Vec<usize> = self.steps.iter().map(|step| step.groups.len()).collect();
+        for (step, size) in sizes.into_iter().enumerate().rev() {
+            for gone in std::iter::once(0..size).chain((0..size).rev().map(|group| group..group + 1)) {
+                let mut without = self.clone();
+                let Some(step) = without.steps.get_mut(step).filter(|step| gone.end <= step.groups.len())
+                else {
+                    continue;
+                };
+                step.groups.drain(gone);
+                if let Some((at, smaller)) = without.difference(pair)? {
+                    without.steps.truncate(at + 1);
+                    (self, heard) = (without, smaller);
+                }
+            }
+        }
+        Ok(format!("# events {:?}; 0 begins in RESP3\n{}\n{heard}", self.events, self.script(usize::MAX)))
+    }
+
+    fn script(&self, steps: usize) -> String {
+        let line = |step: &Step| {
+            let commands: Vec<String> = step.groups.iter().flatten().map(|argv| show(argv)).collect();
+            format!(
+                "{}{}> {}",
+                step.speaker,
+                if step.is_paused { " paused" } else { "" },
+                commands.join("; ")
+            )
+        };
+        let lines = self.steps.iter().take(steps).filter(|step| !step.groups.is_empty()).map(line);
+        lines.collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// The connections of a conversation to one server.
+struct Talkers {
+    operator: Plain,
+    connections: [Plain; 2],
+    ids: [String; 2],
+    /// Such a connection gets no pipelines: Kvorum may send it more invalidations for them than Redis, or fewer for the same keys.
+    has_tracked: [bool; 2],
+    /// Such a connection has run a script or a transaction, all of whose keys count as read at its end. Or a consumer group has changed.
+    may_be_told_more: bool,
+    /// Such a connection does not track again: Redis would still remember what it has read before.
+    has_stopped: [bool; 2],
+}
+
+impl Talkers {
+    fn meet(addr: &str, conversation: &Conversation) -> Result<Talkers> {
+        let mut operator = Plain::open(addr)?;
+        operator.call(&["FLUSHALL"])?;
+        operator.call(&["CONFIG", "SET", "notify-keyspace-events", conversation.events])?;
+        let mut connections = [Plain::open(addr)?, Plain::open(addr)?];
+        let mut ids = [String::new(), String::new()];
+        for (connection, id) in connections.iter_mut().zip(&mut ids) {
+            *id = connection.call(&["CLIENT", "ID"])?.render().replace("(integer) ", "");
+        }
+        connections[0].call(&["HELLO", "3"])?;
+        Ok(Talkers {
+            operator,
+            connections,
+            ids,
+            has_tracked: [false; 2],
+            may_be_told_more: false,
+            has_stopped: [false; 2],
+        })
+    }
+
+    fn take(&mut self, step: &Step) -> Result<[Heard; 2]> {
+        let (own, mut heard) = (step.speaker, [Heard::default(), Heard::default()]);
+        let tracks = |argv: &Vec<Vec<u8>>| argv.get(1).is_some_and(|word| word == b"TRACKING");
+        self.has_tracked[own] |= step.groups.iter().flatten().any(tracks);
+        let is_compound = |argv: &Vec<Vec<u8>>| is(argv, "EVAL") || is(argv, "EXEC");
+        self.may_be_told_more |= step
+            .groups
+            .iter()
+            .flatten()
+            .any(|argv| is(argv, "XGROUP") || is(argv, "XACK") || is(argv, "XSETID"));
+        self.may_be_told_more |= self.has_tracked[own] && step.groups.iter().flatten().any(is_compound);
+        // Redis gathers the keys of a whole pipeline for clients that track prefixes.
+        let at_once = if self.has_tracked.contains(&true) { 1 } else { usize::MAX };
+        for groups in step.groups.chunks(at_once) {
+            if groups.iter().flatten().any(tracks) && self.has_stopped[own] {
+                continue;
+            }
+            let stops = |argv: &Vec<Vec<u8>>| is(argv, "RESET") || tracks(argv) && argv[2] == b"OFF";
+            self.has_stopped[own] |= self.has_tracked[own] && groups.iter().flatten().any(stops);
+            if step.is_paused {
+                self.operator.call(&["CLIENT", "PAUSE", "60000", "WRITE"])?;
+            }
+            let other = self.ids[1 - own].as_bytes();
+            let request = |argv: &Vec<Vec<u8>>| {
+                encode(
+                    &argv.iter().map(|word| if word == b"other" { other } else { word }).collect::<Vec<_>>(),
+                )
+            };
+            let requests = groups.iter().flatten().flat_map(request).chain(encode(&["PING", MARKER]));
+            self.connections[own].send(&requests.collect::<Vec<u8>>())?;
+            let is_answered = step.is_paused && self.is_answered_in_pause(own, &mut heard[own])?;
+            heard[own].has_waited |= step.is_paused && !is_answered;
+            if !is_answered {
+                self.until_marker(own, &mut heard[own])?;
+            }
+            for n in [1 - own, own, 1 - own] {
+                self.connections[n].send(&encode(&["PING", MARKER]))?;
+                self.until_marker(n, &mut heard[n])?;
+            }
+        }
+        Ok(heard)
+    }
+
+    /// Ends the pause when the connection has got its marker, or waits.
+    fn is_answered_in_pause(&mut self, n: usize, heard: &mut Heard) -> Result<bool> {
+        let began = Instant::now();
+        let is_answered = loop {
+            if let Some(reply) = self.connections[n].receive_within(Duration::from_millis(1))? {
+                if heard.add_whole(reply, &mut self.connections[n])? {
+                    break true;
+                }
+            } else if self.operator.call(&["INFO", "clients"])?.render().contains("blocked_clients:1") {
+                break false;
+            }
+            ensure!(began.elapsed() < LIMIT, "the connection is neither answered nor blocked");
+        };
+        self.operator.call(&["CLIENT", "UNPAUSE"])?;
+        Ok(is_answered)
+    }
+
+    fn until_marker(&mut self, n: usize, heard: &mut Heard) -> Result<()> {
+        while !heard.add_whole(self.connections[n].receive()?, &mut self.connections[n])? {}
+        Ok(())
+    }
+}
+
+impl Drop for Talkers {
+    /// The next conversation must not count these subscribers.
+    fn drop(&mut self) {
+        for id in &self.ids {
+            let _ = self.operator.call(&["CLIENT", "KILL", "ID", id]);
+        }
+        for connection in &mut self.connections {
+            while connection.receive().is_ok() {}
+        }
+    }
+}
+
+impl Heard {
+    /// Like [`add`](Self::add). Redis 7.0 writes a client's own messages into its reply to EXEC, whose last items then follow it.
+    fn add_whole(&mut self, mut reply: Reply, connection: &mut Plain) -> Result<bool> {
+        if let Reply::Array(items) = &mut reply {
+            while let Some(at) = items.iter().position(|item| matches!(item, Reply::Push(_))) {
+                self.add(items.remove(at));
+                items.push(connection.receive()?);
+            }
+        }
+        Ok(self.add(reply))
+    }
+
+    /// Returns whether this is the marker.
+    fn add(&mut self, reply: Reply) -> bool {
+        let word = |at: usize| match &reply {
+            Reply::Array(items) | Reply::Push(items) => items.get(at).and_then(Reply::bytes),
+            other => other.bytes(),
+        };
+        if word(1) == Some(MARKER.as_bytes()) {
+            return true;
+        }
+        match (word(0), word(1)) {
+            (Some(b"invalidate"), _) | (Some(b"message"), Some(b"__redis__:invalidate")) => {
+                self.invalidations.push(shown(&reply.sorted()));
+            }
+            (Some(kind), _) if kind.ends_with(b"message") || kind.ends_with(b"subscribe") => {
+                self.messages.push(shown(&reply));
+            }
+            _ if matches!(&reply, Reply::Map(pairs) if pairs.iter().any(|(key, _)| key.bytes() == Some(b"proto"))) =>
+                {}
+            _ => self.replies.push(shown(&of_any_version(reply).sorted())),
+        }
+        false
+    }
+}
+
+/// Without what differs between Redis 7.0 and 7.4: the digits of floating-point numbers, and the text of one error.
+fn of_any_version(reply: Reply) -> Reply {
+    let shortest = |text: &str| {
+        text.parse::<f64>().ok().filter(|_| text.contains(['.', 'e'])).map(|number| number.to_string())
+    };
+    match reply {
+        Reply::Array(items) => Reply::Array(items.into_iter().map(of_any_version).collect()),
+        Reply::Error(text) if text.starts_with(b"ERR Unbalanced") => Reply::Error("ERR Unbalanced".into()),
+        Reply::Double(text) => Reply::Double(shortest(&text).unwrap_or(text)),
+        Reply::Bulk(bytes) => {
+            Reply::Bulk(shortest(&String::from_utf8_lossy(&bytes)).map_or(bytes, String::into_bytes))
+        }
+        other => other,
+    }
+}

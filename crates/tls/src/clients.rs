@@ -1,0 +1,166 @@
+//! The two ends of a client's connection.
+
+use crate::files::{self, TlsError};
+use crate::handshake::{self, OF_CLIENTS};
+use crate::stream::Stream;
+use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache, WebPkiClientVerifier};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, version};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::net::TcpStream;
+
+/// Whether clients show a certificate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum ClientProof {
+    /// They are not asked.
+    #[default]
+    None,
+    /// A certificate that a client shows must be valid.
+    Optional,
+    /// Each client needs a valid one.
+    Required,
+}
+
+/// The settings of an [`Acceptor`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct AcceptorConfig {
+    /// The server's certificate, followed by its intermediates.
+    pub certificate: PathBuf,
+    /// Its key.
+    pub key: PathBuf,
+    /// Files with the authorities of clients.
+    pub authorities: Vec<PathBuf>,
+    /// Whether clients show a certificate.
+    pub proof: ClientProof,
+    /// `TLSv1.2` and `TLSv1.3`, separated by blanks; empty for both.
+    pub protocols: String,
+    /// OpenSSL's names of cipher suites, separated by colons. A version of TLS of which none is named keeps all of its suites.
+    pub suites: String,
+    /// Whether the server's order of the suites counts, not the client's.
+    pub prefers_own_order: bool,
+    /// Number of sessions that clients can resume.
+    pub sessions: usize,
+}
+
+/// OpenSSL's names of the suites.
+const SUITES: [(&str, rustls::CipherSuite); 9] = {
+    use rustls::CipherSuite::*;
+    [
+        ("TLS_AES_128_GCM_SHA256", TLS13_AES_128_GCM_SHA256),
+        ("TLS_AES_256_GCM_SHA384", TLS13_AES_256_GCM_SHA384),
+        ("TLS_CHACHA20_POLY1305_SHA256", TLS13_CHACHA20_POLY1305_SHA256),
+        ("ECDHE-ECDSA-AES128-GCM-SHA256", TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
+        ("ECDHE-ECDSA-AES256-GCM-SHA384", TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
+        ("ECDHE-ECDSA-CHACHA20-POLY1305", TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256),
+        ("ECDHE-RSA-AES128-GCM-SHA256", TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
+        ("ECDHE-RSA-AES256-GCM-SHA384", TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384),
+        ("ECDHE-RSA-CHACHA20-POLY1305", TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
+    ]
+};
+
+impl AcceptorConfig {
+    fn provider(&self) -> Result<rustls::crypto::CryptoProvider, TlsError> {
+        let mut provider = crate::provider();
+        let all = std::mem::take(&mut provider.cipher_suites);
+        for name in self.suites.split(':').filter(|name| !name.is_empty()) {
+            let known = SUITES.iter().find(|(known, _)| *known == name);
+            let suite = known.and_then(|(_, id)| all.iter().find(|suite| suite.suite() == *id));
+            let unknown = || {
+                format!("the cipher suite {name:?} is not one of {}", SUITES.map(|(name, _)| name).join(":"))
+            };
+            provider.cipher_suites.push(*suite.ok_or_else(|| TlsError(unknown()))?);
+        }
+        let named = provider.cipher_suites.clone();
+        provider
+            .cipher_suites
+            .extend(all.iter().filter(|suite| named.iter().all(|named| named.version() != suite.version())));
+        Ok(provider)
+    }
+
+    fn versions(&self) -> Result<Vec<&'static rustls::SupportedProtocolVersion>, TlsError> {
+        let named =
+            self.protocols.split_ascii_whitespace().map(|name| match name.to_ascii_lowercase().as_str() {
+                "tlsv1.2" => Ok(&version::TLS12),
+                "tlsv1.3" => Ok(&version::TLS13),
+                _ => Err(TlsError(format!("the protocol {name:?} is neither TLSv1.2 nor TLSv1.3"))),
+            });
+        let named: Vec<_> = named.collect::<Result<_, _>>()?;
+        Ok(if named.is_empty() { rustls::ALL_VERSIONS.to_vec() } else { named })
+    }
+}
+
+/// The server's end. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Acceptor(Arc<ServerConfig>);
+
+impl Acceptor {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// When a file or a setting cannot be used.
+    pub fn load(config: &AcceptorConfig) -> Result<Acceptor, TlsError> {
+        let (chain, key) = files::identity(&config.certificate, &config.key)?;
+        let roots = files::authorities(config.authorities.iter().map(PathBuf::as_path))?;
+        let provider = Arc::new(config.provider()?);
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
+        let verifier = match config.proof {
+            ClientProof::None => Ok(WebPkiClientVerifier::no_client_auth()),
+            ClientProof::Optional => verifier.allow_unauthenticated().build(),
+            ClientProof::Required => verifier.build(),
+        };
+        let builder =
+            ServerConfig::builder_with_provider(provider).with_protocol_versions(&config.versions()?);
+        let builder =
+            builder.map_err(TlsError::of)?.with_client_cert_verifier(verifier.map_err(TlsError::of)?);
+        let mut server = builder.with_single_cert(chain, key).map_err(TlsError::of)?;
+        server.ignore_client_order = config.prefers_own_order;
+        server.session_storage = match config.sessions {
+            0 => Arc::new(NoServerSessionStorage {}),
+            sessions => ServerSessionMemoryCache::new(sessions),
+        };
+        Ok(Acceptor(Arc::new(server)))
+    }
+
+    /// Runs the handshake with a client.
+    ///
+    /// # Errors
+    /// The reason why it failed. The client has got an alert.
+    pub async fn accept(&self, tcp: TcpStream) -> io::Result<Stream> {
+        handshake::accept(tcp, Arc::clone(&self.0), &OF_CLIENTS).await
+    }
+}
+
+/// The client's end. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Dialer(Arc<ClientConfig>);
+
+impl Dialer {
+    /// Trusts the authorities in a file, or else those of the system. `identity` names the client's certificate and its key.
+    ///
+    /// # Errors
+    /// When a file cannot be used.
+    pub fn load(authorities: Option<&Path>, identity: Option<(&Path, &Path)>) -> Result<Dialer, TlsError> {
+        let mut roots = RootCertStore::empty();
+        match authorities {
+            Some(file) => roots = files::authorities([file])?,
+            None => _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
+        }
+        let builder = ClientConfig::builder_with_provider(crate::provider().into())
+            .with_safe_default_protocol_versions();
+        let builder = builder.map_err(TlsError::of)?.with_root_certificates(roots);
+        let client = match identity.map(|(certificate, key)| files::identity(certificate, key)).transpose()? {
+            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(TlsError::of)?,
+            None => builder.with_no_client_auth(),
+        };
+        Ok(Dialer(Arc::new(client)))
+    }
+
+    /// Runs the handshake with a server whose certificate has to name `host`.
+    ///
+    /// # Errors
+    /// The reason why it failed.
+    pub async fn connect(&self, tcp: TcpStream, host: &str) -> io::Result<Stream> {
+        handshake::connect(tcp, (Arc::clone(&self.0), host), &OF_CLIENTS).await
+    }
+}

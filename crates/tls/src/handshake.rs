@@ -1,0 +1,97 @@
+//! Handshakes. The socket stays on its runtime, and the cryptography runs on a few other threads, so that a burst of handshakes delays no
+//! shard and no heartbeat. The caller limits the time.
+
+use crate::stream::{Polled, Stream, flush, pending_if_blocked};
+use std::future::poll_fn;
+use std::io;
+use std::sync::LazyLock;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+
+/// The first byte of a record with a handshake message, and of one with an alert.
+const HANDSHAKE: u8 = 0x16;
+const ALERT: u8 = 0x15;
+
+/// How long a refused side may take to read its alert. Closing earlier would reset the connection.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// The threads of the process for handshakes with clients: one for every four CPUs.
+pub(crate) static OF_CLIENTS: LazyLock<Semaphore> = LazyLock::new(|| {
+    Semaphore::new(std::thread::available_parallelism().map_or(1, |cpus| cpus.get().div_ceil(4)))
+});
+
+/// Peers have their own, so that they never wait behind clients.
+pub(crate) static OF_PEERS: Semaphore = Semaphore::const_new(2);
+
+/// Waits for the first byte of an accepted connection, and says whether it begins a handshake.
+///
+/// # Errors
+/// When the connection is broken or closed.
+pub async fn begins_handshake(tcp: &TcpStream) -> io::Result<bool> {
+    Ok(first_byte(tcp).await? == HANDSHAKE)
+}
+
+async fn first_byte(tcp: &TcpStream) -> io::Result<u8> {
+    let mut first = [0];
+    match tcp.peek(&mut first).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(first[0]),
+    }
+}
+
+/// Runs the handshake of the side that has connected. Fails with `Unsupported` when the other side speaks no TLS.
+pub(crate) async fn connect(
+    mut tcp: TcpStream,
+    (config, host): (std::sync::Arc<rustls::ClientConfig>, &str),
+    threads: &'static Semaphore,
+) -> io::Result<Stream> {
+    let name = host.to_owned().try_into().map_err(|_| io::Error::other(format!("{host} is no host name")))?;
+    let mut tls = rustls::ClientConnection::new(config, name).map_err(io::Error::other)?.into();
+    send(&mut tls, &mut tcp).await?;
+    match first_byte(&tcp).await {
+        Ok(HANDSHAKE | ALERT) => finish(tcp, tls, threads).await,
+        _ => Err(io::Error::new(io::ErrorKind::Unsupported, "the other side speaks no TLS")),
+    }
+}
+
+/// Runs the handshake of the side that has accepted.
+pub(crate) async fn accept(
+    tcp: TcpStream,
+    config: std::sync::Arc<rustls::ServerConfig>,
+    threads: &'static Semaphore,
+) -> io::Result<Stream> {
+    finish(tcp, rustls::ServerConnection::new(config).map_err(io::Error::other)?.into(), threads).await
+}
+
+async fn finish(
+    mut tcp: TcpStream,
+    mut tls: rustls::Connection,
+    threads: &'static Semaphore,
+) -> io::Result<Stream> {
+    while tls.is_handshaking() {
+        if poll_fn(|cx| pending_if_blocked(tls.read_tls(&mut Polled(&mut tcp, cx)))).await? == 0 {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed during the handshake"));
+        }
+        let thread = threads.acquire().await.map_err(io::Error::other)?;
+        let step = move || {
+            let _thread = thread;
+            (tls.process_new_packets().map(drop), tls)
+        };
+        let outcome;
+        (outcome, tls) = tokio::task::spawn_blocking(step).await?;
+        let sent = send(&mut tls, &mut tcp).await;
+        if let Err(error) = outcome {
+            let _ = tcp.shutdown().await;
+            let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut tcp, &mut tokio::io::sink())).await;
+            return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+        }
+        sent?;
+    }
+    Ok(Stream::encrypted(tcp, tls))
+}
+
+async fn send(tls: &mut rustls::Connection, tcp: &mut TcpStream) -> io::Result<()> {
+    poll_fn(|cx| pending_if_blocked(flush(tls, &mut Polled(tcp, cx)))).await
+}

@@ -1,0 +1,140 @@
+//! Mutual TLS 1.3 between servers, and between a server and an administrator.
+//!
+//! Contract: connections without TLS are tolerated until [`PeerTls::require`] is called. That call also ends the open ones.
+
+use crate::files::{self, TlsError};
+use crate::handshake::{self, OF_PEERS};
+use crate::secret::{PEER_NAME, Secrets};
+use crate::stream::Stream;
+use parking_lot::RwLock;
+use rustls::client::Resumption;
+use rustls::server::WebPkiClientVerifier;
+use rustls::version::TLS13;
+use rustls::{ClientConfig, ServerConfig};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::net::TcpStream;
+
+/// The source of a peer's credentials.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PeerFiles {
+    /// The file with the cluster's secret.
+    Secret(PathBuf),
+    /// Files of the owner's PKI. A server's certificate names the host at which its peers reach it.
+    Pki {
+        /// The certificate, followed by its intermediates.
+        certificate: PathBuf,
+        /// Its key.
+        key: PathBuf,
+        /// The authorities of all peers.
+        authorities: PathBuf,
+    },
+}
+
+/// The credentials of a server or an administrator for the peer port.
+#[derive(Debug)]
+pub struct PeerTls {
+    files: PeerFiles,
+    configs: RwLock<(Arc<ServerConfig>, Arc<ClientConfig>)>,
+    is_required: Arc<AtomicBool>,
+}
+
+impl PeerFiles {
+    fn configs(&self) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), TlsError> {
+        let ((chain, key), roots) = match self {
+            PeerFiles::Secret(file) => Secrets::read(file)?.credentials()?,
+            PeerFiles::Pki { certificate, key, authorities } => {
+                (files::identity(certificate, key)?, files::authorities([authorities.as_path()])?)
+            }
+        };
+        let (roots, provider) = (Arc::new(roots), Arc::new(crate::provider()));
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+            .build()
+            .map_err(TlsError::of)?;
+        let server =
+            ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
+        let server = server.map_err(TlsError::of)?.with_client_cert_verifier(verifier);
+        let mut server = server.with_single_cert(chain.clone(), key.clone_key()).map_err(TlsError::of)?;
+        let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
+        let client = client.map_err(TlsError::of)?.with_root_certificates(roots);
+        let mut client = client.with_client_auth_cert(chain, key).map_err(TlsError::of)?;
+        // Every connection proves itself in full.
+        (server.send_tls13_tickets, client.resumption) = (0, Resumption::disabled());
+        Ok((Arc::new(server), Arc::new(client)))
+    }
+}
+
+impl PeerTls {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// When one of them cannot be used.
+    pub fn load(files: PeerFiles) -> Result<PeerTls, TlsError> {
+        Ok(PeerTls { configs: RwLock::new(files.configs()?), files, is_required: Arc::default() })
+    }
+
+    /// The files that it has read.
+    pub fn files(&self) -> Vec<PathBuf> {
+        match self.files.clone() {
+            PeerFiles::Secret(file) => vec![file],
+            PeerFiles::Pki { certificate, key, authorities } => vec![certificate, key, authorities],
+        }
+    }
+
+    /// Reads the files again, for new connections.
+    ///
+    /// # Errors
+    /// When one of them cannot be used. Then nothing has changed.
+    pub fn reload(&self) -> Result<(), TlsError> {
+        let configs = self.files.configs()?;
+        *self.configs.write() = configs;
+        Ok(())
+    }
+
+    /// Forbids connections without TLS.
+    pub fn require(&self) {
+        self.is_required.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether connections without TLS are forbidden.
+    pub fn is_required(&self) -> bool {
+        self.is_required.load(Ordering::Relaxed)
+    }
+
+    /// A connection without TLS, which lasts until TLS is required.
+    pub fn tolerate(&self, tcp: TcpStream) -> Stream {
+        Stream::tolerated(tcp, Arc::clone(&self.is_required))
+    }
+
+    /// Runs the handshake with a peer that has connected.
+    ///
+    /// # Errors
+    /// The reason why it failed.
+    pub async fn accept(&self, tcp: TcpStream) -> io::Result<Stream> {
+        let config = Arc::clone(&self.configs.read().0);
+        handshake::accept(tcp, config, &OF_PEERS).await.map_err(|error| self.explained(error))
+    }
+
+    /// Runs the handshake with the server at `host`.
+    ///
+    /// # Errors
+    /// The reason why it failed; `Unsupported` when that server speaks no TLS.
+    pub async fn connect(&self, tcp: TcpStream, host: &str) -> io::Result<Stream> {
+        let config = Arc::clone(&self.configs.read().1);
+        let name = if matches!(self.files, PeerFiles::Secret(_)) { PEER_NAME } else { host };
+        handshake::connect(tcp, (config, name), &OF_PEERS).await.map_err(|error| self.explained(error))
+    }
+
+    fn explained(&self, error: io::Error) -> io::Error {
+        use rustls::{AlertDescription::UnknownCA, CertificateError::UnknownIssuer, Error};
+        match (error.get_ref().and_then(|cause| cause.downcast_ref()), &self.files) {
+            (
+                Some(Error::InvalidCertificate(UnknownIssuer) | Error::AlertReceived(UnknownCA)),
+                PeerFiles::Secret(_),
+            ) => io::Error::new(error.kind(), "the two sides do not have the same cluster secret"),
+            _ => error,
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! `package`: an archive and a Debian package of the static program, with their checksums.
+//!
+//! Both have the same files: the archive for `/usr/local`, the Debian package for `/usr`. The files that are not generated are in
+//! `deploy/package`.
+
+mod notices;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::cargo::{self, output, target_dir, workspace};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Arguments of `cargo xtask package`.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Package this static program instead of building one with the profile `dist`
+    #[arg(long, value_name = "FILE")]
+    bin: Option<PathBuf>,
+}
+
+/// Makes the packages in `target/packages`, and prints their paths.
+///
+/// # Errors
+/// Like [`make`], and when the build fails.
+pub fn run(args: &Args) -> Result<()> {
+    let program = args.bin.clone().map_or_else(build, Ok)?;
+    for file in make(&program, &target_dir().join("packages"))? {
+        println!("{}", file.display());
+    }
+    Ok(())
+}
+
+fn build() -> Result<PathBuf> {
+    let build =
+        ["rustc", "--package=kvorum", "--bin=kvorum", "--profile=dist", "--", "-Ctarget-feature=+crt-static"];
+    cargo::build(&build)?.remove("kvorum").context("cargo has built no kvorum")
+}
+
+/// Makes the packages of `program` in `folder`. Returns the archive, the Debian package and the file with their checksums.
+///
+/// # Errors
+/// When the program is not static or has another version than this checkout, or a tool is missing.
+pub fn make(program: &Path, folder: &Path) -> Result<[PathBuf; 3]> {
+    let program = program.canonicalize().with_context(|| program.display().to_string())?;
+    let headers = output(Command::new("readelf").arg("--program-headers").arg(&program))?;
+    ensure!(!headers.contains("INTERP"), "{} is not static", program.display());
+    let version = output(Command::new(&program).arg("--version"))?;
+    ensure!(
+        version.split_whitespace().any(|word| word == VERSION),
+        "{} is not version {VERSION}",
+        version.trim()
+    );
+
+    let staging = folder.join("staging");
+    if staging.exists() {
+        fs::remove_dir_all(&staging)?;
+    }
+    let notices = notices::text()?;
+    let archive = archive(&program, &notices, &staging, folder)?;
+    let debian = debian(&program, &notices, &staging.join("debian"), folder)?;
+    fs::remove_dir_all(&staging)?;
+
+    let checksums = output(Command::new("sha256sum").args([&archive, &debian]).current_dir(folder))?;
+    fs::write(folder.join("SHA256SUMS"), checksums)?;
+    Ok([&archive, &debian, "SHA256SUMS"].map(|name| folder.join(name)))
+}
+
+/// Returns the name of the file.
+fn archive(program: &Path, notices: &str, staging: &Path, folder: &Path) -> Result<String> {
+    let name = format!("kvorum-{VERSION}-{}-linux", std::env::consts::ARCH);
+    let prefix = staging.join(&name);
+    install(program, notices, &prefix, "site-functions")?;
+    let unit = source("kvorum.service")?.replace("/usr/bin/kvorum", "/usr/local/bin/kvorum");
+    write(&prefix.join("lib/systemd/system/kvorum.service"), &unit)?;
+    write(&prefix.join("share/doc/kvorum/kvorum.toml"), &source("kvorum.toml")?)?;
+    set_modes(&prefix)?;
+
+    let file = format!("{name}.tar.gz");
+    let mut tar = Command::new("tar");
+    tar.args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0", "--file"])
+        .arg(folder.join(&file));
+    output(tar.arg("--directory").arg(staging).arg(name))?;
+    Ok(file)
+}
+
+/// Returns the name of the file.
+fn debian(program: &Path, notices: &str, root: &Path, folder: &Path) -> Result<String> {
+    install(program, notices, &root.join("usr"), "vendor-completions")?;
+    write(&root.join("usr/lib/systemd/system/kvorum.service"), &source("kvorum.service")?)?;
+    write(&root.join("etc/kvorum/kvorum.toml"), &source("kvorum.toml")?)?;
+    fs::create_dir_all(root.join("var/lib/kvorum"))?;
+
+    let architecture = output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
+    let size = output(Command::new("du").args(["--summarize", "--apparent-size", "-k"]).arg(root))?;
+    let control = source("debian/control")?
+        .replace("@VERSION@", VERSION)
+        .replace("@ARCHITECTURE@", &architecture)
+        .replace("@KIBIBYTES@", size.split('\t').next().unwrap_or_default());
+    write(&root.join("DEBIAN/control"), &control)?;
+    for name in ["conffiles", "postinst", "prerm", "postrm"] {
+        fs::copy(workspace().join("deploy/package/debian").join(name), root.join("DEBIAN").join(name))?;
+    }
+    set_modes(root)?;
+
+    let file = format!("kvorum_{VERSION}_{architecture}.deb");
+    output(
+        Command::new("dpkg-deb")
+            .args(["--root-owner-group", "-Zgzip", "--build"])
+            .arg(root)
+            .arg(folder.join(&file)),
+    )?;
+    Ok(file)
+}
+
+/// Puts the program and its documents below `prefix`. The folder in which zsh looks for completions depends on the prefix.
+fn install(program: &Path, notices: &str, prefix: &Path, zsh_folder: &str) -> Result<()> {
+    fs::create_dir_all(prefix.join("bin"))?;
+    // Removes the line tables, which are most of the file. The names of functions stay, for backtraces.
+    output(Command::new("strip").arg("--strip-debug").arg("-o").arg(prefix.join("bin/kvorum")).arg(program))?;
+    let share = prefix.join("share");
+    let generated: [(&[&str], &str); 4] = [
+        (&["completions", "bash"], "bash-completion/completions/kvorum"),
+        (&["completions", "zsh"], &format!("zsh/{zsh_folder}/_kvorum")),
+        (&["completions", "fish"], "fish/vendor_completions.d/kvorum.fish"),
+        (&["man"], "man/man1/kvorum.1"),
+    ];
+    for (arguments, file) in generated {
+        write(&share.join(file), &output(Command::new(program).args(arguments))?)?;
+    }
+    output(Command::new("gzip").args(["-9", "--no-name"]).arg(share.join("man/man1/kvorum.1")))?;
+    write(&share.join("doc/kvorum/copyright"), notices)
+}
+
+fn source(name: &str) -> Result<String> {
+    fs::read_to_string(workspace().join("deploy/package").join(name)).with_context(|| name.to_owned())
+}
+
+fn write(file: &Path, text: &str) -> Result<()> {
+    fs::create_dir_all(file.parent().context("a file lies in a folder")?)?;
+    fs::write(file, text).with_context(|| file.display().to_string())
+}
+
+/// Makes the modes independent of the umask.
+fn set_modes(root: &Path) -> Result<()> {
+    output(Command::new("chmod").args(["-R", "u=rwX,go=rX,g-s"]).arg(root)).map(drop)
+}

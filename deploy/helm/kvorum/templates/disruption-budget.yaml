@@ -1,0 +1,10 @@
+# Any two servers may be the majority of a shard, so a drain takes one server at a time.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "kvorum.name" . }}
+  labels: {{- include "kvorum.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "kvorum.selector" . | nindent 6 }}

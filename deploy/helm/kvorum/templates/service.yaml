@@ -1,0 +1,12 @@
+# The one address for clients: the leader ports of the ready servers, or their base ports in cluster mode.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "kvorum.name" . }}
+  labels: {{- include "kvorum.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
+spec:
+  type: {{ .Values.service.type }}
+  selector: {{- include "kvorum.selector" . | nindent 4 }}
+  ports:
+    - {name: redis, port: {{ .Values.service.port }}, targetPort: redis}

@@ -1,0 +1,121 @@
+"""Celery, RQ and django-redis with nothing but a `redis://` URL, which the variable URL gives.
+
+As a module, this is the application of the workers. As a program, it sends jobs and writes to the cache, each in a thread. For each line on
+standard input it prints how long each library has gone without success since the last line. When standard input ends, it checks that nothing
+that was acknowledged is lost.
+"""
+
+import collections
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
+
+import django.conf
+import django.core.cache
+import redis
+from celery import Celery
+from django_redis.exceptions import ConnectionInterrupted
+from kombu.exceptions import OperationalError
+from rq import Queue
+
+URL = os.environ["URL"]
+PACE = 0.02
+ROUNDS = 3
+LIMIT = 25
+
+app = Celery("plain_url", broker=URL)
+django.conf.settings.configure(CACHES={"default": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": URL}})
+
+
+def note(name: str) -> None:
+    """The job: appends its name to the file RAN."""
+    with open(os.environ["RAN"], "a", encoding="ascii") as file:
+        file.write(f"{name}\n")
+
+
+def ran() -> set[str]:
+    with open(os.environ["RAN"], encoding="ascii") as file:
+        return set(file.read().split())
+
+
+celery_note = app.task(name="note", ignore_result=True)(note)
+
+
+class Library:
+    """Sends numbered work, and remembers what was acknowledged."""
+
+    def __init__(self, name: str, send: Callable[[str], object], done: Callable[[list[str]], set[str]]) -> None:
+        self.name, self.send, self.done = name, send, done
+        self.accepted: list[str] = []
+        self.errors: collections.Counter[str] = collections.Counter()
+        self.longest = 0.0
+        self.stopped = threading.Event()
+        self.thread = threading.Thread(target=self.run, daemon=True)
+        self.thread.start()
+
+    def run(self) -> None:
+        last, number = time.monotonic(), 0
+        while not self.stopped.wait(PACE):
+            number += 1
+            try:
+                self.send(f"{self.name}-{number}")
+            except (redis.RedisError, OperationalError, ConnectionInterrupted, OSError) as error:
+                self.errors[type(error).__name__] += 1
+                continue
+            self.accepted.append(f"{self.name}-{number}")
+            self.longest, last = max(self.longest, time.monotonic() - last), time.monotonic()
+
+
+def wait(condition: Callable[[], bool]) -> bool:
+    began = time.monotonic()
+    while not condition():
+        if time.monotonic() > began + LIMIT:
+            return False
+        time.sleep(PACE)
+    return True
+
+
+def main() -> None:
+    note("start")
+    connection = redis.Redis.from_url(URL)
+    queue = Queue("jobs", connection=connection)
+    cache = django.core.cache.cache
+    libraries = [
+        Library("celery", celery_note.delay, lambda _: ran()),
+        Library("rq", lambda name: queue.enqueue("plain_url.note", name, job_id=name), lambda _: ran()),
+        Library("django-redis", lambda name: cache.set(name, 1, None), lambda names: set(cache.get_many(names))),
+    ]
+    for line in sys.stdin:
+        before = [len(library.accepted) for library in libraries]
+
+        def all_work(before: list[int] = before) -> bool:
+            new = [(library, library.accepted[count:]) for library, count in zip(libraries, before, strict=True)]
+            return all(len(names) >= ROUNDS and len(library.done(names) & set(names)) >= ROUNDS for library, names in new)
+
+        assert wait(all_work), f"{line.strip()}: not all libraries work"
+        pauses = ", ".join(f"{library.name} {library.longest:.2f} s" for library in libraries)
+        errors = {library.name: dict(library.errors) for library in libraries if library.errors}
+        print(f"{line.strip()}: longest pauses: {pauses}; errors: {errors or 'none'}", flush=True)
+        for library in libraries:
+            library.longest = 0
+            library.errors.clear()
+    for library in libraries:
+        library.stopped.set()
+        library.thread.join()
+    assert wait(lambda: connection.llen("celery") + queue.count == 0), "the queues are not worked off"
+    time.sleep(0.5)
+    celery, rq, cached = (set(library.accepted) - library.done(library.accepted) for library in libraries)
+    # A worker that dies with a job leaves it stored, until the queue's own time-out.
+    stored = b"".join(connection.hvals("unacked"))
+    waiting = {name for name in celery if f"'{name}'".encode() in stored} | {name for name in rq if queue.fetch_job(name)}
+    lost = (celery | rq | cached) - waiting
+    # Celery takes a job before it notes that it has it. A leader that dies between the two cuts that job off.
+    assert lost <= celery and len(lost) <= 1, f"lost: {lost}"
+    count = sum(len(library.accepted) for library in libraries)
+    print(f"{count} acknowledged, {len(waiting)} wait for a time-out, {len(lost)} lost: ok", flush=True)
+
+
+if __name__ == "__main__":
+    main()
