@@ -14,10 +14,11 @@ ARG PROFILE=release
 ARG KVORUM_BUILD_COMMIT
 WORKDIR /source
 COPY . .
-# /kvorum is where the compose file of version 0.1 expects the program.
+# /kvorum is where the compose file of version 0.1 expects the program. Backups in S3 and imports need the authorities.
 RUN cargo rustc --locked --package kvorum --bin kvorum --profile "$PROFILE" -- -C target-feature=+crt-static -C strip=debuginfo \
     && install -D target/*/kvorum /image/usr/local/bin/kvorum \
     && ln -s usr/local/bin/kvorum /image/kvorum \
+    && find /etc -path /etc/ssl/certs/ca-certificates.crt -exec cp --parents {} /image \; \
     && mkdir /data
 
 # `cargo xtask image` and the tests use this stage with a program that is built already.

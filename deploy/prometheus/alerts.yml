@@ -97,3 +97,13 @@ groups:
         annotations:
           summary: Writes are answered with UNKNOWN for ten minutes
           description: These writes may or may not have run. No majority confirms entries in time. Look at the disks and the network between the servers.
+
+      - alert: KvorumBackupIsOld
+        expr: >-
+          time() - max by (job) (kvorum_backup_timestamp_seconds) > 2 * (max by (job) (kvorum_backup_interval_seconds) > 0)
+          or time() - (max by (job) (kvorum_backup_timestamp_seconds) > 0) > 2 * 86400 and max by (job) (kvorum_backup_interval_seconds) == 0
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old
+          description: A restore would lack all later writes. The web console and the log of the server that leads the meta group have the reason.

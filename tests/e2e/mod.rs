@@ -2,6 +2,7 @@
 
 mod acl;
 mod addresses;
+mod backup;
 mod browser;
 mod burst;
 mod cache;
@@ -18,6 +19,7 @@ mod crash_loop;
 mod dev_command;
 #[path = "../compat/differential.rs"]
 mod differential;
+mod export;
 mod first_slice;
 mod full_disk;
 #[path = "../compat/handover.rs"]

@@ -63,8 +63,19 @@ fn the_examples_in_the_configuration_are_settings() -> Result<()> {
 #[test]
 fn cargo_packages_the_program_and_its_libraries() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let libraries =
-        ["allocator", "bugs", "cluster", "keyspace", "migrate", "node", "proto", "raft", "script", "tls"];
+    let libraries = [
+        "allocator",
+        "backup",
+        "bugs",
+        "cluster",
+        "keyspace",
+        "migrate",
+        "node",
+        "proto",
+        "raft",
+        "script",
+        "tls",
+    ];
     // Verifying would build the program once more.
     let mut command = cargo::command(&[
         "package",

@@ -90,6 +90,8 @@ enum Bench {
     Cache(scenario::cache::Args),
     /// The cost of TLS and of a restricted user, compared with a redis-server in the same run, and a burst of handshakes
     Tls(scenario::tls::Args),
+    /// How long a backup holds writes
+    Backup(scenario::backup::Args),
     /// Time of a start with a million keys, compared with a redis-server in the same run
     Restart(footprint::restart::Args),
     /// Processor time of a cluster without requests; fails above 1 % of a core per server with 3 shards, 2 % with 64
@@ -157,6 +159,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Commands(args)) => block_on(throughput::commands::run(&args)),
         Task::Bench(Bench::Waiting(args)) => block_on(scenario::waiting::run(&args)),
         Task::Bench(Bench::Sessions(args)) => block_on(scenario::sessions::run(&args)),
+        Task::Bench(Bench::Backup(args)) => block_on(scenario::backup::run(&args)),
         Task::Bench(Bench::Tls(args)) => block_on(scenario::tls::run(&args)),
         Task::Bench(Bench::Multiplexed(args)) => block_on(scenario::multiplexed::run(&args)),
         Task::Bench(Bench::Cache(args)) => block_on(scenario::cache::run(&args)),

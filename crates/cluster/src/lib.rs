@@ -36,7 +36,8 @@ pub use leaders::{Leader, Leaders, ShownRole, View};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, NewerLevel, VERSION, VersionOf};
 pub use route::{ExpectedRole, Intent, Route, route};
 pub use settings::{
-    ClusterSetting, MAX_MEMORY, MAX_MEMORY_POLICY, NOTIFY_EVENTS, SETTINGS, Unit, UnknownSetting, WORK_PER_US,
+    ClusterSetting, IMPORT_MODE, MAX_MEMORY, MAX_MEMORY_POLICY, NOTIFY_EVENTS, SETTINGS, Unit,
+    UnknownSetting, WORK_PER_US,
 };
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
 pub use shard::{
@@ -49,8 +50,8 @@ pub use topology::place::{MAX_SHARDS, place, slots_of_shard};
 pub use topology::recovered::Successor;
 pub use topology::zones::{ZONES_LEVEL, is_zone};
 pub use topology::{
-    Durability, Layout, Location, Mode, ParseDurabilityError, ParseModeError, Replica, Server, ServerState,
-    Shard, Stage, Topology, TopologyError,
+    BACKUPS_LEVEL, Backups, Durability, Layout, Location, Mode, ParseDurabilityError, ParseModeError,
+    Replica, Server, ServerState, Shard, Stage, Topology, TopologyError,
 };
 pub use users::{StoredUser, StoredUsers, USERS_BYTES, USERS_LEVEL, UserChange, UserChanges, UsersRefusal};
 

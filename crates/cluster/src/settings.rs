@@ -48,6 +48,9 @@ const SAMPLES: &str = "maxmemory-samples";
 const LOG_FACTOR: &str = "lfu-log-factor";
 const DECAY_TIME: &str = "lfu-decay-time";
 
+/// 1 while an import runs: nothing expires, and nothing is evicted.
+pub const IMPORT_MODE: &str = "import-mode";
+
 /// The changes of keys that subscribers are told of.
 pub const NOTIFY_EVENTS: &str = "notify-keyspace-events";
 
@@ -137,6 +140,15 @@ pub const SETTINGS: &[ClusterSetting] = &[
             Unit::Count,
             1,
             "With LFU: the minutes in which a counter loses one; 0 for never",
+        )
+    },
+    ClusterSetting {
+        range: 0..=1,
+        ..of_level_2(
+            IMPORT_MODE,
+            Unit::Word(&["no", "yes"]),
+            0,
+            "With `yes`, no key or field expires and nothing is evicted. `kvorum import` sets it while it follows a source, which sends these removals",
         )
     },
     ClusterSetting {
@@ -303,6 +315,8 @@ impl Layout {
 pub(crate) fn limits(changed: &BTreeMap<String, i64>) -> EncodingLimits {
     let value = |name| usize::try_from(value_of(changed, name, BASE_LEVEL)).unwrap_or(0);
     let supervised = |name| value_of(changed, name, BASE_LEVEL + 1).unsigned_abs();
+    let is_importing = value(IMPORT_MODE) == 1;
+    let policy = Policy::numbered(value(MAX_MEMORY_POLICY));
     EncodingLimits {
         hash_entries: value(HASH_ENTRIES),
         hash_value: value(HASH_VALUE),
@@ -323,8 +337,10 @@ pub(crate) fn limits(changed: &BTreeMap<String, i64>) -> EncodingLimits {
             samples: value(SAMPLES),
             log_factor: value(LOG_FACTOR) as u64,
             decay_minutes: value(DECAY_TIME) as u64,
-            ..Policy::numbered(value(MAX_MEMORY_POLICY))
+            order: policy.order.filter(|_| !is_importing),
+            ..policy
         },
+        keeps_expired: is_importing,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Settings of one server, as the node needs them. The caller reads them from files and flags.
 
 use crate::peer::versions::Build;
-use kvorum_cluster::{Address, Location};
+use kvorum_cluster::{Address, Location, Server};
 use kvorum_raft::{AddressBook, Connector, SnapshotConfig, wal::WalConfig};
 use kvorum_tls::PeerTls;
 use std::collections::BTreeMap;
@@ -127,6 +127,11 @@ impl NodeConfig {
     /// Connects to other servers within `timeout`.
     pub(crate) fn connector(&self, timeout: Duration) -> Connector {
         Connector::new(timeout, self.peer_addresses.clone()).preferring(self.peer_tls.clone())
+    }
+
+    /// The peer address at which another server answers now. The topology learns a new one later.
+    pub(crate) fn address_of(&self, server: &Server) -> String {
+        self.address_book.address_of(server.id.0, &server.peer_addr())
     }
 
     /// `host:port` of this server's peer listener, as announced to other servers.

@@ -25,8 +25,8 @@ mod shard;
 
 pub use admin::recover::{Cut, RecoverError, RecoveredShard, Recovery, recover};
 pub use admin::{
-    AdminClient, AdminError, ClusterStatus, CreateCluster, Created, Description, ReplicaStatus, ServerStatus,
-    ShardStatus,
+    AdminClient, AdminError, BackupCut, BackupParts, ClusterStatus, CreateCluster, Created, Description,
+    ReplicaStatus, ServerStatus, ShardCut, ShardStatus,
 };
 pub use config::{CHUNK_BYTES, LEADER_CALM, NodeConfig, ReadMode, Timing};
 pub use data_dir::applying::Interrupted;
@@ -55,6 +55,7 @@ pub use platform::{Observer, Platform, boot_id};
 pub use shard::batch::{Batch, ReplySink};
 pub use shard::blocked::{Served, Waiter};
 pub use shard::clock::{SystemTimeSource, TimeSource};
+pub use shard::copy::{CopyError, ShardCopy};
 pub use shard::memory::Occupancy;
 pub use shard::proposer::submission::SubmitError;
 pub use shard::state::ChangeListener;

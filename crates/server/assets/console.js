@@ -63,7 +63,7 @@ const since = ms => h("small", null, `since ${clock(ms)}, for ${span(now.now_ms 
 const command = text => h("code", { tabindex: 0 }, text)
 
 function showHealth() {
-  const { problems, servers, shards, moves, upgrade, well_since_ms } = now
+  const { problems, servers, shards, moves, upgrade, backup_ms, well_since_ms } = now
   const level = problems.length ? problems[0].level : "well"
   document.body.className = ""
   document.title = `${SIGNS[level]} ${problems[0]?.title ?? "Kvorum"}`
@@ -76,6 +76,7 @@ function showHealth() {
     h("p", null, problem.means),
     problem.remedies.map(remedy => h("p", null, remedy.text, " ", remedy.command && command(remedy.command))))),
     problems.length === 0 && well(), moves.map(move => h("p.soft", null, move)),
+    now.cluster && h("p.soft", null, backup_ms ? `The last backup is ${span(Math.max(0, now.now_ms - backup_ms))} old.` : "No backup is recorded."),
     upgrade && h("p", null, upgrade.split("`").map((part, index) => index % 2 ? command(part) : part)))
 }
 

@@ -24,7 +24,7 @@ const ONLY_SEED_WAITS: Duration = Duration::from_secs(15);
 /// How long a server that stands alone keeps its client ports closed for its election, at most.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a server without a cluster does next.
+/// The next step of a server without a cluster.
 #[derive(PartialEq, Eq, Debug)]
 enum Step<'a> {
     /// Asks this seed to take it in.

@@ -112,6 +112,11 @@ async fn serve_until(
     let _guarding = guard(&node, &settings);
     forming::stand_alone(&node, &settings.start).await.map_err(ServeError::Standalone)?;
     let _forming = AbortOnDrop(tokio::spawn(forming::follow_seeds(node.clone(), settings.start.clone())));
+    let backing_up = settings
+        .start
+        .backup_schedule()
+        .map(|schedule| schedule.run(node.clone(), settings.backup_failure.clone()));
+    let _backing_up = backing_up.map(|schedule| AbortOnDrop(tokio::spawn(schedule)));
     let sentinel = open_sentinel(&node, &settings, &control, &allowance)?;
     let sentinel_port = sentinel.as_ref().map(|sentinel| Arc::clone(&sentinel.shared().port));
     follow_users(&node, &settings, &open, sentinel_port.clone());
@@ -346,6 +351,7 @@ impl http::Subject for Figures {
         }
         self.node.metrics(&mut out);
         metrics::access(&self.settings, &mut out);
+        metrics::backups(&self.node, &self.settings, &mut out);
         metrics::process(&mut out);
         out.text()
     }

@@ -21,6 +21,12 @@ pub use peers::{PeerFiles, PeerTls};
 pub use secret::{Rotation, Secrets};
 pub use stream::{Parked, ReadHalf, Stream, WriteHalf};
 
+/// Lets libraries that make their own connections use the same cryptography.
+pub fn install_provider() {
+    // It fails when the process has a provider already.
+    let _ = provider().install_default();
+}
+
 /// The cryptography of all connections.
 #[expect(
     deprecated,

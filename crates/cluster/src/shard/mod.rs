@@ -203,6 +203,14 @@ impl ShardMachine {
         successor
     }
 
+    /// Takes over the data of a shard of another cluster, before this one has a log: see [`Keyspace::absorb`]. Clock and level become the higher
+    /// ones.
+    pub fn absorb(&mut self, other: ShardMachine) -> Result<(), Error> {
+        self.raise_level(other.level);
+        self.clock_ms = self.clock_ms.max(other.clock_ms);
+        self.keyspace.absorb(other.keyspace)
+    }
+
     /// Takes data that were removed and take long to free: see [`Keyspace::take_garbage`]. The next entry frees what is still there.
     pub fn take_garbage(&mut self) -> Option<Garbage> {
         self.keyspace.take_garbage()

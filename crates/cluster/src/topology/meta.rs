@@ -7,9 +7,10 @@
 
 use crate::level::{base_level, is_base_level};
 use crate::{
-    Address, BASE_LEVEL, Durability, Layout, Location, MAX_SHARDS, Mode, NewerLevel, Replica, ReplicaId,
-    RestoreError, Server, ServerId, ServerState, Shard, ShardId, SplitMix64, Stage, Topology, TopologyError,
-    USERS_LEVEL, UnknownSetting, UserChanges, UsersRefusal, VERSION, ZONES_LEVEL, hex, settings,
+    Address, BACKUPS_LEVEL, BASE_LEVEL, Backups, Durability, Layout, Location, MAX_SHARDS, Mode, NewerLevel,
+    Replica, ReplicaId, RestoreError, Server, ServerId, ServerState, Shard, ShardId, SplitMix64, Stage,
+    Topology, TopologyError, USERS_LEVEL, UnknownSetting, UserChanges, UsersRefusal, VERSION, ZONES_LEVEL,
+    hex, settings,
     topology::{
         place::{node_id, place_in_zones},
         spread,
@@ -174,6 +175,13 @@ pub enum MetaCommand {
         /// The changes.
         changes: UserChanges,
     },
+    /// Records a whole backup.
+    BackedUp {
+        /// Its cut, in milliseconds since the Unix epoch.
+        at_ms: u64,
+        /// Whether the servers' schedule has made it.
+        scheduled: bool,
+    },
     /// Raises the active level of the cluster. Changes nothing if it has that level already, or a higher one.
     RaiseLevel {
         /// The new level.
@@ -284,6 +292,7 @@ impl MetaCommand {
         match self {
             MetaCommand::Create(Create { level, .. }) | MetaCommand::RaiseLevel { level, .. } => *level,
             MetaCommand::SetUsers { .. } => USERS_LEVEL,
+            MetaCommand::BackedUp { .. } => BACKUPS_LEVEL,
             MetaCommand::Relocate { .. } => ZONES_LEVEL,
             _ => BASE_LEVEL,
         }
@@ -457,6 +466,13 @@ impl MetaCommand {
             MetaCommand::SetUsers { changes } => {
                 changed(topology, |layout| Ok(users::change(&mut layout.users, changes)?))
             }
+            MetaCommand::BackedUp { at_ms, scheduled } => changed(topology, |layout| {
+                layout.backups.last_ms = *at_ms;
+                if *scheduled {
+                    layout.backups.scheduled_ms = *at_ms;
+                }
+                Ok(())
+            }),
             MetaCommand::RaiseLevel { level, servers } => changed(topology, |layout| {
                 if *level > layout.level
                     && let Some(server) = layout.servers.keys().find(|server| !servers.contains(server))
@@ -747,6 +763,7 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
         last_server: 0,
         wanted_replicas: 0,
         users: BTreeMap::new(),
+        backups: Backups::default(),
         settings: BTreeMap::new(),
         level: create.level,
         servers,

@@ -76,6 +76,28 @@ pub struct Layout {
     /// The users of ACL.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub users: crate::StoredUsers,
+    /// The times of the last backups.
+    #[serde(default, skip_serializing_if = "Backups::is_none")]
+    pub backups: Backups,
+}
+
+/// The level from which a cluster records its backups.
+pub const BACKUPS_LEVEL: u16 = 2;
+
+/// The cuts of the last whole backups, in milliseconds since the Unix epoch; 0 for none.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Backups {
+    /// That of any backup.
+    pub last_ms: u64,
+    /// That of the servers' schedule.
+    pub scheduled_ms: u64,
+}
+
+impl Backups {
+    fn is_none(&self) -> bool {
+        *self == Backups::default()
+    }
 }
 
 /// A server process.

@@ -242,11 +242,13 @@ impl<'a> Reader<'a> {
 
     /// The record as this reader sees it; `None` when it has expired.
     fn see<'r>(&'r self, record: Record<'r>) -> Option<Record<'r>> {
-        let record = record.as_of(Moment::of_reader(self.now_ms, self.log_clock_ms, &self.waits_for));
+        let [now_ms, log_clock_ms] =
+            [self.now_ms, self.log_clock_ms].map(|ms| self.keyspace.rules.expiry_ms(ms));
+        let record = record.as_of(Moment::of_reader(now_ms, log_clock_ms, &self.waits_for));
         match record.deadline_ms {
             _ if record.value.is_gone() => None,
-            Some(deadline) if deadline <= self.log_clock_ms => None,
-            Some(deadline) if deadline <= self.now_ms => {
+            Some(deadline) if deadline <= log_clock_ms => None,
+            Some(deadline) if deadline <= now_ms => {
                 self.waits_for.set(self.waits_for.get().max(Some(deadline)));
                 None
             }

@@ -195,6 +195,12 @@ impl<'a> Writer<'a> {
         self.now_ms
     }
 
+    /// The time with which deadlines are compared.
+    #[inline]
+    pub(crate) fn expiry_ms(&self) -> u64 {
+        self.keyspace.rules.expiry_ms(self.now_ms)
+    }
+
     /// The entry's random seed.
     pub fn seed(&self) -> u64 {
         self.seed
@@ -252,7 +258,7 @@ impl<'a> Writer<'a> {
     fn look(&self, key: Key<'_>) -> Option<Record<'_>> {
         let record = self.keyspace.tables(self.db).get(key.bytes, key.at)?;
         record.used.touch_under(&self.keyspace.rules.limits.eviction, self.now_ms);
-        Some(record.as_of(Moment::of_entry(self.now_ms)))
+        Some(record.as_of(Moment::of_entry(self.expiry_ms())))
     }
 
     /// The record of a key, counted as a hit or a miss: for commands that also reply with the value.
@@ -324,7 +330,7 @@ impl<'a> Writer<'a> {
         dump: Option<&[u8]>,
         deadline_ms: Option<u64>,
     ) {
-        if deadline_ms.is_some_and(|deadline| deadline <= self.now_ms) {
+        if deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms()) {
             self.remove(key);
             return;
         }
@@ -363,7 +369,7 @@ impl<'a> Writer<'a> {
         let record = NewRecord { value, form, sequence: self.advance(), deadline_ms, now_ms: self.now_ms };
         let old_deadline = self.database().put(key.bytes, key.at, record);
         self.notify_waiters(key, Some(form));
-        if old_deadline.is_some_and(|deadline| deadline <= self.now_ms) {
+        if old_deadline.is_some_and(|deadline| deadline <= self.expiry_ms()) {
             self.keyspace.expired_keys += 1;
         }
     }
@@ -576,7 +582,7 @@ impl<'a> Writer<'a> {
         if !self.contains(key) {
             return false;
         }
-        if deadline_ms.is_some_and(|deadline| deadline <= self.now_ms) {
+        if deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms()) {
             return self.remove(key);
         }
         self.save(key);
@@ -591,7 +597,7 @@ impl<'a> Writer<'a> {
     /// Removes a key; returns false when it did not exist or had expired.
     pub fn remove(&mut self, key: Key<'_>) -> bool {
         let Some(record) = self.keyspace.tables(self.db).get(key.bytes, key.at) else { return false };
-        let due = record.deadline_ms.is_some_and(|deadline| deadline <= self.now_ms);
+        let due = record.deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms());
         self.save(key);
         let sequence = self.advance();
         self.delete(key, sequence);
@@ -709,12 +715,13 @@ impl<'a> Writer<'a> {
     /// Removes a key that has expired.
     fn expire(&mut self, key: Key<'_>) {
         // In most databases nothing is due, and the key need not be looked up.
-        if self.database().next_due().is_none_or(|(deadline_ms, _)| deadline_ms > self.now_ms) {
+        let expiry_ms = self.expiry_ms();
+        if self.database().next_due().is_none_or(|(deadline_ms, _)| deadline_ms > expiry_ms) {
             return;
         }
         let Some(record) = self.keyspace.tables(self.db).get(key.bytes, key.at) else { return };
-        let is_due = record.deadline_ms.is_some_and(|deadline| deadline <= self.now_ms);
-        if is_due || record.value.as_of(Moment::of_entry(self.now_ms)).is_gone() {
+        let is_due = record.deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms());
+        if is_due || record.value.as_of(Moment::of_entry(self.expiry_ms())).is_gone() {
             let sequence = self.advance();
             self.delete(key, sequence);
             self.keyspace.expired_keys += 1;

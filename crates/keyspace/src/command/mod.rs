@@ -37,6 +37,8 @@ pub use number::integer;
 pub use server::{debug, memory};
 use std::{any::Any, fmt, sync::LazyLock};
 pub use table::Table;
+
+use std::ops::Range;
 use work::Work;
 
 /// One row of the command table: a command, or a subcommand inside its container.
@@ -56,6 +58,8 @@ pub struct Command {
     pub access_with: Option<fn(Args<'_>) -> &'static str>,
     /// Finds a key that is the value of an option: its index, and its access in the words of [`KeySpec::access`].
     pub key_in_options: Option<FindKey>,
+    /// Finds the keys where the specifications only describe them. All have the accesses of the first one.
+    pub keys_by: Option<fn(Args<'_>) -> Range<usize>>,
     /// For a write: the row of the command that does the same when these arguments change nothing.
     pub reads_as: Option<fn(Args<'_>) -> Option<&'static Command>>,
     /// For a write that runs scripts: the function that runs it as a read, and [halts](crate::Halt::Writes) at its first write.
@@ -211,6 +215,7 @@ impl Command {
             keys: &[],
             access_with: None,
             key_in_options: None,
+            keys_by: None,
             reads_as: None,
             attempt: None,
             secret: None,
@@ -255,6 +260,12 @@ impl Command {
     /// Sets [`Command::key_in_options`].
     const fn key_in_options(mut self, find: FindKey) -> Command {
         self.key_in_options = Some(find);
+        self
+    }
+
+    /// Sets [`Command::keys_by`].
+    pub const fn keys_by(mut self, find: fn(Args<'_>) -> Range<usize>) -> Command {
+        self.keys_by = Some(find);
         self
     }
 
@@ -404,6 +415,9 @@ impl Command {
         if self.transaction {
             return transaction::for_each_command(args, &mut |command, args| command.for_each_key(args, f));
         }
+        if let Some(find) = self.keys_by {
+            return args[find(args)].iter().for_each(|key| f(key));
+        }
         for spec in self.keys {
             match spec.only() {
                 Some(index) => args.get(index).into_iter().for_each(|key| f(key)),
@@ -417,7 +431,10 @@ impl Command {
 
     /// The keys among the arguments, by index, each with the accesses that [`KeySpec::access`] names.
     pub fn accesses<'a>(&'a self, args: Args<'a>) -> impl Iterator<Item = (usize, &'static str)> + 'a {
-        let keys = self.keys.iter().flat_map(move |spec| spec.find(args).map(|index| (index, spec.access)));
+        let specs = self.keys.iter().filter(|_| self.keys_by.is_none());
+        let keys = specs.flat_map(move |spec| spec.find(args).map(|index| (index, spec.access)));
+        let keys = keys
+            .chain(self.keys_by.map_or(0..0, |find| find(args)).map(|index| (index, self.keys[0].access)));
         let keys = keys.chain(self.key_in_options.and_then(|find| find(args)));
         keys.map(move |(index, access)| (index, self.access_with.map_or(access, |access| access(args))))
     }

@@ -482,6 +482,22 @@ impl Database {
         self.tables.account(slot, old, new);
     }
 
+    /// Takes over the keys of a database. No slot has keys in both.
+    pub(crate) fn absorb(&mut self, mut other: Database) {
+        let largest: Vec<_> = other.largest().into_iter().map(|(bytes, key)| (bytes, key.to_vec())).collect();
+        let slots: Vec<Slot> =
+            other.tables.slots().filter(|slot| other.tables.count_in_slot(*slot) > 0).collect();
+        for slot in slots {
+            let SlotTable { table, totals, .. } = std::mem::take(other.tables.slot_mut(slot));
+            self.tables.slot_mut(slot).table = table;
+            self.account(slot, Totals::default(), totals);
+        }
+        self.deadlines.append(&mut other.deadlines);
+        self.deadlines_sum_ms += other.deadlines_sum_ms;
+        self.with_expiring_parts += other.with_expiring_parts;
+        largest.iter().for_each(|(bytes, key)| self.resized(key, 0, *bytes));
+    }
+
     /// The largest keys that are known, with their accounted bytes, the largest first.
     pub(crate) fn largest(&self) -> Vec<(u64, &[u8])> {
         self.big_keys.largest(|key| self.tables.size_of(key))
@@ -534,6 +550,11 @@ impl Loader {
     /// Begins a slot.
     pub(crate) fn slot(&mut self, slot: Slot, deleted: u64) {
         self.database.tables.slot_mut(slot).deleted = deleted;
+    }
+
+    /// The accounted bytes of a key.
+    pub(crate) fn bytes_of(key: &[u8], data: &Data, deadline_ms: Option<u64>) -> u64 {
+        Totals::of_parts(key, data.content().size(), deadline_ms).bytes
     }
 
     /// Adds a key.

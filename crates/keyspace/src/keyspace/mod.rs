@@ -17,7 +17,7 @@ pub(crate) mod tombstones;
 pub(crate) mod waiters;
 
 use crate::{
-    Budget, Context, Key, Slot,
+    Budget, Context, Error, Key, Slot,
     keyspace::{
         checksum::{Change, Checksum, Effect},
         database::{Database, Locator, Remains, Tables},
@@ -243,15 +243,30 @@ impl Keyspace {
         removed
     }
 
-    /// The earliest deadline of any key, in milliseconds since the epoch.
+    /// The earliest deadline of any key, in milliseconds since the epoch; `None` while nothing expires.
     pub fn next_deadline(&self) -> Option<u64> {
         self.next_due().map(|(deadline_ms, ..)| deadline_ms)
     }
 
     fn next_due(&self) -> Option<(u64, u16, Locator)> {
-        let due = (0..).zip(self.touched());
+        let due = (0..).zip(self.touched()).filter(|_| !self.rules.limits.keeps_expired);
         due.filter_map(|(db, database)| database.next_due().map(|(deadline_ms, at)| (deadline_ms, db, at)))
             .min()
+    }
+
+    /// Takes over the keys, loaded scripts and functions of a keyspace with the same hash seed. No slot has keys in both, and this keyspace
+    /// has every database in which the other one has keys.
+    ///
+    /// # Errors
+    /// When the two have different libraries or functions of one name.
+    pub fn absorb(&mut self, other: Keyspace) -> Result<(), Error> {
+        self.scripts.absorb(&other.scripts)?;
+        self.sequence = self.sequence.max(other.sequence);
+        for (db, database) in (0..).zip(other.databases).filter(|(_, database)| database.tables().len() > 0) {
+            self.touch(db);
+            self.databases[usize::from(db)].absorb(database);
+        }
+        Ok(())
     }
 
     fn touched(&self) -> &[Database] {

@@ -303,6 +303,20 @@ impl Scripts {
         }
     }
 
+    /// Adds the libraries of another shard, and its scripts that came with SCRIPT LOAD.
+    pub(crate) fn absorb(&mut self, other: &Scripts) -> Result<(), Error> {
+        for (name, library) in other.libraries() {
+            if self.libraries().get(name).is_none_or(|own| own.source != library.source) {
+                self.admit_library(library, false)?;
+                self.put_library(name.clone(), Some(Arc::clone(library)));
+            }
+        }
+        for (sha, script) in other.known.scripts.iter().filter(|(_, script)| script.is_loaded) {
+            self.put_script(*sha, Some(KnownScript { used: 0, ..script.clone() }));
+        }
+        Ok(())
+    }
+
     /// The numbers of scripts, libraries and functions.
     pub(crate) fn counts(&self) -> [usize; 3] {
         [self.known.scripts.len(), self.known.libraries.len(), self.known.functions.len()]

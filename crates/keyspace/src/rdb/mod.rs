@@ -5,6 +5,7 @@
 //! is proportional to the data that the bytes can give.
 
 pub(crate) mod decoded;
+mod file;
 mod input;
 pub(crate) mod listpack;
 mod lzf;

@@ -44,7 +44,6 @@ pub struct Snapshot {
 }
 
 /// Why a snapshot is read.
-#[derive(Debug)]
 pub enum Purpose<'a> {
     /// For its data.
     Load,
@@ -52,6 +51,8 @@ pub enum Purpose<'a> {
     Check,
     /// For as much of its data as possible. A value that cannot be is left out, and its database and key are added here.
     Salvage(&'a mut Vec<(u16, Vec<u8>)>),
+    /// For some of its keys. The function gets the database, the slot and the accounted bytes of each key, and says whether to keep it.
+    Select(&'a mut dyn FnMut(u16, Slot, u64) -> bool),
 }
 
 /// Texts of a collection that a check holds at a time; an even number.
@@ -255,8 +256,14 @@ fn read_database<R: BufRead>(
             if n > 0 && (last_hash, last_key.as_slice()) >= (at.hash, key.as_slice()) {
                 return Err(RestoreError::Malformed("a key that is not in order"));
             }
+            let is_kept = match (&data, &mut *purpose) {
+                (Some(data), Purpose::Select(keeps)) => {
+                    keeps(db, slot, Loader::bytes_of(&key, data, deadline_ms))
+                }
+                _ => !is_check,
+            };
             match (data, &mut *purpose) {
-                (Some(_), Purpose::Check) => {}
+                (Some(_), _) if !is_kept => {}
                 (Some(mut data), _) => {
                     let value = NewValue::of(&mut data);
                     database.add(&key, at, NewRecord { value, form, sequence, deadline_ms, now_ms });

@@ -98,6 +98,8 @@ pub struct EncodingLimits {
     pub supervised_memory: u64,
     /// How keys make room when the data have reached a limit.
     pub eviction: crate::Policy,
+    /// Whether keys and fields stay when their deadlines pass. During an import, the source decides when they expire.
+    pub keeps_expired: bool,
 }
 
 impl Default for EncodingLimits {
@@ -120,6 +122,7 @@ impl Default for EncodingLimits {
             supervised_time: Duration::from_secs(30),
             supervised_memory: 1 << 30,
             eviction: crate::Policy::default(),
+            keeps_expired: false,
         }
     }
 }
@@ -135,6 +138,12 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
+    /// The time with which deadlines are compared when the clock shows `now_ms`.
+    #[inline]
+    pub(crate) fn expiry_ms(&self, now_ms: u64) -> u64 {
+        if self.limits.keeps_expired { 0 } else { now_ms }
+    }
+
     pub(crate) fn new(seed: [u8; 16]) -> Rules {
         Rules { seed, limits: EncodingLimits::default(), level: 1 }
     }

@@ -1,10 +1,13 @@
 //! The client of the admin service, for the command line and for servers that create or extend a cluster.
 
+use super::backup::Parts;
 use super::{CALL_TIMEOUT, CreateCluster, Created};
 use crate::admin::status::{ClusterStatus, Description};
 use crate::leadership::timeline::TimelineEvent;
 use crate::peer::endpoint::endpoint;
 use crate::peer::versions::Build;
+use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{BASE_LEVEL, ParseAddressError, ReplicaId, ServerId, ShardId};
 use kvorum_proto::admin as rpc;
@@ -14,8 +17,13 @@ use kvorum_raft::Connector;
 use kvorum_tls::PeerTls;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tonic::Status;
+use std::time::Duration;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming};
+
+/// Most bytes of the first part of a backup. JSON takes up to six for each byte of the users' rules.
+const CUT_BYTES: usize = 16 * kvorum_cluster::USERS_BYTES;
 
 /// A connection to the admin service of one server.
 pub struct AdminClient {
@@ -75,7 +83,7 @@ impl AdminClient {
         let description = self.describe().await?;
         if description.build.level == BASE_LEVEL
             && let Err(status) = self.client.console(rpc::ConsoleRequest::default()).await
-            && status.code() == tonic::Code::Unimplemented
+            && status.code() == Code::Unimplemented
         {
             return Ok(Description { build: Build::first_release(), ..description });
         }
@@ -247,6 +255,34 @@ impl AdminClient {
         self.change(Change::Finish(rpc::FinishUpgrade {})).await
     }
 
+    /// Begins an attempt at a backup of the cluster.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`].
+    pub fn backup(&mut self) -> BoxFuture<'_, Result<BackupParts, AdminError>> {
+        Box::pin(async move {
+            match self.client.clone().max_decoding_message_size(CUT_BYTES).backup(rpc::BackupRequest {}).await
+            {
+                Ok(parts) => Ok(BackupParts { addr: self.addr.clone(), parts: parts.into_inner() }),
+                Err(status) if status.code() == Code::Unimplemented => Err(self
+                    .refused(&Status::unimplemented("its version makes no backups: ask an upgraded server"))),
+                Err(status) => Err(self.refused(&status)),
+            }
+        })
+    }
+
+    pub(super) async fn copy(&mut self, requests: ReceiverStream<rpc::CopyRequest>) -> Result<Parts, Status> {
+        Ok(self.client.copy(requests).await?.into_inner().boxed())
+    }
+
+    /// Records that the backup with this cut is whole.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub async fn record_backup(&mut self, at_ms: u64, scheduled: bool) -> Result<(), AdminError> {
+        self.change(Change::BackedUp(rpc::BackedUp { at_ms, scheduled })).await
+    }
+
     /// Makes all servers require TLS on their peer ports.
     ///
     /// # Errors
@@ -274,6 +310,35 @@ impl AdminClient {
     }
 }
 
+/// An attempt at a backup: a [`BackupCut`](crate::BackupCut) in JSON, and then the snapshot of each shard in pieces. An empty piece ends a shard.
+pub struct BackupParts {
+    addr: String,
+    parts: Streaming<rpc::BackupPart>,
+}
+
+impl BackupParts {
+    /// The next part, if it comes within `limit`.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] when no attempt can succeed, and otherwise [`AdminError::Interrupted`].
+    pub fn part(&mut self, limit: Duration) -> BoxFuture<'_, Result<Bytes, AdminError>> {
+        Box::pin(async move {
+            let addr = self.addr.clone();
+            let part = tokio::time::timeout(limit, self.parts.message()).await;
+            match part.unwrap_or_else(|_| Err(Status::unavailable(format!("no data for {limit:?}")))) {
+                Ok(Some(part)) => Ok(part.data),
+                Ok(None) => {
+                    Err(AdminError::Interrupted { addr, reason: "the data end too early".to_owned() })
+                }
+                Err(status) if status.code() == Code::FailedPrecondition => {
+                    Err(AdminError::Refused { addr, reason: status.message().to_owned() })
+                }
+                Err(status) => Err(AdminError::Interrupted { addr, reason: status.message().to_owned() }),
+            }
+        })
+    }
+}
+
 /// Why an administrative request failed. The text is written for operators.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
@@ -286,6 +351,14 @@ pub enum AdminError {
         /// The server's peer address.
         addr: String,
         /// The error of the connection.
+        reason: String,
+    },
+    /// The request has failed for a reason that may pass, such as a change of leader.
+    #[error("server {addr}: {reason}")]
+    Interrupted {
+        /// The server's peer address.
+        addr: String,
+        /// The server's reason, or the error of the connection.
         reason: String,
     },
     /// The server refused the request.

@@ -1,13 +1,15 @@
 //! Administration over the peer port: the client, the service that answers operators and other servers, and the status
 //! of a cluster.
 
+mod backup;
 mod client;
 pub(crate) mod recover;
 mod secure;
 mod service;
 mod status;
 
-pub use client::{AdminClient, AdminError};
+pub use backup::{BackupCut, ShardCut};
+pub use client::{AdminClient, AdminError, BackupParts};
 pub(crate) use service::AdminService;
 pub use status::{ClusterStatus, Description, ReplicaStatus, ServerStatus, ShardStatus};
 
@@ -32,6 +34,29 @@ pub struct CreateCluster {
     pub durability: Durability,
     /// Number of databases (1 in a Redis Cluster).
     pub databases: u16,
+}
+
+impl CreateCluster {
+    /// A cluster of these servers, with the defaults for all that is not given.
+    pub fn new(
+        servers: Vec<String>,
+        mode: Mode,
+        durability: Durability,
+        shards: Option<u16>,
+        replicas: Option<u16>,
+    ) -> CreateCluster {
+        // As in Redis: one database in a cluster, sixteen in a single server.
+        let (usual_shards, databases) = if mode == Mode::Cluster { (3, 1) } else { (1, 16) };
+        let replicas = replicas.unwrap_or(servers.len().min(3) as u16);
+        CreateCluster {
+            servers,
+            shards: shards.unwrap_or(usual_shards),
+            replicas,
+            mode,
+            durability,
+            databases,
+        }
+    }
 }
 
 /// A new cluster.

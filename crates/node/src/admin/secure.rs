@@ -39,7 +39,7 @@ async fn all_servers(config: &NodeConfig, views: &Views) -> Result<Vec<AdminClie
     let tls = config.peer_tls.clone().ok_or("this server has no cluster secret")?;
     let connector = config.connector(CALL_TIMEOUT).requiring(tls);
     let connecting = view.topology.servers.values().map(async |server| {
-        let connected = AdminClient::connect_by(&connector, &server.peer_addr()).await;
+        let connected = AdminClient::connect_by(&connector, &config.address_of(server)).await;
         connected.map_err(|error| format!("{error}; all servers must run with the cluster's secret"))
     });
     futures::future::try_join_all(connecting).await

@@ -1,6 +1,7 @@
 //! The admin service: answers the requests of operators and of other servers, creates a cluster, and takes new servers in.
 
 use super::CALL_TIMEOUT;
+use super::backup::{self, Parts};
 use crate::admin::client::AdminClient;
 use crate::admin::status::{ClusterStatus, cluster_status};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
@@ -16,7 +17,7 @@ use kvorum_proto::admin::admin_server::{Admin, AdminServer};
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::{Connector, Environment};
 use std::time::Duration;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 use tracing::info;
 
 /// Time-out for the adoption of each server of a new cluster. A server that does not answer in time is adopted later.
@@ -186,6 +187,19 @@ impl AdminService {
 
 #[tonic::async_trait]
 impl Admin for AdminService {
+    type BackupStream = Parts;
+    type CopyStream = Parts;
+
+    async fn backup(&self, request: Request<rpc::BackupRequest>) -> Result<Response<Parts>, Status> {
+        log_act(&request);
+        Ok(Response::new(backup::backup(self.node.clone())))
+    }
+
+    async fn copy(&self, requests: Request<Streaming<rpc::CopyRequest>>) -> Result<Response<Parts>, Status> {
+        let requests = tokio_stream::StreamExt::map_while(requests.into_inner(), Result::ok);
+        Ok(Response::new(backup::copy(self.node.clone(), Box::pin(requests))))
+    }
+
     async fn describe(
         &self,
         _: Request<rpc::DescribeRequest>,

@@ -1,7 +1,6 @@
 //! The reports of a server about itself and about its cluster.
 
 use crate::admin::client::AdminClient;
-use crate::config::NodeConfig;
 use crate::data_dir::set_aside::FormerPlace;
 use crate::local::REMOVED;
 use crate::node::Node;
@@ -223,7 +222,7 @@ impl Node {
     /// The description of this server and its replicas.
     pub fn describe(&self) -> Description {
         let identity = self.server();
-        let NodeConfig { host, announced_port, zone, .. } = self.config().clone();
+        let Location { host, base_port, peer, zone } = self.config().location();
         let server_id = identity.server_id.map_or(0, |id| id.0);
         let shards = self.0.shards.by_id();
         let open = shards.values().map(|shard| {
@@ -258,8 +257,8 @@ impl Node {
             cluster_id: identity.cluster_id,
             server_id,
             host,
-            base_port: announced_port,
-            peer: self.config().peer_addr(),
+            base_port,
+            peer: peer.into(),
             zone,
             build: self.config().build.clone(),
             replicas: open.chain(unopened).collect(),
@@ -288,8 +287,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         return Err(Status::failed_precondition(REMOVED));
     }
     let described = futures::future::join_all(topology.servers.values().map(|server| {
-        let (addr, connector) =
-            (node.config().address_book.address_of(server.id.0, &server.peer_addr()), &connector);
+        let (addr, connector) = (node.config().address_of(server), &connector);
         async move {
             if Some(server.id) == me {
                 return Some(node.describe());

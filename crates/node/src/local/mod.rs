@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// What a server says that its cluster has removed.
+/// The answer of a server that its cluster has removed.
 pub(crate) const REMOVED: &str =
     "this server was removed from its cluster; to join again it needs an empty data directory";
 

@@ -10,22 +10,33 @@ use crate::membership::meta;
 use crate::membership::serving::Serving;
 use crate::membership::upgrade::present_build;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::{Answer, Call};
+use crate::peer::rpc::{Answer, Call, CallError};
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    ClusterSetting, MetaCommand, ParseAddressError, ReplicaId, ServerId, ServerState, ShardId, Topology,
-    VersionOf, View, needs_upgrade, spread,
+    BACKUPS_LEVEL, ClusterSetting, MetaCommand, ParseAddressError, ReplicaId, ServerId, ServerState, ShardId,
+    Topology, VersionOf, View, needs_upgrade, spread,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 /// Time-out of a request to the leader of the meta group, in addition to the time that this leader needs to check
 /// whether a shard has a leader. The request is repeated after that, which does no harm.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a request of an operator or a client waits for a leader of the meta group. Their calls time out after five seconds.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Pause before such a request is sent again.
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+
+/// The definite answers during an election.
+const NO_LEADER: &str = "the meta group has no leader";
+const NOT_LEADER: &str = "this server does not lead the meta group";
 
 /// Changes the topology through the meta group.
 pub(crate) struct MetaChanges {
@@ -52,10 +63,24 @@ impl MetaChanges {
         })
     }
 
+    /// Like [`change`](Self::change), but waits while the meta group elects a leader, as it does after a start.
+    pub(crate) fn change_when_led(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, String>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + ELECTION_TIMEOUT;
+            let is_election = |why: &str| why.contains(NO_LEADER) || why.contains(NOT_LEADER);
+            loop {
+                match self.change(change.clone()).await {
+                    Err(why) if is_election(&why) && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+                    outcome => return outcome,
+                }
+            }
+        })
+    }
+
     /// Changes settings of the whole cluster (see [`kvorum_cluster::SETTINGS`]): all of them, or none. Returns when this server and its replicas have them.
     pub(crate) async fn change_settings(&self, settings: BTreeMap<String, i64>) -> Result<(), String> {
         let values = settings.clone().into_iter().collect();
-        self.change(Change::Set(rpc::Settings { values })).await?;
+        self.change_when_led(Change::Set(rpc::Settings { values })).await?;
         let mut views = self.views.subscribe();
         let is_here = |view: &Option<Arc<View>>| {
             view.as_ref().is_some_and(|view| {
@@ -78,7 +103,7 @@ impl MetaChanges {
     /// Sends a request to the leader of the meta group, which may be this server.
     pub(crate) async fn ask_meta(&self, topology: &Topology, call: Call) -> Result<Answer, String> {
         let leader = self.shards.meta_group().and_then(|group| group.status().borrow().leader);
-        let leader = ServerId(leader.ok_or("the meta group has no leader")?);
+        let leader = ServerId(leader.ok_or(NO_LEADER)?);
         let timeout = self.serving.second_look() + ASK_TIMEOUT;
         if self.local.identity().server_id == Some(leader) {
             let answer = tokio::time::timeout(timeout, self.answer(call)).await;
@@ -86,7 +111,10 @@ impl MetaChanges {
         }
         let server = topology.server(leader).ok_or_else(|| format!("there is no server {leader}"))?;
         let answer = self.peers.rpc().call(leader, &server.peer_addr(), call, timeout).await;
-        answer.map_err(|error| error.to_string())
+        answer.map_err(|error| match error {
+            CallError::NotSent(why) => format!("{NO_LEADER} that answers: {why}"),
+            CallError::Unanswered(why) => why,
+        })
     }
 
     /// On the leader of the meta group: changes the servers of the cluster, or the placement of replicas.
@@ -233,7 +261,7 @@ impl MetaChanges {
         command: &MetaCommand,
     ) -> Result<(), String> {
         let group = self.shards.meta_group().filter(|group| group.status().borrow().ready);
-        let group = group.ok_or("this server does not lead the meta group")?;
+        let group = group.ok_or(NOT_LEADER)?;
         if command.applied_to(topology).map_err(|refusal| refusal.to_string())?.is_none() {
             return Ok(());
         }
@@ -312,6 +340,10 @@ fn command_for(
             }
             MetaCommand::Set { settings: values.into_iter().collect() }
         }
+        Change::BackedUp(_) if topology.level < BACKUPS_LEVEL => {
+            return Err("the cluster records backups when its upgrade is finished".to_owned());
+        }
+        Change::BackedUp(rpc::BackedUp { at_ms, scheduled }) => MetaCommand::BackedUp { at_ms, scheduled },
         Change::Rebalance(_) | Change::Finish(_) | Change::Users(_) | Change::AwaitVersion(_) => {
             return Err("it is no single entry".to_owned());
         }

@@ -234,6 +234,7 @@ pub(crate) fn name(command: &MetaCommand) -> String {
         MetaCommand::Prefer { shard, replica } => format!("replica {replica} of shard {shard} preferred"),
         MetaCommand::WantReplicas { replicas } => format!("{replicas} replicas wanted"),
         MetaCommand::Set { settings } => format!("settings {settings:?}"),
+        MetaCommand::BackedUp { at_ms, .. } => format!("backup of {at_ms} recorded"),
         MetaCommand::SetUsers { changes } => format!("users {:?}", changes.keys()),
         MetaCommand::RaiseLevel { level, .. } => format!("level {level}"),
     }

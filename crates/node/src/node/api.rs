@@ -301,6 +301,11 @@ impl Node {
         self.0.addresses.is_unrecorded()
     }
 
+    /// Whether this server leads the meta group, and has applied all entries of its predecessors.
+    pub fn leads_meta_group(&self) -> bool {
+        self.0.shards.meta_group().is_some_and(|group| group.status().borrow().ready)
+    }
+
     /// The servers that vote in the meta group.
     pub fn meta_voters(&self) -> Vec<ServerId> {
         let voters = self.0.shards.meta_group().map(|group| Arc::clone(&group.status().borrow().voters));
@@ -312,12 +317,12 @@ impl Node {
         metrics::report(&self.0.wal, &self.0.views, &self.0.shards, &self.0.publisher, out);
     }
 
-    /// Asks the leader of the meta group to change the servers of the cluster, or the placement of replicas.
+    /// Asks the leader of the meta group to change the servers of the cluster, or the placement of replicas. Waits for an election.
     ///
     /// # Errors
     /// The reason, for the operator who asked.
     pub fn change(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, String>> {
-        self.0.changes.change(change)
+        self.0.changes.change_when_led(change)
     }
 
     /// Changes users: all of them, or none. Returns when all servers that are up have the change.

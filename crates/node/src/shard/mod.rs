@@ -3,6 +3,7 @@
 pub(crate) mod batch;
 pub(crate) mod blocked;
 pub(crate) mod clock;
+pub(crate) mod copy;
 mod lock;
 pub(crate) mod memory;
 pub(crate) mod proposer;
@@ -33,7 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 /// A replica on this server. Clones are cheap and refer to the same replica.
 #[derive(Clone)]
@@ -54,6 +55,8 @@ struct Inner {
     freshness: Mutex<Freshness>,
     /// Whether this replica held its lease when [`Shard::record_lease`] last looked, or has answered a read since.
     led: AtomicBool,
+    /// A permit for each [copy] of the data.
+    copies: Arc<Semaphore>,
     runtime: Handle,
 }
 
@@ -143,6 +146,7 @@ impl Shard {
             stale_bound: config.stale_bound,
             freshness: Mutex::default(),
             led: AtomicBool::new(false),
+            copies: Arc::new(Semaphore::new(copy::COPIES)),
             runtime: Handle::current(),
         }))
     }

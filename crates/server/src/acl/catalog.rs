@@ -30,12 +30,8 @@ static ENTRIES: LazyLock<Vec<Entry>> = LazyLock::new(|| {
     entries
 });
 
-/// Commands of Redis 7.0 that do not exist here. Rules that were written for Redis name them, without effect.
-static ABSENT: [Command; 4] = [absent("migrate"), absent("psync"), absent("replconf"), absent("sync")];
-
-const fn absent(name: &'static str) -> Command {
-    Command::new(name, -1, Run::Server(&()))
-}
+/// The command of Redis 7.0 that does not exist here. Rules that were written for Redis name it, without effect.
+static PSYNC: Command = Command::new("psync", -1, Run::Server(&()));
 
 fn address(command: &Command) -> usize {
     std::ptr::from_ref(command).addr()
@@ -61,7 +57,7 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
     ENTRIES
         .iter()
         .map(|entry| entry.command)
-        .chain(&ABSENT)
+        .chain([&PSYNC])
         .find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
 }
 

@@ -1,4 +1,4 @@
-//! The server of this machine or container. Its configuration gives `kvorum cluster`, `top`, `clients` and `healthcheck` their defaults.
+//! The server of this machine or container. Its configuration gives `kvorum cluster`, `backup`, `top`, `clients` and `healthcheck` their defaults.
 //!
 //! Contract: the password in its file is sent only when the command names no address.
 
@@ -22,9 +22,13 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The configuration of the server, from `file` or else from the file that this machine has.
 pub(super) fn config(file: Option<PathBuf>, flags: Source) -> Result<Config> {
-    let usual = || File::open(USUAL_FILE).is_ok().then(|| USUAL_FILE.into());
-    let file = file.or_else(super::config::file_in_environment).or_else(usual);
+    let file = file.or_else(self::file);
     Ok(Config::read(file.as_deref(), &|name| std::env::var(name).ok(), flags)?)
+}
+
+/// The configuration file that this machine has.
+pub(super) fn file() -> Option<PathBuf> {
+    super::config::file_in_environment().or_else(|| File::open(USUAL_FILE).is_ok().then(|| USUAL_FILE.into()))
 }
 
 /// The flags that a command lacks to reach the server. What cannot be read is reported, and leaves the command with its own defaults.
@@ -34,6 +38,7 @@ pub(super) fn flags(matches: &ArgMatches) -> Vec<String> {
         Some(("cluster", matches)) => {
             matches.subcommand().map_or(Ok(()), |(_, matches)| of_admin(matches, &mut flags))
         }
+        Some(("backup", matches)) => of_admin(matches, &mut flags),
         Some(("top", matches)) if is_default(matches, "server") => of_top(matches, &mut flags),
         Some(("clients", matches)) if is_default(matches, "connect") => of_clients(matches, &mut flags),
         _ => Ok(()),

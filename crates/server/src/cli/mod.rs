@@ -1,11 +1,11 @@
-//! The command line: `kvorum dev`, `kvorum server`, `kvorum cluster`, `kvorum clients`, `kvorum top`,
-//! `kvorum healthcheck`, `kvorum secret`, `kvorum migrate`, `kvorum config`, `kvorum completions`, `kvorum man`.
+//! The command line.
 //!
 //! Each command is a module with its arguments and a function `run`. Commands write their results to standard output. An
 //! error is one line on standard error that starts with `kvorum: `. The exit code is 0 when the command succeeded, 1 when it
 //! failed, and 2 when its arguments are wrong.
 
 mod access;
+mod backup;
 mod clients;
 mod cluster;
 mod config;
@@ -75,6 +75,10 @@ enum Command {
         #[command(flatten)]
         credentials: access::AdminArgs,
     },
+    /// Write a backup of a running cluster: all shards at one consistent cut, with functions, settings and users
+    Backup(backup::BackupArgs),
+    /// Make the data directories of a new cluster from a backup, or prove a backup
+    Restore(backup::RestoreArgs),
     /// Write a secret with which the servers of a cluster prove themselves, or rotate it
     Secret(secret::Args),
     /// Show the clients of a cluster, and find those that seem to leak connections
@@ -104,6 +108,8 @@ pub(crate) fn run() -> ExitCode {
         Command::Cluster { command, credentials } => {
             credentials.load().and_then(|admin| cluster::run(command, &admin))
         }
+        Command::Backup(args) => backup::backup(args),
+        Command::Restore(args) => backup::restore(&args),
         Command::Config(command) => config::run(&command),
         Command::Completions { shell } => manual::completions(Cli::command(), shell),
         Command::Man => manual::page(Cli::command()),

@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::access::{ClientAccess, ClientArgs};
 use super::cluster::columns;
 use super::cluster::events::utc;
-use super::terminal::{self, Keys, wrapped};
+use super::terminal::{self, COMMAND_INDENT, Keys, wrapped};
 
 /// Most events shown.
 const EVENTS: usize = 8;
@@ -139,6 +139,10 @@ fn view(overview: &Value, has_colours: bool) -> String {
         let title = format!("✓ All is well since {}", clock(&overview["well_since_ms"]));
         let _ = writeln!(out, "{}", painted(title, 32, has_colours));
     }
+    if let Some(at_ms) = overview["backup_ms"].as_u64() {
+        let age_s = overview["now_ms"].as_u64().unwrap_or(0).saturating_sub(at_ms) / 1000;
+        let _ = writeln!(out, "  The last backup is {} h {} min old.", age_s / 3600, age_s / 60 % 60);
+    }
     if overview["upgrade"].is_string() {
         let _ = writeln!(out, "  {}", text(&overview["upgrade"]));
     }
@@ -187,7 +191,7 @@ pub(super) fn problems<'a>(
         for remedy in list(&problem["remedies"]).filter(|_| rank == 0) {
             let _ = writeln!(out, "  {}", text(&remedy["text"]));
             if remedy["command"].is_string() {
-                let _ = writeln!(out, "      {}", text(&remedy["command"]));
+                let _ = writeln!(out, "{COMMAND_INDENT}{}", text(&remedy["command"]));
             }
         }
     }

@@ -15,12 +15,14 @@ mod introspection;
 mod latency;
 mod later;
 mod memory;
+mod migrate;
 mod persistence;
 mod pubsub;
 mod replication;
 mod secrets;
 mod server;
 mod slowlog;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -32,6 +34,7 @@ pub(crate) use kvorum_keyspace::command::integer;
 pub(crate) use later::{Later, Reply, UNBLOCKED, reply};
 pub(crate) use pubsub::not_for_subscribers;
 pub(crate) use secrets::is_secret_setting;
+pub(crate) use sync::Export;
 pub(crate) use transaction::{NOT_INSIDE_MULTI, refused_in_multi};
 
 use crate::client::session::Session;
@@ -132,11 +135,13 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
         introspection::COMMANDS,
         latency::COMMANDS,
         memory::COMMANDS,
+        migrate::COMMANDS,
         persistence::COMMANDS,
         pubsub::COMMANDS,
         replication::COMMANDS,
         server::COMMANDS,
         slowlog::COMMANDS,
+        sync::COMMANDS,
         transaction::COMMANDS,
     ];
     Table::new(own.into_iter().flatten().chain(data().commands().iter().copied()))

@@ -25,6 +25,7 @@
 mod arrivals;
 mod batch;
 mod blocking;
+mod export;
 mod flow;
 mod hold;
 mod interleaved;
@@ -319,6 +320,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 return Ok(());
             }
             if self.is_over() {
+                if self.session.export.is_due {
+                    Box::pin(self.export()).await?;
+                }
                 // The connection takes no more messages, and CLIENT TRACKING tells those who redirect theirs to it.
                 client.kill();
                 return self.wire.close(&mut self.out, &self.shared.port.stats).await;

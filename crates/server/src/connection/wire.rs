@@ -111,11 +111,21 @@ impl<S: Socket> Wire<S> {
 
     /// Writes the last replies and closes the sending half.
     pub(crate) async fn close(&mut self, out: &mut RespSink, stats: &PortStats) -> io::Result<()> {
+        if self.flush(out, stats, GOODBYE_TIMEOUT).await? { self.socket.shutdown().await } else { Ok(()) }
+    }
+
+    /// Writes all replies within a time, and returns whether the client has taken them.
+    pub(super) async fn flush(
+        &mut self,
+        out: &mut RespSink,
+        stats: &PortStats,
+        timeout: Duration,
+    ) -> io::Result<bool> {
         let written = poll_fn(|cx| {
             self.poll_write(cx, out, stats);
             if out.bytes().is_empty() { Poll::Ready(()) } else { Poll::Pending }
         });
-        tokio::time::timeout(GOODBYE_TIMEOUT, written).await?;
-        if self.write_closed { Ok(()) } else { self.socket.shutdown().await }
+        tokio::time::timeout(timeout, written).await?;
+        Ok(!self.write_closed)
     }
 }

@@ -346,6 +346,20 @@ pub(crate) fn access(settings: &crate::settings::Settings, out: &mut dyn Metrics
     }
 }
 
+/// The metrics of backups.
+pub(crate) fn backups(node: &kvorum_node::Node, settings: &crate::settings::Settings, out: &mut dyn Metrics) {
+    let last_ms = node.view().map_or(0, |view| view.topology.backups.last_ms);
+    let help = "The cut of the cluster's last whole backup, in seconds since the Unix epoch; 0 for none.";
+    out.gauge("kvorum_backup_timestamp_seconds", help, &[], last_ms as f64 / 1000.0);
+    let interval = settings.start.backup_schedule().map_or(0.0, |schedule| schedule.interval.as_secs_f64());
+    out.gauge(
+        "kvorum_backup_interval_seconds",
+        "The interval of this server's schedule of backups; 0 for none.",
+        &[],
+        interval,
+    );
+}
+
 /// The metrics of the process.
 pub(crate) fn process(out: &mut dyn Metrics) {
     let (resident, reserved) = process::memory_bytes();

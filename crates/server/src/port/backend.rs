@@ -176,6 +176,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
         timeout: Option<Duration>,
     ) -> BoxFuture<'static, (bool, usize)>;
 
+    /// The node's replica, for commands that use its data in several steps; `None` in tests of connections.
+    fn shard(&self) -> Option<Shard> {
+        None
+    }
+
     /// The function that writes a snapshot.
     fn saver(&self) -> Saver;
 
@@ -274,6 +279,10 @@ impl NodeBackend {
 }
 
 impl Backend for NodeBackend {
+    fn shard(&self) -> Option<Shard> {
+        Some(self.shard.clone())
+    }
+
     fn view(&self) -> Arc<View> {
         self.view.borrow().clone().expect("a replica is opened by the view that names it, and views stay")
     }

@@ -281,7 +281,7 @@ impl PortContext<'_> {
 }
 
 /// 40 random hex digits. They only have to be unique, so the random keys of std's hasher are good enough.
-fn random_hex() -> String {
+pub(crate) fn random_hex() -> String {
     let digits: String = (0..3)
         .map(|_| format!("{:016x}", std::collections::hash_map::RandomState::new().build_hasher().finish()))
         .collect();

@@ -45,21 +45,12 @@ impl Config {
         text.parse().ok().or_else(|| is_host(text).then(|| Address::new(text, self.peer_port())))
     }
 
-    /// The cluster that `bootstrap` or `standalone` creates of these servers. The defaults are those of `kvorum cluster create`.
+    /// The cluster that `bootstrap` or `standalone` creates of these servers.
     pub(crate) fn new_cluster(&self, servers: Vec<String>) -> CreateCluster {
-        let (mode, shards, databases) = match self.bootstrap {
-            Bootstrap::Cluster => (Mode::Cluster, 3, 1),
-            Bootstrap::Standalone | Bootstrap::Off => (Mode::Standalone, 1, 16),
-        };
-        let or = |set: u16, default: u16| if set == 0 { default } else { set };
-        CreateCluster {
-            shards: or(self.bootstrap_shards, shards),
-            replicas: or(self.bootstrap_replicas, servers.len().min(3) as u16),
-            durability: self.bootstrap_durability.0,
-            servers,
-            mode,
-            databases,
-        }
+        let mode = if self.bootstrap == Bootstrap::Cluster { Mode::Cluster } else { Mode::Standalone };
+        let [shards, replicas] =
+            [self.bootstrap_shards, self.bootstrap_replicas].map(|set| (set > 0).then_some(set));
+        CreateCluster::new(servers, mode, self.bootstrap_durability.0, shards, replicas)
     }
 
     /// Returns the name of the setting that cannot work, with the reason.

@@ -58,6 +58,12 @@ impl Config {
                 format!("{} is one of the other ports of this server", self.leader_port),
             );
         }
+        if self.backup_to.contains("://") && !self.backup_to.starts_with("s3://") {
+            return refuse(
+                "backup-to",
+                format!("{:?} is neither a directory nor s3://BUCKET/PREFIX", self.backup_to),
+            );
+        }
         if self.unix_socket_mode().is_none() {
             return refuse(
                 "unixsocketperm",

@@ -37,6 +37,11 @@ pub(crate) fn show(setting: &ClusterSetting, value: i64) -> String {
 }
 
 impl ClusterValues {
+    /// The values by the names of their settings.
+    pub fn by_name(&self) -> &BTreeMap<String, i64> {
+        &self.0
+    }
+
     /// The values as flags of `kvorum server`.
     pub fn flags(&self) -> impl Iterator<Item = String> {
         let flag = |setting: &ClusterSetting| {

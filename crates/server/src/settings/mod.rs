@@ -127,7 +127,7 @@ macro_rules! settings {
             $($(#[doc = $doc])* pub $name: $type,)*
             /// Its values for settings of the whole cluster.
             pub cluster: ClusterValues,
-            /// What its sources have that does not count as it is written, as lines for the log.
+            /// Lines for the log about values that do not count as they are written.
             pub warnings: Vec<String>,
         }
 
@@ -158,6 +158,8 @@ macro_rules! settings {
             pub(crate) offered: tokio::sync::watch::Sender<reload::Offered>,
             pub(crate) users: crate::acl::Users,
             pub(crate) client_tls: crate::port::tls::ClientTls,
+            /// Why this server's last scheduled backup has failed.
+            pub(crate) backup_failure: tokio::sync::watch::Sender<Option<String>>,
         }
 
         impl Settings {
@@ -170,6 +172,7 @@ macro_rules! settings {
                     offered: tokio::sync::watch::Sender::new(reload::Offered::without_users(&config)),
                     users: Default::default(),
                     client_tls: Default::default(),
+                    backup_failure: tokio::sync::watch::Sender::new(None),
                     start: config,
                     file,
                 }
@@ -309,6 +312,13 @@ settings! {
         disk_reserve_bytes: Bytes = Bytes(256 << 20), 128 << 20..=1 << 40;
         /// For how many days the web console keeps figures, events and slow commands; 0 for no history on the disk [default: 7]
         history_days: u64 = 7, 0..=31;
+        /// A directory, or `s3://BUCKET/PREFIX`, for regular backups of the cluster; empty for none. The server that leads the meta group makes
+        /// them, so give all servers the same [default: ]
+        backup_to: String = String::new();
+        /// Seconds from one of these backups to the next [default: 3600]
+        backup_interval: u64 = 3600, 1..=31_536_000;
+        /// How many of these backups are kept [default: 48]
+        backup_keep: u64 = 48, 1..=100_000;
         /// Which clients may use DEBUG: `no` for none, `local` for clients on this machine, `yes` for all [default: local]
         enable_debug_command: DebugCommand = DebugCommand::Local;
         /// Threads that serve clients and replicate; 0 for one per two CPUs. Each shard uses one of them, so a server with many CPUs needs several
@@ -507,6 +517,16 @@ impl Config {
             true => SocketAddr::new(reachable(self.peer().ip()), self.peer_port()).to_string(),
             false => Address::new(self.peer_host(), self.peer_port()).to_string(),
         }
+    }
+
+    /// The schedule of backups, if there is one.
+    pub(crate) fn backup_schedule(&self) -> Option<kvorum_backup::Schedule> {
+        (!self.backup_to.is_empty()).then(|| kvorum_backup::Schedule {
+            to: self.backup_to.clone(),
+            interval: Duration::from_secs(self.backup_interval),
+            keep: self.backup_keep,
+            peer: self.local_peer(),
+        })
     }
 
     /// The configuration of the node, the part of the server that stores and replicates data.

@@ -77,6 +77,7 @@ impl Scripted {
             durability: Durability::QuorumFsync,
             databases,
             hash_seed: [7; 16],
+            backups: Default::default(),
             servers: (1..)
                 .zip(servers)
                 .map(|(n, id)| {

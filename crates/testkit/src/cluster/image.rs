@@ -51,6 +51,10 @@ pub fn make(program: &Path, tag: &str, base: &str) -> Result<()> {
     // Removes the line tables, which are most of the file.
     let stripped = root.join("image/usr/local/bin/kvorum");
     succeed(Command::new("strip").arg("--strip-debug").arg("-o").arg(stripped).arg(program))?;
+    let authorities = Path::new("/etc/ssl/certs/ca-certificates.crt");
+    if authorities.exists() {
+        succeed(Command::new("cp").arg("--parents").arg(authorities).arg(root.join("image")))?;
+    }
     succeed(Command::new("chmod").args(["-R", "go=rX"]).arg(root.join("image")))?;
     std::fs::write(root.join("Dockerfile"), last_stage(base)?)?;
     succeed(Command::new("docker").args(["build", "--quiet", "--tag", tag]).arg(root)).map(drop)

@@ -53,7 +53,7 @@ fn retime(
     if fields.is_empty() {
         return Ok(());
     }
-    if deadline_ms.is_some_and(|deadline| deadline <= writer.now_ms()) {
+    if deadline_ms.is_some_and(|deadline| deadline <= writer.expiry_ms()) {
         return remove(writer, key, &fields).map(|_| ());
     }
     let number = deadline_ms.unwrap_or(0).to_le_bytes();
@@ -77,9 +77,9 @@ fn expire(
     let conditions = Conditions::parse(options)?;
     let deadline_ms = expiry.natural_deadline(args[2], writer.now_ms(), command)?;
     let names = fields(rest, 1, NUMBER_OF_FIELDS)?;
-    let (key, now_ms) = (writer.key(args[1]), writer.now_ms());
+    let (key, expiry_ms) = (writer.key(args[1]), writer.expiry_ms());
     let hash = of_record(writer.get(key))?;
-    let done = if deadline_ms <= now_ms { REMOVED } else { DONE };
+    let done = if deadline_ms <= expiry_ms { REMOVED } else { DONE };
     // A field may stand twice. The second time it has the new deadline, or is gone.
     let mut changed: BTreeSet<&[u8]> = BTreeSet::new();
     let replies: Vec<i64> = names
@@ -233,10 +233,10 @@ pub(super) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
     let (options, rest) = split_options(&args[2..]);
     let options = Options::parse(options, false)?;
     let names = fields(rest, 1, NUMBER_OF_FIELDS)?;
-    let (key, now_ms) = (writer.key(args[1]), writer.now_ms());
+    let (key, now_ms, expiry_ms) = (writer.key(args[1]), writer.now_ms(), writer.expiry_ms());
     let hash = of_record(writer.get(key))?;
     let deadline_ms = options.deadline(now_ms, "hgetex")?;
-    let removes = deadline_ms.is_some_and(|deadline| deadline <= now_ms);
+    let removes = deadline_ms.is_some_and(|deadline| deadline <= expiry_ms);
     reply_values(hash, names, removes, out);
     // A field without a deadline needs no change to live without one.
     let is_changed = |name: &&&[u8]| match (hash.deadline_of(name), options.is_fixed) {
@@ -253,7 +253,7 @@ pub(super) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
     let options = Options::parse(options, true)?;
     let pairs = fields(rest, 2, NUMBER_OF_FIELDS)?;
     let names: Vec<&[u8]> = pairs.chunks_exact(2).map(|pair| pair[0]).collect();
-    let (key, now_ms) = (writer.key(args[1]), writer.now_ms());
+    let (key, now_ms, expiry_ms) = (writer.key(args[1]), writer.now_ms(), writer.expiry_ms());
     let hash = of_record(writer.get(key))?;
     let deadline_ms = options.deadline(now_ms, "hsetex")?;
     let fits_key = options.key_exists.is_none_or(|exists| exists != hash.is_empty());
@@ -262,7 +262,7 @@ pub(super) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
     let is_set = fits_key && fits_fields;
     match deadline_ms {
         _ if !is_set => {}
-        Some(deadline) if deadline <= now_ms => _ = remove(writer, key, &names)?,
+        Some(deadline) if deadline <= expiry_ms => _ = remove(writer, key, &names)?,
         deadline => {
             let life = match deadline {
                 Some(deadline) => Life::Until(deadline),

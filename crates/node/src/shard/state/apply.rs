@@ -258,7 +258,7 @@ fn free(garbage: Garbage) {
 }
 
 /// Drops data, and returns their memory to the system if they were large.
-fn drop_and_release<T>(data: T) {
+pub(crate) fn drop_and_release<T>(data: T) {
     let began = Instant::now();
     drop(data);
     if began.elapsed() > LONG_FREEING {

@@ -5,7 +5,7 @@ mod apply;
 mod read;
 mod trial;
 
-pub(crate) use apply::{Frozen, Pending, local};
+pub(crate) use apply::{Frozen, Pending, drop_and_release, local};
 pub(crate) use read::Waiting;
 pub(crate) use trial::{Draft, Tried};
 

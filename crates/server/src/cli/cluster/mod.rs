@@ -23,9 +23,6 @@ use super::access::Admin;
 pub(crate) use health::Health;
 use kvorum::MAX_SHARDS;
 
-/// Replicas of a shard, if there are enough servers.
-const DEFAULT_REPLICAS: u16 = 3;
-
 /// An election ends within this time, and the other servers learn of its winner.
 const NAMING_TIME: Duration = Duration::from_secs(3);
 
@@ -187,21 +184,6 @@ pub(crate) struct TrustLogArgs {
     accept_data_loss: bool,
 }
 
-/// The properties of a new cluster.
-#[derive(Clone, Debug)]
-pub(crate) struct Shape {
-    /// `host:peerport` of each server.
-    pub(crate) servers: Vec<String>,
-    /// Number of shards.
-    pub(crate) shards: u16,
-    /// Replicas of each shard; `None` for up to three.
-    pub(crate) replicas: Option<u16>,
-    /// When a write is acknowledged.
-    pub(crate) durability: Durability,
-    /// Whether clients see a Redis Cluster or a plain Redis.
-    pub(crate) mode: Mode,
-}
-
 /// The state of a cluster, as one of its servers sees it.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(crate) struct Overview {
@@ -291,13 +273,8 @@ pub(crate) fn run(command: Command, admin: &Admin) -> Result<()> {
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
     match command {
         Command::Create(args) => {
-            let shape = Shape {
-                servers: args.servers,
-                shards: args.shards.unwrap_or(if args.mode == Mode::Standalone { 1 } else { 3 }),
-                replicas: args.replicas,
-                durability: args.durability,
-                mode: args.mode,
-            };
+            let shape =
+                CreateCluster::new(args.servers, args.mode, args.durability, args.shards, args.replicas);
             if args.if_needed
                 && let Some(Created { cluster_id, late }) =
                     runtime.block_on(existing(admin, &shape.servers))?
@@ -453,30 +430,28 @@ async fn trust_log(admin: &Admin, server: &str, shard: Option<ShardId>) -> Resul
     Ok(admin.connect(server).await?.trust_log(shard, &by).await?)
 }
 
-impl Shape {
-    fn check(&self) -> Result<()> {
-        let servers: Result<Vec<Address>, ParseAddressError> =
-            self.servers.iter().map(|server| server.parse()).collect();
-        let servers = servers.context("--servers")?;
-        for (i, server) in servers.iter().enumerate() {
-            ensure!(!servers[..i].contains(server), "--servers: {server} stands there twice");
-        }
-        check_shards(self.mode, self.shards)?;
-        ensure!(
-            self.durability != Durability::None || self.servers.len() == 1,
-            "--durability none works with one server only: without a log on disk a restarted server would forget \
-             what it voted for"
-        );
-        if let Some(replicas) = self.replicas {
-            ensure!(replicas >= 1, "--replicas must be at least 1");
-            ensure!(
-                usize::from(replicas) <= self.servers.len(),
-                "--replicas {replicas} needs as many servers, but there are {}",
-                self.servers.len()
-            );
-        }
-        Ok(())
+/// Checks the flags of a new cluster.
+fn check(shape: &CreateCluster) -> Result<()> {
+    let servers: Result<Vec<Address>, ParseAddressError> =
+        shape.servers.iter().map(|server| server.parse()).collect();
+    let servers = servers.context("--servers")?;
+    for (i, server) in servers.iter().enumerate() {
+        ensure!(!servers[..i].contains(server), "--servers: {server} stands there twice");
     }
+    check_shards(shape.mode, shape.shards)?;
+    ensure!(
+        shape.durability != Durability::None || servers.len() == 1,
+        "--durability none works with one server only: without a log on disk a restarted server would forget \
+         what it voted for"
+    );
+    ensure!(shape.replicas >= 1, "--replicas must be at least 1");
+    ensure!(
+        usize::from(shape.replicas) <= servers.len(),
+        "--replicas {} needs as many servers, but there are {}",
+        shape.replicas,
+        servers.len()
+    );
+    Ok(())
 }
 
 impl Overview {
@@ -634,19 +609,9 @@ fn without(late: &[String]) -> String {
 }
 
 /// Creates a cluster.
-pub(crate) async fn create(admin: &Admin, shape: &Shape) -> Result<Created> {
-    shape.check()?;
-    let servers = u16::try_from(shape.servers.len()).context("that many servers")?;
-    let request = CreateCluster {
-        servers: shape.servers.clone(),
-        shards: shape.shards,
-        replicas: shape.replicas.unwrap_or(servers.min(DEFAULT_REPLICAS)),
-        mode: shape.mode,
-        durability: shape.durability,
-        // As in Redis: one database in a cluster, sixteen in a single server.
-        databases: if shape.mode == Mode::Cluster { 1 } else { 16 },
-    };
-    Ok(admin.connect(&shape.servers[0]).await?.create_cluster(&request).await?)
+pub(crate) async fn create(admin: &Admin, shape: &CreateCluster) -> Result<Created> {
+    check(shape)?;
+    Ok(admin.connect(&shape.servers[0]).await?.create_cluster(shape).await?)
 }
 
 /// The state of the cluster, as the server at this peer address sees it.

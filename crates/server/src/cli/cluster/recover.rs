@@ -75,7 +75,7 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
         .context("the configuration of the new cluster's first server")?;
     let dir = config.dir.display();
     ensure!(
-        is_vacant(&config.dir),
+        lock::is_vacant(&config.dir),
         "{dir} has data of a server already. The new cluster needs a new data directory: name one as `dir` in the \
          configuration. (What an interrupted `recover` left can be removed.)"
     );
@@ -83,13 +83,6 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
     let made = kvorum_node::recover(&args.data, &cuts, Some(&config.node())).await?;
     let peer = Address::new(config.peer_host(), config.peer_port());
     Ok(report(&made, now_ms()) + &what_now(&made, &config.dir, &peer))
-}
-
-/// Whether a directory contains no data of a server. It may contain a configuration file.
-fn is_vacant(dir: &Path) -> bool {
-    !["identity.json", "running.json", "renewal.json", "wal", "snapshots"]
-        .iter()
-        .any(|name| dir.join(name).exists())
 }
 
 fn now_ms() -> u64 {

@@ -7,6 +7,7 @@
 mod children;
 pub(crate) mod plan;
 pub(crate) mod ports;
+mod restore;
 mod tls;
 
 use std::cell::{Cell, RefCell};
@@ -20,6 +21,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kvorum::{Config, Source};
 use kvorum_cluster::{Durability, Mode, VersionOf};
+use kvorum_node::CreateCluster;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::children::{Children, Ended};
@@ -77,6 +79,9 @@ pub(crate) struct Args {
     /// Require TLS of clients and between the servers, with a certificate and a secret in DIR/tls; later starts keep it
     #[arg(long)]
     tls: bool,
+    /// Begin a new playground with the data of this backup, or of the newest one in this place; mode and shards default to the backup's
+    #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
+    restore: Option<String>,
     /// Write the configurations and print the commands that start the servers, but start nothing
     #[arg(long)]
     prepare: bool,
@@ -98,6 +103,14 @@ pub(crate) fn run(args: Args) -> Result<()> {
         durability: args.durability,
         mode: args.mode,
     };
+    if let Some(from) = &args.restore {
+        let flags = Config {
+            server_memory: args.server_memory.unwrap_or_default(),
+            cluster: args.cluster.clone(),
+            ..Config::default()
+        };
+        restore::restore(from, &dir, &wishes, &flags)?;
+    }
     let plan = Plan::settle(&dir, &wishes)?;
     let _lock = DirLock::take(&dir, "`kvorum dev`")?;
     let mut servers = plan.servers_in(&dir);
@@ -247,13 +260,8 @@ async fn bring_up(
             }
         }
         if cluster_id.is_none() && virgin.len() == peers.len() {
-            let shape = cluster::Shape {
-                servers: peers.clone(),
-                shards: plan.shards,
-                replicas: None,
-                durability: plan.durability,
-                mode: plan.mode,
-            };
+            let shape =
+                CreateCluster::new(peers.clone(), plan.mode, plan.durability, Some(plan.shards), None);
             // After an error, the servers finish the creation, or the next turn of this loop tries again.
             match cluster::create(admin, &shape).await {
                 Ok(created) => cluster_id = Some(created.cluster_id),
@@ -297,7 +305,14 @@ async fn finish_upgrade(admin: &Admin, overview: &Overview) {
     let Some(server) = overview.servers.iter().find(|server| server.up && overview.upgrade.is_some()) else {
         return;
     };
-    match upgrade::finish(admin, &server.peer).await {
+    // The servers have just started, and may not know each other or a leader yet.
+    let deadline = Instant::now() + TIMEOUT;
+    let mut finished = upgrade::finish(admin, &server.peer).await;
+    while finished.is_err() && overview.servers.iter().all(|server| server.up) && Instant::now() < deadline {
+        sleep(POLL).await;
+        finished = upgrade::finish(admin, &server.peer).await;
+    }
+    match finished {
         Ok((_, level)) => say(format!("kvorum: the playground is upgraded to {}\n", VersionOf(level))),
         Err(e) => say(format!("kvorum: the upgrade of the playground is not finished: {e:#}\n")),
     }

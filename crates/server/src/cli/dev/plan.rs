@@ -17,7 +17,7 @@ use kvorum::{Config, HTTP_PORT_OFFSET, PEER_PORT_OFFSET, SentinelPort, Source};
 
 /// Distance between the base ports of two servers.
 const PORTS_PER_SERVER: u16 = 100;
-const RECORD: &str = "dev.toml";
+pub(super) const RECORD: &str = "dev.toml";
 const DRAFT: &str = "dev.toml.new";
 const RECORD_HEADER: &str = "# Written by `kvorum dev`: the shape of this playground. It cannot be changed here;\n\
                              # use another directory for another shape.\n";

@@ -83,6 +83,13 @@ pub(crate) fn stopped(dir: &Path) -> Result<Option<File>, LockError> {
     }
 }
 
+/// Whether a directory contains no data of a server. It may contain a configuration file.
+pub(crate) fn is_vacant(dir: &Path) -> bool {
+    !["identity.json", "running.json", "renewal.json", "wal", "snapshots"]
+        .iter()
+        .any(|name| dir.join(name).exists())
+}
+
 impl LockError {
     fn held(dir: &Path, what: &'static str) -> LockError {
         let pid = std::fs::read_to_string(dir.join("pid")).ok().and_then(|pid| pid.trim().parse().ok());

@@ -45,6 +45,7 @@ pub(crate) struct Session {
     pub(crate) multi: Option<Multi>,
     /// The keys that the next EXEC depends on.
     pub(crate) watches: Watches,
+    pub(crate) export: crate::command::Export,
     pub(crate) client: Arc<Client>,
 }
 
@@ -104,6 +105,7 @@ impl Session {
             muted: false,
             multi: None,
             watches: Watches::default(),
+            export: Default::default(),
             client,
         }
     }

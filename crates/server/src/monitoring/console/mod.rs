@@ -514,6 +514,7 @@ impl Console {
             exposures: self.settings.exposures(self.node.config()),
             start_command: Some(self.start_command.clone()),
             unready: self.node.unready(),
+            backup_failure: self.settings.backup_failure.borrow().clone(),
             announce_error: own.announce_error.clone(),
             is_unrecorded: self.node.is_unrecorded(),
             unconfirmed: own.unconfirmed.clone(),
@@ -553,9 +554,17 @@ impl Console {
         }
         let stopped = Console::stopped(notes);
         let hold_ms = self.settings.failover_hold_ms.get();
+        let is_importing = view.topology.setting(kvorum_cluster::IMPORT_MODE) == 1;
         let crowded = &problems::crowded_zones(&view.topology, self.node.meta_voters());
-        let scene =
-            Observations { me, servers: &servers, shards: &shards, hold_ms, stopped: &stopped, crowded };
+        let scene = Observations {
+            me,
+            servers: &servers,
+            shards: &shards,
+            hold_ms,
+            stopped: &stopped,
+            crowded,
+            is_importing,
+        };
         let problems = {
             let (seen, over) = &mut *self.seen.lock();
             let had = !seen.is_empty();
@@ -587,6 +596,7 @@ impl Console {
             shards,
             moves: moves.collect(),
             upgrade: self.node.upgrade_notice(),
+            backup_ms: Some(topology.backups.last_ms).filter(|at_ms| *at_ms > 0),
             events: Vec::new(),
             columns: &samples::COLUMNS,
             rows: Vec::new(),
@@ -683,6 +693,7 @@ impl Console {
             shards: Vec::new(),
             moves: Vec::new(),
             upgrade: None,
+            backup_ms: None,
             events: Vec::new(),
             columns: &samples::COLUMNS,
             rows: Vec::new(),

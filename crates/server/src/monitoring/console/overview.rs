@@ -51,6 +51,8 @@ pub(super) struct Report {
     pub(super) start_command: Option<String>,
     /// Why `/readyz` says that it is not ready.
     pub(super) unready: Vec<String>,
+    /// Why its last scheduled backup has failed.
+    pub(super) backup_failure: Option<String>,
     /// Why its announced address does not answer.
     pub(super) announce_error: Option<String>,
     /// Whether the topology has other addresses or another zone for it than its settings have.
@@ -115,6 +117,8 @@ pub(super) struct Overview {
     pub(super) moves: Vec<String>,
     /// Says that an upgrade is under way or waits to be finished.
     pub(super) upgrade: Option<String>,
+    /// The cut of the last whole backup; `null` when none is recorded.
+    pub(super) backup_ms: Option<u64>,
     /// Events, the newest first.
     pub(super) events: Vec<Incident>,
     /// Names of the columns of `rows`.
@@ -189,6 +193,9 @@ pub(super) struct ServerRow {
     /// See [`Report::unready`].
     #[serde(skip)]
     pub(super) unready: Vec<String>,
+    /// See [`Report::backup_failure`].
+    #[serde(skip)]
+    pub(super) backup_failure: Option<String>,
     /// See [`Report::announce_error`].
     #[serde(skip)]
     pub(super) announce_error: Option<String>,
@@ -297,6 +304,7 @@ pub(super) fn join(
                 zone: server.zone.clone(),
                 start_command: String::new(),
                 unready: report.map(|report| report.unready.clone()).unwrap_or_default(),
+                backup_failure: report.and_then(|report| report.backup_failure.clone()),
                 announce_error: report.and_then(|report| report.announce_error.clone()),
                 is_unrecorded: report.is_some_and(|report| report.is_unrecorded),
                 is_unreachable: false,

@@ -63,6 +63,8 @@ pub(super) struct Observations<'a> {
     pub(super) stopped: &'a BTreeSet<u64>,
     /// See [`crowded_zones`].
     pub(super) crowded: &'a BTreeMap<String, Vec<String>>,
+    /// Whether `import-mode` is on.
+    pub(super) is_importing: bool,
 }
 
 /// The zones whose loss would stop Raft groups, with the names of these groups.
@@ -96,6 +98,7 @@ pub(super) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     found.extend(memory(scene));
     found.extend(settings(scene));
     found.extend(access(scene));
+    found.extend(transfers(scene));
     found.extend(replicas(scene));
     found
         .extend(scene.servers.iter().filter(|server| server.up).filter_map(|server| unproven(scene, server)));
@@ -393,6 +396,33 @@ fn access(scene: &Observations<'_>) -> Vec<Found> {
     all
 }
 
+/// Scheduled backups that fail, and an import that has not ended.
+fn transfers(scene: &Observations<'_>) -> Vec<Found> {
+    let failures = scene.servers.iter().filter_map(|server| {
+        let means = format!(
+            "A restore would lack all writes since the last whole backup. The reason: {}",
+            server.backup_failure.as_ref()?
+        );
+        let remedies = vec![remedy(
+            "Mend the cause, or the setting backup-to. The server tries again within a minute.",
+            None,
+        )];
+        Some(found(Level::Risk, format!("The backups of server {} fail", server.id), None, means, remedies))
+    });
+    let import = scene.is_importing.then(|| {
+        let text = "Finish the cut-over with `kvorum import`. Only if the import is given up:";
+        let remedies = vec![remedy(text, Some("redis-cli CONFIG SET import-mode no".to_owned()))];
+        found(
+            Level::Advice,
+            "An import is under way".to_owned(),
+            None,
+            "No key expires, and none is evicted.",
+            remedies,
+        )
+    });
+    failures.chain(import).collect()
+}
+
 /// With fewer slow commands in ten seconds, nothing is wrong.
 const MANY_SLOW: u64 = 10;
 
@@ -536,6 +566,7 @@ mod tests {
             hold_ms: 5_000,
             stopped: &stopped,
             crowded: &BTreeMap::new(),
+            is_importing: false,
         };
         problems(&scene, 9_000, &mut FirstSeen::new())
     }
@@ -602,6 +633,7 @@ mod tests {
                 hold_ms: 5_000,
                 stopped: &stopped,
                 crowded: &BTreeMap::new(),
+                is_importing: false,
             };
             problems(&scene, now, &mut seen)
                 .into_iter()

@@ -1,4 +1,4 @@
-//! What the directives of redis-server mean that are no settings of Kvorum: they are translated, ignored with a warning, or refused.
+//! The directives of redis-server that are no settings of Kvorum: they are translated, ignored with a warning, or refused.
 //!
 //! Contract: a directive is refused when a server without it would be less protected, or would hold other data than its operator believes.
 
@@ -80,7 +80,7 @@ fn refusal(name: &str, value: &str) -> Option<&'static str> {
     })
 }
 
-/// What an operator should know about an ignored directive.
+/// The remark for an operator about an ignored directive.
 fn consequence(name: &str, value: &str) -> Option<&'static str> {
     Some(match name {
         "daemonize" if flag(value) == Some(true) => "the server stays in the foreground",

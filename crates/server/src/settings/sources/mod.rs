@@ -71,9 +71,10 @@ impl Config {
         config.read_password()?;
         let has = |name: &str| config.dir.join(name).exists();
         if !has(paths::IDENTITY) && ["dump.rdb", "appendonlydir", "appendonly.aof"].into_iter().any(has) {
-            config
-                .warnings
-                .push(format!("{} has data of a Redis, which are not loaded", config.dir.display()));
+            config.warnings.push(format!(
+                "{} has data of a Redis, which are not loaded; `kvorum import` takes them",
+                config.dir.display()
+            ));
         }
         Ok(config)
     }

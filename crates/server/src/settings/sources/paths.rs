@@ -40,6 +40,7 @@ pub(super) fn resolve(
     let files = [
         ("requirepass-file", &mut config.requirepass_file),
         ("aclfile", &mut config.aclfile),
+        ("backup-to", &mut config.backup_to),
         ("cluster-secret-file", &mut config.cluster_secret_file),
         ("tls-peer-cert-file", &mut config.tls_peer_cert_file),
         ("tls-peer-key-file", &mut config.tls_peer_key_file),
@@ -51,7 +52,9 @@ pub(super) fn resolve(
         ("unixsocket", &mut config.unixsocket),
     ];
     for (name, file) in files {
-        let Some(directive) = given.get(name).filter(|_| !file.is_empty()) else { continue };
+        let Some(directive) = given.get(name).filter(|_| !file.is_empty() && !file.contains("://")) else {
+            continue;
+        };
         // A socket's path is limited to about 100 bytes, so it stays relative to the working directory.
         let base = if name == "unixsocket" { Path::new("") } else { base(&directive.place) };
         // Absolute, because CONFIG REWRITE may write it back.

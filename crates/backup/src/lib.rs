@@ -1,0 +1,21 @@
+//! Backups of a cluster, and new clusters from them. `docs/backup.md` is the manual, and `docs/internals/formats.md` has the format.
+//!
+//! A [`Store`] is a directory or a prefix in S3, with one folder for each backup. [`take`] fills such a folder from a running cluster, and the
+//! [`Schedule`] does so regularly. A [`Backup`] reads one, and a [`Restoration`] writes the data directories of a new cluster from it.
+//!
+//! Contract: a folder is a backup only when it has a manifest, which is written last. No byte of a backup is used before its checksum is
+//! verified. Except for the schedule, all functions block, and must not be called within a runtime.
+
+mod manifest;
+mod read;
+mod restore;
+mod schedule;
+mod store;
+mod take;
+
+pub use manifest::{Manifest, ShardFile, utc};
+pub use read::{Backup, Survey};
+pub use restore::{Restoration, Shape};
+pub use schedule::Schedule;
+pub use store::Store;
+pub use take::{Origin, Taken, remove_old, take};

@@ -1,0 +1,187 @@
+//! The manifest of a backup: the properties of the cluster, and the checksums of its files. Persisted and frozen.
+
+use anyhow::{Context, Result, ensure};
+use kvorum_cluster::{Durability, Mode, NewerLevel, SlotSet, StoredUsers, VERSION};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The file's name.
+pub(crate) const MANIFEST: &str = "manifest.json";
+
+/// Most bytes of the file: enough for the checksums of a terabyte, and for all users.
+pub(crate) const MANIFEST_BYTES: u64 = 64 << 20;
+
+/// Bytes of a file that have one checksum.
+pub(crate) const BLOCK_BYTES: usize = 4 << 20;
+
+const FORMAT: u32 = 1;
+
+/// The content of the file.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The time of the cut, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The id of the cluster.
+    pub cluster_id: String,
+    /// Its feature level.
+    pub level: u16,
+    /// Its mode.
+    pub mode: Mode,
+    /// Its durability.
+    pub durability: Durability,
+    /// The replicas of each shard.
+    pub replicas: u16,
+    /// The settings of the whole cluster that were changed.
+    pub settings: BTreeMap<String, i64>,
+    /// The users of ACL.
+    pub users: StoredUsers,
+    /// The shards.
+    pub shards: Vec<ShardFile>,
+}
+
+/// The file of a shard, which holds its snapshot content.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShardFile {
+    /// The shard's number.
+    pub shard: u16,
+    /// Its slots.
+    pub slots: SlotSet,
+    /// The index of its last entry.
+    pub index: u64,
+    /// Its keys.
+    pub keys: u64,
+    /// The file's length.
+    pub bytes: u64,
+    /// The CRC-32C of each block of 4 MiB.
+    pub blocks: Vec<u32>,
+}
+
+/// The file: a manifest, and the fields that every format has.
+#[derive(Serialize, Deserialize)]
+struct Envelope<T> {
+    format: u32,
+    /// The CRC-32C of the file with zeros in this field, in eight hex digits.
+    checksum: String,
+    backup: T,
+}
+
+const NO_CHECKSUM: &str = "00000000";
+
+/// A time in milliseconds since the Unix epoch, for people.
+pub fn utc(at_ms: u64) -> String {
+    formatted(at_ms, "%Y-%m-%d %H:%M:%S UTC")
+}
+
+pub(crate) fn formatted(at_ms: u64, format: &str) -> String {
+    chrono::DateTime::from_timestamp_millis(at_ms.cast_signed())
+        .unwrap_or_default()
+        .format(format)
+        .to_string()
+}
+
+impl Manifest {
+    /// The keys of all shards.
+    pub fn keys(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.keys).sum()
+    }
+
+    /// The bytes of all shards.
+    pub fn bytes(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.bytes).sum()
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        let envelope = Envelope { format: FORMAT, checksum: NO_CHECKSUM.to_owned(), backup: self };
+        let text =
+            serde_json::to_string_pretty(&envelope).expect("numbers and texts have a JSON form") + "\n";
+        text.replacen(NO_CHECKSUM, &checksum(&text), 1)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Manifest> {
+        let text = std::str::from_utf8(bytes).context("it is damaged")?;
+        let any: Envelope<serde_json::Value> = serde_json::from_str(text).context("it is damaged")?;
+        ensure!(any.format == FORMAT, "backup format {} needs a version after Kvorum {VERSION}", any.format);
+        ensure!(
+            checksum(&text.replacen(&any.checksum, NO_CHECKSUM, 1)) == any.checksum,
+            "it is damaged: its checksum is wrong"
+        );
+        let manifest: Manifest = serde_json::from_value(any.backup).context("it is damaged")?;
+        NewerLevel::check(manifest.level).context("the backup")?;
+        let has_all_blocks =
+            |file: &ShardFile| file.blocks.len() as u64 == file.bytes.div_ceil(BLOCK_BYTES as u64);
+        ensure!(
+            !manifest.shards.is_empty() && manifest.shards.iter().all(has_all_blocks),
+            "it lacks shards or checksums"
+        );
+        Ok(manifest)
+    }
+}
+
+impl ShardFile {
+    /// The file's name.
+    pub(crate) fn name(&self) -> String {
+        format!("shard-{}.snapshot", self.shard)
+    }
+
+    /// Notes the next bytes of the file.
+    pub(crate) fn add(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let filled = (self.bytes % BLOCK_BYTES as u64) as usize;
+            let (now, later) = bytes.split_at(bytes.len().min(BLOCK_BYTES - filled));
+            let before = if filled == 0 { None } else { self.blocks.pop() };
+            self.blocks.push(crc32c::crc32c_append(before.unwrap_or(0), now));
+            self.bytes += now.len() as u64;
+            bytes = later;
+        }
+    }
+}
+
+fn checksum(text: &str) -> String {
+    format!("{:08x}", crc32c::crc32c(text.as_bytes()))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn manifest(content: &[u8]) -> Manifest {
+        let mut file =
+            ShardFile { shard: 0, slots: SlotSet::all(), index: 7, keys: 2, bytes: 0, blocks: Vec::new() };
+        content.chunks(1_000_003).for_each(|piece| file.add(piece));
+        Manifest {
+            at_ms: 1_800_000_000_000,
+            cluster_id: "c".repeat(32),
+            level: 2,
+            mode: Mode::Cluster,
+            durability: Durability::QuorumFsync,
+            replicas: 3,
+            settings: BTreeMap::from([("maxmemory".to_owned(), 100_000_000)]),
+            users: StoredUsers::new(),
+            shards: vec![file],
+        }
+    }
+
+    #[test]
+    fn no_flipped_bit_and_no_lost_end_goes_unnoticed() {
+        let text = manifest(b"data").encode().into_bytes();
+        assert_eq!(Manifest::decode(&text).unwrap(), manifest(b"data"));
+        for at in 0..text.len() {
+            assert!(Manifest::decode(&text[..at]).is_err(), "cut at {at}");
+            for bit in 0..8 {
+                let mut flipped = text.clone();
+                flipped[at] ^= 1 << bit;
+                assert!(Manifest::decode(&flipped).is_err(), "bit {bit} of byte {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_later_format_or_level_names_the_version() {
+        let error = |text: String| format!("{:#}", Manifest::decode(text.as_bytes()).unwrap_err());
+        assert!(
+            error(manifest(b"").encode().replace("\"format\": 1", "\"format\": 2"))
+                .contains("needs a version after")
+        );
+        assert!(error(Manifest { level: 103, ..manifest(b"") }.encode()).contains("needs Kvorum 1.3"));
+    }
+}

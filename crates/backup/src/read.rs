@@ -1,0 +1,206 @@
+//! Finds a backup in a store, and reads its shards.
+
+use crate::manifest::{BLOCK_BYTES, MANIFEST, MANIFEST_BYTES, Manifest, ShardFile};
+use crate::store::Store;
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use kvorum_cluster::{Loading, ShardMachine};
+use kvorum_keyspace::{Purpose, SLOTS, Slot};
+use std::io::{self, Read};
+
+/// A backup with a manifest.
+pub struct Backup<'a> {
+    store: &'a Store,
+    /// Its folder with a `/`; empty when the store is the folder.
+    folder: String,
+    /// The manifest.
+    pub manifest: Manifest,
+}
+
+/// The result of reading all data of a backup.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// The accounted bytes of each slot.
+    pub(crate) slot_bytes: Vec<u64>,
+    /// The highest database that has a key.
+    pub(crate) last_database: u16,
+    /// Each shard without its keys, as snapshot content.
+    pub(crate) bare_shards: Vec<Vec<u8>>,
+}
+
+impl<'a> Backup<'a> {
+    /// The backup that the store is, or else the newest one among its folders.
+    ///
+    /// # Errors
+    /// When there is none, or its manifest is damaged. An older one is not taken in its place.
+    pub fn newest(store: &'a Store) -> Result<Backup<'a>> {
+        let folders = Backup::folders(store)?;
+        let found = folders.into_iter().rev().find_map(|folder| Backup::open(store, folder).transpose());
+        found.unwrap_or_else(|| bail!("{store} has no {MANIFEST}, and neither has a folder in it: it is no backup, or an unfinished one"))
+    }
+
+    /// All backups of the store, the oldest first, or why they cannot be read.
+    ///
+    /// # Errors
+    /// When the store cannot be listed.
+    pub fn all(store: &'a Store) -> Result<Vec<Result<Backup<'a>>>> {
+        Ok(Backup::folders(store)?
+            .into_iter()
+            .filter_map(|folder| Backup::open(store, folder).transpose())
+            .collect())
+    }
+
+    fn folders(store: &Store) -> Result<Vec<String>> {
+        if store.len(MANIFEST)?.is_some() {
+            return Ok(vec![String::new()]);
+        }
+        let dated = store
+            .folders()?
+            .into_iter()
+            .filter(|folder| folder.starts_with(|first: char| first.is_ascii_digit()));
+        Ok(dated.map(|folder| folder + "/").collect())
+    }
+
+    fn open(store: &'a Store, folder: String) -> Result<Option<Backup<'a>>> {
+        let name = format!("{folder}{MANIFEST}");
+        let Some(len) = store.len(&name)? else { return Ok(None) };
+        ensure!(len <= MANIFEST_BYTES, "{} is larger than {MANIFEST_BYTES} bytes", store.location(&name));
+        let manifest =
+            Manifest::decode(&store.read(&name, 0, len as usize)?).with_context(|| store.location(&name))?;
+        Ok(Some(Backup { store, folder, manifest }))
+    }
+
+    /// Its folder, for people.
+    pub fn location(&self) -> String {
+        self.store.location(&self.folder)
+    }
+
+    /// Checks every byte and builds every value, one at a time.
+    ///
+    /// # Errors
+    /// Names the file and the offset of the first fault.
+    pub fn verify(&self) -> Result<Survey> {
+        let mut survey =
+            Survey { slot_bytes: vec![0; SLOTS.into()], last_database: 0, bare_shards: Vec::new() };
+        for file in &self.manifest.shards {
+            let mut keys = 0;
+            let bare = self.load(file, &mut |db, slot, bytes| {
+                survey.slot_bytes[slot.index()] += bytes;
+                survey.last_database = survey.last_database.max(db);
+                keys += u64::from(file.slots.contains(slot));
+                false
+            })?;
+            let is_it =
+                keys == file.keys && bare.applied() == Some(file.index) && bare.configured().is_some();
+            ensure!(
+                is_it,
+                "{} is not the shard that the manifest describes",
+                self.store.location(&self.name_of(file))
+            );
+            survey.bare_shards.push(bare.snapshot().dump());
+        }
+        Ok(survey)
+    }
+
+    /// Reads a shard with the keys that `keeps` selects.
+    pub(crate) fn load(
+        &self,
+        file: &ShardFile,
+        keeps: &mut dyn FnMut(u16, Slot, u64) -> bool,
+    ) -> Result<ShardMachine> {
+        let mut content = self.content(file)?;
+        let loaded = Loading::begin(&mut content).and_then(|loading| loading.finish(Purpose::Select(keeps)));
+        loaded.map_err(|error| {
+            let place = format!("{} before offset {}", self.store.location(&content.name), content.offset);
+            content.fault.unwrap_or_else(|| anyhow!(error).context(place))
+        })
+    }
+
+    fn name_of(&self, file: &ShardFile) -> String {
+        self.folder.clone() + &file.name()
+    }
+
+    fn content(&self, file: &'a ShardFile) -> Result<Content<'a>> {
+        let name = self.name_of(file);
+        let shown = self.store.location(&name);
+        let len = self.store.len(&name)?.with_context(|| format!("{shown} is missing"))?;
+        ensure!(len == file.bytes, "{shown} ends at offset {len}, but had {} bytes", file.bytes);
+        Ok(Content { store: self.store, name, file, offset: 0, block: io::Cursor::default(), fault: None })
+    }
+}
+
+/// The bytes of a shard's file, as far as their checksums are right.
+struct Content<'a> {
+    store: &'a Store,
+    name: String,
+    file: &'a ShardFile,
+    /// The end of the current block.
+    offset: u64,
+    block: io::Cursor<Vec<u8>>,
+    /// Why a read has failed.
+    fault: Option<anyhow::Error>,
+}
+
+impl Content<'_> {
+    fn next_block(&mut self) -> Result<()> {
+        let (offset, len) = (self.offset, (self.file.bytes - self.offset).min(BLOCK_BYTES as u64));
+        let block = self.store.read(&self.name, offset, len as usize)?;
+        ensure!(
+            crc32c::crc32c(&block) == self.file.blocks[(offset / BLOCK_BYTES as u64) as usize],
+            "{} is damaged: the {len} bytes from offset {offset} have a wrong checksum",
+            self.store.location(&self.name)
+        );
+        (self.offset, self.block) = (offset + len, io::Cursor::new(block));
+        Ok(())
+    }
+}
+
+impl Read for Content<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let is_read = self.block.position() == self.block.get_ref().len() as u64;
+        if is_read
+            && self.offset < self.file.bytes
+            && let Err(fault) = self.next_block()
+        {
+            self.fault = Some(fault);
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        self.block.read(buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::manifest::tests::manifest;
+    use crate::store::tests::{put, stores};
+
+    #[test]
+    fn only_the_blocks_before_a_fault_are_read() {
+        let content: Vec<u8> = (0..251).cycle().take(2 * BLOCK_BYTES + 10).collect();
+        for store in stores(&tempfile::tempdir().unwrap()) {
+            put(&store, "1/manifest.json", manifest(&content).encode().as_bytes());
+            put(&store, "2/shard-0.snapshot", b"an unfinished backup");
+            let backup = Backup::newest(&store).unwrap();
+            let file = &backup.manifest.shards[0];
+            let read = |bytes: &[u8]| {
+                put(&store, "1/shard-0.snapshot", bytes);
+                let (mut content, mut read) = (backup.content(file)?, Vec::new());
+                let outcome = content.read_to_end(&mut read);
+                anyhow::Ok((read, outcome.err().and(content.fault).map(|fault| fault.to_string())))
+            };
+            assert!(backup.verify().unwrap_err().to_string().ends_with("1/shard-0.snapshot is missing"));
+            assert!(read(&content).unwrap() == (content.clone(), None));
+            assert!(
+                read(&content[..100])
+                    .err()
+                    .unwrap()
+                    .to_string()
+                    .contains("1/shard-0.snapshot ends at offset 100")
+            );
+            let mut flipped = content.clone();
+            flipped[BLOCK_BYTES + 5] ^= 1;
+            let (before, fault) = read(&flipped).unwrap();
+            assert!(before == content[..BLOCK_BYTES] && fault.unwrap().contains("from offset 4194304"));
+        }
+    }
+}

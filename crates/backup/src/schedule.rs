@@ -1,0 +1,83 @@
+//! Regular backups by the servers themselves.
+//!
+//! The leader of the meta group makes them, and the topology has the time of the last one. So a new leader continues the schedule, and repeats a
+//! backup that its predecessor did not finish.
+
+use crate::store::Store;
+use crate::take::{Origin, Taken, remove_old, take};
+use anyhow::{Context, Result};
+use kvorum_node::Node;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
+use tracing::{error, info, warn};
+
+/// How often a server looks whether a backup is due.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The longest pause after a failed backup.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
+
+/// The schedule of a server.
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    /// The place of the backups, for [`Store::open`].
+    pub to: String,
+    /// The time from one cut to the next.
+    pub interval: Duration,
+    /// Number of backups that are kept.
+    pub keep: u64,
+    /// The address at which this server reaches its own peer port.
+    pub peer: String,
+}
+
+impl Schedule {
+    /// Runs until it is dropped. `failure` has the reason for which this server's last backup has failed, while it leads.
+    pub async fn run(self, node: Node, failure: watch::Sender<Option<String>>) {
+        // The cluster records nothing at level 1.
+        let (schedule, mut own_ms) = (Arc::new(self), 0);
+        loop {
+            sleep(LOOK_INTERVAL).await;
+            let Some(view) = node.view().filter(|_| node.leads_meta_group()) else {
+                failure.send_replace(None);
+                continue;
+            };
+            let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64);
+            // A time far in the future is that of a wrong clock.
+            let is_recent = |at_ms: u64| Duration::from_millis(now_ms.abs_diff(at_ms)) < schedule.interval;
+            if is_recent(view.topology.backups.scheduled_ms) || is_recent(own_ms) {
+                continue;
+            }
+            match Arc::clone(&schedule).back_up(&node).await {
+                Ok(taken) => {
+                    own_ms = taken.manifest.at_ms;
+                    failure.send_replace(None);
+                }
+                Err(error) => {
+                    let why = format!("{error:#}");
+                    error!(why, "the scheduled backup has failed");
+                    failure.send_replace(Some(why));
+                    sleep(RETRY_PAUSE.min(schedule.interval)).await;
+                }
+            }
+        }
+    }
+
+    /// Makes one backup on a thread that does not delay the end of the process.
+    async fn back_up(self: Arc<Self>, node: &Node) -> Result<Taken> {
+        let (tls, (done, outcome)) = (node.config().peer_tls.clone(), oneshot::channel());
+        let work = move || {
+            let store = Store::open(&self.to)?;
+            let taken = take(&self.peer, tls, &store, Origin::Schedule)?;
+            info!(to = store.location(&taken.folder), keys = taken.manifest.keys(), held = ?taken.held, "backup finished");
+            taken.unrecorded.iter().for_each(|why| warn!(why, "the cluster has not recorded the backup"));
+            if let Err(error) = remove_old(&store, &taken, self.keep) {
+                warn!(why = format!("{error:#}"), "old backups were not removed");
+            }
+            Ok(taken)
+        };
+        std::thread::Builder::new().name("backup".to_owned()).spawn(move || drop(done.send(work())))?;
+        outcome.await.context("its thread has ended")?
+    }
+}

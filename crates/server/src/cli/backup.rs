@@ -1,0 +1,249 @@
+//! `kvorum backup` and `kvorum restore`. The crate `kvorum-backup` does the work; this module locks directories and prints the result.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use kvorum::{Config, PEER_PORT_OFFSET, Source};
+use kvorum_backup::{Backup, Manifest, Origin, Restoration, Shape, Store, utc};
+use kvorum_cluster::{Address, Durability, Location, Mode};
+use kvorum_node::NodeConfig;
+
+use super::access::AdminArgs;
+use super::cluster::columns;
+use super::dev::quoted;
+use super::say;
+use super::server::lock::{self, DirLock};
+
+/// Arguments of `kvorum backup`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BackupArgs {
+    /// A server of the cluster, by host and peer port
+    #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
+    server: String,
+    /// The place that gets a new folder with the backup. S3 takes its keys, region and endpoint from AWS_ACCESS_KEY_ID,
+    /// AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT
+    #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
+    to: String,
+    /// Afterwards keep only this many of the backups that this command has made of this cluster there [default: all]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    keep: Option<u64>,
+    #[command(flatten)]
+    credentials: AdminArgs,
+}
+
+/// Arguments of `kvorum restore`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreArgs {
+    /// The folder of a backup, or a place with such folders, of which the newest whole one is taken
+    #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
+    from: String,
+    /// Only list the backups there
+    #[arg(long, conflicts_with_all = ["verify", "config"])]
+    list: bool,
+    /// Only prove the backup: read all of it, and write nothing. With --config, also check that the new cluster can hold it
+    #[arg(long)]
+    verify: bool,
+    /// The configuration of a new server on this machine, whose `dir` has no data. Repeat it for several servers [default: that of this
+    /// machine's server]
+    #[arg(long, value_name = "FILE")]
+    config: Vec<PathBuf>,
+    /// All servers of the new cluster, if some are on other machines. The command prints how to continue there [default: those of --config]
+    #[arg(long, value_name = "HOST:PEERPORT,…", value_delimiter = ',')]
+    servers: Vec<Address>,
+    /// The number that the first machine has printed, on the other ones
+    #[arg(long, value_name = "N", requires = "servers")]
+    seed: Option<u64>,
+    /// Number of shards [default: as in the backup]
+    #[arg(long, value_name = "N")]
+    shards: Option<u16>,
+    /// Replicas of each shard; those without a server are added when servers join [default: as in the backup, and at least one per server up to 3]
+    #[arg(long, value_name = "N")]
+    replicas: Option<u16>,
+    /// Interface for clients [default: as in the backup]
+    #[arg(long, value_name = "cluster|standalone")]
+    mode: Option<Mode>,
+    /// When a write is acknowledged [default: as in the backup]
+    #[arg(long, value_name = "quorum-fsync|quorum-memory|none")]
+    durability: Option<Durability>,
+}
+
+/// Takes a backup.
+pub(crate) fn backup(args: BackupArgs) -> Result<()> {
+    let store = Store::open(&args.to)?;
+    let taken = kvorum_backup::take(&args.server, args.credentials.load()?.0, &store, Origin::Command)?;
+    let (location, held_ms) = (store.location(&taken.folder), taken.held.as_secs_f64() * 1000.0);
+    say(
+        format!("{}Writes were held for {held_ms:.1} ms.\n", describe(&location, &taken.manifest)).as_bytes()
+    )?;
+    taken.unrecorded.iter().for_each(|why| {
+        eprintln!("kvorum: warning: the backup is whole, but the console does not show it: {why}")
+    });
+    let Some(keep) = args.keep else { return Ok(()) };
+    let removed = kvorum_backup::remove_old(&store, &taken, keep)?;
+    say(format!("Older backups removed: {removed}.\n").as_bytes())
+}
+
+/// Lists, proves or restores a backup.
+pub(crate) fn restore(args: &RestoreArgs) -> Result<()> {
+    let store = Store::open(&args.from)?;
+    if args.list {
+        return list(&store);
+    }
+    let backup = Backup::newest(&store)?;
+    say(describe(&backup.location(), &backup.manifest).as_bytes())?;
+    let configs = args.configs()?;
+    let servers: Vec<NodeConfig> = configs.iter().map(Config::node).collect();
+    check_vacant(&servers)?;
+    let survey = backup.verify()?;
+    say(b"All files and values are intact.\n")?;
+    let Some(first) = configs.first() else { return Ok(()) };
+    let restoration = Restoration::plan(&backup, &survey, &args.shape(first, &servers)?, &servers)
+        .context("nothing was written")?;
+    if args.verify {
+        return say(b"The new cluster can hold them. Nothing was written.\n");
+    }
+    write(&restoration, &servers)?;
+    say(args.next_steps(&backup, &restoration, &servers).as_bytes())
+}
+
+/// Fails if a directory has the data of a server.
+fn check_vacant(servers: &[NodeConfig]) -> Result<()> {
+    for (n, NodeConfig { dir, .. }) in servers.iter().enumerate() {
+        ensure!(
+            lock::is_vacant(dir),
+            "{} has data of a server, and a restore overwrites nothing: name a new directory as `dir`, or stop the server and move its files away",
+            dir.display()
+        );
+        ensure!(
+            servers[..n].iter().all(|other| other.dir != *dir),
+            "two servers have the directory {}",
+            dir.display()
+        );
+    }
+    Ok(())
+}
+
+/// Writes the directories of these servers, which no other process can use meanwhile.
+pub(super) fn write(restoration: &Restoration<'_>, servers: &[NodeConfig]) -> Result<()> {
+    let _locks =
+        servers.iter().map(|server| DirLock::take(&server.dir, "server")).collect::<Result<Vec<_>, _>>()?;
+    check_vacant(servers)?;
+    restoration
+        .write()
+        .context("the restore is not finished; empty the new data directories before the next one")
+}
+
+pub(super) fn describe(location: &str, manifest: &Manifest) -> String {
+    format!(
+        "Backup {location}\nCluster {} at {}: {} mode, shards: {}, keys: {}, bytes: {}.\n",
+        manifest.cluster_id,
+        utc(manifest.at_ms),
+        manifest.mode,
+        manifest.shards.len(),
+        manifest.keys(),
+        manifest.bytes()
+    )
+}
+
+fn list(store: &Store) -> Result<()> {
+    let (mut text, mut rows) = (String::new(), Vec::new());
+    for backup in Backup::all(store)? {
+        match backup {
+            Ok(backup) => {
+                let manifest = &backup.manifest;
+                rows.push(vec![
+                    utc(manifest.at_ms),
+                    manifest.keys().to_string(),
+                    manifest.bytes().to_string(),
+                    backup.location(),
+                ]);
+            }
+            Err(error) => eprintln!("kvorum: warning: {error:#}"),
+        }
+    }
+    columns(&mut text, &["cut", "keys", "bytes", "backup"], rows);
+    say(text.as_bytes())
+}
+
+impl RestoreArgs {
+    fn configs(&self) -> Result<Vec<Config>> {
+        let load = |file: Option<PathBuf>| {
+            Config::load(file.as_deref(), &|name| std::env::var(name).ok(), Source::default())
+        };
+        match (&self.config[..], self.verify) {
+            ([], true) => Ok(Vec::new()),
+            ([], false) => {
+                let why =
+                    "name the configuration of each new server with --config, or use `kvorum dev --restore`";
+                Ok(vec![load(super::local::file()).context(why)?])
+            }
+            (files, _) => Ok(files.iter().map(|file| load(Some(file.clone()))).collect::<Result<_, _>>()?),
+        }
+    }
+
+    fn shape(&self, first: &Config, here: &[NodeConfig]) -> Result<Shape> {
+        // Every machine must arrive at the same topology. A server records its other addresses and its zone when it starts.
+        let named = self.servers.iter().map(|peer| {
+            let base_port = peer
+                .port()
+                .checked_sub(PEER_PORT_OFFSET)
+                .with_context(|| format!("--servers: {peer} has no peer port"))?;
+            Ok(Location { host: peer.host().to_owned(), base_port, peer: peer.clone(), zone: None })
+        });
+        let servers = if self.servers.is_empty() {
+            here.iter().map(NodeConfig::location).collect()
+        } else {
+            named.collect::<Result<_>>()?
+        };
+        let RestoreArgs { shards, replicas, mode, durability, seed, .. } = *self;
+        Ok(Shape {
+            servers,
+            shards,
+            replicas,
+            mode,
+            durability,
+            settings: first.cluster.by_name().clone(),
+            seed,
+        })
+    }
+
+    fn next_steps(
+        &self,
+        backup: &Backup<'_>,
+        Restoration { topology, seed, .. }: &Restoration<'_>,
+        here: &[NodeConfig],
+    ) -> String {
+        let (shards, servers) = (topology.shards.len(), topology.servers.len());
+        let mut text = format!(
+            "\nThe new cluster is {}: {} mode, shards: {shards}, servers: {servers}.\n",
+            topology.cluster_id, topology.mode
+        );
+        here.iter().for_each(|server| {
+            _ = writeln!(text, "{} is ready for the server {}.", server.dir.display(), server.peer_addr())
+        });
+        if servers > here.len() && self.seed.is_none() {
+            let peers: Vec<String> = self.servers.iter().map(ToString::to_string).collect();
+            let replicas =
+                self.replicas.map(|replicas| format!(" --replicas {replicas}")).unwrap_or_default();
+            let _ = writeln!(
+                text,
+                "On each other machine, with the same backup, and the same settings of the cluster in its configuration:\n  \
+                 kvorum restore --from {} --servers {} --shards {shards}{replicas} --mode {} --durability {} --seed {seed} --config FILE",
+                quoted(&backup.location()),
+                quoted(&peers.join(",")),
+                topology.mode,
+                topology.durability
+            );
+        }
+        text.push_str("Start the servers as usual.\n");
+        if topology.wanted_replicas > 0 {
+            let _ = writeln!(
+                text,
+                "Each shard gets {} replicas when further servers join, by `seeds` or `kvorum cluster join`.",
+                topology.wanted_replicas
+            );
+        }
+        text
+    }
+}

@@ -1,0 +1,55 @@
+//! `kvorum dev --restore`: a new playground with the data of a backup.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use kvorum::Config;
+use kvorum_backup::{Backup, Restoration, Shape, Store};
+use kvorum_cluster::{Durability, Mode};
+use kvorum_node::NodeConfig;
+
+use super::plan::{Plan, RECORD, Wishes};
+use super::{refuse_busy_ports, say};
+use crate::cli::backup;
+
+/// Writes a playground into `dir`. Its shape is that of the backup, unless the user wishes another one. `flags` has the settings of all servers.
+pub(super) fn restore(from: &str, dir: &Path, wishes: &Wishes, flags: &Config) -> Result<()> {
+    ensure!(
+        !dir.join(RECORD).exists(),
+        "{} is a playground already, and a restore overwrites nothing: name another directory with --data, or leave --restore out",
+        dir.display()
+    );
+    let store = Store::open(from)?;
+    let backup = Backup::newest(&store)?;
+    let old = &backup.manifest;
+    say(backup::describe(&backup.location(), old));
+    let mode = wishes.mode.unwrap_or(if wishes.shards.is_some_and(|shards| shards > 1) {
+        Mode::Cluster
+    } else {
+        old.mode
+    });
+    let shards = wishes.shards.or((mode == old.mode).then_some(old.shards.len() as u16));
+    let durability = wishes.durability.or(Some(old.durability).filter(|old| *old != Durability::None));
+    let plan = Plan::settle(dir, &Wishes { mode: Some(mode), shards, durability, ..wishes.clone() })?;
+    let planned = plan.servers_in(dir);
+    refuse_busy_ports(&planned)?;
+    let configs = planned.iter().map(|server| Config {
+        base_port: server.base_port,
+        dir: server.dir().to_owned(),
+        ..flags.clone()
+    });
+    let servers: Vec<NodeConfig> = configs.map(|config| config.node()).collect();
+    let shape = Shape {
+        servers: servers.iter().map(NodeConfig::location).collect(),
+        shards: Some(plan.shards),
+        replicas: Some(plan.servers.min(3)),
+        mode: Some(plan.mode),
+        durability: Some(plan.durability),
+        settings: flags.cluster.by_name().clone(),
+        seed: None,
+    };
+    let restoration =
+        Restoration::plan(&backup, &backup.verify()?, &shape, &servers).context("nothing was written")?;
+    backup::write(&restoration, &servers)?;
+    Plan { cluster_id: Some(restoration.topology.cluster_id.clone()), ..plan }.write(dir)
+}

@@ -1,0 +1,102 @@
+//! SYNC and REPLCONF, as far as `redis-cli --rdb` and `kvorum export` use them: the data of the shard as an RDB file. No stream of commands
+//! follows, so a replica of Redis is refused.
+
+use super::{Answer, Call, DONE, Next, at_once, in_order, integer, serve};
+use bytes::Bytes;
+use kvorum_cluster::ShardMachine;
+use kvorum_keyspace::{Command, Error, Sink};
+use kvorum_node::{CopyError, Shard};
+use std::io::{self, Write};
+use tokio::sync::mpsc;
+
+pub(super) static COMMANDS: &[Command] = &[
+    serve("sync", 1, &in_order(sync)).flags("admin noscript no_async_loading no_multi audited").about(
+        "server",
+        "1.0.0",
+        "Sends the shard's data as an RDB file, and closes the connection",
+    ),
+    serve("replconf", -1, &at_once(replconf))
+        .flags("admin noscript loading stale allow_busy")
+        .usage("[option value [option value ...]]")
+        .about("server", "3.0.0", "Sets options of SYNC"),
+];
+
+const NO_REPLICA: Error = Error::new(
+    "ERR a replica of Redis cannot follow Kvorum; `redis-cli --rdb` and `kvorum export` get the data",
+);
+
+/// The options of a connection's SYNC.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Export {
+    /// SYNC has run: the file follows the last reply.
+    pub(crate) is_due: bool,
+    /// A mark ends the file. Otherwise its length comes first, for which it is made twice.
+    has_mark: bool,
+    only_functions: bool,
+    is_replica: bool,
+}
+
+fn replconf(Call { session, args, out, .. }: Call<'_>) -> Answer {
+    let (options, []) = args[1..].as_chunks::<2>() else { return Err(Error::SYNTAX) };
+    for [option, value] in options {
+        match option.to_ascii_lowercase().as_slice() {
+            b"capa" => session.export.has_mark |= value.eq_ignore_ascii_case(b"eof"),
+            b"listening-port" | b"ip-address" => session.export.is_replica = true,
+            b"rdb-only" if (0..=1).contains(&integer(value)?) => {}
+            b"rdb-only" => return Err(Error::new("ERR value is out of range, value must between 0 and 1")),
+            b"rdb-filter-only" if value.eq_ignore_ascii_case(b"functions") => {
+                session.export.only_functions = true
+            }
+            b"rdb-filter-only" => {
+                return Err(Error::quoting("ERR Unsupported rdb-filter-only option: ", value, ""));
+            }
+            _ => return Err(Error::quoting("ERR Unrecognized REPLCONF option: ", option, "")),
+        }
+    }
+    out.ok();
+    DONE
+}
+
+fn sync(Call { session, place, .. }: Call<'_>) -> Answer {
+    if session.export.is_replica {
+        return Err(NO_REPLICA);
+    }
+    place.replica.and_then(|replica| replica.shard()).ok_or(Error::new("ERR this port has no replica"))?;
+    session.export.is_due = true;
+    Ok(Next::Close)
+}
+
+impl Export {
+    /// The reply to SYNC, in pieces. An empty one follows the last.
+    pub(crate) async fn reply(self, shard: &Shard) -> Result<mpsc::Receiver<io::Result<Bytes>>, CopyError> {
+        let mark = crate::port::random_hex();
+        Ok(shard.copy().await?.stream(move |machine: &ShardMachine, out| {
+            let write = |out: &mut dyn Write| {
+                machine.keyspace().write_rdb(machine.clock_ms(), !self.only_functions, out)
+            };
+            if self.has_mark {
+                write!(out, "$EOF:{mark}\r\n")?;
+                write(out)?;
+                return out.write_all(mark.as_bytes());
+            }
+            let mut length = Length(0);
+            write(&mut length)?;
+            write!(out, "${}\r\n", length.0)?;
+            write(out)
+        }))
+    }
+}
+
+/// Counts bytes.
+struct Length(u64);
+
+impl Write for Length {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
