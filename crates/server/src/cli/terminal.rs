@@ -47,10 +47,18 @@ pub(super) fn size() -> (usize, usize) {
     size.map_or(USUAL_SIZE, |size| (size.ws_col.into(), size.ws_row.into()))
 }
 
-/// Breaks long lines between words, and indents their rest like their beginning.
+/// Begins a line that is a command for a shell.
+pub(super) const COMMAND_INDENT: &str = "      ";
+
+/// Breaks long lines between words, and indents their rest like their beginning. A command is broken as a shell continues it, so that it can
+/// be pasted.
 pub(super) fn wrapped(text: &str, columns: usize) -> Vec<String> {
     let mut lines = Vec::new();
     for line in text.lines() {
+        if let Some(command) = line.strip_prefix(COMMAND_INDENT).filter(|command| !command.starts_with(' ')) {
+            lines.extend(continued(command, columns));
+            continue;
+        }
         let indent = " ".repeat((line.len() - line.trim_start_matches(' ').len()).min(columns / 2));
         let options = textwrap::Options::new(columns)
             .subsequent_indent(&indent)
@@ -58,4 +66,43 @@ pub(super) fn wrapped(text: &str, columns: usize) -> Vec<String> {
         lines.extend(textwrap::wrap(line, options).into_iter().map(String::from));
     }
     lines
+}
+
+/// Breaks a command at blanks outside of quotes, with a backslash. A word that is longer than a line stays whole.
+fn continued(command: &str, columns: usize) -> Vec<String> {
+    let mut quote = None;
+    let words = command.split(|c: char| {
+        quote = match quote {
+            None => "'\"".contains(c).then_some(c),
+            open => open.filter(|open| *open != c),
+        };
+        c == ' ' && quote.is_none()
+    });
+    let mut lines: Vec<String> = Vec::new();
+    for word in words {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() + 3 <= columns => {
+                *line += &format!(" {word}")
+            }
+            last => {
+                last.into_iter().for_each(|line| line.push_str(" \\"));
+                lines.push(format!("{COMMAND_INDENT}{word}"));
+            }
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broken_command_is_the_same_for_a_shell() {
+        let command = "printf '%s;' server --config '/a folder/with blanks/kvorum.toml' --dir /one/word/that/is/longer/than/a/line end";
+        let run = |text: &str| std::process::Command::new("sh").args(["-c", text]).output().unwrap().stdout;
+        let lines = wrapped(&format!("{COMMAND_INDENT}{command}"), 30);
+        assert!(lines.len() > 3, "{lines:?}");
+        assert_eq!(String::from_utf8(run(&lines.join("\n"))), String::from_utf8(run(command)));
+    }
 }
