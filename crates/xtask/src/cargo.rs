@@ -34,6 +34,12 @@ pub fn command(arguments: &[&str]) -> Command {
 pub(crate) fn in_workspace(program: &OsStr) -> Command {
     let mut command = Command::new(program);
     command.current_dir(workspace());
+    // `cargo run` has set these for this program. Build scripts that watch them would make cargo rebuild what a direct call has built.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
     // The text of an error says enough, and would be lost among the hundred lines of its backtrace.
     command.env("RUST_LIB_BACKTRACE", "0");
     command

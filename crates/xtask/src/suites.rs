@@ -1,8 +1,9 @@
 //! `ci` and `test`: build the test programs once, and run their suites.
 //!
 //! All suites run even when one fails, so that one run shows all failures. A suite that ran no test has failed. The tests of an end-to-end
-//! suite run one at a time. They mostly wait, so the simulation runs beside them, in the processor time that they leave.
+//! suite run one at a time. They mostly wait, so the simulation, clippy and rustdoc run beside them, in the processor time that they leave.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
@@ -17,12 +18,13 @@ use crate::report::Report;
 // The end-to-end suites are the modules of the test program `e2e`.
 
 /// Suites without narrow time limits or fixed ports, the longest first. Several of them run at a time.
-const TOGETHER: [&str; 25] = [
+const TOGETHER: [&str; 27] = [
     "programs",
     "crash_loop",
     "scripts",
     "operate",
     "handshakes",
+    "backup",
     "membership",
     "first_slice",
     "standalone",
@@ -41,6 +43,7 @@ const TOGETHER: [&str; 25] = [
     "differential",
     "interfaces",
     "survive",
+    "export",
     "secure",
     "package",
 ];
@@ -128,18 +131,23 @@ pub fn ci() -> Result<()> {
     report.run("format", cargo::command(&["fmt", "--all", "--check"]), false);
     report.perform("linters", || linters::run(&python));
     report.perform("licences", crate::licences::check);
-    let clippy = ["clippy", "--locked", "--workspace", "--all-targets", "--", "-D", "warnings"];
-    report.run("clippy", cargo::command(&clippy), false);
-    let mut docs = cargo::command(&["doc", "--locked", "--workspace", "--no-deps"]);
-    docs.env("RUSTDOCFLAGS", "-D warnings");
-    report.run("docs", docs, false);
     // The fuzz targets are a separate workspace; nothing else checks its lock file.
     report.run(
         "fuzz lock",
         cargo::command(&["fetch", "--locked", "--manifest-path", "fuzz/Cargo.toml"]),
         false,
     );
-    run_suites(&suites, None, &python, &report);
+    let lint = || {
+        report.run(
+            "clippy",
+            at_idle(&["clippy", "--locked", "--workspace", "--all-targets", "--", "-D", "warnings"]),
+            false,
+        );
+        let mut docs = at_idle(&["doc", "--locked", "--workspace", "--no-deps"]);
+        docs.env("RUSTDOCFLAGS", "-D warnings");
+        report.run("docs", docs, false);
+    };
+    run_suites(&suites, None, &python, &report, &lint);
     report.close()
 }
 
@@ -159,7 +167,7 @@ pub fn test(args: &Args) -> Result<()> {
         .transpose()?;
     let report = Report::new();
     if let Some(python) = report.perform("prepare", || prepare(&suites)) {
-        run_suites(&suites, program, &python, &report);
+        run_suites(&suites, program, &python, &report, &|| ());
     }
     let closed = report.close();
     say_left_out();
@@ -213,36 +221,31 @@ fn executable(arguments: &[&str], name: &str) -> Result<PathBuf> {
     cargo::build(arguments)?.remove(name).with_context(|| format!("cargo has built no {name}"))
 }
 
-fn run_suites(suites: &[&str], program: Option<PathBuf>, python: &Path, report: &Report) {
+/// `beside` runs after the simulation, beside the end-to-end suites.
+fn run_suites(
+    suites: &[&str],
+    program: Option<PathBuf>,
+    python: &Path,
+    report: &Report,
+    beside: &(dyn Fn() + Sync),
+) {
     let wanted = |list: &[&'static str]| -> Vec<_> {
         list.iter().copied().filter(|name| suites.contains(name)).collect()
     };
     let simulated: Vec<_> = SIMULATED.into_iter().filter(|(suite, _)| suites.contains(suite)).collect();
-    let mut built = Default::default();
-    if suites.len() > simulated.len() {
-        let Some(all) =
-            report.perform("build tests", || cargo::build(&[&["test", "--no-run"], &PACKAGES[..]].concat()))
-        else {
-            return;
-        };
-        built = all;
-    }
-    if suites.contains(&"unit") {
-        let arguments = [
-            &["test", "--locked", "--no-fail-fast", "--lib", "--bins", "--tests"],
-            &PACKAGES[..],
-            &["--", "--skip", "suite::"],
-        ];
-        report.run("unit", cargo::command(&arguments.concat()), true);
-    }
-    if suites.contains(&"doctest") {
-        // Crates may have no examples; existing ones must pass.
-        let arguments = [&["test", "--locked", "--no-fail-fast", "--doc"], &PACKAGES[..]];
-        report.run("doctest", cargo::command(&arguments.concat()), false);
-    }
-    if !simulated.is_empty() {
-        report.run("build simulation", cargo::command(&[&SIMULATION[..], &["--no-run"]].concat()), false);
-    }
+    let built = std::thread::scope(|scope| {
+        if !simulated.is_empty() {
+            scope.spawn(|| {
+                report.run("build simulation", at_idle(&[&SIMULATION[..], &["--no-run"]].concat()), false)
+            });
+        }
+        if suites.len() > simulated.len() {
+            build_and_test_crates(suites, report)
+        } else {
+            Some(BTreeMap::new())
+        }
+    });
+    let Some(built) = built else { return };
     let static_program = (suites.contains(&"compose") || suites.contains(&"package"))
         .then(|| report.perform("build static", build_static))
         .flatten();
@@ -261,7 +264,16 @@ fn run_suites(suites: &[&str], program: Option<PathBuf>, python: &Path, report: 
         run("shipped", SHIPPED, Some(&built["kvorum"]));
     }
     std::thread::scope(|scope| {
-        scope.spawn(|| simulate(&simulated, report));
+        scope.spawn(|| {
+            for (suite, arguments) in &simulated {
+                report.run(
+                    suite,
+                    at_idle(&[&SIMULATION[..], arguments, &["--"], &ONE_AT_A_TIME].concat()),
+                    true,
+                );
+            }
+            beside();
+        });
         let waiting = Mutex::new(together.iter());
         let next = || waiting.lock().expect("no suite panics").next();
         std::thread::scope(|scope| {
@@ -274,6 +286,26 @@ fn run_suites(suites: &[&str], program: Option<PathBuf>, python: &Path, report: 
     });
 }
 
+/// Builds the test programs, and runs the tests of the crates if they are among the suites. `None` when the build has failed.
+fn build_and_test_crates(suites: &[&str], report: &Report) -> Option<BTreeMap<String, PathBuf>> {
+    let built =
+        report.perform("build tests", || cargo::build(&[&["test", "--no-run"], &PACKAGES[..]].concat()))?;
+    if suites.contains(&"unit") {
+        let arguments = [
+            &["test", "--locked", "--no-fail-fast", "--lib", "--bins", "--tests"],
+            &PACKAGES[..],
+            &["--", "--skip", "suite::"],
+        ];
+        report.run("unit", cargo::command(&arguments.concat()), true);
+    }
+    if suites.contains(&"doctest") {
+        // Crates may have no examples; existing ones must pass.
+        let arguments = [&["test", "--locked", "--no-fail-fast", "--doc"], &PACKAGES[..]];
+        report.run("doctest", cargo::command(&arguments.concat()), false);
+    }
+    Some(built)
+}
+
 /// Builds the program for the containers.
 fn build_static() -> Result<PathBuf> {
     let program = executable(&[&PROGRAM[..], &["-C", "target-feature=+crt-static"]].concat(), "kvorum")?;
@@ -283,19 +315,11 @@ fn build_static() -> Result<PathBuf> {
     Ok(aside)
 }
 
-/// Runs suites of the simulation with the scheduling policy `SCHED_IDLE`, which gives way to every other process at once.
-fn simulate(suites: &[(&str, &[&str])], report: &Report) {
-    for (suite, arguments) in suites {
-        let mut command = in_workspace("chrt".as_ref());
-        command
-            .args(["--idle", "0"])
-            .arg(cargo::program())
-            .args(SIMULATION)
-            .args(*arguments)
-            .arg("--")
-            .args(ONE_AT_A_TIME);
-        report.run(suite, command, true);
-    }
+/// A command of cargo with the scheduling policy `SCHED_IDLE`, which gives way to every other process at once.
+fn at_idle(arguments: &[&str]) -> Command {
+    let mut command = in_workspace("chrt".as_ref());
+    command.args(["--idle", "0"]).arg(cargo::program()).args(arguments);
+    command
 }
 
 /// The command for an end-to-end suite.

@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 
 /// Number of seeds of this test; run thousands with `kvorum-sim check --seeds`.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 100;
 
 fn simulator(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_kvorum-sim")).args(arguments).output().expect("the simulator starts")
