@@ -83,6 +83,10 @@ enum Command {
     Top(top::Args),
     /// Check whether the server on this machine works; for container engines and init systems
     Healthcheck(healthcheck::Args),
+    /// Copy an RDB file, an AOF or a running Redis into a cluster
+    Import(Box<kvorum_transfer::import::Args>),
+    /// Write the data of a cluster to an RDB file that Redis loads
+    Export(kvorum_transfer::export::Args),
     /// Convert the data directories of a stopped cluster of the release ae6f4dd for this version
     Migrate(migrate::Args),
     /// Print the completions of commands and flags for a shell
@@ -111,6 +115,8 @@ pub(crate) fn run() -> ExitCode {
         Command::Clients(args) => clients::run(&args),
         Command::Top(args) => top::run(&args),
         Command::Healthcheck(args) => healthcheck::run(&args),
+        Command::Import(args) => kvorum_transfer::import::run(&args),
+        Command::Export(args) => kvorum_transfer::export::run(&args),
         Command::Migrate(args) => migrate::run(&args),
     };
     match done {

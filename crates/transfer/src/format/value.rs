@@ -1,0 +1,403 @@
+//! Finds the end of a value in an RDB file or a dump, and keeps its bytes for RESTORE.
+//!
+//! A value is not decoded, except a short string. Streams of Redis 8.6 and later become streams of Redis 7.2, which RESTORE reads: they
+//! lose the ids that XADD IDMP remembers.
+
+use std::io::Read;
+
+use super::input::{Input, ReadError};
+use super::lzf;
+use super::payload::Payload;
+
+/// The longest key, and the longest library of functions.
+const MAX_NAME_BYTES: u64 = 8 << 20;
+/// The longest value. With type and footer, it is the longest argument of RESTORE.
+const MAX_VALUE_BYTES: u64 = (512 << 20) - DUMP_FRAME_BYTES;
+/// A longer string is treated like a collection.
+const MAX_TEXT_BYTES: u64 = 64 << 10;
+/// The type before the value of a dump, and the version and checksum behind it.
+pub(crate) const DUMP_FRAME_BYTES: u64 = 11;
+
+pub(crate) const STRING: u8 = 0;
+const MODULE: u8 = 7;
+/// A hash with deadlines in Valkey 9. In Redis, only release candidates of 7.4 wrote this type, with another meaning.
+pub(super) const HASH_OF_VALKEY: u8 = 22;
+const STREAM_5_0: u8 = 15;
+const STREAM_7_0: u8 = 19;
+const STREAM_7_2: u8 = 21;
+const STREAM_8_6: u8 = 26;
+const STREAM_8_8: u8 = 27;
+const ARRAY: u8 = 28;
+/// Precedes a type when modules have attached data to the key.
+pub(super) const KEY_METADATA: u8 = 243;
+
+/// Whether a reader keeps the bytes of values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Values {
+    Keep,
+    Skip,
+}
+
+#[derive(Debug)]
+pub(crate) enum Value {
+    /// A short string.
+    Text(Vec<u8>),
+    /// Any other value. Its body is empty after [`Values::Skip`].
+    Dump(Dump),
+    /// A value that Kvorum cannot hold, with the name of its kind in the plural.
+    Unsupported(String),
+}
+
+/// The parts of an argument of RESTORE.
+#[derive(Debug)]
+pub(crate) struct Dump {
+    pub(crate) kind: u8,
+    pub(crate) body: Payload,
+    pub(crate) version: u16,
+}
+
+impl Dump {
+    pub(crate) fn of_text(text: &[u8]) -> Dump {
+        let mut body = Vec::with_capacity(text.len() + 5);
+        write_string(text, &mut body);
+        Dump { kind: STRING, body: body.into(), version: 10 }
+    }
+}
+
+pub(crate) fn write_len(len: u64, out: &mut Vec<u8>) {
+    match len {
+        0..0x40 => out.push(len as u8),
+        0x40..0x4000 => out.extend((0x4000 | len as u16).to_be_bytes()),
+        0x4000..=0xffff_ffff => out.extend([0x80].into_iter().chain((len as u32).to_be_bytes())),
+        _ => out.extend([0x81].into_iter().chain(len.to_be_bytes())),
+    }
+}
+
+pub(crate) fn write_string(text: &[u8], out: &mut Vec<u8>) {
+    write_len(text.len() as u64, out);
+    out.extend_from_slice(text);
+}
+
+/// Reads a reply to DUMP, which has `len` bytes.
+pub(crate) fn read_dump<R: Read>(input: &mut Input<R>, len: u64) -> Result<Value, ReadError> {
+    let end = input.offset().saturating_add(len);
+    let mut kind = input.byte()?;
+    if kind == KEY_METADATA {
+        Walker::skipping(input).key_metadata()?;
+        kind = input.byte()?;
+    }
+    let mut value = match read(input, kind, 0, Values::Keep)? {
+        Some(value) => value,
+        None => {
+            input.skip(end.saturating_sub(input.offset() + 10))?;
+            Value::Unsupported(format!("values of the unknown type {kind}"))
+        }
+    };
+    let version = u16::from_le_bytes(input.array()?);
+    input.skip(8)?;
+    if let Value::Dump(dump) = &mut value {
+        dump.version = version;
+    }
+    if input.offset() == end { Ok(value) } else { Err(input.malformed("a dump does not end with its value")) }
+}
+
+/// Reads a value of this type. Returns `None`, and takes nothing, when the type is unknown.
+pub(super) fn read<R: Read>(
+    input: &mut Input<R>,
+    kind: u8,
+    version: u16,
+    values: Values,
+) -> Result<Option<Value>, ReadError> {
+    let start = input.offset();
+    let mut walker = Walker { input, kept: Payload::default(), is_keeping: values == Values::Keep };
+    let unsupported = |name: String| Ok(Some(Value::Unsupported(name)));
+    match kind {
+        STRING => match walker.head()? {
+            Head::Plain(len) if len <= MAX_TEXT_BYTES && walker.is_keeping => {
+                let mut text = Vec::with_capacity(len as usize);
+                return walker.input.append(len, &mut text).map(|()| Some(Value::Text(text)));
+            }
+            head => walker.string_after(head)?,
+        },
+        // Lists and sets, and lists of ziplists.
+        1 | 2 | 14 => walker.each(Walker::string)?,
+        // Sorted sets with scores as texts. The three highest lengths stand for special numbers.
+        3 => walker.each(|walker| {
+            walker.string()?;
+            let len = walker.input.byte()?;
+            walker.keep(&[len])?;
+            walker.bytes(if len < 253 { len.into() } else { 0 })
+        })?,
+        // Hashes.
+        4 => walker.each(|walker| walker.strings(2))?,
+        // Sorted sets.
+        5 => walker.each(|walker| walker.string().and_then(|()| walker.bytes(8)))?,
+        // Collections that are packed into one string.
+        9..=13 | 16 | 17 | 20 => walker.string()?,
+        // Lists of listpacks.
+        18 => walker.each(|walker| walker.lens(1).and_then(|()| walker.string()))?,
+        HASH_OF_VALKEY => walker.each(|walker| walker.strings(2).and_then(|()| walker.bytes(8)))?,
+        // Hashes with deadlines in Redis, as a table and packed. Both begin with the earliest deadline.
+        24 => {
+            walker.bytes(8)?;
+            walker.each(|walker| walker.lens(1).and_then(|()| walker.strings(2)))?;
+        }
+        25 => walker.bytes(8).and_then(|()| walker.string())?,
+        STREAM_5_0 | STREAM_7_0 | STREAM_7_2 | STREAM_8_6 | STREAM_8_8 => {
+            if walker.stream(kind)? > 0 {
+                return unsupported("streams with entries that XNACK has released".to_owned());
+            }
+        }
+        MODULE => {
+            walker.is_keeping = false;
+            let id = walker.len()?;
+            walker.module_data()?;
+            return unsupported(format!("values of the module type {}", module_name(id)));
+        }
+        ARRAY => {
+            walker.is_keeping = false;
+            walker.array()?;
+            return unsupported("values of the type array".to_owned());
+        }
+        _ => return Ok(None),
+    }
+    if walker.input.offset() - start > MAX_VALUE_BYTES {
+        return unsupported("values of more than 512 MiB".to_owned());
+    }
+    let kind = if matches!(kind, STREAM_8_6 | STREAM_8_8) { STREAM_7_2 } else { kind };
+    Ok(Some(Value::Dump(Dump { kind, body: walker.kept, version })))
+}
+
+/// The id of a module's type has nine characters of six bits, then ten bits of version.
+fn module_name(id: u64) -> String {
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    (0..9).map(|place| char::from(ALPHABET[(id >> (58 - 6 * place)) as usize & 63])).collect()
+}
+
+/// The beginning of a string.
+#[derive(Clone, Copy)]
+enum Head {
+    Plain(u64),
+    /// An integer with this number of bytes.
+    Integer(u8),
+    Compressed,
+}
+
+/// Takes the elements of the format from an input, and keeps their bytes if it is told to.
+pub(super) struct Walker<'a, R> {
+    input: &'a mut Input<R>,
+    kept: Payload,
+    is_keeping: bool,
+}
+
+impl<'a, R: Read> Walker<'a, R> {
+    pub(super) fn skipping(input: &'a mut Input<R>) -> Walker<'a, R> {
+        Walker { input, kept: Payload::default(), is_keeping: false }
+    }
+
+    /// A key, a library, or another string that is needed in clear.
+    pub(super) fn name(&mut self) -> Result<Vec<u8>, ReadError> {
+        let (stored, len) = match self.head()? {
+            Head::Plain(len) => (len, None),
+            Head::Compressed => (self.len()?, Some(self.len()?)),
+            Head::Integer(bytes) => {
+                let number = match bytes {
+                    1 => i8::from_le_bytes(self.input.array()?).into(),
+                    2 => i16::from_le_bytes(self.input.array()?).into(),
+                    _ => i32::from_le_bytes(self.input.array()?),
+                };
+                return Ok(number.to_string().into_bytes());
+            }
+        };
+        if stored.max(len.unwrap_or(0)) > MAX_NAME_BYTES {
+            return Err(self.input.malformed("a key or a library is longer than 8 MiB"));
+        }
+        let mut bytes = Vec::new();
+        self.input.append(stored, &mut bytes)?;
+        let Some(len) = len else { return Ok(bytes) };
+        lzf::decompress(&bytes, len as usize)
+            .ok_or_else(|| self.input.malformed("a compressed string is damaged"))
+    }
+
+    pub(super) fn len(&mut self) -> Result<u64, ReadError> {
+        let Head::Plain(len) = self.head()? else { return Err(self.input.malformed("a length is damaged")) };
+        self.keep_head(Head::Plain(len)).map(|()| len)
+    }
+
+    pub(super) fn lens(&mut self, count: usize) -> Result<(), ReadError> {
+        (0..count).try_for_each(|_| self.len().map(drop))
+    }
+
+    /// The data of a module describe themselves: each has a tag, and the tag 0 ends them.
+    pub(super) fn module_data(&mut self) -> Result<(), ReadError> {
+        loop {
+            match self.len()? {
+                0 => return Ok(()),
+                1 | 2 => self.lens(1)?,
+                3 => self.bytes(4)?,
+                4 => self.bytes(8)?,
+                5 => self.string()?,
+                _ => return Err(self.input.malformed("the data of a module are damaged")),
+            }
+        }
+    }
+
+    pub(super) fn key_metadata(&mut self) -> Result<(), ReadError> {
+        self.each(|walker| walker.bytes(4).and_then(|()| walker.module_data()))
+    }
+
+    /// Returns the number of pending entries that have no consumer.
+    fn stream(&mut self, kind: u8) -> Result<u64, ReadError> {
+        let is_keeping = self.is_keeping;
+        let mut released = 0u64;
+        self.each(|block| block.strings(2))?;
+        // The length and the last id; since 7.0 also the first id, the highest deleted one, and the number of additions.
+        self.lens(if kind == STREAM_5_0 { 3 } else { 8 })?;
+        self.each(|group| {
+            group.string()?;
+            group.lens(if kind == STREAM_5_0 { 2 } else { 3 })?;
+            group.each(|pending| pending.bytes(16 + 8).and_then(|()| pending.lens(1)))?;
+            group.each(|consumer| {
+                consumer.string()?;
+                consumer.bytes(if kind >= STREAM_7_2 { 16 } else { 8 })?;
+                consumer.each(|id| id.bytes(16))
+            })?;
+            if kind == STREAM_8_8 {
+                group.is_keeping = false;
+                group.each(|id| id.bytes(16).map(|()| released += 1))?;
+                group.is_keeping = is_keeping;
+            }
+            Ok(())
+        })?;
+        if kind >= STREAM_8_6 {
+            // Two settings of IDMP, the ids of each producer, and two counters.
+            self.is_keeping = false;
+            self.lens(2)?;
+            self.each(|producer| {
+                producer.string()?;
+                producer.each(|id| id.string().and_then(|()| id.lens(2)))
+            })?;
+            self.lens(2)?;
+        }
+        Ok(released)
+    }
+
+    fn array(&mut self) -> Result<(), ReadError> {
+        let (elements, has_cursor) = (self.len()?, self.len()? != 0);
+        self.lens(has_cursor.into())?;
+        (0..elements).try_for_each(|_| match (self.len()?, self.len()?) {
+            (_, 0 | 3) => self.string(),
+            (_, 1 | 2) => self.bytes(8),
+            _ => Err(self.input.malformed("an element of an array is damaged")),
+        })
+    }
+
+    /// A count, and that many elements.
+    fn each(&mut self, mut element: impl FnMut(&mut Self) -> Result<(), ReadError>) -> Result<(), ReadError> {
+        (0..self.len()?).try_for_each(|_| element(self))
+    }
+
+    fn strings(&mut self, count: usize) -> Result<(), ReadError> {
+        (0..count).try_for_each(|_| self.string())
+    }
+
+    fn string(&mut self) -> Result<(), ReadError> {
+        let head = self.head()?;
+        self.string_after(head)
+    }
+
+    fn string_after(&mut self, head: Head) -> Result<(), ReadError> {
+        self.keep_head(head)?;
+        let len = match head {
+            Head::Plain(len) => len,
+            Head::Integer(bytes) => bytes.into(),
+            Head::Compressed => (self.len()?, self.len()?).0,
+        };
+        self.bytes(len)
+    }
+
+    fn head(&mut self) -> Result<Head, ReadError> {
+        Ok(match self.input.byte()? {
+            first @ 0..0x40 => Head::Plain(first.into()),
+            first @ 0x40..0x80 => Head::Plain(u16::from_be_bytes([first & 0x3f, self.input.byte()?]).into()),
+            0x80 => Head::Plain(u32::from_be_bytes(self.input.array()?).into()),
+            0x81 => Head::Plain(u64::from_be_bytes(self.input.array()?)),
+            first @ 0xc0..=0xc2 => Head::Integer(1 << (first & 3)),
+            0xc3 => Head::Compressed,
+            _ => return Err(self.input.malformed("a length is damaged")),
+        })
+    }
+
+    fn keep_head(&mut self, head: Head) -> Result<(), ReadError> {
+        match head {
+            _ if !self.is_keeping => Ok(()),
+            Head::Plain(len @ 0..0x40) => self.keep(&[len as u8]),
+            Head::Plain(len) => {
+                let mut bytes = Vec::new();
+                write_len(len, &mut bytes);
+                self.keep(&bytes)
+            }
+            Head::Integer(bytes) => self.keep(&[0xc0 | bytes >> 1]),
+            Head::Compressed => self.keep(&[0xc3]),
+        }
+    }
+
+    fn keep(&mut self, bytes: &[u8]) -> Result<(), ReadError> {
+        let kept = if self.is_keeping { self.kept.push(bytes) } else { Ok(()) };
+        kept.map_err(|source| ReadError::Io { offset: self.input.offset(), source })
+    }
+
+    fn bytes(&mut self, len: u64) -> Result<(), ReadError> {
+        let Walker { input, kept, is_keeping } = self;
+        input.pass(len, |piece| if *is_keeping { kept.push(piece) } else { Ok(()) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The types that only old versions write. The files in `tests/data` have the others.
+    #[test]
+    fn values_of_old_versions_are_kept_byte_for_byte() {
+        let stream = [&b"\0\0\x05\0\x01\x01g\x05\0\0\x01\x01c"[..], &[7; 8], b"\0"].concat();
+        let values = [
+            (1, &b"\x03\x01a\xc0\x07\xc2\x01\x02\x03\x04"[..]),
+            (3, b"\x02\x01a\x031.5\x01b\xfe"),
+            (10, b"\xc3\x05\x0b\x00a\xe0\x01\x00"),
+            (14, b"\x02\x01a\x01b"),
+            (STREAM_5_0, &stream),
+        ];
+        for (kind, bytes) in values {
+            let mut input = Input::new(bytes);
+            let value = read(&mut input, kind, 9, Values::Keep).unwrap();
+            let Some(Value::Dump(dump)) = value else { panic!("{value:?}") };
+            assert_eq!((dump.kind, dump.body.in_memory()), (kind, Some(bytes)));
+        }
+    }
+
+    #[test]
+    fn lengths_of_all_sizes_come_back() {
+        for len in [0, 63, 64, 16_383, 16_384, u32::MAX.into(), 1 << 32, u64::MAX] {
+            let mut bytes = Vec::new();
+            write_len(len, &mut bytes);
+            assert_eq!(Walker::skipping(&mut Input::new(&bytes[..])).len().unwrap(), len);
+        }
+    }
+
+    #[test]
+    fn a_value_beyond_the_limit_is_named() {
+        let head = &b"\x80\x20\0\0\0"[..];
+        let mut input = Input::new(head.chain(std::fs::File::open("/dev/zero").unwrap()));
+        let value = read(&mut input, STRING, 10, Values::Skip).unwrap();
+        assert!(matches!(value, Some(Value::Unsupported(kind)) if kind.contains("512 MiB")));
+    }
+
+    #[test]
+    fn a_dump_of_an_unknown_type_is_passed_over() {
+        let dump = [&[99, 1, 2, 3][..], &[0; 10], b"next"].concat();
+        let mut input = Input::new(&dump[..]);
+        assert!(matches!(read_dump(&mut input, 14).unwrap(), Value::Unsupported(_)));
+        assert_eq!(input.peek().unwrap(), b"next");
+    }
+}

@@ -1,0 +1,68 @@
+//! A running source and its masters.
+
+use anyhow::{Result, bail, ensure};
+
+use crate::net::access::{Access, Address};
+use crate::net::connection::Connection;
+use crate::net::failure::{Fatal, is_refusal};
+use crate::net::keyspace::Deadlines;
+use crate::net::slots::Slots;
+
+/// The error when a key may have gone from one stream to another, whose order is not known.
+pub(super) const SLOTS_MOVE: &str =
+    "the source moves slots between its masters; let it finish, and begin the import again";
+
+pub(super) struct Source {
+    seed: Address,
+    access: Access,
+    pub(super) slots: Slots,
+    pub(super) deadlines: Deadlines,
+}
+
+impl Source {
+    pub(super) fn discover(seed: &Address, access: Access) -> Result<Source> {
+        let mut connection = Connection::open(seed, &access)?;
+        let (slots, deadlines) = (Slots::read(&mut connection)?, Deadlines::of(&mut connection)?);
+        let source = Source { seed: seed.clone(), access, slots, deadlines };
+        source.check_slots()?;
+        Ok(source)
+    }
+
+    pub(super) fn masters(&self) -> usize {
+        self.slots.shards()
+    }
+
+    pub(super) fn connect(&self, master: usize) -> Result<Connection> {
+        Connection::open(&self.slots.nodes[master][0], &self.access)
+    }
+
+    /// Describes the streams. An import can continue only with the same ones.
+    pub(super) fn layout(&self) -> String {
+        match self.slots.is_cluster {
+            true => format!("a cluster with the slots {:016x}", self.slots.fingerprint()),
+            false => "a server".to_owned(),
+        }
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("{} at {}", self.layout(), self.seed)
+    }
+
+    /// Fails with [`Fatal`] when slots have moved or are moving.
+    pub(super) fn check_slots(&self) -> Result<()> {
+        for master in (0..self.masters()).filter(|_| self.slots.is_cluster) {
+            let mut connection = self.connect(master)?;
+            let has_moved = Slots::read(&mut connection)?.fingerprint() != self.slots.fingerprint();
+            ensure!(!has_moved, Fatal(SLOTS_MOVE.to_owned()));
+            // Only the two nodes of a migration show it.
+            let nodes = match connection.ask(&["CLUSTER", "NODES"]) {
+                Err(error) if is_refusal(&error) => continue,
+                nodes => nodes?.text(),
+            };
+            if nodes.contains("->-") || nodes.contains("-<-") {
+                bail!(Fatal(SLOTS_MOVE.to_owned()));
+            }
+        }
+        Ok(())
+    }
+}

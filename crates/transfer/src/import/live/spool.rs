@@ -1,0 +1,231 @@
+//! The directory that holds the snapshot and the replication stream of each master, until the target has them.
+//!
+//! The stream is written as it arrives, so that the source's output buffer stays empty however slow the target is. It is not synced: after a
+//! loss of power, an import may have to begin again.
+//!
+//! | file | content |
+//! |---|---|
+//! | `spool-id` | a random id, which the target's markers name; locked while an importer runs |
+//! | `spool-<master>-origin` | replication id, offset of the snapshot, length of the snapshot; written when the snapshot is complete |
+//! | `spool-<master>-snapshot` | the RDB file |
+//! | `spool-<master>-stream-<n>` | the n-th 64 MiB of the stream |
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+
+use anyhow::{Context, Result, anyhow, ensure};
+
+use crate::target::marker::unique_id;
+
+const PREFIX: &str = "spool-";
+const SEGMENT_BYTES: u64 = 64 << 20;
+
+/// Removes its files when it is dropped, unless an import needs them to continue.
+pub(super) struct Spool {
+    dir: PathBuf,
+    id_file: File,
+    id: String,
+    is_needed: AtomicBool,
+}
+
+impl Spool {
+    pub(super) fn open(dir: &Path) -> Result<Spool> {
+        let context = || format!("the spool {}", dir.display());
+        fs::create_dir_all(dir).with_context(context)?;
+        let id_file =
+            File::options().read(true).append(true).create(true).open(dir.join(format!("{PREFIX}id")));
+        let id_file = id_file.with_context(context)?;
+        id_file
+            .try_lock()
+            .map_err(|_| anyhow!("another import uses {}; choose another with --spool", context()))?;
+        let id = io::read_to_string((&id_file).take(64)).with_context(context)?;
+        Ok(Spool { dir: dir.to_owned(), id_file, is_needed: AtomicBool::new(!id.is_empty()), id })
+    }
+
+    pub(super) fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Prepares the spool for a new import. Files that an import has come to rely on are removed only if `may_clear`.
+    pub(super) fn renew(&mut self, may_clear: bool) -> Result<()> {
+        ensure!(
+            may_clear || self.id.is_empty(),
+            "{} belongs to another unfinished import; remove it, or choose another directory with --spool",
+            self.dir.display()
+        );
+        *self.is_needed.get_mut() = false;
+        self.id = unique_id();
+        let cleared = self.id_file.set_len(0).and_then(|()| self.remove(|name| name != "id"));
+        cleared.with_context(|| format!("the spool {}", self.dir.display()))
+    }
+
+    /// Makes the files outlast this importer, before the target names them.
+    pub(super) fn keep(&self) -> Result<()> {
+        if !self.is_needed.swap(true, SeqCst) {
+            let written =
+                (&self.id_file).write_all(self.id.as_bytes()).and_then(|()| self.id_file.sync_all());
+            written.with_context(|| format!("the spool {}", self.dir.display()))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn discard(mut self) {
+        *self.is_needed.get_mut() = false;
+    }
+
+    pub(super) fn part(&self, master: usize) -> Result<Part> {
+        let prefix = format!("{PREFIX}{master}-");
+        let mut part = Part { stem: self.dir.join(&prefix), received: AtomicU64::new(0) };
+        let segment = |entry: fs::DirEntry| {
+            let index =
+                entry.file_name().to_str()?.strip_prefix(&prefix)?.strip_prefix("stream-")?.parse::<u32>();
+            Some(u64::from(index.ok()?) * SEGMENT_BYTES + entry.metadata().ok()?.len())
+        };
+        *part.received.get_mut() = self.dir.read_dir()?.flatten().filter_map(segment).max().unwrap_or(0);
+        Ok(part)
+    }
+
+    fn remove(&self, is_meant: impl Fn(&str) -> bool) -> io::Result<()> {
+        for entry in self.dir.read_dir()? {
+            let name = entry?.file_name();
+            if name.to_str().and_then(|name| name.strip_prefix(PREFIX)).is_some_and(&is_meant) {
+                fs::remove_file(self.dir.join(name))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Spool {
+    fn drop(&mut self) {
+        if !*self.is_needed.get_mut() {
+            // The directory stays if it has other files.
+            _ = self.remove(|_| true).and_then(|()| fs::remove_dir(&self.dir));
+        }
+    }
+}
+
+/// The place in a master's history at which its snapshot was taken.
+#[derive(Clone, Debug)]
+pub(super) struct Origin {
+    pub(super) replication_id: String,
+    pub(super) offset: u64,
+    pub(super) snapshot_bytes: u64,
+}
+
+/// The files of one master.
+pub(super) struct Part {
+    stem: PathBuf,
+    /// The length of the stream.
+    received: AtomicU64,
+}
+
+impl Part {
+    pub(super) fn snapshot(&self) -> PathBuf {
+        self.path("snapshot")
+    }
+
+    pub(super) fn origin(&self) -> Result<Option<Origin>> {
+        let path = self.path("origin");
+        let text = match File::open(&path).and_then(|file| io::read_to_string(file.take(1024))) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            text => text.with_context(|| path.display().to_string())?,
+        };
+        let mut words = text.split(' ');
+        let mut parse = || {
+            let replication_id = words.next()?.to_owned();
+            let (offset, snapshot_bytes) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+            Some(Origin { replication_id, offset, snapshot_bytes })
+        };
+        parse().map(Some).with_context(|| format!("{} is damaged", path.display()))
+    }
+
+    pub(super) fn set_origin(&self, origin: &Origin) -> io::Result<()> {
+        let Origin { replication_id, offset, snapshot_bytes } = origin;
+        fs::write(self.path("origin.new"), format!("{replication_id} {offset} {snapshot_bytes}"))?;
+        fs::rename(self.path("origin.new"), self.path("origin"))
+    }
+
+    pub(super) fn received(&self) -> u64 {
+        self.received.load(SeqCst)
+    }
+
+    /// Adds the beginning of `bytes` to the stream, and returns its length. `segment` keeps the open file between the calls of the one writer.
+    pub(super) fn append(&self, bytes: &[u8], segment: &mut Option<File>) -> io::Result<usize> {
+        let (index, offset) = (self.received() / SEGMENT_BYTES, self.received() % SEGMENT_BYTES);
+        let file = match segment {
+            Some(file) if offset > 0 => file,
+            _ => segment
+                .insert(File::options().create(true).write(true).truncate(false).open(self.segment(index))?),
+        };
+        let len = bytes.len().min((SEGMENT_BYTES - offset) as usize);
+        file.write_all_at(&bytes[..len], offset)?;
+        self.received.fetch_add(len as u64, SeqCst);
+        Ok(len)
+    }
+
+    /// Reads bytes of the stream that have arrived. `segment` keeps the open file between the calls of a reader that only goes forward.
+    pub(super) fn read_at(&self, at: u64, into: &mut [u8], segment: &mut Option<File>) -> io::Result<usize> {
+        let (index, offset) = (at / SEGMENT_BYTES, at % SEGMENT_BYTES);
+        let file = match segment {
+            Some(file) if offset > 0 => file,
+            _ => segment.insert(File::open(self.segment(index))?),
+        };
+        let len = (into.len() as u64).min(SEGMENT_BYTES - offset).min(self.received() - at) as usize;
+        file.read_exact_at(&mut into[..len], offset).map(|()| len)
+    }
+
+    /// Removes the snapshot, and the segments before the one with the last byte that the target has.
+    pub(super) fn trim(&self, applied: u64) {
+        _ = fs::remove_file(self.snapshot());
+        let mut indexes = (0..applied.saturating_sub(1) / SEGMENT_BYTES).rev();
+        _ = indexes.try_for_each(|index| fs::remove_file(self.segment(index)));
+    }
+
+    fn segment(&self, index: u64) -> PathBuf {
+        self.path(&format!("stream-{index}"))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        let mut path = self.stem.clone().into_os_string();
+        path.push(name);
+        path.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stream_crosses_segments_and_outlasts_the_importer() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut spool = Spool::open(dir.path()).unwrap();
+        spool.renew(false).unwrap();
+        spool.keep().unwrap();
+        assert!(Spool::open(dir.path()).is_err());
+        File::create(spool.part(1).unwrap().segment(0)).unwrap().set_len(SEGMENT_BYTES - 2).unwrap();
+        let (part, mut writer) = (spool.part(1).unwrap(), None);
+        assert_eq!(part.append(b"abcde", &mut writer).unwrap(), 2);
+        assert_eq!(part.append(b"cde", &mut writer).unwrap(), 3);
+        let id = spool.id().to_owned();
+        drop(spool);
+
+        let mut spool = Spool::open(dir.path()).unwrap();
+        assert!(spool.id() == id && spool.renew(false).is_err());
+        let (part, mut reader, mut bytes) = (spool.part(1).unwrap(), None, [0; 9]);
+        assert_eq!(part.read_at(SEGMENT_BYTES - 2, &mut bytes, &mut reader).unwrap(), 2);
+        assert_eq!(part.read_at(SEGMENT_BYTES, &mut bytes[2..], &mut reader).unwrap(), 3);
+        assert_eq!(&bytes[..5], b"abcde");
+        part.trim(part.received());
+        assert!(!part.segment(0).exists());
+        assert_eq!(spool.part(1).unwrap().received(), SEGMENT_BYTES + 3);
+
+        fs::write(dir.path().join("notes"), "").unwrap();
+        spool.discard();
+        assert_eq!(dir.path().read_dir().unwrap().count(), 1);
+    }
+}

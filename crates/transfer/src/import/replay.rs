@@ -1,0 +1,100 @@
+//! Hands the keys and commands of one stream to its sink, and stops at those that the target cannot take.
+
+use std::sync::Arc;
+
+use anyhow::{Result, bail};
+
+use super::findings::Findings;
+use super::progress::Gauge;
+use crate::format::aof::Command;
+use crate::format::rdb::{Entry, Record};
+use crate::format::value::Value;
+use crate::net::failure::Fatal;
+use crate::report::{quoted, warn};
+use crate::target::route::{Route, Router};
+use crate::target::sink::Sink;
+
+pub(super) struct Replay {
+    pub(super) sink: Sink,
+    pub(super) gauge: Arc<Gauge>,
+    router: Arc<Router>,
+    /// The data that were left out; `None` when nothing may be.
+    skipped: Option<Findings>,
+}
+
+/// The reason why the target cannot take a key.
+pub(super) fn refusal(router: &Router, entry: &Entry) -> Option<String> {
+    router.refuses_database(entry.db).or_else(|| match &entry.value {
+        Value::Unsupported(kind) => Some(kind.clone()),
+        _ => None,
+    })
+}
+
+/// The word by which a user recognises a command; mostly its key.
+pub(super) fn subject(command: &Command) -> &[u8] {
+    command.words().get(1).copied().unwrap_or_default()
+}
+
+impl Replay {
+    pub(super) fn new(sink: Sink, router: &Arc<Router>, gauge: &Arc<Gauge>, may_skip: bool) -> Replay {
+        let skipped = may_skip.then(Findings::default);
+        Replay { sink, gauge: Arc::clone(gauge), router: Arc::clone(router), skipped }
+    }
+
+    pub(super) fn record(&mut self, record: Record) -> Result<()> {
+        match record {
+            Record::Library(source) => self.sink.function(&[b"FUNCTION", b"LOAD", b"REPLACE", &source]),
+            Record::Key(entry) => match refusal(&self.router, &entry) {
+                Some(reason) => self.skip(reason, &entry.key),
+                None => {
+                    self.gauge.keys.add(1);
+                    self.sink.key(entry)
+                }
+            },
+        }
+    }
+
+    pub(super) fn delete(&mut self, db: u32, key: &[u8]) -> Result<()> {
+        match self.router.refuses_database(db) {
+            Some(_) => Ok(()),
+            None => self.route(db, vec![b"DEL", key], key),
+        }
+    }
+
+    pub(super) fn command(&mut self, command: &Command) -> Result<()> {
+        let words = command.words();
+        let subject = words.get(1).copied().unwrap_or_default();
+        self.route(command.db, words, subject)
+    }
+
+    fn route(&mut self, db: u32, words: Vec<&[u8]>, subject: &[u8]) -> Result<()> {
+        let is_deletion = matches!(words[0], b"DEL" | b"UNLINK" | b"HDEL");
+        match self.router.route(db, words) {
+            Route::Nowhere => return Ok(()),
+            Route::Unsupported(reason) => return self.skip(reason, subject),
+            Route::Function(words) => self.sink.function(&words)?,
+            Route::Flush(db, name) => {
+                (0..self.router.shards()).for_each(|shard| self.sink.command(shard, db, &[name]))
+            }
+            Route::Shards(commands) => {
+                commands.iter().for_each(|(shard, words)| self.sink.command(*shard, db, words))
+            }
+        }
+        self.gauge.commands.add(1);
+        self.gauge.writes.add((!is_deletion).into());
+        Ok(())
+    }
+
+    fn skip(&mut self, reason: String, key: &[u8]) -> Result<()> {
+        let Some(skipped) = &mut self.skipped else {
+            let key = quoted(key);
+            bail!(Fatal(format!(
+                "the target cannot take {reason} (at {key}); --skip-unsupported leaves that out"
+            )));
+        };
+        if skipped.add(reason.clone(), key) {
+            warn(format_args!("leaving out {reason}, the first at {}", quoted(key)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,22 @@
+//! `kvorum import` and `kvorum export`: data move from Redis into Kvorum, and out again.
+//!
+//! Both commands are ordinary clients, so this crate knows nothing of the server's insides.
+//!
+//! | part | job |
+//! |---|---|
+//! | `format` | reads RDB and AOF files as streams, with bounded memory |
+//! | `net` | blocking connections to Redis and Kvorum |
+//! | `target` | delivers commands to the shards of Kvorum, each of them once |
+//! | [`import`] | checks a source, copies it, follows it, and guides the cut-over |
+//! | [`export`] | merges the snapshots of all shards into one file |
+//!
+//! Each source and each shard has threads of its own. A command that fails leaves them behind, because the process ends with it.
+
+pub mod export;
+mod format;
+pub mod import;
+mod net;
+mod report;
+mod target;
+
+pub use format::{ReadError, check_aof, check_rdb};

@@ -1,0 +1,72 @@
+//! The shards of a cluster, from CLUSTER SLOTS. A server without cluster mode is one shard with all slots.
+
+use std::ops::RangeInclusive;
+
+use anyhow::{Context, Result, ensure};
+use redis_protocol::redis_keyslot;
+
+use super::access::Address;
+use super::connection::{Connection, Reply};
+
+const SLOTS: usize = 16_384;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Slots {
+    pub(crate) is_cluster: bool,
+    /// The nodes of each shard, the master first. Shards are in the order of their lowest slots, so a failover does not change it.
+    pub(crate) nodes: Vec<Vec<Address>>,
+    /// The shard of each slot.
+    owners: Vec<u16>,
+}
+
+impl Slots {
+    pub(crate) fn read(connection: &mut Connection) -> Result<Slots> {
+        let asked = connection.address.clone();
+        if connection.info("cluster", "cluster_enabled")?.as_deref() != Some("1") {
+            return Ok(Slots { is_cluster: false, nodes: vec![vec![asked]], owners: vec![0; SLOTS] });
+        }
+        let mut ranges = Vec::new();
+        for range in connection.ask(&["CLUSTER", "SLOTS"])?.parts() {
+            let nodes: Result<_> = range.parts().skip(2).map(|node| address(&node, 0, &asked)).collect();
+            ranges.push((range.part(0).number()?..=range.part(1).number()?, nodes?));
+        }
+        Slots::of_ranges(ranges).with_context(|| format!("CLUSTER SLOTS at {asked}"))
+    }
+
+    pub(crate) fn of_ranges(mut ranges: Vec<(RangeInclusive<u16>, Vec<Address>)>) -> Result<Slots> {
+        const UNSERVED: &str = "not every slot has one master";
+        ranges.sort_by_key(|(range, _)| *range.start());
+        let mut slots = Slots { is_cluster: true, nodes: Vec::new(), owners: Vec::new() };
+        for (range, nodes) in ranges {
+            let follows = usize::from(*range.start()) == slots.owners.len();
+            ensure!(follows && !range.is_empty() && !nodes.is_empty(), UNSERVED);
+            let shard = slots.nodes.iter().position(|known| known[0] == nodes[0]).unwrap_or_else(|| {
+                slots.nodes.push(nodes);
+                slots.nodes.len() - 1
+            });
+            slots.owners.extend(range.map(|_| shard as u16));
+        }
+        ensure!(slots.owners.len() == SLOTS, UNSERVED);
+        Ok(slots)
+    }
+
+    pub(crate) fn shards(&self) -> usize {
+        self.nodes.len()
+    }
+
+    pub(crate) fn shard_of(&self, key: &[u8]) -> usize {
+        if self.shards() == 1 { 0 } else { self.owners[usize::from(redis_keyslot(key))].into() }
+    }
+
+    /// A number that changes when a slot gets another shard.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let owners: Vec<u8> = self.owners.iter().flat_map(|shard| shard.to_le_bytes()).collect();
+        crate::format::CRC.checksum(&owners)
+    }
+}
+
+/// The host and port that begin at this index of a reply. An empty host is the one that was asked.
+pub(crate) fn address(reply: &Reply, index: usize, asked: &Address) -> Result<Address> {
+    let host = Some(reply.part(index).text()).filter(|host| !host.is_empty());
+    Ok(Address { host: host.unwrap_or_else(|| asked.host.clone()), port: reply.part(index + 1).number()? })
+}
