@@ -53,4 +53,5 @@ mod standalone;
 mod survive;
 mod tls;
 mod torn_and_flipped;
+mod transfer;
 mod upgrade;

@@ -17,11 +17,12 @@ use crate::report::Report;
 // The end-to-end suites are the modules of the test program `e2e`.
 
 /// Suites without narrow time limits or fixed ports, the longest first. Several of them run at a time.
-const TOGETHER: [&str; 25] = [
+const TOGETHER: [&str; 26] = [
     "programs",
     "crash_loop",
     "scripts",
     "operate",
+    "transfer",
     "handshakes",
     "membership",
     "first_slice",

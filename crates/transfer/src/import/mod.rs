@@ -102,6 +102,7 @@ pub fn run(args: &Args) -> Result<()> {
 /// The target of an import that has not written yet.
 struct Plan<'a> {
     args: &'a Args,
+    target: Arc<Target>,
     router: Arc<Router>,
     inspection: Inspection,
 }
@@ -118,6 +119,7 @@ impl<'a> Plan<'a> {
             args,
             router: Arc::new(Router::of(&target)?),
             inspection: Inspection::of(&target, existing)?,
+            target,
         })
     }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use anyhow::Result;
 
@@ -23,6 +24,9 @@ const SAMPLE_KEYS: u64 = 10_000;
 const MAX_DIFFERENCE_BYTES: usize = 16 << 20;
 /// The most by which two computations of the same deadline differ.
 const COMPUTED_DEADLINE_SLACK_MS: u64 = 1000;
+
+/// The deadline of a key that does not exist.
+const MISSING: i64 = -2;
 
 /// Keys that differ.
 #[derive(Default)]
@@ -134,11 +138,14 @@ impl<'a> Comparison<'a> {
             };
             let theirs = read(connection, self.source.deadlines)?;
             let ours = self.leaders[shard].run(|connection| read(connection, Deadlines::Exact))?;
+            let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
             for (index, (key, kind)) in keys.iter().zip(&kinds).enumerate() {
                 let (a, b) = (theirs.0[index], ours.0[index]);
                 let has_same_deadline = a == b || a.min(b) >= 0 && a.abs_diff(b) <= slack_ms;
                 let is_left_out = kind != "none" && !fingerprint::knows(kind);
-                if !is_left_out && (!has_same_deadline || theirs.1[index] != ours.1[index]) {
+                // A replica hides an expired key until its master deletes it.
+                let has_expired = a == MISSING && u128::try_from(b).is_ok_and(|deadline| deadline <= now_ms);
+                if !is_left_out && !has_expired && (!has_same_deadline || theirs.1[index] != ours.1[index]) {
                     found.add(master, db, key);
                 }
                 // Reads and acknowledgements change a consumer group without a notification.

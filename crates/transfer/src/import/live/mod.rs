@@ -40,6 +40,7 @@ pub(super) fn import(url: &Url, args: &Args) -> Result<()> {
     let requests = cutover::requests(!args.live.once && !args.dry_run)?;
     let source = Arc::new(Source::discover(&url.address, args.source_credentials.load(url)?)?);
     let plan = Plan::new(args)?;
+    source.check_apart_from(&plan.target)?;
     let router = Arc::clone(&plan.router);
     let progress = Progress::start(source.masters(), Phase::Receiving);
     let threads = Arc::new(Threads::default());
@@ -54,7 +55,7 @@ pub(super) fn import(url: &Url, args: &Args) -> Result<()> {
         }
     }
     if !plan.approve(&findings, &name)? {
-        return Ok(());
+        return threads.stop();
     }
     if let Feed::Psync(spool, _) = &feed {
         spool.keep()?;
@@ -112,11 +113,14 @@ fn open(
         (method, _) => method,
     };
     if method != Method::Scan {
-        let mut spool = Spool::open(&args.live.spool)?;
+        // A dry run leaves the files of an unfinished import alone.
+        let is_aside = args.dry_run && unfinished.is_none();
+        let dir = if is_aside { args.live.spool.with_extension("dry-run") } else { args.live.spool.clone() };
+        let mut spool = Spool::open(&dir)?;
         let named = |spool: &Spool| format!("{} by PSYNC, spool {}", source.layout(), spool.id());
         plan.inspection.admit(&named(&spool))?;
         if unfinished.is_none() {
-            spool.renew(args.flush && !args.dry_run)?;
+            spool.renew(args.flush)?;
         }
         let name = named(&spool);
         match psync::open(source, &spool, progress, threads) {

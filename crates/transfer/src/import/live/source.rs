@@ -7,6 +7,7 @@ use crate::net::connection::Connection;
 use crate::net::failure::{Fatal, is_refusal};
 use crate::net::keyspace::Deadlines;
 use crate::net::slots::Slots;
+use crate::target::Target;
 
 /// The error when a key may have gone from one stream to another, whose order is not known.
 pub(super) const SLOTS_MOVE: &str =
@@ -46,6 +47,16 @@ impl Source {
 
     pub(super) fn name(&self) -> String {
         format!("{} at {}", self.layout(), self.seed)
+    }
+
+    /// Refuses a source that is a replica of the target, because --flush would delete its data.
+    pub(super) fn check_apart_from(&self, target: &Target) -> Result<()> {
+        let history = |connection: &mut Connection| connection.info("replication", "master_replid");
+        let Some(ours) = history(&mut self.connect(0)?)? else { return Ok(()) };
+        for mut leader in target.leaders() {
+            ensure!(leader.run(history)?.as_ref() != Some(&ours), "the source is the target");
+        }
+        Ok(())
     }
 
     /// Fails with [`Fatal`] when slots have moved or are moving.
