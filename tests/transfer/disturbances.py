@@ -37,7 +37,7 @@ class Writer:
                 burst.rpush(key("list"), self.increments).lpop(key("list")).hincrby(key("hash"), key("field"), 1)
                 burst.mset({key("key", 5000): self.increments, key("key", 5000): "x"})
                 burst.delete(key("key", 5000), key("key", 5000)).set(key("session"), "x", ex=100_000)
-                burst.sadd(key("set"), rng.randrange(9)).spop(key("set")).zincrby(key("zset"), 0.1, "member")
+                burst.sadd(key("set"), rng.randrange(9)).spop(key("set")).zincrby(key("zset"), 0.5, "member")
                 burst.execute()
                 self.increments += 90
         except Exception as error:

@@ -112,7 +112,7 @@ fn merge(parts: Vec<File>, out: &File) -> Result<Merged> {
         let context = || format!("the snapshot of shard {shard}");
         part.rewind()?;
         let mut input = Input::with_checksum(part);
-        let mut reader = rdb::Reader::open(&mut input, Values::Keep).with_context(context)?;
+        let mut reader = rdb::Reader::open(&mut input, Values::Verbatim).with_context(context)?;
         while let Some(record) = reader.next().with_context(context)? {
             match record {
                 Record::Key(entry) => {

@@ -1,8 +1,11 @@
-//! Decompresses LZF, with which Redis compresses keys and libraries. Values stay compressed on their way.
+//! Decompresses LZF, with which Redis compresses strings.
+
+/// Three bytes of a reference stand for at most 264.
+const MOST_RATIO: usize = 88;
 
 /// The `len` bytes that `input` stands for, or `None` when it is malformed.
 pub(super) fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
-    let mut output = Vec::new();
+    let mut output = Vec::with_capacity(len.min(input.len() * MOST_RATIO));
     while let Some(control) = input.split_off_first().map(|byte| usize::from(*byte)) {
         match control >> 5 {
             0 => output.extend_from_slice(input.split_off(..control + 1)?),

@@ -13,8 +13,8 @@ use super::payload::Payload;
 const MAX_NAME_BYTES: u64 = 8 << 20;
 /// The longest value. With type and footer, it is the longest argument of RESTORE.
 const MAX_VALUE_BYTES: u64 = (512 << 20) - DUMP_FRAME_BYTES;
-/// A longer string is treated like a collection.
-const MAX_TEXT_BYTES: u64 = 64 << 10;
+/// A longer string is treated like a collection, and so stays compressed on its way.
+const MAX_TEXT_BYTES: u64 = 4 << 10;
 /// The type before the value of a dump, and the version and checksum behind it.
 pub(crate) const DUMP_FRAME_BYTES: u64 = 11;
 
@@ -34,7 +34,10 @@ pub(super) const KEY_METADATA: u8 = 243;
 /// Whether a reader keeps the bytes of values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Values {
+    /// Short strings are decoded, because SET is faster than RESTORE.
     Keep,
+    /// Strings stay as they are, too.
+    Verbatim,
     Skip,
 }
 
@@ -109,16 +112,15 @@ pub(super) fn read<R: Read>(
     values: Values,
 ) -> Result<Option<Value>, ReadError> {
     let start = input.offset();
-    let mut walker = Walker { input, kept: Payload::default(), is_keeping: values == Values::Keep };
+    let mut walker = Walker { input, kept: Payload::default(), is_keeping: values != Values::Skip };
     let unsupported = |name: String| Ok(Some(Value::Unsupported(name)));
     match kind {
-        STRING => match walker.head()? {
-            Head::Plain(len) if len <= MAX_TEXT_BYTES && walker.is_keeping => {
-                let mut text = Vec::with_capacity(len as usize);
-                return walker.input.append(len, &mut text).map(|()| Some(Value::Text(text)));
+        STRING if values == Values::Keep => {
+            if let Some(text) = walker.short_text()? {
+                return Ok(Some(Value::Text(text)));
             }
-            head => walker.string_after(head)?,
-        },
+        }
+        STRING => walker.string()?,
         // Lists and sets, and lists of ziplists.
         1 | 2 | 14 => walker.each(Walker::string)?,
         // Sorted sets with scores as texts. The three highest lengths stand for special numbers.
@@ -197,30 +199,45 @@ impl<'a, R: Read> Walker<'a, R> {
 
     /// A key, a library, or another string that is needed in clear.
     pub(super) fn name(&mut self) -> Result<Vec<u8>, ReadError> {
-        let (stored, len) = match self.head()? {
-            Head::Plain(len) => (len, None),
-            Head::Compressed => (self.len()?, Some(self.len()?)),
-            Head::Integer(bytes) => {
-                let number = match bytes {
-                    1 => i8::from_le_bytes(self.input.array()?).into(),
-                    2 => i16::from_le_bytes(self.input.array()?).into(),
-                    _ => i32::from_le_bytes(self.input.array()?),
-                };
-                return Ok(number.to_string().into_bytes());
-            }
-        };
-        if stored.max(len.unwrap_or(0)) > MAX_NAME_BYTES {
+        let head = self.head()?;
+        let (stored, len) = self.lengths(head)?;
+        if stored.max(len) > MAX_NAME_BYTES {
             return Err(self.input.malformed("a key or a library is longer than 8 MiB"));
         }
-        let mut bytes = Vec::new();
-        self.input.append(stored, &mut bytes)?;
-        let Some(len) = len else { return Ok(bytes) };
-        lzf::decompress(&bytes, len as usize)
-            .ok_or_else(|| self.input.malformed("a compressed string is damaged"))
+        self.decode(head, stored, len)
+    }
+
+    /// Decodes a short string, and keeps the bytes of a long one.
+    fn short_text(&mut self) -> Result<Option<Vec<u8>>, ReadError> {
+        let head = self.head()?;
+        let (stored, len) = self.lengths(head)?;
+        if stored.max(len) <= MAX_TEXT_BYTES {
+            return self.decode(head, stored, len).map(Some);
+        }
+        self.keep_string(head, stored, len).map(|()| None)
+    }
+
+    fn decode(&mut self, head: Head, stored: u64, len: u64) -> Result<Vec<u8>, ReadError> {
+        let number = match head {
+            Head::Integer(1) => i8::from_le_bytes(self.input.array()?).into(),
+            Head::Integer(2) => i16::from_le_bytes(self.input.array()?).into(),
+            Head::Integer(_) => i32::from_le_bytes(self.input.array()?),
+            Head::Plain(_) | Head::Compressed => {
+                let mut bytes = Vec::new();
+                self.input.append(stored, &mut bytes)?;
+                let text = if let Head::Compressed = head {
+                    lzf::decompress(&bytes, len as usize)
+                } else {
+                    Some(bytes)
+                };
+                return text.ok_or_else(|| self.input.malformed("a compressed string is damaged"));
+            }
+        };
+        Ok(number.to_string().into_bytes())
     }
 
     pub(super) fn len(&mut self) -> Result<u64, ReadError> {
-        let Head::Plain(len) = self.head()? else { return Err(self.input.malformed("a length is damaged")) };
+        let len = self.read_len()?;
         self.keep_head(Head::Plain(len)).map(|()| len)
     }
 
@@ -303,17 +320,33 @@ impl<'a, R: Read> Walker<'a, R> {
 
     fn string(&mut self) -> Result<(), ReadError> {
         let head = self.head()?;
-        self.string_after(head)
+        let (stored, len) = self.lengths(head)?;
+        self.keep_string(head, stored, len)
     }
 
-    fn string_after(&mut self, head: Head) -> Result<(), ReadError> {
+    fn keep_string(&mut self, head: Head, stored: u64, len: u64) -> Result<(), ReadError> {
         self.keep_head(head)?;
-        let len = match head {
-            Head::Plain(len) => len,
-            Head::Integer(bytes) => bytes.into(),
-            Head::Compressed => (self.len()?, self.len()?).0,
-        };
-        self.bytes(len)
+        if let Head::Compressed = head {
+            self.keep_head(Head::Plain(stored))?;
+            self.keep_head(Head::Plain(len))?;
+        }
+        self.bytes(stored)
+    }
+
+    /// The number of bytes that a string has in the file, and after decompression.
+    fn lengths(&mut self, head: Head) -> Result<(u64, u64), ReadError> {
+        Ok(match head {
+            Head::Plain(len) => (len, len),
+            Head::Integer(bytes) => (bytes.into(), bytes.into()),
+            Head::Compressed => (self.read_len()?, self.read_len()?),
+        })
+    }
+
+    fn read_len(&mut self) -> Result<u64, ReadError> {
+        match self.head()? {
+            Head::Plain(len) => Ok(len),
+            _ => Err(self.input.malformed("a length is damaged")),
+        }
     }
 
     fn head(&mut self) -> Result<Head, ReadError> {

@@ -49,13 +49,10 @@ impl Source {
         format!("{} at {}", self.layout(), self.seed)
     }
 
-    /// Refuses a source that is a replica of the target, because --flush would delete its data.
+    /// Refuses a source that is a port of the target, because --flush would delete its data.
     pub(super) fn check_apart_from(&self, target: &Target) -> Result<()> {
-        let history = |connection: &mut Connection| connection.info("replication", "master_replid");
-        let Some(ours) = history(&mut self.connect(0)?)? else { return Ok(()) };
-        for mut leader in target.leaders() {
-            ensure!(leader.run(history)?.as_ref() != Some(&ours), "the source is the target");
-        }
+        let id = self.connect(0)?.info("server", "run_id")?;
+        ensure!(id.is_none_or(|id| !target.run_ids().contains(&id)), "the source is the target");
         Ok(())
     }
 
