@@ -5,4 +5,6 @@
 #[path = "../../crates/transfer/tests/support/verdict.rs"]
 mod verdict;
 
-libfuzzer_sys::fuzz_target!(|file: &[u8]| _ = verdict::accepts(kvorum_transfer::check_rdb, file));
+libfuzzer_sys::fuzz_target!(|file: &[u8]| {
+    verdict::accepts(kvorum_transfer::check_rdb, file);
+});

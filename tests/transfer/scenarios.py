@@ -246,7 +246,7 @@ def late_requests(world: World) -> None:
     relay.hold(b"INCR")
     importer.kill()
 
-    importer = world.importer(source.url, target, "--compare", "sample")
+    importer = world.importer(source.url, target, "--compare", "all")
     importer.expect(IN_STEP)
     relay.release()
     written = writer.stop()
@@ -275,7 +275,7 @@ def cutover(world: World) -> None:
     assert target.keys() == 0 and not (world.dir / "kvorum-import").exists()
     load = Process(world, ["redis-cli", "-p", source.port, "-r", -1, "-i", 0.001, "INCR", "counter"])
     wait("the load", lambda: source.client.get("counter"))
-    importer = world.importer(source.url, target)
+    importer = world.importer(source.url, target, "--compare", "all")
     importer.expect(IN_STEP)
     importer.press_enter()
     importer.expect(IN_STEP, times=2)
@@ -297,6 +297,13 @@ def cutover(world: World) -> None:
     importer.finish("RENAME with keys of several slots", code=1)
     world.importer(source.url, target, "--flush", "--once").finish(EQUAL)
     assert_cut_over(world, [source], target)
+
+    # Keys that expire during the cut-over are neither writes nor differences.
+    with source.client.pipeline(transaction=False) as sessions:
+        for n in range(3000):
+            sessions.set(f"session:{n}", 1, px=1 + n).set(f"copy:{n}", 1, px=100_000_000)
+        sessions.execute()
+    world.importer(source.url, target, "--flush", "--once").finish(EQUAL)
 
 
 def cluster(world: World) -> None:

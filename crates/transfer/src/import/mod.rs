@@ -60,9 +60,9 @@ struct LiveArgs {
     /// Directory for the source's snapshot and the writes after it; needed to continue, and removed at the cut-over
     #[arg(long, value_name = "DIR", default_value = "./kvorum-import")]
     spool: PathBuf,
-    /// Which keys are compared at the cut-over
-    #[arg(long, value_enum, default_value_t = Compare::All)]
-    compare: Compare,
+    /// Which keys are compared at the cut-over, while the writers wait [default: sample with PSYNC, all with SCAN]
+    #[arg(long, value_enum)]
+    compare: Option<Compare>,
     /// Cut over as soon as the target has everything, without asking; for a source whose writers have stopped
     #[arg(long)]
     once: bool,

@@ -12,9 +12,21 @@ pub(crate) const PAGE_KEYS: usize = 256;
 
 /// The number of keys in each database that has any.
 pub(crate) fn sizes(connection: &mut Connection) -> Result<BTreeMap<u32, u64>> {
+    count(connection, |keys, _| keys)
+}
+
+/// The same for the keys without a deadline, whose number expiry does not change.
+pub(crate) fn lasting_sizes(connection: &mut Connection) -> Result<BTreeMap<u32, u64>> {
+    count(connection, u64::saturating_sub)
+}
+
+/// `of` gets the number of keys of a database, and of those with a deadline.
+fn count(connection: &mut Connection, of: fn(u64, u64) -> u64) -> Result<BTreeMap<u32, u64>> {
     let size = |line: &str| {
-        let (db, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-        Some((db.parse().ok()?, rest.split(',').next()?.parse().ok().filter(|keys| *keys > 0)?))
+        let (db, fields) = line.strip_prefix("db")?.split_once(':')?;
+        let field = |name: &str| fields.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok());
+        let keys = of(field("keys=")?, field("expires=").unwrap_or(0));
+        Some((db.parse().ok()?, keys)).filter(|_| keys > 0)
     };
     Ok(connection.ask(&["INFO", "keyspace"])?.text().lines().filter_map(size).collect())
 }

@@ -73,17 +73,12 @@ impl<'a> Comparison<'a> {
         Ok(Comparison { source, target, router, changes, masters, leaders: target.leaders() })
     }
 
-    /// Compares all keys, or a sample if both sides have the same numbers of keys. The gauge counts the compared keys.
+    /// Compares all keys, or a sample if both sides have the same numbers of keys without a deadline. The gauge counts the compared keys.
     pub(super) fn run(&mut self, may_sample: bool, gauge: &Gauge) -> Result<Differences> {
-        let mut of_source = self.masters.iter_mut().map(keyspace::sizes).collect::<Result<Vec<_>>>()?;
-        of_source
-            .iter_mut()
-            .for_each(|sizes| sizes.retain(|db, _| self.router.refuses_database(*db).is_none()));
-        let of_target = self.leaders.iter_mut().map(|leader| leader.run(keyspace::sizes));
-        let of_target = of_target.collect::<Result<Vec<_>>>()?;
-        let markers = BTreeMap::from([(0, self.leaders.len() as u64)]);
-        let has_equal_sizes = sum(of_source.iter().chain([&markers])) == sum(&of_target);
-        let most_keys = if may_sample && has_equal_sizes { SAMPLE_KEYS } else { u64::MAX };
+        let is_sample = may_sample && self.sizes(keyspace::lasting_sizes)?.are_equal();
+        let sizes = self.sizes(keyspace::sizes)?;
+        let Sizes { of_source, of_target } = &sizes;
+        let most_keys = if is_sample { SAMPLE_KEYS } else { u64::MAX };
         gauge.done.set(0);
         gauge.total.set(of_source.iter().map(|sizes| sizes.values().sum::<u64>().min(most_keys)).sum());
 
@@ -102,7 +97,7 @@ impl<'a> Comparison<'a> {
             }
         }
         // With equal numbers, the target has a key of its own only if it lacks another.
-        if !has_equal_sizes || differences.count > 0 {
+        if !is_sample && (!sizes.are_equal() || differences.count > 0) {
             for (shard, sizes) in of_target.iter().enumerate() {
                 sizes.keys().try_for_each(|db| self.find_surplus(shard, *db, &mut differences))?;
             }
@@ -119,39 +114,40 @@ impl<'a> Comparison<'a> {
         Ok(differences)
     }
 
-    fn compare(&mut self, master: usize, db: u32, keys: &[Vec<u8>], found: &mut Differences) -> Result<()> {
-        let slack_ms = if self.source.deadlines == Deadlines::Exact { 0 } else { COMPUTED_DEADLINE_SLACK_MS };
-        let mut by_shard = BTreeMap::<usize, Vec<Vec<u8>>>::new();
-        for key in keys.iter().filter(|key| !is_marker(key)) {
-            by_shard.entry(self.target.slots.shard_of(key)).or_default().push(key.clone());
+    fn sizes(&mut self, count: fn(&mut Connection) -> Result<BTreeMap<u32, u64>>) -> Result<Sizes> {
+        let mut of_source = self.masters.iter_mut().map(count).collect::<Result<Vec<_>>>()?;
+        for sizes in &mut of_source {
+            sizes.retain(|db, _| self.router.refuses_database(*db).is_none());
         }
+        let of_target = self.leaders.iter_mut().map(|leader| leader.run(count)).collect::<Result<_>>()?;
+        Ok(Sizes { of_source, of_target })
+    }
+
+    fn compare(&mut self, master: usize, db: u32, keys: &[Vec<u8>], found: &mut Differences) -> Result<()> {
+        let slots = &self.target.slots;
+        let mut keys: Vec<_> = keys.iter().filter(|key| !is_marker(key)).cloned().collect();
+        keys.sort_by_cached_key(|key| slots.shard_of(key));
         let connection = &mut self.masters[master];
         connection.select(db)?;
-        for (shard, keys) in by_shard {
-            let kinds = keyspace::types(connection, &keys)?;
-            let read = |connection: &mut Connection, deadlines: Deadlines| {
+        let kinds = keyspace::types(connection, &keys)?;
+        let theirs = State::read(connection, self.source.deadlines, &keys, &kinds)?;
+        let mut ours = Vec::new();
+        for keys in keys.chunk_by(|a, b| slots.shard_of(a) == slots.shard_of(b)) {
+            let kinds = &kinds[ours.len()..][..keys.len()];
+            ours.extend(self.leaders[slots.shard_of(&keys[0])].run(|connection| {
                 connection.select(db)?;
-                anyhow::Ok((
-                    deadlines.read(connection, &keys)?,
-                    fingerprint::read(connection, &keys, &kinds)?,
-                ))
-            };
-            let theirs = read(connection, self.source.deadlines)?;
-            let ours = self.leaders[shard].run(|connection| read(connection, Deadlines::Exact))?;
-            let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-            for (index, (key, kind)) in keys.iter().zip(&kinds).enumerate() {
-                let (a, b) = (theirs.0[index], ours.0[index]);
-                let has_same_deadline = a == b || a.min(b) >= 0 && a.abs_diff(b) <= slack_ms;
-                let is_left_out = kind != "none" && !fingerprint::knows(kind);
-                // A replica hides an expired key until its master deletes it.
-                let has_expired = a == MISSING && u128::try_from(b).is_ok_and(|deadline| deadline <= now_ms);
-                if !is_left_out && !has_expired && (!has_same_deadline || theirs.1[index] != ours.1[index]) {
-                    found.add(master, db, key);
-                }
-                // Reads and acknowledgements change a consumer group without a notification.
-                if let Some(changes) = self.changes.get(master).filter(|_| kind == "stream") {
-                    changes.add(db, key);
-                }
+                State::read(connection, Deadlines::Exact, keys, kinds)
+            })?);
+        }
+        let slack_ms = if self.source.deadlines == Deadlines::Exact { 0 } else { COMPUTED_DEADLINE_SLACK_MS };
+        for ((key, kind), (theirs, ours)) in keys.iter().zip(&kinds).zip(theirs.into_iter().zip(ours)) {
+            let is_left_out = kind != "none" && !fingerprint::knows(kind);
+            if !is_left_out && !ours.is_copy_of(theirs, slack_ms) {
+                found.add(master, db, key);
+            }
+            // Reads and acknowledgements change a consumer group without a notification.
+            if let Some(changes) = self.changes.get(master).filter(|_| kind == "stream") {
+                changes.add(db, key);
             }
         }
         Ok(())
@@ -174,6 +170,51 @@ impl<'a> Comparison<'a> {
             }
         }
         Ok(())
+    }
+}
+
+/// The state of a key on one side.
+#[derive(Clone, Copy)]
+struct State {
+    deadline_ms: i64,
+    fingerprint: u64,
+}
+
+impl State {
+    fn read(
+        connection: &mut Connection,
+        deadlines: Deadlines,
+        keys: &[Vec<u8>],
+        kinds: &[String],
+    ) -> Result<Vec<State>> {
+        let pairs =
+            deadlines.read(connection, keys)?.into_iter().zip(fingerprint::read(connection, keys, kinds)?);
+        Ok(pairs.map(|(deadline_ms, fingerprint)| State { deadline_ms, fingerprint }).collect())
+    }
+
+    fn is_copy_of(self, original: State, slack_ms: u64) -> bool {
+        let (ours, theirs) = (self.deadline_ms, original.deadline_ms);
+        if theirs == MISSING
+            && let Ok(deadline_ms) = u128::try_from(ours)
+        {
+            // A replica hides an expired key until its master deletes it.
+            return UNIX_EPOCH.elapsed().is_ok_and(|now| deadline_ms <= now.as_millis());
+        }
+        let has_same_deadline = ours == theirs || ours.min(theirs) >= 0 && ours.abs_diff(theirs) <= slack_ms;
+        has_same_deadline && self.fingerprint == original.fingerprint
+    }
+}
+
+/// The numbers of keys by database, for each master and each shard.
+struct Sizes {
+    of_source: Vec<BTreeMap<u32, u64>>,
+    of_target: Vec<BTreeMap<u32, u64>>,
+}
+
+impl Sizes {
+    fn are_equal(&self) -> bool {
+        let markers = BTreeMap::from([(0, self.of_target.len() as u64)]);
+        sum(self.of_source.iter().chain([&markers])) == sum(&self.of_target)
     }
 }
 

@@ -120,13 +120,16 @@ impl Cutover<'_> {
     }
 
     fn compare(&self) -> Result<Option<Differences>> {
-        if self.args.compare == Compare::None {
+        // A replica misses no write, but notifications do.
+        let usual = if self.changes.is_empty() { Compare::Sample } else { Compare::All };
+        let extent = self.args.compare.unwrap_or(usual);
+        if extent == Compare::None {
             return Ok(None);
         }
         self.progress.enter(Phase::Comparing);
         let mut comparison = Comparison::new(self.source, self.target, self.router, self.changes)?;
         let run = |comparison: &mut Comparison<'_>| {
-            comparison.run(self.args.compare == Compare::Sample, &self.progress.comparison)
+            comparison.run(extent == Compare::Sample, &self.progress.comparison)
         };
         let mut differences = run(&mut comparison)?;
         for _ in 0..REPETITIONS {
