@@ -79,7 +79,9 @@ class Relay:
         with suppress(OSError):
             while data := client.recv(1 << 20):
                 if self.word_to_hold and self.word_to_hold in data and "held" not in state:
-                    state["held"] = bytearray()
+                    start = data.index(self.word_to_hold)
+                    server.sendall(data[:start])
+                    data, state["held"] = data[start:], bytearray()
                     self.held.append((server, state["held"]))
                 if "held" in state:
                     state["held"] += data

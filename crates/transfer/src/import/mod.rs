@@ -125,7 +125,10 @@ impl<'a> Plan<'a> {
 
     /// Reports the check of the source, and returns whether the import is to write.
     fn approve(&self, findings: &Findings, source: &str) -> Result<bool> {
-        say(findings);
+        // A spool no longer has the snapshot that the target has taken.
+        if findings.keys + findings.commands > 0 || self.inspection.unfinished().is_none() {
+            say(findings);
+        }
         ensure!(
             findings.is_clean() || self.args.skip_unsupported,
             "nothing was written, because the target cannot take everything; --skip-unsupported leaves that out"
