@@ -18,11 +18,12 @@ use crate::report::Report;
 // The end-to-end suites are the modules of the test program `e2e`.
 
 /// Suites without narrow time limits or fixed ports, the longest first. Several of them run at a time.
-const TOGETHER: [&str; 27] = [
+const TOGETHER: [&str; 28] = [
     "programs",
     "crash_loop",
     "scripts",
     "operate",
+    "transfer",
     "handshakes",
     "backup",
     "membership",
