@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 
+use crate::destination::{Leader, Target};
 use crate::format::CRC;
 use crate::format::input::Input;
 use crate::format::rdb::{self, Record};
@@ -18,7 +19,6 @@ use crate::format::value::Values;
 use crate::net::access::{Address, KvorumArgs};
 use crate::net::snapshot;
 use crate::report::{counted, quoted, say, warn};
-use crate::target::{Leader, Target};
 
 /// The version of RDB that Redis 7.0 writes.
 const VERSION_7_0: u16 = 10;

@@ -6,17 +6,17 @@
 //! |---|---|
 //! | `format` | reads RDB and AOF files as streams, with bounded memory |
 //! | `net` | blocking connections to Redis and Kvorum |
-//! | `target` | delivers commands to the shards of Kvorum, each of them once |
+//! | `destination` | delivers commands to the shards of Kvorum, each of them once |
 //! | [`import`] | checks a source, copies it, follows it, and guides the cut-over |
 //! | [`export`] | merges the snapshots of all shards into one file |
 //!
 //! Each source and each shard has threads of its own. A command that fails leaves them behind, because the process ends with it.
 
+mod destination;
 pub mod export;
 mod format;
 pub mod import;
 mod net;
 mod report;
-mod target;
 
 pub use format::{ReadError, check_aof, check_rdb};

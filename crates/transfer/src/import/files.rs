@@ -13,15 +13,15 @@ use super::findings::Findings;
 use super::progress::{Gauge, Phase, Progress};
 use super::replay::{self, Replay};
 use super::{Args, Plan, unfinished};
+use crate::destination::marker::Place;
+use crate::destination::route::{Route, Router};
+use crate::destination::sink::{Delivery, Sink};
 use crate::format::aof::{self, Command};
 use crate::format::input::Input;
 use crate::format::rdb::{self, Record};
 use crate::format::value::Values;
 use crate::format::{CRC, manifest};
 use crate::report::{counted, say, warn};
-use crate::target::marker::Place;
-use crate::target::route::{Route, Router};
-use crate::target::sink::{Delivery, Sink};
 
 /// The shards record the position at least once in this number of bytes.
 const CHECKPOINT_BYTES: u64 = 64 << 20;

@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use anyhow::{Result, anyhow, ensure};
 
+use crate::destination::Target;
+use crate::destination::marker::{Existing, Inspection};
+use crate::destination::route::Router;
 use crate::net::access::{Address, KvorumArgs, Secret, SourceArgs, Url};
 use crate::report::{note, say};
-use crate::target::Target;
-use crate::target::marker::{Existing, Inspection};
-use crate::target::route::Router;
 use findings::Findings;
 
 /// Arguments of `kvorum import`.

@@ -6,13 +6,13 @@ use anyhow::{Result, bail};
 
 use super::findings::Findings;
 use super::progress::Gauge;
+use crate::destination::route::{Route, Router};
+use crate::destination::sink::Sink;
 use crate::format::aof::Command;
 use crate::format::rdb::{Entry, Record};
 use crate::format::value::Value;
 use crate::net::failure::Fatal;
 use crate::report::{quoted, warn};
-use crate::target::route::{Route, Router};
-use crate::target::sink::Sink;
 
 pub(super) struct Replay {
     pub(super) sink: Sink,

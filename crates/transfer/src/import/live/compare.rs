@@ -11,12 +11,12 @@ use anyhow::Result;
 use super::changes::Changes;
 use super::fingerprint;
 use super::source::Source;
+use crate::destination::marker::is_marker;
+use crate::destination::route::Router;
+use crate::destination::{Leader, Target};
 use crate::import::progress::Gauge;
 use crate::net::connection::Connection;
 use crate::net::keyspace::{self, Deadlines, PAGE_KEYS, Scan};
-use crate::target::marker::is_marker;
-use crate::target::route::Router;
-use crate::target::{Leader, Target};
 
 /// The keys of each master that a sample has.
 const SAMPLE_KEYS: u64 = 10_000;

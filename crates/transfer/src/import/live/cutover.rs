@@ -14,13 +14,13 @@ use super::Threads;
 use super::changes::Changes;
 use super::compare::{Comparison, Differences};
 use super::source::Source;
+use crate::destination::Target;
+use crate::destination::route::Router;
 use crate::import::progress::{Phase, Progress};
 use crate::import::{Compare, LiveArgs};
 use crate::net::failure::is_transient;
 use crate::net::runtime;
 use crate::report::{counted, quoted, say};
-use crate::target::Target;
-use crate::target::route::Router;
 
 const POLL: Duration = Duration::from_millis(10);
 /// With less lag, the target counts as in step.

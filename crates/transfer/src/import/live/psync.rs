@@ -13,6 +13,8 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use super::Threads;
 use super::source::{SLOTS_MOVE, Source};
 use super::spool::{Origin, Part, Spool};
+use crate::destination::marker::Place;
+use crate::destination::route::Router;
 use crate::format::aof::{self, Command};
 use crate::format::input::Input;
 use crate::import::files::Files;
@@ -23,8 +25,6 @@ use crate::net::connection::{Connection, TIMEOUT, broken};
 use crate::net::failure::{Fatal, Retry};
 use crate::net::snapshot;
 use crate::report::warn;
-use crate::target::marker::Place;
-use crate::target::route::Router;
 
 /// The pause of a thread that has nothing to do.
 const POLL: Duration = Duration::from_millis(40);

@@ -12,6 +12,9 @@ use super::Threads;
 use super::changes::Changes;
 use super::fingerprint;
 use super::source::Source;
+use crate::destination::Target;
+use crate::destination::marker::is_marker;
+use crate::destination::route::Router;
 use crate::format::rdb::{Entry, Record};
 use crate::format::value;
 use crate::import::findings::Findings;
@@ -21,9 +24,6 @@ use crate::net::connection::{Connection, Token, broken};
 use crate::net::failure::{Refusal, Retry, is_refusal};
 use crate::net::keyspace::{self, PAGE_KEYS, Scan};
 use crate::report::warn;
-use crate::target::Target;
-use crate::target::marker::is_marker;
-use crate::target::route::Router;
 
 const POLL: Duration = Duration::from_millis(20);
 

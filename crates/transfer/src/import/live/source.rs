@@ -2,12 +2,12 @@
 
 use anyhow::{Result, bail, ensure};
 
+use crate::destination::Target;
 use crate::net::access::{Access, Address};
 use crate::net::connection::Connection;
 use crate::net::failure::{Fatal, is_refusal};
 use crate::net::keyspace::Deadlines;
 use crate::net::slots::Slots;
-use crate::target::Target;
 
 /// The error when a key may have gone from one stream to another, whose order is not known.
 pub(super) const SLOTS_MOVE: &str =

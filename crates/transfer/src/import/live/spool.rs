@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use crate::target::marker::unique_id;
+use crate::destination::marker::unique_id;
 
 const PREFIX: &str = "spool-";
 const SEGMENT_BYTES: u64 = 64 << 20;

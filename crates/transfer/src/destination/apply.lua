@@ -1,0 +1,50 @@
+-- Runs a batch if it is the next one of the importer that owns the shard, and records the position behind it.
+-- ARGV: owner, source, stream, sequence, position, db; then each command, after the number of its words.
+local marker, stream, sequence = KEYS[1], ARGV[3], tonumber(ARGV[4])
+local state = redis.call('HMGET', marker, 'owner', 'failure', 'sequence:' .. stream)
+if state[1] ~= ARGV[1] then
+  return redis.error_reply('IMPORTLOST another importer has taken over, or the key ' .. marker .. ' was removed')
+end
+if state[2] then
+  return redis.error_reply('IMPORTFAILED ' .. state[2])
+end
+local last = tonumber(state[3])
+if sequence <= last then
+  return 0
+end
+if sequence > last + 1 then
+  return redis.error_reply('IMPORTGAP an earlier batch has not run')
+end
+-- A full shard refuses the first write of a script, so this one comes before anything changes.
+redis.call('HSET', marker, 'owner', ARGV[1])
+local words, try, unpack, type = ARGV, redis.pcall, unpack, type
+local at, count, failure, db = 7, #words, nil, '0'
+while at <= count do
+  local stop = at + words[at]
+  local name = words[at + 1]
+  if name == 'SELECT' then
+    db = words[stop]
+  elseif name == 'SWAPDB' then
+    -- The marker must not travel with its database.
+    redis.call('SELECT', 0)
+    redis.call('DEL', marker)
+    redis.call('SELECT', db)
+  end
+  local reply = try(unpack(words, at + 1, stop))
+  if type(reply) == 'table' and reply.err then
+    failure = name .. ' ' .. string.gsub(string.sub(words[at + 2] or '', 1, 80), '[^ -~]', '?') .. ': ' .. reply.err
+    break
+  end
+  at = stop + 1
+end
+if db ~= '0' then
+  redis.call('SELECT', 0)
+end
+-- All fields are written, because the batch may have flushed the shard.
+redis.call('HSET', marker, 'owner', ARGV[1], 'source', ARGV[2],
+  'sequence:' .. stream, ARGV[4], 'position:' .. stream, ARGV[5], 'db:' .. stream, ARGV[6])
+if failure then
+  redis.call('HSET', marker, 'failure', failure)
+  return redis.error_reply('IMPORTFAILED ' .. failure)
+end
+return 1

@@ -1,0 +1,105 @@
+//! A thread that sends the requests of one stream to one shard, in their order.
+//!
+//! Contract: a request counts as done only when all its replies are good. After any error, all requests that are not done are sent again, on a
+//! new connection to the leader.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use anyhow::{Context, Result, bail};
+use parking_lot::{Condvar, Mutex};
+
+use super::Leader;
+use super::batch::Request;
+use crate::net::failure::{Fatal, Retry};
+
+/// Requests that are sent before the first is answered.
+const WINDOW: usize = 8;
+
+/// The requests of all lanes of a stream that are not done.
+#[derive(Default)]
+pub(super) struct Backlog {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    bytes: u64,
+    failure: Option<String>,
+}
+
+impl Backlog {
+    /// Waits until at most this number of bytes is left, or a lane has failed.
+    pub(super) fn wait(&self, most_bytes: u64) -> Result<()> {
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, |state| state.bytes > most_bytes && state.failure.is_none());
+        match &state.failure {
+            Some(failure) => bail!(Fatal(failure.clone())),
+            None => Ok(()),
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.state.lock());
+        self.changed.notify_all();
+    }
+}
+
+/// The thread ends when this is dropped.
+pub(super) struct Lane {
+    requests: Sender<Request>,
+    backlog: Arc<Backlog>,
+}
+
+impl Lane {
+    pub(super) fn start(leader: Leader, backlog: &Arc<Backlog>) -> Result<Lane> {
+        let (requests, receiver) = channel();
+        let shared = Arc::clone(backlog);
+        let work = move || {
+            if let Err(error) = deliver(leader, &receiver, &shared) {
+                shared.change(|state| state.failure = Some(format!("{error:#}")));
+            }
+        };
+        std::thread::Builder::new().name("lane".to_owned()).spawn(work).context("starting a thread")?;
+        Ok(Lane { requests, backlog: Arc::clone(backlog) })
+    }
+
+    /// Queues a request. The caller bounds the queue with [`Backlog::wait`], which also tells it when the lane has failed.
+    pub(super) fn send(&self, request: Request) {
+        self.backlog.state.lock().bytes += request.len();
+        _ = self.requests.send(request);
+    }
+}
+
+fn deliver(mut leader: Leader, requests: &Receiver<Request>, backlog: &Backlog) -> Result<()> {
+    let (mut window, mut sent, mut retry) = (VecDeque::new(), 0, Retry::default());
+    loop {
+        if window.is_empty() {
+            let Ok(request) = requests.recv() else { return Ok(()) };
+            window.push_back(request);
+        }
+        window.extend(requests.try_iter().take(WINDOW - window.len()));
+        let outcome = leader.attempt(|connection| {
+            let mut parts = window.range(sent..).flat_map(|request| &request.parts);
+            let written = parts.try_for_each(|part| part.pass(|piece| connection.send(piece)));
+            // A server that closes the connection may have said why.
+            let answered = (0..window[0].replies).try_for_each(|_| connection.acknowledgement());
+            answered
+                .and(written.context("sending"))
+                .with_context(|| format!("writing to {}", connection.address))
+        });
+        match outcome {
+            Ok(()) => {
+                let done = window.pop_front().map_or(0, |request| request.len());
+                (sent, retry) = (window.len(), Retry::default());
+                backlog.change(|state| state.bytes -= done);
+            }
+            Err(error) => {
+                sent = 0;
+                retry.after(error)?;
+            }
+        }
+    }
+}

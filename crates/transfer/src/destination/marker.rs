@@ -1,0 +1,194 @@
+//! The state of an import, in one hash in each shard.
+//!
+//! The marker names the source, the importer that owns the shard, and for each stream of the source the last batch and the position behind it.
+//! A script changes it together with the data. So a batch that is sent twice runs once, and a late batch of a killed importer does not run.
+//! The script uses keys of any slot of the shard, which a transaction cannot.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+
+use super::Target;
+use crate::net::failure::is_refusal;
+use crate::net::keyspace;
+use crate::report::{counted, warn};
+
+const PREFIX: &str = "kvorum-import:{";
+const CLAIM: &str = include_str!("claim.lua");
+const RELEASE: &str = "\
+local owner = redis.call('HGET', KEYS[1], 'owner')
+if owner and owner ~= ARGV[1] then return redis.error_reply('IMPORTLOST another importer has taken over') end
+return redis.call('DEL', KEYS[1])";
+/// Returns 1 when the shard keeps a key whose deadline has passed.
+const PROBE: &str = "redis.call('SET', KEYS[1], '', 'PXAT', 1) return redis.call('DEL', KEYS[1])";
+/// How long a setting of the cluster may take to reach a shard.
+const SETTING_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether a key is the marker of some import. Such a key is not data.
+pub(crate) fn is_marker(key: &[u8]) -> bool {
+    key.starts_with(PREFIX.as_bytes())
+}
+
+/// A text that no other importer has.
+pub(crate) fn unique_id() -> String {
+    format!("{:016x}{:016x}", RandomState::new().hash_one(0), RandomState::new().hash_one(1))
+}
+
+/// The treatment of keys that the target has already.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Existing {
+    Refuse,
+    Replace,
+    Flush,
+}
+
+/// A place in a stream of the source.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Place {
+    pub(crate) position: u64,
+    /// The database that the stream has selected there.
+    pub(crate) db: u32,
+}
+
+/// The state of the target before an import writes.
+pub(crate) struct Inspection {
+    target: Arc<Target>,
+    existing: Existing,
+    shards: Vec<Found>,
+}
+
+struct Found {
+    marker: String,
+    /// Empty without a marker, like `source` and `failure`.
+    owner: String,
+    source: String,
+    failure: String,
+    keys: u64,
+}
+
+impl Inspection {
+    pub(crate) fn of(target: &Arc<Target>, existing: Existing) -> Result<Inspection> {
+        let mut shards = Vec::new();
+        for (shard, mut leader) in target.leaders().into_iter().enumerate() {
+            // These tags reach every slot.
+            let mut names = (0..1 << 20).map(|tag| format!("{PREFIX}{tag}}}"));
+            let marker = names.find(|name| target.slots.shard_of(name.as_bytes()) == shard);
+            let marker = marker.context("a shard has no slot")?;
+            shards.push(leader.run(|connection| {
+                let fields = connection.ask(&["HMGET", &marker, "owner", "source", "failure"])?;
+                let [owner, source, failure] = [0, 1, 2].map(|index| fields.part(index).text());
+                let keys = keyspace::sizes(connection)?.values().sum();
+                Ok(Found { marker: marker.clone(), owner, source, failure, keys })
+            })?);
+        }
+        Ok(Inspection { target: Arc::clone(target), existing, shards })
+    }
+
+    /// The source of the import that this one would continue.
+    pub(crate) fn unfinished(&self) -> Option<&str> {
+        let sources = self.shards.iter().map(|found| found.source.as_str());
+        sources.filter(|_| self.existing != Existing::Flush).find(|source| !source.is_empty())
+    }
+
+    /// Makes sure that an import from this source overwrites nothing unasked.
+    pub(crate) fn admit(&self, source: &str) -> Result<()> {
+        const FLUSH: &str = "--flush deletes all keys of the target and begins again";
+        if self.existing == Existing::Flush {
+            return Ok(());
+        }
+        for found in self.shards.iter().filter(|found| !found.owner.is_empty()) {
+            if found.source != source {
+                bail!(
+                    "the target has an unfinished import from another source, or with another --spool ({}); {FLUSH}",
+                    found.source
+                );
+            }
+            if !found.failure.is_empty() {
+                bail!("the target has an import that cannot continue, because of {}; {FLUSH}", found.failure);
+            }
+        }
+        let keys: u64 =
+            self.shards.iter().filter(|found| found.owner.is_empty()).map(|found| found.keys).sum();
+        if keys > 0 && self.existing == Existing::Refuse {
+            let keys = counted(keys, "key");
+            bail!(
+                "the target has {keys}; --flush deletes all of them first, and --replace adds an RDB file to them"
+            );
+        }
+        Ok(())
+    }
+
+    /// Takes over all shards, for a source with this number of streams. This is the first write.
+    pub(crate) fn claim(self, source: &str, streams: usize) -> Result<Arc<Claim>> {
+        self.admit(source)?;
+        let (owner, streams) = (unique_id(), streams.to_string());
+        let flush = if self.existing == Existing::Flush { "flush" } else { "keep" };
+        let (mut markers, mut places) = (Vec::new(), Vec::new());
+        for (found, mut leader) in self.shards.into_iter().zip(self.target.leaders()) {
+            let command = ["EVAL", CLAIM, "1", &found.marker, &owner, source, &found.owner, &streams, flush];
+            let reply = leader.run(|connection| connection.ask(&command))?;
+            let of_shard = reply
+                .parts()
+                .map(|place| Ok(Place { position: place.part(0).number()?, db: place.part(1).number()? }));
+            places.push(of_shard.collect::<Result<_>>()?);
+            markers.push(found.marker);
+        }
+        Ok(Arc::new(Claim { target: self.target, owner, source: source.to_owned(), markers, places }))
+    }
+}
+
+/// The right to write to all shards, until another importer claims them.
+pub(crate) struct Claim {
+    pub(crate) target: Arc<Target>,
+    pub(super) owner: String,
+    pub(super) source: String,
+    pub(super) markers: Vec<String>,
+    /// For each shard and stream, the place up to which earlier importers have come.
+    pub(super) places: Vec<Vec<Place>>,
+}
+
+impl Claim {
+    /// Stops expiry and eviction, and waits until every shard has the setting. Returns false when the target refuses it.
+    pub(crate) fn enter_import_mode(&self) -> Result<bool> {
+        if let Err(error) = self.set_import_mode("yes") {
+            if !is_refusal(&error) {
+                return Err(error);
+            }
+            warn(format_args!(
+                "the target refuses import-mode ({error:#}), so a key may expire there before its new deadline arrives"
+            ));
+            return Ok(false);
+        }
+        let started = Instant::now();
+        for (marker, mut leader) in self.markers.iter().zip(self.target.leaders()) {
+            let probe = ["EVAL", PROBE, "1", &format!("{marker}:probe")];
+            while leader.run(|connection| connection.ask(&probe)?.number::<u64>())? == 0 {
+                if started.elapsed() > SETTING_TIMEOUT {
+                    bail!("import-mode has not reached every shard after {} s", SETTING_TIMEOUT.as_secs());
+                }
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        }
+        Ok(true)
+    }
+
+    /// Ends the import. The markers go last, so that an importer that is killed here can be started again.
+    pub(crate) fn release(&self, has_import_mode: bool) -> Result<()> {
+        if has_import_mode {
+            self.set_import_mode("no")?;
+        }
+        for (marker, mut leader) in self.markers.iter().zip(self.target.leaders()) {
+            leader.run(|connection| connection.ask(&["EVAL", RELEASE, "1", marker, &self.owner]))?;
+        }
+        Ok(())
+    }
+
+    fn set_import_mode(&self, value: &str) -> Result<()> {
+        self.target
+            .leader(0)
+            .run(|connection| connection.ask(&["CONFIG", "SET", "import-mode", value]))
+            .map(drop)
+    }
+}

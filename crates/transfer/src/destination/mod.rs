@@ -1,0 +1,144 @@
+//! The Kvorum cluster at the other end: its shards, their leaders, and the delivery of commands.
+//!
+//! A [`sink::Sink`] gathers the commands of one source into a [`batch`] for each shard, and a [`lane`] sends the batches to the shard's leader
+//! until they are acknowledged. The shard's [`marker`] makes sure that a batch runs once, however often it is sent.
+
+mod batch;
+mod lane;
+pub(crate) mod marker;
+pub(crate) mod route;
+pub(crate) mod sink;
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow};
+
+use crate::net::access::{Access, Address};
+use crate::net::connection::Connection;
+use crate::net::failure::{Refusal, Retry, is_transient, moved_to};
+use crate::net::slots::{self, Slots};
+
+/// Most addresses that are remembered for a shard.
+const MAX_NODES: usize = 32;
+
+pub(crate) struct Target {
+    access: Access,
+    pub(crate) slots: Slots,
+}
+
+impl Target {
+    /// Learns the shards from the first of these servers that answers.
+    pub(crate) fn discover(seeds: &[Address], access: Access) -> Result<Arc<Target>> {
+        let mut retry = Retry::default();
+        let mut slots = loop {
+            let mut connection = Err(anyhow!("no address is given"));
+            for seed in seeds {
+                connection = connection.or_else(|_| Connection::open(seed, &access));
+            }
+            // An election is worth waiting for; a wrong address or a missing --tls is not.
+            let connection = connection.and_then(|mut open| open.ask(&["PING"]).map(|_| open));
+            let read = match connection {
+                Err(error) if !error.is::<Refusal>() => return Err(error),
+                connection => connection.and_then(|mut connection| Slots::read(&mut connection)),
+            };
+            match read {
+                Ok(slots) => break slots,
+                Err(error) => retry.after(error)?,
+            }
+        };
+        if !slots.is_cluster {
+            // Each later client can then find the leader, also when the first one has died.
+            let mut leader = Leader { access: access.clone(), nodes: seeds.to_vec(), connection: None };
+            leader.run(|_| Ok(()))?;
+            slots.nodes = vec![leader.nodes];
+        }
+        Ok(Arc::new(Target { access, slots }))
+    }
+
+    /// The ids of the replicas that answer.
+    pub(crate) fn run_ids(&self) -> Vec<String> {
+        let id = |node| Connection::open(node, &self.access).ok()?.info("server", "run_id").ok()?;
+        self.slots.nodes.iter().flatten().filter_map(id).collect()
+    }
+
+    pub(crate) fn leader(&self, shard: usize) -> Leader {
+        Leader { access: self.access.clone(), nodes: self.slots.nodes[shard].clone(), connection: None }
+    }
+
+    pub(crate) fn leaders(&self) -> Vec<Leader> {
+        (0..self.slots.shards()).map(|shard| self.leader(shard)).collect()
+    }
+}
+
+/// A connection that follows the leadership of one shard.
+pub(crate) struct Leader {
+    access: Access,
+    /// The known replicas, in the order in which they are tried.
+    nodes: Vec<Address>,
+    connection: Option<Connection>,
+}
+
+impl Leader {
+    /// Runs `work` on the leader, again and again while it fails for a reason that passes.
+    pub(crate) fn run<T>(&mut self, mut work: impl FnMut(&mut Connection) -> Result<T>) -> Result<T> {
+        let mut retry = Retry::default();
+        loop {
+            match self.attempt(&mut work) {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => retry.after(error)?,
+            }
+        }
+    }
+
+    /// Runs `work` once. After an error, the next attempt has a new connection.
+    fn attempt<T>(&mut self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        let mut connection = self.connection.take().map_or_else(|| self.find(), Ok)?;
+        let outcome = work(&mut connection);
+        match &outcome {
+            Ok(_) => self.connection = Some(connection),
+            Err(error) => match moved_to(error) {
+                Some(address) => self.prefer(address),
+                None => self.nodes.rotate_left(1),
+            },
+        }
+        outcome
+    }
+
+    fn find(&mut self) -> Result<Connection> {
+        let mut failure = anyhow!("a shard has no leader");
+        for _ in 0..=self.nodes.len() {
+            match self.ask_first_node() {
+                Ok(Some(connection)) => return Ok(connection),
+                Ok(None) => {}
+                Err(error) if is_transient(&error) => {
+                    failure = error;
+                    self.nodes.rotate_left(1);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Err(failure).context("looking for a shard's leader")
+    }
+
+    /// Returns a connection if the first node leads. Otherwise the leader that it names becomes the first node.
+    fn ask_first_node(&mut self) -> Result<Option<Connection>> {
+        let mut connection = Connection::open(&self.nodes[0], &self.access)?;
+        let role = connection.ask(&["ROLE"])?;
+        if role.part(0).bytes() != b"master" {
+            let leader = slots::address(&role, 1, &connection.address).ok().filter(|leader| leader.port != 0);
+            self.prefer(leader.with_context(|| format!("{} knows no leader", connection.address))?);
+            return Ok(None);
+        }
+        for follower in role.part(2).parts() {
+            self.prefer(slots::address(&follower, 0, &connection.address)?);
+        }
+        self.prefer(connection.address.clone());
+        Ok(Some(connection))
+    }
+
+    fn prefer(&mut self, address: Address) {
+        self.nodes.retain(|known| *known != address);
+        self.nodes.insert(0, address);
+        self.nodes.truncate(MAX_NODES);
+    }
+}

@@ -1,0 +1,295 @@
+//! Decides which shards get a command of the source, and in which words.
+
+use std::collections::HashMap;
+
+use anyhow::Result;
+use redis_protocol::redis_keyslot;
+
+use super::Target;
+use crate::format::number;
+use crate::net::failure::is_refusal;
+use crate::net::slots::Slots;
+
+/// Most words of a command. Lua passes at most 8,000 values to a function.
+const MAX_WORDS: usize = 7_900;
+/// The databases of a target in standalone mode that does not tell.
+const USUAL_DATABASES: u32 = 16;
+
+type Words<'a> = Vec<&'a [u8]>;
+
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Route<'a> {
+    /// The command changes no data.
+    Nowhere,
+    /// FLUSHALL or FLUSHDB, for this database of every shard.
+    Flush(u32, &'a [u8]),
+    /// A change of the functions, for every shard, in a form that bears repetition.
+    Function(Words<'a>),
+    /// Commands, each with its shard.
+    Shards(Vec<(usize, Words<'a>)>),
+    /// The target cannot take it. The text names such commands in the plural.
+    Unsupported(String),
+}
+
+/// The places of a command's keys, as COMMAND gives them.
+#[derive(Clone, Copy, Debug)]
+struct KeyRange {
+    first: usize,
+    /// Counts from the end when it is negative.
+    last: isize,
+    step: usize,
+}
+
+/// The abilities of a target.
+pub(crate) struct Router {
+    slots: Slots,
+    databases: u32,
+    commands: HashMap<Vec<u8>, KeyRange>,
+}
+
+impl Router {
+    pub(crate) fn of(target: &Target) -> Result<Router> {
+        let (slots, mut leader) = (target.slots.clone(), target.leader(0));
+        let mut commands = HashMap::new();
+        for row in leader.run(|connection| connection.ask(&["COMMAND"]))?.parts() {
+            let (first, last, step) = (row.part(3).number()?, row.part(4).number()?, row.part(5).number()?);
+            commands.insert(row.part(0).bytes().to_ascii_uppercase(), KeyRange { first, last, step });
+        }
+        let databases = match leader.run(|connection| connection.ask(&["CONFIG", "GET", "databases"])) {
+            Err(error) if !is_refusal(&error) => return Err(error),
+            _ if slots.is_cluster => 1,
+            reply => reply.and_then(|reply| reply.part(1).number()).unwrap_or(USUAL_DATABASES),
+        };
+        Ok(Router { slots, databases, commands })
+    }
+
+    pub(crate) fn shards(&self) -> usize {
+        self.slots.shards()
+    }
+
+    /// The reason why the target cannot take keys of this database.
+    pub(crate) fn refuses_database(&self, db: u32) -> Option<String> {
+        (db >= self.databases).then(|| match self.slots.is_cluster {
+            true => format!("data in database {db}, which only a target in standalone mode has"),
+            false => format!("data in database {db}, which the target does not have"),
+        })
+    }
+
+    /// `words` begins with the name in capitals.
+    pub(crate) fn route<'a>(&self, db: u32, mut words: Words<'a>) -> Route<'a> {
+        let name = words[0];
+        let unsupported = |why: &str| Route::Unsupported(format!("{} {why}", shown(name)));
+        match name {
+            b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" => return Route::Nowhere,
+            b"FLUSHALL" => return Route::Flush(0, name),
+            b"FLUSHDB" if db < self.databases => return Route::Flush(db, name),
+            b"FLUSHDB" => return Route::Nowhere,
+            b"FUNCTION" if words.len() > 1 => return Route::Function(repeatable(words)),
+            b"RESTORE-ASKING" => words[0] = b"RESTORE",
+            _ => {}
+        }
+        let mut databases = [db].into_iter().chain(other_databases(&words));
+        if let Some(reason) = databases.find_map(|db| self.refuses_database(db)) {
+            return Route::Unsupported(reason);
+        }
+        let Some(range) = self.commands.get(words[0]) else {
+            return unsupported("commands, which the target does not know");
+        };
+        let keys = keys(&words, *range);
+        let shard = match keys[..] {
+            [] if name == b"SWAPDB" && !self.slots.is_cluster => 0,
+            [] => return unsupported("commands, which an import cannot repeat"),
+            [key, ref others @ ..] => {
+                let is_apart = |other: &&[u8]| redis_keyslot(other) != redis_keyslot(key);
+                if self.slots.is_cluster && others.iter().any(is_apart) {
+                    let Some(commands) = by_key(&words) else {
+                        return unsupported(
+                            "with keys of several slots, which only a target in standalone mode runs",
+                        );
+                    };
+                    let routed = commands.into_iter().map(|words| (self.slots.shard_of(words[1]), words));
+                    return Route::Shards(routed.collect());
+                }
+                self.slots.shard_of(key)
+            }
+        };
+        match shortened(words) {
+            Some(commands) => Route::Shards(commands.into_iter().map(|words| (shard, words)).collect()),
+            None => unsupported(&format!("with more than {MAX_WORDS} arguments")),
+        }
+    }
+}
+
+fn shown(name: &[u8]) -> String {
+    name[..name.len().min(40)].escape_ascii().to_string()
+}
+
+fn is_any(word: &[u8], options: &[&str]) -> bool {
+    options.iter().any(|option| word.eq_ignore_ascii_case(option.as_bytes()))
+}
+
+/// The words that follow one of these options, from an index on.
+fn values_of<'a>(words: &[&'a [u8]], from: usize, options: &[&str]) -> Words<'a> {
+    let pairs = words.get(from..).unwrap_or_default().windows(2);
+    pairs.filter(|pair| is_any(pair[0], options)).map(|pair| pair[1]).collect()
+}
+
+fn other_databases(words: &[&[u8]]) -> Vec<u32> {
+    let named = match words {
+        [b"SWAPDB", both @ ..] => both.to_vec(),
+        [b"MOVE", _, db] => vec![*db],
+        [b"COPY", ..] => values_of(words, 3, &["DB"]),
+        _ => Vec::new(),
+    };
+    named.into_iter().filter_map(number).collect()
+}
+
+fn keys<'a>(words: &[&'a [u8]], range: KeyRange) -> Words<'a> {
+    let counted = |at: usize, step: usize| {
+        let count = words.get(at).and_then(|word| number(word)).unwrap_or(0);
+        words.iter().copied().skip(at + 1).step_by(step).take(count).collect()
+    };
+    let more: Words<'a> = match words[0] {
+        b"ZUNIONSTORE" | b"ZINTERSTORE" | b"ZDIFFSTORE" => counted(2, 1),
+        b"LMPOP" | b"ZMPOP" => counted(1, 1),
+        b"MSETEX" => return counted(1, 2),
+        b"SORT" => values_of(words, 2, &["STORE"]),
+        b"GEORADIUS" | b"GEORADIUSBYMEMBER" => values_of(words, 5, &["STORE", "STOREDIST"]),
+        b"XGROUP" => words.get(2).copied().into_iter().collect(),
+        _ => Vec::new(),
+    };
+    let end = match range.last {
+        _ if range.first == 0 => 0,
+        last @ 0.. => last.unsigned_abs() + 1,
+        last => (words.len() + 1).saturating_sub(last.unsigned_abs()),
+    };
+    words.iter().copied().take(end).skip(range.first).step_by(range.step.max(1)).chain(more).collect()
+}
+
+/// One command for each key. The source passes a conditional command on only when its condition has held.
+fn by_key<'a>(words: &[&'a [u8]]) -> Option<Vec<Words<'a>>> {
+    let sets = |pairs: &[&'a [u8]], options: &[&'a [u8]]| {
+        let options = options.iter().copied().filter(|option| !is_any(option, &["NX", "XX"]));
+        let set =
+            |pair: &[&'a [u8]]| [&b"SET"[..]].iter().chain(pair).copied().chain(options.clone()).collect();
+        Some(pairs.chunks(2).map(set).collect())
+    };
+    match words {
+        [name @ (b"DEL" | b"UNLINK"), keys @ ..] => Some(keys.iter().map(|key| vec![*name, *key]).collect()),
+        [b"MSET" | b"MSETNX", pairs @ ..] => sets(pairs, &[]),
+        [b"MSETEX", count, rest @ ..] => {
+            let (pairs, options) = rest.split_at_checked(number::<usize>(count)?.checked_mul(2)?)?;
+            // A condition, and a deadline with its unit.
+            (options.len() <= 3).then(|| sets(pairs, options))?
+        }
+        _ => None,
+    }
+}
+
+/// Commands of at most [`MAX_WORDS`] with the same effect.
+fn shortened(words: Words<'_>) -> Option<Vec<Words<'_>>> {
+    if words.len() <= MAX_WORDS {
+        return Some(vec![words]);
+    }
+    let fixed = match words[0] {
+        b"MSETNX" | b"MSETEX" => return by_key(&words),
+        b"DEL" | b"UNLINK" | b"MSET" => 1,
+        b"SADD" | b"SREM" | b"RPUSH" | b"LPUSH" | b"RPUSHX" | b"LPUSHX" | b"HSET" | b"HMSET" | b"HDEL" => 2,
+        b"ZREM" | b"PFADD" | b"XDEL" => 2,
+        b"XACK" => 3,
+        b"ZADD" => {
+            2 + words[2..7].iter().take_while(|word| is_any(word, &["NX", "XX", "GT", "LT", "CH"])).count()
+        }
+        _ => return None,
+    };
+    let (head, elements) = words.split_at(fixed);
+    // An even number keeps pairs together.
+    Some(elements.chunks(MAX_WORDS - 8).map(|piece| [head, piece].concat()).collect())
+}
+
+fn repeatable(words: Words<'_>) -> Words<'_> {
+    match words[..] {
+        [name, load, source] if is_any(load, &["LOAD"]) => vec![name, load, b"REPLACE", source],
+        [name, restore, dump, ref policy @ ..]
+            if is_any(restore, &["RESTORE"]) && policy.iter().all(|policy| is_any(policy, &["APPEND"])) =>
+        {
+            vec![name, restore, dump, b"REPLACE"]
+        }
+        _ => words,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A target with two shards, or one in standalone mode. Of the keys here, only `b` is in the first shard.
+    fn router(is_cluster: bool) -> Router {
+        let node = |port| vec![format!("host:{port}").parse().unwrap()];
+        let second = if is_cluster { 2 } else { 1 };
+        let mut slots = Slots::of_ranges(vec![(0..=8191, node(1)), (8192..=16383, node(second))]).unwrap();
+        slots.is_cluster = is_cluster;
+        let rows = [
+            ("SET ZADD RPUSH MOVE SORT ZUNIONSTORE XADD", 1, 1, 1),
+            ("DEL", 1, -1, 1),
+            ("MSET", 1, -1, 2),
+            ("RENAME", 1, 2, 1),
+            ("XGROUP MSETEX SWAPDB EVAL", 0, 0, 0),
+        ];
+        let commands = rows.into_iter().flat_map(|(names, first, last, step)| {
+            names.split(' ').map(move |name| (name.into(), KeyRange { first, last, step }))
+        });
+        Router { slots, databases: if is_cluster { 1 } else { 16 }, commands: commands.collect() }
+    }
+
+    fn routed(is_cluster: bool, db: u32, command: &str) -> String {
+        let text = |words: Words<'_>| String::from_utf8(words.join(&b' ')).unwrap();
+        match router(is_cluster).route(db, command.split(' ').map(str::as_bytes).collect()) {
+            Route::Shards(commands) => {
+                let commands = commands.into_iter().map(|(shard, words)| format!("{shard}: {}", text(words)));
+                commands.collect::<Vec<_>>().join("; ")
+            }
+            Route::Function(words) => text(words),
+            other => format!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn commands_across_slots_are_split_or_refused() {
+        assert_eq!(routed(true, 0, "MSET a 1 b 2"), "1: SET a 1; 0: SET b 2");
+        assert_eq!(routed(true, 0, "DEL a b"), "1: DEL a; 0: DEL b");
+        assert_eq!(routed(true, 0, "MSETEX 2 a 1 b 2 nx PXAT 9"), "1: SET a 1 PXAT 9; 0: SET b 2 PXAT 9");
+        assert_eq!(routed(true, 0, "RENAME {a}1 {a}2"), "1: RENAME {a}1 {a}2");
+        assert_eq!(routed(true, 0, "XGROUP CREATE b a 0"), "0: XGROUP CREATE b a 0");
+        for command in ["RENAME a b", "SORT a store b", "ZUNIONSTORE a 2 a b"] {
+            assert!(routed(true, 0, command).contains("several slots"));
+            assert_eq!(routed(false, 0, command), format!("0: {command}"));
+        }
+    }
+
+    #[test]
+    fn databases_and_commands_that_the_target_lacks_are_named() {
+        for (db, command) in [(1, "SET a 1"), (0, "MOVE a 1"), (0, "SWAPDB 0 1")] {
+            assert!(routed(true, db, command).contains("database 1"));
+            assert_eq!(routed(false, db, command), format!("0: {command}"));
+        }
+        assert!(routed(false, 16, "SET a 1").contains("database 16"));
+        assert!(routed(false, 0, "JSON.SET a $ 1").contains("JSON.SET commands"));
+        assert!(routed(false, 0, "EVAL return 0").contains("cannot repeat"));
+        assert_eq!(routed(true, 5, "PING"), "Nowhere");
+    }
+
+    #[test]
+    fn long_commands_are_cut_between_their_elements() {
+        let pieces = routed(false, 0, &format!("ZADD a GT{}", " 1 m".repeat(10_000)));
+        assert_eq!((pieces.matches("ZADD a GT 1 m").count(), pieces.matches(" 1 m").count()), (3, 10_000));
+        assert!(routed(false, 0, &format!("XADD a 1-1{}", " f v".repeat(10_000))).contains("more than"));
+    }
+
+    #[test]
+    fn changes_of_functions_bear_repetition() {
+        assert_eq!(routed(true, 0, "FUNCTION load code"), "FUNCTION load REPLACE code");
+        assert_eq!(routed(true, 0, "FUNCTION RESTORE dump"), "FUNCTION RESTORE dump REPLACE");
+        assert_eq!(routed(true, 0, "FUNCTION RESTORE dump FLUSH"), "FUNCTION RESTORE dump FLUSH");
+    }
+}
