@@ -14,7 +14,7 @@ use kvorum_testkit::cluster::dev::{Playground, kvorum};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::{binary, ports::PortBlock};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::{Cluster, Shape, Value};
+use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 /// A hash tag in each of three shards.
 const TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
@@ -216,8 +216,11 @@ async fn a_restore_undoes_a_flushall_in_five_shards_in_one_and_in_a_playground()
     let (cluster, dir) = (Cluster::start(Shape::default()).await?, tempfile::tempdir()?);
     let (expected, place) = (fill(&cluster).await?, dir.path().join("backups"));
     assert!(succeed(&mut backup(&cluster, 2, &place))?.contains("keys: 400,"));
-    for tag in TAGS {
-        assert_eq!(cluster.client().call_on(tag, &["FLUSHALL"]).await.expect_ok(), Value::ok());
+    for shard in 0..3 {
+        assert_eq!(
+            Connection::open(&cluster.leader(shard).await?).await?.call(&["FLUSHALL"]).await?,
+            Value::ok()
+        );
     }
     succeed(&mut backup(&cluster, 1, &place))?;
     let listed = succeed(cluster.kvorum(&["restore", "--list", "--from"]).arg(&place))?;

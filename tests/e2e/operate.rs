@@ -171,6 +171,31 @@ async fn all_servers_restart_under_new_names() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_directory_beside_its_original_takes_nothing_over() -> Result<()> {
+    let mut cluster = Cluster::start(Shape { spares: 1, ..Shape::default() }).await?;
+    cluster.caught_up().await?;
+    // A copy from before the original's last start would be refused for its age.
+    cluster.freeze(3)?;
+    let config = cluster.server_dir(4).join("kvorum.toml");
+    let own = std::fs::read(&config)?;
+    succeed(Command::new("cp").arg("-rT").args([cluster.server_dir(3), cluster.server_dir(4)]))?;
+    std::fs::write(&config, own)?;
+    cluster.thaw(3)?;
+    cluster.caught_up().await?;
+    cluster.spawn(4)?;
+    let is_noticed = async |cluster: &mut Cluster| {
+        ensure!(
+            (1..=2).all(|number| cluster.log(number).contains("a second process claims to be this server")),
+            "not yet"
+        );
+        Ok(())
+    };
+    cluster.wait("the others have noticed the copy", is_noticed).await?;
+    assert_eq!(cluster.status_of(1)?["servers"][2]["peer"], cluster.peer_addr(3));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_base_port_serves_and_a_removed_server_is_told() -> Result<()> {
     let mut cluster = start_in("-----", 1).await?;
     for number in cluster.numbers() {

@@ -75,6 +75,7 @@ fn cargo_packages_the_program_and_its_libraries() -> Result<()> {
         "raft",
         "script",
         "tls",
+        "transfer",
     ];
     // Verifying would build the program once more.
     let mut command = cargo::command(&[

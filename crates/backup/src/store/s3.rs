@@ -4,7 +4,7 @@ use super::{Files, NewFile};
 use anyhow::{Context, Result, ensure};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ClientConfigKey, MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
 use std::ffi::OsString;
 use std::time::Duration;
 use tokio::runtime::Runtime;
@@ -53,7 +53,9 @@ impl Bucket {
         for (name, value) in variables.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()) {
             has_credentials |= CREDENTIALS.contains(&&*name);
             if name.starts_with("AWS_ENDPOINT") && value.starts_with("http://") {
-                builder = builder.with_allow_http(true);
+                // A machine without authorities can use such an endpoint, too.
+                let no_authorities = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
+                builder = builder.with_allow_http(true).with_config(no_authorities, "true");
             }
             if let Ok(key) = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>() {
                 builder = builder.with_config(key, value);

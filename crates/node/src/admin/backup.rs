@@ -8,14 +8,17 @@
 
 use super::CALL_TIMEOUT;
 use super::client::AdminClient;
-use crate::node::Node;
+use crate::local::LocalServer;
+use crate::local::shards::Shards;
+use crate::local::views::Views;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, StreamExt};
 use kvorum_cluster::{ServerId, Shard, ShardId, Topology, View};
 use kvorum_proto::admin as rpc;
 use serde::{Deserialize, Serialize};
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -50,6 +53,14 @@ pub struct ShardCut {
     pub keys: u64,
     /// How long its writes were held.
     pub held: Duration,
+}
+
+/// The parts of a server that a backup uses.
+#[derive(Clone)]
+pub(super) struct Here {
+    pub(super) local: Arc<LocalServer>,
+    pub(super) views: Arc<Views>,
+    pub(super) shards: Arc<Shards>,
 }
 
 /// A stream of parts, as gRPC carries it.
@@ -88,14 +99,16 @@ fn unavailable(why: impl ToString) -> Status {
 }
 
 /// Makes one attempt at a backup.
-pub(super) fn backup(node: Node) -> Parts {
+pub(super) fn backup(here: Here) -> Parts {
     parts_of(async move |parts| {
-        let view =
-            node.view().ok_or_else(|| Status::failed_precondition("this server belongs to no cluster"))?;
-        let opening = view.topology.shards.iter().map(|shard| Leader::open(&node, &view, shard));
+        let view = here
+            .views
+            .current()
+            .ok_or_else(|| Status::failed_precondition("this server belongs to no cluster"))?;
+        let opening = view.topology.shards.iter().map(|shard| Leader::open(&here, &view, shard));
         let mut leaders = try_join_all(opening).await?;
         try_join_all(leaders.iter_mut().map(Leader::step)).await?;
-        let at_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64);
+        let at_ms = here.local.wall_ms();
         let cuts = try_join_all(leaders.iter_mut().map(Leader::step)).await?;
         let shards = cuts.iter().map(|cut| serde_json::from_slice(cut)).collect::<Result<_, _>>();
         let shards = shards.map_err(|error| Status::internal(error.to_string()))?;
@@ -125,7 +138,7 @@ struct Leader {
 
 impl Leader {
     /// Takes the first step, so that no connection has to be made while shards are held.
-    async fn open(node: &Node, view: &View, shard: &Shard) -> Result<Leader, Status> {
+    async fn open(here: &Here, view: &View, shard: &Shard) -> Result<Leader, Status> {
         let server = view.leader(shard).and_then(|leader| view.topology.server(leader.server));
         let server = server.ok_or_else(|| unavailable(format!("shard {} has no leader", shard.id)))?;
         let (steps, requests) = mpsc::channel(1);
@@ -133,10 +146,10 @@ impl Leader {
             rpc::CopyRequest { cluster_id: view.topology.cluster_id.clone(), shard: shard.id.0.into() };
         let _ = steps.send(first).await;
         let requests = ReceiverStream::new(requests);
-        let parts = if node.server().server_id == Some(server.id) {
-            copy(node.clone(), requests.boxed())
+        let parts = if here.local.identity().server_id == Some(server.id) {
+            copy(here.clone(), requests.boxed())
         } else {
-            let config = node.config();
+            let config = here.local.config();
             let opening = async {
                 let client =
                     AdminClient::connect_by(&config.connector(CALL_TIMEOUT), &config.address_of(server))
@@ -183,12 +196,13 @@ fn failure(shard: ShardId, server: ServerId, status: &Status) -> Status {
 }
 
 /// Takes the steps of a leader, one for each request.
-pub(super) fn copy(node: Node, mut requests: BoxStream<'static, rpc::CopyRequest>) -> Parts {
+pub(super) fn copy(here: Here, mut requests: BoxStream<'static, rpc::CopyRequest>) -> Parts {
     parts_of(async move |parts| {
         let given_up = || unavailable("the backup was given up");
         let first = requests.next().await.ok_or_else(given_up)?;
-        let is_own = node.server().cluster_id.as_deref() == Some(&*first.cluster_id);
-        let shard = u16::try_from(first.shard).ok().filter(|_| is_own).and_then(|id| node.shard(ShardId(id)));
+        let is_own = here.local.cluster_id().as_deref() == Some(&*first.cluster_id);
+        let shard =
+            u16::try_from(first.shard).ok().filter(|_| is_own).and_then(|id| here.shards.get(ShardId(id)));
         let shard =
             shard.filter(|shard| shard.serves()).ok_or_else(|| unavailable("the server does not lead it"))?;
         send(&parts, Bytes::new()).await?;

@@ -1,7 +1,7 @@
 //! The admin service: answers the requests of operators and of other servers, creates a cluster, and takes new servers in.
 
 use super::CALL_TIMEOUT;
-use super::backup::{self, Parts};
+use super::backup::{self, Here, Parts};
 use crate::admin::client::AdminClient;
 use crate::admin::status::{ClusterStatus, cluster_status};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
@@ -36,6 +36,11 @@ impl AdminService {
     pub(crate) fn into_server(self) -> AdminServer<AdminService> {
         // Messages of publishers can be as large as values.
         AdminServer::new(self).max_decoding_message_size(kvorum_cluster::CHUNKED_BYTES_MAX as usize)
+    }
+
+    fn here(&self) -> Here {
+        let parts = &self.node.0;
+        Here { local: parts.local.clone(), views: parts.views.clone(), shards: parts.shards.clone() }
     }
 
     /// Opens connections to other servers.
@@ -192,12 +197,12 @@ impl Admin for AdminService {
 
     async fn backup(&self, request: Request<rpc::BackupRequest>) -> Result<Response<Parts>, Status> {
         log_act(&request);
-        Ok(Response::new(backup::backup(self.node.clone())))
+        Ok(Response::new(backup::backup(self.here())))
     }
 
     async fn copy(&self, requests: Request<Streaming<rpc::CopyRequest>>) -> Result<Response<Parts>, Status> {
         let requests = tokio_stream::StreamExt::map_while(requests.into_inner(), Result::ok);
-        Ok(Response::new(backup::copy(self.node.clone(), Box::pin(requests))))
+        Ok(Response::new(backup::copy(self.here(), Box::pin(requests))))
     }
 
     async fn describe(

@@ -17,7 +17,7 @@ pub(super) static COMMANDS: &[Command] = &[
     ),
     serve("replconf", -1, &at_once(replconf))
         .flags("admin noscript loading stale allow_busy")
-        .usage("[option value [option value ...]]")
+        .internal()
         .about("server", "3.0.0", "Sets options of SYNC"),
 ];
 

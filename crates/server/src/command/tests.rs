@@ -38,8 +38,9 @@ const NEWER: [&str; 24] = [
     "xackdel",
 ];
 
-/// Rows whose arguments differ on purpose: SET has options of Redis 8.4; some of Redis's rows describe a syntax that it does not have.
-const OTHER_ARGUMENTS: [&str; 4] = ["set", "config|get", "client|kill", "hscan"];
+/// Rows whose arguments differ on purpose: SET has options of Redis 8.4; some of Redis's rows describe a syntax that it does not have; that of
+/// MIGRATE has an empty token.
+const OTHER_ARGUMENTS: [&str; 5] = ["set", "config|get", "client|kill", "hscan", "migrate"];
 
 fn rows() -> impl Iterator<Item = &'static Command> {
     let all = table().commands().iter();

@@ -456,5 +456,7 @@ fn the_data_of_a_redis_are_not_left_out_silently() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("dump.rdb"), "").unwrap();
     let config = Config::load(None, &no_env, Source::default().with("dir", dir.path().to_str())).unwrap();
-    assert!(config.warnings[0].ends_with("has data of a Redis, which are not loaded"));
+    assert!(
+        config.warnings[0].ends_with("has data of a Redis, which are not loaded; `kvorum import` takes them")
+    );
 }
