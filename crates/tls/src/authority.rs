@@ -2,7 +2,10 @@
 
 use crate::files::TlsError;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256,
+};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A certificate is valid from this long before it was made, because clocks differ.
@@ -29,7 +32,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().map_err(TlsError::of)?;
+        let key = new_key()?;
         CertifiedIssuer::self_signed(params, key).map(Authority).map_err(TlsError::of)
     }
 
@@ -52,8 +55,24 @@ impl Authority {
         (params.not_before, params.not_after) = (date(SystemTime::now() - BACKDATED), date(expires));
         params.extended_key_usages = vec![ServerAuth, ClientAuth];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(TlsError::of)?;
+        let key = new_key()?;
         let certificate = params.signed_by(&key, &*self.0).map_err(TlsError::of)?.pem();
         Ok(Issued { certificate, key: key.serialize_pem() })
+    }
+}
+
+/// A key of P-256. With P-384, rcgen's default, each handshake takes milliseconds on both sides.
+fn new_key() -> Result<KeyPair, TlsError> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(TlsError::of)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_have_keys_for_fast_handshakes() {
+        let issued = Authority::new("test").unwrap().issue(&["localhost"], SystemTime::now()).unwrap();
+        assert_eq!(KeyPair::from_pem(&issued.key).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
     }
 }
