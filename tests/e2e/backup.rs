@@ -417,6 +417,28 @@ async fn a_backup_works_before_an_upgrade_is_finished() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_cluster_has_the_password_of_its_configuration_and_no_import() -> Result<()> {
+    let (old, place) = (Cluster::start(Shape::standalone(1, "none")).await?, tempfile::tempdir()?);
+    let writes = ["CONFIG SET import-mode yes", "SET expired v PXAT 1000", "CONFIG SET requirepass old"];
+    old.connect(1, 0).await?.pipeline(&writes.map(words)).await?;
+    assert!(succeed(&mut backup(&old, 1, place.path()))?.contains("An import was under way"));
+    for (line, valid, invalid) in [("", "old", "new"), ("requirepass = \"new\"", "new", "old")] {
+        let mut new = prepare(Shape::standalone(1, "none"))?;
+        succeed(&mut restore(place.path(), &new, &[1], ""))?;
+        new.configure(1, &[line])?;
+        new.spawn_founders().await?;
+        let admits = async |new: &mut Cluster| {
+            let requests = [format!("AUTH {invalid}"), format!("AUTH {valid}"), "EXISTS expired".to_owned()];
+            let replies = new.connect(1, 0).await?.pipeline(&requests.map(|request| words(&request))).await?;
+            ensure!(replies[0].error().is_some() && replies[2].integer() == Some(0), "{replies:?}");
+            Ok(())
+        };
+        new.wait("the password counts", admits).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_1_is_restored() -> Result<()> {
     let written_now = fill(&Cluster::start(Shape::standalone(1, "none")).await?).await?;
     let mut restored = prepare(Shape::default())?;

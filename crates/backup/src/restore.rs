@@ -9,8 +9,8 @@
 use crate::read::{Backup, Survey};
 use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_cluster::{
-    Configure, Create, Durability, FEATURE_LEVEL, Layout, Location, MAX_MEMORY, MetaCommand, MetaMachine,
-    Mode, NewServer, ServerId, Shard, ShardMachine, SlotSet, SplitMix64, Topology,
+    Configure, Create, Durability, FEATURE_LEVEL, IMPORT_MODE, Layout, Location, MAX_MEMORY, MetaCommand,
+    MetaMachine, Mode, NewServer, ServerId, Shard, ShardMachine, SlotSet, SplitMix64, Topology,
 };
 use kvorum_node::{CreateCluster, NewDirectory, NodeConfig};
 use kvorum_raft::Environment;
@@ -205,8 +205,14 @@ fn topology(backup: &Backup<'_>, survey: &Survey, shape: &Shape, seed: u64) -> R
     let peers = shape.servers.iter().map(|server| server.peer.to_string()).collect();
     let usual = CreateCluster::new(peers, mode, durability, shape.shards.or(old_shards), None);
     let replicas = shape.replicas.unwrap_or(old.replicas.max(usual.replicas));
-    let settings: BTreeMap<String, i64> =
-        old.settings.clone().into_iter().chain(shape.settings.clone()).collect();
+    // No import goes on in the new cluster.
+    let settings: BTreeMap<String, i64> = old
+        .settings
+        .clone()
+        .into_iter()
+        .filter(|(name, _)| name != IMPORT_MODE)
+        .chain(shape.settings.clone())
+        .collect();
     let all =
         serde_json::to_vec(&(old, &shape.servers, usual.shards, replicas, mode, durability, &settings))?;
     let mut random = SplitMix64::new(seed ^ u64::from(crc32c::crc32c(&all)));

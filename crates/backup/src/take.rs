@@ -20,7 +20,10 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 /// Time-out of each part. The server gives up a silent leader earlier, and names it.
 const PART_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Who makes a backup. Retention counts each kind by itself.
+/// An unfinished backup counts as abandoned when its cut is a day old.
+const ABANDONED_MS: u64 = 86_400_000;
+
+/// The maker of a backup. Retention counts each kind by itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Origin {
     /// `kvorum backup`.
@@ -164,8 +167,8 @@ fn suffix(cluster_id: &str, origin: Origin) -> String {
     format!("-{cluster}{}", if origin == Origin::Schedule { "-scheduled" } else { "" })
 }
 
-/// Keeps the `keep` newest whole backups of the cluster and origin of `taken`, which always stays. Removes all older folders of these two, and
-/// returns their number.
+/// Keeps the `keep` newest whole backups of the cluster and origin of `taken`, which always stays. Removes the older ones, and returns their
+/// number. Also removes unfinished ones that nobody can be writing any more.
 ///
 /// # Errors
 /// Those of the store.
@@ -173,13 +176,15 @@ pub fn remove_old(store: &Store, taken: &Taken, keep: u64) -> Result<usize> {
     let time_len = formatted(0, TIME).len();
     let is_older =
         |folder: &String| *folder < taken.folder && folder.get(time_len..) == taken.folder.get(time_len..);
+    let abandoned = formatted(taken.manifest.at_ms.saturating_sub(ABANDONED_MS), TIME);
     let (mut kept, mut removed) = (1, 0);
     for folder in store.folders()?.into_iter().rev().filter(is_older) {
-        if kept < keep {
-            kept += u64::from(store.len(&format!("{folder}/{MANIFEST}"))?.is_some());
-        } else {
+        let is_whole = store.len(&format!("{folder}/{MANIFEST}"))?.is_some();
+        if is_whole && kept < keep {
+            kept += 1;
+        } else if is_whole || folder < abandoned {
             store.remove(&folder)?;
-            removed += 1;
+            removed += usize::from(is_whole);
         }
     }
     Ok(removed)
@@ -193,9 +198,11 @@ mod tests {
 
     #[test]
     fn retention_counts_whole_backups_of_one_cluster_and_origin() {
-        let name =
-            |second: u64, cluster: &str, origin| formatted(1000 * second, TIME) + &suffix(cluster, origin);
-        let own = |second| name(second, "own", Origin::Schedule);
+        let name = |half_day: u64, cluster: &str, origin| {
+            formatted(manifest(b"").at_ms + half_day * ABANDONED_MS / 2 - 5 * ABANDONED_MS / 2, TIME)
+                + &suffix(cluster, origin)
+        };
+        let own = |half_day| name(half_day, "own", Origin::Schedule);
         let others =
             [name(0, "other", Origin::Schedule), name(0, "own", Origin::Command), "notes".to_owned()];
         for store in stores(&tempfile::tempdir().unwrap()) {
@@ -208,10 +215,12 @@ mod tests {
                 .for_each(|folder| put(&store, &format!("{folder}/shard-0.snapshot"), b"half"));
             let taken =
                 Taken { folder: own(5), manifest: manifest(b""), held: Duration::ZERO, unrecorded: None };
-            assert_eq!(remove_old(&store, &taken, 2).unwrap(), 2);
+            assert_eq!(remove_old(&store, &taken, 2).unwrap(), 1);
             let mut left = [&others[..], &[own(3), own(4), own(5), own(6)]].concat();
             left.sort();
             assert_eq!(store.folders().unwrap(), left);
+            assert_eq!(remove_old(&store, &taken, 1).unwrap(), 1);
+            assert!(store.folders().unwrap().contains(&own(4)), "it may still be written");
         }
     }
 }

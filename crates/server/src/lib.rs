@@ -21,6 +21,7 @@ mod stats;
 #[cfg(any(test, feature = "fuzzing", feature = "simulation"))]
 mod testing;
 
+pub use acl::offer_password_in;
 pub use client::leak::{Activity, Suspect};
 pub use port::shutdown::Control;
 pub use serve::{ServeError, serve};

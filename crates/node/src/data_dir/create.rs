@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Content of `identity.json` until a new directory is complete. No server starts with it.
-const UNFINISHED: &[u8] =
+pub(super) const UNFINISHED: &[u8] =
     b"{\"unfinished\": \"The command that wrote this directory did not end. Remove the directory and run it again.\"}\n";
 
 /// Why a new data directory cannot be written.

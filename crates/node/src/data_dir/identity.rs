@@ -203,6 +203,12 @@ impl Identity {
             Err(source) => return Err(old().unwrap_or(IdentityError::Io { path: path.to_owned(), source })),
         };
         let damaged = |reason: String| IdentityError::Damaged { path: path.to_owned(), reason };
+        if bytes == super::create::UNFINISHED {
+            return Err(damaged(
+                "the restore or recovery that wrote this directory did not end; empty it, and run that again"
+                    .to_owned(),
+            ));
+        }
         // A later format may change every field but this one.
         if let Ok(OfAnyFormat { level }) = serde_json::from_slice(&bytes) {
             NewerLevel::check(level)

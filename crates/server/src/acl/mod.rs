@@ -18,6 +18,7 @@ mod user;
 
 pub(crate) use catalog::named;
 pub(crate) use denial::{Context, Denied, Reason};
+pub use offer::offer_password_in;
 pub(crate) use selector::Denial;
 pub(crate) use user::{DEFAULT, Hash, User, to_text};
 

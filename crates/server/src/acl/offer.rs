@@ -11,6 +11,8 @@ use crate::settings::{Settings, replace_file};
 use kvorum_cluster::USERS_LEVEL;
 use kvorum_node::Node;
 use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
@@ -35,10 +37,21 @@ fn read(settings: &Settings) -> Option<Record> {
 }
 
 fn write(settings: &Settings, record: Record) {
-    let text = serde_json::to_vec(&Record { format: 1, ..record }).expect("texts have a JSON form");
-    if let Err(error) = replace_file(&settings.start.dir.join(RECORD), &text) {
+    if let Err(error) = write_in(&settings.start.dir, record) {
         warn!(%error, "{RECORD} cannot be written, so this server's password and users may count again at its next start");
     }
+}
+
+fn write_in(dir: &Path, record: Record) -> io::Result<()> {
+    replace_file(&dir.join(RECORD), &serde_json::to_vec(&Record { format: 1, ..record })?)
+}
+
+/// Lets the password of a server count at its first start in a directory that gets the users of another cluster.
+///
+/// # Errors
+/// Those of the disk.
+pub fn offer_password_in(dir: &Path) -> io::Result<()> {
+    write_in(dir, Record::default())
 }
 
 /// Records that the cluster has the users of the file, after ACL LOAD or SAVE. Waits for the disk.

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use kvorum::{Config, PEER_PORT_OFFSET, Source};
 use kvorum_backup::{Backup, Manifest, Origin, Restoration, Shape, Store, utc};
-use kvorum_cluster::{Address, Durability, Location, Mode};
+use kvorum_cluster::{Address, Durability, IMPORT_MODE, Location, Mode};
 use kvorum_node::NodeConfig;
 
 use super::access::AdminArgs;
 use super::cluster::columns;
 use super::dev::quoted;
 use super::say;
-use super::server::lock::{self, DirLock};
+use super::server::lock;
 
 /// Arguments of `kvorum backup`.
 #[derive(Debug, clap::Args)]
@@ -112,7 +112,7 @@ fn check_vacant(servers: &[NodeConfig]) -> Result<()> {
     for (n, NodeConfig { dir, .. }) in servers.iter().enumerate() {
         ensure!(
             lock::is_vacant(dir),
-            "{} has data of a server, and a restore overwrites nothing: name a new directory as `dir`, or stop the server and move its files away",
+            "{} has data of a server, and a restore overwrites nothing: name a new directory as `dir`, or stop the server and move its files away. (What an interrupted restore left can be removed.)",
             dir.display()
         );
         ensure!(
@@ -126,17 +126,21 @@ fn check_vacant(servers: &[NodeConfig]) -> Result<()> {
 
 /// Writes the directories of these servers, which no other process can use meanwhile.
 pub(super) fn write(restoration: &Restoration<'_>, servers: &[NodeConfig]) -> Result<()> {
-    let _locks =
-        servers.iter().map(|server| DirLock::take(&server.dir, "server")).collect::<Result<Vec<_>, _>>()?;
-    check_vacant(servers)?;
+    let _locks = servers.iter().map(|server| lock::take_new(&server.dir)).collect::<Result<Vec<_>, _>>()?;
     restoration
         .write()
         .context("the restore is not finished; empty the new data directories before the next one")
 }
 
 pub(super) fn describe(location: &str, manifest: &Manifest) -> String {
+    let is_importing = manifest.settings.get(IMPORT_MODE) == Some(&1);
+    let import = if is_importing {
+        "An import was under way. The backup has its keys kvorum-import:{…}, and may lack others.\n"
+    } else {
+        ""
+    };
     format!(
-        "Backup {location}\nCluster {} at {}: {} mode, shards: {}, keys: {}, bytes: {}.\n",
+        "Backup {location}\nCluster {} at {}: {} mode, shards: {}, keys: {}, bytes: {}.\n{import}",
         manifest.cluster_id,
         utc(manifest.at_ms),
         manifest.mode,
@@ -148,7 +152,9 @@ pub(super) fn describe(location: &str, manifest: &Manifest) -> String {
 
 fn list(store: &Store) -> Result<()> {
     let (mut text, mut rows) = (String::new(), Vec::new());
-    for backup in Backup::all(store)? {
+    let all = Backup::all(store)?;
+    ensure!(!all.is_empty(), "{store} has no whole backup");
+    for backup in all {
         match backup {
             Ok(backup) => {
                 let manifest = &backup.manifest;

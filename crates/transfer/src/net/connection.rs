@@ -92,7 +92,13 @@ impl Connection {
     /// Sends a command and returns its reply. An error reply is a [`Refusal`].
     pub(crate) fn ask(&mut self, command: &[impl AsRef<[u8]>]) -> Result<Reply> {
         let reply = self.queue(command).and_then(|()| self.reply());
-        reply.with_context(|| format!("{} at {}", command[0].as_ref().escape_ascii(), self.address))
+        let lacks_password = reply.as_ref().is_err_and(|error| error.to_string().starts_with("NOAUTH"));
+        let hint = if lacks_password {
+            " (a source's password is KVORUM_SOURCE_PASSWORD, and Kvorum's KVORUM_REQUIREPASS)"
+        } else {
+            ""
+        };
+        reply.with_context(|| format!("{} at {}{hint}", command[0].as_ref().escape_ascii(), self.address))
     }
 
     pub(crate) fn select(&mut self, db: u32) -> Result<()> {

@@ -14,7 +14,7 @@ use kvorum_node::{Cut, Interrupted, RecoveredShard, Recovery};
 
 use super::columns;
 use super::events::utc;
-use crate::cli::server::lock::{self, DirLock};
+use crate::cli::server::lock;
 
 /// Arguments of `kvorum cluster recover`.
 #[derive(Debug, clap::Args)]
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
         "{dir} has data of a server already. The new cluster needs a new data directory: name one as `dir` in the \
          configuration. (What an interrupted `recover` left can be removed.)"
     );
-    let _lock = DirLock::take(&config.dir, "server")?;
+    let _lock = lock::take_new(&config.dir)?;
     let made = kvorum_node::recover(&args.data, &cuts, Some(&config.node())).await?;
     let peer = Address::new(config.peer_host(), config.peer_port());
     Ok(report(&made, now_ms()) + &what_now(&made, &config.dir, &peer))

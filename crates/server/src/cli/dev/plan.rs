@@ -75,7 +75,7 @@ impl Plan {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 ensure!(
                     is_vacant(dir).with_context(|| format!("{}", dir.display()))?,
-                    "{} is not empty and was not made by `kvorum dev`; name another directory with --data",
+                    "{} is not empty and was not made by `kvorum dev`; name another directory with --data. (What an interrupted --restore left can be removed.)",
                     dir.display()
                 );
                 Plan::new(wishes)?.checked()

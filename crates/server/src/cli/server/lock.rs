@@ -90,6 +90,14 @@ pub(crate) fn is_vacant(dir: &Path) -> bool {
         .any(|name| dir.join(name).exists())
 }
 
+/// Locks the directory of a server that begins with the data and users of another cluster.
+pub(crate) fn take_new(dir: &Path) -> anyhow::Result<DirLock> {
+    let lock = DirLock::take(dir, "server")?;
+    anyhow::ensure!(is_vacant(dir), "a server has started in {} meanwhile", dir.display());
+    anyhow::Context::with_context(kvorum::offer_password_in(dir), || dir.display().to_string())?;
+    Ok(lock)
+}
+
 impl LockError {
     fn held(dir: &Path, what: &'static str) -> LockError {
         let pid = std::fs::read_to_string(dir.join("pid")).ok().and_then(|pid| pid.trim().parse().ok());
