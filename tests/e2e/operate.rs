@@ -183,14 +183,21 @@ async fn a_copy_of_a_directory_beside_its_original_takes_nothing_over() -> Resul
     cluster.thaw(3)?;
     cluster.caught_up().await?;
     cluster.spawn(4)?;
+    cluster.listens(4).await?;
+    // This names the copy's address to server 1. Otherwise the original's announcements may hide those of the copy.
+    succeed(&mut cluster.kvorum(&[
+        "cluster",
+        "join",
+        "--server",
+        &cluster.peer_addr(1),
+        "--new",
+        &cluster.peer_addr(4),
+    ]))?;
     let is_noticed = async |cluster: &mut Cluster| {
-        ensure!(
-            (1..=2).all(|number| cluster.log(number).contains("a second process claims to be this server")),
-            "not yet"
-        );
+        ensure!(cluster.log(1).contains("a second process claims to be this server"), "not yet");
         Ok(())
     };
-    cluster.wait("the others have noticed the copy", is_noticed).await?;
+    cluster.wait("server 1 has noticed the copy", is_noticed).await?;
     assert_eq!(cluster.status_of(1)?["servers"][2]["peer"], cluster.peer_addr(3));
     Ok(())
 }
