@@ -33,5 +33,16 @@ pub fn install_provider() {
     reason = "ring has no post-quantum key exchange; the provider that has one is a much larger C library"
 )]
 fn provider() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    use rustls::crypto::ring::{default_provider, kx_group};
+    // The default prefers P-384, which costs each side milliseconds, and most clients another round trip.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    rustls::crypto::CryptoProvider { kx_groups, ..default_provider() }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_fastest_key_exchange_is_preferred() {
+        assert_eq!(super::provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    }
 }
