@@ -7,6 +7,9 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+/// A file is synced in steps of this size, because the syncs of a log on the same disk would wait behind a large one.
+const SYNC_BYTES: usize = 2 << 20;
+
 pub(super) struct Directory(pub(super) PathBuf);
 
 /// A file under its temporary name.
@@ -14,6 +17,7 @@ struct Draft {
     file: File,
     draft: PathBuf,
     path: PathBuf,
+    unsynced_bytes: usize,
 }
 
 /// `None` for a file that does not exist.
@@ -28,7 +32,7 @@ impl Files for Directory {
     fn create(&self, name: &str) -> Result<Box<dyn NewFile + '_>> {
         let (path, draft) = (std::path::absolute(self.0.join(name))?, self.0.join(format!("{name}.part")));
         path.parent().map(fs::create_dir_all).transpose()?;
-        Ok(Box::new(Draft { file: File::create_new(&draft)?, draft, path }))
+        Ok(Box::new(Draft { file: File::create_new(&draft)?, draft, path, unsynced_bytes: 0 }))
     }
 
     fn len(&self, name: &str) -> Result<Option<u64>> {
@@ -58,7 +62,13 @@ impl Files for Directory {
 
 impl NewFile for Draft {
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        Ok(self.file.write_all(bytes)?)
+        self.file.write_all(bytes)?;
+        self.unsynced_bytes += bytes.len();
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.unsynced_bytes = 0;
+            self.file.sync_data()?;
+        }
+        Ok(())
     }
 
     fn finish(&mut self) -> Result<()> {
