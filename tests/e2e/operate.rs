@@ -174,17 +174,18 @@ async fn all_servers_restart_under_new_names() -> Result<()> {
 async fn a_copy_of_a_directory_beside_its_original_takes_nothing_over() -> Result<()> {
     let mut cluster = Cluster::start(Shape { spares: 1, ..Shape::default() }).await?;
     cluster.caught_up().await?;
-    // A copy from before the original's last start would be refused for its age.
     cluster.freeze(3)?;
     let config = cluster.server_dir(4).join("kvorum.toml");
     let own = std::fs::read(&config)?;
     succeed(Command::new("cp").arg("-rT").args([cluster.server_dir(3), cluster.server_dir(4)]))?;
     std::fs::write(&config, own)?;
+    // The copy reaches no other server, because they would refuse it for its age.
+    let nowhere = (1..=3).map(|number| format!("{}={}", cluster.peer_addr(number), cluster.addr(4, 50)));
+    cluster.configure(4, &[&format!("peer-addresses = {:?}", nowhere.collect::<Vec<_>>().join(","))])?;
     cluster.thaw(3)?;
     cluster.caught_up().await?;
     cluster.spawn(4)?;
     cluster.listens(4).await?;
-    // This names the copy's address to server 1. Otherwise the original's announcements may hide those of the copy.
     succeed(&mut cluster.kvorum(&[
         "cluster",
         "join",
