@@ -24,25 +24,33 @@ pub use stream::{Parked, ReadHalf, Stream, WriteHalf};
 /// Lets libraries that make their own connections use the same cryptography.
 pub fn install_provider() {
     // It fails when the process has a provider already.
-    let _ = provider().install_default();
+    let _ = full_provider().install_default();
 }
 
-/// The cryptography of all connections.
+/// The cryptography of connections to other programs.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange; the provider that has one is a much larger C library"
 )]
+fn full_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+/// The cryptography of a server's ports. It has no key exchange by P-384, which rustls would choose for nearly every client, and which costs
+/// each side milliseconds.
 fn provider() -> rustls::crypto::CryptoProvider {
-    use rustls::crypto::ring::{default_provider, kx_group};
-    // The default prefers P-384, which costs each side milliseconds, and most clients another round trip.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
-    rustls::crypto::CryptoProvider { kx_groups, ..default_provider() }
+    let mut provider = full_provider();
+    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+    provider
 }
 
 #[cfg(test)]
 mod tests {
+    use rustls::NamedGroup;
+
     #[test]
-    fn the_fastest_key_exchange_is_preferred() {
-        assert_eq!(super::provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    fn ports_have_only_fast_key_exchanges() {
+        let groups: Vec<_> = super::provider().kx_groups.iter().map(|group| group.name()).collect();
+        assert_eq!(groups, [NamedGroup::X25519, NamedGroup::secp256r1]);
     }
 }
