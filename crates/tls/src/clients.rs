@@ -146,7 +146,7 @@ impl Dialer {
             Some(file) => roots = files::authorities([file])?,
             None => _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
         }
-        let builder = ClientConfig::builder_with_provider(crate::full_provider().into())
+        let builder = ClientConfig::builder_with_provider(crate::provider().into())
             .with_safe_default_protocol_versions();
         let builder = builder.map_err(TlsError::of)?.with_root_certificates(roots);
         let client = match identity.map(|(certificate, key)| files::identity(certificate, key)).transpose()? {
