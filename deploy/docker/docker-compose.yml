@@ -71,7 +71,7 @@ services:
       KVORUM_BASE_PORT: "7100"
       KVORUM_SENTINEL_ANNOUNCE_PORT: "26379"
     ports:
-      - "${KVORUM_PUBLISH:-127.0.0.1}:7100-7102:7100-7102"
+      - "${KVORUM_PUBLISH:-127.0.0.1}:7100-71${KVORUM_LAST_PORT:-02}:7100-71${KVORUM_LAST_PORT:-02}"
       - "${KVORUM_PUBLISH:-127.0.0.1}:7199:7199"
       - "${KVORUM_PUBLISH:-127.0.0.1}:26379:26379"
     volumes: ["kvorum-1:/data", "secret:/etc/kvorum:ro"]
@@ -86,7 +86,7 @@ services:
       KVORUM_BASE_PORT: "7200"
       KVORUM_SENTINEL_ANNOUNCE_PORT: "26380"
     ports:
-      - "${KVORUM_PUBLISH:-127.0.0.1}:7200-7202:7200-7202"
+      - "${KVORUM_PUBLISH:-127.0.0.1}:7200-72${KVORUM_LAST_PORT:-02}:7200-72${KVORUM_LAST_PORT:-02}"
       - "${KVORUM_PUBLISH:-127.0.0.1}:7299:7299"
       - "${KVORUM_PUBLISH:-127.0.0.1}:26380:26379"
     volumes: ["kvorum-2:/data", "secret:/etc/kvorum:ro"]
@@ -101,7 +101,7 @@ services:
       KVORUM_BASE_PORT: "7300"
       KVORUM_SENTINEL_ANNOUNCE_PORT: "26381"
     ports:
-      - "${KVORUM_PUBLISH:-127.0.0.1}:7300-7302:7300-7302"
+      - "${KVORUM_PUBLISH:-127.0.0.1}:7300-73${KVORUM_LAST_PORT:-02}:7300-73${KVORUM_LAST_PORT:-02}"
       - "${KVORUM_PUBLISH:-127.0.0.1}:7399:7399"
       - "${KVORUM_PUBLISH:-127.0.0.1}:26381:26379"
     volumes: ["kvorum-3:/data", "secret:/etc/kvorum:ro"]

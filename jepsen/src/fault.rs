@@ -11,6 +11,7 @@ use kvorum_testkit::os::binary::target_dir;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Outcome};
 
+use crate::reshard::Resharder;
 use crate::target::{Feature, System, Target};
 
 /// A kind of fault.
@@ -114,6 +115,12 @@ pub const ALL: &[Kind] = &[
         cause: |scene| Box::pin(change_members(scene)),
     },
     Kind {
+        name: "reshard",
+        about: "slots move between the shards all the time; in half of the cases a server is killed meanwhile",
+        needs: &[Feature::Slots, Feature::Processes],
+        cause: |scene| Box::pin(reshard(scene)),
+    },
+    Kind {
         name: "full-disk",
         about: "the disk of a server is full",
         needs: &[Feature::Disks],
@@ -175,6 +182,7 @@ pub(crate) struct FaultContext<'s> {
     spare: Option<u16>,
     /// Another program that uses the disk.
     neighbour: Option<Child>,
+    resharder: Option<Resharder>,
     /// The user's commands, and whether the fault that they cause lasts.
     commands: Option<&'s Commands>,
     is_injected: bool,
@@ -209,6 +217,7 @@ impl<'s> FaultContext<'s> {
             random,
             spare,
             neighbour: None,
+            resharder: None,
             commands,
             is_injected: false,
             crashes: Vec::new(),
@@ -223,6 +232,7 @@ impl<'s> FaultContext<'s> {
     /// Ends all faults.
     pub(crate) fn heal(&mut self) -> Result<()> {
         self.quiet();
+        self.resharder = None;
         if std::mem::take(&mut self.is_injected)
             && let Some(Commands { heal, .. }) = self.commands
         {
@@ -520,6 +530,15 @@ async fn moves_end(scene: &mut FaultContext<'_>, asked: u16) -> Result<()> {
         ensure!(Instant::now() < deadline, "replicas still move: {}", status["to_do"]);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+}
+
+async fn reshard(scene: &mut FaultContext<'_>) -> Result<String> {
+    scene.resharder = Some(Resharder::start(scene.system.addrs(), scene.random.fork()).await?);
+    if scene.random.chance(50) {
+        return Ok("slots move".to_owned());
+    }
+    tokio::time::sleep(scene.random.between(Duration::ZERO, Duration::from_millis(500))).await;
+    Ok(format!("slots move, and {}", kill(scene).await?))
 }
 
 async fn fill_disk(scene: &mut FaultContext<'_>) -> Result<String> {

@@ -10,6 +10,7 @@
 pub mod fault;
 mod promise;
 mod report;
+mod reshard;
 mod run;
 mod scenarios;
 mod stage;

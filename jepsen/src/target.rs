@@ -62,15 +62,21 @@ pub(crate) enum Feature {
     Memory,
     /// Servers can join and leave, and there is one that has not joined.
     Members,
+    /// Slots can move between shards.
+    Slots,
 }
 
 impl Target {
     /// Whether the test can start this cluster with the feature.
     pub(crate) fn has(&self, feature: Feature) -> bool {
         match self {
-            Target::Kvorum(_) | Target::LeaderPorts(_) => true,
+            Target::Kvorum(_) => true,
+            Target::LeaderPorts(_) => feature != Feature::Slots,
             Target::Containers(_) => {
-                matches!(feature, Feature::Processes | Feature::Cuts | Feature::Losses | Feature::Clocks)
+                matches!(
+                    feature,
+                    Feature::Processes | Feature::Cuts | Feature::Losses | Feature::Clocks | Feature::Slots
+                )
             }
             Target::RedisCluster => {
                 matches!(feature, Feature::Processes | Feature::Cuts | Feature::Losses)

@@ -47,7 +47,7 @@ services:
       KVORUM_SENTINEL_ANNOUNCE_PORT: "26382"
       KVORUM_CLOCK_OFFSET_MS: "${CLOCK_4:-0}"
     ports:
-      - "${KVORUM_PUBLISH:-127.0.0.1}:7400-7402:7400-7402"
+      - "${KVORUM_PUBLISH:-127.0.0.1}:7400-74${KVORUM_LAST_PORT:-02}:7400-74${KVORUM_LAST_PORT:-02}"
       - "${KVORUM_PUBLISH:-127.0.0.1}:7499:7499"
       - "${KVORUM_PUBLISH:-127.0.0.1}:26382:26379"
     volumes: ["kvorum-4:/data", "secret:/etc/kvorum:ro"]
@@ -64,7 +64,7 @@ services:
       KVORUM_SENTINEL_ANNOUNCE_PORT: "26383"
       KVORUM_CLOCK_OFFSET_MS: "${CLOCK_5:-0}"
     ports:
-      - "${KVORUM_PUBLISH:-127.0.0.1}:7500-7502:7500-7502"
+      - "${KVORUM_PUBLISH:-127.0.0.1}:7500-75${KVORUM_LAST_PORT:-02}:7500-75${KVORUM_LAST_PORT:-02}"
       - "${KVORUM_PUBLISH:-127.0.0.1}:7599:7599"
       - "${KVORUM_PUBLISH:-127.0.0.1}:26383:26379"
     volumes: ["kvorum-5:/data", "secret:/etc/kvorum:ro"]

@@ -17,11 +17,11 @@ fn seconds(variable: &str, default: u64) -> u64 {
 }
 
 /// One thread of an application that uses redis-rs. It checks every reply.
-fn redis_rs_works(seed: &str, thread: usize, until: Instant) -> Result<u64> {
+pub(crate) fn redis_rs_works(seed: &str, thread: usize, goes_on: impl Fn() -> bool) -> Result<u64> {
     let client = redis::cluster::ClusterClient::new(vec![seed.to_owned()])?;
     let mut connection = client.get_connection().context("redis-rs connects")?;
     let (mut rounds, mut counted) = (0u64, [0i64; 8]);
-    while Instant::now() < until {
+    while goes_on() {
         rounds += 1;
         let key = format!("rs:{thread}:{}", rounds % 50);
         let set: String = redis::cmd("SET").arg(&key).arg(rounds).query(&mut connection).context("SET")?;
@@ -70,7 +70,7 @@ async fn no_error_reaches_an_application() -> Result<()> {
     let workers: Vec<_> = (0..THREADS)
         .map(|thread| {
             let seed = format!("redis://{start}/");
-            std::thread::spawn(move || redis_rs_works(&seed, thread, until))
+            std::thread::spawn(move || redis_rs_works(&seed, thread, || Instant::now() < until))
         })
         .collect();
 

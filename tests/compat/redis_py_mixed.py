@@ -1,7 +1,7 @@
 """A mixed workload by redis-py's RedisCluster: `redis_py_mixed.py HOST PORT SECONDS`.
 
 What an application sees is what counts: any exception ends it, and so does any value that is not what was written. Prints one line at
-the end.
+the end. With 0 seconds it works until its standard input is closed.
 """
 
 import sys
@@ -15,11 +15,11 @@ from redis.cluster import RedisCluster
 THREADS = 4
 
 
-def work(client, thread, until, done):
+def work(client, thread, over, done):
     counters = [f"py:{thread}:counter:{n}" for n in range(8)]
     expected = dict.fromkeys(counters, 0)
     n = 0
-    while time.monotonic() < until:
+    while not over.is_set():
         n += 1
         key = f"py:{thread}:{n % 50}"
         assert client.set(key, n, ex=1000)
@@ -50,12 +50,12 @@ def work(client, thread, until, done):
 
 def main(host, port, seconds):
     client = RedisCluster(host=host, port=port, decode_responses=True)
-    until = time.monotonic() + seconds
+    over = threading.Event()
     done, failed = {}, []
 
     def guarded(thread):
         try:
-            work(client, thread, until, done)
+            work(client, thread, over, done)
         except BaseException as error:
             at = next(frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "work")
             failed.append(f"thread {thread}: {type(error).__name__}: {error}, at {at.line!r}")
@@ -63,6 +63,11 @@ def main(host, port, seconds):
     threads = [threading.Thread(target=guarded, args=(thread,)) for thread in range(THREADS)]
     for thread in threads:
         thread.start()
+    if seconds:
+        time.sleep(seconds)
+    else:
+        sys.stdin.read()
+    over.set()
     for thread in threads:
         thread.join()
     if failed:

@@ -85,14 +85,14 @@ async fn assert_filled(mut client: Client, expected: &[Value]) {
     assert_eq!(client.call_on("", &words("ACL DRYRUN ann GET key:1")).await.expect_ok(), Value::ok());
 }
 
-fn backup(cluster: &Cluster, server: u16, to: &Path) -> Command {
+pub(super) fn backup(cluster: &Cluster, server: u16, to: &Path) -> Command {
     let mut command = cluster.kvorum(&["backup", "--server", &cluster.peer_addr(server), "--to"]);
     command.arg(to);
     command
 }
 
 /// The command that restores these servers of a prepared cluster.
-fn restore(from: &Path, to: &Cluster, servers: &[u16], flags: &str) -> Command {
+pub(super) fn restore(from: &Path, to: &Cluster, servers: &[u16], flags: &str) -> Command {
     let mut command = to.kvorum(&["restore", "--from"]);
     command.arg(from).args(flags.split_ascii_whitespace());
     servers
@@ -101,11 +101,11 @@ fn restore(from: &Path, to: &Cluster, servers: &[u16], flags: &str) -> Command {
     command
 }
 
-fn prepare(shape: Shape) -> Result<Cluster> {
+pub(super) fn prepare(shape: Shape) -> Result<Cluster> {
     Cluster::prepare(binary::kvorum(), shape)
 }
 
-async fn start(cluster: &mut Cluster) -> Result<()> {
+pub(super) async fn start(cluster: &mut Cluster) -> Result<()> {
     cluster.spawn_founders().await?;
     cluster.ready().await
 }
@@ -307,7 +307,7 @@ async fn damage_and_a_shape_that_cannot_hold_the_data_are_refused_before_anythin
     succeed(&mut backup(&cluster, 1, place))?;
     assert!(succeed(&mut restore(place, &new, &[1], "--verify"))?.contains("can hold them"));
     refuses(place, "--shards 1", "maxmemory is 8388608");
-    refuses(place, "--shards 99", "1 to 98 shards");
+    refuses(place, "--shards 99", "a server has ports for 98");
     assert!(refusal(&mut restore(place, &cluster, &[1], "")).contains("a restore overwrites nothing"));
     new.configure(1, &["maxmemory = 0"])?;
     refuses(place, "--shards 1", "different functions");

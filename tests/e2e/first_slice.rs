@@ -158,9 +158,7 @@ async fn keyless_commands_answer_for_the_port() -> Result<()> {
     assert_eq!(databases, Value::Array(vec![Value::bulk("databases"), Value::bulk("1")]));
 
     // An unsupported subcommand gets an error that names the `kvorum` command to use.
-    for command in
-        ["MEET 127.0.0.1 1", "FORGET id", "REPLICATE id", "ADDSLOTS 1", "SETSLOT 1 STABLE", "RESET"]
-    {
+    for command in ["MEET 127.0.0.1 1", "FORGET id", "REPLICATE id", "ADDSLOTS 1", "DELSLOTS 1", "RESET"] {
         let reply = leader.call(&words(&format!("CLUSTER {command}"))).await?;
         let text = reply.error().with_context(|| format!("CLUSTER {command} answered {reply}"))?;
         assert!(text.starts_with("ERR ") && text.contains("kvorum cluster"), "CLUSTER {command}: {text}");

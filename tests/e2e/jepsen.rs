@@ -46,7 +46,10 @@ async fn random_faults_cause_no_anomaly() {
         let plan = Plan {
             workload,
             target: if turn % 5 == 0 { Target::LeaderPorts(3) } else { Target::Kvorum(3) },
-            faults: fault::ALL.iter().filter(|fault| faults.contains(&fault.name)).collect(),
+            faults: fault::ALL
+                .iter()
+                .filter(|fault| faults.contains(&fault.name) || fault.name == "reshard" && turn % 5 != 0)
+                .collect(),
             commands: None,
             length: Duration::from_secs(12),
             clients: 12,

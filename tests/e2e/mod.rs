@@ -46,6 +46,7 @@ mod queues;
 mod readme_tour;
 mod recover;
 mod released;
+mod reshard;
 #[path = "../compat/scripts.rs"]
 mod scripts;
 mod secure;

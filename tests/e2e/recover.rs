@@ -20,7 +20,7 @@ fn cluster_command(arguments: &[&str]) -> Command {
 }
 
 /// Configures a new data directory for a server, and creates a new cluster there from the old directory.
-fn recover(cluster: &Cluster, number: u16) -> Result<String> {
+pub(super) fn recover(cluster: &Cluster, number: u16) -> Result<String> {
     let old = cluster.server_dir(number);
     let config = old.join("kvorum.toml");
     let text = std::fs::read_to_string(&config)?;

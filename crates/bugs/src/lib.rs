@@ -63,6 +63,12 @@ pub enum Bug {
     FunctionsLost,
     /// The writes of a script count although other entries came between its trial and them.
     GuardIgnored,
+    /// The source of a move releases its slots without a pause, and whatever was written since the last piece.
+    ReleaseUnguarded,
+    /// The target of a move takes the slots before the source has released them.
+    ActivatedEarly,
+    /// A new leader of a source reports a move as failed although its predecessor has released the slots.
+    ReleasedMoveUndone,
     /// An error has another text than in the release.
     TextChanged,
     /// A command costs a script one unit of work more than in the release.
@@ -72,7 +78,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 30] = [
+pub const BUGS: [(&str, Bug); 33] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -100,6 +106,9 @@ pub const BUGS: [(&str, Bug); 30] = [
     ("half-script-kept", Bug::HalfScriptKept),
     ("functions-lost", Bug::FunctionsLost),
     ("guard-ignored", Bug::GuardIgnored),
+    ("release-unguarded", Bug::ReleaseUnguarded),
+    ("activated-early", Bug::ActivatedEarly),
+    ("released-move-undone", Bug::ReleasedMoveUndone),
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),

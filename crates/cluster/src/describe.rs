@@ -197,5 +197,5 @@ fn master_first<'a>(view: &View, shard: &'a Shard) -> impl Iterator<Item = &'a R
 /// Host, client port and peer port of a replica.
 fn address<'a>(view: &'a View, shard: &Shard, replica: &Replica) -> (&'a str, u16, u16) {
     let server = view.topology.server(replica.server).expect("a topology has the servers of its replicas");
-    (&server.host, server.client_port(shard.id), server.peer_port())
+    (&server.host, server.client_port(shard.id, replica), server.peer_port())
 }

@@ -14,7 +14,7 @@ pub struct ServerId(pub u64);
 #[serde(transparent)]
 pub struct ReplicaId(pub u64);
 
-/// Number of a shard, from 0. It is also the distance of the shard's client port from a server's base port.
+/// Number of a shard, from 0. Removed shards leave gaps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ShardId(pub u16);

@@ -11,8 +11,6 @@
 //! beside the data. The topology is for routing and may lag behind the log.
 //!
 //! [`topology::spread`] computes the next steps that bring the replicas to the right servers.
-//!
-//! Out of scope: moving slots.
 
 mod address;
 pub mod describe;
@@ -20,6 +18,7 @@ mod hex;
 mod ids;
 mod leaders;
 pub mod level;
+pub mod plan;
 mod route;
 mod settings;
 mod shard;
@@ -40,13 +39,17 @@ pub use settings::{
     UnknownSetting, WORK_PER_US,
 };
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};
+pub use shard::moves::{MoveState, Phase, Step};
+pub use shard::settle::{Claim, Settlement, settle};
 pub use shard::{
-    ApplyObserver, Loading, Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, Trial,
-    Unobserved, level_of, needs_upgrade,
+    ApplyObserver, Loading, Note, ReadTerms, Refusal, RestoreError, ShardMachine, ShardSnapshot, SlotUses,
+    Trial, Unobserved, level_of, needs_upgrade,
 };
 pub use slots::{ParseSlotsError, SlotSet};
 pub use topology::meta::{Create, MetaCommand, MetaError, MetaFault, MetaMachine, MetaRefusal, NewServer};
+pub use topology::moves::{EndedMove, MOVES_LEVEL, MoveEnd, MoveRefusal, Moves, SlotMove, Transfer};
 pub use topology::place::{MAX_SHARDS, place, slots_of_shard};
+pub use topology::ports::REPLICAS_PER_SERVER;
 pub use topology::recovered::Successor;
 pub use topology::zones::{ZONES_LEVEL, is_zone};
 pub use topology::{

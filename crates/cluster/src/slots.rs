@@ -37,6 +37,26 @@ impl SlotSet {
         self.ranges.splice(from..to, [(first, last)]);
     }
 
+    /// The slots of both sets.
+    #[must_use]
+    pub fn with(&self, other: &SlotSet) -> SlotSet {
+        let mut both = self.clone();
+        other.ranges().for_each(|range| both.insert(range));
+        both
+    }
+
+    /// The slots that the other set lacks.
+    #[must_use]
+    pub fn without(&self, other: &SlotSet) -> SlotSet {
+        self.iter().filter(|slot| !other.contains(*slot)).collect()
+    }
+
+    /// The slots that the other set has too.
+    #[must_use]
+    pub fn within(&self, other: &SlotSet) -> SlotSet {
+        self.iter().filter(|slot| other.contains(*slot)).collect()
+    }
+
     /// Whether the slot is in the set.
     pub fn contains(&self, slot: Slot) -> bool {
         let after = self.ranges.partition_point(|&(start, _)| start <= slot.number());

@@ -138,6 +138,9 @@ pub trait Clients {
 
     /// The command has got its reply, and waits no more.
     fn served(&mut self, waiter: u64);
+
+    /// The command waits no more and has no reply, because the slot of its keys has moved to another shard.
+    fn displaced(&mut self, _waiter: u64) {}
 }
 
 /// A watched key.

@@ -61,7 +61,7 @@ pub struct NodeConfig {
     pub peer_tls: Option<Arc<PeerTls>>,
     /// Address to listen on.
     pub bind: String,
-    /// Client port of shard 0; shard n listens on `base_port + n`, peers on `base_port + 98`.
+    /// First client port. Replicas listen on it and the 97 ports above it, peers on `base_port + 98`.
     pub base_port: u16,
     /// The master name for Sentinel clients when the cluster has one shard; see [`kvorum_cluster::MasterNames`].
     pub master_name: String,

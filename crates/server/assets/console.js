@@ -100,7 +100,7 @@ function showShards() {
       : `${bytes(server.memory_bytes)} · ${few(server.cpu_cores * 100)} % CPU · ${count(server.connections)} ${server.connections === 1 ? "client" : "clients"}`))
   const line = shard => h("tr", null,
     h("th", { scope: "row" }, h("b", null, `Shard ${shard.id}`), shard.leaderless_since_ms !== null && h("span.bad", null, " ✕ no leader"),
-      h("div.wide.soft", null, `${count(shard.commands_per_second)} commands/s${shard.data ? ` · ${bytes(shard.data.bytes)}${shard.data.limit ? ` of ${bytes(shard.data.limit)}` : ""}` : ""} · slots ${shard.slots.replaceAll("-", "–").replaceAll(",", ", ")}`)),
+      h("div.wide.soft", null, `${count(shard.commands_per_second)} commands/s${shard.data ? ` · ${bytes(shard.data.bytes)}${shard.data.limit ? ` of ${bytes(shard.data.limit)}` : ""}` : ""} · slots ${shard.slots.replaceAll("-", "–").replaceAll(",", ", ") || "none"}`)),
     servers.map(server => cell(shard, server)))
   const first = [...shards].sort((one, other) => (one.leader !== null) - (other.leader !== null))
   show("shards", shards.length > 0 && h("table", null,

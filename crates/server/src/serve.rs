@@ -1,7 +1,7 @@
 //! The client ports: one listener for each shard that has a replica here.
 //!
 //! While the server belongs to no cluster, its base port listens, too. It answers like an empty node of a Redis
-//! Cluster, so that `redis-cli` can connect. On a server without a replica of shard 0, the base port passes clients on to that shard's leader,
+//! Cluster, so that `redis-cli` can connect. If no replica has the base port, it passes clients on to the first shard's leader,
 //! because seed lists and load balancers name it.
 
 use crate::acl::login;
@@ -27,7 +27,7 @@ use crate::stats::latency::WAL_SYNC;
 use crate::stats::process::{self, MemoryLook};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kvorum_cluster::{Mode, ServerId, ShardId, View};
+use kvorum_cluster::{Mode, ShardId, View};
 use kvorum_node::{ChangeListener, Node, Shard, next_turn, peer_port_files};
 use std::collections::BTreeMap;
 use std::io;
@@ -40,10 +40,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
-/// The shard of the base port.
+/// The shard that the base port waits for while the server belongs to no cluster.
 const BASE: ShardId = ShardId(0);
 
-/// After a replica has left the server, its port redirects clients for this long.
+/// After a replica has left the server or its shard was removed, its port redirects clients for this long.
 const REDIRECTED_FOR: Duration = Duration::from_secs(30);
 
 /// How long scripts may go on when their port closes.
@@ -341,7 +341,8 @@ impl http::Subject for Figures {
 
     fn metrics(&self) -> String {
         let mut out = Exposition::default();
-        let open = self.open.read().clone();
+        let (mut open, view) = (self.open.read().clone(), self.node.view());
+        open.retain(|id, _| view.as_ref().is_none_or(|view| !view.topology.has_removed(*id)));
         for (id, shared) in open {
             let keyspace = shared.replica().map(|replica| replica.keyspace()).unwrap_or_default();
             metrics::port(&id.0.to_string(), &shared.port, &keyspace, &mut out);
@@ -375,10 +376,6 @@ pub(crate) fn occupy(port: &PortState<NodeBackend>, node: &Node, shard: &Shard) 
     true
 }
 
-fn is_placed(view: &View, shard: ShardId, server: ServerId) -> bool {
-    view.topology.shard(shard).is_none_or(|shard| shard.replica_on(server).is_some())
-}
-
 /// The open ports of a server.
 struct Ports {
     node: Node,
@@ -389,11 +386,13 @@ struct Ports {
     all_ports: Arc<AllPorts>,
     allowance: Arc<Allowance>,
     channels: Arc<Channels>,
-    /// The base port while shard 0 has no replica here. Dropping the sender closes it.
+    /// The base port while no replica has it. Dropping the sender closes it.
     stand_in: Option<(watch::Sender<()>, JoinHandle<()>)>,
 }
 
 struct OpenPort {
+    /// Its distance from the base port.
+    offset: u16,
     shared: Arc<PortState<NodeBackend>>,
     /// Dropping it closes the port.
     stop: watch::Sender<()>,
@@ -406,21 +405,25 @@ impl Ports {
     /// Opens a port for each new replica, closes the ports of replicas that have left, and keeps the base port open.
     async fn follow(&mut self) -> Result<(), ServeError> {
         let shards = self.node.shards().borrow().clone();
-        let server = self.node.server();
-        self.node.view().inspect(|view| self.settings.follow(&view.topology));
+        let (server, view) = (self.node.server(), self.node.view());
+        view.iter().for_each(|view| self.settings.follow(&view.topology));
         if server.cluster_id.is_none() && !self.open.contains_key(&BASE) {
             let runtime = self.node.runtime_of_first_shard().clone();
-            self.open_port(BASE, &runtime).await?;
+            self.open_port(BASE, 0, &runtime)?;
         }
+        let Some((me, view)) = server.server_id.zip(view) else { return Ok(()) };
+        let placed =
+            view.topology.replicas_on(me).map(|(shard, replica)| (shard.id, replica.offset(shard.id)));
+        let placed: BTreeMap<ShardId, u16> = placed.collect();
+        self.record_leader(&view);
+        self.close_unplaced(&view, &placed).await;
         for (id, shard) in shards {
+            let Some(&offset) = placed.get(&id) else { continue };
             if !self.open.contains_key(&id) {
-                if id == BASE {
-                    if !self.is_placed(BASE) {
-                        continue;
-                    }
+                if offset == 0 {
                     self.close_stand_in().await;
                 }
-                self.open_port(id, shard.runtime()).await?;
+                self.open_port(id, offset, shard.runtime())?;
             }
             let shared = &self.open[&id].shared;
             if occupy(shared, &self.node, &shard) {
@@ -432,18 +435,33 @@ impl Ports {
                 );
             }
         }
-        // In a large cluster, this server has no replica of some shards. Their ports close here.
-        let Some((server, view)) = server.server_id.zip(self.node.view()) else { return Ok(()) };
+        self.record_leader(&view);
+        let mut taken = placed.values().chain(self.open.values().map(|port| &port.offset));
+        if self.stand_in.is_none() && !taken.any(|offset| *offset == 0) {
+            self.open_stand_in()?;
+        }
+        Ok(())
+    }
+
+    /// Tells the ports of a standalone cluster which replica leads.
+    fn record_leader(&self, view: &View) {
+        for port in self.open.values().filter(|_| view.topology.mode == Mode::Standalone) {
+            if let Some(replica) = port.shared.replica() {
+                port.shared.record_leader(view, replica.id());
+            }
+        }
+    }
+
+    /// Closes the ports that are not `placed` here, when they have redirected clients long enough. `placed` has the offsets of the replicas.
+    async fn close_unplaced(&mut self, view: &View, placed: &BTreeMap<ShardId, u16>) {
         let now = Instant::now();
         for (id, port) in &mut self.open {
-            if view.topology.mode == Mode::Standalone
-                && let Some(replica) = port.shared.replica()
-            {
-                port.shared.record_leader(&view, replica.id());
-            }
-            let placed = is_placed(&view, *id, server);
+            port.shared.port.follow_slots(&view.topology, *id);
+            let is_in_the_way =
+                placed.contains_key(id) || placed.values().any(|offset| *offset == port.offset);
             port.closes = match port.closes {
-                _ if placed => None,
+                _ if placed.get(id) == Some(&port.offset) => None,
+                _ if is_in_the_way => Some(now),
                 // Closes at once when no client was served here yet, or when clients cannot be redirected.
                 None if port.shared.replica().is_none() || view.topology.mode == Mode::Standalone => {
                     Some(now)
@@ -459,19 +477,6 @@ impl Ports {
             info!(shard = id.0, port = port.shared.port.number, "no replica is here: the port closes");
             port.close().await;
         }
-        if self.stand_in.is_none() && !self.open.contains_key(&BASE) && !self.is_placed(BASE) {
-            self.open_stand_in()?;
-        }
-        Ok(())
-    }
-
-    /// Whether the topology places a replica of the shard here, or is not known.
-    fn is_placed(&self, id: ShardId) -> bool {
-        self.node
-            .server()
-            .server_id
-            .zip(self.node.view())
-            .is_none_or(|(server, view)| is_placed(&view, id, server))
     }
 
     fn open_stand_in(&mut self) -> Result<(), ServeError> {
@@ -487,7 +492,7 @@ impl Ports {
         };
         let (stop, stopped) = watch::channel(());
         self.stand_in = Some((stop, tokio::spawn(port.listen((Some(listener), None), stopped))));
-        info!(%address, "no replica of shard 0 is here: the base port passes clients on to its leader");
+        info!(%address, "no replica has the base port: it passes clients on to the first shard's leader");
         Ok(())
     }
 
@@ -507,10 +512,10 @@ impl Ports {
     }
 
     /// Opens a port whose connections run on the given runtime.
-    async fn open_port(&mut self, id: ShardId, runtime: &Handle) -> Result<(), ServeError> {
+    fn open_port(&mut self, id: ShardId, offset: u16, runtime: &Handle) -> Result<(), ServeError> {
         let _there = runtime.enter();
         let node = self.node.config();
-        let number = node.base_port + id.0;
+        let number = node.base_port + offset;
         let address = SocketAddr::new(self.settings.start.bind, number);
         let listener = listener::open(address).map_err(|source| ServeError::Listen { address, source })?;
         let peer_port = node.base_port + PEER_PORT_OFFSET;
@@ -530,7 +535,7 @@ impl Ports {
         let (stop, stopped) = watch::channel(());
         self.shown.write().insert(id, Arc::clone(&shared));
         let task = tokio::spawn(listen(listener, Arc::clone(&shared), stopped));
-        self.open.insert(id, OpenPort { shared, stop, task, closes: None });
+        self.open.insert(id, OpenPort { offset, shared, stop, task, closes: None });
         Ok(())
     }
 

@@ -17,6 +17,7 @@ use crate::format::input::Input;
 use crate::format::rdb::{self, Record};
 use crate::format::value::Values;
 use crate::net::access::{Address, KvorumArgs};
+use crate::net::slots::Slots;
 use crate::net::snapshot;
 use crate::report::{counted, quoted, say, warn};
 
@@ -60,6 +61,10 @@ pub fn run(args: &Args) -> Result<()> {
             threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a thread failed"))?);
         joined.collect::<Result<Vec<_>>>()
     })?;
+    for mut leader in target.leaders() {
+        let now = leader.run(Slots::read)?.fingerprint();
+        ensure!(now == target.slots.fingerprint(), "slots have moved during the export: run it again");
+    }
     let merged = merge(parts, unfinished.as_file()).with_context(|| format!("writing {name}"))?;
 
     let publish = || {

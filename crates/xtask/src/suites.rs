@@ -18,7 +18,7 @@ use crate::report::Report;
 // The end-to-end suites are the modules of the test program `e2e`.
 
 /// Suites without narrow time limits or fixed ports, the longest first. Several of them run at a time.
-const TOGETHER: [&str; 28] = [
+const TOGETHER: [&str; 29] = [
     "programs",
     "crash_loop",
     "scripts",
@@ -26,6 +26,7 @@ const TOGETHER: [&str; 28] = [
     "transfer",
     "handshakes",
     "backup",
+    "reshard",
     "membership",
     "first_slice",
     "standalone",

@@ -4,7 +4,7 @@
 //! Facts about replicas come from the node's [`Observer`] (every applied entry) and from regular samples of every process;
 //! facts about clients come from their histories. No function here reads a clock.
 
-use kvorum_cluster::{Durability, Entry, ReplicaId, ShardId, ShardMachine, SlotSet};
+use kvorum_cluster::{Durability, Entry, Part, ReplicaId, ShardId, ShardMachine, SlotSet, Step, Topology};
 use kvorum_node::{Observer, Role, Status};
 use kvorum_testkit::check::counter::{self, Increment};
 use kvorum_testkit::check::history::{Action, Ending, Operation};
@@ -12,10 +12,12 @@ use kvorum_testkit::check::register::{self, Verdict};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::sync::broadcast;
 
 /// The collected facts of a run, and the first violation.
 pub(crate) struct Checker {
     facts: Mutex<Facts>,
+    steps: broadcast::Sender<&'static str>,
     pub(crate) durability: Durability,
 }
 
@@ -23,8 +25,8 @@ pub(crate) struct Checker {
 struct Facts {
     violation: Option<String>,
     shards: BTreeMap<ShardId, ShardFacts>,
-    /// The slots that each shard owns in each version of its configuration.
-    owned: BTreeMap<(u64, ShardId), SlotSet>,
+    /// The slots that each shard owns after the last entry that any of its replicas has applied.
+    owned: BTreeMap<ShardId, SlotSet>,
 }
 
 #[derive(Default)]
@@ -48,7 +50,7 @@ struct Applied {
 
 impl Checker {
     pub(crate) fn new(durability: Durability) -> Checker {
-        Checker { facts: Mutex::default(), durability }
+        Checker { facts: Mutex::default(), steps: broadcast::Sender::new(1024), durability }
     }
 
     /// The first violation, if any.
@@ -66,6 +68,22 @@ impl Checker {
     /// Number of entries that the shards have applied, for the report.
     pub(crate) fn entries(&self) -> usize {
         self.facts.lock().shards.values().map(|shard| shard.applied.len()).sum()
+    }
+
+    /// The names of the steps of moves from now on, as the first replica applies each.
+    pub(crate) fn steps(&self) -> broadcast::Receiver<&'static str> {
+        self.steps.subscribe()
+    }
+
+    /// When no move is queued, the logs of the shards give them the slots that the topology names.
+    pub(crate) fn invariant_logs_and_topology_agree(&self, topology: &Topology) -> Result<(), String> {
+        let owned = &self.facts.lock().owned;
+        match topology.shards.iter().find(|shard| owned.get(&shard.id) != Some(&shard.slots)) {
+            Some(shard) => {
+                Err(format!("logs and topology agree: {:?} should own {}: {owned:?}", shard.id, shard.slots))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Checks the status of a replica.
@@ -111,11 +129,21 @@ impl Observer for Checker {
                         now.clock_ms,
                     )
                 });
+        let is_newest = shard_facts.applied.last_key_value().is_none_or(|(last, _)| index > *last);
         shard_facts.applied.entry(index).or_insert(now);
+        if is_newest && machine.last_move().is_some() {
+            let parts =
+                entry.and_then(|entry| Entry::decode(entry).ok()).into_iter().flat_map(|entry| entry.parts());
+            for part in parts {
+                if let Ok(Part::Move { step, .. }) = part {
+                    let _ = self.steps.send(name_of(&step));
+                }
+            }
+        }
         let outcome = outcome.and_then(|()| match machine.configured() {
-            Some(configure) if !owned.contains_key(&(configure.version, shard)) => {
-                owned.insert((configure.version, shard), configure.slots.clone());
-                invariant_one_owner_per_slot_per_epoch(owned, configure.version, shard)
+            Some(configure) if is_newest && owned.get(&shard) != Some(&configure.slots) => {
+                owned.insert(shard, configure.slots.clone());
+                invariant_one_owner_per_slot(owned, shard)
             }
             _ => Ok(()),
         });
@@ -189,22 +217,27 @@ fn invariant_log_clock_never_goes_back(
     }
 }
 
-/// No two shards own the same slot in one version of the topology.
-fn invariant_one_owner_per_slot_per_epoch(
-    owned: &BTreeMap<(u64, ShardId), SlotSet>,
-    version: u64,
-    shard: ShardId,
-) -> Result<(), String> {
-    let Some(mine) = owned.get(&(version, shard)) else { return Ok(()) };
-    let others = owned.range((version, ShardId(0))..=(version, ShardId(u16::MAX)));
-    for ((_, other), theirs) in others.filter(|((_, other), _)| *other != shard) {
-        if let Some(slot) = mine.iter().find(|slot| theirs.contains(*slot)) {
-            return Err(format!(
-                "one owner per slot per epoch: version {version}: {shard:?} and {other:?} own {slot:?}"
-            ));
+/// No two shards own the same slot at any time.
+fn invariant_one_owner_per_slot(owned: &BTreeMap<ShardId, SlotSet>, shard: ShardId) -> Result<(), String> {
+    for (other, theirs) in owned.iter().filter(|(other, _)| **other != shard) {
+        let both = owned[&shard].within(theirs);
+        if !both.is_empty() {
+            return Err(format!("one owner per slot: {shard:?} and {other:?} own {both}"));
         }
     }
     Ok(())
+}
+
+fn name_of(step: &Step) -> &'static str {
+    match step {
+        Step::Open { .. } => "open",
+        Step::Release { .. } => "release",
+        Step::Undo { .. } => "undo",
+        Step::Begin { .. } => "begin",
+        Step::Stage { .. } => "stage",
+        Step::Activate { .. } => "activate",
+        Step::Discard { .. } => "discard",
+    }
 }
 
 /// At most one replica of a shard holds a lease, and may answer reads on its own, at any time.

@@ -16,9 +16,11 @@ mod entropy;
 mod judge;
 mod lines;
 mod loads;
+mod moves;
 mod nemesis;
 mod operator;
 mod run;
+mod scale;
 mod server;
 mod steady;
 mod trace;
@@ -48,9 +50,8 @@ enum Arguments {
         /// Print the trace
         #[arg(long)]
         trace: bool,
-        /// Enable a known bug again (needs the feature `bugs`)
-        #[arg(long)]
-        bug: Option<String>,
+        #[command(flatten)]
+        variant: Variant,
     },
     /// Simulate the seeds from `first` on
     Check {
@@ -61,8 +62,8 @@ enum Arguments {
         /// Number of processes at a time
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        #[arg(long)]
-        bug: Option<String>,
+        #[command(flatten)]
+        variant: Variant,
         /// Stop at the first violation, for a search
         #[arg(long)]
         hunt: bool,
@@ -81,18 +82,37 @@ enum Arguments {
         #[arg(long, default_value_t = 14)]
         seeds: u64,
     },
+    /// Measure the messages and the processor time of an idle server, in clusters of these sizes
+    Scale {
+        #[arg(long, value_delimiter = ',', default_value = "3,12,25,50,100")]
+        #[arg(value_parser = clap::value_parser!(u16).range(3..=250))]
+        servers: Vec<u16>,
+    },
     /// Simulate one seed twice, in two processes: the traces must be equal
     Gate {
         #[arg(long, default_value_t = 1)]
         seed: u64,
+        #[command(flatten)]
+        variant: Variant,
     },
+}
+
+/// The settings of a run beside its seed.
+#[derive(clap::Args)]
+struct Variant {
+    /// Enable a known bug again (needs the feature `bugs`)
+    #[arg(long)]
+    bug: Option<String>,
+    /// Move slots, and add and remove shards; seven seeds strike all steps of a move
+    #[arg(long)]
+    moves: bool,
 }
 
 #[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
 fn main() -> Result<ExitCode> {
     match Arguments::parse() {
-        Arguments::Run { seed, trace, bug } => {
-            choose(bug.as_deref())?;
+        Arguments::Run { seed, trace, variant } => {
+            choose(variant.bug.as_deref())?;
             if std::env::var_os("RUST_LOG").is_some() {
                 tracing_subscriber::fmt()
                     .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -100,7 +120,7 @@ fn main() -> Result<ExitCode> {
                     .with_writer(std::io::stderr)
                     .init();
             }
-            let report = run::run(seed, trace);
+            let report = run::run(seed, trace, variant.moves);
             print!("{}", report.trace);
             println!(
                 "seed {seed}: {}; trace {} lines, {:016x}",
@@ -112,7 +132,7 @@ fn main() -> Result<ExitCode> {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Arguments::Check { first, seeds, jobs, bug, hunt } => check(first, seeds, jobs, bug.as_deref(), hunt),
+        Arguments::Check { first, seeds, jobs, variant, hunt } => check(first, seeds, jobs, &variant, hunt),
         Arguments::Steady { first, seeds } => steady(first, seeds),
         Arguments::Cache { first, seeds } => {
             let run =
@@ -127,9 +147,18 @@ fn main() -> Result<ExitCode> {
             ensure!(evictions > 0 && aborted > 0 && woken > 0, "too little happened");
             Ok(ExitCode::SUCCESS)
         }
-        Arguments::Gate { seed } => {
-            let once = simulate(seed, None, true)?;
-            let again = simulate(seed, None, true)?;
+        Arguments::Scale { servers } => {
+            println!("| servers and shards | messages/s | KB/s | processor, ms/s |\n|---|---|---|---|");
+            for servers in servers {
+                let scale::Idle { messages, bytes, processor } = scale::run(servers)?;
+                let processor = processor.as_secs_f64() * 1e3;
+                println!("| {servers} | {messages} | {:.1} | {processor:.1} |", bytes as f64 / 1e3);
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Arguments::Gate { seed, variant } => {
+            let once = simulate(seed, &variant, true)?;
+            let again = simulate(seed, &variant, true)?;
             let (once, again) = (String::from_utf8(once.stdout)?, String::from_utf8(again.stdout)?);
             ensure!(once.lines().count() > 1000, "the run was too short to prove anything");
             if let Some((n, (a, b))) = once.lines().zip(again.lines()).enumerate().find(|(_, (a, b))| a != b)
@@ -158,13 +187,14 @@ fn choose(bug: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-fn simulate(seed: u64, bug: Option<&str>, trace: bool) -> Result<Output> {
+fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["run", "--seed", &seed.to_string()]);
     if trace {
         command.arg("--trace");
     }
-    if let Some(bug) = bug {
+    command.args(variant.moves.then_some("--moves"));
+    if let Some(bug) = &variant.bug {
         command.args(["--bug", bug]);
     }
     let mut child =
@@ -229,7 +259,7 @@ fn steady(first: u64, seeds: u64) -> Result<ExitCode> {
 
 /// Simulates many seeds, each in a separate process.
 #[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
-fn check(first: u64, seeds: u64, jobs: usize, bug: Option<&str>, hunt: bool) -> Result<ExitCode> {
+fn check(first: u64, seeds: u64, jobs: usize, variant: &Variant, hunt: bool) -> Result<ExitCode> {
     let began = Instant::now();
     let (next, stop) = (AtomicU64::new(first), AtomicBool::new(false));
     let bad = parking_lot::Mutex::new(BTreeMap::new());
@@ -241,7 +271,7 @@ fn check(first: u64, seeds: u64, jobs: usize, bug: Option<&str>, hunt: bool) -> 
                     if seed >= first + seeds {
                         return;
                     }
-                    let text = match simulate(seed, bug, false) {
+                    let text = match simulate(seed, variant, false) {
                         Ok(output) if output.status.success() => continue,
                         Ok(output) => format!(
                             "{}{}",

@@ -158,7 +158,7 @@ impl Nemesis {
         Operator { random: Random::new(self.random.next()), ..self.operator.clone() }
     }
 
-    fn topology(&self) -> Option<Arc<Topology>> {
+    pub(crate) fn topology(&self) -> Option<Arc<Topology>> {
         topology(&self.directory, self.machines.len() as u64)
     }
 
@@ -248,7 +248,7 @@ impl Nemesis {
     }
 
     /// The machine that leads a shard.
-    fn leader_of(&self, shard: ShardId) -> Option<u64> {
+    pub(crate) fn leader_of(&self, shard: ShardId) -> Option<u64> {
         let leads = |machine: &&Machine| {
             let here = machine.process.as_ref().and_then(|process| process.node.shard(shard));
             here.is_some_and(|shard| shard.serves())

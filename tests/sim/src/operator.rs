@@ -3,7 +3,7 @@
 use crate::server::Directory;
 use crate::trace::{Trace, say};
 use kvorum_cluster::{ServerId, Topology};
-use kvorum_node::Call;
+use kvorum_node::{Call, Node, Reshard};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_testkit::random::Random;
@@ -33,11 +33,18 @@ pub(crate) struct Operator {
 impl Operator {
     /// Sends a change to a random server.
     async fn ask(&mut self, change: Change) -> Result<u64, String> {
+        self.on_a_server(|node| async move { node.change(change).await }).await?.map(|reply| reply.server)
+    }
+
+    /// Runs a request in the process of a random server.
+    async fn on_a_server<F>(&mut self, request: impl FnOnce(Node) -> F) -> Result<F::Output, String>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
         let process = self.directory.get(self.random.below(self.machines) + 1).ok_or("it is not there")?;
-        let node = process.node.clone();
-        let asking = process.environment.spawn(async move { node.change(change).await });
+        let asking = process.environment.spawn(request(process.node.clone()));
         let answer = tokio::time::timeout(self.timeout, asking).await.map_err(|_| "no answer")?;
-        answer.map_err(|_| "the process has ended".to_owned())?.map(|reply| reply.server)
+        answer.map_err(|_| "the process has ended".to_owned())
     }
 
     /// Retries a change until a server accepts it; `None` when the run closes first.
@@ -111,6 +118,19 @@ impl Operator {
         }
         self.clone().join(machine).await;
         self.insist(Change::Want(rpc::WantReplicas { replicas: 3 })).await;
+    }
+
+    /// Asks once for a change of slots or shards; the cluster may refuse it.
+    pub(crate) async fn reshard(&mut self, reshard: Reshard) {
+        let request = reshard.clone().into();
+        let outcome = self.on_a_server(|node| async move { node.reshard(request).await.map(drop) }).await;
+        say!(self.trace, "operator: {reshard:?}: {outcome:?}");
+    }
+
+    /// Runs `kvorum cluster moves --cancel` once.
+    pub(crate) async fn cancel_moves(&mut self) {
+        let outcome = self.on_a_server(|node| async move { node.cancel_moves(None).await }).await;
+        say!(self.trace, "operator: cancel moves: {outcome:?}");
     }
 
     /// Runs `kvorum cluster rebalance` once.

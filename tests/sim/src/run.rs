@@ -8,8 +8,9 @@ use crate::judge::{
     invariant_leases_never_overlap, invariant_no_effect_twice, invariant_stale_reads_are_of_the_past,
 };
 use crate::loads::Loads;
+use crate::moves;
 use crate::nemesis::{Nemesis, Restless};
-use crate::operator::topology;
+use crate::operator::{Operator, topology};
 use crate::server::{Directory, Machine, STALE_BOUND, Settings, base_port, host};
 use crate::trace::{Trace, say};
 use kvorum_cluster::{
@@ -50,9 +51,9 @@ pub(crate) struct Report {
     pub(crate) digest: (u64, u64),
 }
 
-/// Runs one seed on its own runtime. The same program gives the same run for the same seed.
-pub(crate) fn run(seed: u64, keep_trace: bool) -> Report {
-    runtime().block_on(simulate(seed, keep_trace))
+/// Runs one seed on its own runtime. The same program gives the same run for the same seed. With `moves`, slots move.
+pub(crate) fn run(seed: u64, keep_trace: bool, moves: bool) -> Report {
+    runtime().block_on(simulate(seed, keep_trace, moves))
 }
 
 /// A runtime with one thread, whose time advances only when no task can run.
@@ -80,7 +81,7 @@ pub(crate) struct World {
     pub(crate) judge: Arc<Checker>,
     pub(crate) town: Town,
     pub(crate) clients: Vec<JoinHandle<()>>,
-    sampler: JoinHandle<()>,
+    pub(crate) sampler: JoinHandle<()>,
 }
 
 impl World {
@@ -143,11 +144,11 @@ impl World {
     }
 }
 
-async fn simulate(seed: u64, keep_trace: bool) -> Report {
+async fn simulate(seed: u64, keep_trace: bool, moves: bool) -> Report {
     let trace = Trace::new(Instant::now(), keep_trace);
     let mut random = Random::new(seed);
     let servers = if random.below(4) == 0 { 5 } else { 3 };
-    let shards = 1 + random.below(2) as u16;
+    let shards = 1 + u16::from(moves) + random.below(2) as u16;
     let durability = if random.below(4) == 0 { Durability::QuorumMemory } else { Durability::QuorumFsync };
     let restless = match random.below(9) {
         0 | 1 => Restless::Moving,
@@ -170,12 +171,17 @@ async fn simulate(seed: u64, keep_trace: bool) -> Report {
     let loads = Loads::start(&town, &mut random);
     nemesis.spares_clocks = loads.are_timed();
     nemesis.rage(Instant::now() + Duration::from_secs(3), false).await;
+    if moves {
+        judge.hold(moves::strike(&mut nemesis, seed, &mut random).await);
+        let operator = Operator { random: random.fork(), ..nemesis.operator.clone() };
+        tokio::spawn(moves::reshard(operator, Instant::now() + WAR));
+    }
     nemesis.rage(Instant::now() + WAR, true).await;
     nemesis.make_peace().await;
     nemesis.rage(Instant::now() + AFTERMATH, false).await;
     town.closing.store(true, std::sync::atomic::Ordering::Relaxed);
     nemesis.rage(Instant::now() + RECOVERY - AFTERMATH, false).await;
-    if restless != Restless::Not || nemesis.machines.values().any(|machine| machine.forgot) {
+    if moves || restless != Restless::Not || nemesis.machines.values().any(|machine| machine.forgot) {
         let deadline = Instant::now() + SETTLING;
         while let Err(why) = has_settled(&nemesis) {
             if Instant::now() >= deadline || judge.violation().is_some() {
@@ -368,6 +374,10 @@ fn has_settled(nemesis: &Nemesis) -> Result<(), String> {
             return Err(format!("servers come to rest: server {} is down", server.id));
         }
     }
+    if !topology.moves.queue.is_empty() || topology.shards.iter().any(|shard| shard.leaving) {
+        return Err(format!("every move ends: {:?}", topology.moves.queue));
+    }
+    nemesis.judge.invariant_logs_and_topology_agree(&topology)?;
     for shard in &topology.shards {
         if shard.replicas.len() != 3 || shard.replicas.iter().any(|replica| !replica.stage.is_settled()) {
             return Err(format!("replicas come to rest: shard {}: {:?}", shard.id, shard.replicas));

@@ -128,9 +128,9 @@ async fn kill_a_leader(world: &mut World, trace: &Trace) -> Result<Duration, Str
 }
 
 /// The server that leads each shard and holds a lease, with its term.
-fn leaders(world: &World) -> BTreeMap<ShardId, (u64, u64)> {
+pub(crate) fn leaders(world: &World) -> BTreeMap<ShardId, (u64, u64)> {
     let mut leaders = BTreeMap::new();
-    for server in 1..=3 {
+    for server in 1..=world.town.servers {
         let Some(process) = world.town.directory.get(server) else { continue };
         for (id, shard) in process.node.shards().borrow().iter().filter(|(_, shard)| shard.holds_lease()) {
             leaders.insert(*id, (server, shard.status().term));

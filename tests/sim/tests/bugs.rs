@@ -11,10 +11,14 @@ const LEFT_OUT: [&str; 2] = ["changes-told-early", "half-script-kept"];
 /// Changes of behaviour that no single version can show. The corpus finds them.
 const CHANGES: [&str; 3] = ["text-changed", "cost-changed", "size-changed"];
 
+/// Bugs that need moves of slots.
+const OF_MOVES: [&str; 3] = ["release-unguarded", "activated-early", "released-move-undone"];
+
 fn hunt(bug: &str) -> Result<String, String> {
     let seeds = SEEDS.to_string();
     let output = Command::new(env!("CARGO_BIN_EXE_kvorum-sim"))
         .args(["check", "--hunt", "--seeds", &seeds, "--bug", bug])
+        .args(OF_MOVES.contains(&bug).then_some("--moves"))
         .output()
         .map_err(|error| error.to_string())?;
     let out = String::from_utf8_lossy(&output.stdout);

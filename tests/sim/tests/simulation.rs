@@ -38,3 +38,19 @@ fn leaders_stay_and_are_replaced_at_once() {
 fn caches_evict_under_faults_and_stay_equal() {
     assert_passes(&simulator(&["cache", "--first", "1", "--seeds", "14"]));
 }
+
+#[test]
+fn a_slot_has_one_owner_and_every_move_ends_whichever_leader_fails_at_any_step() {
+    assert_passes(&simulator(&["check", "--moves", "--first", "1", "--seeds", "7"]));
+}
+
+/// A server announces itself to each other one five times a second, and answers as often. Its heartbeats depend on its replicas alone.
+#[test]
+fn an_idle_server_sends_ten_messages_a_second_for_each_further_server() {
+    let output = simulator(&["scale", "--servers", "6,12"]);
+    assert_passes(&output);
+    let table = String::from_utf8_lossy(&output.stdout);
+    let cell = |row: &str| row.split('|').nth(2)?.trim().parse::<u64>().ok();
+    let messages: Vec<u64> = table.lines().filter_map(cell).collect();
+    assert!((55..=75).contains(&(messages[1] - messages[0])), "{table}");
+}

@@ -186,7 +186,7 @@ fn absorb(sum: &mut Times, more: &Times) {
 }
 
 /// Makes a sorted set.
-async fn add_members(leader: &str, members: u64) -> Result<()> {
+pub(super) async fn add_members(leader: &str, members: u64) -> Result<()> {
     const AT_ONCE: u64 = 500;
     let mut connection = Connection::open(leader).await?;
     for first in (0..members).step_by(AT_ONCE as usize) {

@@ -153,14 +153,16 @@ impl FailoverWatch {
     pub fn look(&mut self, picture: Picture<'_>) -> Vec<FailoverEvent> {
         let topology = &picture.view.topology;
         let mut events = Vec::new();
-        let gone: Vec<ShardId> =
-            self.shards.keys().copied().filter(|id| topology.shard(*id).is_none()).collect();
-        for id in gone {
-            if let Some(watched) = self.shards.remove(&id) {
-                let mut writer = EventWriter::new(id, &watched, &mut events);
-                writer.master("-monitor", &watched.master, "the shard is no more");
-            }
-        }
+        self.shards.retain(|id, watched| {
+            let cause = match topology.shard(*id) {
+                None => "the shard was removed",
+                // The only shard of a cluster has a name of its own.
+                Some(_) if watched.name != self.names.of(topology, *id) => "the shard has another name",
+                Some(_) => return true,
+            };
+            EventWriter::new(*id, watched, &mut events).master("-monitor", &watched.master, cause);
+            false
+        });
         let others: BTreeSet<ServerId> =
             topology.servers.keys().copied().filter(|id| *id != picture.me).collect();
         for shard in &topology.shards {
@@ -189,7 +191,7 @@ impl FailoverWatch {
 /// A replica with its address; `None` if its server does not exist.
 fn member(topology: &Topology, shard: &Shard, replica: &Replica) -> Option<Member> {
     let server = topology.server(replica.server)?;
-    let address = Address::new(&server.host, server.client_port(shard.id));
+    let address = Address::new(&server.host, server.client_port(shard.id, replica));
     Some(Member { id: replica.id, server: replica.server, address })
 }
 

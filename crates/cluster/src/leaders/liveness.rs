@@ -16,7 +16,11 @@ use std::time::Duration;
 
 /// When the leader of each shard was last known to serve, with a majority behind it.
 #[derive(Clone, Debug, Default)]
-pub struct ServingLeaders(BTreeMap<ShardId, Serving>);
+pub struct ServingLeaders {
+    leaders: BTreeMap<ShardId, Serving>,
+    /// When this server learned of each added shard. The time before does not count as one without a leader.
+    added: BTreeMap<ShardId, Duration>,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Serving {
@@ -28,6 +32,15 @@ struct Serving {
 }
 
 impl ServingLeaders {
+    /// Records the shards that the cluster has added, and forgets those that it has removed.
+    pub fn follow(&mut self, topology: &Topology, now: Duration) {
+        self.leaders.retain(|shard, _| !topology.has_removed(*shard));
+        self.added.retain(|shard, _| !topology.has_removed(*shard));
+        for shard in topology.shards.iter().filter(|shard| shard.added) {
+            self.added.entry(shard.id).or_insert(now);
+        }
+    }
+
     /// Records that the leader of a shard told this server, at the given time, that it serves.
     pub fn tells(&mut self, shard: ShardId, leader: Leader, at: Duration) {
         if let Some(serving) = self.note(shard, leader, at) {
@@ -43,17 +56,17 @@ impl ServingLeaders {
     /// The reports for other servers: only what leaders told this server itself. Reports of reports would keep a dead
     /// leader alive.
     pub fn told(&self) -> impl Iterator<Item = (ShardId, Leader, Duration)> {
-        self.0.iter().filter_map(|(shard, serving)| Some((*shard, serving.leader, serving.told?)))
+        self.leaders.iter().filter_map(|(shard, serving)| Some((*shard, serving.leader, serving.told?)))
     }
 
     fn last(&self, shard: ShardId) -> Option<(Leader, Duration)> {
-        self.0.get(&shard).map(|serving| (serving.leader, serving.last))
+        self.leaders.get(&shard).map(|serving| (serving.leader, serving.last))
     }
 
     /// Records the time, unless a newer leader is known.
     fn note(&mut self, shard: ShardId, leader: Leader, at: Duration) -> Option<&mut Serving> {
         let new = Serving { leader, told: None, last: at };
-        let serving = self.0.entry(shard).or_insert(new);
+        let serving = self.leaders.entry(shard).or_insert(new);
         if leader.term > serving.leader.term {
             *serving = new;
         }
@@ -133,7 +146,8 @@ impl Evidence<'_> {
         }
         for shard in &topology.shards {
             let serving = self.serving.last(shard.id);
-            if self.silent_for(serving.map(|(_, at)| at).unwrap_or_default()) > self.lost_after {
+            let since = serving.map(|(_, at)| at).or_else(|| self.serving.added.get(&shard.id).copied());
+            if self.silent_for(since.unwrap_or_default()) > self.lost_after {
                 liveness.outage.shards.insert(shard.id);
             }
             let Some(leader) = leaders.leader(shard.id) else { continue };

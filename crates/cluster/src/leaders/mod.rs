@@ -56,6 +56,11 @@ impl Leaders {
         had && self.leader(shard).is_none()
     }
 
+    /// Forgets the shards that the cluster has removed.
+    pub fn follow(&mut self, topology: &Topology) {
+        self.shards.retain(|shard, _| !topology.has_removed(*shard));
+    }
+
     /// The leader of a shard; `None` while its newest term has no known leader.
     pub fn leader(&self, shard: ShardId) -> Option<Leader> {
         let known = self.shards.get(&shard)?;
@@ -132,6 +137,14 @@ impl View {
     /// Whether no majority has followed a leader of this shard for longer than an election takes.
     pub fn is_leaderless(&self, shard: ShardId) -> bool {
         self.outage.shards.contains(&shard)
+    }
+
+    /// Whether a shard was added a moment ago, and elects its first leader.
+    pub fn is_founding(&self, shard: &Shard) -> bool {
+        shard.added
+            && shard.slots.is_empty()
+            && self.leaders.last(shard.id).is_none()
+            && !self.is_leaderless(shard.id)
     }
 
     /// Whether the replica's server is up.

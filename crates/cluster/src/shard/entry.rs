@@ -5,7 +5,7 @@
 //! memory than a small multiple of the bytes' length, and nothing unknown is skipped. There is no checksum here,
 //! because the write-ahead log and the transport have their own.
 
-use crate::{BASE_LEVEL, Mode, NewerLevel, Shard, ShardId, SlotSet, Topology, VERSION, hex};
+use crate::{BASE_LEVEL, Mode, NewerLevel, Shard, ShardId, SlotSet, Step, Topology, VERSION, hex};
 use kvorum_keyspace::{ArgVec, Budget, argv};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -33,6 +33,7 @@ const GUARD: u8 = 7;
 const EFFECTS: u8 = 8;
 const EVICT: u8 = 9;
 const USES: u8 = 10;
+const MOVE: u8 = 11;
 
 /// The leader's decisions for a whole entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,6 +100,13 @@ pub enum Part<'a> {
     Evict(&'a [u8]),
     /// [Counters](kvorum_keyspace::Keyspace::learn_uses) that reads have raised on the leader. They change no data. From level 2 on.
     Uses(&'a [u8]),
+    /// A step of a move of slots. From level 2 on.
+    Move {
+        /// The step.
+        step: Box<Step>,
+        /// The data of [`Step::Stage`]; otherwise empty.
+        piece: &'a [u8],
+    },
 }
 
 /// The configuration of a shard, as its own log has it: the only authority on the slots that the shard owns.
@@ -240,6 +248,14 @@ impl EntryBuilder {
                 self.sized(kind, bytes);
             }
         }
+        self
+    }
+
+    /// Adds a step of a move, with the data of [`Step::Stage`].
+    pub fn step(&mut self, step: &Step, piece: &[u8]) -> &mut EntryBuilder {
+        self.sized(MOVE, &serde_json::to_vec(step).expect("numbers and texts have a JSON form"));
+        argv::put_varint(&mut self.bytes, piece.len() as u64);
+        self.bytes.extend_from_slice(piece);
         self
     }
 
@@ -400,11 +416,16 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
             *rest = after;
             Some(Part::Guard { index: argv::take_varint(rest).ok()?, chunked: argv::take_varint(rest).ok()? })
         }
+        MOVE if level > BASE_LEVEL => {
+            *rest = after;
+            Some(Part::Move {
+                step: serde_json::from_slice(take_sized(rest)?).ok()?,
+                piece: take_sized(rest)?,
+            })
+        }
         EFFECTS | EVICT | USES if level > BASE_LEVEL => {
             *rest = after;
-            let len = usize::try_from(argv::take_varint(rest).ok()?).ok()?;
-            let (bytes, after) = rest.split_at_checked(len)?;
-            *rest = after;
+            let bytes = take_sized(rest)?;
             Some(match kind {
                 EFFECTS => Part::Effects(bytes),
                 EVICT => Part::Evict(bytes),
@@ -413,6 +434,14 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
         }
         _ => None,
     }
+}
+
+/// Takes a length and as many bytes off the front.
+fn take_sized<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = usize::try_from(argv::take_varint(rest).ok()?).ok()?;
+    let (bytes, after) = rest.split_at_checked(len)?;
+    *rest = after;
+    Some(bytes)
 }
 
 /// Why a replica must stop instead of applying an entry. Another replica might apply the entry differently, and a wrong

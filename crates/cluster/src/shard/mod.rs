@@ -10,8 +10,11 @@ mod assembly;
 pub mod checks;
 pub mod entry;
 mod history;
+pub(crate) mod moves;
+pub(crate) mod settle;
 mod snapshot;
 mod trial;
+mod uses;
 
 use crate::settings::{self, limits};
 use crate::{BASE_LEVEL, Configure, Entry, EntryError, Header, Mode, Part, SplitMix64, VersionOf};
@@ -24,12 +27,15 @@ use kvorum_keyspace::command::{
 };
 use kvorum_keyspace::{
     ArgVec, Args, Clients, Command, Context, Decoded, Effect, Error, Flags, Garbage, Halt, Key, Keys,
-    Keyspace, Run, Settings, Sink, Slot, Supervisor, argv, lookup, slot_of,
+    Keyspace, Run, Settings, Sink, Slot, Staging, Supervisor, argv, lookup, slot_of,
 };
+use moves::MoveState;
 pub use snapshot::{Loading, RestoreError, ShardSnapshot};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 pub use trial::Trial;
+pub use uses::SlotUses;
 
 /// The state machine of one replica.
 #[derive(Debug)]
@@ -46,6 +52,10 @@ pub struct ShardMachine {
     history: History,
     /// A large write of this term that is still incomplete.
     assembly: Option<Assembly>,
+    last_move: Option<MoveState>,
+    /// The keys that are arriving, while the last move is in that phase.
+    staging: Option<Box<Staging>>,
+    uses: Arc<SlotUses>,
     stopped: bool,
     /// The replica was restored and has applied nothing since.
     #[cfg(feature = "bugs")]
@@ -168,6 +178,9 @@ impl ShardMachine {
             notes: VecDeque::new(),
             history: History::default(),
             assembly: None,
+            last_move: None,
+            staging: None,
+            uses: Arc::default(),
             stopped: false,
             #[cfg(feature = "bugs")]
             restored: false,
@@ -257,6 +270,9 @@ impl ShardMachine {
             notes: VecDeque::new(),
             history: History::default(),
             assembly: None,
+            last_move: None,
+            staging: None,
+            uses: Arc::clone(&self.uses),
             stopped: self.stopped,
             #[cfg(feature = "bugs")]
             restored: false,
@@ -438,6 +454,11 @@ impl ShardMachine {
         self.notes.back().copied()
     }
 
+    /// The commands that this replica has run on each slot.
+    pub fn uses(&self) -> &SlotUses {
+        &self.uses
+    }
+
     /// Whether the shard owns a slot.
     pub fn owns(&self, slot: Slot) -> bool {
         !self.stopped
@@ -571,6 +592,7 @@ impl ShardMachine {
                     Part::Uses(hints) => {
                         self.keyspace.learn_uses(hints, self.clock_ms).map_err(|_| EntryError::NoKeys)?;
                     }
+                    Part::Move { step, piece } => self.step(index, *step, piece, witness)?,
                     Part::Check => self.note(index),
                     Part::Chunk { offset, total, bytes } => {
                         let so_far = self.assembly.take();
@@ -755,7 +777,7 @@ impl ShardMachine {
             ..context
         };
         let mut writer = self.keyspace.writer(db, self.clock_ms, seed).within(context);
-        let outcome = context.run(is_long, || run(&mut writer, args, sink));
+        let outcome = context.run(is_long, || writer.run((command, run), args, sink));
         if let Some(rewritten) = writer.take_wait() {
             let args = rewritten.unwrap_or_else(|| args.iter().map(|arg| arg.to_vec()).collect());
             return Some(self.keyspace.wait(db, command, args));
@@ -799,7 +821,7 @@ impl ShardMachine {
         all > work::SHORT
     }
 
-    fn configure(&mut self, new: Configure) -> Result<(), EntryError> {
+    fn configure(&mut self, mut new: Configure) -> Result<(), EntryError> {
         settings::check(&new.settings)?;
         let Some(old) = &self.configuration else {
             self.keyspace = Keyspace::new(Settings { databases: new.databases, hash_seed: new.hash_seed });
@@ -814,6 +836,10 @@ impl ShardMachine {
         let constant = |is: &Configure| (is.shard, is.group, is.mode, is.databases, is.hash_seed);
         if constant(&new) != constant(old) {
             return Err(EntryError::Reconfigured { version: new.version });
+        }
+        // Its leader may have read the slots while a step of a move was in flight.
+        if self.last_move.is_some() {
+            new.slots.clone_from(&old.slots);
         }
         self.keyspace.set_limits(limits(&new.settings));
         self.configuration = Some(new);
@@ -831,13 +857,14 @@ impl ShardMachine {
         if owned_slots(self.configuration.as_ref()).is_none() {
             return Ok(());
         }
-        let mut foreign = None;
+        let (mut foreign, mut last) = (None, None);
         command.for_each_key(args, &mut |key| {
-            let slot = slot_of(key);
+            let slot = *last.insert(slot_of(key));
             if foreign.is_none() && !self.owns(slot) {
                 foreign = Some(slot);
             }
         });
+        last.into_iter().for_each(|slot| self.uses.count(slot));
         foreign.map_or(Ok(()), |slot| Err(Refusal::NotOwner(slot)))
     }
 

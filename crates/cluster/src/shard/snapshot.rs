@@ -9,8 +9,11 @@
 use super::history::{History, TERMS};
 use super::{NOTES, Note, ShardMachine, assembly::Assembly};
 use crate::settings::{self, limits};
-use crate::{BASE_LEVEL, CHUNKED_BYTES_MAX, Configure, NewerLevel, UnknownSetting, VERSION};
-use kvorum_keyspace::{Keyspace, Purpose, Settings, Snapshot, argv};
+use crate::{
+    BASE_LEVEL, CHUNKED_BYTES_MAX, Configure, MoveState, NewerLevel, Phase, UnknownSetting, VERSION,
+};
+use kvorum_keyspace::{Keyspace, Purpose, Settings, Snapshot, Staging, StagingSnapshot, argv};
+use serde::de::DeserializeOwned;
 use std::{
     collections::VecDeque,
     io::{self, BufRead, BufReader, Read, Write},
@@ -46,6 +49,8 @@ pub struct ShardSnapshot {
     configuration: Option<Configure>,
     keyspace: Snapshot,
     assembly: Option<Assembly>,
+    last_move: Option<MoveState>,
+    staging: Option<StagingSnapshot>,
     stopped: bool,
 }
 
@@ -107,6 +112,8 @@ impl ShardMachine {
             configuration: self.configuration.clone(),
             keyspace: self.keyspace.snapshot(),
             assembly: self.assembly.clone(),
+            last_move: self.last_move.clone(),
+            staging: self.staging.as_deref().map(Staging::snapshot),
             stopped: self.stopped,
         }
     }
@@ -139,6 +146,7 @@ impl<'a> Loading<'a> {
     /// Reads the data.
     pub fn finish(self, purpose: Purpose<'_>) -> Result<ShardMachine, RestoreError> {
         let Loading { mut from, mut machine } = self;
+        let is_check = matches!(purpose, Purpose::Check);
         if let Some(configuration) = read_configuration(&mut from)? {
             let settings =
                 Settings { databases: configuration.databases, hash_seed: configuration.hash_seed };
@@ -150,6 +158,10 @@ impl<'a> Loading<'a> {
         machine.assembly = read_assembly(&mut from)?;
         if machine.applied.is_none() && (machine.configuration.is_some() || machine.assembly.is_some()) {
             return Err(RestoreError::malformed(BEFORE_FIRST));
+        }
+        // The state of a shard that never had a move ends here.
+        if machine.level > BASE_LEVEL && machine.configuration.is_some() && !from.fill_buf()?.is_empty() {
+            read_move(&mut machine, is_check, &mut from)?;
         }
         if from.read(&mut [0])? != 0 {
             return Err(RestoreError::malformed("it does not end where it should"));
@@ -201,7 +213,13 @@ impl ShardSnapshot {
         head.extend_from_slice(&json);
         out.write_all(&head)?;
         self.keyspace.write(out)?;
-        self.write_assembly(out)
+        self.write_assembly(out)?;
+        let Some(last_move) = &self.last_move else { return Ok(()) };
+        let (json, mut len) =
+            (serde_json::to_vec(last_move).expect("numbers and texts have a JSON form"), Vec::new());
+        argv::put_varint(&mut len, json.len() as u64);
+        out.write_all(&[len, json].concat())?;
+        self.staging.as_ref().map_or(Ok(()), |staging| staging.write(out))
     }
 
     fn write_assembly(&self, out: &mut dyn Write) -> io::Result<()> {
@@ -319,7 +337,26 @@ fn read_assembly<R: BufRead>(from: &mut R) -> Result<Option<Assembly>, RestoreEr
     Ok(Some(assembly))
 }
 
-fn read_configuration<R: BufRead>(from: &mut R) -> Result<Option<Configure>, RestoreError> {
+/// Reads the last move, and the keys that are arriving.
+fn read_move<R: BufRead>(
+    machine: &mut ShardMachine,
+    is_check: bool,
+    from: &mut R,
+) -> Result<(), RestoreError> {
+    let last: MoveState =
+        read_json(from)?.ok_or_else(|| RestoreError::malformed("it does not end where it should"))?;
+    if let Phase::Receiving { settings, .. } = &last.phase {
+        settings::check(settings)?;
+        let staging =
+            Staging::restore(&machine.keyspace, (limits(settings), machine.clock_ms), is_check, from)?;
+        machine.staging = Some(Box::new(staging));
+    }
+    machine.last_move = Some(last);
+    Ok(())
+}
+
+/// Reads JSON behind its length; a 0 stands for none.
+fn read_json<R: BufRead, T: DeserializeOwned>(from: &mut R) -> Result<Option<T>, RestoreError> {
     let len = number(from)?;
     if len == 0 {
         return Ok(None);
@@ -331,8 +368,11 @@ fn read_configuration<R: BufRead>(from: &mut R) -> Result<Option<Configure>, Res
     if from.take(len).read_to_end(&mut json)? as u64 != len {
         return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
     }
-    let configuration: Configure =
-        serde_json::from_slice(&json).map_err(|error| RestoreError::Malformed(error.to_string()))?;
+    serde_json::from_slice(&json).map(Some).map_err(|error| RestoreError::Malformed(error.to_string()))
+}
+
+fn read_configuration<R: BufRead>(from: &mut R) -> Result<Option<Configure>, RestoreError> {
+    let Some(configuration) = read_json::<R, Configure>(from)? else { return Ok(None) };
     if configuration.databases == 0 {
         return Err(RestoreError::malformed("no database"));
     }

@@ -106,7 +106,7 @@ impl ShardMachine {
         };
         let mut writer = self.keyspace.writer(db, clock_ms, seed).within(context);
         // The script has seen the reply.
-        let _ = context.run(is_long, || run(&mut writer, &argv, &mut Unobserved));
+        let _ = context.run(is_long, || writer.run((command, run), &argv, &mut Unobserved));
         Ok(())
     }
 }

@@ -17,6 +17,7 @@ use crate::{
     },
     users,
 };
+use crate::{MOVES_LEVEL, MoveEnd, MoveRefusal, Moves, REPLICAS_PER_SERVER, Transfer};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -182,6 +183,41 @@ pub enum MetaCommand {
         /// Whether the servers' schedule has made it.
         scheduled: bool,
     },
+    /// Adds a shard without slots. Its replicas are founders. A repeated entry changes nothing.
+    AddShard {
+        /// The next number that was never given.
+        shard: ShardId,
+        /// The servers of its replicas; the first gets the preferred leader.
+        servers: Vec<ServerId>,
+        /// Seed of the replicas' node ids.
+        id_seed: u64,
+    },
+    /// Removes a leaving shard that has neither slots nor a move.
+    RemoveShard {
+        /// The shard.
+        shard: ShardId,
+    },
+    /// Queues moves of slots: all of them, or none.
+    MoveSlots {
+        /// The moves, in their order.
+        transfers: Vec<Transfer>,
+        /// Bytes per second that they may copy together; 0 for no limit.
+        bandwidth: u64,
+        /// A shard that is removed when they have finished.
+        leaving: Option<ShardId>,
+    },
+    /// Cancels moves of slots.
+    CancelMoves {
+        /// Their source; `None` for all.
+        source: Option<ShardId>,
+    },
+    /// Records how the source's log has ended a move.
+    EndMove {
+        /// The move.
+        id: u64,
+        /// Its end.
+        end: MoveEnd,
+    },
     /// Raises the active level of the cluster. Changes nothing if it has that level already, or a higher one.
     RaiseLevel {
         /// The new level.
@@ -203,7 +239,7 @@ pub struct Create {
     pub durability: Durability,
     /// Number of databases.
     pub databases: u16,
-    /// Number of shards, 1 to 98.
+    /// Number of shards, 1 to [`MAX_SHARDS`].
     pub shards: u16,
     /// Replicas of each shard, from 1 to the number of servers.
     pub replicas: u16,
@@ -294,6 +330,10 @@ impl MetaCommand {
             MetaCommand::SetUsers { .. } => USERS_LEVEL,
             MetaCommand::BackedUp { .. } => BACKUPS_LEVEL,
             MetaCommand::Relocate { .. } => ZONES_LEVEL,
+            MetaCommand::AddShard { .. } | MetaCommand::RemoveShard { .. } => MOVES_LEVEL,
+            MetaCommand::MoveSlots { .. } | MetaCommand::CancelMoves { .. } | MetaCommand::EndMove { .. } => {
+                MOVES_LEVEL
+            }
             _ => BASE_LEVEL,
         }
     }
@@ -324,7 +364,7 @@ impl MetaCommand {
                 Ok(())
             }),
             MetaCommand::ReplaceReplica { shard, old, server, id_seed } => changed(topology, |layout| {
-                let new = new_replica(topology, layout, *server, *id_seed);
+                let new = new_replica(topology, layout, (*shard, *server), *id_seed);
                 let place = replica_in(layout, *shard, *old)?;
                 match place.stage {
                     // The replica was leaving, and is lost now.
@@ -405,7 +445,7 @@ impl MetaCommand {
                 Ok(())
             }),
             MetaCommand::MoveReplica { shard, old, server, id_seed } => changed(topology, |layout| {
-                let new = new_replica(topology, layout, *server, *id_seed);
+                let new = new_replica(topology, layout, (*shard, *server), *id_seed);
                 let replicas = &mut shard_in(layout, *shard)?.replicas;
                 let at = place_of(replicas, *shard, *old)?;
                 if !replicas[at].stage.is_settled() {
@@ -416,7 +456,7 @@ impl MetaCommand {
                 Ok(())
             }),
             MetaCommand::AddReplica { shard, server, id_seed } => changed(topology, |layout| {
-                let new = new_replica(topology, layout, *server, *id_seed);
+                let new = new_replica(topology, layout, (*shard, *server), *id_seed);
                 shard_in(layout, *shard)?.replicas.push(Replica { stage: Stage::Incoming, ..new });
                 Ok(())
             }),
@@ -471,6 +511,23 @@ impl MetaCommand {
                 if *scheduled {
                     layout.backups.scheduled_ms = *at_ms;
                 }
+                Ok(())
+            }),
+            MetaCommand::AddShard { shard, servers, id_seed } => {
+                changed(topology, |layout| layout.add_shard(topology, *shard, servers, *id_seed))
+            }
+            MetaCommand::RemoveShard { shard } => {
+                changed(topology, |layout| layout.remove_shard(topology, *shard))
+            }
+            MetaCommand::MoveSlots { transfers, bandwidth, leaving } => {
+                changed(topology, |layout| Ok(layout.queue_moves(transfers, *bandwidth, *leaving)?))
+            }
+            MetaCommand::CancelMoves { source } => changed(topology, |layout| {
+                layout.cancel_moves(*source);
+                Ok(())
+            }),
+            MetaCommand::EndMove { id, end } => changed(topology, |layout| {
+                layout.end_move(*id, end.clone());
                 Ok(())
             }),
             MetaCommand::RaiseLevel { level, servers } => changed(topology, |layout| {
@@ -532,12 +589,29 @@ pub enum MetaRefusal {
     Unsettled(ShardId, ReplicaId),
     #[error("replica {1} of shard {0} is not on its way out")]
     NotOutgoing(ShardId, ReplicaId),
+    #[error("shards can be added when the upgrade is finished: run `kvorum cluster upgrade --finish`")]
+    FixedShards,
+    #[error("all 65,536 numbers of shards have been given. Restore a backup into a new cluster")]
+    NoShardNumber,
+    #[error("shard {0} is not the next one: the topology has changed meanwhile")]
+    NotNextShard(ShardId),
+    #[error(
+        "a new shard needs {needed} servers that are up, stay, and have fewer than {REPLICAS_PER_SERVER} replicas, and the \
+         cluster has {available}. Start the servers that are down, or add one with `kvorum cluster join`"
+    )]
+    FewServers { needed: usize, available: usize },
+    #[error("server {0} is down or on its way out, and takes no replicas")]
+    TakesNoReplicas(ServerId),
+    #[error("shard {0} is not being removed, or still has slots or a move")]
+    NotDrained(ShardId),
     #[error("{0} cannot be {1}")]
     Setting(String, i64),
     #[error("server {0} has joined meanwhile, and its version is not known")]
     LevelNotReported(ServerId),
     #[error(transparent)]
     Users(#[from] UsersRefusal),
+    #[error(transparent)]
+    Moves(#[from] MoveRefusal),
     #[error(transparent)]
     Topology(#[from] TopologyError),
 }
@@ -663,6 +737,7 @@ fn changed(
     if &layout == topology.layout() {
         return Ok(None);
     }
+    layout.record_freed_ports(topology);
     layout.version += 1;
     Ok(Some(Topology::new(layout)?))
 }
@@ -686,11 +761,17 @@ fn place_of(replicas: &[Replica], shard: ShardId, id: ReplicaId) -> Result<usize
 }
 
 /// A new replica with the next id, which then counts as given. The caller sets its stage.
-fn new_replica(topology: &Topology, layout: &mut Layout, server: ServerId, id_seed: u64) -> Replica {
+fn new_replica(
+    topology: &Topology,
+    layout: &mut Layout,
+    (shard, server): (ShardId, ServerId),
+    id_seed: u64,
+) -> Replica {
     let id = topology.last_replica().0 + 1;
     layout.last_replica = id;
     let node_id = node_id(&mut SplitMix64::new(id_seed));
-    Replica { id: ReplicaId(id), server, node_id, stage: Stage::Incoming }
+    let port_offset = topology.port_offset_for(shard, server);
+    Replica { id: ReplicaId(id), server, node_id, stage: Stage::Incoming, port_offset }
 }
 
 /// Replaces the replicas on the old server by new ones on the new server. A replica that was leaving is removed.
@@ -708,7 +789,7 @@ fn renew_replicas(
         for replica in shard.replicas.iter_mut().filter(|replica| replica.server == old) {
             last += 1;
             let stage = if replica.stage == Stage::Incoming { Stage::Incoming } else { Stage::Joining };
-            *replica = Replica { id: ReplicaId(last), server: new, node_id: node_id(ids), stage };
+            *replica = Replica { id: ReplicaId(last), server: new, node_id: node_id(ids), stage, ..*replica };
         }
     }
     layout.last_replica = last;
@@ -761,9 +842,13 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
         shards: place_in_zones(&zones, create.shards, create.replicas, create.id_seed),
         last_replica: 0,
         last_server: 0,
+        last_shard: 0,
+        last_group: 0,
+        freed_ports: BTreeMap::new(),
         wanted_replicas: 0,
         users: BTreeMap::new(),
         backups: Backups::default(),
+        moves: Moves::default(),
         settings: BTreeMap::new(),
         level: create.level,
         servers,

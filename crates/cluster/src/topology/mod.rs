@@ -2,15 +2,18 @@
 //! versions; all other code reads them.
 
 pub(crate) mod meta;
+pub(crate) mod moves;
 pub(crate) mod place;
+pub(crate) mod ports;
 pub(crate) mod recovered;
+mod shards;
 pub mod spread;
 pub(crate) mod zones;
 
 use crate::level::{base_level, is_base_level};
 use crate::{
-    Address, MAX_SHARDS, NewerLevel, NodeId, ReplicaId, ServerId, ShardId, SlotSet, UnknownSetting,
-    address::is_host, hex, settings,
+    Address, MAX_SHARDS, MOVES_LEVEL, NewerLevel, NodeId, REPLICAS_PER_SERVER, ReplicaId, ServerId, ShardId,
+    SlotSet, UnknownSetting, address::is_host, hex, settings,
 };
 use kvorum_keyspace::{SLOTS, Slot};
 use serde::{Deserialize, Serialize};
@@ -31,7 +34,7 @@ use std::{
 pub struct Topology {
     layout: Layout,
     /// Index in `layout.shards` plus one for each slot, 0 for a slot without a shard.
-    shard_of_slot: Box<[u8]>,
+    shard_of_slot: Box<[u16]>,
     /// Position of each replica in `layout`, ascending by id.
     replicas: Vec<(ReplicaId, usize, usize)>,
 }
@@ -64,8 +67,17 @@ pub struct Layout {
     /// The highest server id ever given, if it is not the highest in `servers`. Ids of servers are never reused either.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_server: u64,
+    /// The highest shard number ever given when a shard was last removed. Numbers of shards are never reused either.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub last_shard: u16,
+    /// The same for Raft groups.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub last_group: u64,
+    /// The last port offsets that became free on each server, the oldest first. New replicas avoid them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub freed_ports: BTreeMap<ServerId, Vec<u16>>,
     /// Wanted number of replicas per shard, as far as there are servers; 0 for the number that each shard has.
-    #[serde(default, skip_serializing_if = "is_none_wanted")]
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub wanted_replicas: u16,
     /// Settings of the whole cluster that were changed, by name; see [`crate::SETTINGS`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -79,6 +91,9 @@ pub struct Layout {
     /// The times of the last backups.
     #[serde(default, skip_serializing_if = "Backups::is_none")]
     pub backups: Backups,
+    /// The moves of slots.
+    #[serde(default, skip_serializing_if = "moves::Moves::is_none")]
+    pub moves: moves::Moves,
 }
 
 /// The level from which a cluster records its backups.
@@ -108,7 +123,7 @@ pub struct Server {
     pub id: ServerId,
     /// Address that clients connect to.
     pub host: String,
-    /// Client port of shard 0 at that address; the server uses this port and the 99 after it.
+    /// First client port at that address; the server uses this port and the 99 after it.
     pub base_port: u16,
     /// Address for the other servers, if it is not `host` with the port 98 above `base_port`. Clients and servers may
     /// reach a server at different addresses, for example in containers.
@@ -134,7 +149,7 @@ pub struct Server {
 pub struct Location {
     /// Address that clients connect to.
     pub host: String,
-    /// Client port of shard 0 at that address.
+    /// First client port at that address.
     pub base_port: u16,
     /// Address for the other servers.
     pub peer: Address,
@@ -202,6 +217,12 @@ pub struct Shard {
     /// Its members have changed since it was created, so no replica may found its Raft group any more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub changed: bool,
+    /// It was added to a running cluster, without slots.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub added: bool,
+    /// It is removed when its slots have moved away.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaving: bool,
 }
 
 /// One member of a shard. To clients it is a Redis Cluster node.
@@ -217,6 +238,9 @@ pub struct Replica {
     /// How it came to the shard, and whether it has all data.
     #[serde(default, skip_serializing_if = "Stage::is_founder")]
     pub stage: Stage,
+    /// Distance of its client port from its server's base port, if that is not the number of its shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port_offset: Option<u16>,
 }
 
 /// How a replica came to its shard, and whether it has all data.
@@ -283,7 +307,7 @@ pub enum TopologyError {
     NoDatabase,
     #[error("a cluster has at least one server")]
     NoServer,
-    #[error("a cluster has 1 to 98 shards, not {0}")]
+    #[error("a cluster has 1 to {MAX_SHARDS} shards, not {0}")]
     ShardCount(usize),
     #[error("a standalone cluster has one shard with all slots")]
     StandaloneShards,
@@ -304,8 +328,16 @@ pub enum TopologyError {
          announce-port at least 100 from the other's"
     )]
     PortsOverlap(ServerId, ServerId),
-    #[error("shard {0} is not in order, stands twice or is beyond 97")]
+    #[error("shard {0} is not in order or stands twice")]
     ShardOrder(ShardId),
+    #[error(
+        "a cluster with servers of Kvorum 0.1 has at most {REPLICAS_PER_SERVER} shards, and their ports follow their numbers"
+    )]
+    PortsLevel,
+    #[error("server {0} would have {1} replicas, and a server has ports for {REPLICAS_PER_SERVER}")]
+    ServerFull(ServerId, usize),
+    #[error("server {0}: the port {1} above its base port is no client port, or two replicas have it")]
+    PortOffset(ServerId, u16),
     #[error("shard {0} uses Raft group {1}, which is taken")]
     GroupTaken(ShardId, u64),
     #[error("slot {0} belongs to two shards")]
@@ -364,8 +396,8 @@ impl Server {
     }
 
     /// Port of the server's replica of a shard.
-    pub fn client_port(&self, shard: ShardId) -> u16 {
-        self.base_port + shard.0
+    pub fn client_port(&self, shard: ShardId, replica: &Replica) -> u16 {
+        self.base_port + replica.offset(shard)
     }
 
     fn check(&self) -> Result<(), TopologyError> {
@@ -389,6 +421,7 @@ impl Topology {
         check_servers(&layout)?;
         let shard_of_slot = check_shards(&layout)?;
         let replicas = check_replicas(&layout)?;
+        ports::check(&layout)?;
         Ok(Topology { layout, shard_of_slot, replicas })
     }
 
@@ -436,7 +469,7 @@ impl Topology {
     pub fn address(&self, replica: ReplicaId) -> Option<(&str, u16)> {
         let (shard, replica) = self.replica(replica)?;
         let server = self.server(replica.server)?;
-        Some((&server.host, server.client_port(shard.id)))
+        Some((&server.host, server.client_port(shard.id, replica)))
     }
 
     /// The highest replica id that was ever given.
@@ -480,12 +513,8 @@ impl Shard {
     }
 }
 
-fn is_zero(number: &u64) -> bool {
-    *number == 0
-}
-
-fn is_none_wanted(replicas: &u16) -> bool {
-    *replicas == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 fn check_cluster(layout: &Layout) -> Result<(), TopologyError> {
@@ -502,6 +531,12 @@ fn check_cluster(layout: &Layout) -> Result<(), TopologyError> {
     }
     if !(1..=usize::from(MAX_SHARDS)).contains(&layout.shards.len()) {
         return Err(TopologyError::ShardCount(layout.shards.len()));
+    }
+    let needs_offset = |shard: &Shard| {
+        shard.id.0 >= REPLICAS_PER_SERVER || shard.replicas.iter().any(|it| it.port_offset.is_some())
+    };
+    if layout.level < MOVES_LEVEL && layout.shards.iter().any(needs_offset) {
+        return Err(TopologyError::PortsLevel);
     }
     let whole = layout.shards.len() == 1 && layout.shards[0].slots == SlotSet::all();
     if layout.mode == Mode::Standalone && !whole {
@@ -534,15 +569,14 @@ fn check_servers(layout: &Layout) -> Result<(), TopologyError> {
 }
 
 /// Checks the order of the shards, and that they share no slot and no group. Returns the table of slots.
-fn check_shards(layout: &Layout) -> Result<Box<[u8]>, TopologyError> {
-    let mut table = vec![0u8; usize::from(SLOTS)].into_boxed_slice();
+fn check_shards(layout: &Layout) -> Result<Box<[u16]>, TopologyError> {
+    let mut table = vec![0u16; usize::from(SLOTS)].into_boxed_slice();
     let mut groups = BTreeSet::from([0]);
-    let mut least = 0;
+    let mut before = None;
     for (index, shard) in layout.shards.iter().enumerate() {
-        if shard.id.0 < least || shard.id.0 >= MAX_SHARDS {
+        if before.replace(shard.id) >= Some(shard.id) {
             return Err(TopologyError::ShardOrder(shard.id));
         }
-        least = shard.id.0 + 1;
         if !groups.insert(shard.group) {
             return Err(TopologyError::GroupTaken(shard.id, shard.group));
         }
@@ -550,7 +584,7 @@ fn check_shards(layout: &Layout) -> Result<Box<[u8]>, TopologyError> {
             if table[slot.index()] != 0 {
                 return Err(TopologyError::SlotTaken(slot));
             }
-            table[slot.index()] = u8::try_from(index + 1).expect("there are at most 98 shards");
+            table[slot.index()] = u16::try_from(index + 1).expect("the number of shards is checked");
         }
     }
     Ok(table)

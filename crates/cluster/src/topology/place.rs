@@ -4,8 +4,8 @@ use crate::{NodeId, Replica, ReplicaId, ServerId, Shard, ShardId, SlotSet, Split
 use kvorum_keyspace::{SLOTS, Slot};
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
-/// Largest number of shards in a cluster. Their ports lie between a server's base port and its peer port.
-pub const MAX_SHARDS: u16 = 98;
+/// Largest number of shards in a cluster.
+pub const MAX_SHARDS: u16 = 4096;
 
 /// The shards of a new cluster. Slots are spread as `redis-cli --cluster create` does. Replicas and preferred leaders
 /// are spread so that two servers differ by at most one of each. Replica ids and Raft groups count from 1, and node ids
@@ -33,7 +33,7 @@ pub(super) fn place_in_zones(
     let mut leads: BTreeMap<ServerId, usize> = BTreeMap::new();
     let mut turns = servers.to_vec();
     let mut replica_id = 0;
-    (0..shards)
+    let mut placed: Vec<Shard> = (0..shards)
         .map(|index| {
             // The servers take turns. A server waits for a later shard while its zone has more of this one than another zone.
             let mut chosen: Vec<(ServerId, Option<&str>)> = Vec::new();
@@ -62,6 +62,7 @@ pub(super) fn place_in_zones(
                         server,
                         node_id: node_id(&mut random),
                         stage: Stage::Founder,
+                        port_offset: None,
                     }
                 })
                 .collect();
@@ -71,9 +72,13 @@ pub(super) fn place_in_zones(
                 slots: SlotSet::from(slots_of_shard(index, shards)),
                 replicas,
                 changed: false,
+                added: false,
+                leaving: false,
             }
         })
-        .collect()
+        .collect();
+    super::ports::assign(&mut placed);
+    placed
 }
 
 /// The slots of shard `index` of `shards`, spread evenly: for three 0-5460, 5461-10922 and 10923-16383.
@@ -139,7 +144,7 @@ mod tests {
         for count in 1..=7 {
             let servers = servers(count);
             for replicas in 1..=u16::try_from(count).unwrap() {
-                for shard_count in 1..=MAX_SHARDS {
+                for shard_count in (1..=100).chain([MAX_SHARDS]) {
                     let shards = place(&servers, shard_count, replicas, 42);
                     let mut load: BTreeMap<ServerId, (usize, usize)> =
                         servers.iter().map(|&server| (server, (0, 0))).collect();

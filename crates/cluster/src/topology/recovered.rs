@@ -28,7 +28,7 @@ impl Topology {
     /// join.
     ///
     /// # Errors
-    /// The server's address is invalid.
+    /// The server's address is invalid, or the cluster has more shards than a server has ports.
     pub fn succeeded_by(&self, new: Successor) -> Result<Topology, TopologyError> {
         let Successor { cluster_id, id_seed, server, server_hex } = new;
         let server = Server {
@@ -42,18 +42,28 @@ impl Topology {
             zone: server.zone,
         };
         let mut random = SplitMix64::new(id_seed);
-        let last_group = self.shards.iter().map(|shard| shard.group).max().unwrap_or(0);
+        let last_group = self.last_group();
         let shards = (1..).zip(&self.shards).map(|(n, shard)| {
             let replica = Replica {
                 id: ReplicaId(self.last_replica().0 + n),
                 server: server.id,
                 node_id: node_id(&mut random),
                 stage: Stage::Member,
+                port_offset: None,
             };
             let slots = shard.slots.clone();
-            Shard { id: shard.id, group: last_group + n, slots, replicas: vec![replica], changed: true }
+            Shard {
+                id: shard.id,
+                group: last_group + n,
+                slots,
+                replicas: vec![replica],
+                changed: true,
+                added: false,
+                leaving: false,
+            }
         });
-        let shards: Vec<Shard> = shards.collect();
+        let mut shards: Vec<Shard> = shards.collect();
+        super::ports::assign(&mut shards);
         let replicas = self.shards.iter().map(|shard| shard.members().count()).max().unwrap_or(1);
         let replicas = u16::try_from(replicas).unwrap_or(u16::MAX);
         let alone = self.durability == Durability::None;
@@ -64,6 +74,7 @@ impl Topology {
             shards,
             last_replica: 0,
             last_server: 0,
+            freed_ports: BTreeMap::new(),
             level: FEATURE_LEVEL,
             wanted_replicas: if alone { 0 } else { self.wanted_replicas.max(replicas) },
             ..self.layout().clone()

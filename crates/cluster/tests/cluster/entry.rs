@@ -236,6 +236,9 @@ proptest! {
                 Part::Tick { limit } => {
                     builder.tick(*limit);
                 }
+                Part::Move { step, piece } => {
+                    builder.step(step, piece);
+                }
                 Part::Check => {
                     builder.check();
                 }

@@ -72,7 +72,9 @@ fn refusals() {
         assert_eq!(with(&|c| c.cluster_id = id.to_owned()), MetaRefusal::ClusterId(id.to_owned()));
     }
     assert_eq!(with(&|c| c.shards = 0), MetaRefusal::Shards(0));
-    assert_eq!(with(&|c| c.shards = 99), MetaRefusal::Shards(99));
+    assert_eq!(with(&|c| c.shards = 4097), MetaRefusal::Shards(4097));
+    assert_eq!(with(&|c| c.shards = 99), TopologyError::PortsLevel.into());
+    assert_eq!(with(&|c| (c.level, c.shards) = (2, 99)), TopologyError::ServerFull(ServerId(1), 99).into());
     for replicas in [0, 4] {
         assert_eq!(with(&|c| c.replicas = replicas), MetaRefusal::Replicas { replicas, servers: 3 });
     }

@@ -2,7 +2,8 @@
 
 use kvorum_cluster::{
     ApplyObserver, Configure, Create, Durability, EntryBuilder, FEATURE_LEVEL, Header, Leaders, MetaCommand,
-    MetaMachine, Mode, NewServer, Refusal, ReplicaId, ServerId, ShardId, ShardMachine, Topology, View,
+    MetaMachine, Mode, MoveEnd, NewServer, Refusal, ReplicaId, ServerId, ShardId, ShardMachine, Topology,
+    Transfer, View,
 };
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Budget, Clients, Halt, Sink, Supervisor, Surroundings, argv, lookup};
@@ -43,6 +44,36 @@ pub(crate) fn created(create: Create) -> MetaMachine {
 
 pub(crate) fn topology(servers: u64, shards: u16, mode: Mode) -> Arc<Topology> {
     created(create(servers, shards, mode)).topology().unwrap()
+}
+
+/// A cluster of the newest level.
+pub(crate) fn growing(servers: u64, shards: u16) -> Topology {
+    let create = Create { level: FEATURE_LEVEL, ..create(servers, shards, Mode::Cluster) };
+    Topology::clone(&created(create).topology().unwrap())
+}
+
+/// The topology after a command that changes it.
+pub(crate) fn after(topology: &Topology, command: &MetaCommand) -> Topology {
+    MetaCommand::decode(&command.encode()).unwrap().applied_to(topology).unwrap().unwrap()
+}
+
+/// The topology with one more shard.
+pub(crate) fn with_next_shard(topology: &Topology) -> Topology {
+    after(topology, &topology.next_shard(1000 + topology.version).unwrap())
+}
+
+/// The topology after a shard has given its slots to another one, and is removed.
+pub(crate) fn without_shard(topology: &Topology, shard: u16) -> Topology {
+    let source = ShardId(shard);
+    let slots = topology.shard(source).unwrap().slots.clone();
+    let target = topology.shards.iter().find(|other| other.id != source).unwrap().id;
+    let transfers = Vec::from_iter((!slots.is_empty()).then_some(Transfer { slots, source, target }));
+    let mut topology =
+        after(topology, &MetaCommand::MoveSlots { transfers, bandwidth: 0, leaving: Some(source) });
+    if let Some(id) = topology.moves.queue.last().map(|it| it.id) {
+        topology = after(&topology, &MetaCommand::EndMove { id, end: MoveEnd::Finished });
+    }
+    after(&topology, &MetaCommand::RemoveShard { shard: source })
 }
 
 /// Three servers and three shards, whose preferred leaders lead in terms 1, 2 and 3.

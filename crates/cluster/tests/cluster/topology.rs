@@ -26,7 +26,11 @@ fn look_ups() {
     assert_eq!(topology.shard(ShardId(4)), None);
     assert_eq!(topology.replica_by_node_id(NodeId([0; 20])), None);
     let server = topology.server(ServerId(2)).unwrap();
-    assert_eq!((server.client_port(ShardId(3)), server.peer_port(), server.http_port()), (7203, 7298, 7299));
+    let replica = topology.shards[3].replica_on(server.id).unwrap();
+    assert_eq!(
+        (server.client_port(ShardId(3), replica), server.peer_port(), server.http_port()),
+        (7203, 7298, 7299)
+    );
 }
 
 /// This form is in caches and messages, so it must not change while servers run.
@@ -99,7 +103,13 @@ fn invariant_a_topology_keeps_its_rules() {
     }
     assert_eq!(broken(&|l| l.shards.swap(0, 1)), ShardOrder(ShardId(0)));
     assert_eq!(broken(&|l| l.shards[1].id = ShardId(0)), ShardOrder(ShardId(0)));
-    assert_eq!(broken(&|l| l.shards[2].id = ShardId(98)), ShardOrder(ShardId(98)));
+    assert_eq!(broken(&|l| l.shards[2].id = ShardId(98)), PortsLevel);
+    assert_eq!(broken(&|l| l.shards[2].replicas[0].port_offset = Some(9)), PortsLevel);
+    assert_eq!(broken(&|l| (l.level, l.shards[2].id) = (2, ShardId(98))), PortOffset(ServerId(1), 98));
+    assert_eq!(
+        broken(&|l| (l.level, l.shards[2].replicas[0].port_offset) = (2, Some(1))),
+        PortOffset(ServerId(3), 1)
+    );
     assert_eq!(broken(&|l| l.shards[1].group = 0), GroupTaken(ShardId(1), 0));
     assert_eq!(broken(&|l| l.shards[1].group = 1), GroupTaken(ShardId(1), 1));
     assert_eq!(broken(&|l| l.shards[1].slots = SlotSet::all()), SlotTaken(Slot::new(0).unwrap()));

@@ -10,6 +10,7 @@ use crate::{
         scripts::{Scripts, Sha},
         table::{NewRecord, Record},
     },
+    moves::redo::Ran,
     value::{Content, Data, Encoding, Moment, NewValue, Rules, ValueRef},
 };
 use std::{ops::Range, sync::atomic::Ordering};
@@ -161,6 +162,27 @@ impl<'a> Writer<'a> {
         }
         // The journal holds the old data. The rest was made in this trial, and must not pile up.
         drop(self.keyspace.take_garbage());
+        outcome
+    }
+
+    /// Runs a write. While slots are sent to another shard, its changes are added to the redo stream.
+    #[inline]
+    pub fn run(
+        &mut self,
+        (command, run): (&Command, WriteFn),
+        args: Args<'_>,
+        out: &mut dyn Sink,
+    ) -> Outcome {
+        // The commands of a transaction come here one by one, and a trial is taken back.
+        if self.keyspace.redo.is_none() || command.transaction || self.keyspace.journal.is_some() {
+            return run(self, args, out);
+        }
+        let before = self.keyspace.sequence;
+        let ran = Ran { db: self.db, now_ms: self.now_ms, seed: self.seed, serving: self.serving };
+        let outcome = run(self, args, out);
+        if self.keyspace.sequence != before {
+            self.keyspace.record_command(command, args, outcome.is_ok(), ran);
+        }
         outcome
     }
 

@@ -300,7 +300,7 @@ fn write(writer: &mut Writer<'_>, command: &Command, args: Args<'_>, out: &mut d
     if writer.context().supervisor.is_some() && !command.runs_lua(args) {
         writer.run_recorded(run, args, out)
     } else {
-        run(writer, args, out)
+        writer.run((command, run), args, out)
     }
 }
 

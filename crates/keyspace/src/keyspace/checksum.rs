@@ -56,7 +56,7 @@ pub(crate) const UNANNOUNCED: &str = "changed";
 impl Effect {
     /// Whether the change concerns a whole database.
     pub fn is_of_database(&self) -> bool {
-        matches!(self.event, "flushdb" | "unflushdb" | "swapdb")
+        matches!(self.event, "flushdb" | "unflushdb" | "swapdb" | "moved-out")
     }
 }
 

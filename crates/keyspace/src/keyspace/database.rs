@@ -9,13 +9,14 @@ use crate::{
     SLOTS, Slot,
     keyspace::{
         big_keys::BigKeys,
+        deadlines::{Counts, Deadlines, SlotDeadlines},
         table::{Hash, KeyTimes, NewRecord, Record, Sample, Table, ValueMut},
         tombstones::{Displaced, Tombstones},
     },
     slot_of,
-    value::{Big, Content, Data, Encoding, MAX_PACKED, Moment, NewValue},
+    value::{Big, Builder, Content, Data, Encoding, MAX_PACKED, Moment, NewValue},
 };
-use std::{collections::BTreeSet, mem};
+use std::mem;
 use triomphe::Arc;
 
 /// The position of a key: its slot and its hash.
@@ -36,17 +37,10 @@ pub struct Key<'a> {
 #[derive(Debug)]
 pub(crate) struct Database {
     tables: Tables,
-    /// One (deadline, slot, hash) for each key that expires, or a part of whose value does, in the order of expiry.
     deadlines: Deadlines,
-    /// The sum of the deadlines of all keys.
-    deadlines_sum_ms: u128,
-    /// Number of keys a part of whose value expires.
-    with_expiring_parts: usize,
     garbage: Vec<Remains>,
     big_keys: BigKeys,
 }
-
-type Deadlines = BTreeSet<(u64, Locator)>;
 
 /// The keys of a database.
 #[derive(Clone, Debug)]
@@ -61,12 +55,15 @@ pub(crate) struct Tables {
     tombstones: Option<Arc<Tombstones>>,
 }
 
-/// Counts over a slot or a database.
+/// Counts over slots or a database.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-struct Totals {
-    keys: usize,
-    expiring: usize,
-    bytes: u64,
+pub struct Totals {
+    /// Keys, including expired ones that are not removed yet.
+    pub keys: usize,
+    /// Keys with a deadline.
+    pub expiring: usize,
+    /// Accounted bytes.
+    pub bytes: u64,
 }
 
 const PAGE_SLOTS: usize = 256;
@@ -94,7 +91,9 @@ struct SlotTable {
 pub(crate) enum Remains {
     Page(Arc<Page>),
     Deadlines(Deadlines),
+    Slot(Table, Option<SlotDeadlines>),
     Value(Big),
+    Builder(Box<Builder>),
 }
 
 /// A removed collection with more elements than this is freed elsewhere.
@@ -119,7 +118,7 @@ impl Totals {
         Totals { keys: 1, expiring: usize::from(expiring), bytes }
     }
 
-    fn change(&mut self, old: Totals, new: Totals) {
+    pub(crate) fn change(&mut self, old: Totals, new: Totals) {
         self.keys = self.keys + new.keys - old.keys;
         self.expiring = self.expiring + new.expiring - old.expiring;
         self.bytes = self.bytes + new.bytes - old.bytes;
@@ -131,29 +130,26 @@ fn earliest(deadline_ms: Option<u64>, content: Content<'_>) -> Option<u64> {
     content.next_deadline().map(|of_part| deadline_ms.map_or(of_part, |own| own.min(of_part))).or(deadline_ms)
 }
 
-/// 1 if a part of the value expires, otherwise 0.
+/// The share of a key in the sums of the deadlines.
 #[inline]
-fn has_expiring_part(content: Content<'_>) -> usize {
-    usize::from(content.next_deadline().is_some())
+fn counts(deadline_ms: Option<u64>, content: Content<'_>) -> Counts {
+    Counts::of(deadline_ms, content.next_deadline().is_some())
 }
 
 /// The share of a key in the totals of its database.
 struct Removal {
     old: Totals,
-    old_deadline: Option<u64>,
     old_due: Option<u64>,
-    expiring_parts: usize,
+    old_counts: Counts,
 }
 
 impl Removal {
     #[inline]
     fn of(key: &[u8], record: &Record<'_>) -> Removal {
-        let (old_deadline, old_due) = (record.deadline_ms, record.next_due());
         Removal {
             old: Totals::of(key, record),
-            old_deadline,
-            old_due,
-            expiring_parts: has_expiring_part(record.content),
+            old_due: record.next_due(),
+            old_counts: counts(record.deadline_ms, record.content),
         }
     }
 }
@@ -196,9 +192,7 @@ impl Database {
         };
         Database {
             tables,
-            deadlines: Deadlines::new(),
-            deadlines_sum_ms: 0,
-            with_expiring_parts: 0,
+            deadlines: Deadlines::default(),
             garbage: Vec::new(),
             big_keys: BigKeys::default(),
         }
@@ -213,9 +207,7 @@ impl Database {
     pub(crate) fn frozen(&self) -> Database {
         Database {
             tables: self.tables.clone(),
-            deadlines: self.deadlines.first().copied().into_iter().collect(),
-            deadlines_sum_ms: self.deadlines_sum_ms,
-            with_expiring_parts: self.with_expiring_parts,
+            deadlines: self.deadlines.only(self.deadlines.first()),
             garbage: Vec::new(),
             big_keys: BigKeys::default(),
         }
@@ -223,8 +215,8 @@ impl Database {
 
     /// A copy for a trial. Its index of deadlines has one that is always due, so that each command looks at the deadline of its key.
     pub(crate) fn fork(&self) -> Database {
-        let always = self.deadlines.first().map(|&(_, at)| (0, at));
-        Database { deadlines: always.into_iter().collect(), ..self.frozen() }
+        let always = self.deadlines.first().map(|(_, at)| (0, at));
+        Database { deadlines: self.deadlines.only(always), ..self.frozen() }
     }
 
     pub(crate) fn tables(&self) -> &Tables {
@@ -233,21 +225,21 @@ impl Database {
 
     /// The earliest deadline and the position of its key.
     pub(crate) fn next_due(&self) -> Option<(u64, Locator)> {
-        self.deadlines.first().copied()
+        self.deadlines.first()
     }
 
     /// The positions of the keys that expire, or a part of whose value does, the earliest first.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = (u64, Locator)> {
-        self.deadlines.iter().copied()
+        self.deadlines.iter()
     }
 
     pub(crate) fn with_expiring_parts(&self) -> usize {
-        self.with_expiring_parts
+        self.deadlines.counts().with_parts
     }
 
     /// The mean of all deadlines; 0 without any.
     pub(crate) fn mean_deadline(&self) -> u64 {
-        let mean = self.deadlines_sum_ms.checked_div(self.tables.expiring() as u128);
+        let mean = self.deadlines.counts().sum_ms.checked_div(self.tables.expiring() as u128);
         u64::try_from(mean.unwrap_or(0)).unwrap_or(u64::MAX)
     }
 
@@ -258,20 +250,23 @@ impl Database {
         let new_due = earliest(deadline_ms, record.value.content());
         let hash = self.tables.hash;
         let slot = self.tables.slot_mut(at.slot);
-        let (garbage, with_parts) = (&mut self.garbage, &mut self.with_expiring_parts);
-        *with_parts += has_expiring_part(record.value.content());
-        let (old, old_deadline, old_due) =
+        let (garbage, new_counts) = (&mut self.garbage, counts(deadline_ms, record.value.content()));
+        let (old, old_deadline, old_due, old_counts) =
             slot.table.put(&hash, key, at.hash, record, |before| match before {
                 Some(before) => {
                     garbage.extend(remains(&before));
-                    *with_parts -= has_expiring_part(before.content);
-                    (Totals::of(key, &before), before.deadline_ms, before.next_due())
+                    (
+                        Totals::of(key, &before),
+                        before.deadline_ms,
+                        before.next_due(),
+                        counts(before.deadline_ms, before.content),
+                    )
                 }
-                None => (Totals::default(), None, None),
+                None => (Totals::default(), None, None, Counts::default()),
             });
         self.account(at.slot, old, new);
         self.resized(key, old.bytes, new.bytes);
-        self.sum_deadline(old_deadline, deadline_ms);
+        self.deadlines.count(at.slot, old_counts, new_counts);
         self.move_due(at, old_due, new_due);
         old_deadline
     }
@@ -293,7 +288,7 @@ impl Database {
         let timing = KeyTimes { sequence, deadline_ms };
         self.tables.slot_mut(at.slot).table.retime(&hash, key, at.hash, timing);
         self.account(at.slot, old, new);
-        self.sum_deadline(old_deadline, deadline_ms);
+        self.deadlines.count(at.slot, Counts::of(old_deadline, false), Counts::of(deadline_ms, false));
         self.move_due(at, old_due, new_due);
         true
     }
@@ -329,8 +324,8 @@ impl Database {
             ValueMut::Big(big) => big.content(),
         };
         let (old_size, old_due) = state(content);
-        let had_part = has_expiring_part(content);
-        let (form, size, new_due);
+        let old_counts = counts(None, content);
+        let (form, size, new_due, new_counts);
         if matches!(content, Content::Flat(_)) && old_size <= MAX_PACKED {
             // With room, so that most changes need no second allocation.
             let mut data = Data::Flat(Vec::with_capacity(MAX_PACKED));
@@ -340,13 +335,13 @@ impl Database {
             if form.is_collection() && data.is_empty() {
                 return Some((form, size));
             }
-            self.with_expiring_parts += has_expiring_part(data.content());
+            new_counts = counts(None, data.content());
             entry.replace(NewRecord { value: NewValue::of(&mut data), form, sequence, deadline_ms, now_ms });
         } else {
             let ValueMut::Big(big) = value else { unreachable!("a packed value is short") };
             form = big.edit(|data| edit(Some(form_before), data))?;
             (size, new_due) = state(big.content());
-            self.with_expiring_parts = self.with_expiring_parts + has_expiring_part(big.content()) - had_part;
+            new_counts = counts(None, big.content());
             entry.stamp(form, sequence);
         }
         if size != old_size {
@@ -356,6 +351,7 @@ impl Database {
             self.tables.totals.change(old, new);
             self.resized(key, old.bytes, new.bytes);
         }
+        self.deadlines.count(at.slot, old_counts, new_counts);
         if new_due != old_due {
             self.move_due(at, old_due, new_due);
         }
@@ -440,15 +436,14 @@ impl Database {
     /// Takes a key that exists out of its table, the totals and the index of deadlines.
     #[inline]
     fn unlink(&mut self, key: &[u8], at: Locator, sequence: u64, removal: Removal) {
-        let Removal { old, old_deadline, old_due, expiring_parts } = removal;
-        self.with_expiring_parts -= expiring_parts;
+        let Removal { old, old_due, old_counts } = removal;
         let hash = self.tables.hash;
         let slot = self.tables.slot_mut(at.slot);
         slot.table.remove(&hash, key, at.hash);
         slot.deleted = sequence;
         self.account(at.slot, old, Totals::default());
         self.resized(key, old.bytes, 0);
-        self.sum_deadline(old_deadline, None);
+        self.deadlines.count(at.slot, old_counts, Counts::default());
         self.move_due(at, old_due, None);
     }
 
@@ -491,11 +486,34 @@ impl Database {
             let SlotTable { table, totals, .. } = std::mem::take(other.tables.slot_mut(slot));
             self.tables.slot_mut(slot).table = table;
             self.account(slot, Totals::default(), totals);
+            other.deadlines.take(slot).into_iter().for_each(|due| self.deadlines.put(slot, due));
         }
-        self.deadlines.append(&mut other.deadlines);
-        self.deadlines_sum_ms += other.deadlines_sum_ms;
-        self.with_expiring_parts += other.with_expiring_parts;
         largest.iter().for_each(|(bytes, key)| self.resized(key, 0, *bytes));
+        self.discard(other);
+    }
+
+    /// Removes the keys of these slots, without work for each key. For WATCH, every key of these slots has changed.
+    pub(crate) fn clear_slots(&mut self, slots: &[Slot], sequence: u64) {
+        for &slot in slots {
+            let empty = SlotTable { deleted: sequence, ..SlotTable::default() };
+            let totals = self.tables.totals_of(slot);
+            self.account(slot, totals, Totals::default());
+            let SlotTable { table, .. } = mem::replace(self.tables.slot_mut(slot), empty);
+            self.garbage.push(Remains::Slot(table, self.deadlines.take(slot)));
+        }
+        if let Some(tombstones) = &mut self.tables.tombstones {
+            Arc::make_mut(tombstones).forget_up_to(sequence);
+        }
+    }
+
+    /// Leaves an incomplete value to those who free removed data.
+    pub(crate) fn discard_builder(&mut self, builder: Option<Builder>) {
+        self.garbage.extend(builder.map(|builder| Remains::Builder(Box::new(builder))));
+    }
+
+    /// Takes over the removed data of another database.
+    pub(crate) fn adopt_garbage(&mut self, other: &mut Database) {
+        self.garbage.append(&mut other.garbage);
     }
 
     /// The largest keys that are known, with their accounted bytes, the largest first.
@@ -510,11 +528,6 @@ impl Database {
         }
     }
 
-    fn sum_deadline(&mut self, from: Option<u64>, to: Option<u64>) {
-        self.deadlines_sum_ms += u128::from(to.unwrap_or(0));
-        self.deadlines_sum_ms -= u128::from(from.unwrap_or(0));
-    }
-
     fn move_due(&mut self, at: Locator, from: Option<u64>, to: Option<u64>) {
         if from == to {
             return;
@@ -524,10 +537,10 @@ impl Database {
         if let Some(from) = from
             && self.tables.key_due(at, from).is_none()
         {
-            self.deadlines.remove(&(from, at));
+            self.deadlines.remove(from, at);
         }
         if let Some(to) = to {
-            self.deadlines.insert((to, at));
+            self.deadlines.insert(to, at);
         }
     }
 }
@@ -536,6 +549,7 @@ impl Database {
 #[derive(Debug)]
 pub(crate) struct Loader {
     database: Database,
+    /// Those of the current slot.
     deadlines: Vec<(u64, Locator)>,
 }
 
@@ -549,6 +563,7 @@ impl Loader {
 
     /// Begins a slot.
     pub(crate) fn slot(&mut self, slot: Slot, deleted: u64) {
+        self.end_slot();
         self.database.tables.slot_mut(slot).deleted = deleted;
     }
 
@@ -562,21 +577,30 @@ impl Loader {
         let deadline_ms = record.deadline_ms;
         let totals = Totals::of_parts(key, record.value.content().size(), deadline_ms);
         let due = earliest(deadline_ms, record.value.content());
-        self.database.with_expiring_parts += has_expiring_part(record.value.content());
+        self.database.deadlines.count(
+            at.slot,
+            Counts::default(),
+            counts(deadline_ms, record.value.content()),
+        );
         let hash = self.database.tables.hash;
         let slot = self.database.tables.slot_mut(at.slot);
         slot.table.put(&hash, key, at.hash, record, |_| ());
         self.database.tables.account(at.slot, Totals::default(), totals);
         self.database.resized(key, 0, totals.bytes);
-        self.database.sum_deadline(None, deadline_ms);
         if let Some(due) = due {
             self.deadlines.push((due, at));
         }
     }
 
-    /// Returns the database. Building the index of deadlines in one step is cheaper than adding key by key.
+    fn end_slot(&mut self) {
+        if let Some(&(_, Locator { slot, .. })) = self.deadlines.first() {
+            self.database.deadlines.load(slot, self.deadlines.drain(..).map(|(due, at)| (due, at.hash)));
+        }
+    }
+
+    /// Returns the database.
     pub(crate) fn finish(mut self) -> Database {
-        self.database.deadlines = self.deadlines.into_iter().collect();
+        self.end_slot();
         self.database
     }
 }
@@ -622,6 +646,10 @@ impl Tables {
 
     pub(crate) fn count_in_slot(&self, slot: Slot) -> usize {
         self.slot(slot).map_or(0, |slot| slot.totals.keys)
+    }
+
+    pub(crate) fn totals_of(&self, slot: Slot) -> Totals {
+        self.slot(slot).map_or(Totals::default(), |slot| slot.totals)
     }
 
     /// The table of a key's slot, if there is one, and the hash of the key.

@@ -7,6 +7,7 @@
 mod big_keys;
 pub(crate) mod checksum;
 pub(crate) mod database;
+mod deadlines;
 pub(crate) mod eviction;
 pub(crate) mod hot_keys;
 pub(crate) mod journal;
@@ -27,6 +28,7 @@ use crate::{
         table::{Hash, Table},
         waiters::Waiters,
     },
+    moves::redo::Redo,
     slot_of,
     value::{Content, Encoding, EncodingLimits, Prefetch, Rules, hash, is_same},
 };
@@ -77,6 +79,8 @@ pub struct Keyspace {
     pub(crate) author: u64,
     /// Set during a trial.
     pub(crate) journal: Option<Box<Journal>>,
+    /// Set on a leader while it sends slots to another shard.
+    pub(crate) redo: Option<Box<Redo>>,
 }
 
 /// Counters since the keyspace was created.
@@ -146,6 +150,7 @@ impl Keyspace {
             effects: None,
             author: 0,
             journal: None,
+            redo: None,
         }
     }
 
@@ -184,6 +189,9 @@ impl Keyspace {
 
     /// Sets the limits for the commands from now on. Existing collections stay as they are.
     pub fn set_limits(&mut self, limits: EncodingLimits) {
+        if let Some(redo) = self.redo.as_mut().filter(|_| limits != self.rules.limits) {
+            redo.interrupt("the settings have changed");
+        }
         self.rules.limits = limits;
     }
 
@@ -212,28 +220,14 @@ impl Keyspace {
             let key = key.expect("the index of deadlines holds no key that is gone");
             let record = database.tables().get(&key, at);
             if record.is_some_and(|record| record.deadline_ms.is_none_or(|deadline| deadline > now_ms)) {
-                let (mut names, mut is_empty) = (Vec::new(), false);
-                let after = database.edit(&key, at, (sequence, now_ms), |_, data| {
-                    names = hash::remove_due(data, now_ms, limit - removed);
-                    is_empty = data.is_empty();
-                    Some(Encoding::Hash)
-                });
-                if is_empty {
-                    database.remove(&key, at, sequence);
-                }
-                let detail: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
-                let change = Change { detail: &detail, after, ..Change::of("hexpired", &key) };
-                self.note(db, sequence, &change);
-                if is_empty {
-                    self.notify(db, "del", &key);
-                }
-                self.reads.expired_fields.fetch_add(names.len() as u64, Ordering::Relaxed);
-                removed += names.len();
+                removed +=
+                    self.expire_fields(db, Key { bytes: &key, at }, (sequence, now_ms), limit - removed);
                 continue;
             }
             database.remove(&key, at, sequence);
             self.waiters.changed(db, &key, None);
             self.note(db, sequence, &Change::of("expired", &key));
+            self.record_removal(db, Key { bytes: &key, at });
             (removed, keys) = (removed + 1, keys + 1);
         }
         if removed > 0 {
@@ -241,6 +235,35 @@ impl Keyspace {
             self.expired_keys += keys;
         }
         removed
+    }
+
+    /// Removes at most `limit` fields of a hash that are due. Returns their number.
+    pub(crate) fn expire_fields(
+        &mut self,
+        db: u16,
+        key: Key<'_>,
+        (sequence, now_ms): (u64, u64),
+        limit: usize,
+    ) -> usize {
+        let (database, mut names, mut is_empty) = (&mut self.databases[usize::from(db)], Vec::new(), false);
+        let after = database.edit(key.bytes, key.at, (sequence, now_ms), |_, data| {
+            names = hash::remove_due(data, now_ms, limit);
+            is_empty = data.is_empty();
+            Some(Encoding::Hash)
+        });
+        if is_empty {
+            database.remove(key.bytes, key.at, sequence);
+        }
+        let detail: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
+        self.note(db, sequence, &Change { detail: &detail, after, ..Change::of("hexpired", key.bytes) });
+        if is_empty {
+            self.notify(db, "del", key.bytes);
+        }
+        if let Some(redo) = &mut self.redo {
+            redo.expired_fields(db, key, now_ms, limit);
+        }
+        self.reads.expired_fields.fetch_add(names.len() as u64, Ordering::Relaxed);
+        names.len()
     }
 
     /// The earliest deadline of any key, in milliseconds since the epoch; `None` while nothing expires.

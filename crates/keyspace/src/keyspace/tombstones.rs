@@ -35,6 +35,11 @@ impl Tombstones {
         self.recent.push_back((hash, changed));
     }
 
+    /// Any key may have been removed up to this sequence.
+    pub(crate) fn forget_up_to(&mut self, sequence: u64) {
+        self.forgotten = self.forgotten.max(sequence);
+    }
+
     pub(crate) fn displaced(&self) -> Displaced {
         let oldest = self.recent.front().copied().filter(|_| self.recent.len() == KEPT);
         Displaced { oldest, forgotten: self.forgotten }

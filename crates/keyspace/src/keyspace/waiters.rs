@@ -7,8 +7,8 @@
 //! Left out: time-outs. The leader ends a wait by a command of its own; see [`blocking`](crate::command::blocking).
 
 use crate::{
-    ArgVec, Clients, Command, Context, Flags, Keyspace, RestoreError, Run, SplitMix64, argv, lookup,
-    read_number,
+    ArgVec, Clients, Command, Context, Flags, Keyspace, RestoreError, Run, Slot, SplitMix64, argv, lookup,
+    read_number, slot_of,
     snapshot::chunks::{Chunks, read_text},
     value::{Encoding, ValueRef},
 };
@@ -296,6 +296,17 @@ impl Keyspace {
         self.waiters.clear();
     }
 
+    /// Ends the waits for keys of these slots, which are ascending.
+    pub(crate) fn displace_waiters(&mut self, slots: &[Slot], clients: &mut dyn Clients) {
+        let queues =
+            self.waiters.waiting.by_key.iter().filter(|(key, _)| slots.binary_search(&slot_of(key)).is_ok());
+        let displaced: BTreeSet<u64> = queues.flat_map(|(_, queue)| &queue.waiters).copied().collect();
+        for number in displaced {
+            self.waiters.remove(number);
+            clients.displaced(number);
+        }
+    }
+
     /// Whether [`serve`](Self::serve) has something to do.
     pub fn has_ready(&self) -> bool {
         !self.waiters.ready.is_empty()
@@ -327,7 +338,7 @@ impl Keyspace {
                     let sink = clients.reply_to(number);
                     self.set_author(sink.author());
                     let mut writer = self.writer(db, now_ms, seeds.draw()).within(context).serving(&key);
-                    let outcome = run(&mut writer, &waiter.args(), sink);
+                    let outcome = writer.run((waiter.command, run), &waiter.args(), sink);
                     if writer.take_wait().is_some() {
                         continue;
                     }

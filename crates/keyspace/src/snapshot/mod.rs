@@ -76,6 +76,7 @@ impl Keyspace {
             effects: None,
             author: 0,
             journal: None,
+            redo: None,
             databases: self.databases.iter().map(Database::frozen).collect(),
             touched: self.touched,
             sequence: self.sequence,

@@ -34,6 +34,7 @@ impl ValueRef<'_> {
 }
 
 /// Builds a collection from its texts.
+#[derive(Debug)]
 pub(crate) struct Builder {
     form: Encoding,
     data: Data,

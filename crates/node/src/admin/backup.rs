@@ -2,7 +2,8 @@
 //!
 //! The server that was asked makes every leader copy its data and hold its shard, and releases them when all have done so. At that moment each
 //! copy was the state of its shard, so the copies together have a write only if they have all writes that were acknowledged before it began.
-//! No entry of any log is needed. A hold that ends by itself, or a new term, makes the attempt fail with `UNAVAILABLE`.
+//! No entry of any log is needed. A hold that ends by itself, or a new term, makes the attempt fail with `UNAVAILABLE`. So does a
+//! cut at which slots are between two shards.
 //!
 //! Left out: further attempts, and where the data are stored.
 
@@ -14,7 +15,7 @@ use crate::local::views::Views;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, StreamExt};
-use kvorum_cluster::{ServerId, Shard, ShardId, Topology, View};
+use kvorum_cluster::{ServerId, Shard, ShardId, SlotSet, Topology, View};
 use kvorum_proto::admin as rpc;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -45,8 +46,10 @@ pub struct BackupCut {
 }
 
 /// A shard at the cut of a backup.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ShardCut {
+    /// Its slots.
+    pub slots: SlotSet,
     /// The index of its last entry.
     pub index: u64,
     /// Its keys in all databases, including expired ones that were not removed yet.
@@ -111,8 +114,10 @@ pub(super) fn backup(here: Here) -> Parts {
         let at_ms = here.local.wall_ms();
         let cuts = try_join_all(leaders.iter_mut().map(Leader::step)).await?;
         let shards = cuts.iter().map(|cut| serde_json::from_slice(cut)).collect::<Result<_, _>>();
-        let shards = shards.map_err(|error| Status::internal(error.to_string()))?;
-        send(&parts, json(&BackupCut { at_ms, topology: Topology::clone(&view.topology), shards })).await?;
+        let shards: Vec<ShardCut> = shards.map_err(|error| Status::internal(error.to_string()))?;
+        let topology = with_slots(&view.topology, &shards)
+            .ok_or_else(|| unavailable("slots were between two shards"))?;
+        send(&parts, json(&BackupCut { at_ms, topology, shards })).await?;
         for mut leader in leaders {
             leader.begin_step().await;
             loop {
@@ -126,6 +131,14 @@ pub(super) fn backup(here: Here) -> Parts {
         }
         Ok(())
     })
+}
+
+/// The topology with the slots that the shards had at the cut, if each slot had one owner.
+fn with_slots(topology: &Topology, cuts: &[ShardCut]) -> Option<Topology> {
+    let mut layout = topology.layout().clone();
+    layout.shards.iter_mut().zip(cuts).for_each(|(shard, cut)| shard.slots.clone_from(&cut.slots));
+    let owned: usize = cuts.iter().map(|cut| cut.slots.len()).sum();
+    Topology::new(layout).ok().filter(|_| owned == SlotSet::all().len())
 }
 
 /// The leader of a shard, while it takes the steps of [`copy`].
@@ -214,8 +227,9 @@ pub(super) fn copy(here: Here, mut requests: BoxStream<'static, rpc::CopyRequest
         requests.next().await.ok_or_else(given_up)?;
         let (copy, held) = hold.release().await.map_err(unavailable)?;
         let (index, keyspace) = (copy.machine().applied().unwrap_or(0), copy.machine().keyspace());
+        let slots = copy.machine().configured().map(|is| is.slots.clone()).unwrap_or_default();
         let keys = (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum();
-        send(&parts, json(&ShardCut { index, keys, held })).await?;
+        send(&parts, json(&ShardCut { slots, index, keys, held })).await?;
 
         requests.next().await.ok_or_else(given_up)?;
         let mut pieces = copy.stream(|machine, out| machine.snapshot().write(out));

@@ -4,6 +4,7 @@ use super::backup::Parts;
 use super::{CALL_TIMEOUT, CreateCluster, Created};
 use crate::admin::status::{ClusterStatus, Description};
 use crate::leadership::timeline::TimelineEvent;
+use crate::moves::{MovesStatus, Question, ReshardPlan, ReshardRequest};
 use crate::peer::endpoint::endpoint;
 use crate::peer::versions::Build;
 use bytes::Bytes;
@@ -253,6 +254,39 @@ impl AdminClient {
     /// [`AdminError::Refused`] with the reason.
     pub async fn finish_upgrade(&mut self) -> Result<(), AdminError> {
         self.change(Change::Finish(rpc::FinishUpgrade {})).await
+    }
+
+    /// Plans a change of shards or slots and, unless it is a dry run, begins it.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub fn reshard(&mut self, request: ReshardRequest) -> BoxFuture<'_, Result<ReshardPlan, AdminError>> {
+        Box::pin(self.ask_moves(Question::Reshard(request)))
+    }
+
+    /// The moves of slots, and how far they are. With `cancels`, all of them are cancelled first.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the reason.
+    pub fn moves(&mut self, cancels: bool) -> BoxFuture<'_, Result<MovesStatus, AdminError>> {
+        Box::pin(self.ask_moves(Question::Status { cancels }))
+    }
+
+    async fn ask_moves<T: serde::de::DeserializeOwned>(
+        &mut self,
+        question: Question,
+    ) -> Result<T, AdminError> {
+        let reply =
+            self.client.r#move(question.request(String::new(), Bytes::new())).await.map_err(|status| {
+                match status.code() {
+                    Code::Unimplemented => self.refused(&Status::unimplemented(
+                        "its version moves no slots: upgrade the cluster first",
+                    )),
+                    _ => self.refused(&status),
+                }
+            })?;
+        serde_json::from_slice(&reply.into_inner().json)
+            .map_err(|error| AdminError::Refused { addr: self.addr.clone(), reason: error.to_string() })
     }
 
     /// Begins an attempt at a backup of the cluster.

@@ -283,6 +283,11 @@ impl Admin for AdminService {
         Ok(Response::new(reply.map_err(Status::failed_precondition)?))
     }
 
+    async fn r#move(&self, request: Request<rpc::MoveRequest>) -> Result<Response<rpc::MoveReply>, Status> {
+        let reply = self.node.0.moves.answer(request.into_inner()).await;
+        Ok(Response::new(reply.map_err(Status::failed_precondition)?))
+    }
+
     async fn renew(&self, request: Request<rpc::RenewRequest>) -> Result<Response<rpc::RenewReply>, Status> {
         let reply = self.node.answer_rejoin(&request.into_inner());
         Ok(Response::new(reply.map_err(Status::failed_precondition)?))
@@ -383,6 +388,7 @@ impl Node {
                     .map_err(|error| error.to_string()),
                 Call::Forward(request) => self.0.forwarder.answer_forward(request).await.map(Answer::Forward),
                 Call::Publish(request) => Ok(Answer::Publish(self.0.publisher.answer_publish(request))),
+                Call::Move(request) => self.0.moves.answer(request).await.map(Answer::Move),
                 Call::Console(request) => {
                     self.0.console.answer_console_request(&request).map(Answer::Console)
                 }

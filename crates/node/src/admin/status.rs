@@ -27,7 +27,7 @@ pub struct Description {
     pub server_id: u64,
     /// Host name or address that is announced to clients.
     pub host: String,
-    /// Client port of shard 0 that is announced to clients.
+    /// First client port that is announced to clients.
     pub base_port: u16,
     /// `host:port` that is announced to other servers.
     pub peer: String,
@@ -62,6 +62,7 @@ impl From<rpc::DescribeReply> for Description {
             applied: here.applied,
             failed: Some(here.failed).filter(|failed| !failed.is_empty()),
             level: level_from(here.level).max(BASE_LEVEL),
+            port_offset: here.port_offset.map(|offset| offset as u16),
         });
         Description {
             server_hex: reply.server_hex,
@@ -94,6 +95,7 @@ impl From<Description> for rpc::DescribeReply {
             applied: replica.applied,
             failed: replica.failed.unwrap_or_default(),
             level: replica.level.into(),
+            port_offset: replica.port_offset.map(u32::from),
             ..Default::default()
         });
         let was = description.was.map(|FormerPlace { cluster_id, server_id, why }| rpc::FormerPlace {
@@ -143,6 +145,16 @@ pub struct ReplicaStatus {
     /// The feature level of its data.
     #[serde(default = "base_level")]
     pub level: u16,
+    /// Distance of its client port from its server's base port, if that is not the number of its shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port_offset: Option<u16>,
+}
+
+impl ReplicaStatus {
+    /// Its client port, on a server with this base port.
+    pub fn port(&self, base_port: u16) -> u16 {
+        base_port.saturating_add(self.port_offset.unwrap_or(self.shard))
+    }
 }
 
 /// The cluster as one server sees it.
@@ -183,7 +195,7 @@ pub struct ServerStatus {
     pub peer: String,
     /// Host name or address for clients.
     pub host: String,
-    /// Client port of shard 0.
+    /// First client port.
     pub base_port: u16,
     /// Whether the meta group's leader hears the server. If that group has no majority: whether the server that was asked hears it.
     pub up: bool,
@@ -224,7 +236,9 @@ impl Node {
         let identity = self.server();
         let Location { host, base_port, peer, zone } = self.config().location();
         let server_id = identity.server_id.map_or(0, |id| id.0);
-        let shards = self.0.shards.by_id();
+        let (shards, view) = (self.0.shards.by_id(), self.view());
+        let port_offset =
+            |shard| view.as_ref()?.topology.shard(shard)?.replica_on(ServerId(server_id))?.port_offset;
         let open = shards.values().map(|shard| {
             let status = shard.status();
             ReplicaStatus {
@@ -238,6 +252,7 @@ impl Node {
                 applied: status.applied,
                 failed: shard.wrong().or_else(|| status.failed.clone()),
                 level: shard.level(),
+                port_offset: port_offset(shard.id()),
             }
         });
         let unopened = self.0.replacements.unopened().into_iter().map(|unopened| ReplicaStatus {
@@ -251,6 +266,7 @@ impl Node {
             applied: 0,
             failed: Some(unopened.why),
             level: BASE_LEVEL,
+            port_offset: port_offset(unopened.shard),
         });
         Description {
             server_hex: identity.server_hex,
@@ -335,6 +351,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
                 applied: 0,
                 failed: None,
                 level: BASE_LEVEL,
+                port_offset: replica.port_offset,
             })
         });
         ShardStatus {
@@ -362,7 +379,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
     })
 }
 
-/// Replicas that are moving or still have to move.
+/// Replicas and slots that are moving or still have to move.
 fn to_do(topology: &Topology) -> Vec<String> {
     let on_the_way = topology.all_replicas().filter_map(|(shard, replica)| {
         let (id, server, shard) = (replica.id, replica.server, shard.id);
@@ -378,7 +395,11 @@ fn to_do(topology: &Topology) -> Vec<String> {
             }
         })
     });
-    on_the_way.collect()
+    let moves = topology.moves.queue.iter().map(|it| {
+        let kvorum_cluster::Transfer { slots, source, target } = &it.transfer;
+        format!("{} slots move from shard {source} to shard {target}", slots.len())
+    });
+    on_the_way.chain(moves).collect()
 }
 
 fn role_name(role: Role) -> &'static str {

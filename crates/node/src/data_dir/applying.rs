@@ -46,7 +46,8 @@ impl Interrupted {
     }
 
     fn in_file(file: &dyn DiskFile) -> Vec<Interrupted> {
-        let mut bytes = vec![0; usize::from(kvorum_cluster::MAX_SHARDS) * LINE_BYTES];
+        let most = (usize::from(u16::MAX) + 1) * LINE_BYTES;
+        let mut bytes = vec![0; file.len().map_or(0, |len| len as usize).min(most)];
         let _ = file.read_at(&mut bytes, 0);
         let entry = |(shard, line): (u16, &[u8])| {
             let (index, command) = std::str::from_utf8(line).ok()?.trim_end().split_once(' ')?;
@@ -56,7 +57,7 @@ impl Interrupted {
                 command: command.to_uppercase(),
             })
         };
-        (0..).zip(bytes.chunks(LINE_BYTES)).filter_map(entry).collect()
+        (0..=u16::MAX).zip(bytes.chunks(LINE_BYTES)).filter_map(entry).collect()
     }
 }
 
@@ -143,11 +144,11 @@ mod tests {
             index,
             command: command.to_owned(),
         };
-        let mut trail = applying.entry(ShardId(3), 17);
+        let mut trail = applying.entry(ShardId(5000), 17);
         trail.begins(lookup(b"set").unwrap(), false);
         assert_eq!(named(), []);
         trail.begins(lookup(b"setbit").unwrap(), true);
-        assert_eq!(named(), [entry(3, 17, "SETBIT")]);
+        assert_eq!(named(), [entry(5000, 17, "SETBIT")]);
         drop(trail);
         assert_eq!(named(), []);
 

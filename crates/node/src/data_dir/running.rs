@@ -253,6 +253,11 @@ impl Running {
         self.state.lock().replicas.get(&group).cloned()
     }
 
+    /// The groups that have or had a log here, with the replica that owns it or did so last.
+    pub(crate) fn tenants(&self) -> Vec<(u64, ReplicaId)> {
+        self.state.lock().replicas.iter().map(|(group, tenant)| (*group, tenant.replica)).collect()
+    }
+
     /// Makes a replica the owner of a group's log. The log has to be empty or the replica's own.
     pub(crate) fn occupy(&self, group: u64, replica: ReplicaId, lazy: bool) -> Result<(), RunningError> {
         let tenant = Tenant { replica, lazy, doubt: None, gone: false, trusted: Vec::new() };

@@ -6,7 +6,7 @@
 
 use crate::local::shards::Shards;
 use crate::shard::memory::Allowed;
-use kvorum_cluster::{ServerId, ShardId};
+use kvorum_cluster::{ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -45,11 +45,27 @@ impl Budgets {
         others.insert(server, (*memory, sizes.collect()));
     }
 
+    /// Forgets the sizes of removed shards. A server that is down would count with them until it is back.
+    pub(crate) fn follow(&self, topology: &Topology) {
+        for (_, sizes) in self.others.lock().values_mut() {
+            sizes.retain(|shard, _| !topology.has_removed(*shard));
+        }
+    }
+
     /// Sets the bytes for the data of this server; `u64::MAX` for no limit.
     pub(crate) fn set_data_memory(&self, bytes: u64) {
         if self.own.swap(bytes, Ordering::Relaxed) != bytes {
             self.divide_memory();
         }
+    }
+
+    /// The accounted bytes that another server, or this one, can still take; `None` for no limit.
+    pub(crate) fn free(&self, other: Option<ServerId>) -> Option<u64> {
+        let (memory, sizes) = match other {
+            Some(server) => self.others.lock().get(&server).cloned()?,
+            None => (self.own.load(Ordering::Relaxed), self.shards.sizes()),
+        };
+        (memory < u64::MAX).then(|| memory.saturating_sub(sizes.values().sum()))
     }
 
     /// The announcement of this server.

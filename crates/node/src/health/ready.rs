@@ -10,7 +10,7 @@ use kvorum_raft::wal::Wal;
 const LAG_ENTRIES: u64 = 1024;
 
 /// Why this server is not ready; empty when it is ready. A ready server belongs to a cluster. Each of its replicas
-/// is open, knows its leader and has applied nearly all committed entries.
+/// whose shard has slots is open, knows its leader and has applied nearly all committed entries.
 pub(crate) fn unready(local: &LocalServer, wal: &Wal, views: &Views, shards: &Shards) -> Vec<String> {
     if let Some(reason) = wal.failure() {
         return vec![format!("the log failed: {reason}")];
@@ -23,7 +23,8 @@ pub(crate) fn unready(local: &LocalServer, wal: &Wal, views: &Views, shards: &Sh
     };
     let shards = shards.by_id();
     let mut reasons = Vec::new();
-    for spec in &view.topology.shards {
+    // A new shard elects its first leader on all its servers at once, and no client waits for that.
+    for spec in view.topology.shards.iter().filter(|shard| !shard.slots.is_empty()) {
         let Some(replica) = spec.replicas.iter().find(|replica| replica.server == me) else { continue };
         let why = match shards.get(&spec.id).filter(|shard| shard.replica() == replica.id) {
             Some(shard) => shard.unready().or_else(|| {

@@ -188,6 +188,8 @@ impl Failovers {
                 }
                 if ["+monitor", "+switch-master"].contains(&event.name) {
                     self.timeline.led_since.lock().insert(event.shard.0, self.local.now());
+                } else if event.name == "-monitor" {
+                    self.timeline.led_since.lock().remove(&event.shard.0);
                 }
                 self.timeline.notify(self.local.wall_ms(), event);
             }

@@ -279,7 +279,9 @@ impl LeaderTransfers {
 
     /// Notes why this server is about to transfer the leadership of a shard.
     pub(crate) fn record_transfer(&self, shard: ShardId, reason: TransferReason) {
-        self.reasons.lock().insert(shard, (self.local.now(), reason));
+        let (now, mut reasons) = (self.local.now(), self.reasons.lock());
+        reasons.retain(|_, (at, _)| now.saturating_sub(*at) < TRANSFER_TIME);
+        reasons.insert(shard, (now, reason));
     }
 
     /// Why this server transferred the leadership of a shard, if it did so within the last seconds.

@@ -58,7 +58,9 @@ impl Lifecycle {
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let _on_it = self.runtime.enter();
         let handle = self.local.environment().spawn(task);
-        self.tasks.lock().push(handle);
+        let mut tasks = self.tasks.lock();
+        tasks.retain(|task| !task.is_finished());
+        tasks.push(handle);
     }
 
     /// Resolves when the server cannot continue. The process should then exit, and start again after

@@ -35,9 +35,13 @@ impl Shards {
         self.open.borrow().values().filter(|shard| shard.serves()).cloned().collect()
     }
 
-    /// Bytes that the data of each replica take.
+    /// Bytes that the data of each replica take, with the keys that are arriving.
     pub(crate) fn sizes(&self) -> BTreeMap<ShardId, u64> {
-        self.open.borrow().iter().map(|(id, shard)| (*id, shard.used_bytes())).collect()
+        self.open
+            .borrow()
+            .iter()
+            .map(|(id, shard)| (*id, shard.used_bytes() + shard.staged_bytes()))
+            .collect()
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<ShardId, Shard>> {

@@ -7,6 +7,7 @@ use kvorum_cluster::{
 use kvorum_keyspace::Policy;
 use kvorum_proto::admin::TopologyNote;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use tokio::sync::watch;
@@ -26,11 +27,21 @@ pub(crate) struct Views {
 #[derive(Default)]
 struct State {
     topology: Option<Arc<Topology>>,
+    /// Moves whose targets own the slots, although the topology does not say so yet.
+    arrived: BTreeSet<u64>,
+    /// The topology with these owners, if there are any.
+    routed: Option<Arc<Topology>>,
     note: Option<TopologyNote>,
     leaders: Leaders,
     /// Clients are not redirected to a silent leader. They are held until it is heard again or another replica leads.
     liveness: Liveness,
     on_topology: Option<TakesTopology>,
+}
+
+impl State {
+    fn has_removed(&self, shard: ShardId) -> bool {
+        self.topology.as_ref().is_some_and(|topology| topology.has_removed(shard))
+    }
 }
 
 type TakesTopology = Box<dyn Fn(&Topology) + Send>;
@@ -94,15 +105,31 @@ impl Views {
             let max_memory = u64::try_from(topology.setting(MAX_MEMORY)).ok().filter(|bytes| *bytes > 0);
             self.max_memory.store(max_memory.unwrap_or(u64::MAX), Ordering::Relaxed);
             state.on_topology.iter().for_each(|take| take(&topology));
+            state.leaders.follow(&topology);
             state.topology = Some(topology);
-            self.publish(&state);
+            self.route(&mut state);
         }
+    }
+
+    /// Learns that the target of a move owns the slots. So no client waits for the meta group.
+    pub(crate) fn learn_arrival(&self, id: u64) {
+        let mut state = self.state.lock();
+        if state.arrived.insert(id) {
+            self.route(&mut state);
+        }
+    }
+
+    fn route(&self, state: &mut State) {
+        let Some(topology) = &state.topology else { return };
+        state.arrived.retain(|id| *id > topology.moves.last || topology.moves.queued(*id).is_some());
+        state.routed = topology.with_arrived(&state.arrived).map(Arc::new);
+        self.publish(state);
     }
 
     /// Learns that a replica leads its shard in this term.
     pub(crate) fn learn_leader(&self, shard: ShardId, term: u64, replica: ReplicaId) {
         let mut state = self.state.lock();
-        if state.leaders.announce(shard, term, replica) {
+        if !state.has_removed(shard) && state.leaders.announce(shard, term, replica) {
             // The new leader was elected by a majority.
             state.liveness.outage.shards.remove(&shard);
             self.publish(&state);
@@ -112,7 +139,7 @@ impl Views {
     /// Learns that the shard has reached this term, whose leader is not known.
     pub(crate) fn learn_vacancy(&self, shard: ShardId, term: u64) {
         let mut state = self.state.lock();
-        if state.leaders.depose(shard, term) {
+        if !state.has_removed(shard) && state.leaders.depose(shard, term) {
             self.publish(&state);
         }
     }
@@ -133,7 +160,7 @@ impl Views {
     }
 
     fn publish(&self, state: &State) {
-        let Some(topology) = &state.topology else { return };
+        let Some(topology) = state.routed.as_ref().or(state.topology.as_ref()) else { return };
         let mut leaders = state.leaders.clone();
         for shard in &topology.shards {
             let Some(leader) = leaders.leader(shard.id) else { continue };

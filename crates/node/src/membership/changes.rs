@@ -13,8 +13,8 @@ use crate::peer::liveness::Peers;
 use crate::peer::rpc::{Answer, Call, CallError};
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    BACKUPS_LEVEL, ClusterSetting, MetaCommand, ParseAddressError, ReplicaId, ServerId, ServerState, ShardId,
-    Topology, VersionOf, View, needs_upgrade, spread,
+    BACKUPS_LEVEL, ClusterSetting, IMPORT_MODE, MOVES_LEVEL, MetaCommand, ParseAddressError, ReplicaId,
+    ServerId, ServerState, ShardId, Topology, VersionOf, View, needs_upgrade, spread,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
@@ -45,7 +45,8 @@ pub(crate) struct MetaChanges {
     pub(crate) shards: Arc<Shards>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) serving: Arc<Serving>,
-    pub(crate) changing_users: tokio::sync::Mutex<()>,
+    /// Held around a change whose outcome is read from the topology behind it.
+    pub(crate) alone: tokio::sync::Mutex<()>,
 }
 
 impl MetaChanges {
@@ -130,6 +131,7 @@ impl MetaChanges {
                 return self.finish_upgrade(topology).await.map(|()| rpc::ChangeReply::default());
             }
             Change::Users(changes) => return self.answer_users(&changes).await,
+            Change::Reshard(command) => return self.answer_reshard(&command).await,
             Change::AwaitVersion(version) => {
                 self.await_version(version).await;
                 return Ok(rpc::ChangeReply::default());
@@ -166,6 +168,30 @@ impl MetaChanges {
         });
         let server = added.ok_or("the server was not added: the topology has changed meanwhile")?;
         Ok(rpc::ChangeReply { server, ..Default::default() })
+    }
+
+    /// On the leader of the meta group: changes shards, or moves of slots.
+    async fn answer_reshard(&self, command: &[u8]) -> Result<rpc::ChangeReply, String> {
+        let command: MetaCommand =
+            serde_json::from_slice(command).map_err(|error| format!("no change of shards: {error}"))?;
+        let queued = match &command {
+            MetaCommand::MoveSlots { transfers, .. } => transfers.len() as u64,
+            MetaCommand::AddShard { .. } | MetaCommand::CancelMoves { .. } | MetaCommand::EndMove { .. } => 0,
+            _ => return Err("no change of shards".to_owned()),
+        };
+        let _alone = self.alone.lock().await;
+        let topology =
+            || self.views.current().map(|view| Arc::clone(&view.topology)).ok_or("there is no cluster");
+        let before = topology()?;
+        if before.level < MOVES_LEVEL {
+            return Err(needs_upgrade(MOVES_LEVEL).trim_start_matches("ERR ").to_owned());
+        }
+        self.change_topology(&before, &command).await?;
+        let after = topology()?;
+        if after.moves.last != before.moves.last + queued {
+            return Err("the topology has changed meanwhile; ask again".to_owned());
+        }
+        Ok(rpc::ChangeReply { version: after.version, last_move: after.moves.last, ..Default::default() })
     }
 
     /// On the leader of the meta group: replaces a replica by a new one.
@@ -338,13 +364,20 @@ fn command_for(
             if let Some(level) = level.filter(|level| *level > topology.level) {
                 return Err(needs_upgrade(level).trim_start_matches("ERR ").to_owned());
             }
+            if values.get(IMPORT_MODE).is_some_and(|value| *value != 0) && !topology.moves.queue.is_empty() {
+                return Err("slots are moving: wait with `kvorum cluster moves --wait`".to_owned());
+            }
             MetaCommand::Set { settings: values.into_iter().collect() }
         }
         Change::BackedUp(_) if topology.level < BACKUPS_LEVEL => {
             return Err("the cluster records backups when its upgrade is finished".to_owned());
         }
         Change::BackedUp(rpc::BackedUp { at_ms, scheduled }) => MetaCommand::BackedUp { at_ms, scheduled },
-        Change::Rebalance(_) | Change::Finish(_) | Change::Users(_) | Change::AwaitVersion(_) => {
+        Change::Rebalance(_)
+        | Change::Finish(_)
+        | Change::Users(_)
+        | Change::Reshard(_)
+        | Change::AwaitVersion(_) => {
             return Err("it is no single entry".to_owned());
         }
     };

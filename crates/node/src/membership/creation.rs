@@ -59,12 +59,12 @@ impl Creation {
 }
 
 /// Initialises a new Raft group with its first members. The founder does it at once. The others do it after
-/// `FOUNDER_TIMEOUT`, if the group still has no members.
+/// `FOUNDER_TIMEOUT`, if the group still has no members. Ends when the replica is closed.
 pub(crate) async fn found(group: Group, members: BTreeMap<u64, Member>, founder: bool) {
     if !founder {
         tokio::time::sleep(FOUNDER_TIMEOUT).await;
     }
-    while !group.is_initialized().await {
+    while group.status().borrow().failed.is_none() && !group.is_initialized().await {
         match group.initialize(members.clone()).await {
             Ok(()) => info!(members = members.len(), "group founded"),
             Err(error) => warn!(%error, "cannot found a group yet"),

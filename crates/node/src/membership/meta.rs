@@ -235,6 +235,11 @@ pub(crate) fn name(command: &MetaCommand) -> String {
         MetaCommand::WantReplicas { replicas } => format!("{replicas} replicas wanted"),
         MetaCommand::Set { settings } => format!("settings {settings:?}"),
         MetaCommand::BackedUp { at_ms, .. } => format!("backup of {at_ms} recorded"),
+        MetaCommand::AddShard { shard, .. } => format!("shard {shard} added"),
+        MetaCommand::RemoveShard { shard } => format!("shard {shard} removed"),
+        MetaCommand::MoveSlots { transfers, .. } => format!("{} moves of slots queued", transfers.len()),
+        MetaCommand::CancelMoves { .. } => "moves cancelled".to_owned(),
+        MetaCommand::EndMove { id, end } => format!("move {id} ended: {end:?}"),
         MetaCommand::SetUsers { changes } => format!("users {:?}", changes.keys()),
         MetaCommand::RaiseLevel { level, .. } => format!("level {level}"),
     }

@@ -145,7 +145,10 @@ impl Rejoins {
             led.then_some(()).ok_or_else(|| format!("shard {} has no leader without it", shard.id))
         });
         futures::future::try_join_all(replicas).await?;
-        if self.peers.heard_within(server.id, DOWN_AFTER) {
+        // A shard that was added meanwhile may have no leader yet, and needs all its founders.
+        let has_new_shard =
+            self.views.current().is_some_and(|view| view.topology.last_shard() > topology.last_shard());
+        if has_new_shard || self.peers.heard_within(server.id, DOWN_AFTER) {
             return Ok(());
         }
         let why = found.was.map_or_else(|| "it has no data".to_owned(), |was| was.why);

@@ -1,4 +1,4 @@
-//! Opens the replicas that the topology places on this server, and closes and deletes those that have left it.
+//! Opens the replicas that the topology places on this server, and closes and deletes those that have left it or whose shard was removed.
 
 use super::members;
 use crate::data_dir::applying::Applying;
@@ -63,6 +63,12 @@ impl LocalReplicas {
                     error!(shard = shard.id.0, %error, "cannot open a replica");
                     failed = true;
                 }
+            }
+            if let Some(view) = &view
+                && let Err(error) = self.forget_removed(&view.topology).await
+            {
+                error!(%error, "cannot delete the data of a removed shard");
+                failed = true;
             }
             let again = async {
                 if failed {
@@ -142,16 +148,42 @@ impl LocalReplicas {
         }
         let tenant = self.running.tenant(shard.group).filter(|tenant| is_known(tenant.replica));
         let Some(tenant) = tenant else { return Ok(()) };
-        if self.forgotten.contains(&shard.group) {
-            return Ok(());
+        if self.forget(shard.group).await? {
+            self.replacements.withdraw(shard.id);
+            info!(shard = shard.id.0, replica = tenant.replica.0, "replica forgotten: it has left its shard");
+        }
+        Ok(())
+    }
+
+    /// Closes the replicas of removed shards, and deletes their data. The topology does not name their groups any more, so they are taken from
+    /// `running.json`. That also finds those that were removed while this server was down.
+    async fn forget_removed(&mut self, topology: &Topology) -> Result<(), SettleError> {
+        for open in self.shards.all().into_iter().filter(|open| topology.has_removed(open.id())) {
+            // All replicas close, so the leadership is not transferred.
+            self.shards.remove(open.id());
+            open.group().shutdown().await;
+            info!(shard = open.id().0, replica = open.replica().0, "replica closed: its shard was removed");
+        }
+        for (group, replica) in self.running.tenants() {
+            // A higher group comes from a newer topology.
+            let is_removed =
+                group <= topology.last_group && topology.shards.iter().all(|shard| shard.group != group);
+            if is_removed && self.forget(group).await? {
+                info!(group, replica = replica.0, "replica forgotten: its shard was removed");
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the log and the snapshots of a closed replica for good. Returns `false` if that was done since the server started.
+    async fn forget(&mut self, group: u64) -> Result<bool, SettleError> {
+        if self.forgotten.contains(&group) {
+            return Ok(false);
         }
         // Record this first: a replica that is not known to have left would start again with an empty log.
-        self.running.vacate(shard.group)?;
-        self.host.forget(GroupId(shard.group)).await?;
-        self.forgotten.insert(shard.group);
-        self.replacements.withdraw(shard.id);
-        info!(shard = shard.id.0, replica = tenant.replica.0, "replica forgotten: it has left its shard");
-        Ok(())
+        self.running.vacate(group)?;
+        self.host.forget(GroupId(group)).await?;
+        Ok(self.forgotten.insert(group))
     }
 
     /// Opens a replica. The log of its group on this server has to be empty or the replica's own.
@@ -187,7 +219,7 @@ impl LocalReplicas {
             replica: Arc::clone(&replica),
             wal: self.wal.clone(),
             environment: self.local.environment().clone(),
-            configuration: Configure::of(topology, shard),
+            configuration: Configure { slots: shard.first_slots(), ..Configure::of(topology, shard) },
             views: Arc::clone(&self.views),
             settled: AtomicU64::new(0),
             capacity: Arc::clone(&self.capacity),

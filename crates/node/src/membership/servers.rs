@@ -3,7 +3,7 @@
 //! An operator, or the long absence of a server, changes the topology: which servers join, leave, are away or gone
 //! ([`ServerState`]). A series of steps follows from that ([`spread::due`]). Each step is an entry of the meta log. A step
 //! is taken only when it is safe at that moment and the earlier ones are done. All state is in the log, so the next
-//! leader of the meta group can continue.
+//! leader of the meta group can continue. A shard that has given up its slots is removed by such a step, too.
 //!
 //! The members of the meta group follow the topology in the same way. Every server is a member, and an odd number of up
 //! to five vote ([`spread::meta_voters`]).
@@ -160,7 +160,7 @@ impl ServerSteps {
             if view.topology.version != topology.version {
                 return Ok(());
             }
-            info!(?step, "servers come or go: next step");
+            info!(?step, "servers or shards come or go: next step");
             return self
                 .changes
                 .change_topology(topology, &step.command(self.local.environment().draw()))

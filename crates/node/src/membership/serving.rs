@@ -5,7 +5,7 @@ use super::TURN;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::peer::liveness::Peers;
-use kvorum_cluster::{ReplicaId, ShardId};
+use kvorum_cluster::{ReplicaId, ShardId, Topology};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +28,11 @@ impl Serving {
     /// Records that a replica announced that it leads its shard and holds the lease.
     pub(crate) fn learn(&self, shard: ShardId, replica: ReplicaId) {
         self.announced.lock().insert(shard, (replica, self.local.now()));
+    }
+
+    /// Forgets the shards that the cluster has removed.
+    pub(crate) fn follow(&self, topology: &Topology) {
+        self.announced.lock().retain(|shard, _| !topology.has_removed(*shard));
     }
 
     /// The replica that leads a shard and serves, if it announced that very lately.

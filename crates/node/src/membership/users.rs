@@ -70,7 +70,7 @@ impl MetaChanges {
             serde_json::from_slice(changes).map_err(|error| format!("no changes of users: {error}"))?;
         let command = MetaCommand::SetUsers { changes };
         // One at a time, so that the topology after an entry shows the outcome of that entry.
-        let _alone = self.changing_users.lock().await;
+        let _alone = self.alone.lock().await;
         let topology =
             || self.views.current().map(|view| Arc::clone(&view.topology)).ok_or("there is no cluster");
         let reply =

@@ -9,6 +9,7 @@ use crate::leadership::transfer::{LeaderTransferError, TransferReason};
 use crate::local::ServerIdentity;
 use crate::membership::meta::META_GROUP;
 use crate::membership::users::UsersError;
+use crate::moves::{ReshardPlan, ReshardRequest};
 use crate::peer::console::AnswersConsole;
 use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 use crate::peer::publish::Publication;
@@ -286,7 +287,7 @@ impl Node {
     }
 
     /// Why this server is not ready; empty when it is ready. A ready server belongs to a cluster. Each of its replicas
-    /// is open, knows its leader and has applied nearly all committed entries.
+    /// whose shard has slots is open, knows its leader and has applied nearly all committed entries.
     pub fn unready(&self) -> Vec<String> {
         ready::unready(&self.0.local, &self.0.wal, &self.0.views, &self.0.shards)
     }
@@ -323,6 +324,22 @@ impl Node {
     /// The reason, for the operator who asked.
     pub fn change(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, String>> {
         self.0.changes.change_when_led(change)
+    }
+
+    /// Plans a change of shards or slots and, unless it is a dry run, begins it. Dropping the future does not stop that.
+    ///
+    /// # Errors
+    /// The reason, for the operator who asked.
+    pub fn reshard(&self, request: ReshardRequest) -> BoxFuture<'_, Result<ReshardPlan, String>> {
+        Box::pin(self.0.moves.reshard(request))
+    }
+
+    /// Cancels the moves of slots from a source, or all of them. One whose source has released the slots still finishes.
+    ///
+    /// # Errors
+    /// The reason, for the operator who asked.
+    pub fn cancel_moves(&self, source: Option<ShardId>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(self.0.moves.cancel(source))
     }
 
     /// Changes users: all of them, or none. Returns when all servers that are up have the change.

@@ -130,6 +130,7 @@ impl Node {
         lifecycle.spawn(Arc::clone(&inner.announcements).run(me));
         lifecycle.spawn(Arc::clone(&inner.failovers).run(me));
         lifecycle.spawn(Arc::clone(&inner.addresses).run(me));
+        lifecycle.spawn(Arc::clone(&inner.moves).run());
         Ok(())
     }
 

@@ -23,6 +23,7 @@ use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::membership::replacements::Replacements;
 use crate::membership::serving::Serving;
+use crate::moves::Moves;
 use crate::node::runtimes::Runtimes;
 use crate::peer::addresses::Addresses;
 use crate::peer::announce::Announcements;
@@ -70,6 +71,7 @@ pub(crate) struct Inner {
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) relays: Arc<Relays>,
     pub(crate) console: Arc<Console>,
+    pub(crate) moves: Arc<Moves>,
     /// `None` when the caller owns the runtime.
     runtimes: Mutex<Option<Runtimes>>,
 }

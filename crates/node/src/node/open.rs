@@ -19,6 +19,7 @@ use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::membership::replacements::Replacements;
 use crate::membership::serving::Serving;
+use crate::moves::Moves;
 use crate::peer::addresses::Addresses;
 use crate::peer::announce::Announcements;
 use crate::peer::console::Console;
@@ -89,7 +90,7 @@ impl Node {
             shards: Arc::clone(&shards),
             peers: Arc::clone(&peers),
             serving: Arc::clone(&serving),
-            changing_users: tokio::sync::Mutex::default(),
+            alone: tokio::sync::Mutex::default(),
         });
         let transfers = Arc::new(LeaderTransfers::new(
             Arc::clone(&local),
@@ -158,6 +159,16 @@ impl Node {
         ));
         let relays = Arc::new(Relays::new(local.config()));
         let console = Arc::new(Console::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&peers)));
+        let moves = Arc::new(Moves {
+            local: Arc::clone(&local),
+            views: Arc::clone(&views),
+            shards: Arc::clone(&shards),
+            peers: Arc::clone(&peers),
+            changes: Arc::clone(&changes),
+            resources: Arc::clone(&resources),
+            budgets: Arc::clone(&budgets),
+            progress: Mutex::default(),
+        });
         announcements.register();
         greetings.register(&host);
         Ok(Node(Arc::new(Inner {
@@ -187,6 +198,7 @@ impl Node {
             forwarder,
             relays,
             console,
+            moves,
             runtimes: Mutex::new(None),
         })))
     }

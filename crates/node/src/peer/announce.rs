@@ -77,6 +77,8 @@ impl Announcements {
             self.capacity.learn(me, self.resources.room(), self.local.now());
             self.shards.all().iter().for_each(Shard::record_lease);
             let Some(view) = views.borrow_and_update().clone() else { continue };
+            self.serving.follow(&view.topology);
+            self.budgets.follow(&view.topology);
             self.budgets.divide_memory();
             self.addresses.follow(me, &view.topology);
             let others = || view.topology.servers.values().filter(|server| server.id != me);

@@ -148,6 +148,7 @@ impl Peers {
         if let Some(meta) = self.shards.meta_group() {
             self.hear_members(&meta, |member| Some(ServerId(member)));
         }
+        self.heard.serving.lock().follow(topology, self.local.now());
         let servers = self.heard.servers.lock().clone();
         let serving = self.heard.serving.lock().clone();
         let evidence = Evidence {

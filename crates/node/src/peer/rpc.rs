@@ -44,6 +44,8 @@ pub enum Call {
     Publish(rpc::PublishRequest),
     /// A question of the web console.
     Console(rpc::ConsoleRequest),
+    /// A question about moves of slots.
+    Move(rpc::MoveRequest),
 }
 
 /// The answer to the [`Call`] of the same name.
@@ -69,6 +71,8 @@ pub enum Answer {
     Publish(rpc::PublishReply),
     /// Answers [`Call::Console`].
     Console(rpc::ConsoleReply),
+    /// Answers [`Call::Move`].
+    Move(rpc::MoveReply),
 }
 
 /// Why a request has no answer.
@@ -227,6 +231,9 @@ impl PeerRpc for GrpcPeerRpc {
                 }
                 Call::Console(request) => {
                     client.console(request).await.map(|reply| Answer::Console(reply.into_inner()))
+                }
+                Call::Move(request) => {
+                    client.r#move(request).await.map(|reply| Answer::Move(reply.into_inner()))
                 }
                 Call::Forward(request) => {
                     // Replies can be as large as values.

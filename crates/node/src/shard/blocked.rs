@@ -29,7 +29,7 @@ pub struct Waiter {
 pub enum Served {
     /// The command has run, and this sink has its reply.
     Reply(Box<dyn ReplySink>),
-    /// Definite: another leader began before anything came for the command.
+    /// Definite: another leader began, or the slot moved, before anything came for the command.
     Not,
 }
 
@@ -142,5 +142,13 @@ impl Clients for Wakeups<'_> {
 
     fn served(&mut self, _: u64) {
         self.done.extend(self.open.take().map(|(_, letter)| letter));
+    }
+
+    fn displaced(&mut self, waiter: u64) {
+        self.put_back();
+        let letter = self.blocked_clients.letters.lock().remove(&waiter);
+        if let Some(letter) = letter {
+            let _ = letter.served.send(Served::Not);
+        }
     }
 }

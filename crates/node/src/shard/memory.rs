@@ -2,7 +2,8 @@
 //!
 //! While the policy has keys to evict, no write is refused for `maxmemory`: its entry, or the next one, makes room.
 
-use kvorum_keyspace::{Budget, Keyspace, Order};
+use kvorum_cluster::ShardMachine;
+use kvorum_keyspace::{Budget, Order};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The limits that `server-memory` sets for a shard, in accounted bytes; `u64::MAX` stands for no limit.
@@ -36,6 +37,7 @@ pub struct Occupancy {
 /// The size of the state machine's data, and its policy of eviction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Size {
+    staged: u64,
     bytes: u64,
     keys: u64,
     evictable: u64,
@@ -43,16 +45,19 @@ pub(crate) struct Size {
 }
 
 impl Size {
-    pub(crate) fn of(keyspace: &Keyspace) -> Size {
+    pub(crate) fn of(machine: &ShardMachine) -> Size {
+        let (keyspace, staged) = (machine.keyspace(), machine.staged_bytes());
         let (keys, evictable) = keyspace.evictable();
         let order = keyspace.limits().eviction.order;
-        Size { bytes: keyspace.used_memory(), keys: keys as u64, evictable: evictable as u64, order }
+        Size { staged, bytes: keyspace.used_memory(), keys: keys as u64, evictable: evictable as u64, order }
     }
 }
 
 /// Copies of these figures that need no lock.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
+    /// Bytes of the keys that are arriving. They count for `server-memory`, and not for `maxmemory`.
+    staged: AtomicU64,
     bytes: AtomicU64,
     keys: AtomicU64,
     evictable: AtomicU64,
@@ -75,6 +80,7 @@ impl Memory {
 
     pub(crate) fn record(&self, size: Size) {
         self.bytes.store(size.bytes, Relaxed);
+        self.staged.store(size.staged, Relaxed);
         self.keys.store(size.keys, Relaxed);
         self.evictable.store(size.evictable, Relaxed);
         self.evicts.store(size.order.is_some(), Relaxed);
@@ -89,6 +95,23 @@ impl Memory {
 
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
+    }
+
+    pub(crate) fn staged(&self) -> u64 {
+        self.staged.load(Relaxed)
+    }
+
+    /// Whether `server-memory` allows no more.
+    pub(crate) fn is_at_ceiling(&self) -> bool {
+        self.bytes() + self.staged() > self.ceiling.load(Relaxed)
+    }
+
+    /// The part of a limit that the arriving keys leave.
+    fn left(&self, limit: &AtomicU64) -> u64 {
+        match limit.load(Relaxed) {
+            u64::MAX => u64::MAX,
+            limit => limit.saturating_sub(self.staged()),
+        }
     }
 
     /// Whether the applied policy is another than `noeviction`.
@@ -106,17 +129,16 @@ impl Memory {
 
     /// The size above which keys are evicted; `None` with `noeviction`.
     pub(crate) fn eviction_limit(&self, max_memory: u64) -> Option<u64> {
-        self.evicts().then(|| max_memory.min(self.cache.load(Relaxed)))
+        self.evicts().then(|| max_memory.min(self.left(&self.cache)))
     }
 
     /// The budget of the next entry.
     pub(crate) fn budget(&self, max_memory: u64) -> Budget {
-        let budget =
-            Budget { max_memory, ceiling: self.ceiling.load(Relaxed), room: self.room.load(Relaxed) };
+        let budget = Budget { max_memory, ceiling: self.left(&self.ceiling), room: self.left(&self.room) };
         match (self.evicts(), self.is_exhausted.load(Relaxed)) {
             (false, _) => budget,
             (true, false) => Budget { max_memory: u64::MAX, ..budget },
-            (true, true) => Budget { ceiling: budget.ceiling.min(self.cache.load(Relaxed)), ..budget },
+            (true, true) => Budget { ceiling: budget.ceiling.min(self.left(&self.cache)), ..budget },
         }
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod clock;
 pub(crate) mod copy;
 mod lock;
 pub(crate) mod memory;
+mod moves;
 pub(crate) mod proposer;
 mod scripts;
 pub(crate) mod state;
@@ -20,6 +21,7 @@ use crate::shard::proposer::cancellation::Cancellation;
 use crate::shard::proposer::concurrency::Concurrency;
 use crate::shard::proposer::{
     COMMAND_BYTES, Proposer,
+    steps::Control,
     submission::{Submission, SubmitError, Upload},
 };
 use crate::shard::state::{ChangeListener, ShardState, Waiting};
@@ -46,6 +48,8 @@ struct Inner {
     group: Group,
     replica: Arc<ShardState>,
     proposer: mpsc::Sender<Submission>,
+    /// Each sender waits for the outcome of its request.
+    controls: mpsc::UnboundedSender<Control>,
     concurrency: Concurrency,
     environment: Environment,
     read_mode: ReadMode,
@@ -132,12 +136,14 @@ impl Shard {
         environment: Environment,
         config: &NodeConfig,
     ) -> Shard {
+        let (controls, requests) = mpsc::unbounded_channel();
         Shard(Arc::new(Inner {
             id,
             replica_id,
             group,
             replica,
-            proposer: proposer.clone().spawn(),
+            proposer: proposer.clone().spawn(requests),
+            controls,
             concurrency: Concurrency::new(proposer),
             environment,
             read_mode: config.read_mode,

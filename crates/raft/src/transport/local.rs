@@ -76,7 +76,8 @@ struct NetworkState {
     met: Mutex<BTreeSet<(u64, u64)>>,
     sky: Mutex<Sky>,
     starts: AtomicU64,
-    delivered: AtomicU64,
+    /// Control requests and replies that were delivered, and their bytes.
+    traffic: Mutex<(u64, u64)>,
 }
 
 /// The weather and its random numbers (SplitMix64).
@@ -195,15 +196,21 @@ impl LocalNetwork {
         self.shared.travel(from, to).await
     }
 
-    /// Control requests delivered so far.
-    pub fn delivered(&self) -> u64 {
-        self.shared.delivered.load(Ordering::Relaxed)
+    /// The number of control requests and replies that were delivered so far, and their bytes.
+    pub fn traffic(&self) -> (u64, u64) {
+        *self.shared.traffic.lock()
     }
 }
 
 impl NetworkState {
     fn changed(&self) {
         self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    fn count(&self, message: &impl Message) {
+        let (messages, bytes) = &mut *self.traffic.lock();
+        *messages += 1;
+        *bytes += message.encoded_len() as u64;
     }
 
     fn passes(&self, from: u64, to: u64) -> Result<(), LinkError> {
@@ -468,7 +475,7 @@ impl Link for LocalLink {
             shared.travel(from, to).await?;
             let (inbound, _) = shared.reach(from, to)?;
             shared.check(from, to, meant)?;
-            shared.delivered.fetch_add(1, Ordering::Relaxed);
+            shared.count(&request);
             let repeated = {
                 let mut sky = shared.sky.lock();
                 let permille = sky.faults.repeated_permille;
@@ -485,6 +492,7 @@ impl Link for LocalLink {
             let answering = tokio::spawn(async move { inbound.control(request).await });
             let reply = answering.await.map_err(|_| LinkError::unreachable("the receiver is gone"))?;
             shared.travel(to, from).await?;
+            shared.count(&reply);
             Ok(reply)
         };
         within(timeout, exchange).boxed()

@@ -105,7 +105,7 @@ fn ports(server: &Description, base_port: u16) -> Result<Vec<u16>> {
             bail!("the replica of shard {} stopped: {why}", replica.shard);
         }
     }
-    Ok(server.replicas.iter().map(|replica| base_port + replica.shard).collect())
+    Ok(server.replicas.iter().map(|replica| replica.port(base_port)).collect())
 }
 
 async fn ping(host: IpAddr, port: u16) -> Result<()> {
@@ -122,6 +122,7 @@ mod tests {
     fn description(cluster: bool, failed: Option<&str>) -> Description {
         let replica = |shard| ReplicaStatus {
             level: 1,
+            port_offset: None,
             shard,
             replica: 1,
             server: 1,

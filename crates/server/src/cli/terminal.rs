@@ -41,6 +41,15 @@ impl Drop for Keys {
     }
 }
 
+/// A number of bytes, with a unit.
+pub(super) fn bytes(bytes: u64) -> String {
+    match bytes {
+        0..10_000 => format!("{bytes} B"),
+        10_000..10_000_000 => format!("{} kB", bytes / 1_000),
+        _ => format!("{} MB", bytes / 1_000_000),
+    }
+}
+
 /// Columns and rows of standard output.
 pub(super) fn size() -> (usize, usize) {
     let size = tcgetwinsize(stdout()).ok().filter(|size| size.ws_col > 0 && size.ws_row > 0);

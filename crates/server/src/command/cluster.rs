@@ -1,5 +1,5 @@
-//! CLUSTER: shows the cluster as this server knows it. Subcommands that change a cluster get an error that names the
-//! command to use instead, because a Kvorum cluster manages its slots and members itself.
+//! CLUSTER: shows the cluster as this server knows it, and moves [slots](super::slots). Other subcommands that change a cluster get an error
+//! that names the command to use instead, because a Kvorum cluster manages its members itself.
 
 use super::{Answer, Call, DONE, failover, help, in_order, integer, observing, serve};
 use crate::stats::clock::wall_time;
@@ -127,10 +127,30 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             .flags("admin stale no_async_loading")
             .usage("config-epoch")
             .about("cluster", "3.0.0", "Refused: epochs are the terms of Raft"),
-        serve("cluster|setslot", -4, &in_order(|call| managed(call, NO_MOVES)).in_cluster())
+        serve("cluster|setslot", -4, &in_order(super::slots::setslot).in_cluster())
             .flags("admin stale no_async_loading")
             .usage("slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE>")
-            .about("cluster", "3.0.0", "Refused: slots do not move yet"),
+            .about("cluster", "3.0.0", "With NODE: moves a slot and its keys, and waits for that"),
+        serve("cluster|migrateslots", -4, &in_order(super::slots::migrateslots).in_cluster())
+            .flags("admin noscript stale no_async_loading")
+            .usage("SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id [arg [arg ...]]")
+            .about("cluster", "9.0.0", "Begins to move slots of this node to others"),
+        serve("cluster|getslotmigrations", 2, &in_order(super::slots::getslotmigrations).in_cluster())
+            .flags("admin stale inspects")
+            .tips("nondeterministic_output")
+            .about("cluster", "9.0.0", "Lists the moves of slots from and to this node"),
+        serve("cluster|cancelslotmigrations", 2, &in_order(super::slots::cancelslotmigrations).in_cluster())
+            .flags("admin noscript stale no_async_loading")
+            .about("cluster", "9.0.0", "Cancels the moves of slots from this node"),
+        serve("cluster|migration", -4, &in_order(|call| managed(call, MOVES)).in_cluster())
+            .flags("admin stale no_async_loading")
+            .usage("action arg [arg ...]")
+            .about("cluster", "8.4.0", "Refused: CLUSTER MIGRATESLOTS moves slots"),
+        serve("cluster|slot-stats", -4, &in_order(super::slots::slot_stats).in_cluster())
+            .flags("loading stale")
+            .tips("nondeterministic_output request_policy:all_shards")
+            .usage("<SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]>")
+            .about("cluster", "8.2.0", "Keys, bytes and commands of the node's slots"),
     ])];
 
 /// The reply to CLUSTER and related commands in standalone mode.
@@ -152,8 +172,9 @@ fn getkeysinslot(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     let (Some(slot), Ok(limit)) = (slot, usize::try_from(limit)) else {
         return Err(Error::new("ERR Invalid slot or number of keys"));
     };
+    let replica = place.replica.filter(|_| !place.port.moves.is_migrating(slot));
     let keys =
-        place.replica.map_or_else(Vec::new, |replica| replica.keys_in_slot(session.client.db(), slot, limit));
+        replica.map_or_else(Vec::new, |replica| replica.keys_in_slot(session.client.db(), slot, limit));
     out.array(keys.len());
     keys.iter().for_each(|key| out.bulk(key));
     DONE
@@ -240,11 +261,11 @@ fn replicas(Call { args, place, out, .. }: Call<'_>) -> Answer {
 }
 
 const OWNS_SLOTS: &str = "the cluster owns its slots, use 'kvorum cluster create' to make one";
-const KEEPS_SLOTS: &str = "the cluster owns its slots, use 'kvorum cluster status' to see where they are";
-const NO_MOVES: &str = "slots do not move yet, use 'kvorum cluster status' to see where they are";
-const MEETS: &str = "servers are brought together by 'kvorum cluster create'";
-const NO_LEAVING: &str = "servers leave a cluster by 'kvorum cluster remove'";
-const PLACES: &str = "replicas are placed by 'kvorum cluster create'";
+const KEEPS_SLOTS: &str = "every slot has a shard, use 'kvorum cluster move-slots' to give it another one";
+const MOVES: &str = "slots are moved by CLUSTER MIGRATESLOTS or 'kvorum cluster move-slots'";
+const MEETS: &str = "servers are brought together by 'kvorum cluster create' and 'kvorum cluster join', and masters are added by 'kvorum cluster add-shard'";
+const NO_LEAVING: &str = "servers leave a cluster by 'kvorum cluster remove' or 'kvorum cluster leave', and masters by 'kvorum cluster remove-shard'";
+const PLACES: &str = "replicas are placed by 'kvorum cluster create' and 'kvorum cluster replicas'";
 const TERMS: &str = "epochs are Raft terms and grow by elections, use 'kvorum cluster status' to see them";
 const FINDS_FAILURES: &str = "failures are found by Raft, use 'kvorum cluster status' to see who is up";
 const SAVES: &str = "the topology is saved with every change, use 'kvorum cluster status' to see it";

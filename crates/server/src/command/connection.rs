@@ -56,7 +56,7 @@ pub(super) static COMMANDS: &[Command] = &[
     serve("asking", 1, &at_once(asking).in_cluster()).flags("fast").categories("connection").about(
         "cluster",
         "3.0.0",
-        "Changes nothing, because slots do not move yet",
+        "Changes nothing, because a slot moves as a whole",
     ),
 ];
 

@@ -21,6 +21,7 @@ mod pubsub;
 mod replication;
 mod secrets;
 mod server;
+mod slots;
 mod slowlog;
 mod sync;
 #[cfg(test)]

@@ -25,6 +25,11 @@ const NO_REPLICA: Error = Error::new(
     "ERR a replica of Redis cannot follow Kvorum; `redis-cli --rdb` and `kvorum export` get the data",
 );
 
+/// Copies of several shards could lack the keys that are on their way, or have them twice.
+const MOVING: Error = Error::new(
+    "ERR slots of this shard are moving: wait with `kvorum cluster moves --wait`, or use `kvorum backup`",
+);
+
 /// The options of a connection's SYNC.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Export {
@@ -61,7 +66,11 @@ fn sync(Call { session, place, .. }: Call<'_>) -> Answer {
     if session.export.is_replica {
         return Err(NO_REPLICA);
     }
-    place.replica.and_then(|replica| replica.shard()).ok_or(Error::new("ERR this port has no replica"))?;
+    let shard = place.replica.and_then(|replica| Some((replica.shard()?.id(), replica.view())));
+    let (id, view) = shard.ok_or(Error::new("ERR this port has no replica"))?;
+    if view.topology.moves.queue.iter().any(|it| it.transfer.concerns(id)) {
+        return Err(MOVING);
+    }
     session.export.is_due = true;
     Ok(Next::Close)
 }

@@ -11,8 +11,13 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 /// Rows from later versions of Redis and Valkey, which 7.0 does not have, or has with fewer arguments.
-const NEWER: [&str; 24] = [
+const NEWER: [&str; 29] = [
     "cluster|myshardid",
+    "cluster|migrateslots",
+    "cluster|getslotmigrations",
+    "cluster|cancelslotmigrations",
+    "cluster|migration",
+    "cluster|slot-stats",
     "client|setinfo",
     "client|no-touch",
     "waitaof",

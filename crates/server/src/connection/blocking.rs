@@ -9,6 +9,7 @@ use super::batch::{Running, Work};
 use crate::command::{Later, Reply, UNBLOCKED, reply};
 use crate::connection::Socket;
 use crate::port::backend::{Backend, own};
+use crate::port::moves::await_owners;
 use crate::port::route::{READ_ONLY, UNKNOWN, to_leader};
 use kvorum_cluster::Mode;
 use kvorum_keyspace::{Sink, Slot};
@@ -102,6 +103,11 @@ async fn answer(served: Option<Served>, slot: Option<Slot>, replica: &dyn Backen
             reply(move |out| *out = sink.into_sink())
         }
         (Some(Served::Not), Some(slot)) => {
+            if let Some((node, shard)) =
+                replica.node().zip(replica.shard()).filter(|(_, shard)| !shard.owns(slot))
+            {
+                await_owners(&node, &shard, vec![slot]).await;
+            }
             let _ = tokio::time::timeout(DOUBT, new_leader(replica, slot)).await;
             let text = to_leader(&replica.view(), slot);
             reply(move |out| out.error(text.as_bytes()))

@@ -1,5 +1,5 @@
 //! The leader port and the unix socket: their connections reach the leader of a standalone cluster, on whichever server it is. The base port
-//! of a server without a replica of shard 0 reaches that shard's leader in the same way, in both modes.
+//! of a server that has no replica there reaches the first shard's leader in the same way, in both modes.
 //!
 //! Contract: the leader's data port serves such a connection from its first byte to its last, with the client's own address. Another server
 //! only copies the bytes. A client's TLS ends at the server that it has connected to, whose certificate it expects. Until a leader has
@@ -13,7 +13,7 @@ use crate::port::backend::Backend;
 use crate::port::route::CLUSTER_DOWN;
 use crate::port::tls::{NEEDS_TLS, negotiate};
 use crate::settings::Settings;
-use kvorum_cluster::{Mode, ServerId, ShardId, View};
+use kvorum_cluster::{Mode, ServerId, View};
 use kvorum_node::{ClientAddresses, Node};
 use kvorum_tls::Stream;
 use socket2::SockRef;
@@ -30,7 +30,6 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-const SHARD: ShardId = ShardId(0);
 const NOT_STANDALONE: &str = "ERR leader-port and unixsocket need a cluster in standalone mode";
 
 /// Pause before a leader that has not taken a connection is asked again.
@@ -48,7 +47,7 @@ pub(crate) struct LeaderPort {
     pub(crate) ports: OpenPorts,
     pub(crate) settings: Arc<Settings>,
     pub(crate) allowance: Arc<Allowance>,
-    /// Whether it stands in for the data port of shard 0.
+    /// Whether it stands in for a data port at the base port.
     pub(crate) is_base_port: bool,
 }
 
@@ -71,9 +70,12 @@ pub(crate) fn take_relays(node: &Node, ports: &OpenPorts) {
     });
 }
 
-/// A place in the queue of this server's data port, if its replica leads.
+/// A place in the queue of the first shard's data port, if its replica on this server leads.
 fn place_at_leader(ports: &OpenPorts) -> Option<mpsc::OwnedPermit<Handed>> {
-    let port = ports.read().get(&SHARD).cloned()?;
+    let port = ports.read().iter().find_map(|(shard, port)| {
+        let is_first = port.replica()?.view().topology.shards[0].id == *shard;
+        is_first.then(|| Arc::clone(port))
+    })?;
     let replica = port.replica()?;
     let leads = replica.view().leads(replica.id());
     port.hand.get().filter(|_| leads)?.clone().try_reserve_owned().ok()
@@ -81,7 +83,7 @@ fn place_at_leader(ports: &OpenPorts) -> Option<mpsc::OwnedPermit<Handed>> {
 
 fn leader_of(view: Option<&View>) -> Option<ServerId> {
     let view = view?;
-    view.leader(view.topology.shard(SHARD)?).map(|leader| leader.server)
+    view.leader(view.topology.shards.first()?).map(|leader| leader.server)
 }
 
 /// Listens on a unix socket. It replaces a socket file on which nobody listens, and no other file.

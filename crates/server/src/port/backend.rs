@@ -6,6 +6,7 @@
 use crate::acl::change::UserStore;
 use crate::acl::to_text;
 use crate::client::outcome::BatchOutcome;
+use crate::port::moves::await_owners;
 use crate::port::route;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -181,6 +182,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// The node; `None` in tests of connections.
+    fn node(&self) -> Option<Node> {
+        None
+    }
+
     /// The function that writes a snapshot.
     fn saver(&self) -> Saver;
 
@@ -272,6 +278,11 @@ impl NodeBackend {
         NodeBackend { node: node.clone(), shard, view: node.views() }
     }
 
+    /// Boxed, because it is rare and would enlarge the future of every read.
+    fn await_owners(&self, out: &BatchOutcome) -> BoxFuture<'_, ()> {
+        await_owners(&self.node, &self.shard, out.unserved_slots()).boxed()
+    }
+
     /// Kills the long scripts and functions that run now.
     pub(crate) fn kill_scripts(&self) {
         self.shard.kill_scripts();
@@ -281,6 +292,10 @@ impl NodeBackend {
 impl Backend for NodeBackend {
     fn shard(&self) -> Option<Shard> {
         Some(self.shard.clone())
+    }
+
+    fn node(&self) -> Option<Node> {
+        Some(self.node.clone())
     }
 
     fn view(&self) -> Arc<View> {
@@ -334,11 +349,19 @@ impl Backend for NodeBackend {
     }
 
     async fn read(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
-        self.shard.read(batch, out).await
+        self.shard.read(batch, out).await?;
+        if out.has_unserved() {
+            self.await_owners(out).await;
+        }
+        Ok(())
     }
 
     async fn read_stale(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
-        self.shard.read_stale(batch, out).await
+        self.shard.read_stale(batch, out).await?;
+        if out.has_unserved() {
+            self.await_owners(out).await;
+        }
+        Ok(())
     }
 
     fn submit(
@@ -346,7 +369,15 @@ impl Backend for NodeBackend {
         batch: Batch,
         out: Box<BatchOutcome>,
     ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static {
-        submit(self.shard.clone(), batch, out)
+        let (submitted, node, shard) =
+            (submit(self.shard.clone(), batch, out), self.node.clone(), self.shard.clone());
+        async move {
+            let out = submitted.await?;
+            if out.has_unserved() {
+                Box::pin(await_owners(&node, &shard, out.unserved_slots())).await;
+            }
+            Ok(out)
+        }
     }
 
     fn forward(

@@ -9,6 +9,7 @@ pub(crate) mod client_memory;
 pub(crate) mod forwarded;
 pub(crate) mod last_led;
 pub(crate) mod memory;
+pub(crate) mod moves;
 mod notify;
 pub(crate) mod pause;
 pub(crate) mod route;
@@ -89,6 +90,7 @@ pub(crate) struct Port {
     pub(crate) allowance: Arc<Allowance>,
     /// Counts up when the replica wins an election, and when it begins to serve.
     pub(crate) promotions: AtomicU64,
+    pub(crate) moves: moves::PortMoves,
 }
 
 impl Port {
@@ -122,6 +124,7 @@ impl Port {
             all_ports: Arc::default(),
             allowance: Arc::default(),
             promotions: AtomicU64::new(0),
+            moves: moves::PortMoves::default(),
         }
     }
 

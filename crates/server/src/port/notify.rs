@@ -12,7 +12,8 @@ use kvorum_node::Publication;
 /// The class of an event, and its name in Redis; `None` when Redis tells nobody.
 fn event(name: &'static str) -> Option<(u8, &'static str)> {
     let class = match name {
-        "flushdb" | "unflushdb" | "swapdb" | "xreadgroup" | "xack" | "xclaim" | "xautoclaim" => return None,
+        "flushdb" | "unflushdb" | "swapdb" | "moved-out" | "xreadgroup" | "xack" | "xclaim"
+        | "xautoclaim" => return None,
         _ if name.starts_with("script") || name.starts_with("func") => return None,
         "new" => b'n',
         "expired" => b'x',

@@ -211,6 +211,11 @@ impl RespSink {
         !self.unserved.is_empty()
     }
 
+    /// The slots of the placeholders.
+    pub(crate) fn unserved_slots(&self) -> Vec<Slot> {
+        self.unserved.iter().map(|(_, slot)| *slot).collect()
+    }
+
     /// Replaces the placeholders by errors, with the text that `words` returns for each slot.
     pub(crate) fn resolve_unserved(&mut self, words: impl Fn(Slot) -> String) {
         let unserved = std::mem::take(&mut self.unserved);

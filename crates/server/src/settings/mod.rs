@@ -60,8 +60,6 @@ use std::time::Duration;
 pub const PEER_PORT_OFFSET: u16 = 98;
 /// HTTP port of a server = base port + this, unless it is set.
 pub const HTTP_PORT_OFFSET: u16 = 99;
-/// Most shards of a cluster. There is one client port per shard, from the base port up to the port below the peer port.
-pub const MAX_SHARDS: u16 = PEER_PORT_OFFSET;
 
 /// The limits of numbers, which are compared as `i128`.
 const HIGHEST_BASE_PORT: i128 = (u16::MAX - HTTP_PORT_OFFSET) as i128;
@@ -237,7 +235,7 @@ settings! {
         /// cluster. Give all seeds the same [default: off]
         bootstrap: Bootstrap = Bootstrap::Off;
         /// Shards of that cluster; 0 for 3, and for 1 in standalone mode [default: 0]
-        bootstrap_shards: u16 = 0, 0..=MAX_SHARDS as i128;
+        bootstrap_shards: u16 = 0, 0..=kvorum_cluster::MAX_SHARDS as i128;
         /// Replicas of each of its shards; 0 for 3, or for one per seed when there are fewer [default: 0]
         bootstrap_replicas: u16 = 0;
         /// Its durability, and that of `standalone`: `quorum-fsync`, `quorum-memory`, or `none` for one server [default: quorum-fsync]
@@ -251,7 +249,7 @@ settings! {
         bind: IpAddr = Ipv4Addr::LOCALHOST.into();
         /// Address to listen on for other servers and `kvorum cluster` [default: bind]
         peer_bind: OwnBind = OwnBind::default();
-        /// First client port: shard n has base-port + n, other servers connect to base-port + 98, HTTP has base-port + 99 [default: 7100]
+        /// First client port: replicas have it and the 97 above it, shard n usually base-port + n; other servers connect to base-port + 98, HTTP has base-port + 99 [default: 7100]
         base_port: u16 = 7100, 1..=HIGHEST_BASE_PORT;
         /// Port for HTTP: the web console, /healthz, /readyz, /metrics and /events; 0 for none [default: base-port + 99]
         http_port: HttpPort = HttpPort::default();

@@ -78,6 +78,7 @@ impl Scripted {
             databases,
             hash_seed: [7; 16],
             backups: Default::default(),
+            moves: Default::default(),
             servers: (1..)
                 .zip(servers)
                 .map(|(n, id)| {
@@ -89,6 +90,9 @@ impl Scripted {
             shards: place(&servers, shards, 3, 1),
             last_replica: 0,
             last_server: 0,
+            last_shard: 0,
+            last_group: 0,
+            freed_ports: Default::default(),
             settings: Default::default(),
             users: Default::default(),
             wanted_replicas: 0,

@@ -18,10 +18,13 @@ use tokio::io::DuplexStream;
 #[derive(Clone)]
 pub struct ClientPorts(Arc<Ports>);
 
+/// A shard, and the number of its port.
+type PortKey = (ShardId, u16);
+
 struct Ports {
     node: Node,
     channels: Arc<Channels>,
-    open: Mutex<BTreeMap<ShardId, Arc<PortState<NodeBackend>>>>,
+    open: Mutex<BTreeMap<PortKey, Arc<PortState<NodeBackend>>>>,
 }
 
 impl ClientPorts {
@@ -33,7 +36,7 @@ impl ClientPorts {
         ClientPorts(Arc::new(Ports { node: node.clone(), channels, open: Mutex::default() }))
     }
 
-    /// Whether a client can connect to this port: the server has a replica of its shard.
+    /// Whether a client can connect to this port: a replica on this server has it.
     pub fn is_open(&self, number: u16) -> bool {
         self.0.of(number).is_some()
     }
@@ -53,10 +56,12 @@ impl ClientPorts {
 
 impl Ports {
     fn of(&self, number: u16) -> Option<Arc<PortState<NodeBackend>>> {
-        let id = ShardId(number.checked_sub(self.node.config().base_port)?);
+        let (offset, view) = (number.checked_sub(self.node.config().base_port)?, self.node.view()?);
+        let mut here = view.topology.replicas_on(self.node.server().server_id?);
+        let id = here.find(|(shard, replica)| replica.offset(shard.id) == offset)?.0.id;
         let shard = self.node.shard(id)?;
         let mut open = self.open.lock();
-        let shared = open.entry(id).or_insert_with(|| {
+        let shared = open.entry((id, number)).or_insert_with(|| {
             let mut port = port();
             port.number = number;
             port.channels = Arc::clone(&self.channels);

@@ -53,9 +53,13 @@ impl Redis {
     /// # Errors
     /// When the variable is not set, or the server does not start or is another version.
     pub fn valkey() -> Result<Redis> {
+        Redis::start_valkey(&[])
+    }
+
+    fn start_valkey(arguments: &[&str]) -> Result<Redis> {
         let program =
             std::env::var_os("KVORUM_VALKEY").context("KVORUM_VALKEY is the path of valkey-server 9.1")?;
-        Redis::start_program(Path::new(&program), "valkey_version:9.1.", &[])
+        Redis::start_program(Path::new(&program), "valkey_version:9.1.", arguments)
     }
 
     /// Redis 8, for the same commands. `KVORUM_REDIS_8` is the path of its server.
@@ -107,11 +111,28 @@ impl Redis {
     /// # Errors
     /// Like [`Redis::start`], and when the nodes do not form a cluster.
     pub fn cluster_of(masters: usize, replicas: usize, arguments: &[&str]) -> Result<Vec<Redis>> {
+        Redis::form_cluster(Redis::start, masters, replicas, arguments)
+    }
+
+    /// The same cluster of [Valkey](Redis::valkey).
+    ///
+    /// # Errors
+    /// Like [`Redis::valkey`], and when the nodes do not form a cluster.
+    pub fn valkey_cluster_of(masters: usize, replicas: usize) -> Result<Vec<Redis>> {
+        Redis::form_cluster(Redis::start_valkey, masters, replicas, &[])
+    }
+
+    fn form_cluster(
+        start: fn(&[&str]) -> Result<Redis>,
+        masters: usize,
+        replicas: usize,
+        arguments: &[&str],
+    ) -> Result<Vec<Redis>> {
         // A new replica needs not wait for other replicas.
         let arguments =
             [&["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0"], arguments].concat();
         let count = masters * (1 + replicas);
-        let mut nodes = (0..count).map(|_| Redis::start(&arguments)).collect::<Result<Vec<_>>>()?;
+        let mut nodes = (0..count).map(|_| start(&arguments)).collect::<Result<Vec<_>>>()?;
         let slots = usize::from(SLOTS);
         for (n, node) in nodes.iter().enumerate() {
             let mut connection = node.connect()?;

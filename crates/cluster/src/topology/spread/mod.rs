@@ -10,7 +10,10 @@
 //! Out of scope: whether a step is safe at this moment (for example, whether the shard has a leader other than the lost
 //! replica), and how much data it copies. All replicas count alike.
 
-use crate::{MetaCommand, Replica, ReplicaId, ServerId, ServerState, Shard, ShardId, Stage, Topology};
+use crate::{
+    MetaCommand, REPLICAS_PER_SERVER, Replica, ReplicaId, ServerId, ServerState, Shard, ShardId, Stage,
+    Topology,
+};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Largest number of voting members in the meta group.
@@ -69,6 +72,8 @@ pub enum Step {
     Settle(ServerId),
     /// A leaving server has no replicas left and is removed from the cluster.
     Remove(ServerId),
+    /// A leaving shard has no slots left and is removed from the cluster.
+    RemoveShard(ShardId),
 }
 
 impl Step {
@@ -85,6 +90,7 @@ impl Step {
             Step::Prefer { shard, replica } => MetaCommand::Prefer { shard, replica },
             Step::Settle(server) => MetaCommand::SetTenure { server, tenure: ServerState::Settled },
             Step::Remove(server) => MetaCommand::RemoveServer { server },
+            Step::RemoveShard(shard) => MetaCommand::RemoveShard { shard },
         }
     }
 
@@ -96,16 +102,19 @@ impl Step {
             Step::Move { shard, .. } | Step::Add { shard, .. } | Step::Retire { shard, .. } => {
                 Some((shard, None))
             }
-            Step::Prefer { .. } | Step::Settle(_) | Step::Remove(_) => None,
+            Step::Prefer { .. } | Step::Settle(_) | Step::Remove(_) | Step::RemoveShard(_) => None,
         }
     }
 }
 
-/// The steps that are due, the most urgent first. Each is possible on its own. Steps for lost replicas are always due.
-/// The others are due only while fewer than `at_a_time` replicas are moving in the cluster, and none in the same shard.
+/// The steps that are due, the most urgent first. Each is possible on its own. Steps for lost replicas and for shards that have
+/// given up their slots are always due. The others are due only while fewer than `at_a_time` replicas are moving in the cluster, and
+/// none in the same shard.
 pub fn due(topology: &Topology, at_a_time: usize) -> Vec<Step> {
     let load = Load::of(topology);
-    let mut steps = lost(topology, &load);
+    let drained = topology.shards.iter().filter(|shard| topology.is_drained(shard));
+    let mut steps: Vec<Step> = drained.map(|shard| Step::RemoveShard(shard.id)).collect();
+    steps.extend(lost(topology, &load));
     let under_way = topology.all_replicas().filter(|(_, replica)| !replica.stage.is_settled()).count();
     // A moving replica counts twice: the new one and the old one.
     if under_way < 2 * at_a_time {
@@ -140,17 +149,33 @@ pub fn cannot_leave(topology: &Topology, server: ServerId, with_fewer: bool) -> 
         let tenure = tenure(topology, replica);
         replica.server == server || matches!(tenure, ServerState::Leaving | ServerState::LeavingWithFewer)
     };
-    let mut homeless = topology.shards.iter().filter(|shard| {
+    let mut free = topology.free_ports();
+    for shard in &topology.shards {
         // Other leaving servers, and replicas on their way to this server, need places too.
-        let rooms = others.iter().filter(|&&other| shard.replica_on(other).is_none()).count();
+        let mut rooms: Vec<ServerId> =
+            others.iter().copied().filter(|&other| shard.replica_on(other).is_none()).collect();
         let needed = shard.members().filter(goes).count();
         let gives_up = with_fewer && shard.replica_on(server).is_some() && shard.members().count() > 1;
-        rooms < needed && !gives_up
-    });
-    homeless.next().map(|shard| {
-        let replicas = shard.members().count();
-        format!("every other server has one of the {replicas} replicas of shard {} already", shard.id)
-    })
+        if rooms.len() < needed && !gives_up {
+            let replicas = shard.members().count();
+            return Some(format!(
+                "every other server has one of the {replicas} replicas of shard {} already",
+                shard.id
+            ));
+        }
+        rooms.retain(|room| free[room] > 0);
+        if rooms.len() < needed && !gives_up {
+            return Some(format!(
+                "the servers that could take its replica of shard {} would have more than {REPLICAS_PER_SERVER} replicas",
+                shard.id
+            ));
+        }
+        rooms.sort_by_key(|room| std::cmp::Reverse(free[room]));
+        for room in rooms.into_iter().take(needed) {
+            free.entry(room).and_modify(|free| *free -= 1);
+        }
+    }
+    None
 }
 
 /// Why a server that is down cannot be removed: the remaining replicas of a shard would be no majority. `None` if it
@@ -192,25 +217,41 @@ pub fn meta_voters(topology: &Topology, now: &BTreeSet<ServerId>) -> BTreeSet<Se
     spread.unwrap_or(candidates).into_iter().take(count).collect()
 }
 
-/// Number of replicas on each server that may get more.
-struct Load(BTreeMap<ServerId, usize>);
-
-impl Load {
-    fn of(topology: &Topology) -> Load {
-        let open = topology.servers.values().filter(|server| server.up && server.tenure.takes_replicas());
+impl Topology {
+    /// Number of replicas on each server that is up and may get replicas.
+    pub(super) fn load(&self) -> BTreeMap<ServerId, usize> {
+        let open = self.servers.values().filter(|server| server.up && server.tenure.takes_replicas());
         let mut load: BTreeMap<ServerId, usize> = open.map(|server| (server.id, 0)).collect();
-        for replica in topology.shards.iter().flat_map(Shard::members) {
+        for replica in self.shards.iter().flat_map(Shard::members) {
             if let Some(count) = load.get_mut(&replica.server) {
                 *count += 1;
             }
         }
-        Load(load)
+        load
+    }
+}
+
+/// The servers that may get replicas.
+struct Load {
+    /// Number of replicas on each.
+    replicas: BTreeMap<ServerId, usize>,
+    free_ports: BTreeMap<ServerId, usize>,
+}
+
+impl Load {
+    fn of(topology: &Topology) -> Load {
+        Load { replicas: topology.load(), free_ports: topology.free_ports() }
     }
 
-    /// Server for another replica of a shard, perhaps in place of the one on `leaving`: among those without a replica of this shard, the one
+    /// Whether a server has a free port, and no replica of the shard.
+    fn has_room(&self, server: ServerId, shard: &Shard) -> bool {
+        self.free_ports[&server] > 0 && shard.replica_on(server).is_none()
+    }
+
+    /// Server for another replica of a shard, perhaps in place of the one on `leaving`: among those that have room for it, the one
     /// whose zone has least of the shard, and then the one with the fewest replicas.
     fn place_for(&self, topology: &Topology, shard: &Shard, leaving: Option<ServerId>) -> Option<ServerId> {
-        let free = self.0.iter().filter(|(server, _)| shard.replica_on(**server).is_none());
+        let free = self.replicas.iter().filter(|(server, _)| self.has_room(**server, shard));
         let best = free
             .min_by_key(|&(&server, &count)| (topology.neighbours_in(shard, server, leaving), count, server));
         best.map(|(server, _)| *server)
@@ -292,7 +333,11 @@ fn counted(topology: &Topology, load: &Load) -> Vec<Step> {
             // The preferred leader stays. Of the other replicas, the one in the fullest zone and on the fullest server leaves.
             let others = shard.replicas.iter().skip(1);
             let fullest = others.max_by_key(|replica| {
-                (topology.neighbours_in(shard, replica.server, None), load.0.get(&replica.server), replica.id)
+                (
+                    topology.neighbours_in(shard, replica.server, None),
+                    load.replicas.get(&replica.server),
+                    replica.id,
+                )
             });
             steps.extend(fullest.map(|replica| Step::Retire { shard: shard.id, replica: replica.id }));
         }
@@ -308,7 +353,7 @@ fn crowded(topology: &Topology, load: &Load) -> Vec<Step> {
         let old = shard
             .replicas
             .iter()
-            .max_by_key(|replica| (neighbours(replica), load.0.get(&replica.server), replica.id))?;
+            .max_by_key(|replica| (neighbours(replica), load.replicas.get(&replica.server), replica.id))?;
         let server = load.place_for(topology, shard, Some(old.server))?;
         let helps = topology.neighbours_in(shard, server, Some(old.server)) < neighbours(old);
         helps.then_some(Step::Move { shard: shard.id, old: old.id, server })
@@ -320,15 +365,15 @@ fn crowded(topology: &Topology, load: &Load) -> Vec<Step> {
 fn levelling(topology: &Topology, load: &Load) -> Option<Step> {
     let leads = leads(topology);
     let lead_count = |server: ServerId| leads.get(&server).copied().unwrap_or(0);
-    let mut full: Vec<(ServerId, usize)> = load.0.iter().map(|(server, count)| (*server, *count)).collect();
+    let mut full: Vec<(ServerId, usize)> =
+        load.replicas.iter().map(|(server, count)| (*server, *count)).collect();
     full.sort_by_key(|&(server, count)| (std::cmp::Reverse(count), server));
     let mut empty = full.clone();
     empty.sort_by_key(|&(server, count)| (count, server));
     for &(from, most) in &full {
         for &(to, least) in empty.iter().filter(|(_, least)| least + 2 <= most) {
             let _ = least;
-            let movable =
-                topology.shards.iter().filter(|shard| is_quiet(shard) && shard.replica_on(to).is_none());
+            let movable = topology.shards.iter().filter(|shard| is_quiet(shard) && load.has_room(to, shard));
             let movable = movable.filter_map(|shard| {
                 let at = shard.replicas.iter().position(|replica| replica.server == from)?;
                 let keeps_zones = topology.neighbours_in(shard, to, Some(from))
@@ -349,7 +394,7 @@ fn levelling(topology: &Topology, load: &Load) -> Option<Step> {
 /// Number of shards whose preferred leader is on each server that may get replicas.
 fn leads(topology: &Topology) -> BTreeMap<ServerId, usize> {
     let mut leads: BTreeMap<ServerId, usize> =
-        Load::of(topology).0.into_keys().map(|server| (server, 0)).collect();
+        topology.load().into_keys().map(|server| (server, 0)).collect();
     for shard in &topology.shards {
         if let Some(count) = leads.get_mut(&shard.replicas[0].server) {
             *count += 1;

@@ -110,7 +110,7 @@ fn spread(counts: impl Iterator<Item = usize> + Clone) -> usize {
 }
 
 fn assert_balanced(topology: &Topology) {
-    let replicas = Load::of(topology).0;
+    let replicas = Load::of(topology).replicas;
     assert!(spread(replicas.values().copied()) <= 1, "{replicas:?}");
     let leads = leads(topology);
     assert!(spread(leads.values().copied()) <= 1, "{leads:?}");

@@ -119,6 +119,12 @@ impl<'d, 'k> Access<'d, 'k> {
             return Err(Error::OVER_MAX_MEMORY);
         }
         self.check_slots(command, args)?;
+        // Such a command may use keys of other slots, so the target of a move cannot repeat it. Logs of level 1 have scripts that ran it.
+        let keyspace = self.data.keyspace();
+        if self.context.owns.is_some() && keyspace.rules.level >= 2 {
+            let refusal = command.refused_in_cluster.and_then(|check| check(args, keyspace.databases()));
+            refusal.map_or(Ok(()), Err)?;
+        }
         self.has_written |= command.is_write();
         Ok(())
     }

@@ -10,7 +10,7 @@ pub use evictor::{Choice, Evictor};
 pub use policy::{Order, POLICIES, Policy};
 
 use crate::{
-    Keyspace, Slot,
+    Key, Keyspace, Slot,
     access::random::SplitMix64,
     argv,
     keyspace::{
@@ -82,6 +82,7 @@ impl Keyspace {
                 }
                 self.waiters.changed(db, &key, None);
                 self.note(db, sequence, &Change::of("evicted", &key));
+                self.record_removal(db, Key { bytes: &key, at });
                 evicted += 1;
             }
         }

@@ -78,6 +78,17 @@ impl AccessClock {
         u32::from_le_bytes([a.load(Relaxed), b.load(Relaxed), c.load(Relaxed), 0])
     }
 
+    /// The time and the counter, for another shard.
+    pub(crate) fn to_bytes(&self) -> [u8; 4] {
+        (self.value() | u32::from(self.counter().is_some()) << 24).to_le_bytes()
+    }
+
+    /// Takes the result of [`to_bytes`](Self::to_bytes).
+    pub(crate) fn set_bytes(&self, [a, b, c, counts]: [u8; 4]) {
+        self.store(u32::from_le_bytes([a, b, c, 0]));
+        self.1.store(self.spare() | if counts == 0 { 0 } else { COUNTS }, Relaxed);
+    }
+
     /// Seconds since the last use, up to half a year; 0 when another clock noted a use that seems to lie in the future.
     #[inline]
     pub(crate) fn idle_seconds(&self, now_ms: u64) -> u32 {

@@ -49,7 +49,7 @@ impl Stream {
 }
 
 /// Builds a stream from its texts.
-#[derive(Default)]
+#[derive(Default, Debug)]
 pub(in crate::value) struct Builder {
     stream: Stream,
     /// The last id that the first text names.

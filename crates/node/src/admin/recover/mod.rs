@@ -3,7 +3,7 @@
 //! For each shard, the copy whose log [reaches farthest](kvorum_raft::Reached) is used: it has every acknowledged write
 //! that is in any of the directories, unless the shard has two histories (see [`copies`]). Its state becomes the first state of a new Raft group on one server. The group
 //! has new ids ([`Topology::succeeded_by`]), so that messages and data of the old cluster are never accepted in the new
-//! one. Other servers join the new cluster as they join any cluster.
+//! one. Other servers join the new cluster as they join any cluster. The copies say who owns a slot, also one that was moving ([`settle`]).
 //!
 //! Contract: the old directories are only read. The new directory gets its membership in a cluster only when all its
 //! data are on disk, and a server refuses to start in an unfinished one. This module cannot check whether the missing
@@ -18,14 +18,14 @@ use crate::data_dir::set_aside::ASIDE;
 use crate::membership::meta::{self, META_GROUP};
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    Address, Configure, Durability, MetaError, MetaMachine, Mode, NewServer, ServerId, ShardId, ShardMachine,
-    Successor, Topology,
+    Address, Configure, Durability, MetaError, MetaMachine, Mode, NewServer, REPLICAS_PER_SERVER, ServerId,
+    Settlement, ShardId, ShardMachine, Successor, Topology, TopologyError, settle,
 };
 use kvorum_raft::disk::ReadOnlyDisk;
 use kvorum_raft::wal::GroupId;
 use kvorum_raft::{Committed, Environment, Fatal, Image, Machine, OfflineGroups, Reached};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -166,15 +166,33 @@ pub fn recover<'a>(
         if let Some(cut) = cuts.iter().find(|cut| topology.shard(cut.shard).is_none()) {
             return Err(RecoverError::NoShard(cut.shard));
         }
-        let new = match target {
-            Some(config) => Some(NewCluster::begin(config, &topology).await?),
-            None => None,
-        };
-        let mut shards = Vec::new();
+        // The new server will hold all of them, too.
+        let (mut shards, mut claims, mut machines) = (Vec::new(), BTreeMap::new(), Vec::new());
         for shard in &topology.shards {
             let (found, machine) = copies::choose(&old, &topology, shard, cuts);
             shards.push(found);
-            if let Some(new) = &new {
+            claims.insert(shard.id, machine.claim());
+            machines.extend(target.map(|_| machine));
+        }
+        let Settlement { topology, incomplete } = settle(&topology, &claims);
+        for (found, shard) in shards.iter_mut().zip(&topology.shards) {
+            found.slots = shard.slots.to_string();
+            if let Some(slots) = incomplete.get(&shard.id) {
+                (found.is_complete, found.loses_writes) = (false, true);
+                found.remarks.insert(
+                    0,
+                    format!(
+                        "keys of the slots {slots} are missing: the copy ends before their move to it did"
+                    ),
+                );
+            }
+        }
+        let mut new = None;
+        if let Some(config) = target {
+            let new = new.insert(NewCluster::begin(config, &topology).await?);
+            for ((found, shard), mut machine) in shards.iter_mut().zip(&topology.shards).zip(machines) {
+                machine.keep_slots(&shard.slots);
+                found.keys = machine.keyspace().totals_of(shard.slots.iter()).keys as u64;
                 new.add(shard.id, machine).await?;
             }
         }
@@ -295,7 +313,14 @@ impl NewCluster {
             server: NewServer::at(ServerId(0), config.location()),
             server_hex: server_hex.clone(),
         };
-        let topology = old.succeeded_by(successor).map_err(WriteError::at(dir))?;
+        let topology = old.succeeded_by(successor).map_err(|error| match error {
+            TopologyError::ServerFull(_, shards) => format!(
+                "a recovered cluster begins on one server, which has ports for {REPLICAS_PER_SERVER} shards, and this cluster has \
+                 {shards}. Restore a backup on several servers with `kvorum restore`"
+            ),
+            error => error.to_string(),
+        });
+        let topology = topology.map_err(WriteError::at(dir))?;
         let server = topology.last_server();
         let mut directory = NewDirectory::begin(dir, server_hex, config.wal.clone())?;
         directory.add_topology(&topology, server, &BTreeSet::from([server])).await?;

@@ -5,6 +5,7 @@ mod full_disk;
 mod liveness;
 mod rejoin;
 mod servers;
+mod shards;
 mod upgrade;
 
 use crate::shard::testing::{Text, batch};

@@ -12,7 +12,7 @@ impl Town {
     }
 
     /// Deletes all data of a machine, and starts its server again.
-    async fn wipe(&mut self, number: u64) {
+    pub(super) async fn wipe(&mut self, number: u64) {
         self.stop_process(number);
         let starts = self.machines[&number].starts;
         let machine = Machine { starts, ..Machine::default() };

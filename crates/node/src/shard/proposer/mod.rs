@@ -11,6 +11,7 @@ pub(crate) mod cancellation;
 pub(crate) mod concurrency;
 mod eviction;
 mod linger;
+pub(crate) mod steps;
 pub(crate) mod submission;
 mod trial;
 mod upload;
@@ -20,6 +21,7 @@ use crate::health::capacity::Capacity;
 use crate::local::views::Views;
 use crate::shard::batch::Batch;
 use crate::shard::proposer::linger::{Linger, TIMEOUT};
+use crate::shard::proposer::steps::{Control, Controls};
 use crate::shard::proposer::submission::{Submission, Upload};
 use crate::shard::proposer::upload::{UploadError, Uploader};
 use crate::shard::state::{Pending, ShardState, local};
@@ -152,14 +154,17 @@ type InFlight = BoxFuture<'static, (Option<Arc<Pending>>, Result<(), ProposeErro
 
 impl Proposer {
     /// Starts the task on the current runtime; it ends when the last sender is gone.
-    pub(crate) fn spawn(self: Arc<Self>) -> mpsc::Sender<Submission> {
+    pub(crate) fn spawn(
+        self: Arc<Self>,
+        controls: mpsc::UnboundedReceiver<Control>,
+    ) -> mpsc::Sender<Submission> {
         let (submit, submissions) = mpsc::channel(QUEUE_BATCHES);
         let environment = self.environment.clone();
-        environment.spawn(self.run(submissions));
+        environment.spawn(self.run(submissions, Controls::new(controls)));
         submit
     }
 
-    async fn run(self: Arc<Self>, mut submissions: mpsc::Receiver<Submission>) {
+    async fn run(self: Arc<Self>, mut submissions: mpsc::Receiver<Submission>, mut controls: Controls) {
         let mut in_flight: FuturesUnordered<InFlight> = FuturesUnordered::new();
         let mut waiting: Vec<Submission> = Vec::new();
         let mut uploads = Uploads::default();
@@ -174,7 +179,8 @@ impl Proposer {
         let mut timeout = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             let leads = self.leads();
-            let may_tick = leads && in_flight.len() < ENTRIES_IN_FLIGHT && !tick_in_flight;
+            let may_tick =
+                leads && in_flight.len() < ENTRIES_IN_FLIGHT && !tick_in_flight && !controls.is_paused();
             tokio::select! {
                 biased;
                 Some((pending, outcome)) = in_flight.next() => {
@@ -194,6 +200,11 @@ impl Proposer {
                     }
                 }
                 () = timeout.as_mut(), if linger.is_on() => linger.give_up(),
+                steps = controls.next() => {
+                    if let Some(steps) = steps {
+                        in_flight.extend(self.propose_steps(steps).await);
+                    }
+                }
                 received = submissions.recv_many(&mut waiting, QUEUE_BATCHES), if waiting.len() < QUEUE_BATCHES && !uploads.goes_first => {
                     if received == 0 {
                         break;
@@ -277,6 +288,12 @@ impl Proposer {
                 waiting.drain(..).for_each(Submission::not_leader);
             }
             is_draining = false;
+            if controls.is_paused() {
+                if in_flight.is_empty() {
+                    controls.drained();
+                }
+                continue;
+            }
             while !waiting.is_empty() && in_flight.len() < ENTRIES_IN_FLIGHT && !trial_in_flight {
                 let level = self.replica.active_level();
                 if !waiting

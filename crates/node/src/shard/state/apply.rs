@@ -10,7 +10,7 @@ use crate::shard::memory::Size;
 use crate::shard::proposer::submission::Submission;
 use crate::shard::stopwatch::Stopwatch;
 use bytes::Bytes;
-use kvorum_cluster::{ApplyObserver, Loading, Refusal, ShardMachine, ShardSnapshot};
+use kvorum_cluster::{ApplyObserver, Loading, Phase, Refusal, ShardMachine, ShardSnapshot};
 use kvorum_keyspace::command::blocking;
 use kvorum_keyspace::{Clients, Command, Decoded, Effect, Garbage, NullSink, Purpose, Sink, slot_of};
 use kvorum_raft::{Committed, Fatal, Image, Local, Machine, block_in_place};
@@ -97,7 +97,7 @@ impl Machine for ShardState {
     }
 
     fn snapshot_bytes(&self) -> u64 {
-        self.used_bytes()
+        self.used_bytes() + self.memory.staged()
     }
 
     fn snapshot(&self) -> Box<dyn Image> {
@@ -219,6 +219,10 @@ impl ShardState {
         self.memory.record(after.size);
         self.applied_clock_ms.store(after.clock_ms, Ordering::SeqCst);
         self.assembling_bytes.store(after.assembling_bytes, Ordering::Relaxed);
+        if after.arrived > self.arrived.load(Ordering::Relaxed) {
+            self.arrived.store(after.arrived, Ordering::Relaxed);
+            self.views.learn_arrival(after.arrived);
+        }
         if after.configured && !self.is_configured() {
             self.configured.store(true, Ordering::Release);
         }
@@ -275,6 +279,8 @@ struct After {
     size: Size,
     configured: bool,
     assembling_bytes: u64,
+    /// The last move, if this shard was its target and owns the slots; otherwise 0.
+    arrived: u64,
 }
 
 impl After {
@@ -284,9 +290,13 @@ impl After {
             level: machine.level(),
             clock_ms: machine.clock_ms(),
             next_deadline_ms: machine.next_deadline().unwrap_or(u64::MAX),
-            size: Size::of(machine.keyspace()),
+            size: Size::of(machine),
             configured: machine.configured().is_some(),
             assembling_bytes: machine.assembling_bytes(),
+            arrived: machine
+                .last_move()
+                .filter(|last| last.phase == Phase::Arrived)
+                .map_or(0, |last| last.id),
         }
     }
 }
@@ -378,6 +388,10 @@ impl Clients for Unanswered<'_, '_> {
 
     fn served(&mut self, waiter: u64) {
         self.1.served(waiter);
+    }
+
+    fn displaced(&mut self, waiter: u64) {
+        self.1.displaced(waiter);
     }
 }
 

@@ -20,7 +20,7 @@ use crate::shard::memory::{Memory, Occupancy};
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::Scripts;
 use kvorum_cluster::{BASE_LEVEL, ReplicaId, ShardId, ShardMachine, Topology};
-use kvorum_keyspace::{Budget, Effect};
+use kvorum_keyspace::{Budget, Effect, Keyspace};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -59,6 +59,8 @@ pub(crate) struct ShardState {
     term: AtomicU64,
     /// Bytes of a large write of which some chunks have arrived.
     assembling_bytes: AtomicU64,
+    /// The last move whose slots have arrived here.
+    arrived: AtomicU64,
     clock_waiters: AtomicU64,
     clock_moved: Notify,
     /// Signalled when a reader meets a key that has expired by the leader's clock but not by the log's.
@@ -108,6 +110,7 @@ impl ShardState {
             memory: Memory::new(),
             term: AtomicU64::new(0),
             assembling_bytes: AtomicU64::new(0),
+            arrived: AtomicU64::new(0),
             clock_waiters: AtomicU64::new(0),
             clock_moved: Notify::new(),
             tick_wanted: Notify::new(),
@@ -153,6 +156,11 @@ impl ShardState {
     /// Reads the state under its lock. `look` must be short. While a long write has the lock, other tasks run.
     pub(crate) fn with<R>(&self, look: impl FnOnce(&ShardMachine) -> R) -> R {
         look(&self.machine.read())
+    }
+
+    /// Uses the redo stream between two entries. `work` must be short, and must change no data.
+    pub(crate) fn with_outlet<R>(&self, work: impl FnOnce(&mut Keyspace) -> R) -> R {
+        work(self.machine.write().outlet())
     }
 
     /// Whether the replica has applied the shard's configuration and may serve.

@@ -6,6 +6,7 @@
 pub(crate) mod events;
 mod health;
 mod recover;
+mod reshard;
 pub(crate) mod upgrade;
 
 use std::fmt::Write as _;
@@ -14,14 +15,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_cluster::{
-    Address, Durability, Mode, ParseAddressError, ReplicaId, ServerId, ServerState, ShardId,
+    Address, Durability, MAX_SHARDS, Mode, ParseAddressError, REPLICAS_PER_SERVER, ReplicaId, ServerId,
+    ServerState, ShardId,
 };
 use kvorum_node::{Build, ClusterStatus, CreateCluster, Created, ShardStatus};
 use serde::Serialize;
 
 use super::access::Admin;
 pub(crate) use health::Health;
-use kvorum::MAX_SHARDS;
 
 /// An election ends within this time, and the other servers learn of its winner.
 const NAMING_TIME: Duration = Duration::from_secs(3);
@@ -42,8 +43,16 @@ pub(crate) enum Command {
     Leave(LeaveArgs),
     /// Remove a server that is gone for good, and replace its replicas on other servers
     Remove(RemoveArgs),
-    /// Spread replicas and preferred leaders evenly over the servers
-    Rebalance(ServerArgs),
+    /// Spread replicas and preferred leaders evenly over the servers; with --slots, spread the slots over the shards
+    Rebalance(reshard::RebalanceArgs),
+    /// Add shards, and move their share of the slots to them
+    AddShard(reshard::AddArgs),
+    /// Move the slots of a shard to the others, and remove it
+    RemoveShard(reshard::RemoveArgs),
+    /// Move slots and their keys to another shard
+    MoveSlots(reshard::SlotsArgs),
+    /// Show the moves of slots, wait for them, or cancel them
+    Moves(reshard::WatchArgs),
     /// Set the number of replicas of each shard
     Replicas(ReplicasArgs),
     /// Set the preferred leader of a shard, which leads it whenever all is well
@@ -151,7 +160,7 @@ pub(crate) struct RemoveArgs {
     id: u64,
 }
 
-/// Arguments of `kvorum cluster rebalance` and `secure`.
+/// Arguments of `kvorum cluster secure`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServerArgs {
     /// A server of the cluster, by host and peer port
@@ -251,6 +260,9 @@ pub(crate) struct ShardRow {
 /// A replica of a [`ShardRow`].
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(crate) struct ReplicaRow {
+    /// Number of its server.
+    #[serde(skip)]
+    server: u64,
     /// Number of the replica.
     pub(crate) id: u64,
     /// `host:port` of its client port.
@@ -335,8 +347,15 @@ pub(crate) fn run(command: Command, admin: &Admin) -> Result<()> {
             runtime.block_on(async { admin.connect(&args.server).await?.remove(ServerId(args.id)).await })?;
             say(&format!("server {} is given up; its replicas are replaced where there is room\n", args.id))
         }
+        Command::AddShard(args) => runtime.block_on(reshard::add(admin, args)),
+        Command::RemoveShard(args) => runtime.block_on(reshard::remove(admin, args)),
+        Command::MoveSlots(args) => runtime.block_on(reshard::move_slots(admin, args)),
+        Command::Moves(args) => runtime.block_on(reshard::moves(admin, args)),
+        Command::Rebalance(args) if args.slots => {
+            runtime.block_on(reshard::run(admin, kvorum_node::Reshard::Rebalance, args.plan))
+        }
         Command::Rebalance(args) => {
-            runtime.block_on(async { admin.connect(&args.server).await?.rebalance().await })?;
+            runtime.block_on(async { admin.connect(&args.plan.moves.server).await?.rebalance().await })?;
             say("replicas and preferred leaders are being spread\n")
         }
         Command::Replicas(args) => {
@@ -384,8 +403,7 @@ async fn handover(admin: &Admin, args: &HandoverArgs) -> Result<String> {
     if target.addr == leader {
         return Ok(target.addr.clone());
     }
-    let hosts_leader =
-        |row: &&ServerRow| Address::new(&row.host, row.base_port + shard.id).to_string() == leader;
+    let hosts_leader = |row: &&ServerRow| shard.addr_on(row.id) == Some(leader);
     let server = overview.servers.iter().find(hosts_leader).context("the leader is on no known server")?;
     admin.connect(&server.peer).await?.transfer(ShardId(shard.id), ReplicaId(target.id)).await?;
     // The next command asks the same server. The transfer is done even if that server does not answer.
@@ -438,7 +456,6 @@ fn check(shape: &CreateCluster) -> Result<()> {
     for (i, server) in servers.iter().enumerate() {
         ensure!(!servers[..i].contains(server), "--servers: {server} stands there twice");
     }
-    check_shards(shape.mode, shape.shards)?;
     ensure!(
         shape.durability != Durability::None || servers.len() == 1,
         "--durability none works with one server only: without a log on disk a restarted server would forget \
@@ -451,7 +468,7 @@ fn check(shape: &CreateCluster) -> Result<()> {
         shape.replicas,
         servers.len()
     );
-    Ok(())
+    check_shards(shape.mode, shape.shards, shape.replicas, servers.len())
 }
 
 impl Overview {
@@ -488,10 +505,9 @@ impl ShardRow {
         }
     }
 
-    /// Whether the server with this base port has a replica.
-    pub(crate) fn is_on(&self, base_port: u16) -> bool {
-        let port = format!(":{}", base_port + self.id);
-        self.replicas.iter().any(|r| r.addr.ends_with(&port))
+    /// `host:port` of its replica on a server.
+    pub(crate) fn addr_on(&self, server: u64) -> Option<&str> {
+        self.replicas.iter().find(|replica| replica.server == server).map(|replica| replica.addr.as_str())
     }
 }
 
@@ -529,7 +545,7 @@ fn table(overview: &Overview) -> String {
             let first = |text: String| if i == 0 { text } else { String::new() };
             rows.push(vec![
                 first(shard.id.to_string()),
-                first(shard.slots.clone()),
+                first(if shard.slots.is_empty() { "-".to_owned() } else { shard.slots.clone() }),
                 first(shard.term.to_string()),
                 replica.addr.clone(),
                 replica.role.clone(),
@@ -683,11 +699,12 @@ fn shard_row(shard: ShardStatus, servers: &[ServerRow]) -> ShardRow {
             role => role,
         };
         let addr = match servers.iter().find(|server| server.id == replica.server) {
-            Some(server) => Address::new(&server.host, server.base_port.saturating_add(shard.id)).into(),
+            Some(server) => Address::new(&server.host, replica.port(server.base_port)).into(),
             None => format!("server {}", replica.server),
         };
         ReplicaRow {
             id: replica.replica,
+            server: replica.server,
             addr,
             role: role.to_owned(),
             applied: answers.then_some(replica.applied),
@@ -700,10 +717,13 @@ fn shard_row(shard: ShardStatus, servers: &[ServerRow]) -> ShardRow {
 }
 
 /// Checks `--shards` of a new cluster.
-pub(super) fn check_shards(mode: Mode, shards: u16) -> Result<()> {
+pub(super) fn check_shards(mode: Mode, shards: u16, replicas: u16, servers: usize) -> Result<()> {
+    ensure!((1..=MAX_SHARDS).contains(&shards), "--shards {shards} is not in 1..={MAX_SHARDS}");
+    let needed = (usize::from(shards) * usize::from(replicas)).div_ceil(REPLICAS_PER_SERVER.into());
     ensure!(
-        (1..=MAX_SHARDS).contains(&shards),
-        "--shards {shards} is not in 1..={MAX_SHARDS}: a server has one client port a shard"
+        needed <= servers,
+        "--shards {shards} with {replicas} replicas each needs {needed} servers, because a server has ports for \
+         {REPLICAS_PER_SERVER} replicas"
     );
     ensure!(
         mode == Mode::Cluster || shards == 1,
@@ -729,6 +749,7 @@ mod tests {
             applied,
             failed: None,
             level: 2,
+            port_offset: None,
         }
     }
 
@@ -787,6 +808,15 @@ shard  slots       term  replica        role         applied  lag
                          10.0.0.3:7101  unreachable  -        -
 "
         );
+    }
+
+    #[test]
+    fn the_table_shows_a_shard_without_slots_at_the_ports_of_its_replicas() {
+        let mut status = status();
+        status.shards[0].slots.clear();
+        status.shards[0].replicas[0].port_offset = Some(40);
+        let text = table(&Overview::from(status));
+        assert!(text.contains("1      -      4     10.0.0.1:7140  follower"), "{text}");
     }
 
     #[test]

@@ -341,12 +341,12 @@ async fn ready(admin: &Admin, servers: &[PlannedServer], peers: &[String]) -> Re
         answers(leader).await.with_context(|| format!("shard {} at {leader}", shard.id))?;
     }
     // Check the ports of all other running servers, too, because a client may connect to any of them first.
-    for server in servers.iter().filter(|server| overview.is_up(&server.peer_addr())) {
-        for shard in overview.shards.iter().filter(|shard| shard.is_on(server.base_port)) {
-            let addr = SocketAddr::new(PlannedServer::HOST, server.base_port + shard.id);
-            answers(&addr.to_string())
-                .await
-                .with_context(|| format!("server {} at {addr}", server.number))?;
+    for server in servers {
+        let Some(row) = overview.servers.iter().find(|row| row.up && row.peer == server.peer_addr()) else {
+            continue;
+        };
+        for addr in overview.shards.iter().filter_map(|shard| shard.addr_on(row.id)) {
+            answers(addr).await.with_context(|| format!("server {} at {addr}", server.number))?;
         }
     }
     Ok(overview)
@@ -430,7 +430,8 @@ fn how_to_connect(
         let leader = shard.leader_addr().unwrap_or("nobody");
         let followers = shard.follower_addrs().join(" ");
         let followers = if followers.is_empty() { String::new() } else { format!(", followers {followers}") };
-        let _ = writeln!(text, "  shard {:<3} slots {}: leader {leader}{followers}", shard.id, shard.slots);
+        let slots = if shard.slots.is_empty() { "none" } else { &shard.slots };
+        let _ = writeln!(text, "  shard {:<3} slots {slots}: leader {leader}{followers}", shard.id);
     }
     for server in servers.iter().filter(|server| !overview.is_up(&server.peer_addr())) {
         let _ = writeln!(text, "  missing   server {} is not in the cluster now: see status", server.number);

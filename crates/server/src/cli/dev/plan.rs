@@ -103,7 +103,7 @@ impl Plan {
 
     fn checked(self) -> Result<Plan> {
         ensure!(self.servers >= 1, "--servers must be at least 1");
-        crate::cli::cluster::check_shards(self.mode, self.shards)?;
+        crate::cli::cluster::check_shards(self.mode, self.shards, self.servers.min(3), self.servers.into())?;
         ensure!(
             self.durability != Durability::None || self.servers == 1,
             "--durability none works with --servers 1 only: without a log on disk a restarted server would forget \
@@ -266,9 +266,9 @@ impl PlannedServer {
         .join(" ")
     }
 
-    /// Its client ports, one per shard.
+    /// The client ports that its replicas may have.
     pub(crate) fn client_ports(&self) -> impl Iterator<Item = u16> + use<> {
-        self.base_port..self.base_port + self.shards
+        self.base_port..self.base_port + self.shards.min(kvorum_cluster::REPLICAS_PER_SERVER)
     }
 
     /// All ports that it uses.
@@ -351,11 +351,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let none = Wishes { durability: Some(Durability::None), ..Wishes::default() };
         settle(dir.path(), Wishes { servers: Some(1), ..none.clone() }).unwrap();
+        Plan::new(&Wishes { servers: Some(4), shards: Some(130), ..Wishes::default() })
+            .unwrap()
+            .checked()
+            .unwrap();
         for (wishes, start) in [
             (none, "--durability none works with --servers 1 only"),
             (Wishes { servers: Some(0), ..Wishes::default() }, "--servers must be at least 1"),
-            (Wishes { shards: Some(0), ..Wishes::default() }, "--shards 0 is not in 1..=98"),
-            (Wishes { shards: Some(99), ..Wishes::default() }, "--shards 99 is not in 1..=98"),
+            (Wishes { shards: Some(0), ..Wishes::default() }, "--shards 0 is not in 1..=4096"),
+            (
+                Wishes { shards: Some(99), ..Wishes::default() },
+                "--shards 99 with 3 replicas each needs 4 servers",
+            ),
             (Wishes { base_port: Some(0), ..Wishes::default() }, "--base-port must be at least 1"),
             (
                 Wishes { base_port: Some(65_400), ..Wishes::default() },

@@ -471,7 +471,6 @@ fn commands_that_change_a_cluster_name_the_one_to_use_instead() {
         "DELSLOTS 1",
         "DELSLOTSRANGE 1 2",
         "FLUSHSLOTS",
-        "SETSLOT 1 STABLE",
         "MEET 127.0.0.1 7000",
         "FORGET x",
         "REPLICATE x",

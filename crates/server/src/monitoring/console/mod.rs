@@ -8,6 +8,7 @@
 //! Contract: the console changes nothing in the cluster, and no command waits for it. It reads counters that exist for INFO and `/metrics`.
 //! Names of clients and keys are only in [`details`], which `http` gives to nobody without the password. Values are nowhere.
 
+mod balance;
 mod cache;
 mod details;
 mod history;
@@ -119,6 +120,8 @@ struct Own {
     is_complete: bool,
     /// See [`Report::unconfirmed`].
     unconfirmed: Vec<u64>,
+    /// See [`Report::shares`].
+    shares: BTreeMap<u16, balance::Shares>,
     /// See [`Report::announce_error`].
     announce_error: Option<String>,
 }
@@ -279,6 +282,7 @@ impl Console {
         // A server that is killed soon finds this note at its next start.
         self.in_background(|console| console.journal.save()).await;
         let mut sampler = Sampler::default();
+        let mut scales = balance::Scales::default();
         let mut confirmations = proofs::Confirmations::default();
         let mut turn = tokio::time::interval(LOOK);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -308,6 +312,8 @@ impl Console {
             self.sample(&mut sampler, now_ms);
             if Instant::now() >= exchange_at {
                 exchange_at = Instant::now() + EXCHANGE;
+                let shares = self.node.view().map(|view| scales.look(&self.node, &view.topology, now_ms));
+                self.own.lock().shares = shares.unwrap_or_default();
                 tokio::spawn(Arc::clone(&self).check_announced());
                 let console = Arc::clone(&self);
                 tokio::spawn(async move {
@@ -479,6 +485,7 @@ impl Console {
         let own = self.own.lock();
         let last = own.samples.back();
         let of_port = |port: &Port, commands_per_second| PortReport {
+            offset: (!port.is_sentinel).then(|| port.number - self.node.config().base_port),
             connections: port.clients.len() as u64,
             max_connections: port.most_connections(),
             commands_per_second,
@@ -491,6 +498,7 @@ impl Console {
             let shard = self.node.shard(ShardId(status.shard));
             ReplicaReport {
                 data: shard.as_ref().map(kvorum_node::Shard::occupancy),
+                staged_bytes: shard.as_ref().map_or(0, kvorum_node::Shard::staged_bytes),
                 serves: shard.as_ref().is_some_and(kvorum_node::Shard::serves_for_sure),
                 age_ms: shard.and_then(|shard| shard.data_age()).map(millis),
                 status,
@@ -518,6 +526,7 @@ impl Console {
             announce_error: own.announce_error.clone(),
             is_unrecorded: self.node.is_unrecorded(),
             unconfirmed: own.unconfirmed.clone(),
+            shares: own.shares.clone(),
             replicas: replicas.collect(),
             heard_ms: heard.collect(),
             led_ms: self.node.since_led().into_iter().map(|(shard, ago)| (shard.0, millis(ago))).collect(),
@@ -539,7 +548,8 @@ impl Console {
 
     fn state(&self, view: &View, notes: &Notes) -> Overview {
         let (me, now_ms) = (self.me(), wall_ms());
-        let (mut servers, shards) = overview::join(view, me, now_ms, &self.reports());
+        let reports = self.reports();
+        let (mut servers, shards) = overview::join(view, me, now_ms, &reports);
         for server in &mut servers {
             let build = self.node.build_of(ServerId(server.id)).filter(|_| server.version.is_some());
             server.commit = build.map(|build| build.commit);
@@ -556,6 +566,10 @@ impl Console {
         let hold_ms = self.settings.failover_hold_ms.get();
         let is_importing = view.topology.setting(kvorum_cluster::IMPORT_MODE) == 1;
         let crowded = &problems::crowded_zones(&view.topology, self.node.meta_voters());
+        let shares = shards
+            .iter()
+            .filter_map(|shard| Some((shard.id, *reports.get(&shard.leader?)?.shares.get(&shard.id)?)));
+        let uneven = &balance::uneven(&view.topology, &shares.collect(), &self.node.config().peer_addr());
         let scene = Observations {
             me,
             servers: &servers,
@@ -564,6 +578,7 @@ impl Console {
             stopped: &stopped,
             crowded,
             is_importing,
+            uneven,
         };
         let problems = {
             let (seen, over) = &mut *self.seen.lock();
@@ -594,7 +609,7 @@ impl Console {
             problems,
             servers,
             shards,
-            moves: moves.collect(),
+            moves: moves.chain(balance::moves(topology, &reports)).collect(),
             upgrade: self.node.upgrade_notice(),
             backup_ms: Some(topology.backups.last_ms).filter(|at_ms| *at_ms > 0),
             events: Vec::new(),

@@ -59,6 +59,8 @@ pub(super) struct Report {
     pub(super) is_unrecorded: bool,
     /// The ids of the voters that confirm nothing, in the shards that it leads.
     pub(super) unconfirmed: Vec<u64>,
+    /// The figures of the shards that it leads.
+    pub(super) shares: BTreeMap<u16, super::balance::Shares>,
     /// Its replicas.
     pub(super) replicas: Vec<ReplicaReport>,
     /// How long ago it heard each other server, in milliseconds.
@@ -70,6 +72,9 @@ pub(super) struct Report {
 /// A client port.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct PortReport {
+    /// Its distance from the base port; `None` for the Sentinel port, and from version 0.1, where it is the number of the shard.
+    #[serde(default)]
+    pub(super) offset: Option<u16>,
     /// Client connections.
     pub(super) connections: u64,
     /// Most client connections.
@@ -92,6 +97,9 @@ pub(super) struct ReplicaReport {
     pub(super) serves: bool,
     /// Its data; `None` for the meta group, and from version 0.1.
     pub(super) data: Option<Occupancy>,
+    /// Bytes of the keys that are moving to it.
+    #[serde(default)]
+    pub(super) staged_bytes: u64,
     /// How old its data can be, in milliseconds; `None` when that is not known.
     pub(super) age_ms: Option<u64>,
 }
@@ -113,7 +121,7 @@ pub(super) struct Overview {
     pub(super) servers: Vec<ServerRow>,
     /// All shards.
     pub(super) shards: Vec<ShardRow>,
-    /// Replicas that move or have to move, as text.
+    /// Replicas and slots that move or have to move, as text.
     pub(super) moves: Vec<String>,
     /// Says that an upgrade is under way or waits to be finished.
     pub(super) upgrade: Option<String>,
@@ -271,7 +279,9 @@ pub(super) fn join(
                 .max_by_key(|port| port.connections * 1_000 / port.max_connections.max(1));
             let leak = ports().find(|(_, port)| port.leak);
             let slow = ports().max_by_key(|(_, port)| port.slow);
-            let port_of = |shard: &u16| address(&server.host, server.base_port + shard);
+            let port_of = |shard: &u16, port: &PortReport| {
+                address(&server.host, server.base_port.saturating_add(port.offset.unwrap_or(*shard)))
+            };
             ServerRow {
                 id,
                 address: address(&server.host, server.base_port),
@@ -295,12 +305,12 @@ pub(super) fn join(
                 cpu_cores: report.map(|report| report.cpu_cores),
                 connections: report.map(|_| ports().map(|(_, port)| port.connections).sum()),
                 fullest: fullest.map_or((0, 0), |port| (port.connections, port.max_connections)),
-                leak: leak.map(|(shard, _)| port_of(shard)),
+                leak: leak.map(|(shard, port)| port_of(shard, port)),
                 sentinel_leak: sentinel.is_some_and(|port| port.leak),
                 settings: report.and_then(|report| report.settings.clone()),
                 password_mark: report.and_then(|report| report.password_mark.clone()),
                 exposures: report.map(|report| report.exposures.clone()).unwrap_or_default(),
-                slow: slow.map(|(shard, port)| (port_of(shard), port.slow)),
+                slow: slow.map(|(shard, port)| (port_of(shard, port), port.slow)),
                 zone: server.zone.clone(),
                 start_command: String::new(),
                 unready: report.map(|report| report.unready.clone()).unwrap_or_default(),
@@ -355,7 +365,8 @@ pub(super) fn join(
             id: shard.id.0,
             slots: shard.slots.to_string(),
             leader: leading,
-            leaderless_since_ms: (leading.is_none() && !is_led).then(|| led.map_or(now_ms, ago)),
+            leaderless_since_ms: (leading.is_none() && !is_led && !view.is_founding(shard))
+                .then(|| led.map_or(now_ms, ago)),
             commands_per_second: commands.map(|port| port.commands_per_second).sum::<f64>().round(),
             data: leader.and_then(|leader| leader.data),
             replicas: replicas.collect(),

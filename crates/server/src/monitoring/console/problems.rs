@@ -48,7 +48,7 @@ pub(super) struct Remedy {
     pub(super) command: Option<String>,
 }
 
-fn remedy(text: impl Into<String>, command: Option<String>) -> Remedy {
+pub(super) fn remedy(text: impl Into<String>, command: Option<String>) -> Remedy {
     Remedy { text: text.into(), command }
 }
 
@@ -65,6 +65,8 @@ pub(super) struct Observations<'a> {
     pub(super) crowded: &'a BTreeMap<String, Vec<String>>,
     /// Whether `import-mode` is on.
     pub(super) is_importing: bool,
+    /// See [`uneven`](super::balance::uneven).
+    pub(super) uneven: &'a [Found],
 }
 
 /// The zones whose loss would stop Raft groups, with the names of these groups.
@@ -104,6 +106,7 @@ pub(super) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
         .extend(scene.servers.iter().filter(|server| server.up).filter_map(|server| unproven(scene, server)));
     found.extend(scene.servers.iter().flat_map(location));
     found.extend(scene.crowded.iter().map(|(zone, groups)| crowded(zone, groups)));
+    found.extend_from_slice(scene.uneven);
     found.sort_by_key(|(problem, _)| problem.level);
     let titles: BTreeSet<String> = found.iter().map(|(problem, _)| problem.title.clone()).collect();
     seen.retain(|title, _| titles.contains(title));
@@ -115,9 +118,9 @@ pub(super) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
 }
 
 /// A problem, and when it began, if that is known.
-type Found = (Problem, Option<u64>);
+pub(super) type Found = (Problem, Option<u64>);
 
-fn found(
+pub(super) fn found(
     level: Level,
     title: String,
     since: Option<u64>,
@@ -567,6 +570,7 @@ mod tests {
             stopped: &stopped,
             crowded: &BTreeMap::new(),
             is_importing: false,
+            uneven: &[],
         };
         problems(&scene, 9_000, &mut FirstSeen::new())
     }
@@ -634,6 +638,7 @@ mod tests {
                 stopped: &stopped,
                 crowded: &BTreeMap::new(),
                 is_importing: false,
+                uneven: &[],
             };
             problems(&scene, now, &mut seen)
                 .into_iter()

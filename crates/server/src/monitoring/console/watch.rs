@@ -82,6 +82,8 @@ impl Watch {
         if view.topology.version != self.topology.version {
             self.look_at_members(node, view, now_ms, journal);
             self.topology = Arc::clone(&view.topology);
+            self.leaders.retain(|shard, _| !view.topology.has_removed(*shard));
+            self.snapshots.retain(|shard, _| !view.topology.has_removed(*shard));
         }
         self.look_for_silence(node, now_ms, journal);
         let (now, led) = (Instant::now(), node.since_led());

@@ -1,0 +1,131 @@
+//! Plans moves of slots: evens out the weights of the shards, and moves as little as it can.
+//!
+//! Contract: a pure function of the topology and the weights. No slot moves twice. Light slots move in ranges, so that the map of slots stays short.
+
+use crate::{ShardId, SlotSet, Topology, Transfer};
+use kvorum_keyspace::{SLOTS, Slot};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Keys may come to any slot, so each counts this part of the mean weight in addition to its own.
+const BASE_PART: u64 = 16;
+/// A slot with more than this part of a shard's share is placed alone.
+const HEAVY_PART: u64 = 16;
+/// Shards that differ from their share by less than this part of it are even.
+const EVEN_PART: u64 = 50;
+/// A shard that is emptied begins no new range when it has only this part of a share left.
+const REST_PART: u64 = 2 * EVEN_PART;
+
+/// The purpose of a plan.
+#[derive(Clone, Copy, Debug)]
+pub enum Goal<'a> {
+    /// All shards are even.
+    Even,
+    /// These shards get their shares, and no other shard gets a slot.
+    Fill(&'a [ShardId]),
+    /// This shard has no slots, and no other shard gives one.
+    Empty(ShardId),
+}
+
+/// A plan in the making.
+struct Planner<'a> {
+    weight: &'a dyn Fn(Slot) -> u64,
+    /// The weight of each shard after the moves so far.
+    loads: BTreeMap<ShardId, u64>,
+    receivers: BTreeSet<ShardId>,
+    /// The weight that a shard should have.
+    share: u64,
+    moves: BTreeMap<(ShardId, ShardId), SlotSet>,
+}
+
+/// The moves that reach a goal. `weights` has a number for each slot.
+pub fn plan(topology: &Topology, weights: &[u64], goal: Goal<'_>) -> Vec<Transfer> {
+    let base = weights.iter().sum::<u64>() / u64::from(SLOTS) / BASE_PART + 1;
+    let weight = |slot: Slot| weights[slot.index()] + base;
+    let loads = topology.shards.iter().map(|shard| (shard.id, shard.slots.iter().map(weight).sum()));
+    let emptied = if let Goal::Empty(id) = goal { Some(id) } else { None };
+    let staying = topology.shards.iter().filter(|shard| !shard.leaving && Some(shard.id) != emptied);
+    let staying: BTreeSet<ShardId> = staying.map(|shard| shard.id).collect();
+    let share = share((0..SLOTS).filter_map(Slot::new).map(weight).collect(), staying.len());
+    let receivers = if let Goal::Fill(ids) = goal { ids.iter().copied().collect() } else { staying };
+    let mut planner =
+        Planner { weight: &weight, loads: loads.collect(), receivers, share, moves: BTreeMap::new() };
+    let is_even = planner.loads.values().all(|load| load.abs_diff(share) <= share / EVEN_PART);
+    if is_even && emptied.is_none() {
+        return Vec::new();
+    }
+    for donor in topology.shards.iter().filter(|shard| emptied.is_none_or(|id| id == shard.id)) {
+        planner.unload(donor.id, &donor.slots, emptied.is_some());
+    }
+    planner.moves.into_iter().map(|((source, target), slots)| Transfer { slots, source, target }).collect()
+}
+
+/// The even share of a shard. A slot that is heavier than that takes a shard for itself.
+fn share(mut weights: Vec<u64>, mut shards: usize) -> u64 {
+    weights.sort_unstable();
+    let mut total: u64 = weights.iter().sum();
+    while let Some(heaviest) = weights.pop().filter(|weight| shards > 1 && *weight > total / shards as u64) {
+        (total, shards) = (total - heaviest, shards - 1);
+    }
+    total / shards.max(1) as u64
+}
+
+impl Planner<'_> {
+    /// Takes slots from a shard until it has its share, or none.
+    fn unload(&mut self, donor: ShardId, slots: &SlotSet, gives_all: bool) {
+        let (mut heavy, light): (Vec<Slot>, Vec<Slot>) =
+            slots.iter().partition(|slot| (self.weight)(*slot) > self.share / HEAVY_PART);
+        heavy.sort_by_key(|slot| std::cmp::Reverse((self.weight)(*slot)));
+        // Light slots are a finer means, so heavy ones move only while they alone are too much.
+        let mut heavy_load: u64 = heavy.iter().map(|slot| (self.weight)(*slot)).sum();
+        for slot in heavy {
+            let (Some(receiver), weight) = (self.lightest(donor), (self.weight)(slot)) else { return };
+            let helps = heavy_load - weight >= self.share.min(weight) / 2
+                && heavy_load > self.share + weight.min(self.share) / 2
+                && self.loads[&receiver] + weight < self.loads[&donor];
+            if gives_all || helps {
+                self.give(slot, donor, receiver);
+                heavy_load -= weight;
+            }
+        }
+        let mut current = None;
+        for slot in light.into_iter().rev() {
+            let half = (self.weight)(slot) / 2;
+            let has_room = |receiver: &ShardId| self.loads[receiver] + half < self.share;
+            // The last slots go with their neighbours, because they would only fill the gaps that rounding has left.
+            let is_rest = gives_all && self.loads[&donor] <= self.share / REST_PART;
+            current = current.filter(|id| is_rest || has_room(id)).or_else(|| self.lightest(donor));
+            let Some(receiver) = current else { return };
+            if !gives_all && (self.loads[&donor] <= self.share + half || !has_room(&receiver)) {
+                return;
+            }
+            self.give(slot, donor, receiver);
+        }
+    }
+
+    fn lightest(&self, donor: ShardId) -> Option<ShardId> {
+        self.receivers.iter().copied().filter(|id| *id != donor).min_by_key(|id| self.loads[id])
+    }
+
+    fn give(&mut self, slot: Slot, donor: ShardId, receiver: ShardId) {
+        let weight = (self.weight)(slot);
+        self.loads.entry(donor).and_modify(|load| *load -= weight);
+        self.loads.entry(receiver).and_modify(|load| *load += weight);
+        self.moves.entry((donor, receiver)).or_default().insert(slot..=slot);
+    }
+}
+
+/// Cuts slots into runs of at most `most` bytes, or of one slot.
+pub fn cut(slots: &SlotSet, bytes_of: impl Fn(Slot) -> u64, most: u64) -> Vec<SlotSet> {
+    let (mut runs, mut bytes) = (Vec::<SlotSet>::new(), 0);
+    for slot in slots.iter() {
+        bytes += bytes_of(slot);
+        match runs.last_mut().filter(|_| bytes <= most) {
+            Some(run) => run.insert(slot..=slot),
+            None => {
+                runs.push(SlotSet::from(slot..=slot));
+                bytes = bytes_of(slot);
+            }
+        }
+    }
+    runs
+}

@@ -1,0 +1,194 @@
+//! The index of a database's deadlines. It is kept for each slot, so that a slot leaves or arrives without work for each of its keys.
+
+use crate::{SLOTS, Slot, keyspace::database::Locator};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, BinaryHeap},
+    ops::Bound,
+};
+
+const PAGE_SLOTS: usize = 256;
+
+/// One (deadline, slot, hash) for each key that expires, or a part of whose value does, in the order of expiry.
+#[derive(Default, Debug)]
+pub(crate) struct Deadlines {
+    /// The earliest one of each slot.
+    firsts: BTreeSet<(u64, Locator)>,
+    /// Created when one of their slots gets a deadline.
+    pages: Vec<Option<Box<[SlotDeadlines]>>>,
+    counts: Counts,
+}
+
+/// The part of one slot.
+#[derive(Default, Debug)]
+pub(crate) struct SlotDeadlines {
+    /// Deadline and hash.
+    due: BTreeSet<(u64, u64)>,
+    counts: Counts,
+}
+
+/// Sums over a slot or a database.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Counts {
+    /// Of the deadlines of the keys.
+    pub(crate) sum_ms: u128,
+    /// Number of keys a part of whose value expires.
+    pub(crate) with_parts: usize,
+}
+
+impl Counts {
+    /// The share of one key.
+    #[inline]
+    pub(crate) fn of(deadline_ms: Option<u64>, has_part: bool) -> Counts {
+        Counts { sum_ms: deadline_ms.unwrap_or(0).into(), with_parts: has_part.into() }
+    }
+
+    fn change(&mut self, old: Counts, new: Counts) {
+        self.sum_ms = self.sum_ms + new.sum_ms - old.sum_ms;
+        self.with_parts = self.with_parts + new.with_parts - old.with_parts;
+    }
+}
+
+impl SlotDeadlines {
+    fn first(&self, slot: Slot) -> Option<(u64, Locator)> {
+        self.due.first().map(|&(deadline_ms, hash)| (deadline_ms, Locator { slot, hash }))
+    }
+}
+
+impl Deadlines {
+    /// An index that knows only this earliest deadline, and the sums of this one. Its slots count from zero, and may wrap below it.
+    pub(crate) fn only(&self, first: Option<(u64, Locator)>) -> Deadlines {
+        Deadlines { firsts: first.into_iter().collect(), pages: Vec::new(), counts: self.counts }
+    }
+
+    #[inline]
+    pub(crate) fn first(&self) -> Option<(u64, Locator)> {
+        self.firsts.first().copied()
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    /// All of them, the earliest first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, Locator)> {
+        let mut firsts = self.firsts.iter().copied().peekable();
+        // The next one of each slot whose first has been returned.
+        let mut later = BinaryHeap::new();
+        std::iter::from_fn(move || {
+            let is_first = |first: &(u64, Locator)| later.peek().is_none_or(|Reverse(other)| first < other);
+            let (deadline_ms, at) =
+                firsts.next_if(is_first).or_else(|| later.pop().map(|Reverse(next)| next))?;
+            let behind = (Bound::Excluded((deadline_ms, at.hash)), Bound::Unbounded);
+            let next = self.slot(at.slot).and_then(|slot| slot.due.range(behind).next());
+            later.extend(next.map(|&(deadline_ms, hash)| Reverse((deadline_ms, Locator { hash, ..at }))));
+            Some((deadline_ms, at))
+        })
+    }
+
+    pub(crate) fn insert(&mut self, deadline_ms: u64, at: Locator) {
+        let slot = self.slot_mut(at.slot);
+        let first = slot.first(at.slot);
+        slot.due.insert((deadline_ms, at.hash));
+        if first.is_none_or(|first| (deadline_ms, at) < first) {
+            first.inspect(|first| _ = self.firsts.remove(first));
+            self.firsts.insert((deadline_ms, at));
+        }
+    }
+
+    pub(crate) fn remove(&mut self, deadline_ms: u64, at: Locator) {
+        let slot = self.slot_mut(at.slot);
+        if slot.first(at.slot) != Some((deadline_ms, at)) {
+            slot.due.remove(&(deadline_ms, at.hash));
+            return;
+        }
+        slot.due.pop_first();
+        if slot.due.is_empty() {
+            // An empty tree keeps its node.
+            slot.due = BTreeSet::new();
+        }
+        let next = slot.first(at.slot);
+        self.firsts.remove(&(deadline_ms, at));
+        self.firsts.extend(next);
+    }
+
+    /// Replaces the share of a key in the sums.
+    #[inline]
+    pub(crate) fn count(&mut self, slot: Slot, old: Counts, new: Counts) {
+        if old != new {
+            self.counts.change(old, new);
+            let own = &mut self.slot_mut(slot).counts;
+            own.sum_ms = own.sum_ms.wrapping_add(new.sum_ms).wrapping_sub(old.sum_ms);
+            own.with_parts = own.with_parts.wrapping_add(new.with_parts).wrapping_sub(old.with_parts);
+        }
+    }
+
+    /// Takes a slot out.
+    pub(crate) fn take(&mut self, slot: Slot) -> Option<SlotDeadlines> {
+        let first = self.slot(slot)?.first(slot)?;
+        let taken = std::mem::take(self.slot_mut(slot));
+        self.firsts.remove(&first);
+        self.counts.change(taken.counts, Counts::default());
+        Some(taken)
+    }
+
+    /// Puts in a slot that has no deadlines here.
+    pub(crate) fn put(&mut self, slot: Slot, deadlines: SlotDeadlines) {
+        self.firsts.extend(deadlines.first(slot));
+        self.counts.change(Counts::default(), deadlines.counts);
+        *self.slot_mut(slot) = deadlines;
+    }
+
+    /// Gives a slot without deadlines these, each with its hash. That is cheaper than adding them one by one, and leaves full nodes.
+    pub(crate) fn load(&mut self, slot: Slot, due: impl Iterator<Item = (u64, u64)>) {
+        let own = self.slot_mut(slot);
+        own.due = due.collect();
+        let first = own.first(slot);
+        self.firsts.extend(first);
+    }
+
+    fn slot(&self, slot: Slot) -> Option<&SlotDeadlines> {
+        Some(&self.pages.get(slot.index() / PAGE_SLOTS)?.as_ref()?[slot.index() % PAGE_SLOTS])
+    }
+
+    fn slot_mut(&mut self, slot: Slot) -> &mut SlotDeadlines {
+        if self.pages.is_empty() {
+            self.pages.resize_with(usize::from(SLOTS) / PAGE_SLOTS, || None);
+        }
+        let page = &mut self.pages[slot.index() / PAGE_SLOTS];
+        let page = page.get_or_insert_with(|| (0..PAGE_SLOTS).map(|_| SlotDeadlines::default()).collect());
+        &mut page[slot.index() % PAGE_SLOTS]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::SplitMix64;
+
+    #[test]
+    fn the_order_is_that_of_one_set_whatever_comes_and_goes() {
+        let (mut random, mut index, mut model) = (SplitMix64::new(7), Deadlines::default(), BTreeSet::new());
+        for _ in 0..3000 {
+            let slot = Slot::new((random.draw() % 6 * 200) as u16).unwrap();
+            let (deadline_ms, at) = (random.draw() % 9, Locator { slot, hash: random.draw() % 4 });
+            match random.draw() % 20 {
+                0 => {
+                    let taken = index.take(slot);
+                    assert!(index.iter().all(|(_, at)| at.slot != slot));
+                    taken.into_iter().for_each(|taken| index.put(slot, taken));
+                }
+                1..10 => {
+                    index.insert(deadline_ms, at);
+                    model.insert((deadline_ms, at));
+                }
+                _ => {
+                    index.remove(deadline_ms, at);
+                    model.remove(&(deadline_ms, at));
+                }
+            }
+            assert_eq!(index.first(), model.first().copied());
+            assert!(index.iter().eq(model.iter().copied()));
+        }
+    }
+}

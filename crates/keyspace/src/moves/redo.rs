@@ -1,0 +1,162 @@
+//! The redo stream: the changes of exported slots, in their order. It is an outlet of one replica, and no part of the replicated state.
+//!
+//! Contract: run on the exported keys, the records give the keys that the slots have now. A record is an innermost command with its clock and its
+//! seed, or a removal that no command explains. A change that no record can express interrupts the stream.
+
+use super::{
+    COMMAND, EXPIRED_FIELDS, REMOVAL, SCRIPTS, TOTALS,
+    export::Export,
+    pieces::{Piece, Pieces},
+};
+use crate::{
+    Args, Command, Key, Keyspace, SLOTS, Slot, argv, keyspace::scripts::Known, slot_of,
+    snapshot::chunks::Chunks,
+};
+use std::{collections::VecDeque, sync::Arc};
+
+/// A stream that holds more than this is interrupted by the next command.
+const BACKLOG_BYTES: usize = 256 << 20;
+/// A command takes as long as this many short texts of a value.
+const COMMAND_COST: usize = 4;
+
+/// The records that were not taken yet.
+#[derive(Debug)]
+pub(crate) struct Redo {
+    /// For each slot, whether it was exported.
+    exported: Vec<bool>,
+    pieces: Pieces,
+    /// The scripts that the stream had last.
+    scripts: Option<Arc<Known>>,
+    interrupted: Option<&'static str>,
+    /// Kept for its memory.
+    head: Vec<u8>,
+}
+
+/// The conditions under which a command ran.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ran<'a> {
+    pub(crate) db: u16,
+    pub(crate) now_ms: u64,
+    pub(crate) seed: u64,
+    /// For a command that had waited, the key that served it.
+    pub(crate) serving: Option<&'a [u8]>,
+}
+
+impl Redo {
+    pub(crate) fn interrupt(&mut self, why: &'static str) {
+        (self.interrupted, self.pieces) = (Some(why), Pieces::default());
+        self.exported.fill(false);
+    }
+
+    pub(crate) fn expired_fields(&mut self, db: u16, key: Key<'_>, now_ms: u64, limit: usize) {
+        if self.exported[key.at.slot.index()] {
+            self.record(EXPIRED_FIELDS, &[db.into(), now_ms, limit as u64], key.bytes);
+        }
+    }
+
+    fn command(&mut self, args: Args<'_>, Ran { db, now_ms, seed, serving }: Ran<'_>) {
+        if self.pieces.bytes() > BACKLOG_BYTES {
+            return self.interrupt("the target has not kept up with the writes");
+        }
+        self.begin(COMMAND, &[db.into(), now_ms, seed, serving.map_or(0, |key| key.len() as u64 + 1)]);
+        self.head.extend_from_slice(serving.unwrap_or_default());
+        let mut packed = Vec::new();
+        argv::pack(&mut packed, args.iter().copied());
+        self.pieces.text(&[&self.head, &packed], COMMAND_COST);
+    }
+
+    fn record(&mut self, kind: u8, numbers: &[u64], rest: &[u8]) {
+        self.begin(kind, numbers);
+        self.pieces.text(&[&self.head, rest], COMMAND_COST);
+    }
+
+    fn begin(&mut self, kind: u8, numbers: &[u64]) {
+        self.head.clear();
+        self.head.push(kind);
+        numbers.iter().for_each(|number| argv::put_varint(&mut self.head, *number));
+    }
+}
+
+impl Keyspace {
+    /// Begins a redo stream without slots, in place of any other.
+    pub fn begin_redo(&mut self) {
+        let (exported, pieces) = (vec![false; SLOTS.into()], Pieces::default());
+        self.redo =
+            Some(Box::new(Redo { exported, pieces, scripts: None, interrupted: None, head: Vec::new() }));
+    }
+
+    /// Ends the redo stream.
+    pub fn end_redo(&mut self) {
+        self.redo = None;
+    }
+
+    /// Bytes of the records that [`take_redo`](Self::take_redo) would take.
+    pub fn redo_bytes(&self) -> usize {
+        self.redo.as_ref().map_or(0, |redo| redo.pieces.bytes())
+    }
+
+    /// Copies slots, whose changes are in the redo stream from now on. The copy has its place behind the records so far.
+    pub fn export(&mut self, slots: &[Slot]) -> Export {
+        if let Some(redo) = self.redo.as_mut().filter(|redo| redo.interrupted.is_none()) {
+            slots.iter().for_each(|slot| redo.exported[slot.index()] = true);
+        }
+        Export::of(self, slots)
+    }
+
+    /// Takes the records since the last call. They end with the scripts, if those have changed, and with the counts that the target must have then.
+    ///
+    /// # Errors
+    /// Why the stream has a gap.
+    pub fn take_redo(&mut self) -> Result<VecDeque<Piece>, &'static str> {
+        let exported = &self.redo.as_ref().ok_or("the replica has loaded a snapshot")?.exported;
+        let totals = self.totals_of((0..SLOTS).filter_map(Slot::new).filter(|slot| exported[slot.index()]));
+        let (known, level) = (self.scripts.known(), self.rules.level);
+        let redo = self.redo.as_mut().expect("it was there");
+        redo.interrupted.map_or(Ok(()), Err)?;
+        if redo.scripts.replace(Arc::clone(&known)).is_none_or(|sent| !Arc::ptr_eq(&sent, &known)) {
+            let mut bytes = Vec::new();
+            let mut out = Chunks::new(&mut bytes);
+            known.write(level, &mut out);
+            out.pass_on(0).expect("a vector takes everything");
+            redo.record(SCRIPTS, &[], &bytes);
+        }
+        redo.record(TOTALS, &[totals.keys as u64, totals.expiring as u64, totals.bytes], b"");
+        Ok(redo.pieces.take_all())
+    }
+
+    /// Notes a key that has expired or was evicted.
+    #[inline]
+    pub(crate) fn record_removal(&mut self, db: u16, key: Key<'_>) {
+        if let Some(redo) = self.redo.as_mut().filter(|redo| redo.exported[key.at.slot.index()]) {
+            redo.record(REMOVAL, &[db.into()], key.bytes);
+        }
+    }
+
+    /// Notes a command that has changed something.
+    pub(crate) fn record_command(
+        &mut self,
+        command: &Command,
+        args: Args<'_>,
+        has_worked: bool,
+        ran: Ran<'_>,
+    ) {
+        // It may have failed for the budget, which the target does not know. Then it has at most removed keys that had expired.
+        if !has_worked {
+            return command.for_each_key(args, &mut |bytes| {
+                if !self.has_record(ran.db, bytes) {
+                    self.record_removal(ran.db, Key { bytes, at: self.locate(bytes) });
+                }
+            });
+        }
+        let Some(redo) = &mut self.redo else { return };
+        let mut slot = None;
+        command.for_each_key(args, &mut |key| _ = slot.get_or_insert_with(|| slot_of(key)));
+        match (slot, command.name) {
+            (Some(slot), _) if !redo.exported[slot.index()] => {}
+            (Some(_), _) | (None, "flushall" | "flushdb") => redo.command(args, ran),
+            (None, "script-add" | "library-add") => {}
+            (None, _) if command.is_scripting() => {}
+            (None, _) => redo.interrupt("a command without keys has changed data"),
+        }
+    }
+}

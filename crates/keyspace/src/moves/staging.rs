@@ -1,0 +1,307 @@
+//! The slots that a shard is getting: a second keyspace, which no client sees, and in which nothing expires or is evicted by itself.
+//!
+//! Contract: it is replicated state. The same pieces give the same keys on every replica, also with a snapshot between any two. A piece takes
+//! time for its own bytes, however large the value that it belongs to. Any bytes give keys or an error.
+
+use super::{COMMAND, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, TOTALS, export::HAS_DEADLINE};
+use crate::{
+    Context, EncodingLimits, Key, Keyspace, NullSink, Purpose, RestoreError, Run, Settings, Slot, Snapshot,
+    argv,
+    command::work,
+    keyspace::{scripts::Scripts, table::NewRecord},
+    lookup, read_number,
+    snapshot::chunks::{Chunks, read_text},
+    value::{Builder, Encoding, NewValue},
+};
+use std::{
+    io::{self, BufRead, Write},
+    sync::Arc,
+};
+
+/// The longest text: a command of 1 GiB, and room for its packing.
+const TEXT_BYTES_MAX: u64 = (1 << 30) + (128 << 20);
+/// Copying a longer text takes long.
+const LONG_BYTES: usize = 1 << 20;
+const MALFORMED: &str = "the stream of the source is malformed";
+
+/// The keys that have arrived, and the record that is incomplete.
+#[derive(Debug)]
+pub struct Staging {
+    keyspace: Keyspace,
+    /// The bytes since the last whole record. A snapshot has them instead of the next two fields.
+    unfinished: Vec<Arc<[u8]>>,
+    /// The beginning of a text, with its length.
+    carry: Vec<u8>,
+    value: Option<Box<Value>>,
+}
+
+/// A key whose texts are arriving.
+#[derive(Debug)]
+struct Value {
+    head: Head,
+    key: Vec<u8>,
+    /// `None` for a string.
+    builder: Option<Builder>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Head {
+    db: u16,
+    form: Encoding,
+    used: [u8; 4],
+    deadline_ms: Option<u64>,
+    /// Texts that are still missing.
+    texts: u64,
+}
+
+/// A [`Staging`] at one moment.
+#[derive(Clone, Debug)]
+pub struct StagingSnapshot(Snapshot, Vec<Arc<[u8]>>);
+
+/// The shard's own keyspace, and the conditions of the entry with a piece.
+struct Host<'a> {
+    live: &'a mut Keyspace,
+    context: Context<'a>,
+}
+
+impl Staging {
+    /// No keys yet, for this keyspace. `limits` are those of the source.
+    pub fn new(live: &Keyspace, limits: EncodingLimits) -> Staging {
+        let mut keyspace =
+            Keyspace::new(Settings { databases: live.databases(), hash_seed: live.rules.seed });
+        keyspace.set_level(live.rules.level);
+        keyspace.set_limits(limits);
+        Staging { keyspace, unfinished: Vec::new(), carry: Vec::new(), value: None }
+    }
+
+    /// Accounted bytes.
+    pub fn used_memory(&self) -> u64 {
+        self.keyspace.used_memory() + self.unfinished.iter().map(|bytes| bytes.len() as u64).sum::<u64>()
+    }
+
+    /// Runs the next piece. The keys get sequences of `live`, so that no WATCH there takes one for unchanged. Scripts go to `live` at once.
+    ///
+    /// # Errors
+    /// Why the keys cannot be used. No piece may follow.
+    pub fn stage(&mut self, live: &mut Keyspace, piece: &[u8], context: Context<'_>) -> Result<(), String> {
+        self.keyspace.sequence = live.sequence + 1;
+        live.checksum.take(piece);
+        let outcome = self.read(piece, &mut Host { live, context });
+        live.sequence = self.keyspace.sequence;
+        for db in 0..self.keyspace.touched {
+            live.touch(db as u16);
+            live.databases[db].adopt_garbage(&mut self.keyspace.databases[db]);
+        }
+        outcome
+    }
+
+    /// Makes the keys those of `live`, which has none in these slots. The time does not depend on their number.
+    pub fn activate(self, live: &mut Keyspace, slots: &[Slot]) {
+        live.clear_slots(slots, "moved-in");
+        live.checksum.take(&self.keyspace.checksum().to_le_bytes());
+        live.databases.iter_mut().zip(self.keyspace.databases).for_each(|(own, staged)| own.absorb(staged));
+    }
+
+    /// Leaves the keys to those who free the garbage of `live`.
+    pub fn discard(self, live: &mut Keyspace) {
+        live.touch(0);
+        self.keyspace.databases.into_iter().for_each(|staged| live.databases[0].discard(staged));
+        live.databases[0].discard_builder(self.value.and_then(|value| value.builder));
+    }
+
+    /// The state at this moment; as cheap as a [`Snapshot`].
+    pub fn snapshot(&self) -> StagingSnapshot {
+        StagingSnapshot(self.keyspace.snapshot(), self.unfinished.clone())
+    }
+
+    /// Reads what [`StagingSnapshot::write`] wrote. `is_check` is as for [`Purpose::Check`].
+    pub fn restore<R: BufRead>(
+        live: &Keyspace,
+        (limits, now_ms): (EncodingLimits, u64),
+        is_check: bool,
+        from: &mut R,
+    ) -> Result<Staging, RestoreError> {
+        let settings = Settings { databases: live.databases(), hash_seed: live.rules.seed };
+        let purpose = if is_check { Purpose::Check } else { Purpose::Load };
+        let mut staging = Staging::new(live, limits);
+        staging.keyspace = Keyspace::restore(settings.clone(), live.rules.level, now_ms, purpose, from)?;
+        staging.keyspace.set_limits(limits);
+        let mut nothing = Keyspace::new(settings);
+        for count in 1..=read_number(from)? {
+            let bytes = read_text(from)?;
+            let host = &mut Host { live: &mut nothing, context: Context::default() };
+            if !is_check && (staging.read(&bytes, host).is_err() || staging.unfinished.len() as u64 != count)
+            {
+                return Err(RestoreError::Malformed("an incomplete record of a move that cannot be"));
+            }
+        }
+        Ok(staging)
+    }
+
+    fn read(&mut self, piece: &[u8], host: &mut Host<'_>) -> Result<(), String> {
+        let (mut rest, mut unfinished) = (piece, piece);
+        while !rest.is_empty() {
+            match if self.carry.is_empty() { whole_text(rest)? } else { None } {
+                Some((text, after)) => {
+                    rest = after;
+                    self.text(text, host)?;
+                }
+                None => {
+                    let Some(carried) = self.carry_on(&mut rest)? else { continue };
+                    let (text, _) = whole_text(&carried)?.ok_or(MALFORMED)?;
+                    let context = host.context;
+                    context.run(text.len() > LONG_BYTES, || self.text(text, host))?;
+                }
+            }
+            if self.value.is_none() {
+                self.unfinished.clear();
+                unfinished = rest;
+            }
+        }
+        self.unfinished.extend((!unfinished.is_empty()).then(|| unfinished.into()));
+        Ok(())
+    }
+
+    /// Moves bytes of an incomplete text to the carry. Returns that when the text is complete.
+    fn carry_on(&mut self, rest: &mut &[u8]) -> Result<Option<Vec<u8>>, &'static str> {
+        let missing = |carry: &[u8]| -> Result<usize, &'static str> {
+            Ok(length(carry)?.map_or(1, |(len, text)| len - text.len()))
+        };
+        let (now, later) = rest.split_at(missing(&self.carry)?.min(rest.len()));
+        self.carry.extend_from_slice(now);
+        *rest = later;
+        Ok((missing(&self.carry)? == 0).then(|| std::mem::take(&mut self.carry)))
+    }
+
+    fn text(&mut self, text: &[u8], host: &mut Host<'_>) -> Result<(), String> {
+        let Some(mut value) = self.value.take() else { return self.record(text, host) };
+        value.head.texts -= 1;
+        match value.builder.as_mut().map(|builder| builder.push(text)) {
+            Some(false) => return Err(MALFORMED.into()),
+            Some(true) if value.head.texts > 0 => self.value = Some(value),
+            Some(true) => {
+                let mut data = value.builder.and_then(Builder::finish).ok_or(MALFORMED)?;
+                self.put(value.head, &value.key, NewValue::of(&mut data));
+            }
+            None => self.put(value.head, &value.key, NewValue::Bytes(text)),
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, Head { db, form, used, deadline_ms, .. }: Head, key: &[u8], value: NewValue<'_>) {
+        let (at, sequence) = (self.keyspace.locate(key), self.keyspace.sequence);
+        let database = &mut self.keyspace.databases[usize::from(db)];
+        database.put(key, at, NewRecord { value, form, sequence, deadline_ms, now_ms: 0 });
+        database.tables().get(key, at).inspect(|record| record.used.set_bytes(used));
+    }
+
+    fn record(&mut self, head: &[u8], host: &mut Host<'_>) -> Result<(), String> {
+        let (&kind, mut rest) = head.split_first().ok_or(MALFORMED)?;
+        if kind == SCRIPTS {
+            let scripts = Scripts::restore(self.keyspace.rules.level, &mut rest).map_err(|_| MALFORMED)?;
+            return host.live.scripts.absorb(&scripts).map_err(|error| {
+                let text = String::from_utf8_lossy(error.text());
+                format!("the shards have different functions ({})", text.trim_start_matches("ERR "))
+            });
+        }
+        if kind == TOTALS {
+            let theirs = [number(&mut rest)?, number(&mut rest)?, number(&mut rest)?];
+            let tables = self.keyspace.databases.iter().map(|database| database.tables());
+            let own = tables.fold([0; 3], |[keys, expiring, bytes], tables| {
+                [
+                    keys + tables.len() as u64,
+                    expiring + tables.expiring() as u64,
+                    bytes + tables.used_memory(),
+                ]
+            });
+            let differs =
+                || format!("the copy has {own:?} keys, deadlines and bytes, and the source has {theirs:?}");
+            return if own == theirs { Ok(()) } else { Err(differs()) };
+        }
+        let db = u16::try_from(number(&mut rest)?).ok().filter(|db| *db < self.keyspace.databases());
+        let (db, sequence) = (db.ok_or(MALFORMED)?, self.keyspace.sequence);
+        self.keyspace.touch(db);
+        match kind {
+            KEY => self.begin_value(db, rest).ok_or(MALFORMED)?,
+            COMMAND => self.command(db, rest, host.context).ok_or(MALFORMED)?,
+            REMOVAL => {
+                let at = self.keyspace.locate(rest);
+                self.keyspace.databases[usize::from(db)].remove(rest, at, sequence);
+            }
+            EXPIRED_FIELDS => {
+                let (now_ms, limit) = (number(&mut rest)?, number(&mut rest)?);
+                let key = Key { bytes: rest, at: self.keyspace.locate(rest) };
+                let record = self.keyspace.tables(db).get(key.bytes, key.at);
+                record.filter(|record| record.form == Encoding::Hash).ok_or(MALFORMED)?;
+                self.keyspace.expire_fields(
+                    db,
+                    key,
+                    (sequence, now_ms),
+                    usize::try_from(limit).unwrap_or(usize::MAX),
+                );
+            }
+            _ => return Err(MALFORMED.into()),
+        }
+        Ok(())
+    }
+
+    fn begin_value(&mut self, db: u16, head: &[u8]) -> Option<()> {
+        let (&[kind, a, b, c, d], mut rest) = head.split_first_chunk()?;
+        let form = Encoding::from_number(kind & !HAS_DEADLINE)?;
+        let deadline_ms = if kind & HAS_DEADLINE == 0 { None } else { Some(number(&mut rest).ok()?) };
+        let texts =
+            number(&mut rest).ok().filter(|texts| *texts == 1 || *texts > 1 && form.is_collection())?;
+        let builder = form.is_collection().then(|| Builder::new(form, &self.keyspace.rules));
+        let head = Head { db, form, used: [a, b, c, d], deadline_ms, texts };
+        self.value = Some(Box::new(Value { head, key: rest.to_vec(), builder }));
+        deadline_ms.is_none_or(|deadline| i64::try_from(deadline).is_ok()).then_some(())
+    }
+
+    fn command(&mut self, db: u16, mut rest: &[u8], context: Context<'_>) -> Option<()> {
+        let [now_ms, seed, serving] = [(); 3].map(|()| number(&mut rest).ok());
+        let serving = usize::try_from(serving?).ok()?.checked_sub(1);
+        let (key, mut packed) = rest.split_at_checked(serving.unwrap_or(0))?;
+        let (now_ms, args) = (now_ms?, argv::unpack(&mut packed).ok()?);
+        let command = lookup(args[0])?.resolve(&args).ok().filter(|row| row.check_arity(&args).is_ok())?;
+        let Run::Write(run) = command.run else { return None };
+        if command.transaction || command.runs_lua(&args) || command.level > self.keyspace.rules.level {
+            return None;
+        }
+        let is_long = command.estimate(&args, || self.keyspace.reader(db, now_ms, now_ms)) > work::SHORT;
+        let writer = self.keyspace.writer(db, now_ms, seed?).within(context);
+        let mut writer = if serving.is_some() { writer.serving(key) } else { writer };
+        // It has worked on the source.
+        context.run(is_long, || run(&mut writer, &args, &mut NullSink)).ok()
+    }
+}
+
+impl StagingSnapshot {
+    /// Writes the keys, and then the incomplete record.
+    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.0.write(out)?;
+        let mut out = Chunks::new(out);
+        out.number(self.1.len() as u64);
+        self.1.iter().all(|bytes| out.text(bytes));
+        out.pass_on(0)
+    }
+}
+
+fn number(rest: &mut &[u8]) -> Result<u64, &'static str> {
+    argv::take_varint(rest).map_err(|_| MALFORMED)
+}
+
+/// A text, and the bytes behind it.
+type Split<'a> = (&'a [u8], &'a [u8]);
+
+/// The length of the first text and the bytes behind that number; `None` while the number is incomplete.
+fn length(mut bytes: &[u8]) -> Result<Option<(usize, &[u8])>, &'static str> {
+    if bytes.len() < 5 && bytes.iter().all(|byte| byte & 0x80 != 0) {
+        return Ok(None);
+    }
+    let len = Some(number(&mut bytes)?).filter(|len| *len <= TEXT_BYTES_MAX).ok_or(MALFORMED)?;
+    Ok(Some((len as usize, bytes)))
+}
+
+fn whole_text(bytes: &[u8]) -> Result<Option<Split<'_>>, &'static str> {
+    Ok(length(bytes)?.and_then(|(len, rest)| rest.split_at_checked(len)))
+}

@@ -1,0 +1,295 @@
+//! Moves slots between shards. `docs/internals/moves.md` describes the protocol, and [`kvorum_cluster::Step`] its safety.
+//!
+//! The topology has the queue. Whichever replica leads the [`source`] of a running move drives it, and begins again where the log says that it
+//! stands. The leader of the target only answers. [`operator`] turns the requests of operators into moves.
+
+mod operator;
+mod source;
+mod stream;
+
+pub use operator::{MovesStatus, PlannedMove, Reshard, ReshardPlan, ReshardRequest, Weight};
+
+use crate::health::budget::Budgets;
+use crate::health::capacity::Resources;
+use crate::local::LocalServer;
+use crate::local::shards::Shards;
+use crate::local::views::Views;
+use crate::membership::changes::MetaChanges;
+use crate::peer::liveness::Peers;
+use crate::peer::rpc::{Answer, Call};
+use crate::shard::Shard;
+use crate::shard::proposer::steps::StepError;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::{AbortHandle, BoxFuture, abortable};
+use futures::stream::FuturesUnordered;
+use kvorum_cluster::{MetaCommand, MoveState, Phase, ShardId, SlotSet, Step, Topology, View};
+use kvorum_proto::admin as rpc;
+use kvorum_proto::admin::change_request::Change;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How often the job looks whether this server leads a shard that has a move.
+const TURN: Duration = Duration::from_millis(50);
+/// The same while the cluster has no moves.
+const QUIET_TURN: Duration = Duration::from_secs(5);
+/// Time-out of a question to the leader of a shard, beside the time of its work.
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before a step is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// How long a server waits for a topology that another one has.
+const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The load of some slots.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Load {
+    /// Their number.
+    pub slots: u64,
+    /// Their keys.
+    pub keys: u64,
+    /// Accounted bytes.
+    pub bytes: u64,
+    /// Commands that the leader has run; in a plan, per second.
+    pub commands: u64,
+}
+
+/// How far a move is, in accounted bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Progress {
+    /// Those that the target has.
+    pub copied: u64,
+    /// Those of its slots.
+    pub total: u64,
+}
+
+/// The content of a `MoveRequest`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Question {
+    /// To a target's leader. The answer is its last move after the steps, or why it has no room.
+    Steps { shard: ShardId, steps: Vec<Step> },
+    /// To a leader. The answer has keys, bytes and commands per second of each slot. Commands are counted for `window`.
+    Loads { shard: ShardId, slots: SlotSet, window: Duration },
+    /// To a source's leader. The answer is the [`Progress`] of its moves by id.
+    Progress { shard: ShardId },
+    /// From an operator. The answer is a [`ReshardPlan`].
+    Reshard(ReshardRequest),
+    /// From an operator. The answer is a [`MovesStatus`].
+    Status { cancels: bool },
+}
+
+/// The answer to [`Question::Steps`].
+type Stepped = Result<Option<MoveState>, String>;
+
+impl Question {
+    pub(crate) fn request(&self, cluster_id: String, piece: Bytes) -> rpc::MoveRequest {
+        rpc::MoveRequest { cluster_id, json: json(self), piece }
+    }
+}
+
+/// The moves of slots, as far as this server takes part in them.
+pub(crate) struct Moves {
+    pub(crate) local: Arc<LocalServer>,
+    pub(crate) views: Arc<Views>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) changes: Arc<MetaChanges>,
+    pub(crate) resources: Arc<Resources>,
+    pub(crate) budgets: Arc<Budgets>,
+    /// The move that this server has driven last for each shard, and the bytes that it has copied.
+    pub(crate) progress: Mutex<BTreeMap<ShardId, (u64, u64)>>,
+}
+
+/// The work of a leader for a move.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Duty {
+    shard: ShardId,
+    term: u64,
+    id: u64,
+    /// Otherwise the shard has keys of a move that was undone.
+    is_source: bool,
+}
+
+impl Moves {
+    /// Runs the duties of the shards that this server leads. One ends with its term.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut views = self.views.subscribe();
+        let (mut running, mut work) = (BTreeMap::<Duty, AbortHandle>::new(), FuturesUnordered::new());
+        loop {
+            let view = views.borrow_and_update().clone();
+            let moves = view.as_ref().map(|view| &view.topology.moves).filter(|moves| moves.last > 0);
+            let led = moves
+                .into_iter()
+                .flat_map(|moves| self.shards.led().into_iter().map(move |shard| (moves, shard)));
+            let duties: BTreeMap<Duty, Shard> =
+                led.filter_map(|(moves, shard)| Some((duty(moves, &shard)?, shard))).collect();
+            running
+                .extract_if(.., |duty, _| !duties.contains_key(duty))
+                .for_each(|(_, handle)| handle.abort());
+            // The work of a shard must be dropped before its next one begins.
+            if work.len() == running.len() {
+                for (duty, shard) in duties {
+                    running.entry(duty).or_insert_with(|| {
+                        let (future, handle) = abortable(self.fulfil(duty, shard));
+                        work.push(future);
+                        handle
+                    });
+                }
+            }
+            let is_quiet = moves.is_none_or(|moves| moves.queue.is_empty());
+            tokio::select! {
+                biased;
+                Some(ended) = work.next() => ended.into_iter().for_each(|duty| _ = running.remove(&duty)),
+                _ = views.changed() => {}
+                () = sleep(if is_quiet { QUIET_TURN } else { TURN }) => {}
+            }
+        }
+    }
+
+    fn fulfil(self: &Arc<Self>, duty: Duty, shard: Shard) -> BoxFuture<'static, Duty> {
+        let moves = Arc::clone(self);
+        Box::pin(async move {
+            if duty.is_source {
+                moves.drive(&shard, duty.id).await;
+            } else {
+                let _ = shard.take_steps(vec![Step::Discard { id: duty.id }], Bytes::new()).await;
+            }
+            sleep(RETRY_PAUSE).await;
+            duty
+        })
+    }
+
+    /// Answers a server or an operator.
+    pub(crate) fn answer(
+        self: &Arc<Self>,
+        request: rpc::MoveRequest,
+    ) -> BoxFuture<'_, Result<rpc::MoveReply, String>> {
+        Box::pin(async move {
+            let question = serde_json::from_slice(&request.json)
+                .map_err(|error| format!("no question about moves: {error}"))?;
+            let led = |id: ShardId| {
+                let is_own = self.local.cluster_id().as_deref() == Some(&*request.cluster_id);
+                self.shards
+                    .get(id)
+                    .filter(|shard| is_own && shard.serves())
+                    .ok_or_else(|| format!("shard {id} has no leader"))
+            };
+            let json = match question {
+                Question::Steps { shard, steps } => {
+                    json(&self.receive(&led(shard)?, steps, request.piece).await?)
+                }
+                Question::Loads { shard, slots, window } => json(&loads(&led(shard)?, &slots, window).await),
+                Question::Progress { shard } => json(&self.progress_of(&led(shard)?)?),
+                Question::Reshard(request) => json(&self.reshard(request).await?),
+                Question::Status { cancels } => json(&self.status(cancels).await?),
+            };
+            Ok(rpc::MoveReply { json })
+        })
+    }
+
+    async fn receive(&self, shard: &Shard, steps: Vec<Step>, piece: Bytes) -> Result<Stepped, String> {
+        // A server that does not know the move would send clients back to the source.
+        if let Some(Step::Begin { id, .. }) = steps.first() {
+            let topology = self.topology_with(|topology| topology.moves.last >= *id).await?;
+            topology.moves.queued(*id).ok_or("the topology of the target does not have the move")?;
+        }
+        match shard.take_steps(steps, piece).await {
+            Ok(_) => Ok(Ok(shard.last_move())),
+            Err(error @ StepError::Full) => Ok(Err(error.to_string())),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    fn progress_of(&self, shard: &Shard) -> Result<BTreeMap<u64, Progress>, String> {
+        let (view, driven) = (self.view()?, self.progress.lock().get(&shard.id()).copied());
+        let own = view.topology.moves.queue.iter().filter(|it| it.transfer.source == shard.id());
+        let progress = own.map(|it| {
+            let total = shard.with_keyspace(|keyspace| keyspace.totals_of(it.transfer.slots.iter()).bytes);
+            let copied = driven.filter(|(id, _)| *id == it.id).map_or(0, |(_, copied)| copied);
+            (it.id, Progress { copied, total: total.max(copied) })
+        });
+        Ok(progress.collect())
+    }
+
+    /// Asks the leader of a shard, which may be on this server.
+    async fn ask<T: DeserializeOwned>(
+        self: &Arc<Self>,
+        shard: ShardId,
+        question: &Question,
+        piece: Bytes,
+    ) -> Result<T, String> {
+        let view = self.view()?;
+        let leader = view.topology.shard(shard).and_then(|shard| view.leader(shard));
+        let server = leader.and_then(|leader| view.topology.server(leader.server));
+        let server = server.ok_or_else(|| format!("shard {shard} has no leader"))?;
+        let request = question.request(view.topology.cluster_id.clone(), piece);
+        let reply = if self.local.identity().server_id == Some(server.id) {
+            self.answer(request).await?
+        } else {
+            let limit = ASK_TIMEOUT
+                + if let Question::Loads { window, .. } = question { *window } else { Duration::ZERO };
+            match self.peers.rpc().call(server.id, &server.peer_addr(), Call::Move(request), limit).await? {
+                Answer::Move(reply) => reply,
+                _ => return Err("an answer to another question".to_owned()),
+            }
+        };
+        serde_json::from_slice(&reply.json).map_err(|error| error.to_string())
+    }
+
+    async fn change(&self, command: &MetaCommand) -> Result<rpc::ChangeReply, String> {
+        self.changes.change_when_led(Change::Reshard(json(command))).await
+    }
+
+    fn view(&self) -> Result<Arc<View>, String> {
+        self.views.current().ok_or_else(|| "this server belongs to no cluster".to_owned())
+    }
+
+    /// The topology as soon as it fits, or the last one after a time-out.
+    async fn topology_with(&self, fits: impl Fn(&Topology) -> bool) -> Result<Arc<Topology>, String> {
+        let _ = timeout(TOPOLOGY_TIMEOUT, self.until(fits)).await;
+        Ok(Arc::clone(&self.view()?.topology))
+    }
+
+    async fn until(&self, fits: impl Fn(&Topology) -> bool) {
+        let _ = self
+            .views
+            .subscribe()
+            .wait_for(|view| view.as_ref().is_some_and(|view| fits(&view.topology)))
+            .await;
+    }
+}
+
+fn duty(moves: &kvorum_cluster::Moves, shard: &Shard) -> Option<Duty> {
+    let duty = |id, is_source| Duty { shard: shard.id(), term: shard.status().term, id, is_source };
+    if let Some(running) = moves.running_on(shard.id()) {
+        return (running.transfer.source == shard.id()).then(|| duty(running.id, true));
+    }
+    // The meta group has recorded the end, so the source's log has decided it.
+    let last = shard.last_move().filter(|last| matches!(last.phase, Phase::Receiving { .. }))?;
+    (last.id <= moves.last && moves.queued(last.id).is_none()).then(|| duty(last.id, false))
+}
+
+async fn loads(shard: &Shard, slots: &SlotSet, window: Duration) -> Vec<[u64; 3]> {
+    let before = shard.loads(slots);
+    if window.is_zero() {
+        return before.iter().map(|load| [load.keys, load.bytes, 0]).collect();
+    }
+    sleep(window.min(ASK_TIMEOUT)).await;
+    let rate = |(before, now): (&Load, Load)| {
+        [
+            now.keys,
+            now.bytes,
+            (now.commands.saturating_sub(before.commands) as f64 / window.as_secs_f64()).round() as u64,
+        ]
+    };
+    before.iter().zip(shard.loads(slots)).map(rate).collect()
+}
+
+fn json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("numbers and texts have a JSON form").into()
+}

@@ -1,0 +1,107 @@
+//! The leader of a source: takes a move from the state that the log has to its end.
+
+use super::stream::{Stop, Stream};
+use super::{Moves, Question, RETRY_PAUSE, Stepped};
+use crate::shard::Shard;
+use bytes::Bytes;
+use kvorum_cluster::{MetaCommand, MoveEnd, MoveState, Phase, SlotMove, Step, Topology};
+use std::sync::Arc;
+use tokio::time::sleep;
+use tracing::{debug, error, info, warn};
+
+/// A move fails when the stream of one leader was interrupted this many times.
+const ATTEMPTS: usize = 5;
+
+impl Moves {
+    /// Returns when the meta group has recorded the end of the move.
+    pub(super) async fn drive(self: &Arc<Self>, shard: &Shard, id: u64) {
+        let mut interruptions = 0;
+        #[cfg(feature = "bugs")]
+        let mut is_new = true;
+        while let Some(wanted) = self.views.current().and_then(|view| view.topology.moves.queued(id).cloned())
+        {
+            let last = shard.last_move().filter(|last| last.id >= id);
+            #[cfg(feature = "bugs")]
+            let last =
+                match std::mem::take(&mut is_new) && kvorum_bugs::has(kvorum_bugs::Bug::ReleasedMoveUndone) {
+                    true => last.map(|last| MoveState {
+                        phase: Phase::Undone(MoveEnd::Failed("a new leader".into())),
+                        ..last
+                    }),
+                    false => last,
+                };
+            let undo = async |end| {
+                shard
+                    .take_steps(vec![Step::Undo { id, end }], Bytes::new())
+                    .await
+                    .map(drop)
+                    .map_err(|error| error.to_string())
+            };
+            let outcome = match last {
+                // The topology here is behind.
+                Some(last) if last.id > id => return,
+                Some(MoveState { phase: Phase::Released { clock_ms, .. }, attempt, .. }) => {
+                    self.finish(&wanted, Step::Activate { id, attempt, clock_ms }).await
+                }
+                Some(MoveState { phase: Phase::Undone(end), .. }) => self.record_end(&wanted, end).await,
+                _ if wanted.cancelled => undo(MoveEnd::Cancelled).await,
+                _ => {
+                    let is_cancelled =
+                        |topology: &Topology| topology.moves.queued(id).is_none_or(|it| it.cancelled);
+                    let sent = tokio::select! {
+                        biased;
+                        () = self.until(is_cancelled) => Ok(()),
+                        sent = Stream::send(self, shard, &wanted) => sent,
+                    };
+                    interruptions += usize::from(matches!(sent, Err(Stop::Interrupted(_))));
+                    match sent {
+                        Ok(()) => Ok(()),
+                        Err(Stop::Interrupted(why)) if interruptions < ATTEMPTS => {
+                            info!(id, why, "a move of slots begins again");
+                            Ok(())
+                        }
+                        Err(Stop::Refused(why) | Stop::Interrupted(why)) => undo(MoveEnd::Failed(why)).await,
+                        Err(Stop::Displaced(why)) => Err(why),
+                    }
+                }
+            };
+            if let Err(why) = outcome {
+                debug!(id, why, "a step of a move is repeated");
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Has the target take the slots, which are released.
+    async fn finish(self: &Arc<Self>, wanted: &SlotMove, activate: Step) -> Result<(), String> {
+        let (id, shard) = (wanted.id, wanted.transfer.target);
+        let stepped: Stepped =
+            self.ask(shard, &Question::Steps { shard, steps: vec![activate] }, Bytes::new()).await?;
+        match stepped? {
+            Some(last) if last.id > id || last.id == id && last.phase == Phase::Arrived => {}
+            last => {
+                error!(
+                    id,
+                    shard = shard.0,
+                    ?last,
+                    "the target of a move lacks the keys that it had confirmed"
+                );
+                sleep(super::QUIET_TURN).await;
+                return Err("the target lacks the keys".to_owned());
+            }
+        }
+        self.views.learn_arrival(id);
+        self.record_end(wanted, MoveEnd::Finished).await
+    }
+
+    async fn record_end(&self, SlotMove { id, transfer, .. }: &SlotMove, end: MoveEnd) -> Result<(), String> {
+        let (slots, source, target) = (transfer.slots.len(), transfer.source.0, transfer.target.0);
+        // This server may learn of the end, and drop this work, before the meta group answers.
+        match &end {
+            MoveEnd::Failed(why) => warn!(id, slots, source, target, why, "a move of slots has failed"),
+            end => info!(id, slots, source, target, ?end, "a move of slots ends"),
+        }
+        self.change(&MetaCommand::EndMove { id: *id, end }).await?;
+        self.topology_with(|topology| topology.moves.queued(*id).is_none()).await.map(drop)
+    }
+}

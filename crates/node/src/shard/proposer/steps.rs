@@ -1,0 +1,112 @@
+//! Proposes the steps of moves of slots, and pauses the writes for them. Steps go through the proposer, so that none comes between a trial and its
+//! entry.
+
+use super::{InFlight, OVERHEAD_BYTES, Proposer};
+use bytes::Bytes;
+use kvorum_cluster::{EntryBuilder, MOVES_LEVEL, Step};
+use kvorum_raft::wal::Purpose;
+use std::future::pending;
+use tokio::sync::{mpsc, oneshot};
+
+/// A request to the proposer.
+pub(crate) enum Control {
+    Propose(Steps),
+    Pause(Pause),
+}
+
+/// Steps for one entry.
+pub(crate) struct Steps {
+    pub(crate) steps: Vec<Step>,
+    /// The data of the last one.
+    pub(crate) piece: Bytes,
+    /// Gets the index of the entry, when that is applied.
+    pub(crate) applied: oneshot::Sender<Result<u64, StepError>>,
+}
+
+/// Nothing but steps is proposed until `resumed` ends.
+pub(crate) struct Pause {
+    /// Told when no entry is in flight.
+    pub(crate) drained: Option<oneshot::Sender<()>>,
+    pub(crate) resumed: oneshot::Receiver<()>,
+}
+
+/// Why steps were not applied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum StepError {
+    /// Indefinite.
+    #[error("the replica does not lead, or no majority answered in time")]
+    NotLeader,
+    /// Definite.
+    #[error("the servers of the target have no room on their disks or in their memory")]
+    Full,
+}
+
+/// The proposer's end of the requests.
+pub(super) struct Controls {
+    requests: mpsc::UnboundedReceiver<Control>,
+    pause: Option<Pause>,
+}
+
+impl Controls {
+    pub(super) fn new(requests: mpsc::UnboundedReceiver<Control>) -> Controls {
+        Controls { requests, pause: None }
+    }
+
+    /// The next steps; `None` when a pause has begun or ended.
+    pub(super) async fn next(&mut self) -> Option<Steps> {
+        let resumed = async {
+            match &mut self.pause {
+                Some(pause) => _ = (&mut pause.resumed).await,
+                None => pending().await,
+            }
+        };
+        self.pause = tokio::select! {
+            biased;
+            () = resumed => None,
+            Some(request) = self.requests.recv() => match request {
+                Control::Propose(steps) => return Some(steps),
+                Control::Pause(pause) => Some(pause),
+            },
+        };
+        None
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    /// No entry is in flight.
+    pub(super) fn drained(&mut self) {
+        let _ = self.pause.as_mut().and_then(|pause| pause.drained.take()).map(|drained| drained.send(()));
+    }
+}
+
+impl Proposer {
+    pub(super) async fn propose_steps(&self, Steps { steps, piece, applied }: Steps) -> Option<InFlight> {
+        let header = self.header();
+        let is_full =
+            || !self.may_grow() || self.is_out_of_memory(&header) || self.replica.memory.is_at_ceiling();
+        let refusal = if !self.replica.is_configured() || !self.leads() || header.feature_level < MOVES_LEVEL
+        {
+            Some(StepError::NotLeader)
+        } else {
+            let has_no_space = self.wal.admit(Purpose::Upkeep, piece.len() as u64).is_err();
+            (has_no_space || !piece.is_empty() && is_full()).then_some(StepError::Full)
+        };
+        if let Some(error) = refusal {
+            let _ = applied.send(Err(error));
+            return None;
+        }
+        let mut builder = EntryBuilder::with_capacity(header, 4 * OVERHEAD_BYTES + piece.len());
+        for (n, step) in (1..).zip(&steps) {
+            builder.step(step, if n == steps.len() { &piece } else { &[] });
+        }
+        let proposal = self.group.propose(builder.finish().into(), None).await;
+        Some(Box::pin(async move {
+            let outcome = async { proposal?.await }.await;
+            let _ = applied
+                .send(outcome.as_ref().map(|position| position.index).map_err(|_| StepError::NotLeader));
+            (None, outcome.map(drop))
+        }))
+    }
+}

@@ -1,0 +1,69 @@
+//! Moves slots between the shards of a cluster, one range after the other, by CLUSTER MIGRATESLOTS.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::cluster_slots;
+use kvorum_testkit::random::Random;
+use kvorum_testkit::{Connection, Value};
+use tokio::task::JoinHandle;
+
+/// Time for one reply.
+const ANSWER: Duration = Duration::from_secs(2);
+/// Time for one move without a fault.
+const MOVE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Moves slots until it is dropped.
+pub(crate) struct Resharder(JoinHandle<()>);
+
+impl Resharder {
+    /// Returns when the first move has finished.
+    pub(crate) async fn start(addrs: Vec<String>, mut random: Random) -> Result<Resharder> {
+        move_slots(&addrs, &mut random).await?;
+        Ok(Resharder(tokio::spawn(async move {
+            loop {
+                // Other faults make requests fail.
+                let _ = move_slots(&addrs, &mut random).await;
+                tokio::time::sleep(PAUSE).await;
+            }
+        })))
+    }
+}
+
+impl Drop for Resharder {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Gives half of the longest range to another shard, and waits until its former leader says so.
+async fn move_slots(addrs: &[String], random: &mut Random) -> Result<()> {
+    let ranges = async |addr: &str| -> Result<_> {
+        Ok(tokio::time::timeout(ANSWER, async { cluster_slots(&mut Connection::open(addr).await?).await })
+            .await??)
+    };
+    let before = ranges(&addrs[random.below(addrs.len() as u64) as usize]).await?;
+    let source =
+        before.iter().max_by_key(|range| range.last - range.first).context("no shard has a leader")?;
+    let others: Vec<_> = before.iter().filter(|range| range.leader != source.leader).collect();
+    ensure!(!others.is_empty(), "there is no other shard");
+    let target = &others[random.below(others.len() as u64) as usize].leader;
+    let id = Connection::open(target).await?.call_within(ANSWER, &["CLUSTER", "MYID"]).await?;
+    let (id, middle) = (id.text().context("a node has an id")?, source.first.midpoint(source.last));
+    let (first, last) = if random.chance(50) { (source.first, middle) } else { (middle, source.last) };
+    let (from, to) = (first.to_string(), last.to_string());
+    let request = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &from, &to, "NODE", &id];
+    let reply = Connection::open(&source.leader).await?.call_within(ANSWER, &request).await?;
+    ensure!(reply == Value::ok(), "CLUSTER MIGRATESLOTS answers {reply}");
+    let deadline = Instant::now() + MOVE;
+    loop {
+        let now = ranges(&source.leader).await?;
+        let owner = now.iter().find(|range| (range.first..=range.last).contains(&first));
+        if owner.is_some_and(|owner| owner.leader == *target || owner.followers.contains(target)) {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "the slots {first} to {last} have not moved");
+        tokio::time::sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,275 @@
+//! Slots move and shards come and go, while clients work.
+
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::client::http;
+use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::os::binary::{self, workspace};
+use kvorum_testkit::{Cluster, Connection, Shape, Value};
+
+use super::backup::{backup, prepare, restore, start};
+use super::handover::redis_rs_works;
+use super::recover::recover;
+
+/// Runs `kvorum cluster` with these words.
+fn operate(cluster: &Cluster, line: &str) -> Result<String> {
+    succeed(cluster.kvorum(&["cluster"]).args(line.split(' ')).args(["--server", &cluster.peer_addr(1)]))
+}
+
+fn refusal(cluster: &Cluster, line: &str) -> String {
+    format!("{:#}", operate(cluster, line).expect_err(line))
+}
+
+fn redis_cli(cluster: &Cluster, command: &str, flags: &str) -> Result<String> {
+    succeed(
+        Command::new("redis-cli")
+            .args(["--cluster", command, &cluster.addr(1, 0)])
+            .args(flags.split_whitespace()),
+    )
+}
+
+fn reshard(cluster: &Cluster, from: &str, to: &str, slots: u16) -> Result<()> {
+    let flags = format!("--cluster-from {from} --cluster-to {to} --cluster-slots {slots} --cluster-yes");
+    redis_cli(cluster, "reshard", &flags).map(drop)
+}
+
+/// The node ids of the leaders of the first shards.
+async fn leader_ids(cluster: &Cluster, shards: u16) -> Result<Vec<String>> {
+    let mut ids = Vec::new();
+    for shard in 0..shards {
+        let mut leader = Connection::open(&cluster.leader(shard).await?).await?;
+        ids.push(leader.call(&["CLUSTER", "MYID"]).await?.text().context("an id")?);
+    }
+    Ok(ids)
+}
+
+/// Waits until the console has this text.
+async fn is_shown(cluster: &mut Cluster, text: &str) -> Result<()> {
+    let page = cluster.http_addr(1);
+    let is_shown = async |_: &mut Cluster| {
+        let overview = http::get(&page, "/console/overview").await?.body;
+        ensure!(overview.contains(text), "{overview}");
+        Ok(())
+    };
+    cluster.wait(text, is_shown).await
+}
+
+async fn say(connection: &mut Connection, line: &str) -> Result<String> {
+    Ok(connection.call(&words(line)).await?.to_string())
+}
+
+/// Runs `work` while redis-py and redis-rs check each of their replies.
+fn under_load(cluster: &Cluster, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let mut python = Command::new(binary::python()?)
+        .arg(workspace().join("tests/compat/redis_py_mixed.py"))
+        .args(["127.0.0.1", &cluster.base_port(1).to_string(), "0"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let (seed, goes_on) = (format!("redis://{}/", cluster.addr(1, 0)), AtomicBool::new(true));
+    let (outcome, rounds) = std::thread::scope(|scope| {
+        let worker = scope.spawn(|| redis_rs_works(&seed, 0, || goes_on.load(Ordering::Relaxed)));
+        std::thread::sleep(Duration::from_secs(1));
+        let outcome = work();
+        std::thread::sleep(Duration::from_secs(1));
+        goes_on.store(false, Ordering::Relaxed);
+        (outcome, worker.join().expect("a worker does not panic"))
+    });
+    drop(python.stdin.take());
+    let output = python.wait_with_output()?;
+    outcome?;
+    ensure!(output.status.success(), "redis-py: {}", String::from_utf8_lossy(&output.stderr));
+    ensure!(rounds.context("redis-rs")? > 0, "redis-rs has done nothing");
+    Ok(())
+}
+
+/// Checks the keys that `DEBUG POPULATE` has made in the slot of `{b}`.
+async fn assert_populated(cluster: &Cluster, keys: i64) {
+    let count =
+        cluster.client().call_on("{b}", &words("EVAL return(#redis.call('KEYS','{b}:*')) 1 {b}")).await;
+    assert_eq!(count.expect_ok().integer(), Some(keys));
+}
+
+async fn populated(keys: i64) -> Result<Cluster> {
+    let cluster = Cluster::start(Shape::default()).await?;
+    let reply = cluster.client().call_on("{b}", &words(&format!("DEBUG POPULATE {keys} {{b}} 100"))).await;
+    assert_eq!(reply.expect_ok(), Value::ok());
+    Ok(cluster)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_three_shards_to_six_and_back_without_an_error() -> Result<()> {
+    let cluster = populated(100).await?;
+    under_load(&cluster, || {
+        ensure!(operate(&cluster, "add-shard --count 3 --dry-run")?.contains("nothing has changed"));
+        operate(&cluster, "add-shard --count 3")?;
+        ensure!(redis_cli(&cluster, "check", "")?.contains("keys in 6 masters"));
+        (0..3).try_for_each(|n| operate(&cluster, &format!("remove-shard --shard {}", 5 - n)).map(drop))
+    })?;
+    ensure!(redis_cli(&cluster, "check", "")?.contains("keys in 3 masters"));
+    assert_populated(&cluster, 100).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redis_cli_reshards_checks_and_fixes() -> Result<()> {
+    let cluster = populated(100).await?;
+    let ids = leader_ids(&cluster, 2).await?;
+    under_load(&cluster, || {
+        reshard(&cluster, &ids[0], &ids[1], 20)?;
+        ensure!(redis_cli(&cluster, "check", "")?.contains("5441 slots"));
+        redis_cli(&cluster, "rebalance", "--cluster-threshold 0.01").map(drop)
+    })?;
+    let said = redis_cli(&cluster, "fix", "")?;
+    ensure!(said.contains("All 16384 slots covered") && !said.contains("5441 slots"), "{said}");
+    Ok(())
+}
+
+/// redis-cli moves one slot at a time. `KVORUM_SLOTS=2730` gives each new shard its whole share.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redis_cli_fills_three_new_shards_and_empties_them() -> Result<()> {
+    let slots: u16 = std::env::var("KVORUM_SLOTS").map_or(Ok(8), |number| number.parse())?;
+    let mut cluster = populated(100).await?;
+    operate(&cluster, "add-shard --count 3 --empty")?;
+    is_shown(&mut cluster, "Shard 5 has no slots").await?;
+    let mut ids = leader_ids(&cluster, 3).await?;
+    let nodes = cluster.connect(1, 0).await?.call(&["CLUSTER", "NODES"]).await?.text().context("nodes")?;
+    let empty = nodes.lines().filter(|node| node.contains("master") && node.ends_with("connected"));
+    ids.extend(empty.filter_map(|node| Some(node.split(' ').next()?.to_owned())));
+    ensure!(ids.len() == 6, "{nodes}");
+    under_load(&cluster, || {
+        (0..3).try_for_each(|n| reshard(&cluster, &ids[n], &ids[n + 3], slots))?;
+        ensure!(redis_cli(&cluster, "check", "")?.matches(&format!("| {slots} slots")).count() >= 3);
+        (0..3).try_for_each(|n| reshard(&cluster, &ids[n + 3], &ids[n], slots))?;
+        ensure!(redis_cli(&cluster, "check", "")?.matches("| 0 slots").count() == 3);
+        (3..6).try_for_each(|n| operate(&cluster, &format!("remove-shard --shard {n}")).map(drop))
+    })?;
+    assert_populated(&cluster, 100).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_outlives_its_command_and_a_backup_or_a_recovery_during_it_has_all_keys() -> Result<()> {
+    let mut cluster = populated(5000).await?;
+    let slow_move = |cluster: &Cluster, to: &str| {
+        let mut command = cluster.kvorum(&["cluster", "move-slots", "--slots", "3300", "--to", to]);
+        command.args(["--bandwidth", "100k", "--server", &cluster.peer_addr(1)]).stdout(Stdio::null()).spawn()
+    };
+    cluster.client().call(&words("SET {b}brief v PX 1500")).await.expect_ok();
+    let mut command = slow_move(&cluster, "1")?;
+    is_shown(&mut cluster, "Moving slot 3300").await?;
+    command.kill()?;
+    command.wait()?;
+    let place = cluster.dir().join("backups");
+    succeed(&mut backup(&cluster, 1, &place))?;
+    operate(&cluster, "moves --wait")?;
+    ensure!(cluster.slots_of(1).await?.contains(&(3300, 3300)));
+    assert_eq!(cluster.client().call(&["EXISTS", "{b}brief"]).await.expect_ok().integer(), Some(0));
+
+    let mut restored = prepare(Shape::default())?;
+    succeed(&mut restore(&place, &restored, &[1, 2, 3], ""))?;
+    start(&mut restored).await?;
+    assert_populated(&restored, 5000).await;
+    drop(restored);
+
+    let mut command = slow_move(&cluster, "2")?;
+    is_shown(&mut cluster, "Moving slot 3300").await?;
+    cluster.kill_together(&[1, 2, 3])?;
+    command.kill()?;
+    command.wait()?;
+    recover(&cluster, 1)?;
+    cluster.spawn(1)?;
+    cluster.ready().await?;
+    assert_populated(&cluster, 5000).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_follow_a_slot_that_moves_during_a_failover() -> Result<()> {
+    let mut cluster = populated(5000).await?;
+    let source = cluster.leader(0).await?;
+    let library = "#!lua name=a\nredis.register_function('seven', function() return 7 end)";
+    let mut other = Connection::open(&source).await?;
+    other.call(&["FUNCTION", "LOAD", library]).await?;
+    say(&mut other, "SET {b}dies v PXAT 4102444800000").await?;
+    let (mut waiter, mut subscriber) = (Connection::open(&source).await?, Connection::open(&source).await?);
+    waiter.send(&words("BLPOP {b}list 0")).await?;
+    say(&mut subscriber, "SSUBSCRIBE {b}news").await?;
+    say(&mut other, "WATCH {b}dies").await?;
+    let mut cache = Connection::open(&source).await?;
+    cache.hello3().await?;
+    for line in ["CLIENT TRACKING ON", "GET {b}dies"] {
+        say(&mut cache, line).await?;
+    }
+
+    // A slow move is shown, keeps an export away, and can be cancelled.
+    operate(&cluster, "move-slots --slots 3300 --to 1 --bandwidth 10k --no-wait")?;
+    is_shown(&mut cluster, "Moving slot 3300 from shard 0 to shard 1").await?;
+    let export =
+        succeed(cluster.kvorum(&["export", "--from", &source, "--to"]).arg(cluster.dir().join("dump.rdb")));
+    ensure!(export.is_err_and(|error| format!("{error:#}").contains("are moving")));
+    ensure!(operate(&cluster, "moves --cancel")?.contains("1 slots stay"));
+    assert_populated(&cluster, 5000).await;
+
+    operate(&cluster, "move-slots --slots 3300 --to 1")?;
+    ensure!(waiter.receive().await?.to_string().contains("MOVED 3300"));
+    ensure!(subscriber.receive().await?.to_string().contains("sunsubscribe"));
+    ensure!(cache.receive().await?.to_string().contains("invalidate"));
+    ensure!(say(&mut cache, "GET {b}dies").await?.contains("MOVED 3300"));
+    say(&mut cache, "MULTI").await?;
+    ensure!(say(&mut cache, "SET {b}dies late").await?.contains("MOVED 3300"));
+
+    // The watched key changes at another shard, and comes back.
+    cluster.client().call_on("{b}", &words("SET {b}dies w KEEPTTL")).await.expect_ok();
+    operate(&cluster, "move-slots --slots 3300 --to 0")?;
+    say(&mut other, "MULTI").await?;
+    say(&mut other, "SET {b}dies late").await?;
+    let reply = other.call(&["EXEC"]).await?;
+    ensure!(reply.items().is_none_or(<[Value]>::is_empty), "{reply}");
+    assert_eq!(cluster.client().call(&["GET", "{b}dies"]).await.expect_ok(), Value::bulk("w"));
+    operate(&cluster, "move-slots --slots 3300 --to 1")?;
+    let mut client = cluster.client();
+    assert_eq!(client.call_on("{b}", &words("FCALL seven 1 {b}")).await.expect_ok().integer(), Some(7));
+    let stats =
+        client.call_on("{b}", &words("CLUSTER SLOT-STATS ORDERBY key-count LIMIT 1")).await.expect_ok();
+    ensure!(stats.to_string().contains("3300") && stats.to_string().contains("5001"), "{stats}");
+
+    // The leader of the source dies during the copy.
+    let victim = cluster.server_of(&cluster.leader(1).await?);
+    operate(&cluster, "move-slots --slots 3300 --to 2 --bandwidth 300k --no-wait")?;
+    cluster.kill(victim)?;
+    cluster.spawn(victim)?;
+    cluster.ready().await?;
+    operate(&cluster, "moves --wait")?;
+    ensure!(cluster.slots_of(2).await?.contains(&(3300, 3300)));
+    assert_populated(&cluster, 5000).await;
+    let deadline = cluster.client().call(&["PEXPIRETIME", "{b}dies"]).await.expect_ok();
+    assert_eq!(deadline.integer(), Some(4_102_444_800_000));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn impossible_requests_are_refused_before_anything_moves() -> Result<()> {
+    let cluster = populated(20_000).await?;
+    ensure!(refusal(&cluster, "move-slots --slots 3300 --to 9").contains("no shard 9"));
+    ensure!(refusal(&cluster, "add-shard --count 200 --dry-run").contains("only 95 more shards fit"));
+    let limit = async |bytes| {
+        cluster.client().call_on("{b}", &["CONFIG", "SET", "maxmemory", bytes]).await.expect_ok()
+    };
+    assert_eq!(limit("2000000").await, Value::ok());
+    ensure!(refusal(&cluster, "move-slots --slots 3300 --to 1").contains("maxmemory is 2000000"));
+    assert_eq!(operate(&cluster, "moves")?.trim(), "no slots are moving");
+    let mut leader = Connection::open(&cluster.leader(0).await?).await?;
+    assert_eq!(leader.call(&words("CLUSTER SETSLOT 3300 STABLE")).await?, Value::ok());
+    assert_eq!(limit("0").await, Value::ok());
+    operate(&cluster, "remove-shard --shard 2")?;
+    operate(&cluster, "remove-shard --shard 1")?;
+    ensure!(refusal(&cluster, "remove-shard --shard 0").contains("is the last one"));
+    assert_populated(&cluster, 20_000).await;
+    Ok(())
+}
