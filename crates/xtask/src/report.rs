@@ -12,6 +12,10 @@ use rustix::process::{Pid, Signal};
 
 /// Time limit of a command.
 const STEP_LIMIT: Duration = Duration::from_secs(20 * 60);
+/// The same for a command at idle priority, which may stand still for as long as all other steps take.
+const IDLE_LIMIT: Duration = Duration::from_secs(60 * 60);
+/// The program that runs a command at idle priority.
+pub(crate) const SCHEDULER: &str = "chrt";
 
 /// The results of the steps so far.
 pub(crate) struct Report {
@@ -143,6 +147,7 @@ impl Excerpt {
 /// Runs a command and forwards its output. Keeps an excerpt in `printed`, and counts the tests that the output reports.
 pub fn watch(mut command: Command, printed: &mut Excerpt) -> (Tests, Result<()>) {
     let mut tests = Tests::default();
+    let limit = if command.get_program() == SCHEDULER { IDLE_LIMIT } else { STEP_LIMIT };
     let spawned = pipe().and_then(|(output, input)| {
         // Sends stdout and stderr into one pipe, because the text of a panic comes on stderr. The command gets its own
         // process group, so that a time-out can end it with all processes that it started.
@@ -161,7 +166,7 @@ pub fn watch(mut command: Command, printed: &mut Excerpt) -> (Tests, Result<()>)
     };
     let (done, ended) = std::sync::mpsc::channel::<()>();
     let guard = std::thread::spawn(move || {
-        let in_time = ended.recv_timeout(STEP_LIMIT) != Err(std::sync::mpsc::RecvTimeoutError::Timeout);
+        let in_time = ended.recv_timeout(limit) != Err(std::sync::mpsc::RecvTimeoutError::Timeout);
         if !in_time {
             let _ = rustix::process::kill_process_group(group, Signal::KILL);
         }
@@ -180,7 +185,7 @@ pub fn watch(mut command: Command, printed: &mut Excerpt) -> (Tests, Result<()>)
     drop(done);
     let in_time = guard.join().unwrap_or(false);
     let ended = match status {
-        _ if !in_time => Err(anyhow::anyhow!("stopped after {}", minutes(STEP_LIMIT))),
+        _ if !in_time => Err(anyhow::anyhow!("stopped after {}", minutes(limit))),
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(anyhow::anyhow!("{status}")),
         Err(e) => Err(e.into()),

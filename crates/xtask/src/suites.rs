@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::cargo::{self, in_workspace, workspace};
 use crate::linters;
 use crate::prepare::{is_root, prepare};
-use crate::report::Report;
+use crate::report::{Report, SCHEDULER};
 
 // The end-to-end suites are the modules of the test program `e2e`.
 
@@ -319,7 +319,7 @@ fn build_static() -> Result<PathBuf> {
 
 /// A command of cargo with the scheduling policy `SCHED_IDLE`, which gives way to every other process at once.
 fn at_idle(arguments: &[&str]) -> Command {
-    let mut command = in_workspace("chrt".as_ref());
+    let mut command = in_workspace(SCHEDULER.as_ref());
     command.args(["--idle", "0"]).arg(cargo::program()).args(arguments);
     command
 }
