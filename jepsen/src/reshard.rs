@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::client::cluster_slots;
+use kvorum_testkit::Connection;
+use kvorum_testkit::client::{cluster_slots, migrate_slots};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::{Connection, Value};
 use tokio::task::JoinHandle;
 
 /// Time for one reply.
@@ -49,13 +49,9 @@ async fn move_slots(addrs: &[String], random: &mut Random) -> Result<()> {
     let others: Vec<_> = before.iter().filter(|range| range.leader != source.leader).collect();
     ensure!(!others.is_empty(), "there is no other shard");
     let target = &others[random.below(others.len() as u64) as usize].leader;
-    let id = Connection::open(target).await?.call_within(ANSWER, &["CLUSTER", "MYID"]).await?;
-    let (id, middle) = (id.text().context("a node has an id")?, source.first.midpoint(source.last));
+    let middle = source.first.midpoint(source.last);
     let (first, last) = if random.chance(50) { (source.first, middle) } else { (middle, source.last) };
-    let (from, to) = (first.to_string(), last.to_string());
-    let request = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &from, &to, "NODE", &id];
-    let reply = Connection::open(&source.leader).await?.call_within(ANSWER, &request).await?;
-    ensure!(reply == Value::ok(), "CLUSTER MIGRATESLOTS answers {reply}");
+    migrate_slots(&source.leader, target, (first, last)).await?;
     let deadline = Instant::now() + MOVE;
     loop {
         let now = ranges(&source.leader).await?;

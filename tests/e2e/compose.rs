@@ -26,7 +26,7 @@ const PROMISES: Promises = Promises {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_faults_in_five_containers_cause_no_anomaly() -> Result<()> {
     let (_, seed) = Random::for_run("chaos");
-    let faults = ["kill", "pause", "partition", "loss", "wipe"];
+    let faults = ["kill", "pause", "partition", "loss", "wipe", "reshard"];
     let plan = Plan {
         upgrade_from: None,
         workload: workload::ALL.iter().find(|workload| workload.name == "append").context("it exists")?,

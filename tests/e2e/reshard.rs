@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::http;
-use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
@@ -230,7 +230,7 @@ async fn clients_follow_a_slot_that_moves_during_a_failover() -> Result<()> {
     say(&mut other, "MULTI").await?;
     say(&mut other, "SET {b}dies late").await?;
     let reply = other.call(&["EXEC"]).await?;
-    ensure!(reply.items().is_none_or(<[Value]>::is_empty), "{reply}");
+    assert_eq!(reply, Value::Null);
     assert_eq!(cluster.client().call(&["GET", "{b}dies"]).await.expect_ok(), Value::bulk("w"));
     operate(&cluster, "move-slots --slots 3300 --to 1")?;
     let mut client = cluster.client();
@@ -271,5 +271,39 @@ async fn impossible_requests_are_refused_before_anything_moves() -> Result<()> {
     operate(&cluster, "remove-shard --shard 1")?;
     ensure!(refusal(&cluster, "remove-shard --shard 0").contains("is the last one"));
     assert_populated(&cluster, 20_000).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_that_are_flushed_or_evicted_during_a_move_stay_away() -> Result<()> {
+    let mut cluster = populated(5000).await?;
+    let mut source = Connection::open(&cluster.leader(0).await?).await?;
+    let mut target = Connection::open(&cluster.leader(1).await?).await?;
+    assert_eq!(target.call(&words("SET {c}own v")).await?, Value::ok());
+    operate(&cluster, "move-slots --slots 3300 --to 1 --bandwidth 150k --no-wait")?;
+    is_shown(&mut cluster, "Moving slot 3300").await?;
+    for line in ["FLUSHALL", "SET {b}:late v"] {
+        assert_eq!(source.call(&words(line)).await?, Value::ok());
+    }
+    operate(&cluster, "moves --wait")?;
+    assert_eq!(target.call(&["DBSIZE"]).await?.integer(), Some(2));
+
+    let (mut source, mut target) = (target, source);
+    for line in [
+        "DEL {c}own",
+        "DEBUG POPULATE 5000 {b} 100",
+        "CONFIG SET maxmemory 800000 maxmemory-policy allkeys-random",
+    ] {
+        ensure!(source.call(&words(line)).await?.error().is_none(), "{line}");
+    }
+    operate(&cluster, "move-slots --slots 3300 --to 0 --bandwidth 150k --no-wait")?;
+    is_shown(&mut cluster, "Moving slot 3300 from shard 1").await?;
+    assert_eq!(source.call(&words("DEBUG POPULATE 5000 {c} 100")).await?, Value::ok());
+    operate(&cluster, "moves --wait")?;
+    let evicted: i64 = info_fields(&source.call(&["INFO"]).await?)["evicted_keys"].parse()?;
+    let [stayed, moved] =
+        [source.call(&["DBSIZE"]).await?, target.call(&["DBSIZE"]).await?].map(|it| it.integer().unwrap());
+    ensure!((1..5000).contains(&moved), "{moved} keys have moved");
+    assert_eq!(stayed + moved + evicted, 10_001);
     Ok(())
 }

@@ -18,7 +18,7 @@ pub(crate) struct Args {
     #[arg(long, default_value = "register,append")]
     workload: String,
     /// Kinds of faults
-    #[arg(long, default_value = "kill,pause,partition,loss,restart,wipe,clock")]
+    #[arg(long, default_value = "kill,pause,partition,loss,restart,wipe,clock,reshard")]
     faults: String,
     /// Duration of the load, in minutes
     #[arg(long, default_value_t = 1.0)]

@@ -114,6 +114,19 @@ impl Planner<'_> {
     }
 }
 
+/// Whether chance explains the differences between these counts of commands: each is within three standard deviations of their mean.
+pub fn is_noise(counts: &[u64]) -> bool {
+    let mean = counts.iter().sum::<u64>() / counts.len().max(1) as u64;
+    counts.iter().all(|count| count.abs_diff(mean) <= 3 * (mean + 1).isqrt())
+}
+
+/// The heaviest slot and its per cent of all weights, if it exceeds the share of one of `shards`.
+pub fn heavy(weights: &[u64], shards: usize) -> Option<(u16, u64)> {
+    let (slot, weight) = (0..SLOTS).zip(weights).max_by_key(|(_, weight)| **weight)?;
+    let total: u64 = weights.iter().sum();
+    (*weight > total.checked_div(shards as u64)?).then(|| (slot, weight * 100 / total))
+}
+
 /// Cuts slots into runs of at most `most` bytes, or of one slot.
 pub fn cut(slots: &SlotSet, bytes_of: impl Fn(Slot) -> u64, most: u64) -> Vec<SlotSet> {
     let (mut runs, mut bytes) = (Vec::<SlotSet>::new(), 0);

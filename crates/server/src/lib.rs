@@ -10,7 +10,6 @@ mod acl;
 mod client;
 mod command;
 mod connection;
-mod forming;
 mod monitoring;
 mod port;
 mod resp;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::client::cluster_slots;
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::slots::slot_of;
+use kvorum_testkit::client::{cluster_slots, migrate_slots};
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Client, Cluster, Connection, Shape, Value};
 
@@ -144,10 +144,7 @@ async fn leaders(addr: &str, slot: u16) -> Result<(String, String)> {
 /// Returns when the source names another owner.
 async fn move_slots(addr: &str, (first, last): (u16, u16)) -> Result<()> {
     let (source, target) = leaders(addr, first).await?;
-    let id = Connection::open(&target).await?.call(&["CLUSTER", "MYID"]).await?.text().context("an id")?;
-    let request = words(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {id}"));
-    let reply = Connection::open(&source).await?.call(&request).await?;
-    ensure!(reply == Value::ok(), "CLUSTER MIGRATESLOTS: {reply}");
+    migrate_slots(&source, &target, (first, last)).await?;
     let deadline = Instant::now() + LIMIT;
     while leaders(&source, first).await?.0 == source {
         ensure!(Instant::now() < deadline, "the slots have not moved within {LIMIT:?}");

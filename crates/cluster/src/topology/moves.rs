@@ -152,6 +152,15 @@ impl Topology {
 }
 
 impl Layout {
+    /// Checks that the mode and the level allow other shards and moves of slots.
+    pub fn may_reshard(&self) -> Result<(), MoveRefusal> {
+        match self.mode {
+            Mode::Standalone => Err(MoveRefusal::Standalone),
+            Mode::Cluster if self.level < MOVES_LEVEL => Err(MoveRefusal::Level),
+            Mode::Cluster => Ok(()),
+        }
+    }
+
     /// Queues moves: all of them, or none. The shard `leaving` is removed when its slots are gone.
     pub(super) fn queue_moves(
         &mut self,
@@ -159,12 +168,7 @@ impl Layout {
         bandwidth: u64,
         leaving: Option<ShardId>,
     ) -> Result<(), MoveRefusal> {
-        if self.mode == Mode::Standalone {
-            return Err(MoveRefusal::Standalone);
-        }
-        if self.level < MOVES_LEVEL {
-            return Err(MoveRefusal::Level);
-        }
+        self.may_reshard()?;
         if self.settings.get(IMPORT_MODE).is_some_and(|value| *value != 0) {
             return Err(MoveRefusal::Importing);
         }

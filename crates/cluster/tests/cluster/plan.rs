@@ -1,7 +1,7 @@
 //! The queue of moves in the topology, and the plans that fill it.
 
 use crate::support::{after, growing, topology, with_next_shard};
-use kvorum_cluster::plan::{Goal, cut, plan};
+use kvorum_cluster::plan::{Goal, cut, heavy, is_noise, plan};
 use kvorum_cluster::{
     IMPORT_MODE, MetaCommand, MetaRefusal, Mode, MoveEnd, MoveRefusal, ShardId, SlotSet, SplitMix64,
     Topology, Transfer,
@@ -221,4 +221,19 @@ fn a_shard_that_is_leaving_gets_no_slots() {
 fn slots_are_cut_into_runs_of_limited_size_or_of_one_slot() {
     let bytes = |slot: Slot| if slot.number() == 4 { 100 } else { 10 };
     assert_eq!(cut(&slots("0-5 9-11"), bytes, 30), ["0-2", "3", "4", "5 9-10", "11"].map(slots));
+}
+
+#[test]
+fn small_differences_of_load_are_noise() {
+    assert!(is_noise(&[108, 116, 96]) && is_noise(&[0, 0, 2]));
+    assert!(!is_noise(&[10_800, 11_600, 9_600]) && !is_noise(&[0, 0, 60]));
+}
+
+#[test]
+fn a_slot_above_the_share_of_a_shard_is_named() {
+    let uneven = weights(|slot| if slot == 100 { 12_000 } else { 1 });
+    assert_eq!(
+        [heavy(&uneven, 3), heavy(&uneven, 2), heavy(&weights(|_| 0), 3)],
+        [Some((100, 42)), None, None]
+    );
 }

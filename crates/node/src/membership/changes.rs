@@ -13,8 +13,8 @@ use crate::peer::liveness::Peers;
 use crate::peer::rpc::{Answer, Call, CallError};
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    BACKUPS_LEVEL, ClusterSetting, IMPORT_MODE, MOVES_LEVEL, MetaCommand, ParseAddressError, ReplicaId,
-    ServerId, ServerState, ShardId, Topology, VersionOf, View, needs_upgrade, spread,
+    BACKUPS_LEVEL, ClusterSetting, IMPORT_MODE, MetaCommand, ParseAddressError, ReplicaId, ServerId,
+    ServerState, ShardId, Topology, VersionOf, View, needs_upgrade, spread,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
@@ -183,9 +183,6 @@ impl MetaChanges {
         let topology =
             || self.views.current().map(|view| Arc::clone(&view.topology)).ok_or("there is no cluster");
         let before = topology()?;
-        if before.level < MOVES_LEVEL {
-            return Err(needs_upgrade(MOVES_LEVEL).trim_start_matches("ERR ").to_owned());
-        }
         self.change_topology(&before, &command).await?;
         let after = topology()?;
         if after.moves.last != before.moves.last + queued {

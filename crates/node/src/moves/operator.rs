@@ -6,10 +6,7 @@ use super::{Load, Moves, Progress, Question, RETRY_PAUSE};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use kvorum_cluster::plan::{self, Goal};
-use kvorum_cluster::{
-    MAX_MEMORY, MOVES_LEVEL, MetaCommand, Mode, MoveRefusal, ServerId, ShardId, SlotSet, Topology, Transfer,
-    needs_upgrade,
-};
+use kvorum_cluster::{MAX_MEMORY, MetaCommand, MoveRefusal, ServerId, ShardId, SlotSet, Topology, Transfer};
 use kvorum_keyspace::SLOTS;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,6 +82,8 @@ pub struct ReshardPlan {
     pub moves: Vec<PlannedMove>,
     /// The load of each shard before them; empty if only their slots were measured.
     pub loads: BTreeMap<ShardId, Load>,
+    /// A slot that alone keeps the shards uneven, with its per cent of the whole weight.
+    pub heavy: Option<(u16, u64)>,
 }
 
 /// A move of a plan.
@@ -150,7 +149,8 @@ impl Moves {
         let added = topology.shards.iter().filter(|shard| now.shard(shard.id).is_none());
         let added =
             added.map(|shard| (shard.id, shard.replicas.iter().map(|replica| replica.server).collect()));
-        let mut plan = ReshardPlan { added: added.collect(), moves: Vec::new(), loads: BTreeMap::new() };
+        let mut plan =
+            ReshardPlan { added: added.collect(), moves: Vec::new(), loads: BTreeMap::new(), heavy: None };
         self.plan(&topology, &request, &mut plan).await?;
         let leaving = if let Reshard::RemoveShard(id) = request.reshard { Some(id) } else { None };
         let transfers: Vec<Transfer> = plan.moves.iter().map(|planned| planned.transfer.clone()).collect();
@@ -210,6 +210,12 @@ impl Moves {
         let loads = self.measure(topology, &SlotSet::all(), window).await?;
         let weight = |load: &Load| if request.by == Weight::Load { load.commands * 1000 } else { load.bytes };
         let weights: Vec<u64> = loads.0.iter().map(weight).collect();
+        plan.loads = topology.shards.iter().map(|shard| (shard.id, loads.of(&shard.slots))).collect();
+        let counts: Vec<u64> = plan.loads.values().map(|load| load.commands * window.as_secs()).collect();
+        if request.by == Weight::Load && matches!(goal, Goal::Even) && plan::is_noise(&counts) {
+            return Ok(());
+        }
+        plan.heavy = plan::heavy(&weights, plan.loads.len() - usize::from(matches!(goal, Goal::Empty(_))));
         let free = topology.servers.keys().filter_map(|server| self.free(*server)).min();
         let most = free.map_or(MOVE_BYTES, |free| (free / 4).clamp(1 << 20, MOVE_BYTES));
         let mut runs = Vec::new();
@@ -223,7 +229,6 @@ impl Moves {
             .into_iter()
             .map(|(_, transfer)| PlannedMove { id: 0, load: loads.of(&transfer.slots), transfer })
             .collect();
-        plan.loads = topology.shards.iter().map(|shard| (shard.id, loads.of(&shard.slots))).collect();
         self.check_room(topology, &plan.moves, &plan.loads)
     }
 
@@ -376,12 +381,7 @@ impl Moves {
 
 /// The checks that need no measurement.
 fn check(topology: &Topology, reshard: &Reshard) -> Result<(), String> {
-    if topology.mode == Mode::Standalone {
-        return Err(MoveRefusal::Standalone.to_string());
-    }
-    if topology.level < MOVES_LEVEL {
-        return Err(needs_upgrade(MOVES_LEVEL).trim_start_matches("ERR ").to_owned());
-    }
+    topology.may_reshard().map_err(|refusal| refusal.to_string())?;
     match reshard {
         Reshard::AddShards { count: 0, .. } => Err("at least one shard has to be added".to_owned()),
         Reshard::AddShards { fills: false, .. } | Reshard::MoveSlots(_) => Ok(()),

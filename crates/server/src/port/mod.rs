@@ -6,6 +6,7 @@ pub(crate) mod admission;
 pub(crate) mod allowance;
 pub(crate) mod backend;
 pub(crate) mod client_memory;
+pub(crate) mod forming;
 pub(crate) mod forwarded;
 pub(crate) mod last_led;
 pub(crate) mod memory;

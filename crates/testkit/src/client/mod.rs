@@ -573,6 +573,21 @@ pub async fn cluster_slots(connection: &mut Connection) -> io::Result<Vec<SlotRa
     reply.items().and_then(|ranges| ranges.iter().map(range).collect()).ok_or_else(odd)
 }
 
+/// Asks the leader at `source` to move a range of slots to the leader at `target`. Returns when the move has begun.
+///
+/// # Errors
+/// When a server does not answer within two seconds, or refuses.
+pub async fn migrate_slots(source: &str, target: &str, (first, last): (u16, u16)) -> io::Result<()> {
+    let ask = async |addr: &str, line: &str| {
+        Connection::open(addr).await?.call_within(Duration::from_secs(2), &connection::words(line)).await
+    };
+    let id = ask(target, "CLUSTER MYID").await?.text().unwrap_or_default();
+    match ask(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {id}")).await? {
+        reply if reply == Value::ok() => Ok(()),
+        reply => Err(io::Error::other(format!("CLUSTER MIGRATESLOTS answered {reply}"))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

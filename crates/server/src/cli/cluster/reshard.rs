@@ -223,6 +223,12 @@ fn describe(plan: &ReshardPlan, leaving: Option<ShardId>, has_commands: bool) ->
         let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
         let _ = writeln!(text, "new shard {id}, on the servers {}", servers.join(", "));
     }
+    if let Some((slot, percent)) = plan.heavy {
+        let _ = writeln!(
+            text,
+            "the shards stay uneven: slot {slot} alone has {percent} % of the weight, and cannot be divided"
+        );
+    }
     if plan.moves.is_empty() {
         return text + "no slot has to move\n";
     }
