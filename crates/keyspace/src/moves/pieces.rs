@@ -4,9 +4,9 @@ use crate::argv;
 use std::collections::VecDeque;
 
 /// Most bytes of a piece.
-const PIECE_BYTES: usize = 256 << 10;
+const PIECE_BYTES: usize = 128 << 10;
 /// Most texts of a piece. Short ones cost much more than their bytes.
-const PIECE_TEXTS: usize = 8192;
+const PIECE_TEXTS: usize = 4096;
 
 /// The next bytes of a stream. It may end anywhere, also within a text.
 #[derive(Clone, Default, Debug)]
