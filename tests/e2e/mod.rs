@@ -51,6 +51,7 @@ mod reshard;
 mod scripts;
 mod secure;
 mod sentinel;
+mod series;
 mod shutdown;
 mod standalone;
 mod survive;

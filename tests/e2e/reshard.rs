@@ -16,7 +16,7 @@ use super::handover::redis_rs_works;
 use super::recover::recover;
 
 /// Runs `kvorum cluster` with these words.
-fn operate(cluster: &Cluster, line: &str) -> Result<String> {
+pub(super) fn operate(cluster: &Cluster, line: &str) -> Result<String> {
     succeed(cluster.kvorum(&["cluster"]).args(line.split(' ')).args(["--server", &cluster.peer_addr(1)]))
 }
 
@@ -48,7 +48,7 @@ async fn leader_ids(cluster: &Cluster, shards: u16) -> Result<Vec<String>> {
 }
 
 /// Waits until the console has this text.
-async fn is_shown(cluster: &mut Cluster, text: &str) -> Result<()> {
+pub(super) async fn is_shown(cluster: &mut Cluster, text: &str) -> Result<()> {
     let page = cluster.http_addr(1);
     let is_shown = async |_: &mut Cluster| {
         let overview = http::get(&page, "/console/overview").await?.body;

@@ -94,6 +94,8 @@ enum Bench {
     Backup(scenario::backup::Args),
     /// Time and longest stall of a move of 1,000 slots, compared with Valkey 9 (`KVORUM_VALKEY`) in the same run
     Reshard(scenario::reshard::Args),
+    /// Bytes of a sample, TS.ADD beside SET, and a range of a small and of a large time series
+    Series(scenario::series::Args),
     /// Time of a start with a million keys, compared with a redis-server in the same run
     Restart(footprint::restart::Args),
     /// Processor time of a cluster without requests; fails above 1 % of a core per server with 3 shards, 2 % with 64
@@ -163,6 +165,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Sessions(args)) => block_on(scenario::sessions::run(&args)),
         Task::Bench(Bench::Backup(args)) => block_on(scenario::backup::run(&args)),
         Task::Bench(Bench::Reshard(args)) => block_on(scenario::reshard::run(&args)),
+        Task::Bench(Bench::Series(args)) => block_on(scenario::series::run(&args)),
         Task::Bench(Bench::Tls(args)) => block_on(scenario::tls::run(&args)),
         Task::Bench(Bench::Multiplexed(args)) => block_on(scenario::multiplexed::run(&args)),
         Task::Bench(Bench::Cache(args)) => block_on(scenario::cache::run(&args)),

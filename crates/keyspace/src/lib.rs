@@ -39,7 +39,7 @@ pub use moves::export::Export;
 pub use moves::pieces::Piece;
 pub use moves::staging::{Staging, StagingSnapshot};
 pub use rdb::decoded::{Decoded, Decoder};
-pub use sink::{Called, Clients, NullSink, Seen, Severity, Sink, Watched};
+pub use sink::{Called, Clients, NullSink, Readable, Seen, Severity, Sink, Watched};
 pub use slot::{SLOTS, Slot, slot_of};
 pub use snapshot::chunks::{RestoreError, read_number};
 pub use snapshot::{Purpose, Snapshot};

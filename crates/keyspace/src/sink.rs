@@ -4,6 +4,9 @@
 use crate::{Args, Command, Error, Outcome};
 pub use kvorum_script::Level as Severity;
 
+/// Tells whether a user may read a key.
+pub type Readable = std::rc::Rc<dyn Fn(&[u8]) -> bool>;
+
 /// Receives exactly one reply per command. An array, map or set announces its length first; that many replies
 /// follow (twice as many for a map).
 pub trait Sink {
@@ -70,6 +73,14 @@ pub trait Sink {
     /// Checks that the client's user may run a command that a script calls. With `is_attempt`, a refusal counts as one.
     fn permits(&mut self, _: Args<'_>, _is_attempt: bool) -> Outcome {
         Ok(())
+    }
+    /// The keys that the client's user may read, for commands that find their keys themselves; `None` for all.
+    fn readable(&self) -> Option<Readable> {
+        None
+    }
+    /// Whether the client speaks RESP3, for replies that have another shape there.
+    fn is_resp3(&self) -> bool {
+        false
     }
     /// The server's row for a command that a script calls and that is not about data.
     fn server_command(&self, _: Args<'_>) -> Option<&'static Command> {

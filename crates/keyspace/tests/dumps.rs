@@ -74,6 +74,7 @@ fn every_encoding_of_redis_7_is_read_alike() {
 fn newer_encodings_are_read() {
     let mut bare = Bare::new();
     for (name, version, line, reply) in [
+        ("series", 10, "TS.GET k", "1) (integer) 600\n2) 60.5"),
         ("8-set-listpack", 11, "SCARD k", "(integer) 7"),
         (
             "8-hash-deadlines-listpack",

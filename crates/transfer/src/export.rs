@@ -15,7 +15,7 @@ use crate::destination::{Leader, Target};
 use crate::format::CRC;
 use crate::format::input::Input;
 use crate::format::rdb::{self, Record};
-use crate::format::value::Values;
+use crate::format::value::{Value, Values};
 use crate::net::access::{Address, KvorumArgs};
 use crate::net::slots::Slots;
 use crate::net::snapshot;
@@ -75,6 +75,12 @@ pub fn run(args: &Args) -> Result<()> {
     publish().with_context(|| format!("writing {name}"))?;
     let (keys, libraries) = (counted(merged.keys, "key"), counted(merged.libraries, "library"));
     say(format_args!("Wrote {keys} and {libraries} to {name}."));
+    if merged.left_out > 0 {
+        say(format_args!(
+            "Left out {}, named above; `kvorum backup` keeps all.",
+            counted(merged.left_out, "key")
+        ));
+    }
     say(match merged.version {
         VERSION_7_0 => "The file has the format of Redis 7.0.".to_owned(),
         12 => "Fields of hashes have deadlines, so the file has the format of Redis 7.4. \
@@ -102,10 +108,11 @@ struct Merged {
     version: u16,
     keys: u64,
     libraries: u64,
+    left_out: u64,
 }
 
 fn merge(parts: Vec<File>, out: &File) -> Result<Merged> {
-    let mut merged = Merged { version: VERSION_7_0, keys: 0, libraries: 0 };
+    let mut merged = Merged { version: VERSION_7_0, keys: 0, libraries: 0, left_out: 0 };
     for mut part in &parts {
         part.rewind()?;
         merged.version = merged.version.max(rdb::Reader::open(&mut Input::new(part), Values::Skip)?.version);
@@ -120,6 +127,13 @@ fn merge(parts: Vec<File>, out: &File) -> Result<Merged> {
         let mut reader = rdb::Reader::open(&mut input, Values::Verbatim).with_context(context)?;
         while let Some(record) = reader.next().with_context(context)? {
             match record {
+                Record::Key(rdb::Entry { db, key, value: Value::Unsupported(kind), .. }) => {
+                    merged.left_out += 1;
+                    warn(format_args!(
+                        "left out {} of database {db}: Redis cannot load {kind}",
+                        quoted(&key)
+                    ));
+                }
                 Record::Key(entry) => {
                     merged.keys += 1;
                     writer.key(entry)?;

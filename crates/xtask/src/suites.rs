@@ -18,7 +18,7 @@ use crate::report::{Report, SCHEDULER};
 // The end-to-end suites are the modules of the test program `e2e`.
 
 /// Suites without narrow time limits or fixed ports, the longest first. Several of them run at a time.
-const TOGETHER: [&str; 29] = [
+const TOGETHER: [&str; 30] = [
     "programs",
     "crash_loop",
     "scripts",
@@ -27,6 +27,7 @@ const TOGETHER: [&str; 29] = [
     "handshakes",
     "backup",
     "reshard",
+    "series",
     "membership",
     "first_slice",
     "standalone",

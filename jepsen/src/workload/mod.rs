@@ -18,6 +18,7 @@ mod lock;
 mod pubsub;
 mod queue;
 mod register;
+mod series;
 mod set;
 mod transaction;
 mod watch;
@@ -73,6 +74,7 @@ pub const ALL: &[Kind] = &[
     groups::KIND,
     pubsub::KIND,
     cache::KIND,
+    series::KIND,
 ];
 
 /// One kind of load, and the judge of its history.

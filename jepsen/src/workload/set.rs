@@ -16,13 +16,13 @@ pub(super) const KIND: Kind = Kind {
     start: load::start::<Set>,
 };
 
-struct Set {
+pub(super) struct Set {
     keys: Keys,
     added: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Op {
+pub(super) enum Op {
     Add { set: u64, element: u64 },
     Read { set: u64, elements: BTreeSet<u64> },
 }

@@ -6,6 +6,7 @@ pub(crate) mod connections;
 pub(crate) mod console;
 pub(crate) mod multiplexed;
 pub(crate) mod reshard;
+pub(crate) mod series;
 pub(crate) mod sessions;
 pub(crate) mod snapshot;
 pub(crate) mod tls;

@@ -241,7 +241,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The record as this reader sees it; `None` when it has expired.
-    fn see<'r>(&'r self, record: Record<'r>) -> Option<Record<'r>> {
+    pub(crate) fn see<'r>(&'r self, record: Record<'r>) -> Option<Record<'r>> {
         let [now_ms, log_clock_ms] =
             [self.now_ms, self.log_clock_ms].map(|ms| self.keyspace.rules.expiry_ms(ms));
         let record = record.as_of(Moment::of_reader(now_ms, log_clock_ms, &self.waits_for));

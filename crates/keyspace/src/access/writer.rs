@@ -103,7 +103,7 @@ impl<'a> Writer<'a> {
 
     /// Ends the wait of a command; returns false when it is over already.
     pub(crate) fn stop_waiting(&mut self, waiter: u64) -> bool {
-        self.keyspace.waiters.remove(waiter)
+        self.keyspace.waiters.stop(waiter)
     }
 
     /// Gives the next change Redis's name of the event, if several commands make the same change.

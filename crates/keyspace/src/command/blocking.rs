@@ -33,7 +33,9 @@ fn stop_waiting(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> 
 /// How long a command wants to wait; `None` for ever.
 pub fn timeout(command: &Command, args: Args<'_>) -> Option<Duration> {
     let milliseconds = if command.flags.has(Flags::TIMEOUT_OPTION) {
-        let option = args.windows(2).find(|pair| pair[0].eq_ignore_ascii_case(b"block"))?;
+        // The key of TS.READ comes first, and may have any name.
+        let options = args.get(if command.group == super::series::MODULE { 3 } else { 0 }..)?;
+        let option = options.windows(2).find(|pair| pair[0].eq_ignore_ascii_case(b"block"))?;
         number::parse(option[1])?
     } else {
         seconds(args[if command.flags.has(Flags::TIMEOUT_FIRST) { 1 } else { args.len() - 1 }], 0).ok()?

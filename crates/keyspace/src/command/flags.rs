@@ -8,7 +8,7 @@ pub struct Flags(u64);
 const SHOWN: usize = 19;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 49] = [
+const NAMES: [&str; 50] = [
     "write",
     "readonly",
     "denyoom",
@@ -58,6 +58,7 @@ const NAMES: [&str; 49] = [
     "audited",
     "user_names",
     "user_rules",
+    "searches",
 ];
 
 impl Flags {
@@ -152,6 +153,8 @@ impl Flags {
     pub const USER_NAMES: Flags = Flags::of("user_names");
     /// Its arguments are a user's name and rules, which may have passwords.
     pub const USER_RULES: Flags = Flags::of("user_rules");
+    /// Finds its keys by their labels, in all shards.
+    pub const SEARCHES: Flags = Flags::of("searches");
 
     /// The flags with these names, separated by blanks. Panics for an unknown name, which in a constant is an error of the compiler.
     pub const fn of(words: &str) -> Flags {

@@ -75,7 +75,9 @@ fn info(row: &Command, out: &mut dyn Sink) {
     out.bulk(row.name.as_bytes());
     out.int(i64::from(row.arity));
     statuses(row.flags.names(), out);
-    fixed_positions(row.keys).into_iter().for_each(|position| out.int(position));
+    // Cluster clients refuse an unknown command without a key. Any node answers a search, so its first argument may choose one.
+    let positions = if row.flags.has(super::Flags::SEARCHES) { [1; 3] } else { fixed_positions(row.keys) };
+    positions.into_iter().for_each(|position| out.int(position));
     let categories: Vec<String> = row.acl_categories().map(|category| format!("@{category}")).collect();
     statuses(categories.iter().map(String::as_str), out);
     let tips = words(row.tips);
@@ -296,7 +298,11 @@ fn list(table: &Table, filter: Args<'_>, out: &mut dyn Sink) -> Outcome {
                 |row: &&Command| row.acl_categories().any(|name| name.as_bytes().eq_ignore_ascii_case(value));
             let matches = |row: &&Command| glob::matches(value, row.name.as_bytes(), true);
             if is("module") {
-                Vec::new()
+                rows()
+                    .filter(|row| row.group == super::series::MODULE)
+                    .filter(|row| row.group.as_bytes() == *value)
+                    .map(|row| row.name)
+                    .collect()
             } else if is("aclcat") {
                 rows().filter(in_category).map(|row| row.name).collect()
             } else if is("pattern") {

@@ -19,6 +19,7 @@ pub mod message;
 mod number;
 mod random;
 mod script;
+pub mod series;
 mod server;
 mod set;
 mod sorted_set;
@@ -107,7 +108,7 @@ pub type WriteFn = fn(&mut Writer<'_>, Args<'_>, &mut dyn Sink) -> Outcome;
 pub type FindKey = fn(Args<'_>) -> Option<(usize, &'static str)>;
 
 /// All ACL categories in Redis's order, without their `@`.
-pub const ACL_CATEGORIES: [&str; 21] = [
+pub const ACL_CATEGORIES: [&str; 22] = [
     "keyspace",
     "read",
     "write",
@@ -129,6 +130,7 @@ pub const ACL_CATEGORIES: [&str; 21] = [
     "connection",
     "transaction",
     "scripting",
+    series::MODULE,
 ];
 
 /// The function that runs a command.
@@ -166,6 +168,7 @@ static DATA: LazyLock<Table> = LazyLock::new(|| {
         sorted_set::COMMANDS,
         sorted_set::geo::COMMANDS,
         stream::COMMANDS,
+        series::COMMANDS,
         hyperloglog::COMMANDS,
         generic::COMMANDS,
         server::COMMANDS,
@@ -186,6 +189,7 @@ pub fn lookup(name: &[u8]) -> Option<&'static Command> {
         .or_else(|| transaction::row(name))
         .or_else(|| blocking::row(name))
         .or_else(|| script::records::row(name))
+        .or_else(|| series::row(name))
 }
 
 /// The top-level command on data with this name, if a shard of this feature level knows it.

@@ -10,11 +10,12 @@ use crate::{
     keyspace::{
         big_keys::BigKeys,
         deadlines::{Counts, Deadlines, SlotDeadlines},
+        labels::{LabelIndex, labels_of, take_change},
         table::{Hash, KeyTimes, NewRecord, Record, Sample, Table, ValueMut},
         tombstones::{Displaced, Tombstones},
     },
     slot_of,
-    value::{Big, Builder, Content, Data, Encoding, MAX_PACKED, Moment, NewValue},
+    value::{Big, Builder, Content, Data, Encoding, MAX_PACKED, Moment, NewValue, series::Labels},
 };
 use std::mem;
 use triomphe::Arc;
@@ -80,6 +81,7 @@ pub(crate) struct Page {
 struct SlotTable {
     table: Table,
     totals: Totals,
+    labels: LabelIndex,
     /// Change sequence of the last deletion in this slot. An absent key has no change sequence of its own and uses
     /// this one.
     deleted: u64,
@@ -91,7 +93,7 @@ struct SlotTable {
 pub(crate) enum Remains {
     Page(Arc<Page>),
     Deadlines(Deadlines),
-    Slot(Table, Option<SlotDeadlines>),
+    Slot(Table, LabelIndex, Option<SlotDeadlines>),
     Value(Big),
     Builder(Box<Builder>),
 }
@@ -141,6 +143,7 @@ struct Removal {
     old: Totals,
     old_due: Option<u64>,
     old_counts: Counts,
+    labels: Option<Labels>,
 }
 
 impl Removal {
@@ -150,6 +153,7 @@ impl Removal {
             old: Totals::of(key, record),
             old_due: record.next_due(),
             old_counts: counts(record.deadline_ms, record.content),
+            labels: labels_of(record.content),
         }
     }
 }
@@ -251,10 +255,12 @@ impl Database {
         let hash = self.tables.hash;
         let slot = self.tables.slot_mut(at.slot);
         let (garbage, new_counts) = (&mut self.garbage, counts(deadline_ms, record.value.content()));
+        let (mut old_labels, labels) = (None, labels_of(record.value.content()));
         let (old, old_deadline, old_due, old_counts) =
             slot.table.put(&hash, key, at.hash, record, |before| match before {
                 Some(before) => {
                     garbage.extend(remains(&before));
+                    old_labels = labels_of(before.content);
                     (
                         Totals::of(key, &before),
                         before.deadline_ms,
@@ -268,6 +274,7 @@ impl Database {
         self.resized(key, old.bytes, new.bytes);
         self.deadlines.count(at.slot, old_counts, new_counts);
         self.move_due(at, old_due, new_due);
+        self.tables.relabel(at, old_labels, labels);
         old_deadline
     }
 
@@ -325,6 +332,7 @@ impl Database {
         };
         let (old_size, old_due) = state(content);
         let old_counts = counts(None, content);
+        let mut relabelled = None;
         let (form, size, new_due, new_counts);
         if matches!(content, Content::Flat(_)) && old_size <= MAX_PACKED {
             // With room, so that most changes need no second allocation.
@@ -339,7 +347,11 @@ impl Database {
             entry.replace(NewRecord { value: NewValue::of(&mut data), form, sequence, deadline_ms, now_ms });
         } else {
             let ValueMut::Big(big) = value else { unreachable!("a packed value is short") };
-            form = big.edit(|data| edit(Some(form_before), data))?;
+            form = big.edit(|data| {
+                let form = edit(Some(form_before), data);
+                relabelled = take_change(data);
+                form
+            })?;
             (size, new_due) = state(big.content());
             new_counts = counts(None, big.content());
             entry.stamp(form, sequence);
@@ -352,6 +364,9 @@ impl Database {
             self.resized(key, old.bytes, new.bytes);
         }
         self.deadlines.count(at.slot, old_counts, new_counts);
+        if let Some([old, new]) = relabelled {
+            self.tables.relabel(at, old, new);
+        }
         if new_due != old_due {
             self.move_due(at, old_due, new_due);
         }
@@ -436,7 +451,8 @@ impl Database {
     /// Takes a key that exists out of its table, the totals and the index of deadlines.
     #[inline]
     fn unlink(&mut self, key: &[u8], at: Locator, sequence: u64, removal: Removal) {
-        let Removal { old, old_due, old_counts } = removal;
+        let Removal { old, old_due, old_counts, labels } = removal;
+        self.tables.relabel(at, labels, None);
         let hash = self.tables.hash;
         let slot = self.tables.slot_mut(at.slot);
         slot.table.remove(&hash, key, at.hash);
@@ -483,8 +499,9 @@ impl Database {
         let slots: Vec<Slot> =
             other.tables.slots().filter(|slot| other.tables.count_in_slot(*slot) > 0).collect();
         for slot in slots {
-            let SlotTable { table, totals, .. } = std::mem::take(other.tables.slot_mut(slot));
-            self.tables.slot_mut(slot).table = table;
+            let SlotTable { table, totals, labels, .. } = std::mem::take(other.tables.slot_mut(slot));
+            let own = self.tables.slot_mut(slot);
+            (own.table, own.labels) = (table, labels);
             self.account(slot, Totals::default(), totals);
             other.deadlines.take(slot).into_iter().for_each(|due| self.deadlines.put(slot, due));
         }
@@ -498,8 +515,8 @@ impl Database {
             let empty = SlotTable { deleted: sequence, ..SlotTable::default() };
             let totals = self.tables.totals_of(slot);
             self.account(slot, totals, Totals::default());
-            let SlotTable { table, .. } = mem::replace(self.tables.slot_mut(slot), empty);
-            self.garbage.push(Remains::Slot(table, self.deadlines.take(slot)));
+            let SlotTable { table, labels, .. } = mem::replace(self.tables.slot_mut(slot), empty);
+            self.garbage.push(Remains::Slot(table, labels, self.deadlines.take(slot)));
         }
         if let Some(tombstones) = &mut self.tables.tombstones {
             Arc::make_mut(tombstones).forget_up_to(sequence);
@@ -582,6 +599,7 @@ impl Loader {
             Counts::default(),
             counts(deadline_ms, record.value.content()),
         );
+        self.database.tables.relabel(at, None, labels_of(record.value.content()));
         let hash = self.database.tables.hash;
         let slot = self.database.tables.slot_mut(at.slot);
         slot.table.put(&hash, key, at.hash, record, |_| ());
@@ -659,6 +677,20 @@ impl Tables {
 
     pub(crate) fn get(&self, key: &[u8], at: Locator) -> Option<Record<'_>> {
         self.slot(at.slot)?.table.get(key, at.hash)
+    }
+
+    #[inline]
+    fn relabel(&mut self, at: Locator, old: Option<Labels>, new: Option<Labels>) {
+        if old.as_ref().map(|labels| labels.as_ptr()) != new.as_ref().map(|labels| labels.as_ptr()) {
+            self.slot_mut(at.slot).labels.change(at.hash, old, new);
+        }
+    }
+
+    /// The slots that have series with labels.
+    pub(crate) fn label_indexes(&self) -> impl Iterator<Item = (Slot, &LabelIndex)> {
+        self.slots()
+            .filter_map(|slot| Some((slot, &self.slot(slot)?.labels)))
+            .filter(|(_, it)| !it.is_empty())
     }
 
     /// The keys of this slot and hash.

@@ -11,6 +11,7 @@ mod deadlines;
 pub(crate) mod eviction;
 pub(crate) mod hot_keys;
 pub(crate) mod journal;
+pub(crate) mod labels;
 pub(crate) mod libraries;
 pub(crate) mod scripts;
 pub(crate) mod table;
@@ -426,7 +427,7 @@ impl Keyspace {
     /// in a thread that no client waits for.
     pub fn take_garbage(&mut self) -> Option<Garbage> {
         (self.garbage() > 0).then(|| Garbage {
-            _remains: self.databases.iter_mut().flat_map(Database::take_garbage).collect(),
+            remains: self.databases.iter_mut().flat_map(Database::take_garbage).collect(),
         })
     }
 
@@ -539,5 +540,12 @@ impl Keyspace {
 /// Removed data. The time to drop them grows with the number of keys and elements.
 #[derive(Debug)]
 pub struct Garbage {
-    _remains: Vec<Remains>,
+    remains: Vec<Remains>,
+}
+
+impl Garbage {
+    /// Whether it has slots that have moved to another shard.
+    pub fn has_moved_slots(&self) -> bool {
+        self.remains.iter().any(|remains| matches!(remains, Remains::Slot(..)))
+    }
 }

@@ -7,8 +7,9 @@
 //! Left out: time-outs. The leader ends a wait by a command of its own; see [`blocking`](crate::command::blocking).
 
 use crate::{
-    ArgVec, Clients, Command, Context, Flags, Keyspace, RestoreError, Run, Slot, SplitMix64, argv, lookup,
-    read_number, slot_of,
+    ArgVec, Clients, Command, Context, Flags, Keyspace, RestoreError, Run, Slot, SplitMix64, argv,
+    command::series,
+    lookup, read_number, slot_of,
     snapshot::chunks::{Chunks, read_text},
     value::{Encoding, ValueRef},
 };
@@ -82,6 +83,10 @@ impl Waiter {
         self.command.flags.has(Flags::READS_GROUP)
     }
 
+    fn reads_series(&self) -> bool {
+        self.command.group == series::MODULE
+    }
+
     /// Calls `f` with each key that the command waits for.
     fn for_each_key(&self, f: &mut dyn FnMut(&[u8])) {
         let mut is_first = true;
@@ -100,7 +105,7 @@ impl Waiting {
         waiter.for_each_key(&mut |key| {
             let queue = self.by_key.entry(key.to_vec()).or_default();
             if queue.waiters.insert(number) {
-                queue.watching += usize::from(waiter.reads_group());
+                queue.watching += usize::from(waiter.reads_group() || waiter.reads_series());
             }
         });
         self.waiters.insert(number, waiter);
@@ -111,7 +116,7 @@ impl Waiting {
         waiter.for_each_key(&mut |key| {
             if let Some(queue) = self.by_key.get_mut(key) {
                 if queue.waiters.remove(&number) {
-                    queue.watching -= usize::from(waiter.reads_group());
+                    queue.watching -= usize::from(waiter.reads_group() || waiter.reads_series());
                 }
                 if queue.waiters.is_empty() {
                     self.by_key.remove(key);
@@ -164,6 +169,18 @@ impl Waiters {
         if let Some(undo) = &mut self.undo {
             undo.push((waiter, removed));
         }
+        true
+    }
+
+    /// Like [`remove`](Self::remove), when the time of a wait is over. TS.READ is served instead, with the samples that are there.
+    pub(crate) fn stop(&mut self, number: u64) -> bool {
+        let Some(waiter) = self.waiting.waiters.get(&number).filter(|it| it.reads_series()).cloned() else {
+            return self.remove(number);
+        };
+        let last = Waiter { args: series::without_wait(&waiter.args), ..*waiter };
+        Arc::make_mut(&mut self.waiting).insert(number, Arc::new(last));
+        self.note(waiter.db, waiter.args[1].clone());
+        self.undo.iter_mut().for_each(|undo| undo.push((number, Some(Arc::clone(&waiter)))));
         true
     }
 
@@ -362,7 +379,7 @@ impl Keyspace {
             Some(ValueRef::Stream(_)) => "stream",
             _ => "",
         };
-        if waiter.command.group == group {
+        if waiter.command.group == group || waiter.reads_series() {
             Offer::Value
         } else if waiter.reads_group() {
             Offer::Gone

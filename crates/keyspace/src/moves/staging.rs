@@ -268,6 +268,8 @@ impl Staging {
             return None;
         }
         let is_long = command.estimate(&args, || self.keyspace.reader(db, now_ms, now_ms)) > work::SHORT;
+        // The source has run it in cluster mode.
+        let context = Context { owns: Some(&|_| true), ..context };
         let writer = self.keyspace.writer(db, now_ms, seed?).within(context);
         let mut writer = if serving.is_some() { writer.serving(key) } else { writer };
         // It has worked on the source.

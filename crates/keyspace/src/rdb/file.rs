@@ -1,7 +1,8 @@
 //! A whole keyspace as an RDB file, for SYNC.
 //!
 //! Contract: Redis 7.0 loads the file, unless fields of hashes have deadlines; then it has the format of Redis 7.4. Writing holds one value
-//! at a time. Left out: keys that have expired, scripts of EVAL, and the times and counters of uses.
+//! at a time. Left out: keys that have expired, scripts of EVAL, and the times and counters of uses. Redis cannot load a time series, so a
+//! property, which Redis skips, names its key.
 
 use super::{HASH_DEADLINES_REDIS, LIBRARY, VERSION, crc64, encode, write, write_len};
 use crate::value::{EncodingLimits, ValueRef};
@@ -11,6 +12,7 @@ use std::io::{self, Write};
 /// The RDB version of Redis 7.4, the first one with deadlines of fields.
 const VERSION_FIELD_DEADLINES: u16 = 12;
 
+const PROPERTY: u8 = 250;
 const SIZES: u8 = 251;
 const DEADLINE_MS: u8 = 252;
 const DATABASE: u8 = 254;
@@ -75,6 +77,11 @@ impl File<'_> {
 }
 
 fn write_key(key: &[u8], record: Record<'_>, limits: &EncodingLimits, out: &mut Vec<u8>) {
+    if let ValueRef::Series(_) = record.value {
+        out.push(PROPERTY);
+        write(b"kvorum-series", out);
+        return write(key, out);
+    }
     if let Some(deadline_ms) = record.deadline_ms {
         out.push(DEADLINE_MS);
         out.extend_from_slice(&deadline_ms.to_le_bytes());

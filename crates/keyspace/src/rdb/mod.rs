@@ -9,6 +9,7 @@ mod file;
 mod input;
 pub(crate) mod listpack;
 mod lzf;
+mod series;
 mod stream;
 mod ziplist;
 
@@ -189,6 +190,10 @@ fn encode(value: ValueRef<'_>, form: Encoding, limits: &EncodingLimits) -> (u8, 
                 out.extend_from_slice(&score.to_le_bytes());
             }
             SORTED_SET
+        }
+        ValueRef::Series(value) => {
+            series::encode(value, &mut out);
+            series::KIND
         }
         ValueRef::Stream(value) => {
             stream::encode(value, &mut out);
@@ -386,6 +391,9 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
                 Some((name.clone(), value.clone(), read_deadline(integer(deadline)?, 0)?))
             };
             hash::build_expiring(triples.iter().map(field).collect::<Option<Vec<_>>>()?, rules)
+        }
+        series::KIND if rules.level >= crate::command::series::LEVEL => {
+            Some((Encoding::Series, series::decode(rest)?.into()))
         }
         stream::OLDEST | stream::KIND | stream::NEWEST => {
             let value = stream::decode(kind, rules.level, rest)?;

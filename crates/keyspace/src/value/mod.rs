@@ -11,11 +11,12 @@ pub(crate) mod lcs;
 pub(crate) mod list;
 mod long_double;
 mod map;
+pub(crate) mod series;
 pub(crate) mod set;
 pub(crate) mod sorted_set;
 pub(crate) mod stream;
 mod texts;
-mod tree;
+pub(crate) mod tree;
 
 use crate::Error;
 pub(crate) use flat::is_same;
@@ -25,6 +26,7 @@ pub(crate) use large_hash::Moment;
 pub use list::Elements;
 pub(crate) use long_double::LongDouble;
 pub(crate) use map::{Map, ScanStep};
+pub use series::Series;
 pub use set::{Member, Members};
 pub use sorted_set::Scored;
 use std::time::Duration;
@@ -163,6 +165,7 @@ pub(crate) enum Large {
     List(list::Row),
     /// Boxed, because it is much larger than the others.
     Stream(Box<Stream>),
+    Series(Box<Series>),
 }
 
 /// Accounted bytes of an element of a large collection, beside its content.
@@ -201,6 +204,7 @@ impl Large {
             Large::SortedSet(ranking) => ranking.len(),
             Large::List(row) => row.len(),
             Large::Stream(stream) => stream.entries.len(),
+            Large::Series(series) => series.samples.len(),
         }
     }
 
@@ -210,7 +214,7 @@ impl Large {
             Large::Set(map) => Some((map, false)),
             Large::Hash(hash) => Some((hash.names(), false)),
             Large::SortedSet(ranking) => Some((ranking.names(), true)),
-            Large::List(_) | Large::Stream(_) => None,
+            Large::List(_) | Large::Stream(_) | Large::Series(_) => None,
         }
     }
 
@@ -224,6 +228,7 @@ impl Large {
             Large::SortedSet(ranking) => ranking.bytes() + 2 * ranking.len() * ELEMENT_CHARGE,
             Large::List(row) => row.bytes(),
             Large::Stream(stream) => stream.size(),
+            Large::Series(series) => series.size(),
         }
     }
 }
@@ -262,11 +267,11 @@ impl Data {
         }
     }
 
-    /// Whether the value has no element. A stream without entries still has its last id, and is not empty.
+    /// Whether the value has no element. A stream without entries still has its last id, and a series its options, so they are never empty.
     pub(crate) fn is_empty(&self) -> bool {
         match self {
             Data::Flat(bytes) => bytes.is_empty(),
-            Data::Large(Large::Stream(_)) => false,
+            Data::Large(Large::Stream(_) | Large::Series(_)) => false,
             Data::Large(large) => large.len() == 0,
         }
     }
@@ -418,6 +423,8 @@ pub enum Encoding {
     SmallSet = 11,
     /// A stream.
     Stream = 12,
+    /// A time series.
+    Series = 13,
 }
 
 impl Encoding {
@@ -435,7 +442,7 @@ impl Encoding {
     }
 
     pub(crate) fn from_number(number: u8) -> Option<Encoding> {
-        const ALL: [Encoding; 13] = [
+        const ALL: [Encoding; 14] = [
             Encoding::Whole,
             Encoding::Edited,
             Encoding::Text,
@@ -449,6 +456,7 @@ impl Encoding {
             Encoding::SortedSet,
             Encoding::SmallSet,
             Encoding::Stream,
+            Encoding::Series,
         ];
         ALL.get(usize::from(number)).copied()
     }
@@ -469,6 +477,8 @@ pub enum ValueRef<'a> {
     SortedSet(Scored<'a>),
     /// A stream.
     Stream(&'a Stream),
+    /// A time series.
+    Series(&'a Series),
 }
 
 impl<'a> ValueRef<'a> {
@@ -485,6 +495,9 @@ impl<'a> ValueRef<'a> {
             }
             Encoding::SmallSortedSet | Encoding::SortedSet => ValueRef::SortedSet(Scored::of(content)),
             Encoding::Stream => ValueRef::Stream(Stream::of(content)),
+            Encoding::Series => {
+                ValueRef::Series(Series::of(content).expect("the form is that of the content"))
+            }
         }
     }
 
@@ -536,6 +549,11 @@ impl<'a> ValueRef<'a> {
         if let ValueRef::Stream(stream) = self { Ok(stream) } else { Err(Error::WRONG_TYPE) }
     }
 
+    /// A time series; an error for other types.
+    pub fn series(&self) -> Result<&'a Series, Error> {
+        if let ValueRef::Series(series) = self { Ok(series) } else { Err(Error::WRONG_TYPE) }
+    }
+
     /// Whether Redis has one shared object for all such values: true for small integers.
     pub(crate) fn is_shared(&self) -> bool {
         let shared = |bytes| integer(bytes).is_some_and(|number| (0..10_000).contains(&number));
@@ -568,6 +586,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Set(_) => "set",
             ValueRef::SortedSet(_) => "zset",
             ValueRef::Stream(_) => "stream",
+            ValueRef::Series(_) => "TSDB-TYPE",
         }
     }
 }

@@ -4,7 +4,8 @@
 //! by its score. Equal values have equal texts on every replica, and a value is built again from them.
 
 use super::{
-    Data, Encoding, Large, LargeHash, Map, Rules, ValueRef, flat, integer, list, set, sorted_set, stream,
+    Data, Encoding, Large, LargeHash, Map, Rules, ValueRef, flat, integer, list, series, set, sorted_set,
+    stream,
 };
 
 impl ValueRef<'_> {
@@ -17,6 +18,7 @@ impl ValueRef<'_> {
             ValueRef::Set(members) => members.len(),
             ValueRef::SortedSet(scored) => 2 * scored.len(),
             ValueRef::Stream(stream) => stream.texts(),
+            ValueRef::Series(series) => series.texts(),
         }
     }
 
@@ -29,6 +31,7 @@ impl ValueRef<'_> {
             ValueRef::Set(members) => members.iter().for_each(|member| visit(&member)),
             ValueRef::SortedSet(scored) => sorted_set::visit(*scored, visit),
             ValueRef::Stream(stream) => stream.visit(visit),
+            ValueRef::Series(series) => series.visit(visit),
         }
     }
 }
@@ -41,6 +44,7 @@ pub(crate) struct Builder {
     /// A field or member whose value or score comes next.
     first: Option<Vec<u8>>,
     stream: Option<stream::Builder>,
+    series: Option<Box<series::Builder>>,
 }
 
 impl Builder {
@@ -53,13 +57,16 @@ impl Builder {
             _ => Data::default(),
         };
         let stream = (form == Encoding::Stream).then(stream::Builder::default);
-        Builder { form, data, first: None, stream }
+        Builder { form, data, first: None, stream, series: (form == Encoding::Series).then(Box::default) }
     }
 
     /// Adds the next text. Returns false when no collection of this form has it there.
     pub(crate) fn push(&mut self, text: &[u8]) -> bool {
         if let Some(stream) = &mut self.stream {
             return stream.push(text);
+        }
+        if let Some(series) = &mut self.series {
+            return series.push(text).is_some();
         }
         let is_pair =
             !matches!(self.form, Encoding::List | Encoding::IntegerSet | Encoding::SmallSet | Encoding::Set);
@@ -107,7 +114,7 @@ impl Builder {
                 *self = Builder::new(self.form, rules);
                 return last.iter().all(|text| self.push(text));
             }
-            (None, _) => {}
+            (None, _) => self.series.iter_mut().for_each(|series| series.forget_chunks()),
         }
         true
     }
@@ -116,6 +123,9 @@ impl Builder {
     pub(crate) fn finish(self) -> Option<Data> {
         if let Some(stream) = self.stream {
             return Some(Data::Large(Large::Stream(Box::new(stream.finish()?))));
+        }
+        if let Some(series) = self.series {
+            return series.finish().map(Data::from);
         }
         (self.first.is_none() && !self.data.is_empty()).then_some(self.data)
     }

@@ -20,7 +20,7 @@ fn crc64(bytes: &[u8]) -> u64 {
 }
 
 /// Commands that read and change a value of each type.
-const USES: [&str; 20] = [
+const USES: [&str; 26] = [
     "DUMP k",
     "SORT k ALPHA",
     "HGETALL k",
@@ -40,6 +40,12 @@ const USES: [&str; 20] = [
     "XAUTOCLAIM k g d 0 0",
     "XDEL k 1-1",
     "XTRIM k MAXLEN 1",
+    "TS.INFO k DEBUG",
+    "TS.REVRANGE k - + COUNT 9 AGGREGATION twa,last 7 EMPTY",
+    "TS.ADD k 25 1.5 ON_DUPLICATE SUM",
+    "TS.INCRBY k 1",
+    "TS.DEL k 30 +",
+    "TS.MGET LATEST FILTER a=b",
     "DUMP k",
 ];
 
@@ -48,9 +54,14 @@ const USES: [&str; 20] = [
 /// # Panics
 /// When a command does, or when a replica could not load the value from a snapshot.
 pub fn check(body: &[u8]) {
+    (1..=2).for_each(|level| check_at(level, body));
+}
+
+fn check_at(level: u16, body: &[u8]) {
     const NOW_MS: u64 = 1_700_000_000_000;
     let settings = || Settings { databases: 1, hash_seed: [7; 16] };
     let mut keyspace = Keyspace::new(settings());
+    keyspace.set_level(level);
     let mut run = |args: &[&[u8]]| {
         let command = lookup(args[0]).and_then(|command| command.resolve(args).ok()).expect("a command");
         let outcome = match command.run {
@@ -62,7 +73,7 @@ pub fn check(body: &[u8]) {
             let snapshot = keyspace.dump();
             let loaded = Keyspace::restore(
                 settings(),
-                1,
+                level,
                 NOW_MS,
                 kvorum_keyspace::Purpose::Load,
                 &mut snapshot.as_slice(),

@@ -53,7 +53,7 @@ impl Forwarder {
         let _ = self.handler.set(host);
     }
 
-    /// Has the leader of a shard run a batch for one database.
+    /// Has the leader of a shard run a batch for one database. For reads, that may be a replica on this server.
     pub(crate) async fn forward(
         &self,
         shard: ShardId,
@@ -67,7 +67,8 @@ impl Forwarder {
         let (Some(leader), Some(server)) = (leader, server) else {
             return Err(ForwardError::NotLeader(batch));
         };
-        if Some(server.id) == self.local.identity().server_id {
+        let is_here = Some(server.id) == self.local.identity().server_id;
+        if is_here && batch.writes() > 0 {
             return Err(ForwardError::NotLeader(batch));
         }
         if batch.size_bytes() > FORWARD_BYTES {
@@ -86,8 +87,12 @@ impl Forwarder {
         // A script, and applying its writes.
         let script = if batch.runs_lua() { 2 * view.topology.script_time() } else { Duration::ZERO };
         let timeout = self.local.config().write_timeout + script + TRAVEL;
-        let answer =
-            self.peers.rpc().call(server.id, &server.peer_addr(), Call::Forward(request), timeout).await;
+        let answer = match is_here {
+            true => self.answer_forward(request).await.map(Answer::Forward).map_err(CallError::from),
+            false => {
+                self.peers.rpc().call(server.id, &server.peer_addr(), Call::Forward(request), timeout).await
+            }
+        };
         match answer {
             Ok(Answer::Forward(reply)) => match reply.outcome {
                 Some(Outcome::Replies(replies)) if replies.count as usize == batch.len() => {
@@ -163,7 +168,7 @@ pub trait RunsForwarded: Send + Sync {
 pub struct ForwardedClient {
     /// Its version of RESP.
     pub protocol: u32,
-    /// The name and the rules of its user, for the commands that its scripts call; empty when they need no check.
+    /// The name and the rules of its user, for searches and the commands that scripts call; empty when they need no check.
     pub user: Vec<String>,
 }
 

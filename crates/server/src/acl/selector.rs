@@ -149,6 +149,10 @@ impl Selector {
             || self.keys.list.iter().any(|(pattern, rights)| pattern == b"*" && rights & READ != 0)
     }
 
+    pub(super) fn may_read(&self, key: &[u8]) -> bool {
+        self.keys.allow(key, || READ)
+    }
+
     /// A pattern is allowed only if it is one of the selector's, letter for letter.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         match is_pattern {

@@ -219,6 +219,15 @@ impl User {
         self.selectors.iter().any(Selector::reads_all_keys)
     }
 
+    pub(crate) fn may_read(&self, key: &[u8]) -> bool {
+        self.selectors.iter().any(|selector| selector.may_read(key))
+    }
+
+    /// Its name and its rules, for a server that runs commands of its client.
+    pub(crate) fn forwarded(&self) -> Vec<String> {
+        [vec![to_text(&self.name)], self.stored().rules].concat()
+    }
+
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern))
     }

@@ -285,6 +285,15 @@ impl Sink for BatchOutcome {
         Err(denial.error(command, Context::Script))
     }
 
+    fn readable(&self) -> Option<kvorum_keyspace::Readable> {
+        let user = self.user.clone()?;
+        Some(std::rc::Rc::new(move |key| user.may_read(key)))
+    }
+
+    fn is_resp3(&self) -> bool {
+        self.sink.is_resp3()
+    }
+
     fn server_command(&self, args: Args<'_>) -> Option<&'static Command> {
         script_calls::lookup(args)
     }

@@ -244,7 +244,12 @@ impl Session {
             out.bulk(role.as_bytes());
         }
         out.bulk(b"modules");
-        out.array(0);
+        // A Sentinel has no role, and no data.
+        if role.is_some() {
+            super::server::write_modules(out)
+        } else {
+            out.array(0)
+        }
         Ok(())
     }
 }

@@ -42,7 +42,7 @@ const SECTIONS: [(&str, bool, Section); 14] = [
     ("stats", true, stats),
     ("replication", true, replication),
     ("cpu", true, cpu),
-    ("modules", true, |_| "# Modules\r\n".to_owned()),
+    ("modules", true, |_| super::server::modules_section()),
     ("commandstats", false, commandstats),
     ("errorstats", true, errorstats),
     ("latencystats", false, latencystats),

@@ -19,6 +19,7 @@ mod migrate;
 mod persistence;
 mod pubsub;
 mod replication;
+mod search;
 mod secrets;
 mod server;
 mod slots;
@@ -44,7 +45,7 @@ use crate::resp::RespSink;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::command::{Table, data};
-use kvorum_keyspace::{Args, Command, Error, Run};
+use kvorum_keyspace::{Args, Command, Error, Flags, Run};
 use std::sync::LazyLock;
 
 /// A command that is to run.
@@ -171,6 +172,7 @@ pub(crate) fn run(call: Call<'_>) -> Answer {
             Err(cluster::DISABLED)
         }
         Some(service) => (service.run)(call),
+        None if call.command.flags.has(Flags::SEARCHES) => search::in_all_shards(call),
         None => Err(Error::SYNTAX),
     }
 }

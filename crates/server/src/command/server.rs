@@ -2,6 +2,7 @@
 
 use super::{Answer, Call, DONE, Later, at_once, help, in_order, integer, observing, reply, serve};
 use crate::{port::REDIS_VERSION, stats::clock::wall_time};
+use kvorum_keyspace::command::series;
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use tracing::info;
 
@@ -29,15 +30,15 @@ pub(super) static COMMANDS: &[Command] = &[
             serve("module|load", -3, &at_once(not_allowed))
                 .flags("admin noscript no_async_loading")
                 .usage("path [arg [arg ...]]")
-                .about("server", "4.0.0", "Refused: there are no modules"),
+                .about("server", "4.0.0", "Refused: modules cannot be loaded"),
             serve("module|loadex", -3, &at_once(not_allowed))
                 .flags("admin noscript no_async_loading")
                 .usage("path [CONFIG name value [CONFIG name value ...]] [ARGS arg [arg ...]]")
-                .about("server", "7.0.0", "Refused: there are no modules"),
+                .about("server", "7.0.0", "Refused: modules cannot be loaded"),
             serve("module|unload", 3, &at_once(not_allowed))
                 .flags("admin noscript no_async_loading")
                 .usage("name")
-                .about("server", "4.0.0", "Refused: there are no modules"),
+                .about("server", "4.0.0", "Refused: modules cannot be loaded"),
             serve("module|help", 2, &at_once(help)).flags("loading stale").about(
                 "server",
                 "5.0.0",
@@ -107,10 +108,26 @@ fn lolwut(Call { args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-/// MODULE LIST: there are no modules.
+/// MODULE LIST: modules cannot be loaded.
 fn list(Call { out, .. }: Call<'_>) -> Answer {
-    out.array(0);
+    write_modules(out);
     DONE
+}
+
+/// Time series are built in, but clients look for their module.
+pub(super) fn write_modules(out: &mut dyn Sink) {
+    out.array(1);
+    out.map(4);
+    ["name", series::MODULE, "ver"].iter().for_each(|text| out.bulk(text.as_bytes()));
+    out.int(series::MODULE_VERSION);
+    ["path", "", "args"].iter().for_each(|text| out.bulk(text.as_bytes()));
+    out.array(0);
+}
+
+/// The same for INFO.
+pub(super) fn modules_section() -> String {
+    let (name, version) = (series::MODULE, series::MODULE_VERSION);
+    format!("# Modules\r\nmodule:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n")
 }
 
 fn not_allowed(_: Call<'_>) -> Answer {

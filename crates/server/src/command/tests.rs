@@ -50,7 +50,7 @@ const OTHER_ARGUMENTS: [&str; 5] = ["set", "config|get", "client|kill", "hscan",
 fn rows() -> impl Iterator<Item = &'static Command> {
     let all = table().commands().iter();
     all.flat_map(|row| std::iter::once(*row).chain(row.shown_subcommands()))
-        .filter(|row| !NEWER.contains(&row.name))
+        .filter(|row| !NEWER.contains(&row.name) && row.group != "timeseries")
 }
 
 /// The replies of both to `COMMAND INFO|DOCS name`, for each row.
@@ -196,6 +196,7 @@ fn documented() -> String {
         ("list", "Lists"),
         ("set", "Sets"),
         ("sorted-set", "Sorted sets"),
+        ("timeseries", "Time series"),
         ("bitmap", "Bitmaps"),
         ("hyperloglog", "HyperLogLogs"),
         ("geo", "Places"),

@@ -11,7 +11,6 @@ use crate::connection::Socket;
 use crate::port::backend::{Backend, own};
 use crate::port::moves::await_owners;
 use crate::port::route::{READ_ONLY, UNKNOWN, to_leader};
-use kvorum_cluster::Mode;
 use kvorum_keyspace::{Sink, Slot};
 use kvorum_node::{Served, Waiter};
 use std::sync::Arc;
@@ -42,8 +41,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Continues a command that has found nothing and waits.
     pub(super) fn wait(&self, running: Running, waiter: Waiter) -> Running {
         let Some(replica) = self.replica.clone() else { return running };
-        let in_cluster = self.view.as_ref().is_some_and(|view| view.topology.mode == Mode::Cluster);
-        let slot = in_cluster.then_some(waiter.slot);
+        let slot = self.is_in_cluster().then_some(waiter.slot);
         let (unblock, unblocked) = oneshot::channel();
         let guard = Guard { replica, waiter: waiter.id, waits: true };
         let later = Later::of_waiter(outcome(waiter, slot, unblocked, guard), unblock);

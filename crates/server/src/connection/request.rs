@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::client::monitor;
-use kvorum_cluster::{USERS_LEVEL, needs_upgrade};
+use kvorum_cluster::{Mode, USERS_LEVEL, needs_upgrade};
 use kvorum_keyspace::Error;
 use kvorum_keyspace::command::message;
 
@@ -25,6 +25,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                     Ok(()) => action,
                     Err(error) => Action::Refuse { command: Some(command), error },
                 }
+            }
+            Action::Run(command) if command.flags.has(Flags::SEARCHES) && self.is_in_cluster() => {
+                Action::Serve { command, timing: Timing::InOrder }
             }
             action => action,
         };
@@ -57,6 +60,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 }
             }
         }
+    }
+
+    pub(super) fn is_in_cluster(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.topology.mode == Mode::Cluster)
     }
 
     /// Handles a command on data.

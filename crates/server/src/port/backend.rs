@@ -4,7 +4,6 @@
 //! failures and delays.
 
 use crate::acl::change::UserStore;
-use crate::acl::to_text;
 use crate::client::outcome::BatchOutcome;
 use crate::port::moves::await_owners;
 use crate::port::route;
@@ -389,10 +388,7 @@ impl Backend for NodeBackend {
         let (node, shard) = (self.node.clone(), self.shard.id());
         async move {
             let protocol = out.protocol().number().unsigned_abs() as u32;
-            let user = out.user.as_ref().filter(|_| batch.runs_lua());
-            let user = user
-                .map(|user| [vec![to_text(&user.name)], user.stored().rules].concat())
-                .unwrap_or_default();
+            let user = out.user.as_ref().map(|user| user.forwarded()).unwrap_or_default();
             match node.forward(shard, db, ForwardedClient { protocol, user }, batch).await {
                 Ok(replies) => {
                     out.append_forwarded(&replies);

@@ -28,6 +28,7 @@ fn event(name: &'static str) -> Option<(u8, &'static str)> {
             b'h' => b'h',
             b'z' | b'g' => b'z',
             b'x' => b't',
+            b't' => b'd',
             _ => return None,
         },
     };

@@ -329,6 +329,10 @@ fn line_at(bytes: &[u8], at: usize) -> &[u8] {
 }
 
 impl Sink for RespSink {
+    fn is_resp3(&self) -> bool {
+        self.protocol == Protocol::Resp3
+    }
+
     fn simple(&mut self, text: &str) {
         self.part();
         self.line(b'+', text.as_bytes());

@@ -533,9 +533,9 @@ fn scans_agree(cursor: &str, ours: &Reply, theirs: &Reply) -> bool {
     }
 }
 
-/// The reply to HELLO without the fields that differ between any two servers: version and connection id.
+/// The reply to HELLO without the fields that differ between any two servers: version, connection id and modules.
 fn without_identity(reply: &Reply) -> Reply {
-    let private = |key: &Reply| matches!(key.bytes(), Some(b"version" | b"id"));
+    let private = |key: &Reply| matches!(key.bytes(), Some(b"version" | b"id" | b"modules"));
     match reply {
         Reply::Map(pairs) => Reply::Map(pairs.iter().filter(|(key, _)| !private(key)).cloned().collect()),
         Reply::Array(items) => {

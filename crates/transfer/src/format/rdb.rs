@@ -117,6 +117,10 @@ impl<'a, R: Read> Reader<'a, R> {
                 SLOT_SIZES => walker.lens(3)?,
                 PROPERTY => {
                     let (name, value) = (walker.name()?, walker.name()?);
+                    if name == b"kvorum-series" {
+                        let (key, value) = (value, Value::Unsupported("time series".to_owned()));
+                        return Ok(Some(Record::Key(Entry { db: self.db, key, value, deadline_ms, usage })));
+                    }
                     if name == b"repl-stream-db" {
                         self.ending.stream_db = number(&value).unwrap_or(0);
                     }

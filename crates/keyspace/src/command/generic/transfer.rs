@@ -3,6 +3,7 @@
 //! They never copy a long value: the keys share it until one of them changes.
 
 use super::number;
+use crate::command::series;
 use crate::{Args, Error, Outcome, Sink, Writer};
 
 const SAME_KEY: Error = Error::new("ERR source and destination objects are the same");
@@ -14,6 +15,7 @@ pub(super) fn rename(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
     }
     if args[1] != args[2] {
         writer.rename(from, writer.db(), to);
+        series::renamed(writer, args[1], args[2])?;
     }
     out.ok();
     Ok(())
@@ -27,6 +29,7 @@ pub(super) fn renamenx(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Si
     let free = !writer.contains(to);
     if free {
         writer.rename(from, writer.db(), to);
+        series::renamed(writer, args[1], args[2])?;
     }
     out.int(i64::from(free));
     Ok(())

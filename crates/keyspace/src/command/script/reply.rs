@@ -4,8 +4,8 @@ use crate::{Sink, format_double};
 use kvorum_script::{Protocol, Reply};
 
 /// Collects the one reply of a command for a script.
-#[derive(Debug)]
 pub(super) struct Collector {
+    pub(super) readable: Option<crate::Readable>,
     protocol: Protocol,
     /// The collections that are not complete yet, the outermost first.
     open: Vec<Open>,
@@ -55,7 +55,7 @@ impl Collector {
 
     /// A collector that keeps nothing more once the reply takes this many bytes.
     pub(super) fn limited(protocol: Protocol, bytes: u64) -> Collector {
-        Collector { protocol, open: Vec::new(), reply: None, room: Some(bytes) }
+        Collector { readable: None, protocol, open: Vec::new(), reply: None, room: Some(bytes) }
     }
 
     /// Whether the reply has exceeded the limit.
@@ -99,13 +99,17 @@ impl Collector {
             _ => self.open.push(open),
         }
     }
-
-    pub(super) fn is_resp3(&self) -> bool {
-        self.protocol == Protocol::Resp3
-    }
 }
 
 impl Sink for Collector {
+    fn is_resp3(&self) -> bool {
+        self.protocol == Protocol::Resp3
+    }
+
+    fn readable(&self) -> Option<crate::Readable> {
+        self.readable.clone()
+    }
+
     fn simple(&mut self, text: &str) {
         self.add(Reply::Status(if text == "OK" { b"OK".into() } else { text.as_bytes().to_vec().into() }));
     }

@@ -92,6 +92,9 @@ impl Supervised<'_, '_, '_> {
     }
 
     fn run_on_data(&mut self, command: &Command, args: Args<'_>, reply: &mut Collector) -> Outcome {
+        if command.flags.has(Flags::SEARCHES) {
+            reply.readable = self.out.readable();
+        }
         let Access { data, context, db, .. } = &mut self.access;
         let mut is_long = |reader: &Reader<'_>| {
             self.work = self.work.saturating_add(command.estimate_on(reader, args));

@@ -184,6 +184,7 @@ impl Signature {
         const SET: u32 = 2;
         const SORTED_SET: u32 = 3;
         const HASH: u32 = 4;
+        const MODULE: u32 = 5;
         const STREAM: u32 = 6;
         match record.value {
             ValueRef::String(bytes) => {
@@ -215,6 +216,10 @@ impl Signature {
                     one.mix(value);
                     self.add(&one.0);
                 }
+            }
+            ValueRef::Series(series) => {
+                self.mix(&MODULE.to_be_bytes());
+                series.visit(&mut |text| self.mix(text));
             }
             ValueRef::Stream(stream) => {
                 self.mix(&STREAM.to_be_bytes());

@@ -251,11 +251,19 @@ fn notify(listener: &dyn ChangeListener, effects: &[Effect], submissions: &mut [
     notify_up_to(effects.len());
 }
 
+/// Slots that have moved are freed after this time, because clients wait for the last steps of the move.
+const MOVE_END: Duration = Duration::from_millis(200);
+
 /// Frees removed data on a thread for which no client waits.
 fn free(garbage: Garbage) {
     match Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
-            runtime.spawn_blocking(|| drop_and_release(garbage));
+            runtime.spawn(async move {
+                if garbage.has_moved_slots() {
+                    tokio::time::sleep(MOVE_END).await;
+                }
+                tokio::task::spawn_blocking(|| drop_and_release(garbage));
+            });
         }
         _ => drop(garbage),
     }

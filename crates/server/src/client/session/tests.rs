@@ -189,7 +189,8 @@ fn redis_rs() {
         hello.contains("$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:1\r\n$4\r\nmode\r\n$7\r\ncluster\r\n"),
         "{hello}"
     );
-    assert!(hello.ends_with("$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*0\r\n"), "{hello}");
+    assert!(hello.ends_with("$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*1\r\n%4\r\n\
+             $4\r\nname\r\n$10\r\ntimeseries\r\n$3\r\nver\r\n:81000\r\n$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n"), "{hello}");
     client.expect("CLIENT SETINFO LIB-NAME redis-rs\nCLIENT SETINFO LIB-VER 0.25.0", "+OK\r\n+OK\r\n");
     client.expect("CLIENT GETNAME\nCONFIG GET maxmemory", "_\r\n%1\r\n$9\r\nmaxmemory\r\n$1\r\n0\r\n");
     assert!(client.say("CLUSTER SLOTS").starts_with("*3\r\n*5\r\n:0\r\n:5460\r\n"));
@@ -837,7 +838,7 @@ fn a_reload_takes_nothing_back() {
 #[test]
 fn memory_modules_and_other_small_things() {
     let mut client = Conversation::cluster();
-    client.expect("MODULE LIST\nMEMORY PURGE", "*0\r\n+OK\r\n");
+    client.expect("MODULE LIST\nMEMORY PURGE", "*1\r\n*8\r\n$4\r\nname\r\n$10\r\ntimeseries\r\n$3\r\nver\r\n:81000\r\n$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n+OK\r\n");
     client.expect("LOLWUT VERSION 7", "$17\r\nRedis ver. 7.4.0\n\r\n");
     assert!(client.say("MEMORY DOCTOR").contains("Hi Sam, this instance is empty"));
     assert!(client.say("MODULE LOAD x").starts_with("-ERR MODULE command not allowed."));

@@ -1,0 +1,166 @@
+//! Time series: the commands of RedisTimeSeries, with its replies and its texts of errors.
+
+mod filter;
+mod options;
+mod read;
+mod reply;
+mod request;
+mod rules;
+mod search;
+mod write;
+
+use super::{Command, ReadFn, Run, WriteFn, counted, key, keys, number, work::Work};
+use crate::{Args, Error};
+pub(crate) use read::without_wait;
+pub use reply::{MAX_REPLY_BYTES, TOO_LARGE};
+pub(super) use rules::renamed;
+pub use search::{Search, ask_shard};
+
+/// The name of the module, of its group of commands, and of its ACL category.
+pub const MODULE: &str = "timeseries";
+/// The version of the module whose commands these are.
+pub const MODULE_VERSION: i64 = 81_000;
+/// The feature level that brought time series.
+pub const LEVEL: u16 = 2;
+
+const MISSING: Error = Error::new("ERR TSDB: the key does not exist");
+const WRONG_PARAMETERS: Error = Error::new("ERR TSDB: wrong parameters");
+
+/// The usage line of a command with the options of a series.
+macro_rules! with_options {
+    ($own:literal) => {
+        concat!($own, " [RETENTION milliseconds] [CHUNK_SIZE size:integer] [DUPLICATE_POLICY policy] [IGNORE milliseconds difference:double] [LABELS label value [label value ...]]")
+    };
+}
+
+/// The usage line of a command with the options of a range.
+macro_rules! with_range {
+    ($before:literal, $behind:literal) => {
+        concat!($before, "from to [LATEST] [FILTER_BY_TS timestamp [timestamp ...]] [FILTER_BY_VALUE min:double max:double] [COUNT count] [ALIGN align] [AGGREGATION aggregators milliseconds] [BUCKETTIMESTAMP place] [EMPTY]", $behind)
+    };
+}
+
+const INCREMENT: &str = with_options!("key value:double [TIMESTAMP timestamp] [ENCODING encoding]");
+const RANGE: &str = with_range!("key ", "");
+const NRANGE: &str = with_range!("numkeys key [key ...] ", "");
+const MRANGE: &str = with_range!(
+    "",
+    " [WITHLABELS] [SELECTED_LABELS label [label ...]] [EXCLUDEEMPTY] FILTER filter [filter ...] [GROUPBY label REDUCE reducer]"
+);
+
+pub(super) static COMMANDS: &[Command] = &[
+    writes("ts.create", -2, write::create, "Creates a series")
+        .flags("denyoom fast")
+        .usage(with_options!("key [ENCODING encoding]")),
+    writes("ts.alter", -2, write::alter, "Changes the options or labels of a series")
+        .flags("denyoom fast")
+        .usage(with_options!("key")),
+    writes("ts.add", -4, write::add, "Adds a sample")
+        .flags("denyoom fast")
+        .usage(with_options!("key timestamp value:double [ON_DUPLICATE policy] [ENCODING encoding]")),
+    writes("ts.madd", -4, write::madd, "Adds samples to existing series")
+        .flags("denyoom")
+        .keys(&[keys(1, -1, 3, "RW update")])
+        .work(Work::Other(|_, args| 4 * args.len()))
+        .usage("key timestamp value:double [key timestamp value:double ...]"),
+    writes("ts.incrby", -3, write::increment::<1>, "Adds to the newest value")
+        .flags("denyoom fast")
+        .usage(INCREMENT),
+    writes("ts.decrby", -3, write::increment::<-1>, "Subtracts from the newest value")
+        .flags("denyoom fast")
+        .usage(INCREMENT),
+    writes("ts.del", 4, write::delete, "Removes the samples of a range").usage("key from to"),
+    writes("ts.createrule", -6, rules::create, "Downsamples a series into another")
+        .flags("denyoom fast")
+        .keys(&[key(1, "RW access update"), key(2, "RW update")])
+        .usage("source destination AGGREGATION aggregator milliseconds [align:integer]"),
+    writes("ts.deleterule", 3, rules::delete, "Ends the downsampling")
+        .flags("fast")
+        .keys(&[key(1, "RW update"), key(2, "RW update")])
+        .usage("source destination"),
+    reads("ts.get", -2, read::get, "Returns the newest sample")
+        .work(Work::Other(read::work_of_get))
+        .usage("key [LATEST]"),
+    reads("ts.info", -2, read::info, "Describes a series")
+        .work(Work::Part(read::work_of_info))
+        .usage("key [DEBUG]"),
+    reads("ts.range", -4, read::range::<false>, "Returns or aggregates a range")
+        .work(Work::Other(read::work_of_range))
+        .usage(RANGE),
+    reads("ts.revrange", -4, read::range::<true>, "Like TS.RANGE, the newest first")
+        .work(Work::Other(read::work_of_range))
+        .usage(RANGE),
+    joins("ts.nrange", read::join::<false>, "Returns a range of several series, by timestamp"),
+    joins("ts.nrevrange", read::join::<true>, "Like TS.NRANGE, the newest first"),
+    Command { run: Run::Write(read::wait), ..READ }
+        .flags("blocking timeout_option")
+        .reads_as(|args| (!read::may_wait(args)).then_some(&READ_NOW)),
+    searches("ts.mget", -3, "Returns the newest sample of all series with some labels")
+        .usage("[LATEST] [WITHLABELS] [SELECTED_LABELS label [label ...]] FILTER filter [filter ...]"),
+    searches("ts.mrange", -5, "Returns or aggregates a range of all series with some labels").usage(MRANGE),
+    searches("ts.mrevrange", -5, "Like TS.MRANGE, the newest first").usage(MRANGE),
+    searches("ts.queryindex", -2, "Lists the series with some labels").usage("filter [filter ...]"),
+    searches("ts.querylabels", -2, "Lists the names of labels, or the values of one")
+        .usage("<LABELS | VALUES label> [FILTER filter [filter ...]]"),
+];
+
+const READ: Command =
+    reads("ts.read", -3, read::read, "Returns the samples from a timestamp on, or waits for them")
+        .work(Work::Part(read::work_of_read))
+        .usage("key timestamp [BLOCK milliseconds count] [MAX_COUNT count]");
+static READ_NOW: Command = READ;
+
+/// The share of one shard in a search.
+static PART: Command = super::read("series-part", -4, search::part)
+    .work(Work::Other(|reader, args| search::work(reader, &args[2..])))
+    .level(LEVEL)
+    .internal();
+
+/// The row of the command that servers send each other. Clients cannot name it.
+pub(super) fn row(name: &[u8]) -> Option<&'static Command> {
+    (name == PART.name.as_bytes()).then_some(&PART)
+}
+
+const fn writes(name: &'static str, arity: i8, run: WriteFn, summary: &'static str) -> Command {
+    super::write(name, arity, run)
+        .keys(const { &[key(1, "RW update")] })
+        .about(MODULE, "8.0.0", summary)
+        .level(LEVEL)
+}
+
+const fn reads(name: &'static str, arity: i8, run: ReadFn, summary: &'static str) -> Command {
+    super::read(name, arity, run)
+        .keys(const { &[key(1, "RO access")] })
+        .about(MODULE, "8.0.0", summary)
+        .level(LEVEL)
+}
+
+const fn joins(name: &'static str, run: ReadFn, summary: &'static str) -> Command {
+    let row = reads(name, -5, run, summary).flags("movablekeys").keys(const { &[counted(1, "RO access")] });
+    row.work(Work::Other(read::work_of_join)).usage(NRANGE)
+}
+
+const fn searches(name: &'static str, arity: i8, summary: &'static str) -> Command {
+    reads(name, arity, search::run, summary).flags("searches").keys(&[]).work(Work::Other(search::work))
+}
+
+/// Takes the next argument off the front.
+fn next<'a>(rest: &mut Args<'a>) -> Option<&'a [u8]> {
+    rest.split_off_first().copied()
+}
+
+/// Takes the arguments before the first that `ends` them.
+fn until<'a>(rest: &mut Args<'a>, ends: impl Fn(&[u8]) -> bool) -> Args<'a> {
+    let count = rest.iter().take_while(|word| !ends(word)).count();
+    rest.split_off(..count).unwrap_or_default()
+}
+
+/// An integer from 0 on.
+fn unsigned(text: &[u8]) -> Option<u64> {
+    u64::try_from(number::parse(text)?).ok()
+}
+
+/// The item with this name, in upper or lower case.
+fn named<T: Copy>(all: &[(&str, T)], name: &[u8]) -> Option<T> {
+    all.iter().find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name)).map(|(_, item)| *item)
+}

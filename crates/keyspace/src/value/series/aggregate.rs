@@ -1,0 +1,175 @@
+//! Buckets of time, and the functions that make one value of their samples.
+//!
+//! Rules store these values, so the order of the float operations is frozen.
+
+use super::Sample;
+use std::ops::Range;
+
+/// Cuts time into buckets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Grid {
+    /// Above 0.
+    pub(crate) duration: u64,
+    /// A bucket begins at this time.
+    pub(crate) align: u64,
+}
+
+impl Grid {
+    /// The bucket of a timestamp. The first one is cut at 0.
+    pub(crate) fn bucket(self, time: u64) -> Range<u64> {
+        let offset = (time + (self.duration - self.align % self.duration)) % self.duration;
+        time.saturating_sub(offset)..time + (self.duration - offset)
+    }
+}
+
+/// A function of the samples of a bucket. The numbers are persisted and frozen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Aggregator {
+    Avg = 0,
+    Sum = 1,
+    Min = 2,
+    Max = 3,
+    Range = 4,
+    Count = 5,
+    First = 6,
+    Last = 7,
+    StdP = 8,
+    StdS = 9,
+    VarP = 10,
+    VarS = 11,
+    /// The time-weighted average of the line through the samples.
+    Twa = 12,
+    CountNan = 13,
+    CountAll = 14,
+}
+
+impl Aggregator {
+    /// By their numbers.
+    pub(crate) const ALL: [(&str, Aggregator); 15] = [
+        ("avg", Aggregator::Avg),
+        ("sum", Aggregator::Sum),
+        ("min", Aggregator::Min),
+        ("max", Aggregator::Max),
+        ("range", Aggregator::Range),
+        ("count", Aggregator::Count),
+        ("first", Aggregator::First),
+        ("last", Aggregator::Last),
+        ("std.p", Aggregator::StdP),
+        ("std.s", Aggregator::StdS),
+        ("var.p", Aggregator::VarP),
+        ("var.s", Aggregator::VarS),
+        ("twa", Aggregator::Twa),
+        ("countnan", Aggregator::CountNan),
+        ("countall", Aggregator::CountAll),
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        Aggregator::ALL[self as usize].0
+    }
+
+    pub(super) fn counts_nan(self) -> bool {
+        matches!(self, Aggregator::CountNan | Aggregator::CountAll)
+    }
+}
+
+/// The sums over some samples, which came in the order of time.
+#[derive(Default, Debug)]
+pub(crate) struct Summary {
+    /// Samples that are not numbers. They are in no other field.
+    nans: u64,
+    count: u64,
+    first: Sample,
+    last: Sample,
+    min: f64,
+    max: f64,
+    sum: f64,
+    /// Sums of the distances from the first value, and of their squares. Squares of the values would lose a small variance of large ones.
+    distances: f64,
+    squares: f64,
+    area: f64,
+}
+
+/// The part of a bucket that was asked for, and the nearest numbers outside.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Edges {
+    pub(super) from: u64,
+    pub(super) to: u64,
+    pub(super) before: Option<Sample>,
+    pub(super) after: Option<Sample>,
+}
+
+impl Summary {
+    #[inline]
+    pub(crate) fn add(&mut self, sample: Sample) {
+        let value = sample.value;
+        if value.is_nan() {
+            self.nans += 1;
+            return;
+        }
+        if self.count == 0 {
+            (self.first, self.last, self.min, self.max) = (sample, sample, value, value);
+        }
+        // Not `f64::min`, whose choice between 0 and -0 depends on the platform.
+        self.min = if value < self.min { value } else { self.min };
+        self.max = if value > self.max { value } else { self.max };
+        let distance = value - self.first.value;
+        self.count += 1;
+        self.sum += value;
+        self.distances += distance;
+        self.squares += distance * distance;
+        self.area += area(std::mem::replace(&mut self.last, sample), sample);
+    }
+
+    pub(super) fn last(&self) -> Option<Sample> {
+        (self.count > 0).then_some(self.last)
+    }
+
+    pub(crate) fn value(&self, aggregator: Aggregator, edges: &Edges) -> f64 {
+        let count = self.count as f64;
+        let variance = |of: f64| match self.squares - self.distances * self.distances / count {
+            ..=0.0 => 0.0,
+            squares => squares / of,
+        };
+        match aggregator {
+            Aggregator::Sum => self.sum,
+            Aggregator::Count => count,
+            Aggregator::CountNan => self.nans as f64,
+            Aggregator::CountAll => (self.count + self.nans) as f64,
+            Aggregator::Last => self.last().or(edges.before).map_or(f64::NAN, |last| last.value),
+            Aggregator::Twa => self.weighted(edges),
+            _ if self.count == 0 => f64::NAN,
+            Aggregator::Avg => self.sum / count,
+            Aggregator::Min => self.min,
+            Aggregator::Max => self.max,
+            Aggregator::Range => self.max - self.min,
+            Aggregator::First => self.first.value,
+            Aggregator::StdP => variance(count).sqrt(),
+            Aggregator::StdS => variance(count - 1.0).sqrt(),
+            Aggregator::VarP => variance(count),
+            Aggregator::VarS => variance(count - 1.0),
+        }
+    }
+
+    fn weighted(&self, &Edges { from, to, before, after }: &Edges) -> f64 {
+        if self.count == 0 {
+            let mean = |(a, b): (Sample, Sample)| (between(a, b, from).value + between(a, b, to).value) / 2.0;
+            return before.zip(after).map_or(f64::NAN, mean);
+        }
+        let start = before.map_or(self.first, |before| between(before, self.first, from));
+        let end = after.map_or(self.last, |after| between(self.last, after, to));
+        match end.time - start.time {
+            0 => self.last.value,
+            time => (area(start, self.first) + self.area + area(self.last, end)) / time as f64,
+        }
+    }
+}
+
+/// The point of the line from `a` to `b` at a time.
+fn between(a: Sample, b: Sample, time: u64) -> Sample {
+    Sample { time, value: a.value + (b.value - a.value) * (time - a.time) as f64 / (b.time - a.time) as f64 }
+}
+
+/// The area below that line.
+fn area(a: Sample, b: Sample) -> f64 {
+    (a.value + b.value) / 2.0 * (b.time - a.time) as f64
+}

@@ -1,0 +1,225 @@
+//! A time series: samples, labels, and the rules that downsample it.
+//!
+//! Samples beyond the retention are hidden at once, and removed chunk by chunk at later writes. A rule has no running sums: it computes a bucket
+//! from the samples. So these stay, hidden, until the retention has passed their whole bucket, and a late sample gives an exact result.
+
+pub(crate) mod aggregate;
+mod chunk;
+pub(crate) mod query;
+mod samples;
+mod texts;
+
+use super::{Content, Data, Large};
+use aggregate::{Aggregator, Grid};
+pub(crate) use chunk::integer;
+use samples::{Packing, Samples};
+use std::sync::Arc;
+pub(crate) use texts::Builder;
+
+/// The highest timestamp.
+pub(crate) const MAX_TIME: u64 = i64::MAX as u64;
+/// Most labels of a series.
+pub(crate) const MAX_LABELS: usize = 128;
+/// Most bytes of the name of a label, and of its value.
+pub(crate) const MAX_LABEL_BYTES: usize = 4096;
+/// Most rules of a series.
+pub(crate) const MAX_RULES: usize = 32;
+
+/// Accounted bytes of an empty series.
+const SERIES_CHARGE: usize = 256;
+/// Accounted bytes of a label with its element of the index, and of a rule, beside their texts.
+const PART_CHARGE: usize = 64;
+
+/// A value at a time in milliseconds.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Sample {
+    pub(crate) time: u64,
+    pub(crate) value: f64,
+}
+
+/// A time series.
+#[derive(Clone, Debug)]
+pub struct Series {
+    pub(crate) samples: Samples,
+    pub(crate) packing: Packing,
+    /// 0 keeps all samples.
+    pub(crate) retention_ms: u64,
+    pub(crate) on_duplicate: Duplicate,
+    /// A new sample is dropped if its time and its value differ by at most this from those of the newest.
+    pub(crate) ignore: (u64, f64),
+    labels: Labels,
+    /// Their accounted bytes, so that a new sample need not look at them.
+    label_bytes: usize,
+    /// The labels before a change, until the database has updated its index.
+    pub(crate) former_labels: Option<Labels>,
+    /// A rule counts only while its destination names this series as its source.
+    pub(crate) rules: Vec<Rule>,
+    pub(crate) source: Option<Vec<u8>>,
+}
+
+/// Names and values, in the order in which they were given.
+pub(crate) type Labels = Arc<[[Box<[u8]>; 2]]>;
+
+/// Writes one sample for each bucket to another series.
+#[derive(Clone, Debug)]
+pub(crate) struct Rule {
+    pub(crate) destination: Vec<u8>,
+    pub(crate) aggregator: Aggregator,
+    pub(crate) grid: Grid,
+    /// Earlier samples were there before the rule. They do not count until one of them changes.
+    pub(crate) since: u64,
+}
+
+/// The policy for a sample whose timestamp is taken. The numbers are persisted and frozen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Duplicate {
+    Block = 0,
+    First = 1,
+    Last = 2,
+    Min = 3,
+    Max = 4,
+    Sum = 5,
+}
+
+impl Duplicate {
+    /// By their numbers.
+    pub(crate) const ALL: [(&str, Duplicate); 6] = [
+        ("block", Duplicate::Block),
+        ("first", Duplicate::First),
+        ("last", Duplicate::Last),
+        ("min", Duplicate::Min),
+        ("max", Duplicate::Max),
+        ("sum", Duplicate::Sum),
+    ];
+
+    /// The value that stays; `None` refuses the new one.
+    pub(crate) fn merge(self, old: f64, new: f64) -> Option<f64> {
+        match self {
+            Duplicate::Block => None,
+            Duplicate::First => Some(if old.is_nan() { new } else { old }),
+            Duplicate::Last => Some(if new.is_nan() { old } else { new }),
+            _ if old.is_nan() != new.is_nan() => None,
+            Duplicate::Min => Some(if new < old { new } else { old }),
+            Duplicate::Max => Some(if new > old { new } else { old }),
+            Duplicate::Sum => Some(old + new),
+        }
+    }
+}
+
+impl Default for Series {
+    fn default() -> Series {
+        Series {
+            samples: Samples::default(),
+            packing: Packing { chunk_bytes: 4096, is_plain: false },
+            retention_ms: 0,
+            on_duplicate: Duplicate::Block,
+            ignore: (0, 0.0),
+            labels: Labels::default(),
+            label_bytes: 0,
+            former_labels: None,
+            rules: Vec::new(),
+            source: None,
+        }
+    }
+}
+
+impl From<Series> for Data {
+    fn from(series: Series) -> Data {
+        Data::Large(Large::Series(Box::new(series)))
+    }
+}
+
+impl Series {
+    /// The series that a value is, if it is one.
+    #[inline]
+    pub(crate) fn of(content: Content<'_>) -> Option<&Series> {
+        if let Content::Large(Large::Series(series)) = content { Some(series) } else { None }
+    }
+
+    pub(crate) fn of_mut(data: &mut Data) -> Option<&mut Series> {
+        if let Data::Large(Large::Series(series)) = data { Some(series) } else { None }
+    }
+
+    /// Accounted bytes.
+    pub(crate) fn size(&self) -> usize {
+        let links = self.rules.iter().map(|rule| &rule.destination).chain(&self.source).map(Vec::len);
+        SERIES_CHARGE
+            + self.samples.size()
+            + self.label_bytes
+            + links.map(|len| len + PART_CHARGE).sum::<usize>()
+    }
+
+    pub(crate) fn labels(&self) -> &Labels {
+        &self.labels
+    }
+
+    /// Returns the labels before.
+    pub(crate) fn set_labels(&mut self, labels: Labels) -> Labels {
+        self.label_bytes = labels.iter().map(|[name, value]| name.len() + value.len() + PART_CHARGE).sum();
+        std::mem::replace(&mut self.labels, labels)
+    }
+
+    pub(crate) fn label(&self, name: &[u8]) -> Option<&[u8]> {
+        self.labels.iter().find(|[own, _]| **own == *name).map(|[_, value]| &**value)
+    }
+
+    /// The lowest timestamp within the retention.
+    pub(crate) fn floor(&self) -> u64 {
+        let newest = self.samples.newest().filter(|_| self.retention_ms > 0);
+        newest.map_or(0, |newest| newest.time.saturating_sub(self.retention_ms))
+    }
+
+    /// Number of samples within the retention.
+    pub(crate) fn len(&self) -> usize {
+        self.samples.len() - self.floor().checked_sub(1).map_or(0, |to| self.samples.range(0, to).count())
+    }
+
+    /// The lowest timestamp that a query or a rule may need.
+    fn needed(&self) -> u64 {
+        self.rules.iter().map(|rule| rule.grid.bucket(self.floor()).start).fold(self.floor(), u64::min)
+    }
+
+    /// Removes the chunks that are not needed any more.
+    pub(crate) fn trim(&mut self) {
+        if self.retention_ms > 0 {
+            self.samples.trim(self.needed());
+        }
+    }
+
+    /// Removes all samples that are not needed any more, so that a lower floor does not show them again.
+    pub(crate) fn trim_exactly(&mut self) {
+        if let Some(to) = self.needed().checked_sub(1) {
+            self.samples.remove(0, to, self.packing);
+        }
+    }
+
+    /// Adds a sample, or replaces the one of its timestamp.
+    pub(crate) fn put(&mut self, Sample { time, value }: Sample) {
+        /// The bits of a computed NaN depend on the processor.
+        const NAN: f64 = f64::from_bits(0x7ff8 << 48);
+        self.samples.put(Sample { time, value: if value.is_nan() { NAN } else { value } }, self.packing);
+    }
+
+    /// Removes the samples from `from` to `to` that are within the retention, and returns their number. Without any, nothing changes.
+    pub(crate) fn remove(&mut self, from: u64, to: u64) -> usize {
+        let Some(first) = self.samples.range(from.max(self.floor()), to).next() else { return 0 };
+        self.trim_exactly();
+        self.samples.remove(first.time, to, self.packing)
+    }
+}
+
+/// The labels with these names and values; `None` if one cannot be named in a filter, stands twice, or exceeds a limit.
+pub(crate) fn labels(pairs: &[[&[u8]; 2]]) -> Option<Labels> {
+    let is_valid = |(at, pair): (usize, &[&[u8]; 2])| {
+        pair.iter().all(|text| (1..=MAX_LABEL_BYTES).contains(&text.len()))
+            && !pair[1].iter().any(|byte| b"(),".contains(byte))
+            && pairs[..at].iter().all(|other| other[0] != pair[0])
+    };
+    let are_valid = pairs.len() <= MAX_LABELS && pairs.iter().enumerate().all(is_valid);
+    are_valid.then(|| pairs.iter().map(|pair| pair.map(Box::from)).collect())
+}
+
+/// Whether CHUNK_SIZE may have this value.
+pub(crate) fn is_chunk_size(bytes: u64) -> bool {
+    (48..=1 << 20).contains(&bytes) && bytes.is_multiple_of(8)
+}

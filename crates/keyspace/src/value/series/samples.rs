@@ -1,0 +1,184 @@
+//! The samples of a series, by timestamp.
+//!
+//! Contract: the cuts between chunks are replicated state, because the accounted bytes depend on them. Snapshots keep them.
+
+use super::Sample;
+use super::chunk::{self, Encoder};
+use crate::value::tree::{At, Edit, Tree};
+
+/// Accounted bytes of a closed chunk, beside its content.
+const CHUNK_CHARGE: usize = 16;
+
+/// How new chunks are written.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Packing {
+    /// A chunk of this size takes no more samples.
+    pub(crate) chunk_bytes: usize,
+    pub(crate) is_plain: bool,
+}
+
+/// Closed chunks, then an open one, then the newest sample. That one stands alone, because counters change it all the time.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct Samples {
+    /// By their first timestamps.
+    closed: Tree<8>,
+    closed_len: usize,
+    closed_bytes: usize,
+    open: Encoder,
+    /// `None` only without any sample.
+    newest: Option<Sample>,
+}
+
+impl Samples {
+    pub(crate) fn len(&self) -> usize {
+        self.closed_len + chunk::len(self.open.bytes()) + usize::from(self.newest.is_some())
+    }
+
+    /// Accounted bytes.
+    pub(super) fn size(&self) -> usize {
+        self.closed_bytes + self.closed.len() * CHUNK_CHARGE + self.open.bytes().len()
+    }
+
+    pub(crate) fn newest(&self) -> Option<Sample> {
+        self.newest
+    }
+
+    pub(crate) fn chunk_count(&self) -> usize {
+        self.closed.len() + usize::from(self.open.chunk().is_some())
+    }
+
+    /// The first timestamp and the bytes of each chunk.
+    pub(crate) fn chunks(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.closed.iter(0).chain(self.open.chunk())
+    }
+
+    fn chunk(&self, index: usize) -> (u64, &[u8]) {
+        if index < self.closed.len() { self.closed.get(At::Index(index)) } else { self.open.chunk() }
+            .unwrap_or_default()
+    }
+
+    /// Number of chunks that begin at this time or before.
+    fn rank(&self, time: u64) -> usize {
+        match self.open.chunk() {
+            Some((first, _)) if first <= time => self.closed.len() + 1,
+            _ if self.closed.len() == 0 => 0,
+            _ => self.closed.rank(time.saturating_add(1), &[]),
+        }
+    }
+
+    /// The chunks that may have samples from `from` to `to`.
+    fn covering(&self, from: u64, to: u64) -> std::ops::Range<usize> {
+        if from > to || self.newest.is_none_or(|newest| newest.time <= from) {
+            return 0..0;
+        }
+        self.rank(from).saturating_sub(1)..self.rank(to)
+    }
+
+    /// At least the number of samples that a range decodes.
+    pub(crate) fn work(&self, from: u64, to: u64) -> usize {
+        (self.covering(from, to).len() * chunk::SAMPLES).min(self.len())
+    }
+
+    /// The samples from `from` to `to`, both included.
+    pub(crate) fn range(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = Sample> {
+        let decode = move |index: usize| {
+            let bytes = self.chunk(index).1;
+            let mut samples = Vec::with_capacity(chunk::len(bytes));
+            samples.extend(chunk::decode(bytes).take_while(|it| it.time <= to).filter(|it| it.time >= from));
+            samples
+        };
+        self.covering(from, to)
+            .flat_map(decode)
+            .chain(self.newest.filter(|it| (from..=to).contains(&it.time)))
+    }
+
+    /// Adds a sample, or replaces the one of its timestamp.
+    pub(super) fn put(&mut self, sample: Sample, packing: Packing) {
+        match self.newest {
+            Some(newest) if sample.time < newest.time => {
+                return self.rewrite(
+                    self.rank(sample.time).saturating_sub(1),
+                    packing,
+                    |samples| match samples.binary_search_by_key(&sample.time, |it| it.time) {
+                        Ok(at) => samples[at] = sample,
+                        Err(at) => samples.insert(at, sample),
+                    },
+                );
+            }
+            Some(newest) if sample.time > newest.time => {
+                if self.open.bytes().len() >= packing.chunk_bytes
+                    || chunk::len(self.open.bytes()) >= chunk::SAMPLES
+                {
+                    self.push_chunk(Encoder::default());
+                }
+                self.open.push(newest, packing.is_plain);
+            }
+            _ => {}
+        }
+        self.newest = Some(sample);
+    }
+
+    /// Removes the samples from `from` to `to`, and returns their number.
+    pub(super) fn remove(&mut self, from: u64, to: u64, packing: Packing) -> usize {
+        let (before, chunks) = (self.len(), self.covering(from, to));
+        // The inner chunks go first: a rewrite may open the last of them again.
+        chunks.clone().skip(1).rev().skip(1).for_each(|index| self.remove_closed(index));
+        for index in chunks.take(2).rev() {
+            self.rewrite(index, packing, |samples| samples.retain(|it| !(from..=to).contains(&it.time)));
+        }
+        if self.newest.is_some_and(|newest| (from..=to).contains(&newest.time)) {
+            let mut newest = None;
+            self.rewrite(self.chunk_count().saturating_sub(1), packing, |samples| newest = samples.pop());
+            self.newest = newest;
+        }
+        before - self.len()
+    }
+
+    /// Removes chunks that end before this time.
+    pub(super) fn trim(&mut self, time: u64) {
+        while self.closed.len() > 0 && self.chunk(1).0 <= time {
+            self.remove_closed(0);
+        }
+    }
+
+    /// Changes the samples of a chunk. One that outgrows its limits is cut in halves. The last chunk is always the open one.
+    fn rewrite(&mut self, index: usize, packing: Packing, edit: impl FnOnce(&mut Vec<Sample>)) {
+        let mut samples: Vec<Sample> = chunk::decode(self.chunk(index).1).collect();
+        let (len, is_open) = (samples.len(), index == self.closed.len());
+        edit(&mut samples);
+        let is_full = len >= chunk::SAMPLES || self.chunk(index).1.len() >= packing.chunk_bytes;
+        let (front, back) = samples.split_at(if is_full && samples.len() > len { len / 2 } else { 0 });
+        if is_open {
+            self.open = Encoder::of(back, packing.is_plain);
+        } else {
+            self.remove_closed(index);
+            self.close(&Encoder::of(back, packing.is_plain));
+        }
+        self.close(&Encoder::of(front, packing.is_plain));
+        if let Some(last) = self.closed.len().checked_sub(1).filter(|_| self.open.chunk().is_none()) {
+            self.open = chunk::check(self.chunk(last).1).expect("an encoder has written it").0;
+            self.remove_closed(last);
+        }
+    }
+
+    fn close(&mut self, encoder: &Encoder) {
+        if let Some((first, bytes)) = encoder.chunk() {
+            self.closed_len += chunk::len(bytes);
+            self.closed_bytes += bytes.len();
+            self.closed.edit(At::Key(first, bytes), Edit::Insert(bytes), |_| ());
+        }
+    }
+
+    fn remove_closed(&mut self, index: usize) {
+        let sizes = |bytes: Option<&[u8]>| bytes.map_or((0, 0), |bytes| (chunk::len(bytes), bytes.len()));
+        let (len, bytes) = self.closed.edit(At::Index(index), Edit::Remove, sizes);
+        self.closed_len -= len;
+        self.closed_bytes -= bytes;
+    }
+
+    /// Adds a chunk behind the others, and before the newest sample.
+    pub(super) fn push_chunk(&mut self, encoder: Encoder) {
+        let full = std::mem::replace(&mut self.open, encoder);
+        self.close(&full);
+    }
+}

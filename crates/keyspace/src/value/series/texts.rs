@@ -1,0 +1,99 @@
+//! A series as texts: a head, then its chunks. `docs/internals/formats.md`, "Time series", describes them; they are persisted and frozen.
+
+use super::aggregate::{Aggregator, Grid};
+use super::samples::Packing;
+use super::{Duplicate, MAX_LABELS, MAX_RULES, MAX_TIME, Rule, Sample, Series, chunk, is_chunk_size, labels};
+use crate::argv::{put_text, put_varint, take_text, take_varint};
+
+impl Series {
+    pub(crate) fn texts(&self) -> usize {
+        1 + self.samples.chunk_count()
+    }
+
+    pub(crate) fn visit(&self, visit: &mut dyn FnMut(&[u8])) {
+        let numbers =
+            |head: &mut Vec<u8>, numbers: &[u64]| numbers.iter().for_each(|it| put_varint(head, *it));
+        let (head, Packing { chunk_bytes, is_plain }) = (&mut Vec::new(), self.packing);
+        numbers(head, &[chunk_bytes as u64, is_plain.into(), self.retention_ms, self.on_duplicate as u64]);
+        numbers(head, &[self.ignore.0, self.ignore.1.to_bits(), self.labels.len() as u64]);
+        self.labels.iter().flatten().for_each(|text| put_text(head, text));
+        put_varint(head, self.rules.len() as u64);
+        for Rule { destination, aggregator, grid, since } in &self.rules {
+            put_text(head, destination);
+            numbers(head, &[*aggregator as u64, grid.duration, grid.align, *since]);
+        }
+        put_varint(head, self.source.is_some().into());
+        self.source.iter().for_each(|source| put_text(head, source));
+        self.samples
+            .newest()
+            .into_iter()
+            .for_each(|newest| numbers(head, &[newest.time, newest.value.to_bits()]));
+        visit(head);
+        self.samples.chunks().for_each(|(_, bytes)| visit(bytes));
+    }
+}
+
+/// Builds a series from its texts.
+#[derive(Default, Debug)]
+pub(crate) struct Builder {
+    series: Option<Series>,
+    /// The lowest timestamp of the next chunk.
+    next: u64,
+}
+
+impl Builder {
+    /// Adds the next text; `None` when no series has it there.
+    pub(crate) fn push(&mut self, text: &[u8]) -> Option<()> {
+        let Some(series) = &mut self.series else {
+            self.series = Some(read_head(text)?);
+            return Some(());
+        };
+        let (encoder, last) = chunk::check(text)?;
+        let is_in_order = encoder.chunk()?.0 >= self.next && last < series.samples.newest()?.time;
+        self.next = last + 1;
+        is_in_order.then(|| series.samples.push_chunk(encoder))
+    }
+
+    /// Drops the chunks, for a caller that only checks the texts.
+    pub(crate) fn forget_chunks(&mut self) {
+        self.series.iter_mut().for_each(|series| series.samples.trim(MAX_TIME));
+    }
+
+    pub(crate) fn finish(self) -> Option<Series> {
+        self.series
+    }
+}
+
+fn read_head(mut head: &[u8]) -> Option<Series> {
+    let head = &mut head;
+    let number = |head: &mut &[u8], most: u64| take_varint(head).ok().filter(|number| *number <= most);
+    let float = |head: &mut &[u8]| take_varint(head).ok().map(f64::from_bits);
+    let chunk_bytes = take_varint(head).ok().filter(|bytes| is_chunk_size(*bytes))? as usize;
+    let mut series = Series {
+        packing: Packing { chunk_bytes, is_plain: number(head, 1)? == 1 },
+        retention_ms: number(head, MAX_TIME)?,
+        on_duplicate: Duplicate::ALL.get(number(head, 255)? as usize)?.1,
+        ignore: (number(head, MAX_TIME)?, float(head)?),
+        ..Series::default()
+    };
+    let pairs = (0..number(head, MAX_LABELS as u64)?).map(|_| Some([take_text(head)?, take_text(head)?]));
+    series.set_labels(labels(&pairs.collect::<Option<Vec<_>>>()?)?);
+    for _ in 0..number(head, MAX_RULES as u64)? {
+        series.rules.push(Rule {
+            destination: take_text(head)?.to_vec(),
+            aggregator: Aggregator::ALL.get(number(head, 255)? as usize)?.1,
+            grid: Grid {
+                duration: number(head, MAX_TIME).filter(|ms| *ms > 0)?,
+                align: number(head, MAX_TIME)?,
+            },
+            since: number(head, MAX_TIME + 1)?,
+        });
+    }
+    if number(head, 1)? == 1 {
+        series.source = Some(take_text(head)?.to_vec());
+    }
+    if !head.is_empty() {
+        series.put(Sample { time: number(head, MAX_TIME)?, value: float(head)? });
+    }
+    head.is_empty().then_some(series)
+}

@@ -1,0 +1,152 @@
+//! Runs a query by labels in all shards of a cluster, from any node.
+//!
+//! Contract: the reply covers each slot exactly once, or is an error. Each leader reads linearizably, but the shards do not read at one moment.
+
+use super::{Answer, Call, Later, Reply, reply};
+use crate::port::route::CLUSTER_DOWN;
+use crate::resp::RespSink;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use kvorum_cluster::{ShardId, needs_upgrade};
+use kvorum_keyspace::command::series::{self, MAX_REPLY_BYTES, Search, TOO_LARGE};
+use kvorum_keyspace::{ArgVec, Error, Sink};
+use kvorum_node::{Batch, ForwardError, ForwardedClient, Node};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Shards that are asked at a time.
+const AT_A_TIME: usize = 32;
+/// Pause before a shard is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// A larger result is encoded on another thread.
+const SMALL_BYTES: usize = 128 << 10;
+
+const MOVING: Error = Error::new("TRYAGAIN slots are moving, and a query by labels needs all of them");
+
+/// A search of one client.
+struct Gathering {
+    node: Node,
+    args: Vec<Vec<u8>>,
+    user: Vec<String>,
+    /// The limit for all parts together.
+    most_bytes: u64,
+    /// No question is repeated after this time.
+    deadline: Instant,
+}
+
+pub(super) fn in_all_shards(Call { session, args, place, .. }: Call<'_>) -> Answer {
+    Search::parse(args)?;
+    let node = place.replica.and_then(|replica| replica.node()).ok_or(Error::new(CLUSTER_DOWN))?;
+    let (allowance, client) = (&place.port.allowance, &session.client);
+    let (mut out, reply_bytes) =
+        (RespSink::new(client.protocol()), allowance.reply_bytes(client.no_evict.is_on()));
+    out.limit(usize::try_from(reply_bytes).unwrap_or(usize::MAX), || allowance.meter());
+    let gathering = Gathering {
+        node,
+        args: args.iter().map(|arg| arg.to_vec()).collect(),
+        user: client.if_restricted(|user| user.forwarded()).unwrap_or_default(),
+        most_bytes: MAX_REPLY_BYTES.min(reply_bytes / 4),
+        deadline: Instant::now() + place.port.settings.failover_hold(),
+    };
+    Later { is_busy: true, ..Later::new(gathering.reply(out)).before_next() }.answer()
+}
+
+impl Gathering {
+    async fn reply(self, out: RespSink) -> Reply {
+        match self.encode(out).await {
+            Ok(encoded) => reply(move |out| *out = encoded),
+            Err(error) => reply(move |out| out.error(error.text())),
+        }
+    }
+
+    async fn encode(self, mut out: RespSink) -> Result<RespSink, Error> {
+        let mut parts = self.parts().await?;
+        while !Search::is_complete(&parts) {
+            self.pause(|| MOVING).await?;
+            parts = self.parts().await?;
+        }
+        let is_small = parts.iter().map(Bytes::len).sum::<usize>() <= SMALL_BYTES;
+        let encode = move || {
+            let args: ArgVec<'_> = self.args.iter().map(Vec::as_slice).collect();
+            Search::parse(&args)?.answer(&parts, &mut out)?;
+            if out.is_cut() { Err(TOO_LARGE) } else { Ok(out) }
+        };
+        if is_small {
+            encode()
+        } else {
+            tokio::task::spawn_blocking(encode).await.unwrap_or(Err(Error::new(CLUSTER_DOWN)))
+        }
+    }
+
+    /// The parts of the shards that have or get slots. Each may take an equal share of the limit. Those that need more then take turns.
+    async fn parts(&self) -> Result<Vec<Bytes>, Error> {
+        let view = self.node.views().borrow().clone().ok_or(Error::new(CLUSTER_DOWN))?;
+        let topology = &view.topology;
+        if topology.level < series::LEVEL {
+            return Err(Error::owned(needs_upgrade(series::LEVEL)));
+        }
+        let owners = topology
+            .shards
+            .iter()
+            .filter(|it| !it.slots.is_empty() || topology.moves.running_on(it.id).is_some());
+        let shards: Vec<ShardId> = owners.map(|shard| shard.id).collect();
+        let share = self.most_bytes / shards.len().max(1) as u64;
+        let mut answers = stream::iter(shards)
+            .map(|shard| async move { (shard, self.ask(shard, share).await) })
+            .buffer_unordered(AT_A_TIME);
+        let (mut parts, mut large) = (Vec::new(), Vec::new());
+        while let Some((shard, part)) = answers.next().await {
+            match part {
+                Err(error) if error == TOO_LARGE => large.push(shard),
+                part => parts.push(part?),
+            }
+        }
+        for shard in large {
+            let left = self.most_bytes.saturating_sub(parts.iter().map(|part| part.len() as u64).sum());
+            parts.push(self.ask(shard, left).await?);
+        }
+        Ok(parts)
+    }
+
+    /// The part of one shard. It is empty, and so incomplete, if the shard was removed meanwhile.
+    async fn ask(&self, shard: ShardId, most_bytes: u64) -> Result<Bytes, Error> {
+        let (command, args) = series::ask_shard(&self.args, most_bytes);
+        while self.node.views().borrow().as_ref().is_some_and(|view| view.topology.shard(shard).is_some()) {
+            let mut batch = Batch::new();
+            batch.push(command, 0, &args.iter().map(Vec::as_slice).collect::<ArgVec<'_>>());
+            match self
+                .node
+                .forward(shard, 0, ForwardedClient { protocol: 2, user: self.user.clone() }, batch)
+                .await
+            {
+                Ok(replies) => return content(&replies.encoded),
+                Err(ForwardError::Refused(text)) => return Err(Error::owned(text)),
+                Err(ForwardError::NotTaken(_)) => {
+                    return Err(Error::new("ERR TSDB: a query by labels has at most 2 MiB"));
+                }
+                Err(ForwardError::NotLeader(_) | ForwardError::Unknown) => {}
+            }
+            self.pause(|| {
+                Error::owned(format!(
+                    "CLUSTERDOWN shard {shard} does not answer, and a query by labels needs all"
+                ))
+            })
+            .await?;
+        }
+        Ok(Bytes::new())
+    }
+
+    /// Waits before a question is repeated; fails when the time is over.
+    async fn pause(&self, error: impl FnOnce() -> Error) -> Result<(), Error> {
+        sleep(RETRY_PAUSE).await;
+        if Instant::now() < self.deadline { Ok(()) } else { Err(error()) }
+    }
+}
+
+/// The bytes of an encoded bulk string, or the error that stands in its place.
+fn content(encoded: &Bytes) -> Result<Bytes, Error> {
+    match encoded.strip_suffix(b"\r\n").unwrap_or_default() {
+        [b'-', error @ ..] => Err(Error::owned(error)),
+        bulk => Ok(encoded.slice_ref(bulk.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default())),
+    }
+}
