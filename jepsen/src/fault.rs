@@ -55,6 +55,12 @@ pub const ALL: &[Kind] = &[
         cause: |scene| Box::pin(partition(scene)),
     },
     Kind {
+        name: "reset",
+        about: "the connections between the servers are reset, so that leaders seem dead; the last time, a leader is cut off, too",
+        needs: &[Feature::Cuts, Feature::Resets],
+        cause: |scene| Box::pin(reset(scene)),
+    },
+    Kind {
         name: "loss",
         about: "a fifth of all packets between the servers is lost",
         needs: &[Feature::Losses],
@@ -350,6 +356,18 @@ async fn partition(scene: &mut FaultContext<'_>) -> Result<String> {
     };
     scene.nemesis()?.inflict(&fault)?;
     Ok(what)
+}
+
+async fn reset(scene: &mut FaultContext<'_>) -> Result<String> {
+    for _ in 0..scene.random.below(4) {
+        scene.nemesis()?.inflict(&Fault::Reset)?;
+        tokio::time::sleep(scene.random.between(Duration::ZERO, Duration::from_millis(600))).await;
+    }
+    let leader = scene.victim().await?;
+    let nemesis = scene.nemesis()?;
+    nemesis.inflict(&Fault::split(nemesis.map(), &[leader]))?;
+    nemesis.inflict(&Fault::Reset)?;
+    Ok(format!("connections are reset, and server {leader} cannot connect again"))
 }
 
 async fn lose(scene: &mut FaultContext<'_>) -> Result<String> {

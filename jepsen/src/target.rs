@@ -50,6 +50,8 @@ pub(crate) enum Feature {
     Processes,
     /// The network between the servers can be cut.
     Cuts,
+    /// Connections between the servers can be reset.
+    Resets,
     /// The network can lose packets.
     Losses,
     /// Each server has a disk of its own.

@@ -22,6 +22,8 @@ use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Network, Shape, Value}
 use redis::sentinel::{SentinelClient, SentinelServerType};
 
 const MASTER: &str = "mymaster";
+/// The writer whose connection is closed at every change of leader.
+const LEADER_PORT: &str = "leader port";
 /// Within this time every client must write again.
 const LIMIT: Duration = Duration::from_secs(15);
 /// Shortest duration of a fault, and of the time to recover after it.
@@ -244,6 +246,24 @@ fn redis_rs_sentinel(addrs: &[String], slots: &[(u16, u16)]) -> Result<Vec<Write
     Ok(vec![Writer::new("redis-rs async", 4, slots).spawn(mark)])
 }
 
+/// A plain client of redis-rs. After an error it connects to the next leader port, as it would through a load balancer.
+fn leader_ports(cluster: &Cluster, slots: &[(u16, u16)]) -> Writer {
+    let addrs: Vec<String> = cluster.numbers().map(|number| cluster.leader_port(number)).collect();
+    let (mut urls, mut own) = (urls(&addrs).into_iter().cycle(), None);
+    Writer::new(LEADER_PORT, 5, slots).spawn(move |key: &str, number: u64| {
+        let mut connection = match own.take() {
+            Some(connection) => connection,
+            None => {
+                redis::Client::open(urls.next().expect("a cycle"))?.get_connection_with_timeout(CONNECT)?
+            }
+        };
+        connection.set_read_timeout(Some(REPLY))?;
+        setrange(key, number).exec(&mut connection)?;
+        own = Some(connection);
+        Ok(())
+    })
+}
+
 /// All writers of a cluster, with their results.
 struct Trial {
     /// Declared first, so that the writers end before the cluster.
@@ -288,7 +308,7 @@ impl Trial {
         Ok(())
     }
 
-    /// Runs a leader transfer, during which no client may see an error.
+    /// Runs a leader transfer, during which no cluster or Sentinel client may see an error.
     async fn handover(
         &mut self,
         name: &'static str,
@@ -297,7 +317,7 @@ impl Trial {
         self.step(name, act).await?;
         let (_, outcomes) = self.steps.last().expect("it was one");
         for (writer, (_, errors)) in self.writers.iter().zip(outcomes) {
-            ensure!(errors.is_empty(), "{name}: {}: {errors}", writer.name);
+            ensure!(errors.is_empty() || writer.name == LEADER_PORT, "{name}: {}: {errors}", writer.name);
         }
         Ok(())
     }
@@ -370,6 +390,7 @@ async fn trial(shape: Shape) -> Result<()> {
     } else {
         redis_rs_sentinel(&addrs, &slots)?
     });
+    writers.extend((!is_cluster).then(|| leader_ports(&cluster, &slots)));
     let mut trial = Trial { writers, cluster, steps: Vec::new() };
     let done = all_harms(&mut trial).await;
     eprintln!("Longest gaps between acknowledged writes, in seconds:\n{}", trial.table());
@@ -427,5 +448,5 @@ async fn cluster_clients_recover_by_themselves() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sentinel_clients_recover_by_themselves() -> Result<()> {
-    trial(Shape::standalone(3, "quorum-fsync")).await
+    trial(Shape { leader_ports: true, ..Shape::standalone(3, "quorum-fsync") }).await
 }

@@ -39,7 +39,7 @@ async fn five_other_scenarios_hold() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_faults_cause_no_anomaly() {
     let (_, seed) = Random::for_run("jepsen");
-    let faults = ["kill", "pause", "partition", "transfer"];
+    let faults = ["kill", "pause", "partition", "reset", "transfer"];
     let workloads = ["register", "set", "append", "watch", "bank", "series"];
     let workloads = workload::ALL.iter().filter(|workload| workloads.contains(&workload.name));
     for (turn, workload) in (seed % 5..).zip(workloads) {

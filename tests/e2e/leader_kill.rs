@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::workload::{Writers, read_back};
-use kvorum_testkit::{Cluster, Shape};
+use kvorum_testkit::{Cluster, Fault, Nemesis, Network, Shape, Value};
 
 /// A limit for safety only: `cargo xtask failover` measures and checks the duration of failovers.
 const RESUME_LIMIT: Duration = Duration::from_secs(10);
@@ -49,5 +49,44 @@ async fn acknowledged_writes_survive_the_death_of_a_leader() -> Result<()> {
     assert!(!nodes.contains("fail"), "{nodes}");
     let audit = written.ledger.audit(&read_back(&mut cluster.client(), &written.ledger).await);
     assert!(audit.is_clean(), "with the killed server back: {audit}");
+    Ok(())
+}
+
+/// With this patience, only closed connections can lead to an election in time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_act_on_closed_connections_and_a_false_hint_gives_no_stale_read() -> Result<()> {
+    for is_killed in [true, false] {
+        let settings =
+            ["election-timeout-max-ms = 6000", "leader-balance = false"].map(str::to_owned).to_vec();
+        let network = if is_killed { Network::Direct } else { Network::Proxied };
+        let mut cluster = Cluster::start(Shape { shards: 1, network, settings, ..Shape::default() }).await?;
+        let victim = cluster.server_of(&cluster.leader(0).await?);
+        let mut old = cluster.connect(victim, 0).await?;
+        assert_eq!(old.call(&["SET", "key", "old"]).await?, Value::ok());
+        cluster.inflict(&Fault::Freeze(victim))?;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        cluster.heal()?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(old.call(&["GET", "key"]).await?.text().as_deref(), Some("old"), "a slow leader stays");
+
+        let began = Instant::now();
+        if is_killed {
+            cluster.kill(victim)?;
+        } else {
+            cluster.inflict(&Fault::split(cluster.map(), &[victim]))?;
+            cluster.inflict(&Fault::Reset)?;
+        }
+        let mut others =
+            [cluster.connect(victim % 3 + 1, 0).await?, cluster.connect((victim + 1) % 3 + 1, 0).await?];
+        while others[0].call(&["SET", "key", "new"]).await? != Value::ok() && began.elapsed() < RESUME_LIMIT {
+            others.swap(0, 1);
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
+        if !is_killed {
+            let read = old.call_within(Duration::from_millis(500), &["GET", "key"]).await;
+            assert!(read.as_ref().map_or(true, |reply| reply.error().is_some()), "{read:?}");
+        }
+    }
     Ok(())
 }

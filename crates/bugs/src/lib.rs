@@ -31,6 +31,8 @@ pub enum Bug {
     WipedServerVotes,
     /// A leader that transfers its leadership continues to answer reads by its lease.
     TransferKeepsLease,
+    /// A leader asks for short promises, and answers reads for a whole lease.
+    ReadsOutlastPromise,
     /// A replica that once had a lease keeps it for ever, even when another replica leads.
     DeposedLeaderAnswers,
     /// A shard's clock does not count the time without a leader.
@@ -78,7 +80,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 33] = [
+pub const BUGS: [(&str, Bug); 34] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -90,6 +92,7 @@ pub const BUGS: [(&str, Bug); 33] = [
     ("membership-without-joint", Bug::MembershipWithoutJoint),
     ("wiped-server-votes", Bug::WipedServerVotes),
     ("transfer-keeps-lease", Bug::TransferKeepsLease),
+    ("reads-outlast-promise", Bug::ReadsOutlastPromise),
     ("deposed-leader-answers", Bug::DeposedLeaderAnswers),
     ("idle-time-lost", Bug::IdleTimeLost),
     ("old-data-trusted", Bug::OldDataTrusted),

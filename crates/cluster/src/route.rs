@@ -81,7 +81,10 @@ pub fn route(
     if intent == Intent::Read && expected_role == ExpectedRole::Follower && is_member(shard, me) {
         return Route::Stale;
     }
-    match leader.and_then(|leader| view.topology.address(leader.id)) {
+    match leader
+        .filter(|_| !view.leaders.is_overdue(shard.id))
+        .and_then(|leader| view.topology.address(leader.id))
+    {
         Some((host, port)) => Route::Moved { slot, host: host.to_owned(), port },
         None => Route::Hold,
     }

@@ -28,11 +28,13 @@ pub struct Timing {
     pub election_min_ms: u64,
     /// Longest election time-out; also the length of a leader's lease.
     pub election_max_ms: u64,
+    /// How long the followers of a leader whose process has died wait, on a fast network.
+    pub promise_ms: u64,
 }
 
 impl Default for Timing {
     fn default() -> Timing {
-        Timing { heartbeat_ms: 100, election_min_ms: 150, election_max_ms: 500 }
+        Timing { heartbeat_ms: 100, election_min_ms: 150, election_max_ms: 500, promise_ms: 40 }
     }
 }
 

@@ -16,7 +16,7 @@
 //! Contract:
 //! - every replica applies the entries in order, each exactly once per start;
 //! - an entry whose [`Proposal`] succeeded is on the disks of a majority, as far as the group's durability setting asks for that;
-//! - a read after a successful [`Group::lease`] or [`Group::read_index`] is linearizable. All rules that leases depend on are in
+//! - a read after a successful [`Group::read_lease`] or [`Group::read_index`] is linearizable. All rules that leases depend on are in
 //!   `lease/mod.rs`.
 //!
 //! The caller decides what entries mean and which replicas are members.

@@ -345,6 +345,7 @@ impl Nemesis {
         if machine.process.is_none() {
             return;
         }
+        self.network.reset(server);
         machine.kill(&self.network, &self.directory);
         // The kernel may drop cached pages that a failed sync did not write.
         let keeps = self.random.below(2) == 0;
@@ -541,7 +542,7 @@ impl Nemesis {
             }
             return;
         }
-        let name = match self.random.below(17) {
+        let name = match self.random.below(18) {
             0 | 1 => {
                 let servers = self.some();
                 say!(self.trace, "nemesis: kill {servers:?}");
@@ -661,6 +662,16 @@ impl Nemesis {
                 }
                 self.later(1000, 5000, Later::Heal);
                 "appends dropped"
+            }
+            17 => {
+                let leader = self.leader();
+                say!(self.trace, "nemesis: the connections of leader {leader} are reset");
+                self.network.reset(leader);
+                if self.random.below(4) > 0 {
+                    self.network.isolate(leader);
+                    self.later(20, 1000, Later::Heal);
+                }
+                "reset"
             }
             _ => {
                 let leader = self.transfer_leadership();

@@ -72,6 +72,7 @@ pub(crate) struct Shape {
     pub(crate) durability: Durability,
     pub(crate) restless: Restless,
     pub(crate) read_mode: ReadMode,
+    pub(crate) long_promises: bool,
     pub(crate) weather: NetworkFaults,
 }
 
@@ -87,13 +88,13 @@ pub(crate) struct World {
 impl World {
     /// Starts the servers, makes them a cluster, and starts the clients.
     pub(crate) async fn begin(seed: u64, shape: Shape, trace: &Trace, random: &mut Random) -> World {
-        let Shape { servers, shards, durability, restless, read_mode, weather } = shape;
+        let Shape { servers, shards, durability, restless, read_mode, long_promises, weather } = shape;
         let judge = Arc::new(Checker::new(durability));
         let spares = if restless == Restless::Not { 0 } else { 2 };
         let machines = servers + spares;
         // Longer than a restart, and much shorter than a long absence.
         let replace_after = Duration::from_secs(if restless == Restless::Away { 2 } else { 0 });
-        let settings = Settings { replace_after, read_mode };
+        let settings = Settings { replace_after, read_mode, long_promises };
         let network = LocalNetwork::new();
         for machine in 1..=machines {
             network.name(&format!("{}:7098", host(machine)), machine);
@@ -165,7 +166,15 @@ async fn simulate(seed: u64, keep_trace: bool, moves: bool) -> Report {
         garbled_permille: random.below(300),
     };
     let read_mode = if random.below(10) == 0 { ReadMode::Quorum } else { ReadMode::Lease };
-    let shape = Shape { servers, shards, durability, restless, read_mode, weather };
+    let shape = Shape {
+        servers,
+        shards,
+        durability,
+        restless,
+        read_mode,
+        long_promises: seed.is_multiple_of(3),
+        weather,
+    };
     let World { mut nemesis, judge, town, clients, sampler } =
         World::begin(seed, shape, &trace, &mut random).await;
     let loads = Loads::start(&town, &mut random);
@@ -284,7 +293,7 @@ async fn sample(directory: Directory, servers: u64, judge: Arc<Checker>, trace: 
                 let status = shard.status();
                 judge.sampled(id, shard.replica(), &status);
                 let leads = shard.holds_lease();
-                if leads {
+                if shard.unconfirmed_for() == Some(Duration::ZERO) {
                     holders.entry(id).or_default().push(shard.replica());
                 }
                 if seen.insert((server, id), (status.term, leads)) != Some((status.term, leads)) {

@@ -46,6 +46,8 @@ pub(crate) struct Settings {
     /// The replicas of a server that is down for this long are replaced; zero for never.
     pub(crate) replace_after: Duration,
     pub(crate) read_mode: ReadMode,
+    /// Promises last a whole lease, as at level 1.
+    pub(crate) long_promises: bool,
 }
 
 /// A stale read may miss writes that were acknowledged within this time before it.
@@ -197,6 +199,9 @@ fn config(id: u64, settings: Settings) -> NodeConfig {
     config.chunk_bytes = 32;
     config.server_replace_after = settings.replace_after;
     config.read_mode = settings.read_mode;
+    if settings.long_promises {
+        config.timing.promise_ms = config.timing.election_max_ms;
+    }
     config.stale_bound = STALE_BOUND;
     config.leader_balance = Some(Duration::from_secs(1));
     config

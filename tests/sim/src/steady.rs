@@ -22,10 +22,12 @@ const TROUBLED: Duration = Duration::from_secs(20);
 /// Number of leaders killed in a run.
 const KILLS: usize = 4;
 const SHARDS: u16 = 3;
-/// Longest time until a new leader holds a lease. It consists of the former leader's lease (500 ms) on a clock that is five percent slow, the
+/// Longest time until a new leader holds a lease after a silent death. It consists of the former leader's lease (500 ms) on a clock that is five percent slow, the
 /// delay of the second follower in the order of elections (75 ms), its votes, its first entry and the replies to it, each with a disk that
 /// takes up to three milliseconds.
 const RECOVERED: Duration = Duration::from_millis(640);
+/// The same when the followers see the connections closed: the short promise and one election.
+const RECOVERED_AT_ONCE: Duration = Duration::from_millis(100);
 
 /// A kind of trouble during which a cluster must hold no election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,6 +65,7 @@ async fn bear(seed: u64, trouble: Trouble) -> Result<Vec<Duration>, String> {
         durability: Durability::QuorumFsync,
         restless: Restless::Not,
         read_mode: ReadMode::Lease,
+        long_promises: false,
         weather,
     };
     let mut world = World::begin(seed, shape, &trace, &mut random).await;
@@ -97,8 +100,8 @@ async fn bear(seed: u64, trouble: Trouble) -> Result<Vec<Duration>, String> {
         return Err(format!("leaders and their terms before {trouble:?}: {before:?}, after it: {after:?}"));
     }
     let mut gaps = Vec::new();
-    for _ in 0..if trouble == Trouble::None { KILLS } else { 0 } {
-        gaps.push(kill_a_leader(&mut world, &trace).await?);
+    for kill in 0..if trouble == Trouble::None { KILLS } else { 0 } {
+        gaps.push(kill_a_leader(&mut world, &trace, kill == 0).await?);
     }
     world.town.closing.store(true, Ordering::Relaxed);
     for client in world.clients {
@@ -107,17 +110,19 @@ async fn bear(seed: u64, trouble: Trouble) -> Result<Vec<Duration>, String> {
     world.judge.violation().map_or(Ok(gaps), Err)
 }
 
-async fn kill_a_leader(world: &mut World, trace: &Trace) -> Result<Duration, String> {
+async fn kill_a_leader(world: &mut World, trace: &Trace, is_silent: bool) -> Result<Duration, String> {
     let victim = world.nemesis.leader();
     say!(trace, "{victim} is killed");
+    if is_silent {
+        world.nemesis.network.isolate(victim);
+    }
     world.nemesis.kill(victim);
+    world.nemesis.network.heal();
+    let limit = if is_silent { RECOVERED } else { RECOVERED_AT_ONCE };
     let killed = Instant::now();
     while leaders(world).len() < usize::from(SHARDS) {
-        if killed.elapsed() > RECOVERED {
-            return Err(format!(
-                "no new leaders {RECOVERED:?} after {victim} was killed: {:?}",
-                leaders(world)
-            ));
+        if killed.elapsed() > limit {
+            return Err(format!("no new leaders {limit:?} after {victim} was killed: {:?}", leaders(world)));
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

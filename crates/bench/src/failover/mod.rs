@@ -28,8 +28,9 @@ const AFTER: Duration = Duration::from_secs(5);
 /// Longest time to wait for writes to resume.
 const LIMIT: Duration = Duration::from_secs(40);
 
-/// Largest accepted interruption after a failover, and after a planned leader transfer.
-const FAILOVER_BAR: Duration = Duration::from_secs(1);
+/// Largest accepted interruption after a kill, after a leader has fallen silent, and after a planned leader transfer.
+const KILL_BAR: Duration = Duration::from_millis(100);
+const SILENCE_BAR: Duration = Duration::from_millis(550);
 const TRANSFER_BAR: Duration = Duration::from_millis(100);
 /// Largest accepted additional gap for shards with another leader.
 const OTHERS_BAR: Duration = Duration::from_millis(100);
@@ -43,6 +44,9 @@ pub(crate) struct Args {
     /// Kinds of faults
     #[arg(long, value_delimiter = ',', default_values_t = [Harm::Kill, Harm::Pause, Harm::Cut, Harm::Handover])]
     harms: Vec<Harm>,
+    /// Megabytes of data that each server of Kvorum holds, in values of 10,000 bytes
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=10_000))]
+    megabytes: u32,
     /// Measure only Kvorum
     #[arg(long)]
     alone: bool,
@@ -87,7 +91,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let durability = durability(&args.durability, &["quorum-fsync", "quorum-memory"])?;
     let program = args.program.get()?;
     let (mut random, _) = Random::for_run("failover");
-    let mut systems = vec![System::kvorum(&program, durability).await?];
+    let mut systems = vec![System::kvorum(&program, durability, args.megabytes).await?];
     if !args.alone {
         systems.extend([System::redis_cluster()?, System::sentinel()?, System::guarded_sentinel()?]);
     }
@@ -238,7 +242,8 @@ fn evaluate(harms: &[Harm], rows: &[Vec<Row>]) -> Result<()> {
             expect(worst <= ms(TRANSFER_BAR), format!("the longest gap is {worst:.0} ms"));
             expect(row.errors.is_empty(), format!("clients saw {:?}", row.errors));
         } else {
-            expect(recovery <= ms(FAILOVER_BAR), format!("writes resume after {recovery:.0} ms"));
+            let bar = if *harm == Harm::Kill { KILL_BAR } else { SILENCE_BAR };
+            expect(recovery <= ms(bar), format!("writes resume after {recovery:.0} ms"));
         }
         if !row.others_ms.is_empty() {
             let beyond = middle(&row.others_ms) - middle(&row.baseline_ms);

@@ -9,6 +9,8 @@ use kvorum_testkit::client::slots::SLOTS;
 use kvorum_testkit::redis::replicated::{MASTERS, Redises};
 use kvorum_testkit::{Cluster, Fault, Nemesis, Network, Shape};
 
+use crate::harness::workload::{Subject, Values};
+
 /// Ranges of slots, both ends included.
 pub(super) type Slots = Vec<(u16, u16)>;
 
@@ -34,9 +36,14 @@ pub(super) enum Harm {
 }
 
 impl System {
-    pub(super) async fn kvorum(program: &Path, durability: &'static str) -> Result<System> {
+    pub(super) async fn kvorum(program: &Path, durability: &'static str, megabytes: u32) -> Result<System> {
         let shape = Shape { durability, network: Network::Namespaces, ..Shape::default() };
-        Ok(System::Kvorum(Box::new(Cluster::start_program(program, shape).await?)))
+        let cluster = Cluster::start_program(program, shape).await?;
+        if megabytes > 0 {
+            let ballast = Values { name: "10 KB", prefix: "ballast:", bytes: 10_000 };
+            Subject::ours("Kvorum", &cluster)?.load(ballast, 100 * megabytes).await?;
+        }
+        Ok(System::Kvorum(Box::new(cluster)))
     }
 
     pub(super) fn redis_cluster() -> Result<System> {

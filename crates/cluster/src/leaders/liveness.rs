@@ -117,6 +117,8 @@ pub struct Liveness {
     pub silent: BTreeSet<ServerId>,
     /// Terms of silent leaders on other servers. Clients are not sent to them.
     pub silent_leaders: BTreeMap<ShardId, u64>,
+    /// Terms of leaders that have used up half of the patience of their follower here.
+    pub overdue_leaders: BTreeMap<ShardId, u64>,
     /// Servers and leaders that were missing for longer than an election takes.
     pub outage: Outage,
 }
@@ -165,6 +167,8 @@ impl Evidence<'_> {
             let last = signs.into_iter().flatten().max();
             if last.is_none_or(|last| self.silent_for(last) > silent_after) {
                 liveness.silent_leaders.insert(shard.id, leader.term);
+            } else if heartbeat.and(last).is_some_and(|last| self.silent_for(last) > silent_after / 2) {
+                liveness.overdue_leaders.insert(shard.id, leader.term);
             }
         }
         liveness

@@ -33,6 +33,8 @@ struct Leadership {
     term: u64,
     /// The newest known leader, of that term or an earlier one.
     last: Option<Leader>,
+    /// The term of a leader that is overdue.
+    overdue: Option<u64>,
 }
 
 impl Leaders {
@@ -54,6 +56,16 @@ impl Leaders {
         let known = self.shards.entry(shard).or_default();
         known.term = known.term.max(term);
         had && self.leader(shard).is_none()
+    }
+
+    /// Records that the leader of `term` may hang. A client that is redirected to it would wait for its own time-out, so it is held.
+    pub fn mark_overdue(&mut self, shard: ShardId, term: u64) {
+        self.shards.entry(shard).and_modify(|known| known.overdue = Some(term));
+    }
+
+    /// Whether the current leader is marked so.
+    pub(crate) fn is_overdue(&self, shard: ShardId) -> bool {
+        self.shards.get(&shard).is_some_and(|known| known.overdue == Some(known.term))
     }
 
     /// Forgets the shards that the cluster has removed.

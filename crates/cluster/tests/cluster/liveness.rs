@@ -87,6 +87,28 @@ fn a_leader_is_there_while_anything_says_so() {
 }
 
 #[test]
+fn clients_are_held_and_not_sent_to_an_overdue_leader() {
+    use kvorum_cluster::{ExpectedRole, Intent, Route, route};
+    let mut listener = Listener::new();
+    (listener.servers, listener.heartbeat) = (vec![(1, 700), (2, 0)], Some(300));
+    assert!(listener.evaluate().overdue_leaders.is_empty());
+    listener.heartbeat = Some(301);
+    assert_eq!(listener.evaluate().overdue_leaders, [(SHARD, 1)].into());
+    let mut view = listener.view;
+    let (me, next) = (replica(&view, 0, 3), replica(&view, 0, 2));
+    view.leaders.mark_overdue(SHARD, 1);
+    assert_eq!(
+        route(&view, me, [kvorum_keyspace::slot_of(b"")].into_iter(), Intent::Write, ExpectedRole::Leader),
+        Route::Hold
+    );
+    view.leaders.announce(SHARD, 2, next);
+    assert!(matches!(
+        route(&view, me, [kvorum_keyspace::slot_of(b"")].into_iter(), Intent::Write, ExpectedRole::Leader),
+        Route::Moved { .. }
+    ));
+}
+
+#[test]
 fn a_server_that_was_suspended_takes_no_peer_for_silent() {
     let mut listener = Listener::new();
     listener.servers = vec![(1, 5000), (2, 5000)];

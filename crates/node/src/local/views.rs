@@ -162,6 +162,7 @@ impl Views {
     fn publish(&self, state: &State) {
         let Some(topology) = state.routed.as_ref().or(state.topology.as_ref()) else { return };
         let mut leaders = state.leaders.clone();
+        state.liveness.overdue_leaders.iter().for_each(|(shard, term)| leaders.mark_overdue(*shard, *term));
         for shard in &topology.shards {
             let Some(leader) = leaders.leader(shard.id) else { continue };
             if state.liveness.silent_leaders.get(&shard.id) == Some(&leader.term) {

@@ -51,6 +51,7 @@ impl Node {
             heartbeat_ms: config.timing.heartbeat_ms,
             election_min_ms: config.timing.election_min_ms,
             election_max_ms: config.timing.election_max_ms,
+            promise_ms: config.timing.promise_ms,
             stall_ms: u64::try_from(config.write_timeout.as_millis()).unwrap_or(u64::MAX),
             ..RaftTiming::default()
         };

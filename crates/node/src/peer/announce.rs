@@ -77,6 +77,10 @@ impl Announcements {
             self.capacity.learn(me, self.resources.room(), self.local.now());
             self.shards.all().iter().for_each(Shard::record_lease);
             let Some(view) = views.borrow_and_update().clone() else { continue };
+            if view.topology.level >= 2 {
+                self.shards.all().iter().for_each(|shard| shard.group().shorten_promises());
+                self.shards.meta_group().inspect(|meta| meta.shorten_promises());
+            }
             self.serving.follow(&view.topology);
             self.budgets.follow(&view.topology);
             self.budgets.divide_memory();
@@ -231,9 +235,19 @@ impl Announcements {
         led.map(|shard| {
             let status = shard.status();
             // Read the applied index before the lease: a lease that holds now also held when the index was read.
-            let index = shard.group().lease().is_ok().then_some(status.applied);
+            let unconfirmed = shard.unconfirmed_for();
+            let index = unconfirmed.map(|_| status.applied);
+            let unconfirmed_ms =
+                unconfirmed.map_or(0, |time| time.as_micros().div_ceil(1000).try_into().unwrap_or(u32::MAX));
             let (term, replica) = (status.term, shard.replica().0);
-            rpc::ShardLeader { shard: shard.id().0.into(), term, replica, index, heard_ms: None }
+            rpc::ShardLeader {
+                shard: shard.id().0.into(),
+                term,
+                replica,
+                index,
+                heard_ms: None,
+                unconfirmed_ms,
+            }
         })
         .chain(self.peers.heard_leaders())
         .collect()
@@ -250,7 +264,10 @@ impl Announcements {
                 self.serving.learn(id, ReplicaId(leader.replica));
             }
             if let (Some(asked), Some(index), Some(shard)) = (asked, leader.index, self.shards.get(id)) {
-                shard.leader_had(asked, index);
+                shard.leader_had(
+                    asked.saturating_sub(Duration::from_millis(leader.unconfirmed_ms.into())),
+                    index,
+                );
             }
         }
     }

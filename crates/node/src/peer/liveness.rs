@@ -91,6 +91,7 @@ impl Peers {
                 term: leader.term,
                 replica: leader.replica.0,
                 index: None,
+                unconfirmed_ms: 0,
                 heard_ms: u32::try_from(ago.as_millis()).ok(),
             })
         });

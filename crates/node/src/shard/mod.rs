@@ -183,9 +183,14 @@ impl Shard {
         self.0.group.status()
     }
 
-    /// Whether this replica may answer linearizable reads by its lease right now.
+    /// Whether this replica leads, and has heard a majority lately.
     pub fn holds_lease(&self) -> bool {
         self.0.group.lease().is_ok()
+    }
+
+    /// With a lease: for how long another replica may have led without this one knowing. Zero while it answers reads at once.
+    pub fn unconfirmed_for(&self) -> Option<Duration> {
+        self.0.group.unconfirmed_for()
     }
 
     /// A leader answered that it leads and had applied `index`. The question was sent at `asked`.
@@ -198,8 +203,8 @@ impl Shard {
     /// on, it may miss changes that another leader makes, and its clients are told so.
     pub(crate) fn record_lease(&self) {
         let leads = self.serves_for_sure();
-        if leads {
-            self.leader_had(self.0.environment.now(), 0);
+        if let (true, now, Some(unconfirmed)) = (leads, self.0.environment.now(), self.unconfirmed_for()) {
+            self.leader_had(now.saturating_sub(unconfirmed), 0);
         }
         if self.0.led.swap(leads, Ordering::Relaxed) && !leads {
             self.0.replica.notify_of_loss();
@@ -345,10 +350,15 @@ impl Shard {
         }
     }
 
+    fn term(&self) -> u64 {
+        self.0.group.status().borrow().term
+    }
+
     async fn confirm_leadership(&self) -> Result<(), ReadError> {
         if self.0.read_mode == ReadMode::Lease {
-            match self.0.group.lease() {
+            match self.0.group.read_lease() {
                 Ok(()) => return Ok(()),
+                Err(NotLeased::Lapsed) if self.0.group.renewal(self.term()).await => return Ok(()),
                 Err(NotLeased::NotLeader) => return Err(ReadError::NotLeader),
                 // The lease has run out, or was given up for this term: ask a majority.
                 Err(_) => {}
@@ -408,6 +418,9 @@ impl Shard {
 
     /// Waits a moment for a replica that has just started: it has not heard from its leader yet.
     async fn confirm_freshness(&self) -> Result<(), ReadError> {
+        if self.unconfirmed_for().is_some_and(|time| time > self.0.stale_bound) {
+            self.confirm_leadership().await.map_err(|_| ReadError::TooStale)?;
+        }
         let deadline = self.0.environment.now() + FIRST_ANSWER_TIMEOUT;
         loop {
             let age = self.data_age();
@@ -438,15 +451,20 @@ impl Shard {
         if let Some(busy) = replica.scripts.busy(|| asker) {
             return Err(SubmitError::Busy(busy));
         }
-        // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
-        let reads_at_once = || self.0.read_mode == ReadMode::Lease && self.serves_for_sure();
-        if batch.may_be_idle() && reads_at_once() && self.0.replica.answer_idle(&batch, &mut *out) {
-            return Ok(out);
-        }
         let is_tried = batch.runs_lua() && replica.active_level() >= 2;
         let only_reads = is_tried && batch.may_only_read() && !replica.scripts.probably_writes(&batch);
-        if only_reads && reads_at_once() && replica.attempt(&batch, &mut *out) {
-            return Ok(out);
+        // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
+        if (batch.may_be_idle() || only_reads) && self.0.read_mode == ReadMode::Lease && self.serves() {
+            let (term, lease) = (self.term(), self.0.group.read_lease());
+            // The batch runs before any wait, so that later ones cannot overtake it.
+            let is_answered = matches!(lease, Ok(()) | Err(NotLeased::Lapsed))
+                && (batch.may_be_idle() && replica.answer_idle(&batch, &mut *out)
+                    || only_reads && replica.attempt(&batch, &mut *out));
+            if is_answered {
+                let has_led =
+                    lease.is_ok() || Box::pin(self.confirm_leadership()).await.is_ok() && self.term() == term;
+                return if has_led { Ok(out) } else { Err(SubmitError::TimedOut) };
+            }
         }
         // A trial sends its own chunks.
         let large = batch.large(self.0.chunk_bytes).filter(|_| !is_tried).map_or(0, |item| item.packed.len());

@@ -173,8 +173,35 @@ impl Group {
     /// term, and holds a lease. Cheap; does not wait. Call this before the read: state that is read after an `Ok` contains every
     /// write that was acknowledged before the call.
     #[inline]
+    pub fn read_lease(&self) -> Result<(), NotLeased> {
+        self.inner().shared.lease.check_read()
+    }
+
+    /// Whether this replica leads, has applied the first entry of its term, and has heard a majority lately. With short promises, this
+    /// does not prove that no other replica leads.
+    #[inline]
     pub fn lease(&self) -> Result<(), NotLeased> {
         self.inner().shared.lease.check()
+    }
+
+    /// Waits for the heartbeats that follow [`NotLeased::Lapsed`]. Returns whether they prove that this replica still leads in `term`.
+    pub fn renewal(&self, term: u64) -> BoxFuture<'_, bool> {
+        let (lease, timing) = (&self.inner().shared.lease, &self.inner().shared.timing);
+        let verdict = move || match lease.check_read() {
+            Err(NotLeased::Lapsed) => None,
+            checked => Some(checked.is_ok() && lease.leads() == Some(term)),
+        };
+        Box::pin(async move { lease.wait_for(timing.promise(), verdict).await.unwrap_or(false) })
+    }
+
+    /// With a [lease](Group::lease): for how long another replica may have led without this one knowing. Zero while it may answer reads.
+    pub fn unconfirmed_for(&self) -> Option<Duration> {
+        self.inner().shared.lease.unconfirmed_for()
+    }
+
+    /// From now on, followers replace this leader within a short promise when its connections are closed.
+    pub fn shorten_promises(&self) {
+        self.inner().shared.lease.shorten(self.shared.inbound.reads_begin());
     }
 
     /// Confirms with a majority that this replica leads, and waits until every entry that was committed by then is applied. A
@@ -195,16 +222,12 @@ impl Group {
             // Everything that was acknowledged to a client is committed here, once the first entry of this term is.
             let committed = || replica.shared.committed.load(Ordering::Acquire);
             let end = committed();
-            let deadline = asked + replica.shared.timing.lease();
             heartbeats::confirm(replica);
-            loop {
-                match lease.confirmed(term, asked) {
-                    Some(true) => break,
-                    Some(false) if environment.now() >= deadline => return Err(ReadError::NoQuorum),
-                    Some(false) => lease.next_answer(deadline.saturating_sub(environment.now())).await,
-                    None => return Err(ReadError::NotLeader { leader: None }),
-                }
-            }
+            let verdict = || match lease.confirmed(term, asked) {
+                Some(is_confirmed) => is_confirmed.then_some(Ok(())),
+                None => Some(Err(ReadError::NotLeader { leader: None })),
+            };
+            lease.wait_for(lease.length(), verdict).await.unwrap_or(Err(ReadError::NoQuorum))?;
             loop {
                 let mut applied = std::pin::pin!(replica.shared.progress.notified());
                 applied.as_mut().enable();

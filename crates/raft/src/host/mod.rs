@@ -45,6 +45,16 @@ impl RaftTiming {
         Duration::from_millis(self.election_max_ms)
     }
 
+    /// The short promise on a fast network.
+    pub(crate) fn promise(&self) -> Duration {
+        Duration::from_millis(self.promise_ms).min(self.lease())
+    }
+
+    /// Time between heartbeats while reads arrive. One of them may be lost.
+    pub(crate) fn renewal(&self) -> Duration {
+        self.promise() * 3 / 8
+    }
+
     /// How long a leader that has given up its lease waits for another one to be elected.
     pub(crate) fn leaving(&self) -> Duration {
         self.lease() + self.election_max()

@@ -8,12 +8,16 @@
 //!   acknowledges the old leader no more ([`FollowerLease::change`]).
 //! - A restarted replica does not know which leader it acknowledged, so it votes for no replica during one lease.
 //! - A leader that asks another replica to lead first ends its lease, and with it the promises.
+//! - While the leader's server has no connection to this one, only [short](super::short) promises count, if the leader asks for them.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::{env::clock::Environment, types::Vote};
+
+/// A leader that lives has this long to connect again.
+const GRACE: Duration = Duration::from_millis(30);
 
 /// The leader that a replica follows, and until when the replica votes for no other.
 #[derive(Debug)]
@@ -31,14 +35,30 @@ struct State {
     voted: Option<Duration>,
     /// The vote is for an elected leader, and it is on the disk.
     follows: bool,
-    /// The replica votes for no other replica before this time.
+    /// The replica votes for no other replica before this time, unless its leader is gone.
     until: Duration,
+    /// The end of the short promises, and of those from before the start.
+    short_until: Duration,
+    /// The leader of `vote` relies only on short promises.
+    is_short: bool,
+    /// When the last connection of the leader's server was closed, unless the leader has been heard since.
+    gone: Option<Duration>,
     /// This replica starts no election before this time, unless another leader falls silent.
     abstains_until: Duration,
     /// The term of an election that the leader before it has asked for.
     transfer: Option<u64>,
     /// The replica has stopped.
     ended: bool,
+}
+
+impl State {
+    fn early_end(&self) -> Option<Duration> {
+        self.gone.filter(|_| self.is_short).map(|gone| self.short_until.max(gone + GRACE).min(self.until))
+    }
+
+    fn end(&self) -> Duration {
+        self.early_end().unwrap_or(self.until)
+    }
 }
 
 impl FollowerLease {
@@ -58,6 +78,9 @@ impl FollowerLease {
             voted: None,
             follows: false,
             until,
+            short_until: until,
+            is_short: false,
+            gone: None,
             abstains_until: now,
             transfer: None,
             ended: false,
@@ -66,14 +89,17 @@ impl FollowerLease {
     }
 
     /// Called when a heartbeat of the leader with this vote arrives. If this replica follows that leader, promises it the next
-    /// lease. Otherwise returns this replica's own vote as the error.
-    pub(crate) fn acknowledge(&self, vote: &Vote) -> Result<(), Option<Vote>> {
+    /// lease, and a `short` promise. Otherwise returns this replica's own vote as the error.
+    pub(crate) fn acknowledge(&self, vote: &Vote, short: Option<Duration>) -> Result<(), Option<Vote>> {
         let now = self.environment.now();
         let mut state = self.state.lock();
         if !state.follows || state.vote.as_ref() != Some(vote) {
             return Err(state.vote);
         }
-        state.until = state.until.max(now + self.lease);
+        (state.until, state.gone) = (state.until.max(now + self.lease), None);
+        if let Some(short) = short {
+            (state.short_until, state.is_short) = (state.short_until.max(now + short), true);
+        }
         Ok(())
     }
 
@@ -83,8 +109,21 @@ impl FollowerLease {
         let now = self.environment.now();
         let mut state = self.state.lock();
         if state.vote.as_ref() == Some(vote) {
-            state.until = state.until.max(now + self.lease);
+            (state.until, state.gone) = (state.until.max(now + self.lease), None);
         }
+    }
+
+    /// Records whether the server of a replica has a connection to this one.
+    pub(crate) fn set_connected(&self, replica: u64, is_connected: bool) {
+        let mut state = self.state.lock();
+        if state.vote.is_some_and(|vote| vote.replica == replica) {
+            state.gone = (!is_connected).then(|| self.environment.now());
+        }
+    }
+
+    /// When the promise to a leader that is gone ends.
+    pub(crate) fn early_end(&self) -> Option<Duration> {
+        self.state.lock().early_end()
     }
 
     /// Records that the vote for this leader is on the disk.
@@ -109,6 +148,7 @@ impl FollowerLease {
         let now = self.environment.now();
         let mut state = self.state.lock();
         let is_over = state.transfer == Some(vote.term) && state.vote.is_none_or(|own| own.term < vote.term);
+        (state.until, state.is_short, state.gone) = (state.end(), false, None);
         (state.vote, state.voted, state.follows) = (Some(*vote), Some(now), false);
         if is_over { Duration::ZERO } else { state.until.saturating_sub(now) }
     }
@@ -129,7 +169,7 @@ impl FollowerLease {
 
     /// When the promise ends, or ended.
     pub(crate) fn until(&self) -> Duration {
-        self.state.lock().until
+        self.state.lock().end()
     }
 
     /// How much longer this replica votes for no other replica; zero when it may vote.
@@ -200,21 +240,21 @@ mod tests {
     fn only_followers_that_vote_for_no_other_acknowledge_a_leader() {
         let (clock, follower_lease) = follower_lease(false);
         let leader = vote(3, 1, true);
-        assert_eq!(follower_lease.acknowledge(&leader), Err(None));
+        assert_eq!(follower_lease.acknowledge(&leader, None), Err(None));
         follower_lease.follow(&leader);
-        assert_eq!(follower_lease.acknowledge(&leader), Err(None), "its vote is not on the disk");
+        assert_eq!(follower_lease.acknowledge(&leader, None), Err(None), "its vote is not on the disk");
         follower_lease.change(&leader);
-        assert_eq!(follower_lease.acknowledge(&leader), Err(Some(leader)), "nor is the write complete");
+        assert_eq!(follower_lease.acknowledge(&leader, None), Err(Some(leader)), "nor is the write complete");
         follower_lease.follow(&leader);
         clock.0.store(100, Ordering::Relaxed);
-        assert_eq!((follower_lease.acknowledge(&leader), follower_lease.closed_for()), (Ok(()), LEASE));
+        assert_eq!((follower_lease.acknowledge(&leader, None), follower_lease.closed_for()), (Ok(()), LEASE));
         let other = vote(4, 2, false);
         clock.0.store(200, Ordering::Relaxed);
         follower_lease.accept(&other);
         assert_eq!(follower_lease.change(&other), LEASE - Duration::from_millis(100), "it leads nobody here");
-        assert_eq!(follower_lease.acknowledge(&leader), Err(Some(other)));
+        assert_eq!(follower_lease.acknowledge(&leader, None), Err(Some(other)));
         follower_lease.follow(&leader);
-        assert_eq!(follower_lease.acknowledge(&leader), Err(Some(other)), "late news of the disk");
+        assert_eq!(follower_lease.acknowledge(&leader, None), Err(Some(other)), "late news of the disk");
     }
 
     #[test]
@@ -226,7 +266,7 @@ mod tests {
         follower_lease.accept(&leader);
         assert_eq!(follower_lease.closed_for(), LEASE);
         assert_eq!(
-            follower_lease.acknowledge(&leader),
+            follower_lease.acknowledge(&leader, None),
             Err(Some(leader)),
             "the heartbeat would be answered at once"
         );
@@ -238,12 +278,36 @@ mod tests {
         let leader = vote(3, 1, true);
         follower_lease.change(&leader);
         follower_lease.follow(&leader);
-        follower_lease.acknowledge(&leader).unwrap();
+        follower_lease.acknowledge(&leader, None).unwrap();
         assert!(!follower_lease.release_for(3), "that was a leader before this one");
         assert!(follower_lease.release_for(4));
         assert_eq!(follower_lease.change(&vote(4, 2, false)), Duration::ZERO);
         assert_eq!(follower_lease.closed_for(), LEASE, "for any other election");
-        assert_eq!(follower_lease.acknowledge(&leader), Err(Some(vote(4, 2, false))));
+        assert_eq!(follower_lease.acknowledge(&leader, None), Err(Some(vote(4, 2, false))));
+    }
+
+    #[test]
+    fn a_closed_connection_leaves_only_the_short_promise() {
+        let (leader, short) = (vote(3, 1, true), Duration::from_millis(40));
+        for (restarted, asked, left) in
+            [(false, Some(short), short), (false, None, LEASE), (true, Some(short), LEASE)]
+        {
+            let (_, follower_lease) = follower_lease(restarted);
+            follower_lease.change(&leader);
+            follower_lease.follow(&leader);
+            follower_lease.acknowledge(&leader, asked).unwrap();
+            follower_lease.set_connected(2, false);
+            assert_eq!(follower_lease.closed_for(), LEASE, "that was no leader");
+            follower_lease.set_connected(1, false);
+            assert_eq!(follower_lease.closed_for(), left);
+            follower_lease.set_connected(1, true);
+            assert_eq!(follower_lease.closed_for(), LEASE);
+            follower_lease.set_connected(1, false);
+            assert_eq!(follower_lease.change(&vote(4, 2, true)), left);
+            follower_lease.accept(&vote(4, 2, true));
+            follower_lease.set_connected(2, false);
+            assert_eq!(follower_lease.closed_for(), LEASE, "this leader has asked for no short promise");
+        }
     }
 
     #[test]

@@ -23,15 +23,18 @@
 //! 7. No restored leadership: a leader that restarts is a follower.
 //! 8. A sole voter grants the lease to itself, but only while the membership that makes it the sole voter is the newest one in
 //!    its log ([`Lease::membership_appended`]).
+//! 9. With [`short`] promises, the lease only says that the leader has a majority, and reads use [`Lease::check_read`]. They stop
+//!    relying on whole leases before the first heartbeat asks for a short promise ([`Lease::shorten`]).
 //!
 //! When a fact is not known, the answer is no. The answer costs one atomic load and one look at the clock.
 
 pub(crate) mod follower;
+mod short;
 
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -41,6 +44,7 @@ use parking_lot::Mutex;
 
 use tokio::sync::Notify;
 
+use self::short::{Demand, Promises};
 use crate::{
     env::clock::Environment,
     types::{Membership, Vote},
@@ -64,6 +68,9 @@ pub enum NotLeased {
     /// No majority has answered for too long.
     #[error("the lease has run out")]
     Expired,
+    /// The leader has a majority, but the short promises that reads need have ended.
+    #[error("the promises for reads have run out")]
+    Lapsed,
 }
 
 /// The lease of one replica.
@@ -76,8 +83,12 @@ pub(crate) struct Lease {
     /// When the lease ends, nanoseconds of the environment's clock; 0 when there is no lease. Written only under the lock of
     /// `facts`.
     until_ns: AtomicU64,
+    /// The same for reads.
+    reads_until_ns: AtomicU64,
+    /// Set when promises are short.
+    demand: OnceLock<Demand>,
     facts: Mutex<Facts>,
-    /// Notified when another request was acknowledged.
+    /// Notified when another request was acknowledged, or the lease was ended.
     answered: Notify,
 }
 
@@ -95,6 +106,7 @@ struct Facts {
     term: u64,
     /// For each other replica: when this leader sent the last request that the replica acknowledged.
     acknowledged: BTreeMap<u64, Duration>,
+    promises: Promises,
     /// The standing that was last reported for the vote above.
     standing: Option<Standing>,
 }
@@ -128,22 +140,82 @@ impl Lease {
             usable: lease * LEASE_MARGIN_PERCENT / 100,
             environment,
             until_ns: AtomicU64::new(0),
+            reads_until_ns: AtomicU64::new(0),
+            demand: OnceLock::new(),
             facts: Mutex::default(),
             answered: Notify::new(),
         }
     }
 
-    /// Whether a read may be answered now.
+    /// Whether a majority has acknowledged this leader within the usable part of a lease.
     #[inline]
     pub(crate) fn check(&self) -> Result<(), NotLeased> {
-        // The load comes before the look at the clock and before the read. A lease that ends in between was still valid when the
-        // read began, and a linearizable read may take effect at any moment between its begin and its end.
         let until_ns = self.until_ns.load(Ordering::Acquire);
         #[cfg(feature = "bugs")]
         if until_ns != 0 && kvorum_bugs::has(kvorum_bugs::Bug::DeposedLeaderAnswers) {
             return Ok(());
         }
         if until_ns != 0 && nanos(self.environment.now()) < until_ns { Ok(()) } else { Err(self.why_not()) }
+    }
+
+    /// Whether a read may be answered now. Has the short promises renewed for a while.
+    #[inline]
+    pub(crate) fn check_read(&self) -> Result<(), NotLeased> {
+        // The load comes before the look at the clock and before the read. A lease that ends in between was still valid when the
+        // read began, and a linearizable read may take effect at any moment between its begin and its end.
+        let until_ns = self.reads_until_ns();
+        let now_ns = nanos(self.environment.now());
+        if now_ns >= until_ns {
+            self.check()?;
+        }
+        self.demand.get().inspect(|demand| demand.note_read(now_ns));
+        if now_ns < until_ns { Ok(()) } else { Err(NotLeased::Lapsed) }
+    }
+
+    #[inline]
+    fn reads_until_ns(&self) -> u64 {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::DeposedLeaderAnswers) && self.check().is_ok() {
+            return u64::MAX;
+        }
+        self.reads_until_ns.load(Ordering::Acquire)
+    }
+
+    /// For how long a leader with a lease has not been sure that no other replica leads; zero while it may answer reads.
+    pub(crate) fn unconfirmed_for(&self) -> Option<Duration> {
+        let until = Duration::from_nanos(self.reads_until_ns());
+        self.check().ok()?;
+        let lapsed = self.environment.now().saturating_sub(until);
+        // In a simulation, no time need have passed since an acknowledgement.
+        Some(lapsed.min(self.quorum_age().map_or(lapsed, |age| age + Duration::from_nanos(1))))
+    }
+
+    /// Rule 9. `heartbeats` is notified when reads begin to arrive.
+    pub(crate) fn shorten(&self, heartbeats: &Arc<Notify>) {
+        let mut facts = self.facts.lock();
+        if self.demand.get().is_none() {
+            self.reads_until_ns.store(0, Ordering::Release);
+            self.demand.get_or_init(|| Demand::new(heartbeats.clone()));
+            self.extend(&mut facts);
+        }
+    }
+
+    /// The short promise that the next heartbeat asks of a replica, in whole microseconds.
+    pub(crate) fn promise_to_ask(&self, replica: u64, shortest: Duration) -> Option<u64> {
+        self.demand.get()?;
+        Some(nanos((shortest + self.facts.lock().promises.allowance(replica)).min(self.length)) / 1000)
+    }
+
+    /// Whether reads rely on short promises at this time.
+    pub(crate) fn is_in_demand(&self, now: Duration) -> bool {
+        self.demand.get().is_some_and(|demand| demand.lasts(now))
+    }
+
+    /// Called under the lock of `facts`.
+    fn end(&self) {
+        self.reads_until_ns.store(0, Ordering::Release);
+        self.until_ns.store(0, Ordering::Release);
+        self.answered.notify_waiters();
     }
 
     #[cold]
@@ -176,7 +248,7 @@ impl Lease {
             facts.vote = Some(vote);
             facts.granted = false;
             facts.standing = None;
-            self.until_ns.store(0, Ordering::Release);
+            self.end();
         }
     }
 
@@ -189,7 +261,7 @@ impl Lease {
         let mut facts = self.facts.lock();
         facts.given_up = facts.given_up.max(Some(term));
         if facts.vote.is_some_and(|vote| vote.term <= term) {
-            self.until_ns.store(0, Ordering::Release);
+            self.end();
         }
     }
 
@@ -198,7 +270,7 @@ impl Lease {
         let mut facts = self.facts.lock();
         facts.membership = index;
         facts.granted = false;
-        self.until_ns.store(0, Ordering::Release);
+        self.end();
     }
 
     /// Called when the log behind `index` was truncated. Only followers truncate their log.
@@ -222,8 +294,14 @@ impl Lease {
 
     /// Rule 3. Records that `replica`, as a follower in `term`, acknowledged a request that was not sent before `sent`.
     pub(crate) fn acknowledged(&self, term: u64, replica: u64, sent: Duration) {
+        self.promised(term, replica, sent, None);
+    }
+
+    /// The same for a heartbeat, which may have asked for a short promise.
+    pub(crate) fn promised(&self, term: u64, replica: u64, sent: Duration, promise: Option<Duration>) {
         let mut facts = self.facts.lock();
         if term > facts.term {
+            facts.promises = Promises::default();
             facts.term = term;
             facts.acknowledged.clear();
         }
@@ -233,6 +311,9 @@ impl Lease {
         let last = facts.acknowledged.entry(replica).or_insert(sent);
         // Replies to heartbeats and to appends may overtake each other.
         *last = sent.max(*last);
+        if let Some(length) = promise {
+            facts.promises.record(replica, sent, length, self.environment.now());
+        }
         self.extend(&mut facts);
         self.answered.notify_waiters();
     }
@@ -273,6 +354,13 @@ impl Lease {
             current => current.max(until_ns),
         };
         self.until_ns.store(until_ns, Ordering::Release);
+        let is_short = self.demand.get().is_some();
+        #[cfg(feature = "bugs")]
+        let is_short = is_short && !kvorum_bugs::has(kvorum_bugs::Bug::ReadsOutlastPromise);
+        // With acknowledgements of another term, only a sole voter gets here.
+        let promised =
+            if is_short { nanos(facts.promises.until(self.me, &standing.members)) } else { u64::MAX };
+        self.reads_until_ns.store(until_ns.min(promised), Ordering::Release);
     }
 
     fn quorum_sent(&self, facts: &Facts) -> Option<Duration> {
@@ -302,10 +390,18 @@ impl Lease {
         now <= heard.saturating_add(self.length)
     }
 
-    /// Waits until another request was acknowledged, or for `timeout`.
-    pub(crate) async fn next_answer(&self, timeout: Duration) {
-        // The caller checks again in both cases.
-        let _ = tokio::time::timeout(timeout, self.answered.notified()).await;
+    /// Looks at the lease after each acknowledgement, until there is a verdict or the time is over.
+    pub(crate) async fn wait_for<T>(&self, timeout: Duration, verdict: impl Fn() -> Option<T>) -> Option<T> {
+        let waiting = async {
+            loop {
+                let answered = self.answered.notified();
+                match verdict() {
+                    Some(verdict) => return verdict,
+                    None => answered.await,
+                }
+            }
+        };
+        tokio::time::timeout(timeout, waiting).await.ok().or_else(&verdict)
     }
 
     /// Whether a majority acknowledged, in `term`, requests that were sent at `since` or later. `None` when this replica no
@@ -394,6 +490,28 @@ mod tests {
         acknowledged(&lease, 1200);
         assert_eq!(lease.check(), Ok(()));
         assert_eq!(lease.ages(), BTreeMap::from([(2, Duration::from_millis(280))]));
+    }
+
+    #[test]
+    fn reads_rely_only_on_short_promises_once_they_are_asked_for() {
+        let ((clock, lease), ms) = (leader(), Duration::from_millis);
+        lease.renew(standing());
+        acknowledged(&lease, 1000);
+        assert_eq!((lease.check_read(), lease.promise_to_ask(2, ms(40))), (Ok(()), None));
+        lease.shorten(&Arc::default());
+        assert!(!lease.is_in_demand(ms(1000)));
+        acknowledged(&lease, 1000);
+        assert_eq!((lease.check(), lease.check_read()), (Ok(()), Err(NotLeased::Lapsed)));
+        assert!(lease.is_in_demand(ms(1499)) && !lease.is_in_demand(ms(1500)));
+        clock.0.store(1031, Ordering::Relaxed);
+        lease.promised(5, 2, ms(1000), Some(ms(40)));
+        assert_eq!((lease.check_read(), lease.unconfirmed_for()), (Ok(()), Some(ms(0))));
+        assert_eq!([2, 3].map(|to| lease.promise_to_ask(to, ms(40))), [Some(102_000), Some(40_000)]);
+        clock.0.store(1033, Ordering::Relaxed);
+        assert_eq!((lease.check_read(), lease.unconfirmed_for()), (Err(NotLeased::Lapsed), Some(ms(1))));
+        lease.promised(5, 3, ms(1033), Some(ms(40)));
+        lease.give_up(5);
+        assert_eq!(lease.check_read(), Err(NotLeased::GivenUp));
     }
 
     #[test]

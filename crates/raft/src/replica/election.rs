@@ -6,6 +6,9 @@
 //! heartbeats are late, it is longer. A pause longer than the longest time-out does not count as normal for the leader: something
 //! was broken, or this server itself stood still.
 //!
+//! A leader whose server has closed all connections is lost when the short promise to it ends. A follower does not wait for the turn of
+//! one that has asked it for a vote with a shorter log.
+//!
 //! Without a leader to wait for, after a start or a failed election, a replica waits a random time.
 //!
 //! Safety does not depend on these times. A replica first asks for pre-votes, which change nothing, and a voter grants no vote
@@ -17,6 +20,7 @@ use std::{sync::Arc, time::Duration};
 use kvorum_proto::raft as wire;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tracing::info;
 
 use super::{Parts, RaftNode};
@@ -46,6 +50,8 @@ pub(crate) struct LeaderContact {
     /// Pauses longer than this are not remembered.
     timeout: Duration,
     heard: Mutex<Heard>,
+    /// Notified when an election may be due sooner.
+    hastened: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -57,12 +63,14 @@ struct Heard {
     /// The longest pause since `since`, and the longest one in the period before that.
     longest: [Duration; 2],
     since: Duration,
+    /// Candidates with a shorter log since the last message.
+    skipped_turns: u32,
 }
 
 impl LeaderContact {
     pub(crate) fn new(environment: Environment, timing: &RaftTiming) -> LeaderContact {
         let timeout = longest_timeout(timing);
-        LeaderContact { environment, timeout, heard: Mutex::default() }
+        LeaderContact { environment, timeout, heard: Mutex::default(), hastened: Notify::new() }
     }
 
     /// Records a message from the leader of `term`. Called before the message waits for the disk.
@@ -84,6 +92,13 @@ impl LeaderContact {
         }
         heard.term = term;
         heard.last = Some(now);
+        heard.skipped_turns = 0;
+    }
+
+    fn skip_turn(&self) {
+        let skipped = &mut self.heard.lock().skipped_turns;
+        *skipped = skipped.saturating_add(1);
+        self.hastened.notify_one();
     }
 
     /// When the last message of the leader of `term` arrived, and the longest pause that is remembered.
@@ -198,6 +213,7 @@ impl RaftNode {
                     biased;
                     () = sleep => late = shared.environment.now().saturating_sub(due),
                     changed = statuses.changed() => if changed.is_err() { return },
+                    () = shared.leader_contact.hastened.notified() => {}
                 }
             } else if late > LATE {
                 // This thread was busy, or the machine was suspended: the leader's messages that arrived meanwhile have yet to be
@@ -222,7 +238,20 @@ impl RaftNode {
         let leader = status.leader.filter(|leader| *leader != shared.me)?;
         let turn = turn(shared.group.0, shared.me, leader, status.voters.iter().copied())?;
         let (last, timeout) = shared.leader_contact.timeout_for(status.term, &shared.timing)?;
-        Some(last + timeout + shared.timing.turn() * turn)
+        let lost = shared.follower_lease.early_end().unwrap_or(last + timeout);
+        Some(
+            lost + shared.timing.turn()
+                * turn.saturating_sub(shared.leader_contact.heard.lock().skipped_turns),
+        )
+    }
+
+    /// A server has made its first connection to this one, or closed its last.
+    pub(crate) fn set_connected(&self, server: u64, is_connected: bool) {
+        let members = self.status().borrow().members.clone();
+        for (replica, _) in members.iter().filter(|(_, member)| member.server == server) {
+            self.shared.follower_lease.set_connected(*replica, is_connected);
+        }
+        self.shared.leader_contact.hastened.notify_one();
     }
 
     /// A random time, so that replicas that lost their leader together do not all start an election at once.
@@ -242,6 +271,7 @@ impl RaftNode {
             leader = status.leader,
             silent_ms,
             longest_pause_ms,
+            disconnected = self.shared.follower_lease.early_end().is_some(),
             "the leader is silent: asking for votes"
         );
     }
@@ -269,6 +299,9 @@ impl RaftNode {
     /// Why there is no answer.
     pub(crate) async fn pre_vote(&self, request: wire::VoteRequest) -> Result<wire::VoteReply, String> {
         self.may_vote().await?;
+        if log_order(request.last.map(from_log_id)) < log_order(self.shared.log.last()) {
+            self.shared.leader_contact.skip_turn();
+        }
         self.raft.pre_vote(self.question(&request)?).await.map(reply).map_err(|error| self.failure(error))
     }
 

@@ -9,6 +9,8 @@
 //! A heartbeat may have consequences: to follow a leader, to step down, to send what a member lacks. They are left to the replica, as
 //! [events](crate::replica::Event).
 //!
+//! While reads rely on short promises, their groups send more heartbeats between the regular ones.
+//!
 //! A leader that no majority acknowledges would still keep the few followers that hear it from voting for another replica. So it
 //! sends no heartbeats in every second period of [`RaftTiming::quorum_loss_probe_ms`].
 //!
@@ -56,6 +58,7 @@ struct Sent {
     /// Entries before this one were known to be committed one interval ago.
     committed: u64,
     at: Duration,
+    promise_us: Option<u64>,
     moment: progress::Moment,
 }
 
@@ -70,23 +73,38 @@ impl Heartbeats {
         loop {
             let alive: Vec<bool> =
                 pulses.iter_mut().map(|pulse| pulse.feel(&self.environment, timeout)).collect();
-            self.beat(&alive);
+            let mut is_read = self.beat(&alive, true);
             next += interval;
             let now = self.environment.now();
             if next < now {
                 next = now + interval;
             }
-            sleep_until(&self.environment, next).await;
+            let mut regular = std::pin::pin!(sleep_until(&self.environment, next));
+            loop {
+                tokio::select! {
+                    biased;
+                    () = &mut regular => break,
+                    () = self.inbound.reads_begin().notified() => {}
+                    () = tokio::time::sleep(self.timing.renewal()), if is_read => {}
+                }
+                is_read = self.beat(&alive, false);
+            }
         }
     }
 
-    /// Sends one heartbeat for each group that this server leads, except on runtimes that are not `alive`.
-    fn beat(&self, alive: &[bool]) {
+    /// Sends one heartbeat for each group that this server leads, except on runtimes that are not `alive`. Between the regular ones, only
+    /// groups with reads get one. Returns whether there are such groups.
+    fn beat(&self, alive: &[bool], is_regular: bool) -> bool {
+        let mut any_is_read = false;
         let now = self.environment.now();
         let mut servers: BTreeMap<(u64, String), Vec<Sent>> = BTreeMap::new();
         for leader in self.inbound.replicas() {
             let shared = &leader.shared;
-            if alive.get(self.inbound.threads().place_of(shared.group.0)) == Some(&false) {
+            let is_read = shared.lease.is_in_demand(now);
+            any_is_read |= is_read;
+            if !is_regular && !is_read
+                || alive.get(self.inbound.threads().place_of(shared.group.0)) == Some(&false)
+            {
                 continue;
             }
             let Some((vote, since)) = shared.follower_lease.leads(shared.me) else { continue };
@@ -95,7 +113,7 @@ impl Heartbeats {
                 continue;
             }
             let committed = shared.committed.load(Ordering::Relaxed);
-            let committed = leader.told.swap(committed, Ordering::Relaxed);
+            let committed = if is_regular { leader.told.swap(committed, Ordering::Relaxed) } else { 0 };
             for ((server, addr), sent) in beats_of(&leader, vote, committed, now) {
                 servers.entry((server, addr)).or_default().push(sent);
             }
@@ -104,6 +122,7 @@ impl Heartbeats {
             let link = self.transport.link(server, &addr);
             self.environment.spawn(ask(link, beats, self.timing.lease()));
         }
+        any_is_read
     }
 
     /// Whether a leader sends no heartbeats now. It has led since `since`, and sent the last request that a majority acknowledged
@@ -157,7 +176,11 @@ fn beats_of(leader: &Arc<RaftNode>, vote: Vote, committed: u64, at: Duration) ->
     let others = members.iter().filter(|(to, _)| **to != leader.shared.me);
     let beat = |(to, member): (&u64, &crate::Member)| {
         let (leader, moment) = (leader.clone(), leader.shared.followers.now());
-        ((member.server, member.addr.clone()), Sent { leader, to: *to, vote, committed, at, moment })
+        let promise_us = leader.shared.lease.promise_to_ask(*to, leader.shared.timing.promise());
+        (
+            (member.server, member.addr.clone()),
+            Sent { leader, to: *to, vote, committed, at, promise_us, moment },
+        )
     };
     others.map(beat).collect()
 }
@@ -175,8 +198,12 @@ pub(crate) fn confirm(leader: &Arc<RaftNode>) {
 
 /// Sends the heartbeats for one server and processes the answers. An answer counts from the time at which the heartbeat was sent.
 async fn ask(link: Arc<dyn Link>, beats: Vec<Sent>, timeout: Duration) {
-    let beat =
-        |sent: &Sent| peer::Beat { group: sent.leader.shared.group.0, to: sent.to, vote: Some(sent.vote) };
+    let beat = |sent: &Sent| peer::Beat {
+        group: sent.leader.shared.group.0,
+        to: sent.to,
+        vote: Some(sent.vote),
+        promise_us: sent.promise_us.unwrap_or(0),
+    };
     let request = peer::Beats { beats: beats.iter().map(beat).collect() };
     let request = peer::ControlRequest { group: 0, to: 0, request: Some(Request::Beats(request)) };
     let Ok(peer::ControlReply { reply: Some(Reply::Beats(answers)) }) = link.control(request, timeout).await
@@ -206,7 +233,7 @@ impl Sent {
         {
             return shared.mailbox.notify(Event::Forgot);
         }
-        shared.lease.acknowledged(term, to, self.at);
+        shared.lease.promised(term, to, self.at, self.promise_us.map(Duration::from_micros));
         shared.reports.heard(to, self.at, LogReport { received, writing: answer.writing });
         if answer.committed < self.committed {
             shared.mailbox.notify(Event::Behind(to));
@@ -217,7 +244,9 @@ impl Sent {
 impl Inbound {
     /// Answers the heartbeats of another server, quickly and without waiting.
     pub(crate) fn answer_beats(&self, beats: peer::Beats) -> peer::BeatReplies {
-        let answer = |beat: peer::Beat| Some(self.find(beat.group, beat.to)?.answer_beat(&beat.vote?));
+        let answer = |beat: peer::Beat| {
+            Some(self.find(beat.group, beat.to)?.answer_beat(&beat.vote?, beat.promise_us))
+        };
         peer::BeatReplies {
             replies: beats.beats.into_iter().map(|beat| answer(beat).unwrap_or_default()).collect(),
         }
@@ -225,13 +254,16 @@ impl Inbound {
 }
 
 impl RaftNode {
-    fn answer_beat(&self, vote: &Vote) -> peer::BeatReply {
+    fn answer_beat(&self, vote: &Vote, promise_us: u64) -> peer::BeatReply {
         let shared = &self.shared;
         if shared.follower_lease.has_ended() {
             return peer::BeatReply::default();
         }
         shared.leader_contact.sign(vote.term);
-        match shared.follower_lease.acknowledge(vote) {
+        match shared
+            .follower_lease
+            .acknowledge(vote, (promise_us > 0).then(|| Duration::from_micros(promise_us)))
+        {
             Ok(()) => peer::BeatReply {
                 here: true,
                 follows: true,

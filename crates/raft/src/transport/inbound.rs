@@ -7,9 +7,9 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use kvorum_proto::{peer, raft as wire};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use prost::Message;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::replies::Replies;
 use crate::{
@@ -128,6 +128,9 @@ pub struct Inbound {
     handshake: Arc<OnceLock<Arc<dyn Handshake>>>,
     closed: watch::Sender<bool>,
     threads: Threads,
+    /// Number of open connections from each server.
+    connections: Arc<Mutex<HashMap<u64, usize>>>,
+    reads_begin: Arc<Notify>,
 }
 
 impl Inbound {
@@ -138,6 +141,32 @@ impl Inbound {
 
     pub(crate) fn threads(&self) -> &Threads {
         &self.threads
+    }
+
+    /// Notified when a leader on this server needs its short promises renewed.
+    pub(crate) fn reads_begin(&self) -> &Arc<Notify> {
+        &self.reads_begin
+    }
+
+    /// Counts a connection from a server, and tells the replicas of the first one.
+    pub(crate) fn connection_opened(&self, server: u64) {
+        let mut connections = self.connections.lock();
+        if *connections.entry(server).and_modify(|open| *open += 1).or_insert(1) == 1 {
+            self.set_connected(server, true);
+        }
+    }
+
+    /// Counts the end of such a connection, and tells the replicas of the last one.
+    pub(crate) fn connection_closed(&self, server: u64) {
+        let mut connections = self.connections.lock();
+        match connections.remove(&server) {
+            Some(open @ 2..) => _ = connections.insert(server, open - 1),
+            _ => self.set_connected(server, false),
+        }
+    }
+
+    pub(crate) fn set_connected(&self, server: u64, is_connected: bool) {
+        self.replicas().iter().for_each(|replica| replica.set_connected(server, is_connected));
     }
 
     /// Identity of this server.

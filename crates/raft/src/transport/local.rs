@@ -180,6 +180,17 @@ impl LocalNetwork {
         self.shared.changed();
     }
 
+    /// The servers that this one reaches see all its connections closed, whether it has died or not.
+    pub fn reset(&self, server: u64) {
+        let hosts = self.shared.hosts.lock().clone();
+        let Some((id, _)) = hosts.get(&server).map(|(host, _)| host.identity().get()) else { return };
+        for (_, (host, _)) in
+            hosts.iter().filter(|(to, _)| **to != server && self.shared.passes(server, **to).is_ok())
+        {
+            host.set_connected(id, false);
+        }
+    }
+
     /// Removes a server whose process has ended, and its connections.
     pub fn disconnect(&self, server: u64) {
         self.shared.hosts.lock().remove(&server);

@@ -355,10 +355,15 @@ impl<A: Answered> StreamSender<A> {
                     let this = self.clone();
                     let running = connection.run(move |message| this.deliver(message));
                     let runtime = runtime(&target.inbound, A::LANE, self.place);
+                    let began = tokio::time::Instant::now();
                     let reason = run_on(runtime, running).await;
                     // Requests that wait for an answer fail now.
                     self.close();
                     tracing::info!(server, addr, lane, reason, "lost the connection to peer");
+                    // At once, or the peer takes this server for dead.
+                    if began.elapsed() > longest_pause {
+                        continue;
+                    }
                 }
                 Err(reason) => {
                     self.state.send_replace(State::Down);
@@ -556,6 +561,7 @@ pub(super) async fn receive(
             Err(error) => error.to_string(),
         }
     };
+    inbound.connection_opened(open.from);
     let reason = tokio::select! {
         reason = serving => reason,
         reason = identity.refuses(open.to, &open.cluster) => reason,
@@ -564,6 +570,7 @@ pub(super) async fn receive(
         () = inbound.introduces_itself(), if unknown => "belongs to a cluster now".to_owned(),
         () = inbound.closed() => "closing".to_owned(),
     };
+    inbound.connection_closed(open.from);
     tracing::debug!(reason, "a connection of a peer ended");
 }
 

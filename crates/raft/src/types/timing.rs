@@ -9,6 +9,8 @@ pub struct RaftTiming {
     pub election_min_ms: u64,
     /// Longest election time-out; also the length of the lease. Default 500.
     pub election_max_ms: u64,
+    /// The short promise on a fast network, milliseconds. Default 40.
+    pub promise_ms: u64,
     /// A leader without a majority alternates between silence and heartbeats in periods of this length, milliseconds; at least
     /// twice the longest election time-out. Default 1200.
     pub quorum_loss_probe_ms: u64,
@@ -23,6 +25,7 @@ impl Default for RaftTiming {
             heartbeat_ms: 100,
             election_min_ms: 150,
             election_max_ms: 500,
+            promise_ms: 40,
             quorum_loss_probe_ms: 1200,
             stall_ms: 5000,
         }

@@ -310,7 +310,7 @@ impl Cluster {
 
     /// The vote that a server's replica cast last.
     pub(crate) async fn vote(&self, of: u64) -> Vote {
-        let beat = Beat { group: GROUP.0, to: of, vote: Some(Vote::default()) };
+        let beat = Beat { group: GROUP.0, to: of, vote: Some(Vote::default()), promise_us: 0 };
         match self.ask(of, Request::Beats(Beats { beats: vec![beat] })).await {
             Reply::Beats(replies) => replies.replies[0].vote.unwrap(),
             reply => panic!("{reply:?}"),

@@ -538,6 +538,7 @@ impl Config {
                 heartbeat_ms: self.heartbeat_ms,
                 election_min_ms: self.election_timeout_min_ms,
                 election_max_ms: self.election_timeout_max_ms,
+                ..Timing::default()
             },
             read_mode: match self.read_mode {
                 ReadMode::Lease => kvorum_node::ReadMode::Lease,

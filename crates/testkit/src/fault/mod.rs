@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [processes](crate::cluster) on the loopback interface | kill, stop, freeze, wipe, forget, lose power, skew; with disks of their own also fill |
 //! | the same with [proxies](crate::fault::proxy) between them | also cut, in one direction or both, delay, reset |
-//! | processes in [network namespaces](crate::fault::namespaces), as root | the same, and cut, unplug, lose, swallow |
+//! | processes in [network namespaces](crate::fault::namespaces), as root | the same, and cut, unplug, lose, swallow, reset |
 //! | servers of a [real Redis](crate::redis::replicated) | kill, stop, freeze, wipe; in namespaces also cut, unplug, lose, swallow |
 //! | [containers](crate::cluster::compose), with an engine and as root | kill, stop, freeze (the engine's pause), wipe, skew, cut, lose |
 //!

@@ -121,9 +121,20 @@ impl Namespaces {
             Fault::Swallow(pairs, bytes) => {
                 self.swallowed.extend(pairs.iter().map(|pair| (*pair, *bytes)));
             }
+            Fault::Reset => return self.reset(),
             other => bail!("network namespaces cannot do {other:?}"),
         }
         self.filter()
+    }
+
+    /// Destroys the sockets between the servers. Needs a kernel with `INET_DIAG_DESTROY`.
+    fn reset(&self) -> Result<()> {
+        let (servers, test) = (format!("{}.0/24", self.net), self.address(TEST));
+        for number in 1..=self.servers {
+            let filter = ["dst", &servers, "and", "not", "dst", &test];
+            succeed(self.command(number, Path::new("ss")).args(["--kill", "--tcp"]).args(filter))?;
+        }
+        Ok(())
     }
 
     /// Ends all faults.

@@ -527,7 +527,12 @@ impl Proposer {
 
     /// Whether this replica may answer reads without asking a majority.
     fn holds_lease(&self) -> bool {
-        self.read_mode == ReadMode::Lease && self.group.lease().is_ok() && self.replica.clock.is_set()
+        self.read_mode == ReadMode::Lease && self.group.read_lease().is_ok() && self.replica.clock.is_set()
+    }
+
+    /// Waits a moment for the proof that this replica has led all the time since it led in `term`.
+    async fn renews_lease(&self, term: u64) -> bool {
+        self.read_mode == ReadMode::Lease && self.group.renewal(term).await
     }
 
     /// Whether this replica does not lead, or no majority answered in time for its lease. Another replica may lead by now.

@@ -42,7 +42,8 @@ pub enum SubmitError {
     NotLeader(Batch, Box<dyn ReplySink>),
     /// Indefinite: after the proposal, the leadership was lost or the time-out passed. The commands may have run.
     Unknown,
-    /// Definite: no command ran. The batch waited behind others until the write time-out and was not proposed.
+    /// Definite: no command ran. The batch waited behind others until the write time-out and was not proposed, or it had nothing
+    /// to change and no majority confirmed the leader.
     TimedOut,
     /// Definite: no command ran, because one is larger than the limit.
     TooLarge,

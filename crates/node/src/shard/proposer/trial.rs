@@ -47,6 +47,7 @@ impl Proposer {
         length: usize,
         uploads: &mut Uploads,
     ) -> Option<(usize, InFlight)> {
+        let term = self.group.status().borrow().term;
         let mut taken = self.admit(waiting.drain(..length).collect());
         if taken.is_empty() {
             return None;
@@ -64,7 +65,6 @@ impl Proposer {
             }
             stall = Some(self.replica.scripts.stall(&taken[0]));
             let status = self.group.status();
-            let term = status.borrow().term;
             let leads = move || {
                 status.has_changed().is_ok() && {
                     let status = status.borrow();
@@ -87,7 +87,7 @@ impl Proposer {
         }
         waiting.splice(..0, taken.split_off(batches));
         taken.retain(|submission| submission.cancellation.start());
-        if is_idle && is_leased || taken.is_empty() {
+        if taken.is_empty() || is_idle && (is_leased || self.renews_lease(term).await) {
             // No client gets BUSY after the script's reply.
             drop(stall);
             self.replica.answer_tried(taken, header.clock_ms);
