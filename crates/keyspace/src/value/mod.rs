@@ -352,6 +352,13 @@ impl Big {
     }
 }
 
+/// Asks the processor for the memory at the beginning and at the end of a value.
+#[inline]
+pub(crate) fn prefetch<T>(value: &T) {
+    prefetch_index::prefetch_index(std::slice::from_ref(value), 0);
+    prefetch_index::prefetch_index(std::slice::from_ref(value), 1);
+}
+
 impl From<Data> for Big {
     fn from(data: Data) -> Big {
         match data {

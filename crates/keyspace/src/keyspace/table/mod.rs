@@ -9,6 +9,7 @@
 
 mod access;
 mod chunks;
+mod prefetch;
 mod segment;
 
 use crate::value::{Big, Encoding};
@@ -17,7 +18,6 @@ pub use segment::Record;
 pub(crate) use segment::{KeyTimes, NewRecord, ValueMut};
 use segment::{MAX_RECORDS, Segment};
 use siphasher::sip::SipHasher13;
-use smallvec::SmallVec;
 use triomphe::Arc;
 
 /// The hash of keys: SipHash-1-3 under the cluster's secret seed.
@@ -33,9 +33,6 @@ impl Hash {
         self.0.hash(key)
     }
 }
-
-/// Items that are prefetched together, about 16.
-type Group<T> = SmallVec<[T; 16]>;
 
 /// The keys of one slot.
 #[derive(Clone, Default, Debug)]
@@ -236,29 +233,6 @@ impl Table {
         visit: &mut dyn FnMut(u64, &[u8], Record<'_>) -> bool,
     ) -> bool {
         self.root.visit(keys, 0, 0, from, visit)
-    }
-
-    /// Prefetches memory that look-ups of these hashes in these tables will read. Single look-ups would wait for memory at each of their
-    /// steps. Here each step is taken for all hashes before the next step, so the waits overlap.
-    ///
-    /// Each look-up has a number. `see` gets the values that do not lie in the tables.
-    pub(crate) fn fetch<'a>(
-        tables: impl Iterator<Item = (usize, &'a Table, u64)>,
-        mut see: impl FnMut(usize, &'a Big),
-    ) {
-        let segments: Group<(usize, &Segment, u64)> =
-            tables.filter_map(|(n, table, hash)| Some((n, table.segment(hash)?, hash))).collect();
-        // Probably the right one: the first cell whose hash byte matches.
-        let cell = |&(n, segment, hash): &(usize, &'a Segment, u64)| {
-            segment.candidates(hash).next().map(|cell| (n, segment, cell))
-        };
-        let cells: Group<(usize, &Segment, usize)> = segments.iter().filter_map(cell).collect();
-        for (n, segment, cell) in cells {
-            // This reads the first bytes of the record.
-            if let Some(big) = segment.big_value(cell) {
-                see(n, big);
-            }
-        }
     }
 
     fn segment(&self, hash: u64) -> Option<&Segment> {

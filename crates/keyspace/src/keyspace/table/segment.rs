@@ -14,7 +14,8 @@ use super::{
     access::AccessClock,
     chunks::{Chunks, Place},
 };
-use crate::value::{Big, Content, Encoding, MAX_PACKED as MAX_INLINE, NewValue, ValueRef};
+use crate::value::{Big, Content, Encoding, MAX_PACKED as MAX_INLINE, NewValue, ValueRef, prefetch};
+use prefetch_index::prefetch_index;
 use triomphe::Arc;
 
 /// Number of records at which a segment is full and is split.
@@ -310,6 +311,33 @@ impl Segment {
     /// Prefetches all records.
     pub(super) fn fetch(&self) {
         self.chunks.fetch();
+    }
+
+    #[inline]
+    pub(super) fn prefetch_head(&self) {
+        prefetch(&self.tags);
+        prefetch(&self.chunks);
+        prefetch(self);
+    }
+
+    #[inline]
+    pub(super) fn prefetch_tags(&self) {
+        (0..self.len()).step_by(64).for_each(|cell| prefetch_index(&self.tags, cell));
+    }
+
+    /// Prefetches the beginning of a record, with a short key.
+    #[inline]
+    pub(super) fn prefetch_record(&self, cell: usize) {
+        let bytes = self.bytes(cell);
+        prefetch_index(bytes, 0);
+        prefetch_index(bytes, 32);
+    }
+
+    /// Returns whether the record has an outside part.
+    #[inline]
+    pub(super) fn prefetch_outside(&self, cell: usize) -> bool {
+        !self.outside.is_empty()
+            && self.outside_number(cell).inspect(|number| prefetch_index(&self.outside, *number)).is_some()
     }
 
     /// The value of a key when it lies outside.

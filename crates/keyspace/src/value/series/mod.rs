@@ -140,6 +140,13 @@ impl Series {
         if let Data::Large(Large::Series(series)) = data { Some(series) } else { None }
     }
 
+    pub(crate) fn prefetch(&self) {
+        super::prefetch(self);
+        super::prefetch(&self.labels);
+        super::prefetch(&self.rules);
+        self.samples.prefetch();
+    }
+
     /// Accounted bytes.
     pub(crate) fn size(&self) -> usize {
         let links = self.rules.iter().map(|rule| &rule.destination).chain(&self.source).map(Vec::len);

@@ -39,6 +39,18 @@ impl Samples {
         self.closed_bytes + self.closed.len() * CHUNK_CHARGE + self.open.bytes().len()
     }
 
+    pub(super) fn prefetch(&self) {
+        crate::value::prefetch(self);
+        crate::value::prefetch(&self.open);
+    }
+
+    /// Prefetches the bytes that the next sample changes.
+    pub(crate) fn prefetch_open(&self) {
+        let bytes = self.open.bytes();
+        prefetch_index::prefetch_index(bytes, 0);
+        prefetch_index::prefetch_index(bytes, bytes.len());
+    }
+
     pub(crate) fn newest(&self) -> Option<Sample> {
         self.newest
     }

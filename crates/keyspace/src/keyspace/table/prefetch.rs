@@ -1,0 +1,61 @@
+//! Prefetches the memory that several look-ups will read (group prefetching).
+//!
+//! Each step of a look-up waits for memory that the step before has named. Here a step is taken for all keys before the next one, and only asks
+//! for that memory, so the waits overlap.
+
+use super::{Table, segment::Segment};
+use crate::value::{Big, Content, prefetch, series::Series};
+use prefetch_index::prefetch_index;
+use smallvec::SmallVec;
+
+type Group<T> = SmallVec<[T; 16]>;
+
+impl Table {
+    /// Prefetches the records of these hashes. Each look-up has a number. `see` gets the values that do not lie in the tables.
+    pub(crate) fn fetch<'a>(
+        tables: impl Iterator<Item = (usize, &'a Table, u64)>,
+        mut see: impl FnMut(usize, &'a Big),
+    ) {
+        let tables: Group<_> = tables.inspect(|(_, table, _)| prefetch(*table)).collect();
+        let mut segments: Group<(usize, &Segment, u64)> = Group::new();
+        for &(n, table, hash) in &tables {
+            if let Some(segment) = table.segment(hash) {
+                segment.prefetch_head();
+                segments.push((n, segment, hash));
+            }
+        }
+        segments.iter().for_each(|(_, segment, _)| segment.prefetch_tags());
+        let mut cells: Group<(usize, &Segment, usize)> = Group::new();
+        for &(n, segment, hash) in &segments {
+            // Probably the right one: the first cell whose hash byte matches.
+            if let Some(cell) = segment.candidates(hash).next() {
+                prefetch(segment.used(cell));
+                cells.push((n, segment, cell));
+            }
+        }
+        cells.iter().for_each(|(_, segment, cell)| segment.prefetch_record(*cell));
+        cells.retain(|(_, segment, cell)| segment.prefetch_outside(*cell));
+        if cells.is_empty() {
+            return;
+        }
+        let values: Group<_> =
+            cells.iter().filter_map(|(n, segment, cell)| Some((*n, segment.big_value(*cell)?))).collect();
+        for (_, big) in &values {
+            match big {
+                Big::Flat(bytes) => prefetch(&**bytes),
+                Big::Large(data) => prefetch(&**data),
+            }
+        }
+        for &(n, big) in &values {
+            match big.content() {
+                Content::Flat(bytes) => prefetch_index(bytes, 0),
+                large => Series::of(large).into_iter().for_each(Series::prefetch),
+            }
+            see(n, big);
+        }
+        values
+            .iter()
+            .filter_map(|(_, big)| Series::of(big.content()))
+            .for_each(|series| series.samples.prefetch_open());
+    }
+}
