@@ -11,7 +11,10 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
@@ -22,6 +25,9 @@ use super::{
 };
 use crate::env::disk::{Disk, DiskFile, disk_full, in_dir, is_full};
 
+/// A disk has plenty of room when this many reserves are free.
+const PLENTY: u64 = 16;
+
 /// The spare files of a log.
 pub(crate) struct Reserve {
     disk: Arc<dyn Disk>,
@@ -31,6 +37,8 @@ pub(crate) struct Reserve {
     wanted: usize,
     /// Dropped segments are kept as spare files up to this number.
     most: usize,
+    /// Further ones that are kept while the disk has plenty of room.
+    extra: AtomicUsize,
     /// The numbers in the names of the spare files.
     spares: Mutex<Vec<u64>>,
 }
@@ -39,7 +47,15 @@ impl Reserve {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf, config: &WalConfig, spares: Vec<u64>) -> Reserve {
         let wanted = usize::try_from(config.reserve_bytes.div_ceil(config.segment_bytes)).unwrap_or(0);
         let most = wanted.max(config.spare_segments);
-        Reserve { disk, dir, file_bytes: config.segment_bytes, wanted, most, spares: Mutex::new(spares) }
+        Reserve {
+            disk,
+            dir,
+            file_bytes: config.segment_bytes,
+            wanted,
+            most,
+            extra: AtomicUsize::new(0),
+            spares: Mutex::new(spares),
+        }
     }
 
     /// Bytes of the complete reserve.
@@ -89,13 +105,26 @@ impl Reserve {
     /// Turns a dropped segment into a spare. Returns `false` if there are enough. The caller syncs the directory.
     pub(super) fn put(&self, segment: &Path) -> io::Result<bool> {
         let mut spares = self.spares.lock();
-        if spares.len() >= self.most {
+        if spares.len() >= self.most + self.extra.load(Ordering::Relaxed) {
             return Ok(false);
         }
         let spare = free_number(&spares);
         self.disk.rename(segment, &self.path(spare))?;
         spares.push(spare);
         Ok(true)
+    }
+
+    /// Adapts the number of dropped segments that are kept to the free bytes of the disk. A complete reserve would take none, and writing
+    /// over an old segment costs much less than filling a new file.
+    pub(super) fn fit(&self, free_bytes: u64) -> io::Result<()> {
+        let extra = if free_bytes / PLENTY > self.full_bytes() { self.wanted } else { 0 };
+        self.extra.store(extra, Ordering::Relaxed);
+        let mut spares = self.spares.lock();
+        while let Some(&spare) = spares.get(self.most + extra..).and_then(<[u64]>::last) {
+            self.disk.remove(&self.path(spare))?;
+            spares.pop();
+        }
+        Ok(())
     }
 
     /// Creates the missing spare files. Returns `false` if there is no room for all of them.

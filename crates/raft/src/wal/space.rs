@@ -91,6 +91,9 @@ impl WalState {
         // back.
         let margin = if was_short { self.config.segment_bytes } else { self.config.segment_bytes / 2 };
         let wanted = snapshot.saturating_add(margin);
+        let looked = looked.and_then(|(filled, free)| {
+            space.reserve.fit(free.saturating_sub(snapshot)).map(|()| (filled, free))
+        });
         let full = match &looked {
             Ok((filled, free)) => !filled || *free < wanted,
             Err(_) => true,

@@ -39,6 +39,9 @@ const COPY_BYTES: usize = 256 << 10;
 /// A lazy sync begins when this much is not synced, also if no request asks for one. The next segment is opened only when
 /// this one is synced, and all writes wait for that.
 const LAZY_BYTES: u64 = 4 << 20;
+/// A small frame that is synced brings this many zeros along. A sync of blocks that were never written also has to change the file's metadata,
+/// which the next frames then need not.
+const ZEROS_AHEAD: u64 = 128 << 10;
 /// Interval between checks of the free space on the disk.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two attempts to get room for a frame.
@@ -322,9 +325,17 @@ impl Writer {
             }
         }
         let end = builder.finish(self.sequence + 1, self.synced);
+        let sync = batch.iter().any(|request| request.sync == SyncMode::Before);
+        let ahead = ZEROS_AHEAD.min(self.shared.config.segment_bytes / 16);
+        if sync
+            && end - offset <= ahead / 4
+            && frame::blank_end(end) > self.blank_until
+            && self.fits(2 * ahead as usize)
+        {
+            self.blank(end + ahead);
+        }
         self.write(end)?;
         self.shared.counters.entries.fetch_add(entries, Ordering::Relaxed);
-        let sync = batch.iter().any(|request| request.sync == SyncMode::Before);
         #[cfg(feature = "bugs")]
         let sync = sync && !kvorum_bugs::has(kvorum_bugs::Bug::AcknowledgeBeforeSync);
         if sync {
@@ -493,12 +504,17 @@ impl Writer {
         (self.segments.active().map_or(0, |(id, _)| id), self.segments.offset)
     }
 
+    /// Adds zeros to the frame in the buffer, to the end of the block in which a frame at `offset` would have its header.
+    fn blank(&mut self, offset: u64) {
+        self.blank_until = frame::write_end(offset);
+        self.buf.resize((self.blank_until - self.segments.offset) as usize, 0);
+    }
+
     /// Writes the frame in the buffer, which ends at `end`.
     fn write(&mut self, end: u64) -> io::Result<()> {
         let begun = self.now();
         if self.segments.offset == 0 || frame::blank_end(end) > self.blank_until {
-            self.blank_until = frame::write_end(end);
-            self.buf.resize((self.blank_until - self.segments.offset) as usize, 0);
+            self.blank(end);
         }
         self.active_file()?.write_at(&self.buf, self.segments.offset)?;
         let counters = &self.shared.counters;

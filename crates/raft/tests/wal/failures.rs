@@ -233,6 +233,26 @@ fn a_full_disk_stops_growth_and_nothing_else() {
 }
 
 #[test]
+fn dropped_segments_are_kept_for_reuse_only_while_there_is_plenty_of_room() {
+    use kvorum_raft::disk::Disk;
+    let disk = MemoryDisk::with_capacity(1 << 20);
+    let (wal, _) = open_with(&disk, with_reserve()).unwrap();
+    let spares = || {
+        disk.list(crate::support::DIR.as_ref())
+            .unwrap()
+            .iter()
+            .filter(|name| name.starts_with("spare"))
+            .count()
+    };
+    let log = wal.group(ONE);
+    (0..100).for_each(|index| log.append_now(vec![record(index, 1, 500)]).unwrap());
+    log.purge_now(at(99, 1)).unwrap();
+    until("twice the reserve is kept", || spares() == 8);
+    disk.set_capacity(200 << 10);
+    until("only the reserve is left", || spares() == 4);
+}
+
+#[test]
 fn the_reserve_is_refilled_after_a_failed_attempt() {
     let disk = MemoryDisk::with_capacity(100 << 10);
     let (wal, _) = open_with(&disk, with_reserve()).unwrap();
