@@ -1,4 +1,4 @@
-//! `bench memory`: the growth of a server's resident memory for each key of 16 bytes with a value of 16 bytes.
+//! `bench memory`: the growth of a server's resident memory for each key of 16 bytes with a value of 16 bytes, and for each idle connection.
 //!
 //! Every round starts new servers. Otherwise the allocator would reuse freed memory, which the measurement would miss.
 
@@ -8,19 +8,22 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::loadgen::template::MOST_KEYS;
 use kvorum_testkit::os::process::resident_bytes;
 use kvorum_testkit::redis::oracle::Redis;
-use kvorum_testkit::{Cluster, Shape};
+use kvorum_testkit::{Cluster, Connection, Shape};
 
 use crate::harness::Run;
 use crate::harness::figures::{Rounds, digits};
 use crate::harness::plot::Bars;
 use crate::harness::report::{Report, Table};
-use crate::harness::workload::{Subject, Values, disk};
+use crate::harness::workload::{Pair, Subject, Values, disk, without_snapshots};
 
 const VALUES: Values = Values { name: "16 B", prefix: "key:", bytes: 16 };
 /// The memory counts when it has changed by less than [`STILL`] (a fraction) for this time, or after [`LIMIT`].
 const QUIET: Duration = Duration::from_secs(1);
 const STILL: f64 = 0.002;
 const LIMIT: Duration = Duration::from_secs(20);
+const IDLE_CONNECTIONS: u32 = 5000;
+/// Redis shrinks the buffers of a connection within this time.
+const SHRUNK: Duration = Duration::from_secs(4);
 const NAMES: [&str; 3] = ["Redis", "Kvorum, one server", "Kvorum, one of three servers"];
 
 /// Arguments of `cargo xtask bench memory`.
@@ -40,6 +43,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let (program, mut conditions) = args.run.begin()?;
 
     let mut bytes = Rounds::new(1, NAMES.len());
+    let mut idle = Rounds::new(1, 2);
     for round in 1..=args.run.rounds {
         conditions.measure_disk(&disk()?)?;
         let redis = Redis::start(&[])?;
@@ -59,6 +63,10 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
             grown.iter().copied().map(digits).collect::<Vec<_>>().join(" / ")
         );
         bytes.push_row(0, grown);
+        let Pair { subjects, servers: (redis, ours) } = Pair::start(&program, without_snapshots()).await?;
+        for (column, pid) in [redis.pid(), ours.pid(1).context("server 1 runs")?].into_iter().enumerate() {
+            idle.push(0, column, idle_growth(&subjects[column], pid).await?);
+        }
     }
 
     let mut table = Table::new(["", "bytes per key", "ratio to Redis"]);
@@ -80,7 +88,9 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
             args.run.rounds, args.keys
         ),
         table,
-        notes: Vec::new(),
+        notes: vec![format!(
+            "One of {IDLE_CONNECTIONS} idle connections, after a SET and a GET: {:.0} bytes, or {:.2} times the {:.0} of Redis.",
+            idle.spread(0, 1).middle, idle.ratio(0, 1, 0), idle.spread(0, 0).middle)],
         plot: plot.draw()?,
     }
     .publish()
@@ -92,6 +102,20 @@ async fn growth(subject: &Subject, pid: u32, keys: u32) -> Result<f64> {
     subject.load(VALUES, keys).await?;
     let after = settled(pid).await?;
     Ok((after - before) / f64::from(keys))
+}
+
+/// Growth of the resident memory per connection, in bytes.
+async fn idle_growth(subject: &Subject, pid: u32) -> Result<f64> {
+    let (before, mut open) = (settled(pid).await?, Vec::new());
+    for _ in 0..IDLE_CONNECTIONS {
+        let mut connection = Connection::open(&subject.addr.to_string()).await?;
+        connection.call(&["SET", "key", "value"]).await?;
+        let reply = connection.call(&["GET", "key"]).await?;
+        ensure!(reply.error().is_none(), "{}: {reply}", subject.name);
+        open.push(connection);
+    }
+    tokio::time::sleep(SHRUNK).await;
+    Ok((settled(pid).await? - before) / f64::from(IDLE_CONNECTIONS))
 }
 
 /// The resident memory when it no longer changes, or after [`LIMIT`].

@@ -56,7 +56,9 @@ impl<S: Socket> Wire<S> {
         decoder: &mut RequestDecoder,
         stats: &PortStats,
     ) -> Poll<usize> {
-        let read = ready!(pin!(self.socket.read_buf(decoder.buffer(READ_BYTES))).poll(cx));
+        let read = pin!(self.socket.read_buf(decoder.buffer(READ_BYTES))).poll(cx);
+        decoder.release();
+        let read = ready!(read);
         // After a reset, as after an orderly end, there is nothing more to read, and the client takes no replies.
         self.write_closed |= read.is_err();
         let read = read.unwrap_or(0);

@@ -99,9 +99,17 @@ enum Expects {
     Bytes { bytes: usize, arguments: usize },
 }
 
+thread_local! {
+    /// An empty buffer for the next connection of this thread that reads.
+    static SPARE: std::cell::Cell<Vec<u8>> = const { std::cell::Cell::new(Vec::new()) };
+}
+
 impl RequestDecoder {
     /// The buffer for bytes from the client, with room for at least `room` more.
     pub(crate) fn buffer(&mut self, room: usize) -> &mut Vec<u8> {
+        if self.buffer.capacity() == 0 {
+            self.buffer = SPARE.take();
+        }
         if self.start == self.buffer.len() {
             self.buffer.clear();
             if self.buffer.capacity() > KEEP_BYTES {
@@ -125,6 +133,13 @@ impl RequestDecoder {
             self.grow(room);
         }
         &mut self.buffer
+    }
+
+    /// Passes the buffer on if a read has left it empty, so that an idle connection has none.
+    pub(crate) fn release(&mut self) {
+        if self.buffer.is_empty() {
+            SPARE.set(std::mem::take(&mut self.buffer));
+        }
     }
 
     /// Doubles the buffer, but not beyond the end of a large argument that is arriving. So no memory is reserved for
@@ -371,6 +386,19 @@ mod tests {
     use proptest::prelude::*;
 
     const LIMITS: RequestLimits = RequestLimits { bulk_bytes: 512 << 20, stranger: false };
+
+    #[test]
+    fn only_a_part_of_a_request_keeps_a_buffer() {
+        let mut decoder = RequestDecoder::default();
+        for (bytes, keeps) in [("PI", true), ("NG\r\n", false)] {
+            decoder.buffer(100).extend_from_slice(bytes.as_bytes());
+            assert_eq!(decoder.next(LIMITS).unwrap().is_none(), keeps);
+            decoder.buffer(100);
+            decoder.release();
+            assert_eq!(decoder.capacity() > 0, keeps);
+        }
+        assert!(RequestDecoder::default().buffer(1).capacity() >= 100);
+    }
 
     /// All requests in `bytes`, decoded in pieces of `step`, and the error that ended them.
     fn decode(bytes: &[u8], step: usize) -> (Vec<Vec<Vec<u8>>>, Option<String>) {
