@@ -10,13 +10,14 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 use crate::harness::figures::Spread;
 
 /// Colours that colour-blind people can distinguish, too (Okabe and Ito).
-pub(crate) const COLOURS: [RGBColor; 6] = [
+pub(crate) const COLOURS: [RGBColor; 7] = [
     RGBColor(0, 0, 0),
     RGBColor(0, 114, 178),
     RGBColor(86, 180, 233),
     RGBColor(230, 159, 0),
     RGBColor(0, 158, 115),
     RGBColor(204, 121, 167),
+    RGBColor(213, 94, 0),
 ];
 const SIZE: (u32, u32) = (960, 480);
 /// Height of a bar plot relative to its highest bar, to leave room for the legend.

@@ -1,5 +1,6 @@
 //! `bench cluster`: SET and GET on three servers with three shards, in both durabilities, compared with one redis-server
-//! without persistence, and with an asynchronous Redis Cluster of three masters and three replicas.
+//! without persistence, and with an asynchronous Redis Cluster of three masters and three replicas. A Redis that syncs and waits for one of
+//! its two replicas comes nearest to Kvorum's promise. With `KVORUM_VALKEY`, Valkey 9 runs alone, and with WAITAOF for a replica's disk.
 //!
 //! The keys of a cluster are spread over all slots of each leader. One thread of the generator serves all of them.
 
@@ -60,12 +61,24 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let fsync = Cluster::start_program(&program, Shape::default()).await?;
     let memory =
         Cluster::start_program(&program, Shape { durability: "quorum-memory", ..Shape::default() }).await?;
-    let subjects = [
+    let mut subjects = vec![
         Subject::redis("Redis", &redis)?,
         Subject::ours("quorum-fsync", &fsync)?,
         Subject::ours("quorum-memory", &memory)?,
         Subject::redis_cluster("Redis Cluster 3 + 3", &redis_cluster)?,
     ];
+    let mut barriers = vec![None; subjects.len()];
+    let mut peers = vec![("Redis, WAIT", Redis::synced_trio(false)?, Some("WAIT 1 0"))];
+    if std::env::var_os("KVORUM_VALKEY").is_some() {
+        peers.push(("Valkey", vec![Redis::valkey()?], None));
+        peers.push(("Valkey, WAITAOF", Redis::synced_trio(true)?, Some("WAITAOF 1 1 0")));
+    } else {
+        eprintln!("without Valkey: KVORUM_VALKEY does not name its server");
+    }
+    for (name, nodes, barrier) in &peers {
+        subjects.push(Subject::redis_cluster(name, nodes)?.first_shard());
+        barriers.push(*barrier);
+    }
     let generator = calibrate(&redis).await?;
     eprintln!("{generator}");
     for subject in &subjects {
@@ -85,6 +98,8 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
                 _ => Template::get(values.prefix),
             };
             for (column, subject) in subjects.iter().enumerate() {
+                let barrier = barriers[column].filter(|_| *command == "SET");
+                let template = barrier.into_iter().fold(template.clone(), Template::with_barrier);
                 let load = Load { threads: args.threads, ..Load::new(*depth, closed(args.seconds)) };
                 let Outcome { load: measured, server_us } =
                     subject.measure(&template, values.prefix, load).await?;

@@ -247,6 +247,8 @@ struct Line {
 struct Owed {
     since_ns: u64,
     replies: u64,
+    /// With a barrier: the number of replies that count when its own arrives.
+    confirmed: Option<u64>,
 }
 
 /// Chooses the next key.
@@ -443,7 +445,9 @@ impl<'a> Worker<'a> {
         }
         let bytes = self.pipeline.fill(requests, || line.next_key());
         let replies = (requests * self.plan.template.commands()) as u64;
-        line.owed.push_back(Owed { since_ns, replies });
+        let confirmed = self.plan.template.has_barrier().then_some(replies);
+        let replies = replies + u64::from(confirmed.is_some());
+        line.owed.push_back(Owed { since_ns, replies, confirmed });
         self.owed += replies;
         if !line.unsent.is_empty() {
             line.unsent.extend_from_slice(bytes);
@@ -496,13 +500,14 @@ impl<'a> Worker<'a> {
             let first = line.owed.front_mut();
             let first = first.with_context(|| format!("{} answered what was not asked", line.addr))?;
             let of_it = replies.min(first.replies);
+            let counted = first.confirmed.map_or(of_it, |all| if of_it == first.replies { all } else { 0 });
             // In an open loop a request counts when it was due during the measurement, even if its reply came later.
             let counts_from = if let Pace::Open { .. } = self.plan.pace { first.since_ns } else { now_ns };
             if self.window.contains(&counts_from) {
-                self.measured.replies += of_it;
-                self.measured.latency.record(now_ns.saturating_sub(first.since_ns), of_it);
+                self.measured.replies += counted;
+                self.measured.latency.record(now_ns.saturating_sub(first.since_ns), counted);
             }
-            self.measured.all_replies += of_it;
+            self.measured.all_replies += counted;
             self.owed -= of_it;
             replies -= of_it;
             first.replies -= of_it;

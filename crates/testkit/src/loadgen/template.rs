@@ -46,12 +46,15 @@ pub struct Template {
     /// Where the digits that change end.
     holes: Vec<(usize, Hole)>,
     commands: usize,
+    /// Sent behind each pipeline, unless it is empty.
+    barrier: Vec<u8>,
 }
 
 impl Template {
     /// A request with these arguments.
     pub fn new(args: &[Arg]) -> Template {
-        let mut template = Template { bytes: Vec::new(), holes: Vec::new(), commands: 0 };
+        let mut template =
+            Template { bytes: Vec::new(), holes: Vec::new(), commands: 0, barrier: Vec::new() };
         let mut of_keys = [Hole::First].into_iter().chain(std::iter::repeat(Hole::Next));
         for command in args.split(|arg| *arg == Arg::Then) {
             template.commands += 1;
@@ -99,7 +102,18 @@ impl Template {
 
     /// A request with exactly these bytes, without keys.
     pub fn raw(bytes: &[u8]) -> Template {
-        Template { bytes: bytes.to_vec(), holes: Vec::new(), commands: 1 }
+        Template { bytes: bytes.to_vec(), holes: Vec::new(), commands: 1, barrier: Vec::new() }
+    }
+
+    /// Ends each pipeline with one command, such as WAIT. The requests count as answered when it is.
+    #[must_use]
+    pub fn with_barrier(self, line: &'static str) -> Template {
+        Template { barrier: Template::parse(line).bytes, ..self }
+    }
+
+    /// Whether a further command ends each pipeline.
+    pub fn has_barrier(&self) -> bool {
+        !self.barrier.is_empty()
     }
 
     /// Number of keys whose numbers are chosen.
@@ -116,7 +130,8 @@ impl Template {
     /// The request `depth` times in a row.
     pub fn repeat(&self, depth: usize) -> Pipeline {
         Pipeline {
-            bytes: self.bytes.repeat(depth),
+            bytes: [self.bytes.repeat(depth), self.barrier.clone()].concat(),
+            barrier_bytes: self.barrier.len(),
             holes: self.holes.clone(),
             request_bytes: self.bytes.len(),
         }
@@ -135,16 +150,18 @@ pub struct Pipeline {
     /// Those of one request.
     holes: Vec<(usize, Hole)>,
     request_bytes: usize,
+    barrier_bytes: usize,
 }
 
 impl Pipeline {
-    /// The first `requests` requests, with the next numbers in their keys.
+    /// This many requests with the next numbers in their keys, and the barrier.
     pub fn fill(&mut self, requests: usize, mut number: impl FnMut() -> u32) -> &[u8] {
-        let bytes = &mut self.bytes[..requests * self.request_bytes];
+        let start = self.bytes.len() - self.barrier_bytes - requests * self.request_bytes;
+        let bytes = &mut self.bytes[start..];
         if self.holes.is_empty() {
             return bytes;
         }
-        for request in bytes.chunks_exact_mut(self.request_bytes) {
+        for request in bytes.chunks_exact_mut(self.request_bytes).take(requests) {
             let first = number();
             for &(at, hole) in &self.holes {
                 let (digits, number) = match hole {

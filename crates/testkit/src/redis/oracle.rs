@@ -122,6 +122,27 @@ impl Redis {
         Redis::form_cluster(Redis::start_valkey, masters, replicas, &[])
     }
 
+    /// A master and its two replicas, each with `appendfsync always`: of Valkey, or of Redis 7.0.
+    ///
+    /// # Errors
+    /// Like [`Redis::valkey`], and when a replica does not connect.
+    pub fn synced_trio(is_valkey: bool) -> Result<Vec<Redis>> {
+        let start = if is_valkey { Redis::start_valkey } else { Redis::start };
+        let synced = ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"];
+        let mut nodes = vec![start(&synced)?];
+        let port = nodes[0].port.to_string();
+        for _ in 0..2 {
+            let mut replica = start(&[&synced[..], &["--replicaof", "127.0.0.1", &port]].concat())?;
+            replica.wait(LIMIT, |connection| {
+                let info = connection.call(&["INFO", "replication"])?.text().unwrap_or_default();
+                ensure!(info.contains("master_link_status:up"), "{info}");
+                Ok(())
+            })?;
+            nodes.push(replica);
+        }
+        Ok(nodes)
+    }
+
     fn form_cluster(
         start: fn(&[&str]) -> Result<Redis>,
         masters: usize,
