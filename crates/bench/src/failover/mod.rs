@@ -182,7 +182,9 @@ async fn trial(
 
 /// Time from the fault until writes to a shard resumed, which is the end of the longest gap. For a leader transfer, the length of that gap.
 fn recovery(evidence: &Evidence, shard: usize, harm: Harm, harmed: Instant) -> Option<Duration> {
-    let (end, gap) = evidence.longest_gap(shard, harmed, harmed + AFTER)?;
+    // A killed leader acknowledges nothing more, so its gap begins at once. A later one has another cause.
+    let (end, gap) =
+        evidence.longest_gap(shard, harmed, harmed + if harm == Harm::Kill { KILL_BAR } else { AFTER })?;
     Some(if harm == Harm::Handover { gap } else { end - harmed })
 }
 

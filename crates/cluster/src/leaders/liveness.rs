@@ -117,7 +117,7 @@ pub struct Liveness {
     pub silent: BTreeSet<ServerId>,
     /// Terms of silent leaders on other servers. Clients are not sent to them.
     pub silent_leaders: BTreeMap<ShardId, u64>,
-    /// Terms of leaders that have used up half of the patience of their follower here.
+    /// Terms of leaders that have used up half of the patience of their follower here, or have just closed their connections.
     pub overdue_leaders: BTreeMap<ShardId, u64>,
     /// Servers and leaders that were missing for longer than an election takes.
     pub outage: Outage,

@@ -7,6 +7,7 @@ use crate::peer::liveness::Peers;
 use kvorum_cluster::{
     FailoverEvent, FailoverWatch, MasterNames, Picture, SentinelId, ServerId, ShardId, View,
 };
+use kvorum_raft::Host;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -52,6 +53,7 @@ pub struct TimelineEvent {
 
 /// Observes the leaders of all shards, and keeps the timeline.
 pub(crate) struct Failovers {
+    host: Host,
     local: Arc<LocalServer>,
     views: Arc<Views>,
     peers: Arc<Peers>,
@@ -61,12 +63,13 @@ pub(crate) struct Failovers {
 
 impl Failovers {
     pub(crate) fn new(
+        host: Host,
         local: Arc<LocalServer>,
         views: Arc<Views>,
         peers: Arc<Peers>,
         introductions: Arc<Introductions>,
     ) -> Failovers {
-        Failovers { local, views, peers, introductions, timeline: Timeline::default() }
+        Failovers { host, local, views, peers, introductions, timeline: Timeline::default() }
     }
 
     /// The last events of the failover timeline, the oldest first.
@@ -125,7 +128,7 @@ impl Failovers {
         let peer = |id: ServerId| {
             if identity.server_id == Some(id) {
                 let sentinel = SentinelId { id: identity.server_hex.clone(), port: own_port };
-                return Peer { sentinel, heard: Some(Duration::ZERO) };
+                return Peer { sentinel, heard: Some(Duration::ZERO), has_disconnected: false };
             }
             let told = others.get(&id);
             let hex = told.map(|told| told.server_hex.clone()).filter(|hex| !hex.is_empty());
@@ -133,14 +136,18 @@ impl Failovers {
                 id: hex.unwrap_or_else(|| format!("{:040x}", id.0)),
                 port: told.and_then(|told| told.port).unwrap_or(own_port),
             };
-            Peer { sentinel, heard: self.peers.since_heard(id) }
+            Peer {
+                sentinel,
+                heard: self.peers.since_heard(id),
+                has_disconnected: self.host.has_disconnected(id.0),
+            }
         };
         view.topology.servers.keys().map(|id| (*id, peer(*id))).collect()
     }
 
     /// Observes changes of leaders until the node stops, and adds them to the timeline.
     pub(crate) async fn run(self: Arc<Self>, me: ServerId) {
-        // A leader may keep its lease for this long after it was last heard, so another replica is elected only after that.
+        // A leader that stays connected is replaced only after this much silence.
         let lease = Duration::from_millis(self.local.config().timing.election_max_ms);
         let suspicion = LEAST_SUSPICION.max(lease * 2 / 3);
         let mut seen: Option<Seen> = None;
@@ -167,7 +174,7 @@ impl Failovers {
                 let silent = &mut Arc::make_mut(&mut view).silent;
                 silent.retain(|id| peers.get(id).is_some_and(|peer| is_quiet_for(peer, lease)));
             }
-            let is_suspect = |peer: &Peer| is_quiet_for(peer, suspicion);
+            let is_suspect = |peer: &Peer| peer.has_disconnected || is_quiet_for(peer, suspicion);
             let suspects: BTreeSet<ServerId> =
                 peers.iter().filter(|(_, peer)| is_suspect(peer)).map(|(id, _)| *id).collect();
             let sentinels = peers.into_iter().map(|(id, peer)| (id, peer.sentinel)).collect();
@@ -252,6 +259,8 @@ pub struct Peer {
     pub sentinel: SentinelId,
     /// How long ago the server was heard; zero for this server, `None` if never.
     pub heard: Option<Duration>,
+    /// Whether all its connections to this server were closed, as when its process has died.
+    pub has_disconnected: bool,
 }
 
 /// The identities and Sentinel ports that other servers announced, and the Sentinel port of this server.

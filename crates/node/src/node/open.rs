@@ -117,6 +117,7 @@ impl Node {
             Arc::clone(&replacements),
         ));
         let failovers = Arc::new(Failovers::new(
+            host.clone(),
             Arc::clone(&local),
             Arc::clone(&views),
             Arc::clone(&peers),

@@ -73,6 +73,7 @@ impl Announcements {
                     }
                 }
                 Ok(()) = views.changed() => {}
+                () = self.host.connections_changed() => {}
             }
             self.capacity.learn(me, self.resources.room(), self.local.now());
             self.shards.all().iter().for_each(Shard::record_lease);

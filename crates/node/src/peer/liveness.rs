@@ -162,7 +162,10 @@ impl Peers {
             silent_after: self.silence(),
             lost_after: DOWN_AFTER,
         };
-        evidence.evaluate(topology, leaders)
+        let mut liveness = evidence.evaluate(topology, leaders);
+        let orphans = shards.iter().filter(|shard| shard.group().leader_seems_dead());
+        liveness.overdue_leaders.extend(orphans.map(|shard| (shard.id(), shard.status().term)));
+        liveness
     }
 
     /// Records the servers that a Raft group shows to be alive: the leader's server by its heartbeats, and the

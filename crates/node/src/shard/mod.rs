@@ -418,9 +418,6 @@ impl Shard {
 
     /// Waits a moment for a replica that has just started: it has not heard from its leader yet.
     async fn confirm_freshness(&self) -> Result<(), ReadError> {
-        if self.unconfirmed_for().is_some_and(|time| time > self.0.stale_bound) {
-            self.confirm_leadership().await.map_err(|_| ReadError::TooStale)?;
-        }
         let deadline = self.0.environment.now() + FIRST_ANSWER_TIMEOUT;
         loop {
             let age = self.data_age();

@@ -312,6 +312,15 @@ impl Group {
         shared.leader_contact.timeout_for(status.term, &shared.timing)
     }
 
+    /// Whether this follower expects an election at once, because its leader's connections were closed a moment ago.
+    pub fn leader_seems_dead(&self) -> bool {
+        let shared = &self.inner().shared;
+        shared
+            .follower_lease
+            .early_end()
+            .is_some_and(|end| shared.environment.now() < end + shared.timing.turn())
+    }
+
     /// How long ago `replica` resigned as the leader and asked this replica to lead, because its entries reached no majority.
     /// `None` when it has not done so since this replica was opened.
     pub fn since_gave_way(&self, replica: u64) -> Option<Duration> {

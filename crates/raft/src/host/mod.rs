@@ -186,6 +186,16 @@ impl Host {
         self.shared.inbound.take_notes(taker);
     }
 
+    /// Whether another server had connections to this one, and has none now.
+    pub fn has_disconnected(&self, server: u64) -> bool {
+        self.shared.inbound.has_disconnected(server)
+    }
+
+    /// Waits until a server has made its first connection to this one, or closed its last. Only one task may wait.
+    pub async fn connections_changed(&self) {
+        self.shared.inbound.connections_changed().await;
+    }
+
     /// Sets the object that greets other servers and checks their greetings. Only the first call has an effect.
     pub fn set_handshake(&self, handshake: Arc<dyn Handshake>) {
         self.shared.inbound.set_handshake(handshake);

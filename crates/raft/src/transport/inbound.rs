@@ -131,6 +131,7 @@ pub struct Inbound {
     /// Number of open connections from each server.
     connections: Arc<Mutex<HashMap<u64, usize>>>,
     reads_begin: Arc<Notify>,
+    connections_changed: Arc<Notify>,
 }
 
 impl Inbound {
@@ -159,14 +160,22 @@ impl Inbound {
     /// Counts the end of such a connection, and tells the replicas of the last one.
     pub(crate) fn connection_closed(&self, server: u64) {
         let mut connections = self.connections.lock();
-        match connections.remove(&server) {
-            Some(open @ 2..) => _ = connections.insert(server, open - 1),
-            _ => self.set_connected(server, false),
+        if *connections.entry(server).and_modify(|open| *open -= 1).or_default() == 0 {
+            self.set_connected(server, false);
         }
+    }
+
+    pub(crate) fn has_disconnected(&self, server: u64) -> bool {
+        self.connections.lock().get(&server) == Some(&0)
     }
 
     pub(crate) fn set_connected(&self, server: u64, is_connected: bool) {
         self.replicas().iter().for_each(|replica| replica.set_connected(server, is_connected));
+        self.connections_changed.notify_one();
+    }
+
+    pub(crate) async fn connections_changed(&self) {
+        self.connections_changed.notified().await;
     }
 
     /// Identity of this server.

@@ -18,7 +18,7 @@ pub(super) fn scene(replica: &Scripted) -> SentinelView {
     let view = replica.view();
     let peers = view.topology.servers.keys().map(|id| {
         let sentinel = SentinelId { id: format!("{:040x}", id.0), port: 26_378 + id.0 as u16 };
-        (*id, Peer { sentinel, heard: Some(Duration::from_millis(70)) })
+        (*id, Peer { sentinel, heard: Some(Duration::from_millis(70)), has_disconnected: false })
     });
     SentinelView {
         names: MasterNames::default(),

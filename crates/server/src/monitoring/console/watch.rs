@@ -147,7 +147,11 @@ impl Watch {
                 TransferReason::Leaves => Why::Leaves,
             });
         }
-        let heard = node.peers().get(&ServerId(from)).and_then(|peer| peer.heard);
+        let heard = node
+            .peers()
+            .get(&ServerId(from))
+            .filter(|peer| !peer.has_disconnected)
+            .and_then(|peer| peer.heard);
         heard.is_none_or(|heard| heard > HEARTBEAT).then_some(Why::Lost)
     }
 
