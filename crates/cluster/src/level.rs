@@ -23,6 +23,8 @@ const CHANGES: &[(u16, &str)] = &[
     (2, "The cluster holds the users of ACL, and CONFIG SET requirepass counts on all servers."),
     (2, "Replicas are spread over the zones of the servers, and servers can swap their addresses."),
     (2, "Slots can move, and shards can be added and removed."),
+    (2, "Time series can be created."),
+    (2, "A leader whose process dies is replaced without waiting for its lease."),
     (2, "The cluster records the time of its last backup, and import-mode can be set."),
     (2, "WATCH of an absent key notices that the key was written and removed again."),
     (2, "XSETID refuses an id below that of a deleted entry."),

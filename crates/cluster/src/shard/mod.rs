@@ -554,6 +554,7 @@ impl ShardMachine {
                 return Ok(());
             }
             let mut keys = self.fetch(&group);
+            self.uses.prefetch(&keys);
             for (at, part) in group.drain(..).enumerate() {
                 match part? {
                     Part::Command { db, argv } => {

@@ -34,6 +34,14 @@ pub struct Key<'a> {
     pub(crate) at: Locator,
 }
 
+impl Key<'_> {
+    /// Its hash slot.
+    #[inline]
+    pub fn slot(self) -> Slot {
+        self.at.slot
+    }
+}
+
 /// A database with the index of its deadlines.
 #[derive(Debug)]
 pub(crate) struct Database {

@@ -143,7 +143,7 @@ impl Batch {
     pub fn reserve(&mut self, bytes: usize) {
         const SHORT: usize = 24;
         self.packed.reserve(bytes);
-        self.items.reserve(1 + bytes / SHORT);
+        self.items.reserve((1 + bytes / SHORT).min(128));
     }
 
     /// Whether the batch may be answered without an entry in the log, if none of its keys exists.

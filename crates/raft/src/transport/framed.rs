@@ -30,7 +30,7 @@ const MAGIC: [u8; 8] = *b"KVORUM\x00\x01";
 const MESSAGE_BYTES: usize = FRAME_BYTES + (4 << 10);
 
 /// Bytes read at a time, at most.
-const READ_BYTES: usize = 64 << 10;
+pub(super) const READ_BYTES: usize = 64 << 10;
 
 /// Bytes that may wait for the socket before further senders have to wait.
 const QUEUE_BYTES: usize = 1 << 20;

@@ -577,8 +577,9 @@ pub(super) async fn receive(
 async fn serve_appends(connection: framed::Connection, inbound: Inbound) -> String {
     let mut session = inbound.session(Arc::new(connection.outbox()));
     let take = |message: Bytes| {
-        // Entries stay in memory. Without this copy, each would keep the whole buffer that it was read into.
-        let message = Bytes::copy_from_slice(&message);
+        // Entries stay in memory. Without this copy, a small one would keep the whole buffer that it was read into.
+        let message =
+            if message.len() < framed::READ_BYTES { Bytes::copy_from_slice(&message) } else { message };
         let frame = Frame::decode(message).map_err(|error| error.to_string())?;
         session.feed(frame).map_err(|error| error.to_string())
     };

@@ -8,7 +8,7 @@ pub(super) const BATCH_COMMANDS: usize = 256;
 /// A batch takes commands until it is this large.
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
 /// Most bytes that are reserved for a new batch, whatever the client has already sent.
-const RESERVED_BYTES: usize = 4 * 1024;
+const RESERVED_BYTES: usize = 32 * 1024;
 /// Sinks kept for later batches.
 pub(super) const SPARE_SINKS: usize = 4;
 

@@ -8,6 +8,9 @@ use crate::value::{Big, Content, prefetch, series::Series};
 use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 
+/// The processor itself prefetches the rest of a longer value.
+const VALUE_BYTES: usize = 256;
+
 type Group<T> = SmallVec<[T; 16]>;
 
 impl Table {
@@ -48,7 +51,9 @@ impl Table {
         }
         for &(n, big) in &values {
             match big.content() {
-                Content::Flat(bytes) => prefetch_index(bytes, 0),
+                Content::Flat(bytes) => {
+                    (0..bytes.len().min(VALUE_BYTES)).step_by(64).for_each(|at| prefetch_index(bytes, at))
+                }
                 large => Series::of(large).into_iter().for_each(Series::prefetch),
             }
             see(n, big);

@@ -230,7 +230,10 @@ impl Segment {
 
     /// Gives an existing key another value, sequence and deadline.
     pub(super) fn replace(&mut self, cell: usize, record: NewRecord<'_>) {
-        let (value, value_outside) = place(record.value);
+        let (value, value_outside) = match record.value {
+            NewValue::Bytes(bytes) if let Some(big) = self.overwritten(cell, bytes) => (None, Some(big)),
+            value => place(value),
+        };
         let timing = KeyTimes { sequence: record.sequence, deadline_ms: record.deadline_ms };
         let place = self.cells[cell].place();
         self.cells[cell].used.touch(record.now_ms);
@@ -269,6 +272,18 @@ impl Segment {
         let place = self.add_record(&parts);
         self.cells[cell].set_place(place);
         self.compact_when_due();
+    }
+
+    /// Takes the outside value of a key and writes these bytes over it, if they fill its memory and no copy of the data shares that.
+    #[inline]
+    fn overwritten(&mut self, cell: usize, bytes: &[u8]) -> Option<Big> {
+        let number = (bytes.len() > MAX_INLINE).then(|| self.outside_number(cell))??;
+        let value = &mut self.outside[number].as_mut()?.value;
+        let Big::Flat(old) = value.as_mut()? else { return None };
+        let old = Arc::get_mut(old)
+            .filter(|old| (bytes.len()..=bytes.len() + bytes.len() / 16).contains(&old.capacity()))?;
+        bytes.clone_into(old);
+        value.take()
     }
 
     /// Gives a key another sequence, deadline and form; its value stays unchanged in its place.
