@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary::{self, workspace};
-use kvorum_testkit::{Cluster, Connection, Shape, Value};
+use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Shape, Value};
 
 use super::backup::{backup, prepare, restore, start};
 use super::reshard::{is_shown, operate};
@@ -120,8 +120,9 @@ async fn series_and_rules_outlive_a_move_a_restart_and_a_restore() -> Result<()>
 async fn a_search_waits_for_a_failover_and_fails_without_a_shard() -> Result<()> {
     let (mut cluster, _) = filled(Shape::default()).await?;
     let mut client = cluster.connect(1, 0).await?;
-    cluster.kill(2)?;
+    cluster.inflict(&Fault::Freeze(2))?;
     assert_eq!(say(&mut client, "TS.QUERYINDEX all=yes").await?, "a b c");
+    cluster.kill(2)?;
     say(&mut client, "CONFIG SET failover-hold-ms 300").await?;
     cluster.kill(3)?;
     let reply = say(&mut client, "TS.QUERYINDEX all=yes").await?;

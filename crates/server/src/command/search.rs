@@ -114,11 +114,19 @@ impl Gathering {
         while self.node.views().borrow().as_ref().is_some_and(|view| view.topology.shard(shard).is_some()) {
             let mut batch = Batch::new();
             batch.push(command, 0, &args.iter().map(Vec::as_slice).collect::<ArgVec<'_>>());
-            match self
-                .node
-                .forward(shard, 0, ForwardedClient { protocol: 2, user: self.user.clone() }, batch)
-                .await
-            {
+            let (mut views, client) =
+                (self.node.views(), ForwardedClient { protocol: 2, user: self.user.clone() });
+            let asked = views.borrow().as_ref().map(|view| view.leaders.last(shard));
+            // A leader that hangs is not awaited when it has a successor.
+            let replaced = async {
+                _ = views.wait_for(|now| now.as_ref().map(|view| view.leaders.last(shard)) != asked).await
+            };
+            let answer = tokio::select! {
+                biased;
+                answer = self.node.forward(shard, 0, client, batch) => answer,
+                () = replaced => Err(ForwardError::Unknown),
+            };
+            match answer {
                 Ok(replies) => return content(&replies.encoded),
                 Err(ForwardError::Refused(text)) => return Err(Error::owned(text)),
                 Err(ForwardError::NotTaken(_)) => {

@@ -3,6 +3,7 @@
 use crate::client::pubsub::Channels;
 use crate::connection::{self, PortState};
 use crate::port::backend::NodeBackend;
+use crate::port::forwarded::run_forwarded;
 use crate::serve::occupy;
 use crate::stats::clock;
 use crate::testing::port;
@@ -33,6 +34,7 @@ impl ClientPorts {
         let channels: Arc<Channels> = Arc::default();
         let subscribers = Arc::clone(&channels);
         node.on_publication(move |publication| _ = subscribers.publish(&publication, usize::MAX, None));
+        run_forwarded(node, &port().allowance, &Arc::default());
         ClientPorts(Arc::new(Ports { node: node.clone(), channels, open: Mutex::default() }))
     }
 
