@@ -2,7 +2,8 @@
 //!
 //! HTTP/2 would add windows, priorities and headers, which a stream between two servers does not need, and a task and a
 //! queue on each side for each stream. Here a sender writes its message itself if the socket has room. The connection's
-//! only task reads, and writes only the data that the socket did not take.
+//! only task reads, and writes the data that the socket did not take. While several groups use the connection, it also writes their small
+//! messages together, after the other tasks that are ready.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -34,6 +35,10 @@ pub(super) const READ_BYTES: usize = 64 << 10;
 
 /// Bytes that may wait for the socket before further senders have to wait.
 const QUEUE_BYTES: usize = 1 << 20;
+
+/// Messages wait for others until they have this many bytes, and until one group has had this many in a row.
+const JOINED_BYTES: usize = 32 << 10;
+const JOINED_MESSAGES: u8 = 4;
 
 /// Longest wait for the first messages of a connection.
 pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,6 +76,9 @@ struct Sending {
     over: bool,
     /// Whether something was sent since the last sign of life.
     spoken: bool,
+    /// The group of the last append, and how many more of its messages wait for others.
+    group: u64,
+    joining: u8,
 }
 
 /// Opens a connection on a stream: sends the greeting and waits for the server's answer.
@@ -235,8 +243,19 @@ impl Outbox {
         let mut sending = self.0.sending.lock();
         put(message, &mut sending.waiting);
         sending.spoken = true;
-        self.write(&mut sending);
+        if sending.joining > 0 && sending.waiting.len() < JOINED_BYTES {
+            self.0.work.notify_one();
+        } else {
+            self.write(&mut sending);
+        }
         !sending.over
+    }
+
+    /// Notes the group of an append that is sent or has arrived.
+    pub(super) fn carries(&self, group: u64) {
+        let mut sending = self.0.sending.lock();
+        let is_same = std::mem::replace(&mut sending.group, group) == group;
+        sending.joining = if is_same { sending.joining.saturating_sub(1) } else { JOINED_MESSAGES };
     }
 
     /// Waits until there is room for a message. Returns `false` if the connection is over.
@@ -291,9 +310,8 @@ impl Outbox {
             }
             if !full {
                 self.0.work.notified().await;
-                continue;
-            }
-            if let Err(error) = self.0.socket.tcp().writable().await {
+                tokio::task::yield_now().await;
+            } else if let Err(error) = self.0.socket.tcp().writable().await {
                 return error.to_string();
             }
             let mut sending = self.0.sending.lock();

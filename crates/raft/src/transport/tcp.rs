@@ -492,6 +492,7 @@ impl Link for TcpLink {
         };
         let number = lane.expect(answer);
         let Append { group, to, stream, request } = append;
+        connection.carries(group);
         let frame = move |content| Frame { group, to, stream, request: number, content: Some(content) };
         if request.encoded_len() > FRAME_BYTES {
             // In parts, so that other groups can send between them. The sender sends nothing else before the answer.
@@ -576,11 +577,13 @@ pub(super) async fn receive(
 
 async fn serve_appends(connection: framed::Connection, inbound: Inbound) -> String {
     let mut session = inbound.session(Arc::new(connection.outbox()));
+    let outbox = connection.outbox();
     let take = |message: Bytes| {
         // Entries stay in memory. Without this copy, a small one would keep the whole buffer that it was read into.
         let message =
             if message.len() < framed::READ_BYTES { Bytes::copy_from_slice(&message) } else { message };
         let frame = Frame::decode(message).map_err(|error| error.to_string())?;
+        outbox.carries(frame.group);
         session.feed(frame).map_err(|error| error.to_string())
     };
     connection.run(take).await
