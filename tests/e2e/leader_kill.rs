@@ -57,7 +57,9 @@ async fn acknowledged_writes_survive_the_death_of_a_leader() -> Result<()> {
 async fn followers_act_on_closed_connections_and_a_false_hint_gives_no_stale_read() -> Result<()> {
     for is_killed in [true, false] {
         let settings =
-            ["election-timeout-max-ms = 6000", "leader-balance = false"].map(str::to_owned).to_vec();
+            ["election-timeout-max-ms = 6000", "leader-balance = false", "close-on-promotion = false"]
+                .map(str::to_owned)
+                .to_vec();
         let network = if is_killed { Network::Direct } else { Network::Proxied };
         let mut cluster = Cluster::start(Shape { shards: 1, network, settings, ..Shape::default() }).await?;
         let victim = cluster.server_of(&cluster.leader(0).await?);

@@ -106,6 +106,9 @@ struct Variant {
     /// Move slots, and add and remove shards; seven seeds strike all steps of a move
     #[arg(long)]
     moves: bool,
+    /// Let promises last a whole lease, as at level 1; otherwise they do with every third seed
+    #[arg(long)]
+    long_promises: bool,
 }
 
 #[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
@@ -120,7 +123,8 @@ fn main() -> Result<ExitCode> {
                     .with_writer(std::io::stderr)
                     .init();
             }
-            let report = run::run(seed, trace, variant.moves);
+            let report =
+                run::run(seed, trace, variant.moves, variant.long_promises || seed.is_multiple_of(3));
             print!("{}", report.trace);
             println!(
                 "seed {seed}: {}; trace {} lines, {:016x}",
@@ -194,6 +198,7 @@ fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
         command.arg("--trace");
     }
     command.args(variant.moves.then_some("--moves"));
+    command.args(variant.long_promises.then_some("--long-promises"));
     if let Some(bug) = &variant.bug {
         command.args(["--bug", bug]);
     }

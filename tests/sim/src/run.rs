@@ -52,8 +52,8 @@ pub(crate) struct Report {
 }
 
 /// Runs one seed on its own runtime. The same program gives the same run for the same seed. With `moves`, slots move.
-pub(crate) fn run(seed: u64, keep_trace: bool, moves: bool) -> Report {
-    runtime().block_on(simulate(seed, keep_trace, moves))
+pub(crate) fn run(seed: u64, keep_trace: bool, moves: bool, long_promises: bool) -> Report {
+    runtime().block_on(simulate(seed, keep_trace, moves, long_promises))
 }
 
 /// A runtime with one thread, whose time advances only when no task can run.
@@ -145,7 +145,7 @@ impl World {
     }
 }
 
-async fn simulate(seed: u64, keep_trace: bool, moves: bool) -> Report {
+async fn simulate(seed: u64, keep_trace: bool, moves: bool, long_promises: bool) -> Report {
     let trace = Trace::new(Instant::now(), keep_trace);
     let mut random = Random::new(seed);
     let servers = if random.below(4) == 0 { 5 } else { 3 };
@@ -166,15 +166,7 @@ async fn simulate(seed: u64, keep_trace: bool, moves: bool) -> Report {
         garbled_permille: random.below(300),
     };
     let read_mode = if random.below(10) == 0 { ReadMode::Quorum } else { ReadMode::Lease };
-    let shape = Shape {
-        servers,
-        shards,
-        durability,
-        restless,
-        read_mode,
-        long_promises: seed.is_multiple_of(3),
-        weather,
-    };
+    let shape = Shape { servers, shards, durability, restless, read_mode, long_promises, weather };
     let World { mut nemesis, judge, town, clients, sampler } =
         World::begin(seed, shape, &trace, &mut random).await;
     let loads = Loads::start(&town, &mut random);

@@ -19,6 +19,8 @@ fn hunt(bug: &str) -> Result<String, String> {
     let output = Command::new(env!("CARGO_BIN_EXE_kvorum-sim"))
         .args(["check", "--hunt", "--seeds", &seeds, "--bug", bug])
         .args(OF_MOVES.contains(&bug).then_some("--moves"))
+        // A short promise leaves a wrong lease little time to show.
+        .args((bug != "reads-outlast-promise").then_some("--long-promises"))
         .output()
         .map_err(|error| error.to_string())?;
     let out = String::from_utf8_lossy(&output.stdout);
