@@ -16,6 +16,20 @@ const COMMANDS_PER_ENTRY: u64 = 20;
 const START_MS: u64 = 1_700_000_000_000;
 const DATABASES: u16 = 3;
 
+/// Writes that need level 2. `S` is a series, `N` a number.
+const OF_SERIES: [&str; 10] = [
+    "ts.create S CHUNK_SIZE 48 LABELS l N",
+    "ts.alter S RETENTION N DUPLICATE_POLICY sum LABELS l N",
+    "ts.add S N N",
+    "ts.madd S N 0.1 S N N S N nan",
+    "ts.incrby S 0.1 TIMESTAMP N",
+    "ts.decrby S N TIMESTAMP N",
+    "ts.del S N N",
+    "ts.createrule S S AGGREGATION twa 50",
+    "ts.deleterule S S",
+    "ts.read S N BLOCK 100 2",
+];
+
 /// `K` is a key, `V` a value, `N` a number, `L` a value that is sometimes long, `D` a dump.
 const TEMPLATES: &[(u64, &str)] = &[
     (34, "SET K L"),
@@ -328,6 +342,30 @@ impl Generator {
         }
     }
 
+    /// An entry of level 2 with each write of time series.
+    fn series_entry(&mut self) -> Vec<u8> {
+        let (clock_ms, seed) = (self.clock_ms, self.seeds.draw());
+        let mut entry = EntryBuilder::new(Header {
+            feature_level: 2,
+            clock_ms,
+            seed,
+            out_of_memory: false,
+            budget: Default::default(),
+        });
+        for template in OF_SERIES {
+            let word = |word: &str| match word {
+                "S" => format!("{{one slot}}:series:{}", self.below(6)),
+                "N" => self.below(2000).to_string(),
+                word => word.to_owned(),
+            };
+            let (words, mut packed): (Vec<String>, _) = (template.split(' ').map(word).collect(), Vec::new());
+            argv::pack(&mut packed, words.iter().map(String::as_bytes));
+            entry.command(0, &packed);
+            self.used.insert(words[0].clone());
+        }
+        entry.finish()
+    }
+
     /// The next entry; `None` is an entry of Raft itself.
     fn entry(&mut self) -> Option<Vec<u8>> {
         if self.chance(50) {
@@ -479,6 +517,18 @@ fn invariant_replicas_stay_equal_through_snapshots() {
         peak.see(&steady);
         index += 1;
     }
+    let mut accepted = 0;
+    for index in index..index + 300 {
+        let (entry, before) = (log.series_entry(), steady.checksum());
+        apply(&mut steady, index, Some(&entry), &mut Unobserved);
+        apply(&mut restored, index, Some(&entry), &mut Unobserved);
+        assert_eq!(steady.checksum(), restored.checksum(), "at entry {index}");
+        accepted += usize::from(steady.checksum() != before);
+        if index % 100 == 0 {
+            restored = through_bytes(&restored.snapshot());
+        }
+    }
+    assert!(accepted > 200, "{accepted} entries changed a series");
     assert!(steady.snapshot().dump() == restored.snapshot().dump());
     let notes: Vec<Note> = steady.notes().collect();
     assert_eq!(notes, restored.notes().collect::<Vec<_>>());
