@@ -19,7 +19,7 @@ const KEYS: u32 = 10_000;
 const COVERED: u64 = 1000;
 const RANGES: u32 = 2000;
 
-/// Adds a reading from 0 to 99 for each second from ARGV[1] to ARGV[2].
+/// Adds a reading from 0 to 99 for each second from its first argument to its second.
 const FILL: &str =
     "for n = 0 + ARGV[1], 0 + ARGV[2] do redis.call('TS.ADD', KEYS[1], n * 1000, math.random(0, 99)) end";
 const FILLED_AT_ONCE: u64 = 10_000;
