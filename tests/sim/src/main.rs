@@ -113,16 +113,16 @@ struct Variant {
 
 #[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
 fn main() -> Result<ExitCode> {
+    if std::env::var_os("RUST_LOG").is_some() {
+        tracing_subscriber::fmt()
+            .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
+            .without_time()
+            .with_writer(std::io::stderr)
+            .init();
+    }
     match Arguments::parse() {
         Arguments::Run { seed, trace, variant } => {
             choose(variant.bug.as_deref())?;
-            if std::env::var_os("RUST_LOG").is_some() {
-                tracing_subscriber::fmt()
-                    .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
-                    .without_time()
-                    .with_writer(std::io::stderr)
-                    .init();
-            }
             let report =
                 run::run(seed, trace, variant.moves, variant.long_promises || seed.is_multiple_of(3));
             print!("{}", report.trace);

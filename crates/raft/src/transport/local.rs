@@ -368,7 +368,9 @@ impl<T> Pipe<T> {
 impl Carrier {
     fn is_broken(&self) -> bool {
         let gone = self.shared.reach(self.from, self.to).map_or(true, |(_, start)| start != self.start);
-        gone || self.shared.passes(self.to, self.from).is_err()
+        // As with TCP, nothing arrives behind the end of a connection. It would count as a sign that the sender lives.
+        let has_ended = !self.shared.hosts.lock().contains_key(&self.from);
+        gone || has_ended || self.shared.passes(self.to, self.from).is_err()
     }
 
     /// Whether the next append gets stuck.
