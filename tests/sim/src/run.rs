@@ -197,7 +197,10 @@ async fn simulate(seed: u64, keep_trace: bool, moves: bool, long_promises: bool)
         judge.hold(client.await.map_err(|error| format!("a client ended badly: {error}")));
     }
     if judge.violation().is_none() {
+        // The last reads share one time limit. Each lost message of a query over all shards would take a client's whole time-out from it.
+        nemesis.network.set_faults(NetworkFaults { lost_permille: 0, ..weather }, seed);
         judge.hold(loads.finish(&town).await);
+        nemesis.network.set_faults(weather, seed);
     }
     if judge.violation().is_none() {
         judge.hold(audit(&town, &nemesis, shards, random.next()).await);
