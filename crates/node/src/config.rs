@@ -34,7 +34,9 @@ pub struct Timing {
 
 impl Default for Timing {
     fn default() -> Timing {
-        Timing { heartbeat_ms: 100, election_min_ms: 150, election_max_ms: 500, promise_ms: 40 }
+        let kvorum_raft::RaftTiming { heartbeat_ms, election_min_ms, election_max_ms, promise_ms, .. } =
+            Default::default();
+        Timing { heartbeat_ms, election_min_ms, election_max_ms, promise_ms }
     }
 }
 

@@ -323,7 +323,8 @@ impl RaftNode {
             return Err("it leads, and a majority follows".to_owned());
         }
         if follower_lease.closed_for() <= NEARLY_OVER {
-            tokio::time::sleep(follower_lease.closed_for()).await;
+            // A leader that is back prolongs the promise.
+            let _ = tokio::time::timeout(2 * NEARLY_OVER, follower_lease.is_over()).await;
         }
         match follower_lease.closed_for() {
             Duration::ZERO => self.shared.scope.end_leases(),
