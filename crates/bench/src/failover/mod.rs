@@ -10,6 +10,7 @@ mod systems;
 mod workers;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
@@ -145,6 +146,7 @@ async fn trial(
     let (victim, led) = system.leader(shard).await?;
     let (harmed, harmed_at) = (Instant::now(), SystemTime::now());
     system.harm(harm, victim, shard)?;
+    let harming = harmed..Instant::now();
     tokio::time::sleep(AFTER).await;
     let evidence = workers.stop_after_progress(LIMIT).await?;
     if harm != Harm::Handover {
@@ -160,7 +162,7 @@ async fn trial(
         shards.filter_map(|shard| evidence.longest_gap(shard, from, until)).map(|gap| gap.1).max()
     };
     let baseline = longest(&mut (0..shards.len()), quiet_from, harmed).unwrap_or_default();
-    let recovery = led.iter().filter_map(|&shard| recovery(&evidence, shard, harm, harmed)).max();
+    let recovery = led.iter().filter_map(|&shard| recovery(&evidence, shard, harm, &harming)).max();
     let recovery = recovery.context("writes did not resume")?;
     let others = longest(&mut (0..shards.len()).filter(|shard| !led.contains(shard)), harmed, until);
     row.recovery_ms.push(ms(recovery));
@@ -181,11 +183,17 @@ async fn trial(
 }
 
 /// Time from the fault until writes to a shard resumed, which is the end of the longest gap. For a leader transfer, the length of that gap.
-fn recovery(evidence: &Evidence, shard: usize, harm: Harm, harmed: Instant) -> Option<Duration> {
+fn recovery(evidence: &Evidence, shard: usize, harm: Harm, harming: &Range<Instant>) -> Option<Duration> {
+    let harmed = harming.start;
     // A killed leader acknowledges nothing more, so its gap begins at once. A later one has another cause.
     let (end, gap) =
         evidence.longest_gap(shard, harmed, harmed + if harm == Harm::Kill { KILL_BAR } else { AFTER })?;
-    Some(if harm == Harm::Handover { gap } else { end - harmed })
+    Some(match harm {
+        Harm::Handover => gap,
+        // Firewalls take time to set up. The cut is there when writes stop, or else when the last one stands.
+        Harm::Cut => gap.max(end.saturating_duration_since(harming.end)),
+        Harm::Kill | Harm::Pause => end - harmed,
+    })
 }
 
 fn ms(duration: Duration) -> f64 {
