@@ -6,6 +6,7 @@
 //! openraft has no timers here. Heartbeats, leases and the time of an election are this crate's; see [`runtime`] for the clock that
 //! openraft gets.
 
+mod channel;
 mod guard;
 mod log_store;
 mod network;

@@ -16,8 +16,9 @@ use std::{
 
 use futures::future::Either;
 use openraft_rt::{AsyncRuntime, Instant};
-use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
+use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime};
 
+use super::channel::{Queues, Watches};
 use crate::env::clock::Environment;
 
 /// A step of the clock: longer than any lease.
@@ -119,8 +120,8 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + Send> = tokio::time::Timeout<T>;
     /// Only for the timers, which never end. So a simulation repeats without a seed for it.
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = TokioMpsc;
-    type Watch = TokioWatch;
+    type Mpsc = Queues;
+    type Watch = Watches;
     type Oneshot = TokioOneshot;
     type Mutex<T: Send + 'static> = TokioMutex<T>;
 
