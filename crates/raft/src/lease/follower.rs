@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use crate::{env::clock::Environment, types::Vote};
 
 /// A leader that lives has this long to connect again.
-const GRACE: Duration = Duration::from_millis(30);
+const GRACE: Duration = Duration::from_millis(15);
 
 /// The leader that a replica follows, and until when the replica votes for no other.
 #[derive(Debug)]
