@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use kvorum_testkit::client::cluster_slots;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::workload::{Writers, read_back};
 use kvorum_testkit::{Cluster, Fault, Nemesis, Network, Shape, Value};
@@ -89,6 +90,30 @@ async fn followers_act_on_closed_connections_and_a_false_hint_gives_no_stale_rea
             let read = old.call_within(Duration::from_millis(500), &["GET", "key"]).await;
             assert!(read.as_ref().map_or(true, |reply| reply.error().is_some()), "{read:?}");
         }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_map_of_slots_waits_a_moment_for_the_successor_of_a_dead_leader() -> Result<()> {
+    let settings = ["election-timeout-max-ms = 6000", "leader-balance = false", "close-on-promotion = false"]
+        .map(str::to_owned)
+        .to_vec();
+    let mut cluster = Cluster::start(Shape { shards: 1, settings, ..Shape::default() }).await?;
+    let dead = cluster.leader(0).await?;
+    let victim = cluster.server_of(&dead);
+    let mut client = cluster.connect(victim % 3 + 1, 0).await?;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    // No election can end yet.
+    cluster.inflict(&Fault::Freeze((victim + 1) % 3 + 1))?;
+    cluster.kill(victim)?;
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    let asked = Instant::now();
+    assert_eq!(cluster_slots(&mut client).await?[0].leader, dead);
+    assert!((250..2000).contains(&asked.elapsed().as_millis()), "{:?}", asked.elapsed());
+    cluster.heal()?;
+    while cluster_slots(&mut client).await?[0].leader == dead {
+        assert!(asked.elapsed() < RESUME_LIMIT);
     }
     Ok(())
 }

@@ -43,6 +43,16 @@ impl Node {
         self.0.views.subscribe()
     }
 
+    /// Waits while the view shows a master whose server has closed its connections, and does not count as silent yet.
+    pub async fn dead_leaders_replaced(&self) {
+        let names_the_dead = |view: Arc<View>| {
+            let mut servers = view.topology.shards.iter().map(|shard| view.master(shard).server);
+            servers.any(|server| !view.silent.contains(&server) && self.0.host.has_disconnected(server.0))
+        };
+        let mut views = self.views();
+        while self.view().is_some_and(names_the_dead) && views.changed().await.is_ok() {}
+    }
+
     /// Calls `take` with the current topology, and with each later one before any view has it. It must not use this node.
     pub fn on_topology(&self, take: impl Fn(&Topology) + Send + 'static) {
         self.0.views.on_topology(Box::new(take));

@@ -57,7 +57,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             .tips("nondeterministic_output")
             .usage("node-id")
             .about("cluster", "5.0.0", "Lists the replicas of a master"),
-        serve("cluster|shards", 2, &observing(shards).in_cluster())
+        serve("cluster|shards", 2, &observing(shards).in_cluster().naming_leaders())
             .flags("stale")
             .tips("nondeterministic_output")
             .about("cluster", "7.0.0", "Lists the shards with their slots and nodes"),
@@ -67,7 +67,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             .deprecated("5.0.0", "CLUSTER REPLICAS")
             .usage("node-id")
             .about("cluster", "3.0.0", "Lists the replicas of a master"),
-        serve("cluster|slots", 2, &observing(slots).in_cluster())
+        serve("cluster|slots", 2, &observing(slots).in_cluster().naming_leaders())
             .flags("stale")
             .tips("nondeterministic_output")
             .deprecated("7.0.0", "CLUSTER SHARDS")

@@ -82,6 +82,7 @@ struct Service {
     run: fn(Call<'_>) -> Answer,
     timing: fn(Args<'_>) -> Timing,
     in_cluster: bool,
+    names_leaders: bool,
 }
 
 /// When a command runs, if earlier requests of its connection are not answered yet. Its reply always stands behind theirs.
@@ -96,7 +97,7 @@ pub(crate) enum Timing {
 }
 
 const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) -> Service {
-    Service { run, timing, in_cluster: false }
+    Service { run, timing, in_cluster: false, names_leaders: false }
 }
 
 const fn at_once(run: fn(Call<'_>) -> Answer) -> Service {
@@ -115,6 +116,11 @@ impl Service {
     /// Answers an error in standalone mode.
     const fn in_cluster(self) -> Service {
         Service { in_cluster: true, ..self }
+    }
+
+    /// Clients route by its reply.
+    const fn naming_leaders(self) -> Service {
+        Service { names_leaders: true, ..self }
     }
 }
 
@@ -162,6 +168,11 @@ pub(crate) fn lookup(name: &[u8]) -> Option<&'static Command> {
 /// When a command of this crate runs.
 pub(crate) fn timing(command: &Command, args: Args<'_>) -> Timing {
     service(command).map_or(Timing::AtOnce, |service| (service.timing)(args))
+}
+
+/// Whether clients route by the reply of this command.
+pub(crate) fn names_leaders(command: &Command) -> bool {
+    service(command).is_some_and(|service| service.names_leaders)
 }
 
 /// Runs a command of this crate.

@@ -5,6 +5,9 @@ use super::*;
 /// A held connection looks for the leader at least this often.
 pub(super) const HOLD_INTERVAL: Duration = Duration::from_millis(25);
 
+/// Longest wait of a request for the map of slots while a dead leader is replaced.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// Why a connection holds requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Hold {
@@ -40,6 +43,17 @@ impl Deferred {
 }
 
 impl<R: Backend, S: Socket> Connection<R, S> {
+    /// Waits a moment for the successors of leaders that have just died, unless other requests are pending. A client asks for the map of slots
+    /// when it has lost a connection, and would be sent to the dead leader again.
+    pub(super) async fn await_successors(&mut self) {
+        let is_alone = self.open.is_none() && self.queue.is_empty() && self.deferred.is_empty();
+        if let Some(node) = self.replica.as_deref().and_then(Backend::node).filter(|_| is_alone) {
+            let _ = tokio::time::timeout(SUCCESSOR_TIMEOUT, node.dead_leaders_replaced()).await;
+            self.view = self.replica.as_deref().map(Backend::view);
+            self.record_leader();
+        }
+    }
+
     /// Whether the entries of `deferred` may be processed now.
     pub(super) fn may_take_up_deferred(&self) -> bool {
         !self.deferred.is_empty() && self.queue.is_empty() && self.retry.is_none() && self.may_take_replies()

@@ -85,6 +85,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Handles a command that the session answers.
     async fn take_service(&mut self, command: &'static Command, args: Args<'_>, timing: Timing) {
+        if crate::command::names_leaders(command) {
+            Box::pin(self.await_successors()).await;
+        }
         let waits = timing != Timing::AtOnce || self.waits_for_watch(command);
         if !self.may_answer(waits).await {
             if timing != Timing::Observing || !self.deferred.is_empty() {
