@@ -19,7 +19,16 @@ mod tests {
 
     type Suite = openraft_rt::testing::Suite<crate::engine::runtime::Runtime>;
 
-    #[tokio::test]
+    /// Runs a test that expects a wait of 40 ms on openraft's clock, which otherwise stands still.
+    async fn timed(test: impl Future<Output = ()>) {
+        let scope = crate::engine::Scope::new(crate::Environment::real());
+        tokio::join!(scope.run(test), async {
+            tokio::time::sleep(std::time::Duration::from_millis(40)).await;
+            scope.end_leases();
+        });
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn channels_keep_the_contract_of_openraft() {
         Suite::test_mpsc_recv_empty().await;
         Suite::test_mpsc_recv_channel_closed().await;
@@ -34,10 +43,10 @@ mod tests {
         Suite::test_watch_send_if_modified().await;
         Suite::test_watch_wait_until_ge().await;
         Suite::test_watch_wait_until().await;
-        Suite::test_watch_changed_marks_as_seen().await;
+        timed(Suite::test_watch_changed_marks_as_seen()).await;
         Suite::test_watch_borrow_and_update_marks_seen().await;
         Suite::test_watch_changed_returns_immediately_when_unseen().await;
-        Suite::test_watch_multiple_borrow_then_changed().await;
+        timed(Suite::test_watch_multiple_borrow_then_changed()).await;
         Suite::test_watch_wait_loop_pattern().await;
         Suite::test_watch_multiple_receivers().await;
         Suite::test_watch_subscribe().await;
