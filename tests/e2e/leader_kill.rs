@@ -53,16 +53,17 @@ async fn acknowledged_writes_survive_the_death_of_a_leader() -> Result<()> {
     Ok(())
 }
 
-/// With this patience, only closed connections can lead to an election in time.
+/// One shard, in which only closed connections can lead to an election in time.
+fn with_long_lease() -> Shape {
+    let settings = ["election-timeout-max-ms = 6000", "leader-balance = false", "close-on-promotion = false"];
+    Shape { shards: 1, settings: settings.map(str::to_owned).to_vec(), ..Shape::default() }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn followers_act_on_closed_connections_and_a_false_hint_gives_no_stale_read() -> Result<()> {
     for is_killed in [true, false] {
-        let settings =
-            ["election-timeout-max-ms = 6000", "leader-balance = false", "close-on-promotion = false"]
-                .map(str::to_owned)
-                .to_vec();
         let network = if is_killed { Network::Direct } else { Network::Proxied };
-        let mut cluster = Cluster::start(Shape { shards: 1, network, settings, ..Shape::default() }).await?;
+        let mut cluster = Cluster::start(Shape { network, ..with_long_lease() }).await?;
         let victim = cluster.server_of(&cluster.leader(0).await?);
         let mut old = cluster.connect(victim, 0).await?;
         assert_eq!(old.call(&["SET", "key", "old"]).await?, Value::ok());
@@ -96,10 +97,7 @@ async fn followers_act_on_closed_connections_and_a_false_hint_gives_no_stale_rea
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_map_of_slots_waits_a_moment_for_the_successor_of_a_dead_leader() -> Result<()> {
-    let settings = ["election-timeout-max-ms = 6000", "leader-balance = false", "close-on-promotion = false"]
-        .map(str::to_owned)
-        .to_vec();
-    let mut cluster = Cluster::start(Shape { shards: 1, settings, ..Shape::default() }).await?;
+    let mut cluster = Cluster::start(with_long_lease()).await?;
     let dead = cluster.leader(0).await?;
     let victim = cluster.server_of(&dead);
     let mut client = cluster.connect(victim % 3 + 1, 0).await?;
@@ -115,5 +113,20 @@ async fn the_map_of_slots_waits_a_moment_for_the_successor_of_a_dead_leader() ->
     while cluster_slots(&mut client).await?[0].leader == dead {
         assert!(asked.elapsed() < RESUME_LIMIT);
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_leadership_is_handed_to_a_server_that_has_just_died() -> Result<()> {
+    let mut cluster = Cluster::start(Shape { mode: "standalone", ..with_long_lease() }).await?;
+    let leader = cluster.server_of(&cluster.leader(0).await?);
+    let (mut client, dead) = (cluster.connect(leader, 0).await?, cluster.addr(leader % 3 + 1, 0));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.kill(leader % 3 + 1)?;
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    let (host, port) = dead.rsplit_once(':').unwrap();
+    let reply = client.call(&["FAILOVER", "TO", host, port]).await?;
+    assert!(reply.to_string().contains("target replica is not online"), "{reply}");
+    assert_eq!(client.call(&["SET", "key", "value"]).await?, Value::ok());
     Ok(())
 }

@@ -103,7 +103,9 @@ impl LeaderBalance {
         }
         let is_fit = |placed: &kvorum_cluster::Shard, to: &Replica| {
             let shard = self.shards.get(placed.id).filter(Shard::serves_for_sure);
-            shard.is_some_and(|shard| shard.is_fit(to)) && !self.resources.has_full_disk(to.server)
+            shard.is_some_and(|shard| shard.is_fit(to))
+                && self.peers.is_present(to.server)
+                && !self.resources.has_full_disk(to.server)
         };
         while let Some(view) = self.views.current() {
             let Some((placed, to)) = view.surplus(me, missing, is_fit) else { return };
@@ -127,8 +129,7 @@ impl LeaderBalance {
     /// Whether every server with replicas was heard lately and has room on its disk.
     fn all_are_well(&self, view: &View) -> bool {
         let me = self.local.identity().server_id;
-        let bound = self.peers.silence();
-        let is_heard = |server| Some(server) == me || self.peers.heard_within(server, bound);
+        let is_heard = |server| Some(server) == me || self.peers.is_present(server);
         let mut replicas = view.topology.all_replicas();
         replicas.all(|(_, replica)| is_heard(replica.server) && !self.resources.has_full_disk(replica.server))
     }

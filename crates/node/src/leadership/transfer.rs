@@ -150,7 +150,7 @@ impl LeaderTransfers {
     /// The reason why a shard without a leader cannot be handed over.
     fn without_leader(&self, shard: &kvorum_cluster::Shard) -> LeaderTransferError {
         let own = self.local.identity().server_id;
-        let is_here = |server| Some(server) == own || self.peers.heard_within(server, self.peers.silence());
+        let is_here = |server| Some(server) == own || self.peers.is_present(server);
         let here = shard.replicas.iter().filter(|replica| is_here(replica.server)).count();
         if here > shard.replicas.len() / 2 {
             LeaderTransferError::NoLeader
@@ -179,8 +179,7 @@ impl LeaderTransfers {
     fn transfer_targets<'a>(&'a self, status: &'a Status, me: ReplicaId) -> impl Iterator<Item = u64> + 'a {
         status.voters.iter().copied().filter(move |replica| {
             let server = status.members.get(replica).map(|member| ServerId(member.server));
-            *replica != me.0
-                && server.is_some_and(|server| self.peers.heard_within(server, self.peers.silence()))
+            *replica != me.0 && server.is_some_and(|server| self.peers.is_present(server))
         })
     }
 

@@ -83,7 +83,7 @@ impl Node {
         let introductions = Arc::new(Introductions::default());
         let resources = Arc::new(Resources::new(Arc::clone(&local), wal.clone(), Arc::clone(&capacity)));
         let budgets = Arc::new(Budgets::new(Arc::clone(&shards), local.config().data_memory));
-        let peers = Arc::new(Peers::new(Arc::clone(&local), Arc::clone(&shards)));
+        let peers = Arc::new(Peers::new(Arc::clone(&local), Arc::clone(&shards), host.clone()));
         let serving = Arc::new(Serving::new(Arc::clone(&local), Arc::clone(&shards), Arc::clone(&peers)));
         let changes = Arc::new(MetaChanges {
             local: Arc::clone(&local),

@@ -10,7 +10,7 @@ use kvorum_cluster::{
     Evidence, Heartbeat, Leader, Leaders, Liveness, ReplicaId, ServerId, ServingLeaders, ShardId, Topology,
 };
 use kvorum_proto::admin as rpc;
-use kvorum_raft::Group;
+use kvorum_raft::{Group, Host};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,12 +24,13 @@ const STALL: Duration = Duration::from_millis(400);
 pub(crate) struct Peers {
     local: Arc<LocalServer>,
     shards: Arc<Shards>,
+    host: Host,
     heard: Heard,
 }
 
 impl Peers {
-    pub(crate) fn new(local: Arc<LocalServer>, shards: Arc<Shards>) -> Peers {
-        Peers { local, shards, heard: Heard::default() }
+    pub(crate) fn new(local: Arc<LocalServer>, shards: Arc<Shards>, host: Host) -> Peers {
+        Peers { local, shards, host, heard: Heard::default() }
     }
 
     /// Sends requests to other servers, apart from Raft's messages.
@@ -40,6 +41,11 @@ impl Peers {
     /// A server that was not heard for this long counts as absent.
     pub(crate) fn silence(&self) -> Duration {
         Duration::from_millis(self.local.config().timing.election_max_ms)
+    }
+
+    /// Whether another server was heard lately, and has not closed its connections since. A transfer to an absent server stops the shard for a lease.
+    pub(crate) fn is_present(&self, server: ServerId) -> bool {
+        self.heard_within(server, self.silence()) && !self.host.has_disconnected(server.0)
     }
 
     /// Whether another server was heard during the last `bound`.
