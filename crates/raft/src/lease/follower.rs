@@ -113,11 +113,15 @@ impl FollowerLease {
         }
     }
 
-    /// Records whether the server of a replica has a connection to this one.
+    /// Records whether the server of a replica has a connection to this one. A connection does not bring back a promise that is over,
+    /// because it may be that of a new process.
     pub(crate) fn set_connected(&self, replica: u64, is_connected: bool) {
         let mut state = self.state.lock();
-        if state.vote.is_some_and(|vote| vote.replica == replica) {
-            state.gone = (!is_connected).then(|| self.environment.now());
+        let now = self.environment.now();
+        if state.vote.is_some_and(|vote| vote.replica == replica)
+            && state.early_end().is_none_or(|end| now < end)
+        {
+            state.gone = (!is_connected).then_some(now);
         }
     }
 
@@ -308,6 +312,20 @@ mod tests {
             follower_lease.set_connected(2, false);
             assert_eq!(follower_lease.closed_for(), LEASE, "this leader has asked for no short promise");
         }
+    }
+
+    #[test]
+    fn only_the_leader_itself_brings_back_a_promise_that_is_over() {
+        let ((clock, follower_lease), leader) = (follower_lease(false), vote(3, 1, true));
+        follower_lease.change(&leader);
+        follower_lease.follow(&leader);
+        follower_lease.acknowledge(&leader, Some(Duration::from_millis(40))).unwrap();
+        follower_lease.set_connected(1, false);
+        clock.0.fetch_add(40, Ordering::Relaxed);
+        follower_lease.set_connected(1, true);
+        assert_eq!(follower_lease.closed_for(), Duration::ZERO);
+        follower_lease.accept(&leader);
+        assert_eq!(follower_lease.closed_for(), LEASE);
     }
 
     #[test]

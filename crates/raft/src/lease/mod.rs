@@ -345,7 +345,10 @@ impl Lease {
             return;
         }
         let Some(sent) = self.quorum_sent(facts) else { return };
-        facts.granted = true;
+        if !std::mem::replace(&mut facts.granted, true) {
+            // Followers act on closed connections only after a heartbeat of this leader, and the reads of held clients come next.
+            self.demand.get().inspect(|demand| demand.note_read(nanos(self.environment.now())));
+        }
         let until_ns = nanos(sent.saturating_add(self.usable));
         // For one vote, acknowledgements only move the end of the lease forward. The exception is a sole voter, whose lease has
         // no end until the group gets another voter.
@@ -512,6 +515,16 @@ mod tests {
         lease.promised(5, 3, ms(1033), Some(ms(40)));
         lease.give_up(5);
         assert_eq!(lease.check_read(), Err(NotLeased::GivenUp));
+    }
+
+    #[test]
+    fn a_new_leader_asks_for_short_promises_at_once() {
+        let ((_, lease), heartbeats) = (leader(), Arc::new(Notify::new()));
+        lease.shorten(&heartbeats);
+        lease.renew(standing());
+        acknowledged(&lease, 1000);
+        assert!(futures::FutureExt::now_or_never(heartbeats.notified()).is_some());
+        assert!(lease.is_in_demand(Duration::from_millis(1000)));
     }
 
     #[test]

@@ -215,7 +215,7 @@ impl RaftNode {
                     changed = statuses.changed() => if changed.is_err() { return },
                     () = shared.leader_contact.hastened.notified() => {}
                 }
-            } else if late > LATE {
+            } else if late > LATE && shared.follower_lease.early_end().is_none() {
                 // This thread was busy, or the machine was suspended: the leader's messages that arrived meanwhile have yet to be
                 // read.
                 tokio::time::sleep(EXACT).await;
