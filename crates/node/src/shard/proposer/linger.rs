@@ -17,9 +17,6 @@ const FEW: usize = 4;
 /// The proposer does not wait after entries that took less time than this.
 const SLOW: Duration = Duration::from_millis(1);
 
-/// A slow entry counts for this many entries. On a busy machine, a single one may be fast by chance.
-const SLOW_ENTRIES: u8 = 4;
-
 /// The longest wait. Timers are not more exact than this.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(1);
 
@@ -31,8 +28,6 @@ pub(crate) struct Linger {
     proposed: Duration,
     /// Number of batches to wait for; 0 when the proposer does not wait.
     expected: usize,
-    /// Number of entries for which the last slow one still counts.
-    slow_for: u8,
 }
 
 impl Linger {
@@ -48,14 +43,13 @@ impl Linger {
 
     /// An entry with this many batches was proposed.
     pub(crate) fn proposed(&mut self, batches: usize, now: Duration) {
-        *self = Linger { newest: batches, proposed: now, expected: 0, ..*self };
+        *self = Linger { newest: batches, proposed: now, expected: 0 };
     }
 
     /// The newest entry has an outcome, and no entry is in flight any more. Returns whether a wait begins.
     pub(crate) fn settled(&mut self, waiting: usize, now: Duration) -> bool {
         let took = now.saturating_sub(self.proposed);
-        self.slow_for = if took >= SLOW { SLOW_ENTRIES } else { self.slow_for.saturating_sub(1) };
-        if self.newest >= FEW && self.slow_for > 0 {
+        if self.newest >= FEW && took >= SLOW {
             // Do not wait for all: a few clients are always late.
             let all = self.newest + waiting;
             self.expected = all - all / 8;
@@ -105,16 +99,6 @@ mod tests {
             assert!(!linger.is_on());
             assert!(linger.is_over(1, 0), "{linger:?}");
         }
-    }
-
-    #[test]
-    fn lingering_ends_with_the_fourth_fast_entry() {
-        let mut linger = settled(16, ms(2), 0);
-        let lingers = [(); 5].map(|()| {
-            linger.proposed(16, ms(200));
-            linger.settled(0, ms(200))
-        });
-        assert_eq!(lingers, [true, true, true, false, false]);
     }
 
     #[test]
