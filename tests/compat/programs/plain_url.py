@@ -24,6 +24,8 @@ URL = os.environ["URL"]
 PACE = 0.02
 ROUNDS = 3
 LIMIT = 25
+# Most jobs that wait. On a busy machine a sender is faster than its worker, and each step would take longer than the one before.
+BACKLOG = 30
 
 app = Celery("plain_url", broker=URL)
 django.conf.settings.configure(CACHES={"default": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": URL}})
@@ -60,6 +62,10 @@ class Library:
         while not self.stopped.wait(PACE):
             number += 1
             try:
+                recent = self.accepted[-BACKLOG:]
+                if len(recent) == BACKLOG and self.done(recent).isdisjoint(recent):
+                    last = time.monotonic()
+                    continue
                 self.send(f"{self.name}-{number}")
             except (redis.RedisError, OperationalError, ConnectionInterrupted, OSError) as error:
                 self.errors[type(error).__name__] += 1
