@@ -14,10 +14,26 @@ const CHANGES: [&str; 3] = ["text-changed", "cost-changed", "size-changed"];
 /// Bugs that need moves of slots.
 const OF_MOVES: [&str; 3] = ["release-unguarded", "activated-early", "released-move-undone"];
 
+/// Seeds that have shown rare bugs. A hunt begins there and wraps around, so an outdated one only costs time.
+const FIRST_SEEDS: [(&str, u64); 8] = [
+    ("lease-without-restart-rule", 30),
+    ("old-data-trusted", 17),
+    ("stuck-leader-stays", 32),
+    ("age-unchecked", 25),
+    ("old-waiters-served", 33),
+    ("wake-up-missed", 17),
+    ("functions-lost", 12),
+    ("guard-ignored", 96),
+];
+
 fn hunt(bug: &str) -> Result<String, String> {
-    let seeds = SEEDS.to_string();
+    let first = FIRST_SEEDS.iter().find(|(name, _)| *name == bug).map_or(1, |(_, seed)| *seed);
+    hunt_from(bug, first, SEEDS + 1 - first).or_else(|later| hunt_from(bug, 1, first - 1).map_err(|_| later))
+}
+
+fn hunt_from(bug: &str, first: u64, seeds: u64) -> Result<String, String> {
     let output = Command::new(env!("CARGO_BIN_EXE_kvorum-sim"))
-        .args(["check", "--hunt", "--seeds", &seeds, "--bug", bug])
+        .args(["check", "--hunt", "--first", &first.to_string(), "--seeds", &seeds.to_string(), "--bug", bug])
         .args(OF_MOVES.contains(&bug).then_some("--moves"))
         // A short promise leaves a wrong lease little time to show.
         .args((bug != "reads-outlast-promise").then_some("--long-promises"))
