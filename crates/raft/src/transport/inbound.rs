@@ -165,11 +165,17 @@ impl Inbound {
         }
     }
 
+    /// Counts the end of all connections from a server.
+    pub(crate) fn connections_reset(&self, server: u64) {
+        self.connections.lock().insert(server, 1);
+        self.connection_closed(server);
+    }
+
     pub(crate) fn has_disconnected(&self, server: u64) -> bool {
         self.connections.lock().get(&server) == Some(&0)
     }
 
-    pub(crate) fn set_connected(&self, server: u64, is_connected: bool) {
+    fn set_connected(&self, server: u64, is_connected: bool) {
         self.replicas().iter().for_each(|replica| replica.set_connected(server, is_connected));
         self.connections_changed.notify_one();
     }

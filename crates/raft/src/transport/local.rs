@@ -180,14 +180,14 @@ impl LocalNetwork {
         self.shared.changed();
     }
 
-    /// The servers that this one reaches see all its connections closed, whether it has died or not.
+    /// The servers that this one reaches see all its connections closed, whether it has died or not, until it reaches them again.
     pub fn reset(&self, server: u64) {
         let hosts = self.shared.hosts.lock().clone();
         let Some((id, _)) = hosts.get(&server).map(|(host, _)| host.identity().get()) else { return };
         for (_, (host, _)) in
             hosts.iter().filter(|(to, _)| **to != server && self.shared.passes(server, **to).is_ok())
         {
-            host.set_connected(id, false);
+            host.connections_reset(id);
         }
     }
 
@@ -252,10 +252,14 @@ impl NetworkState {
     /// The beginning of a connection: both servers judge each other.
     fn introduce(&self, from: u64, (there, start): (&Inbound, u64)) -> Result<(), LinkError> {
         let Some((here, from_start)) = self.hosts.lock().get(&from).cloned() else { return Ok(()) };
+        let from = here.identity().get().0;
+        if there.has_disconnected(from) {
+            there.connection_opened(from);
+        }
         if self.met.lock().contains(&(from_start, start)) {
             return Ok(());
         }
-        let (from, to) = (here.identity().get().0, there.identity().get().0);
+        let to = there.identity().get().0;
         let (asks, answers) = (here.greeting(), there.greeting());
         if let Err(error) = there.meet(from, &asks) {
             if let MeetError::Forgot(what) = &error {
