@@ -136,11 +136,9 @@ impl GroupMembers {
         Ok(is_settled)
     }
 
-    /// Transfers the leadership away from a replica that leaves its shard: to the preferred leader, if it was heard lately.
+    /// Transfers the leadership away from a replica that leaves its shard: to the preferred leader, if its server is present.
     async fn hand_on(&self, placed: &kvorum_cluster::Shard, shard: &Shard) -> Result<(), String> {
-        let silence = self.peers.silence();
-        let mut transfer_targets =
-            placed.members().filter(|replica| self.peers.heard_within(replica.server, silence));
+        let mut transfer_targets = placed.members().filter(|replica| self.peers.is_present(replica.server));
         let transfer_target =
             transfer_targets.next().ok_or("nobody is there to lead in the place of one that leaves")?.id;
         self.transfers.record_transfer(shard.id(), TransferReason::Leaves);

@@ -140,8 +140,7 @@ impl ServerSteps {
             debug!(?voting, members = target.len(), "members of the meta group are as the topology has them");
         }
         if leaves {
-            let transfer_target =
-                voters.iter().find(|server| self.peers.heard_within(**server, self.peers.silence()));
+            let transfer_target = voters.iter().find(|server| self.peers.is_present(**server));
             let transfer_target = transfer_target
                 .ok_or("nobody is there to lead the meta group in the place of one that leaves")?;
             group.transfer_leader(transfer_target.0).await.map_err(|error| error.to_string())?;

@@ -3,6 +3,7 @@
 use super::*;
 use kvorum_cluster::{ServerState, Topology};
 use kvorum_proto::admin::change_request::Change;
+use kvorum_raft::NetworkFaults;
 
 impl Town {
     /// Adds an unused machine with a new server.
@@ -186,6 +187,34 @@ async fn each_server_may_leave_while_it_leads() {
         town.must_set(next as usize).await;
     }
     town.all_are_there([0, 4, 5, 6, 7]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_leaves_passes_over_a_server_that_has_just_died() {
+    let mut town = Town::new(Durability::QuorumFsync).await;
+    town.add_machine(4).await;
+    town.join(1, 4, false).await.unwrap();
+    town.settled(&[1, 2, 3, 4], 3).await;
+    let leader = town.leader(&[1, 2, 3]).await;
+    let delay = Duration::from_millis(15);
+    town.network.set_faults(NetworkFaults { shortest: delay, longest: delay, ..NetworkFaults::default() }, 1);
+    town.leave(leader, leader, false).await.unwrap();
+    // The new replica is the preferred leader. It dies while it becomes a voter.
+    let shard = town.shard(leader).unwrap();
+    eventually("the log on the new replica", || {
+        shard.status().matched.get(&town.replica(4)?).copied().filter(|matched| *matched > 0)
+    })
+    .await;
+    assert!(shard.serves());
+    town.network.reset(4);
+    town.kill(4);
+    for key in 0..40 {
+        let began = Instant::now();
+        town.must_set(key).await;
+        assert!(began.elapsed() < Duration::from_millis(300), "{:?}", began.elapsed());
+        sleep(Duration::from_millis(10)).await;
+    }
+    assert_ne!(town.leader(&[1, 2, 3]).await, leader);
 }
 
 /// Servers are killed at random moments while others join and leave.
