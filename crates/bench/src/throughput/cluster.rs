@@ -4,6 +4,8 @@
 //!
 //! The keys of a cluster are spread over all slots of each leader. One thread of the generator serves all of them.
 
+use std::path::{Path, PathBuf};
+
 use anyhow::{Result, ensure};
 use kvorum_testkit::loadgen::template::Template;
 use kvorum_testkit::redis::oracle::Redis;
@@ -18,6 +20,10 @@ use crate::harness::workload::{
 use crate::harness::{Run, check_seconds};
 
 const COMMANDS: [&str; 2] = ["SET", "GET"];
+const REDIS_CLUSTER: &str = "Redis Cluster 3 + 3";
+
+/// A name, the servers, and the command that waits for a replica.
+type Peer = (&'static str, Vec<Redis>, Option<&'static str>);
 
 /// Arguments of `cargo xtask bench cluster`.
 #[derive(Debug, clap::Args)]
@@ -28,6 +34,9 @@ pub(crate) struct Args {
     /// Threads of the generator
     #[arg(long, default_value_t = 1)]
     threads: usize,
+    /// Compare with this other program of Kvorum, instead of the replicated peers
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
     #[command(flatten)]
     run: Run,
 }
@@ -49,6 +58,30 @@ fn rows() -> Vec<Row> {
     rows
 }
 
+/// Starts a cluster for each durability, whose name begins with `prefix`.
+async fn start_clusters(program: &Path, prefix: &str) -> Result<Vec<(String, Cluster)>> {
+    let mut clusters = Vec::new();
+    for durability in ["quorum-fsync", "quorum-memory"] {
+        let cluster = Cluster::start_program(program, Shape { durability, ..Shape::default() }).await?;
+        clusters.push((format!("{prefix}{durability}"), cluster));
+    }
+    Ok(clusters)
+}
+
+fn start_peers() -> Result<Vec<Peer>> {
+    let mut peers = vec![
+        (REDIS_CLUSTER, Redis::cluster_of(3, 1, &[])?, None),
+        ("Redis, WAIT", Redis::synced_trio(false)?, Some("WAIT 1 0")),
+    ];
+    if std::env::var_os("KVORUM_VALKEY").is_some() {
+        peers.push(("Valkey", vec![Redis::valkey()?], None));
+        peers.push(("Valkey, WAITAOF", Redis::synced_trio(true)?, Some("WAITAOF 1 1 0")));
+    } else {
+        eprintln!("without Valkey: KVORUM_VALKEY does not name its server");
+    }
+    Ok(peers)
+}
+
 /// Runs the measurements and prints the result.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     args.run.check()?;
@@ -57,26 +90,21 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let (program, mut conditions) = args.run.begin()?;
 
     let redis = Redis::start(&[])?;
-    let redis_cluster = Redis::cluster_of(3, 1, &[])?;
-    let fsync = Cluster::start_program(&program, Shape::default()).await?;
-    let memory =
-        Cluster::start_program(&program, Shape { durability: "quorum-memory", ..Shape::default() }).await?;
-    let mut subjects = vec![
-        Subject::redis("Redis", &redis)?,
-        Subject::ours("quorum-fsync", &fsync)?,
-        Subject::ours("quorum-memory", &memory)?,
-        Subject::redis_cluster("Redis Cluster 3 + 3", &redis_cluster)?,
-    ];
-    let mut barriers = vec![None; subjects.len()];
-    let mut peers = vec![("Redis, WAIT", Redis::synced_trio(false)?, Some("WAIT 1 0"))];
-    if std::env::var_os("KVORUM_VALKEY").is_some() {
-        peers.push(("Valkey", vec![Redis::valkey()?], None));
-        peers.push(("Valkey, WAITAOF", Redis::synced_trio(true)?, Some("WAITAOF 1 1 0")));
+    let mut clusters = start_clusters(&program, "").await?;
+    let peers = if let Some(baseline) = &args.baseline {
+        clusters.extend(start_clusters(baseline, "baseline, ").await?);
+        Vec::new()
     } else {
-        eprintln!("without Valkey: KVORUM_VALKEY does not name its server");
+        start_peers()?
+    };
+    let mut subjects = vec![Subject::redis("Redis", &redis)?];
+    for (name, cluster) in &clusters {
+        subjects.push(Subject::ours(name, cluster)?);
     }
+    let mut barriers = vec![None; subjects.len()];
     for (name, nodes, barrier) in &peers {
-        subjects.push(Subject::redis_cluster(name, nodes)?.first_shard());
+        let subject = Subject::redis_cluster(name, nodes)?;
+        subjects.push(if *name == REDIS_CLUSTER { subject } else { subject.first_shard() });
         barriers.push(*barrier);
     }
     let generator = calibrate(&redis).await?;
