@@ -129,8 +129,15 @@ pub struct Args {
 pub fn ci() -> Result<()> {
     ensure!(is_root(), "all checks need root; without it, `cargo xtask test` runs most tests");
     let (report, suites) = (Report::new(), names());
+    // Installing mostly waits. The step `build tests` waits for this build, and reports its errors.
+    let mut early_build = cargo::command(&[&["test", "--locked", "--no-run"], &PACKAGES[..]].concat())
+        .spawn()
+        .context("starting cargo")?;
     let python = report.perform("prepare", || prepare(&[&suites[..], &["linters"]].concat()));
-    let Some(python) = python else { return report.close() };
+    let Some(python) = python else {
+        early_build.kill().context("stopping cargo")?;
+        return report.close();
+    };
     report.run("format", cargo::command(&["fmt", "--all", "--check"]), false);
     report.perform("linters", || linters::run(&python));
     report.perform("licences", crate::licences::check);
@@ -151,6 +158,7 @@ pub fn ci() -> Result<()> {
         report.run("docs", docs, false);
     };
     run_suites(&suites, None, &python, &report, &lint);
+    early_build.wait().context("waiting for cargo")?;
     report.close()
 }
 
