@@ -20,7 +20,7 @@ const FIRST_SEEDS: [(&str, u64); 8] = [
     ("old-data-trusted", 17),
     ("stuck-leader-stays", 32),
     ("age-unchecked", 25),
-    ("old-waiters-served", 33),
+    ("old-waiters-served", 52),
     ("wake-up-missed", 17),
     ("functions-lost", 12),
     ("guard-ignored", 96),
