@@ -150,7 +150,7 @@ impl LeaderPort {
         };
         let Some(stream) = stream else { return };
         let addresses = ClientAddresses { client, local, is_encrypted: stream.is_encrypted() };
-        match self.await_leader(addresses, true, stopped.clone()).await {
+        match Box::pin(self.await_leader(addresses, true, stopped.clone())).await {
             Ok(Way::Here(place)) => {
                 // The data port counts the connection from now on.
                 drop(files);
@@ -172,7 +172,7 @@ impl LeaderPort {
         let (addresses, files) =
             (ClientAddresses { client: here, local: here, is_encrypted: false }, self.take_files(here));
         let way = match files {
-            Some(_) => self.await_leader(addresses, false, stopped.clone()).await,
+            Some(_) => Box::pin(self.await_leader(addresses, false, stopped.clone())).await,
             None => Err(Refusal::Files.text()),
         };
         match way {

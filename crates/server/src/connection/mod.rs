@@ -358,7 +358,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Runs one turn. The next new or long idle connection may start its turn as soon as this one ends or waits for something.
     async fn take_turn(&mut self) -> bool {
         let mut place = self.permit.take_place();
-        let mut turn = pin!(self.turn());
+        // On the heap, because the state of a turn is larger than all that an idle connection needs.
+        let mut turn = Box::pin(self.turn());
         poll_fn(|cx| throttle::step(place.take(), || turn.as_mut().poll(cx))).await
     }
 
@@ -508,8 +509,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.guest = self.led && !leads;
     }
 
-    /// After a turn: starts the timer after which an idle forwarded client is disconnected.
+    /// After a turn: frees the queue of an idle client, and starts the timer after which an idle forwarded client is disconnected.
     fn record_rest(&mut self) {
+        if self.is_at_rest() {
+            self.queue = VecDeque::new();
+        }
         self.leave = (self.guest && self.is_at_rest()).then(|| {
             // Spread over time, because each client will ask for the leader and connect there.
             let spread = Duration::from_millis(self.client.id % LEAVE_SPREAD_MS);

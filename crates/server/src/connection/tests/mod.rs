@@ -562,3 +562,15 @@ async fn latencies_include_the_wait_behind_other_clients() {
     let ran = stats.commands().find(|stats| stats.name == "get").unwrap();
     assert!(ran.micros < 100_000, "{ran:?}: it did not run for so long");
 }
+
+#[test]
+fn an_idle_connection_holds_no_state_of_a_turn() {
+    use crate::port::backend::NodeBackend;
+    use kvorum_tls::Stream;
+
+    fn task_bytes<F>(_: impl Fn(Arc<PortState<NodeBackend>>, Stream, Arc<super::Client>) -> F) -> usize {
+        size_of::<F>()
+    }
+    let beside = task_bytes(super::serve) - size_of::<super::Connection<NodeBackend, Stream>>();
+    assert!(beside < 1024, "{beside}");
+}
