@@ -101,6 +101,11 @@ async fn an_open_server_says_so_in_its_log_and_its_console() -> Result<()> {
     };
     warns(&mut cluster, [true, true]).await?;
     ensure!(WARNINGS.iter().all(|words| cluster.log(1).contains(words)));
+    // A member of a cluster learns its users after its start.
+    cluster.stop(1).await?;
+    cluster.spawn(1)?;
+    cluster.ready().await?;
+    ensure!(WARNINGS.map(|words| cluster.log(1).matches(words).count()) == [2, 2], "{}", cluster.log(1));
     cluster.connect(1, 0).await?.call(&["CONFIG", "SET", "protected-mode", "yes"]).await?;
     warns(&mut cluster, [false, true]).await?;
     cluster.stop(1).await?;

@@ -119,8 +119,8 @@ async fn serve_until(
     let _backing_up = backing_up.map(|schedule| AbortOnDrop(tokio::spawn(schedule)));
     let sentinel = open_sentinel(&node, &settings, &control, &allowance)?;
     let sentinel_port = sentinel.as_ref().map(|sentinel| Arc::clone(&sentinel.shared().port));
-    follow_users(&node, &settings, &open, sentinel_port.clone());
     settings.exposures(node.config()).iter().for_each(|exposure| warn!("{exposure}"));
+    follow_users(&node, &settings, &open, sentinel_port.clone());
     let console =
         Console::new(&node, (Arc::clone(&open), sentinel_port.clone()), Arc::clone(&settings), http_port);
     let http = match settings.start.http() {
@@ -225,10 +225,14 @@ fn follow_users(node: &Node, settings: &Arc<Settings>, open: &OpenPorts, sentine
     // The ports hold the node.
     let (settings, open) = (Arc::clone(settings), Arc::downgrade(open));
     node.on_topology(move |topology| {
+        let were_unknown = settings.users.are_unknown();
         if settings.users.follow(&topology.users) {
             let of_shards = open.upgrade().map(|open| open.read().clone()).unwrap_or_default();
             let ports = of_shards.values().map(|shared| &shared.port).chain(&sentinel);
             ports.flat_map(|port| port.clients.all()).for_each(|client| login::review(&settings, &client));
+        }
+        if were_unknown && let Some(exposure) = settings.client_exposure() {
+            warn!("{exposure}");
         }
     });
 }

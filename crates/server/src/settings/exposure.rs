@@ -37,12 +37,17 @@ impl Config {
 }
 
 impl Settings {
+    /// A sentence if clients on other machines get in without a password. None does while the cluster's users are unknown.
+    pub(crate) fn client_exposure(&self) -> Option<String> {
+        let bind = self.start.bind;
+        let is_open = !self.needs_login() && !self.protected_mode.get() && !self.needs_client_certificates();
+        (is_open && !bind.to_canonical().is_loopback())
+            .then(|| format!("clients on {bind} need no password; set requirepass or protected-mode"))
+    }
+
     /// A sentence for each way in which other machines get in without a password or a secret.
     pub(crate) fn exposures(&self, node: &NodeConfig) -> Vec<String> {
-        let (bind, peer) = (self.start.bind, self.start.peer());
-        let is_open = !self.needs_login() && !self.protected_mode.get() && !self.needs_client_certificates();
-        let clients = (is_open && !bind.to_canonical().is_loopback())
-            .then(|| format!("clients on {bind} need no password; set requirepass or protected-mode"));
+        let peer = self.start.peer();
         let remedy = match &node.peer_tls {
             _ if peer.ip().to_canonical().is_loopback() => None,
             Some(tls) if tls.is_required() => None,
@@ -51,6 +56,6 @@ impl Settings {
         };
         let peers =
             remedy.map(|remedy| format!("any machine that reaches {peer} controls the cluster; {remedy}"));
-        clients.into_iter().chain(peers).collect()
+        self.client_exposure().into_iter().chain(peers).collect()
     }
 }
