@@ -163,17 +163,27 @@ async fn names_that_are_html_are_shown_as_text() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_chart_an_event_and_a_slow_command_survive_a_restart_of_all_servers() -> Result<()> {
+    const BEYOND_A_SAMPLE: Duration = Duration::from_millis(2500);
+    const SHOWN: &str = "[document.querySelector('svg[aria-label^=Connections]')?.ariaLabel, \
+        ...['events', 'details'].map(id => document.getElementById(id).textContent)].join()";
+    const STRAY_MARKS: &str = "String([...document.querySelectorAll('line.mark')]\
+        .filter(mark => mark.x1.baseVal.value > mark.ownerSVGElement.viewBox.baseVal.width + 1).length)";
     let mut cluster = Cluster::start(Shape::default()).await?;
     let mut client = cluster.connect(1, 0).await?;
     client.call(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]).await?;
     client.call(&["GET", "bar"]).await?;
+    // A connection to another server at another time does not add to the peak.
+    let earlier = cluster.connect(2, 0).await?;
+    tokio::time::sleep(BEYOND_A_SAMPLE).await;
+    drop(earlier);
+    tokio::time::sleep(BEYOND_A_SAMPLE).await;
     let mut held = Vec::new();
     for _ in 0..77 {
         held.push(cluster.connect(1, 0).await?);
     }
     cluster.handover(1)?;
     // The hour needs two steps of 20 s.
-    tokio::time::sleep(Duration::from_secs(24)).await;
+    tokio::time::sleep(Duration::from_secs(24) - 2 * BEYOND_A_SAMPLE).await;
     for number in cluster.numbers() {
         cluster.stop(number).await?;
         std::fs::remove_file(cluster.server_dir(number).join("events.json"))?;
@@ -186,10 +196,9 @@ async fn a_chart_an_event_and_a_slow_command_survive_a_restart_of_all_servers() 
         loop {
             page.text(&format!("String(document.querySelector('button[value={span}]')?.click())"))?;
             tokio::time::sleep(Duration::from_millis(300)).await;
-            let parts =
-                "['figures', 'events', 'details'].map(id => document.getElementById(id)?.innerHTML).join()";
-            let text = page.text(parts)?;
+            let text = page.text(SHOWN)?;
             if texts.iter().all(|wanted| text.contains(wanted)) {
+                ensure!(page.text(STRAY_MARKS)? == "0", "an event is marked outside its chart in the {span}");
                 break;
             }
             ensure!(began.elapsed() < 2 * DROPPED_WITHIN, "no {texts:?} in the {span}: {text}");

@@ -163,7 +163,8 @@ function chart({ title, columns, names, format, log }, width) {
   const lines = indexes.map(index => points(index, width - LEFT, log))
   const [from, length] = time()
   const highest = Math.max(0, ...lines.flat().map(([, value]) => value ?? 0)), top = Math.max(highest * 1.06, log ? 10 : 1)
-  const x = ms => +(LEFT + (ms - from) / length * (width - LEFT)).toFixed(1)
+  // An event that is newer than the last row stands at the right edge.
+  const x = ms => +(LEFT + Math.min(1, (ms - from) / length) * (width - LEFT)).toFixed(1)
   const part = value => log ? Math.log(Math.max(value, LOWEST_MS) / LOWEST_MS) / Math.log(top / LOWEST_MS) : value / top
   const y = value => +(HEIGHT * (1 - part(value))).toFixed(1)
   const path = line => line.map(([ms, value], index) => value === null ? "" : `${index && line[index - 1][1] !== null ? "L" : `M${x(ms)} ${y(value)}L`}${x(ms)} ${y(value)}`).join("")

@@ -20,6 +20,7 @@ mod overview;
 mod problems;
 mod proofs;
 mod samples;
+mod totals;
 mod watch;
 
 use crate::connection::PortState;

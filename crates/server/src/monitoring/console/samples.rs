@@ -5,6 +5,7 @@
 //! different servers cannot be added.
 
 use super::cache::{CacheFigures, CacheTotals};
+use super::totals::Totals;
 use crate::command::lookup;
 use crate::port::Port;
 use crate::stats::process;
@@ -299,13 +300,15 @@ pub(super) fn rows<'a>(
             }
         }
     }
-    steps.into_iter().map(|(at_ms, samples)| row(at_ms, &samples)).collect()
+    steps.into_iter().map(|(at_ms, samples)| row(at_ms, &samples, Totals::of(&samples))).collect()
 }
 
-fn row(at_ms: u64, samples: &[&Sample]) -> Row {
+/// The row of one step, from a sample of each server.
+pub(super) fn row(at_ms: u64, samples: &[&Sample], totals: Totals) -> Row {
+    // A server did no work while it was down and others ran.
+    let step_ms = |sample: &Sample| sample.step_ms.max(totals.sampled_ms).max(1) as f64;
     let rate = |figure: &dyn Fn(&Sample) -> u64| {
-        let rates =
-            samples.iter().map(|sample| figure(sample) as f64 * 1000.0 / sample.step_ms.max(1) as f64);
+        let rates = samples.iter().map(|sample| figure(sample) as f64 * 1000.0 / step_ms(sample));
         short(rates.sum())
     };
     let sum = |figure: &dyn Fn(&Sample) -> u64| {
@@ -324,8 +327,8 @@ fn row(at_ms: u64, samples: &[&Sample]) -> Row {
         percentile_ms(&times, 0.5).into(),
         percentile_ms(&times, 0.99).into(),
         sync.into(),
-        sum(&|sample| sample.clients).into(),
-        sum(&|sample| sample.memory_bytes).into(),
+        totals.clients.into(),
+        totals.memory_bytes.into(),
         short(rate(&|sample| sample.cpu_ms) / 1000.0).into(),
         rate(&|sample| cache(sample).hits).into(),
         rate(&|sample| cache(sample).misses).into(),
@@ -334,9 +337,9 @@ fn row(at_ms: u64, samples: &[&Sample]) -> Row {
         rate(&|sample| cache(sample).sets).into(),
         rate(&|sample| cache(sample).expired).into(),
         rate(&|sample| cache(sample).evicted).into(),
-        sum(&|sample| cache(sample).keys).into(),
-        sum(&|sample| cache(sample).data_bytes).into(),
-        Some(sum(&|sample| cache(sample).limit_bytes)).filter(|limit| *limit > 0).into(),
+        totals.keys.into(),
+        totals.data_bytes.into(),
+        Some(totals.limit_bytes).filter(|limit| *limit > 0).into(),
         samples.iter().filter_map(|sample| Some(sample.cache?.disk_free_bytes)).min().into(),
     ];
     row.extend((0..KINDS.len() + 2).map(|kind| serde_json::Value::from(rate(&|sample| sample.kinds[kind]))));

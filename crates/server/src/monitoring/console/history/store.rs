@@ -7,11 +7,13 @@ use super::{News, Past, Span, Summary};
 use crate::monitoring::console::details::{Details, Slow};
 use crate::monitoring::console::incidents::incidents;
 use crate::monitoring::console::journal::{Fact, Note, Notes};
-use crate::monitoring::console::samples::{self, COLUMNS, STEP_MS, Sample};
+use crate::monitoring::console::samples::{self, COLUMNS, Row, STEP_MS, Sample};
+use crate::monitoring::console::totals::Totals;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,12 +26,13 @@ const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Kinds of records. The number of its span is added to those of figures and of slow commands.
+/// Kinds of records. The number of its span is added to those of samples, slow commands and totals.
 const OWNER: u8 = 0;
 const MARKS: u8 = 1;
 const NOTE: u8 = 2;
 const SAMPLE: u8 = 0x10;
 const SLOW: u8 = 0x20;
+const TOTALS: u8 = 0x30;
 
 /// Most notes, and most events of one answer.
 const NOTES: usize = 5_000;
@@ -118,8 +121,12 @@ impl Store {
 
     /// The records of a kind from a time on, each with its server.
     fn since<T: DeserializeOwned>(&self, kind: u8, from_ms: u64) -> Result<Vec<(u64, T)>> {
-        let records = self.db.range(key(kind, from_ms, 0, 0)..key(kind + 1, 0, 0, 0));
-        records
+        self.records(key(kind, from_ms, 0, 0)..key(kind + 1, 0, 0, 0))
+    }
+
+    fn records<T: DeserializeOwned>(&self, keys: Range<Key>) -> Result<Vec<(u64, T)>> {
+        self.db
+            .range(keys)
             .map(|record| {
                 record
                     .map_err(Error::from)
@@ -138,6 +145,27 @@ impl Store {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => place.insert(self.get(&key)?.unwrap_or_default()),
         })
+    }
+
+    /// The totals that change when these samples are written. A step of the last minutes is a single time, and needs none.
+    fn changed_totals(&self, samples: &BTreeMap<Key, Sample>) -> Result<BTreeMap<Key, Totals>> {
+        let finest = |at_ms| key(SAMPLE + Span::Minutes as u8, at_ms, 0, 0);
+        let times: BTreeSet<u64> =
+            samples.range(finest(0)..finest(u64::MAX)).map(|(_, sample)| sample.at_ms).collect();
+        let mut changes: BTreeMap<Key, Totals> = BTreeMap::new();
+        for at_ms in times {
+            let keys = finest(at_ms)..finest(at_ms + 1);
+            let stored = self.records::<Sample>(keys.clone())?;
+            let mut servers: BTreeMap<u64, &Sample> =
+                stored.iter().map(|(server, sample)| (*server, sample)).collect();
+            servers.extend(samples.range(keys).map(|(key, sample)| (server_of(key), sample)));
+            let part = Totals::of(&Vec::from_iter(servers.into_values()));
+            for span in [Span::Hour, Span::Day, Span::Week] {
+                let step = key(TOTALS + span as u8, at_ms.next_multiple_of(span.steps_ms().0), 0, 0);
+                self.changed(&mut changes, step)?.add(part, stored.is_empty());
+            }
+        }
+        Ok(changes)
     }
 
     /// Writes the news and the marks at once, so that nothing counts twice.
@@ -177,6 +205,7 @@ impl Store {
         }
         let mut batch = sled::Batch::default();
         put(&mut batch, &samples)?;
+        put(&mut batch, &self.changed_totals(&samples)?)?;
         put(&mut batch, &notes)?;
         put(&mut batch, &slow)?;
         put(&mut batch, &[(key(MARKS, 0, 0, 0), (&marks.samples, &marks.notes, marks.slow_ms))].into())?;
@@ -200,7 +229,8 @@ impl Store {
     /// Removes the records that are too old, or too many.
     fn tidy(&mut self, now_ms: u64) -> Result<()> {
         self.tidied_ms = now_ms;
-        let of_span = |span| [SAMPLE, SLOW].map(|kind| (kind + span as u8, self.begin_ms(span, now_ms)));
+        let of_span =
+            |span| [SAMPLE, SLOW, TOTALS].map(|kind| (kind + span as u8, self.begin_ms(span, now_ms)));
         for (kind, from_ms) in
             Span::ALL.into_iter().flat_map(of_span).chain([(NOTE, self.begin_ms(Span::Week, now_ms))])
         {
@@ -224,9 +254,20 @@ impl Store {
         Ok(servers)
     }
 
+    /// The rows of the steps that are over.
+    fn rows(&self, span: Span, now_ms: u64) -> Result<Vec<Row>> {
+        let records = self.since::<Sample>(SAMPLE + span as u8, self.begin_ms(span, now_ms))?;
+        let over: Vec<&Sample> =
+            records.iter().map(|(_, sample)| sample).filter(|sample| sample.at_ms <= now_ms).collect();
+        let row = |step: &[&Sample]| {
+            let at_ms = step[0].at_ms;
+            let totals = self.get(&key(TOTALS + span as u8, at_ms, 0, 0))?;
+            Ok(samples::row(at_ms, step, totals.unwrap_or_else(|| Totals::of(step))))
+        };
+        over.chunk_by(|one, next| one.at_ms == next.at_ms).map(row).collect()
+    }
+
     pub(super) fn past(&self, span: Span, mut notes: Notes, now_ms: u64) -> Result<Past> {
-        let servers: Vec<VecDeque<Sample>> =
-            self.samples(span, now_ms)?.into_values().map(Into::into).collect();
         // An event may have begun before the span.
         for (server, note) in self.since::<Note>(NOTE, 0)? {
             notes.entry(server).or_default().push(note);
@@ -242,7 +283,7 @@ impl Store {
         Ok(Past {
             step_ms: span.steps_ms().0,
             columns: &COLUMNS,
-            rows: samples::rows(servers.iter(), 0, now_ms),
+            rows: self.rows(span, now_ms)?,
             events: events.take(EVENTS).collect(),
         })
     }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::monitoring::console::cache::CacheFigures;
 use crate::monitoring::console::journal::{Fact, Note};
 
 const START_MS: u64 = 20_000 * DAY_MS;
@@ -105,4 +106,43 @@ async fn no_days_are_no_files() {
     let dir = tempfile::tempdir().unwrap();
     assert!(!History::open(dir.path(), "a", 0).write(news(START_MS), START_MS).await);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn what_moves_to_another_server_within_a_step_counts_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let sample = |step: u64, leads: bool| {
+        let part = u64::from(leads);
+        let cache = CacheFigures {
+            keys: 5 * part,
+            data_bytes: 600 * part,
+            limit_bytes: 900 * part,
+            ..CacheFigures::default()
+        };
+        Sample {
+            at_ms: START_MS + 2000 * step,
+            step_ms: 2000,
+            commands: 200 * part,
+            clients: 1 + 70 * part,
+            memory_bytes: 1000 + 500 * part,
+            cache: Some(cache),
+            ..Sample::default()
+        }
+    };
+    // Server 1 leads and dies, server 2 takes over. Their samples come in separate writes, between restarts.
+    for (server, steps, leads) in [(2, 1..=4, false), (1, 1..=4, true), (2, 5..=8, true)] {
+        let samples = [(server, steps.map(|step| sample(step, leads)).collect())].into();
+        let history = History::open(dir.path(), "a", 7);
+        assert!(history.write(News { samples, ..News::default() }, START_MS + 20_000).await);
+    }
+    let history = History::open(dir.path(), "a", 7);
+    for span in [Span::Hour, Span::Day, Span::Week] {
+        let past = history.past(span, Notes::new(), START_MS + HOUR_MS / 2).await.unwrap();
+        let rows = serde_json::to_value(&past.rows).unwrap();
+        let figure =
+            |name| rows[0][past.columns.iter().position(|column| *column == name).unwrap()].as_f64().unwrap();
+        let names =
+            ["commands_per_second", "connections", "memory_bytes", "keys", "data_bytes", "limit_bytes"];
+        assert_eq!(names.map(figure), [100.0, 72.0, 2500.0, 5.0, 600.0, 900.0], "{span:?}");
+    }
 }

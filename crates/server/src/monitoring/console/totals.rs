@@ -1,0 +1,45 @@
+//! The figures of a step that belong to the whole cluster.
+//!
+//! Clients and leaders move between servers. Within a long step, a sum of each server's own peak or mean would count them twice. So servers
+//! are added up for each sample first, and samples are joined afterwards.
+
+use super::samples::{STEP_MS, Sample};
+use serde::{Deserialize, Serialize};
+
+/// The highest sums of all servers in a step.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Totals {
+    /// The part of the step of which any server has samples.
+    pub(super) sampled_ms: u64,
+    pub(super) clients: u64,
+    pub(super) memory_bytes: u64,
+    pub(super) keys: u64,
+    pub(super) data_bytes: u64,
+    pub(super) limit_bytes: u64,
+}
+
+impl Totals {
+    /// The sums of samples that were taken at the same time.
+    pub(super) fn of(samples: &[&Sample]) -> Totals {
+        let sum =
+            |figure: fn(&Sample) -> u64| samples.iter().copied().map(figure).fold(0, u64::saturating_add);
+        Totals {
+            sampled_ms: 0,
+            clients: sum(|sample| sample.clients),
+            memory_bytes: sum(|sample| sample.memory_bytes),
+            keys: sum(|sample| sample.cache.unwrap_or_default().keys),
+            data_bytes: sum(|sample| sample.cache.unwrap_or_default().data_bytes),
+            limit_bytes: sum(|sample| sample.cache.unwrap_or_default().limit_bytes),
+        }
+    }
+
+    /// Adds the sums of one time. They may be added again when more servers have reported; then the time is not new.
+    pub(super) fn add(&mut self, part: Totals, is_new: bool) {
+        self.sampled_ms += if is_new { STEP_MS } else { 0 };
+        self.clients = self.clients.max(part.clients);
+        self.memory_bytes = self.memory_bytes.max(part.memory_bytes);
+        self.keys = self.keys.max(part.keys);
+        self.data_bytes = self.data_bytes.max(part.data_bytes);
+        self.limit_bytes = self.limit_bytes.max(part.limit_bytes);
+    }
+}
