@@ -134,6 +134,27 @@ async fn the_page_shows_nine_servers_with_64_shards() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_shared_answer_does_not_shift_the_turn_of_the_page() -> Result<()> {
+    // The page's clock stands still, and an answer is followed by one that is 800 ms older.
+    const ASK_TWICE: &str = "(async () => {
+        const [at, waits] = [Date.now(), []]
+        Date.now = () => at
+        for (const now_ms of [at + 60000, at + 59200]) {
+            fetch = async () => ({ ok: true, json: async () => ({ ...now, rows: [], now_ms }) })
+            await askOverview()
+            waits.push(untilTurn())
+        }
+        window.shift_ms = waits[1] - waits[0]
+    })()";
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let mut page = open(&cluster, 1)?;
+    is_well(&mut page).await?;
+    page.text(ASK_TWICE)?;
+    assert_eq!(page.text("String(shift_ms)")?, "0");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_that_are_html_are_shown_as_text() -> Result<()> {
     const NAME: &str = "<img/src=x/onerror=document.title='taken'>";
     let cluster = Cluster::start(Shape::standalone(1, "none")).await?;

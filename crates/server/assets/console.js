@@ -11,8 +11,10 @@ let now = null, recent = [], rows = []
 /** The chosen span, and the history's last answer for it: null for the last minutes, and while there is none. */
 let chosen_span = "minutes", past = null
 const events = () => (past ?? now).events
-/** How far the server's clock is ahead of this one, and the part of each second in which this page asks. */
-let ahead_ms = 0, phase_ms = 100
+/** How far the server's clock is ahead of this one by each of the last answers, and the part of each second in which this page asks. */
+let offsets_ms = [], phase_ms = 100
+/** A shared answer has an old time, so the largest offset counts. */
+const aheadMs = () => offsets_ms.length ? Math.max(...offsets_ms) : 0
 /** The row that is pointed at, or null for the newest. */
 let cursor = null
 let user = ""
@@ -296,7 +298,7 @@ async function askOverview() {
   if (answer.status === 503) phase_ms = Math.floor(Math.random() * 1000)
   if (!answer.ok) throw new Error(answer.statusText)
   now = await answer.json()
-  ahead_ms = now.now_ms - Date.now()
+  offsets_ms = [...offsets_ms.slice(-9), now.now_ms - Date.now()]
   recent = [...recent, ...now.rows].filter(row => row[0] > now.now_ms - MINUTES * 60000)
   $("cluster").textContent = now.cluster ? `${now.cluster.mode} mode · ${now.cluster.durability} · ${now.cluster.id.slice(0, 8)}` : ""
   $("clock").textContent = `${clock(now.now_ms)} UTC` + (now.server ? `, as server ${now.server} sees it` : "")
@@ -325,7 +327,7 @@ $("spans").addEventListener("click", ({ target }) => {
 
 /** All pages ask at the same moment by the server's clock. So they share an answer, and disturb the server once a second. */
 function untilTurn() {
-  const wait_ms = (phase_ms + 1000 - (Date.now() + ahead_ms) % 1000) % 1000
+  const wait_ms = (phase_ms + 1000 - (Date.now() + aheadMs()) % 1000) % 1000
   return wait_ms < 500 ? wait_ms + 1000 : wait_ms
 }
 
