@@ -322,6 +322,7 @@ pub(super) fn join(
         })
         .collect();
     let replica_reports = || reports.values().flat_map(|report| &report.replicas);
+    let report_of = |replica: u64| replica_reports().find(|report| report.status.replica == replica);
     let shards = view.topology.shards.iter().map(|shard| {
         let leader = replica_reports()
             .filter(|replica| replica.status.shard == shard.id.0 && replica.serves)
@@ -330,12 +331,15 @@ pub(super) fn join(
         // A leader on a server that does not answer is taken from the announcements.
         let announced =
             || view.leader(shard).map(|leader| leader.server).filter(|server| is_up(&servers, *server));
-        let is_led = led.is_some_and(|led| led < LEADERLESS_MS);
+        // When half of the voters have stopped, a missing leader is no transfer.
+        let voters = || shard.replicas.iter().filter(|replica| replica.stage.has_arrived());
+        let stopped = voters().filter_map(|voter| report_of(voter.id.0)?.status.failed.as_ref()).count();
+        let is_led = led.is_some_and(|led| led < LEADERLESS_MS) && 2 * stopped < voters().count();
         let leading = leader.map(|leader| leader.status.server);
         let leading = leading.or_else(|| announced().filter(|_| is_led).map(|server| server.0));
         let applied = leader.map(|leader| leader.status.applied);
         let replicas = shard.replicas.iter().map(|replica| {
-            let report = replica_reports().find(|report| report.status.replica == replica.id.0);
+            let report = report_of(replica.id.0);
             let role = match report {
                 Some(report) if report.status.role == "leader" && leading != Some(replica.server.0) => {
                     if leading.is_some() {
@@ -383,4 +387,34 @@ fn is_up(servers: &[ServerRow], id: ServerId) -> bool {
 /// `host:port`, with brackets around an IPv6 address.
 fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::port::backend::Backend;
+    use crate::testing::Scripted;
+    use kvorum_cluster::Mode;
+    use serde_json::json;
+
+    #[test]
+    fn a_shard_whose_majority_has_stopped_is_leaderless_at_once() {
+        let view = Scripted::leading(Mode::Cluster).view();
+        let leaderless_since = |stopped: &[u64]| {
+            let reports = view.topology.shards[0].replicas.iter().map(|replica| {
+                let server = replica.server.0;
+                let status = json!({
+                    "shard": 0, "replica": replica.id.0, "server": server, "role": "follower",
+                    "term": 2, "last": 7, "committed": 7, "applied": 7,
+                    "failed": stopped.contains(&server).then_some("the machine went down"),
+                });
+                let report =
+                    json!({ "replicas": [{ "status": status, "serves": false }], "led_ms": { "0": 100 } });
+                (server, serde_json::from_value(report).unwrap())
+            });
+            join(&view, 3, 9_000, &reports.collect()).1[0].leaderless_since_ms
+        };
+        assert_eq!(leaderless_since(&[2]), None);
+        assert_eq!(leaderless_since(&[1, 2]), Some(8_900));
+    }
 }

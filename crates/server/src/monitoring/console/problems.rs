@@ -442,11 +442,13 @@ fn replicas(scene: &Observations<'_>) -> Vec<Found> {
         if let Some(reason) = &replica.failed {
             let status =
                 scene.servers.iter().find(|one| one.id == server).map_or("", |one| one.peer.as_str());
+            let others =
+                if shard.leaderless_since_ms.is_none() { "The others serve the shard. " } else { "" };
             all.push(found(
                 Level::Risk,
                 format!("The replica of shard {id} on server {server} stopped"),
                 None,
-                format!("The others serve the shard. The reason: {reason}"),
+                format!("{others}The reason: {reason}"),
                 vec![remedy(
                     "The cluster replaces it by itself if it can. See what it does:",
                     Some(format!("kvorum cluster status --server {status}")),
