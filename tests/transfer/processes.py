@@ -137,7 +137,10 @@ class Kvorum:
         def leads(port: int) -> bool:
             try:
                 client = connect(port, **self.options)
-                return bool(client.execute_command("ROLE")[0] == b"master" and client.dbsize() >= 0)
+                # A server that has no cluster yet calls itself a master, too.
+                info: Any = client.info()
+                is_leader = info.get("raft_role") == "leader" and client.execute_command("ROLE")[0] == b"master"
+                return bool(is_leader and client.dbsize() >= 0)
             except redis.RedisError:
                 return False
 
