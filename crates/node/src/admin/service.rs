@@ -48,6 +48,14 @@ impl AdminService {
         self.node.config().connector(CALL_TIMEOUT)
     }
 
+    /// A request is dropped when its caller stops waiting. So an adoption runs in its own task: a server that has recorded its membership
+    /// is never adopted again, and must also open the meta group.
+    async fn adopt_to_the_end(&self, request: rpc::AdoptRequest) -> Result<rpc::AdoptReply, String> {
+        let (node, (tell, adopted)) = (self.node.clone(), tokio::sync::oneshot::channel());
+        self.node.0.lifecycle.spawn(async move { _ = tell.send(node.answer_adopt(request).await) });
+        adopted.await.map_err(|_| "the server stops")?
+    }
+
     async fn form_cluster(&self, request: rpc::CreateRequest) -> Result<rpc::CreateReply, String> {
         let mode: Mode =
             request.mode.parse().map_err(|error: kvorum_cluster::ParseModeError| error.to_string())?;
@@ -128,7 +136,7 @@ impl AdminService {
         // (`membership/creation.rs`).
         let hex = self.node.server().server_hex;
         let own = (1..).zip(&seen).find(|(_, seen)| **seen == hex).map_or(0, |(n, _)| n);
-        self.node.answer_adopt(adopt(own)).await?;
+        self.adopt_to_the_end(adopt(own)).await?;
         let others = (1..).zip(&mut clients).zip(&request.servers).filter(|((n, _), _)| *n != own);
         let adopting = others.map(|((n, client), server)| {
             let request = adopt(n);
@@ -229,7 +237,7 @@ impl Admin for AdminService {
                 Build::first_release().fits("the creating server", BASE_LEVEL, &self.node.config().build);
             fits.map_err(Status::failed_precondition)?;
         }
-        let reply = self.node.answer_adopt(request).await;
+        let reply = self.adopt_to_the_end(request).await;
         Ok(Response::new(reply.map_err(Status::failed_precondition)?))
     }
 

@@ -1,7 +1,9 @@
 //! Servers that join and leave.
 
 use super::*;
+use crate::admin::AdminService;
 use kvorum_cluster::{ServerState, Topology};
+use kvorum_proto::admin::admin_server::Admin;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::NetworkFaults;
 
@@ -29,6 +31,20 @@ impl Town {
 
     /// Does the same as `kvorum cluster join`. Returns the number that the machine's server gets.
     async fn join(&self, asked: u64, number: u64, rebalance: bool) -> Result<u64, String> {
+        let adopt = self.add_server(asked, number, rebalance).await?;
+        let server_id = adopt.server_id;
+        let (node, environment) = self.process(number);
+        environment.spawn(async move { node.answer(Call::Adopt(adopt)).await }).await.unwrap()?;
+        Ok(server_id)
+    }
+
+    /// Enters a machine's server in the topology. Returns the request that adopts it.
+    async fn add_server(
+        &self,
+        asked: u64,
+        number: u64,
+        rebalance: bool,
+    ) -> Result<rpc::AdoptRequest, String> {
         let described = self.node(number).describe();
         let add = rpc::AddServer {
             server_hex: described.server_hex,
@@ -38,11 +54,7 @@ impl Town {
             rebalance,
         };
         let server_id = self.change(asked, Change::Add(add)).await?;
-        let adopt =
-            rpc::AdoptRequest { cluster_id: "test".to_owned(), server_id, joins: true, ..Default::default() };
-        let (node, environment) = self.process(number);
-        environment.spawn(async move { node.answer(Call::Adopt(adopt)).await }).await.unwrap()?;
-        Ok(server_id)
+        Ok(rpc::AdoptRequest { cluster_id: "test".to_owned(), server_id, joins: true, ..Default::default() })
     }
 
     async fn leave(&self, asked: u64, server: u64, fewer_replicas: bool) -> Result<u64, String> {
@@ -449,4 +461,16 @@ async fn a_shard_over_its_memory_refuses_commands_that_may_grow_it() {
     assert_eq!(run("APPEND key 6").await, "1");
     assert!(limit(-1).await.unwrap_err().contains("maxmemory cannot be -1"));
     limit(0).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_adoption_goes_on_when_its_caller_stops_waiting() {
+    let mut town = Town::of(Durability::QuorumFsync, 3).await;
+    town.add_machine(4).await;
+    let adopt = tonic::Request::new(town.add_server(1, 4, true).await.unwrap());
+    let (node, environment) = town.process(4);
+    let asking = environment.spawn(async move { AdminService::new(node).adopt(adopt).now_or_never() });
+    assert!(asking.await.unwrap().is_none(), "the request is dropped before its answer");
+    town.settled(&[1, 2, 3, 4], 3).await;
+    assert_eq!(town.topology().replicas_on(ServerId(4)).count(), 2);
 }
