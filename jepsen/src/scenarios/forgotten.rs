@@ -95,7 +95,15 @@ pub(super) const ALL: &[Scenario] = &[
         promise: promise::WRITES,
         needs: &[],
         guards: true,
-        run: |stage| Box::pin(copied_identity(stage)),
+        run: |stage| Box::pin(copied_identity(stage, false)),
+    },
+    Scenario {
+        name: "copy-runs-first",
+        fault: "a server gets a copy of another one's data, and serves with it before the original starts",
+        promise: promise::WRITES,
+        needs: &[],
+        guards: true,
+        run: |stage| Box::pin(copied_identity(stage, true)),
     },
     Scenario {
         name: "swapped-data",
@@ -285,7 +293,7 @@ async fn lost_metadata(stage: &mut ScenarioContext) -> Result<()> {
     all_is_there(stage).await
 }
 
-async fn copied_identity(stage: &mut ScenarioContext) -> Result<()> {
+async fn copied_identity(stage: &mut ScenarioContext, is_copy_first: bool) -> Result<()> {
     stage.start(one_shard()).await?;
     stage.lead(0, 1).await?;
     stage.write(100).await?;
@@ -293,7 +301,7 @@ async fn copied_identity(stage: &mut ScenarioContext) -> Result<()> {
     stage.stop(3).await?;
     let (two, three) = (stage.copy(2)?, stage.copy(3)?);
     become_other(stage, 3, &two)?;
-    stage.run(&[2, 3])?;
+    stage.run(if is_copy_first { &[3] } else { &[2, 3] })?;
     let why = stage.wait(TIMEOUT, async |stage| {
         let outcome = stage.client().call(&["SET", "after", "1"]).await;
         ensure!(matches!(&outcome, kvorum_testkit::Outcome::Ok(v) if v.error().is_none()), "{outcome}");
@@ -301,6 +309,21 @@ async fn copied_identity(stage: &mut ScenarioContext) -> Result<()> {
     });
     let why = why.await;
     stage.check("clients can write", why.is_none(), why.unwrap_or_else(|| "SET is acknowledged".to_owned()));
+    if is_copy_first {
+        stage.run(&[2])?;
+    }
+    // The one that is met second starts again, which closes its clients' connections.
+    let why = stage.wait(TIMEOUT, async |stage| {
+        let gave_way = [2, 3].map(|server| stage.cluster().log(server).contains("data set aside"));
+        ensure!(gave_way[0] != gave_way[1], "servers 2 and 3 have set their data aside: {gave_way:?}");
+        Ok(())
+    });
+    let why = why.await;
+    stage.check(
+        "one of the two gives way",
+        why.is_none(),
+        why.unwrap_or_else(|| "it sets its data aside".to_owned()),
+    );
     stage.keeps_writes().await?;
     stage.say("Server 3 gets its own data back.");
     stage.cluster().kill(3).or_else(|_| Ok::<_, anyhow::Error>(()))?;

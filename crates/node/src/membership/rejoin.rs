@@ -15,7 +15,7 @@ use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::membership::serving::Serving;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::{Answer, Call, PeerRpc};
+use crate::peer::rpc::{ANY_SERVER, Answer, Call, PeerRpc};
 use crate::peer::versions::Build;
 use kvorum_cluster::{MetaCommand, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;
@@ -85,10 +85,11 @@ impl Rejoins {
         }
     }
 
-    /// Asks the server at the address of `server` for its identity.
+    /// Asks the server at the address of `server` for its identity. That is the address in the topology, which a successor inherits. The
+    /// address book may have another one, where the server was heard for a while.
     async fn server_at(&self, server: &Server) -> Option<rpc::DescribeReply> {
         let asking = Call::Describe(rpc::DescribeRequest {});
-        match self.peers.rpc().call(server.id, &server.peer_addr(), asking, TIMEOUT).await {
+        match self.peers.rpc().call(ANY_SERVER, &server.peer_addr(), asking, TIMEOUT).await {
             Ok(Answer::Describe(found)) => Some(found),
             _ => None,
         }

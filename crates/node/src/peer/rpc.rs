@@ -21,6 +21,9 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 
+/// The receiver of a call that goes to exactly the given address. No server has the number 0, so the address book has no entry for it.
+pub(crate) const ANY_SERVER: ServerId = ServerId(0);
+
 /// A request from one server to another.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Call {
