@@ -27,6 +27,7 @@
 //! | [`check::history`] | a record of operations and their outcomes |
 //! | [`check`] | checks of recorded histories, each tested with the anomaly that it looks for |
 //! | [`random`] | a seeded random generator, and the seed of a run |
+//! | [`wait`] | polls a condition until it holds |
 //! | [`fault::wal`] | the frames of a write-ahead log, for tests that damage one |
 //!
 //! The crate depends on no crate of the product, on purpose. Hash slots, classes of replies and the frames of the
@@ -42,6 +43,7 @@ pub mod loadgen;
 pub mod os;
 pub mod random;
 pub mod redis;
+pub mod wait;
 pub mod workload;
 
 pub use client::connection::{Connection, Value};

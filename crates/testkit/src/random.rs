@@ -5,6 +5,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+/// The seed of all tests, so that a commit makes the same choices in every run.
+const DEFAULT_SEED: u64 = 1;
+
 /// SplitMix64: small, and good enough to choose keys and times.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
@@ -15,17 +18,17 @@ impl Random {
         Random(seed)
     }
 
-    /// The seed in `KVORUM_SEED`, or a new one, printed so that a failure can be repeated.
+    /// The seed in `KVORUM_SEED`, or else a fixed one. It is printed, so that a failure can be repeated.
     pub fn for_run(suite: &str) -> (Random, u64) {
         let seed = match std::env::var("KVORUM_SEED") {
             Ok(text) => text.parse().expect("KVORUM_SEED must be a decimal number"),
-            Err(_) => Random::new_seed(),
+            Err(_) => DEFAULT_SEED,
         };
         eprintln!("{suite}: KVORUM_SEED={seed}");
         (Random::new(seed), seed)
     }
 
-    /// A seed that differs from run to run, short enough to be typed.
+    /// A seed that differs from run to run, short enough to be typed. For soak runs and fuzzers, not for tests.
     pub fn new_seed() -> u64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Random::new(now.as_nanos() as u64 ^ u64::from(std::process::id())).next() >> 32
@@ -72,6 +75,17 @@ mod tests {
         let (mut a, mut b) = (Random::new(7), Random::new(7));
         assert!((0..1000).all(|_| a.next() == b.next()));
         assert_ne!(Random::new(7).next(), Random::new(8).next());
+    }
+
+    #[test]
+    fn every_run_has_the_same_seed() {
+        assert_eq!(Random::for_run("first").1, Random::for_run("second").1);
+    }
+
+    #[test]
+    fn property_tests_have_a_fixed_seed() {
+        use proptest::test_runner::{Config, RngSeed};
+        assert!(matches!(Config::default().rng_seed, RngSeed::Fixed(_)), "see .cargo/config.toml");
     }
 
     #[test]
