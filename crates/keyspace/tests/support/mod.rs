@@ -1,11 +1,12 @@
-//! Shared by the tests of this crate: a bare keyspace and a real Redis, which both run command lines.
+//! Shared by the tests of this crate: a bare keyspace that runs command lines, and inputs for it.
 
 #![allow(dead_code, unreachable_pub, reason = "each test binary takes a part of it")]
 
+pub mod dumps;
 pub mod generated;
 pub mod hostile;
 pub mod payload;
-pub mod redis;
+pub mod scripts;
 
 pub use kvorum_testkit::client::reply::Reply;
 
@@ -16,6 +17,15 @@ use kvorum_keyspace::{
 /// The number in an environment variable.
 pub fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
+/// The bulk strings in a reply.
+pub fn texts(reply: &Reply) -> Vec<&[u8]> {
+    match reply {
+        Reply::Array(items) => items.iter().filter_map(Reply::bytes).collect(),
+        Reply::Bulk(text) => vec![text],
+        _ => Vec::new(),
+    }
 }
 
 /// Builds a tree of the replies.

@@ -2,15 +2,12 @@
 //!
 //! Deadlines are so far in the future or the past that the difference between the two clocks does not matter.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
-
+use crate::redis::Redis;
+use crate::support::{Bare, Reply, generated::Generator, number};
 use kvorum_testkit::{
     differential::{Commands, NO_ERROR_BEFORE, consumer_first, is_newer, without_times},
     random,
 };
-use support::{Bare, Reply, generated::Generator, number, redis::Redis};
 
 const KEYS: &[&[u8]] = &[b"a", b"b", b"c", b"d", b"", b"{tag}e"];
 
