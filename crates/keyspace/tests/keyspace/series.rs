@@ -1,12 +1,8 @@
 //! Compares time series with a plain model over uncompressed samples, across snapshots and dumps. `KVORUM_SEED` and `KVORUM_SEEDS` choose the runs.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
-
+use crate::support::{Bare, Reply, number};
 use kvorum_testkit::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
-use support::{Bare, Reply, number};
 
 type Samples = BTreeMap<i64, f64>;
 type Rows = Vec<(i64, Vec<f64>)>;

@@ -1,15 +1,11 @@
 //! Properties of the keyspace under random histories, tested through its commands.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
-
+use crate::support::{Bare, Reply};
 use kvorum_keyspace::{
     EncodingLimits, Keyspace, Settings, Slot, argv, command::work, slot_of, value::Fields,
 };
 use proptest::{collection::vec, prelude::*};
 use std::collections::{BTreeMap, BTreeSet};
-use support::{Bare, Reply};
 
 /// One step of a history over a small set of keys.
 #[derive(Clone, Debug)]
@@ -344,7 +340,7 @@ proptest! {
         before.iter().for_each(|step| apply(&mut bare, step));
         let mut other = Bare::new();
         let settings = Settings { databases: 16, hash_seed: *b"sixteen bytes ok" };
-        other.keyspace = Keyspace::restore(settings, support::LEVEL, 0, kvorum_keyspace::Purpose::Load, &mut bare.keyspace.dump().as_slice()).unwrap();
+        other.keyspace = Keyspace::restore(settings, crate::support::LEVEL, 0, kvorum_keyspace::Purpose::Load, &mut bare.keyspace.dump().as_slice()).unwrap();
         other.now_ms = bare.now_ms;
         invariant_counts_agree(&other);
         for step in &after {
@@ -584,7 +580,7 @@ fn the_use_of_a_key_is_no_state() {
     let settings = Settings { databases: 16, hash_seed: *b"sixteen bytes ok" };
     bare.keyspace = Keyspace::restore(
         settings,
-        support::LEVEL,
+        crate::support::LEVEL,
         bare.now_ms,
         kvorum_keyspace::Purpose::Load,
         &mut dump.as_slice(),

@@ -2,13 +2,9 @@
 //!
 //! `KVORUM_COMMANDS` is the number of corrupt payloads, `KVORUM_SEED` the seed.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
-
+use crate::support::dumps::{corpus, damaged};
+use crate::support::{Bare, number, payload};
 use kvorum_testkit::random::Random;
-use support::dumps::{corpus, damaged};
-use support::{Bare, number, payload};
 
 #[test]
 fn newer_encodings_are_read() {

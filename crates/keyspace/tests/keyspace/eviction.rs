@@ -1,11 +1,7 @@
 //! The choice of victims, their removal, and the counters of uses.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
-
+use crate::support::Bare;
 use kvorum_keyspace::{Choice, EncodingLimits, Evictor, POLICIES, Policy};
-use support::Bare;
 
 fn with_policy(name: &str) -> Bare {
     let mut bare = Bare::new();

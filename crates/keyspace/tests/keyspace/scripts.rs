@@ -3,14 +3,10 @@
 //!
 //! `UPDATE_SCRIPTS=1` writes the replies of the bare keyspace into the scripts.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
-
+use crate::support::scripts::{ROOT, args, scripts};
+use crate::support::{Bare, Reply};
 use kvorum_testkit::golden::Subject;
 use std::{fs, path::Path};
-use support::scripts::{ROOT, args, scripts};
-use support::{Bare, Reply};
 
 /// All names stand for the same connection.
 impl Subject for Bare {

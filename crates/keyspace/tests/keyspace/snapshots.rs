@@ -1,12 +1,8 @@
 //! Snapshots of a keyspace: restoring gives back the written data, and wrong bytes do no harm.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
-
+use crate::support::Bare;
 use kvorum_keyspace::{Keyspace, Purpose, RestoreError, Settings};
 use std::io::{self, BufReader, Read};
-use support::Bare;
 
 fn settings(databases: u16) -> Settings {
     Settings { databases, hash_seed: *b"sixteen bytes ok" }

@@ -1,12 +1,8 @@
 //! Replicas stay equal, whatever reads each of them serves: a script writes the replies of reads, and must write the same everywhere.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
-
+use crate::support::{Bare, LEVEL, Reply, generated::Generator, number};
 use kvorum_keyspace::{Budget, lookup};
 use std::collections::BTreeSet;
-use support::{Bare, LEVEL, Reply, generated::Generator, number};
 
 const KEYS: &[&[u8]] = &[b"a", b"b", b"c", b"d", b"", b"{tag}e"];
 

@@ -1,12 +1,8 @@
 //! HSCAN, SSCAN and ZSCAN on collections that change between calls.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
-
+use crate::support::{Bare, Reply, texts};
 use kvorum_testkit::random::Random;
 use std::collections::BTreeSet;
-use support::{Bare, Reply, texts};
 
 /// Between two steps elements come and go, a field gets a deadline, the value is built again, or another replica takes over. In the end
 /// the value becomes a small one.

@@ -1,0 +1,15 @@
+//! Tests of the keyspace through its public interface. `memory` is a separate target, because it replaces
+//! the global allocator.
+
+#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+mod dumps;
+mod eviction;
+mod properties;
+mod replicas;
+mod scans;
+mod scripts;
+mod series;
+mod snapshots;
+#[path = "../support/mod.rs"]
+mod support;
