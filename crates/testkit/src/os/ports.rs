@@ -1,14 +1,16 @@
 //! Free ports for whole clusters, shared between test processes that run at the same time.
 //!
-//! A block is a thousand ports below the range that the kernel uses for outgoing connections. A locked file reserves it while the
-//! [`PortBlock`] exists; the lock also ends when the process is killed. `KVORUM_PORTS=18000-19999` confines the blocks to that range.
+//! A block is a thousand ports below the range that the kernel uses for outgoing connections. A UDP
+//! socket on its first port reserves it, which works between users and ends with the process.
+//! `KVORUM_PORTS=18000-19999` confines the blocks to that range.
 
-use std::fs::{File, OpenOptions};
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 
-const USUAL: (u16, u16) = (18_000, 31_999);
+use crate::wait;
+
+const USUAL: (u16, u16) = (12_000, 31_999);
 /// Blocks that are never handed out, because the directories in `tests/released` name their ports.
 const FIXED: [u16; 2] = [22_000, 28_000];
 const SIZE: u16 = 1_000;
@@ -17,30 +19,25 @@ const SIZE: u16 = 1_000;
 #[derive(Debug)]
 pub struct PortBlock {
     base: u16,
-    _lock: File,
+    _lock: UdpSocket,
 }
 
 impl PortBlock {
-    /// Reserves a free block.
+    /// Reserves a block, and waits while other tests hold them all.
     ///
     /// # Errors
-    /// When all blocks are reserved, a lock file cannot be created, or `KVORUM_PORTS` is not a range.
+    /// When no block becomes free, or `KVORUM_PORTS` is not a range.
     pub fn take() -> Result<PortBlock> {
-        let dir = std::env::temp_dir().join("kvorum-test-ports");
-        std::fs::create_dir_all(&dir).with_context(|| format!("{}", dir.display()))?;
         let (first, last) = match std::env::var("KVORUM_PORTS") {
             Ok(range) => parse(&range).with_context(|| format!("KVORUM_PORTS={range} is not FIRST-LAST"))?,
             Err(_) => USUAL,
         };
-        for base in bases(first, last) {
-            let path = dir.join(base.to_string());
-            let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
-            let lock = lock.with_context(|| format!("{}", path.display()))?;
-            if lock.try_lock().is_ok() && looks_free(base) {
-                return Ok(PortBlock { base, _lock: lock });
-            }
-        }
-        bail!("no free block of {SIZE} ports between {first} and {last}")
+        let reserve = |base| {
+            let lock = UdpSocket::bind(("127.0.0.1", base)).ok()?;
+            looks_free(base).then_some(PortBlock { base, _lock: lock })
+        };
+        let what = format!("a block of {SIZE} ports between {first} and {last} is free");
+        wait::blocking(&what, || bases(first, last).find_map(reserve))
     }
 
     /// The first of the ports on which servers answer clients of Redis Sentinel. There are ten, enough for every test.
@@ -83,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn two_blocks_do_not_overlap_and_a_dropped_one_is_free_again() {
+    fn two_blocks_do_not_overlap() {
         let (a, b) = (PortBlock::take().unwrap(), PortBlock::take().unwrap());
         assert!(a.base().abs_diff(b.base()) >= SIZE);
     }
