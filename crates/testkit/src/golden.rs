@@ -568,16 +568,17 @@ fn below(folder: &str) -> Result<Vec<(PathBuf, Script)>> {
     Ok(all.into_iter().map(named).filter(|(path, _)| path.to_string_lossy().contains(&wanted)).collect())
 }
 
+/// New connections to a server, after removing what an aborted script left there.
+fn clean(addr: &str, resp3: bool) -> Result<Clients> {
+    let mut broom = Plain::open(addr)?;
+    for command in ["AUTH secret", "CLIENT UNPAUSE", "CONFIG SET requirepass \"\"", "FLUSHALL"] {
+        broom.call(&words(command)?)?;
+    }
+    Ok(Clients::new(addr, resp3))
+}
+
 /// Plays a script on both servers; returns the violations.
 fn compare(path: &Path, script: &Script, ours: &str, redis: &str) -> Result<Vec<String>> {
-    let clean = |addr: &str, resp3: bool| -> Result<Clients> {
-        // Removes what an aborted script left.
-        let mut broom = Plain::open(addr)?;
-        for command in ["AUTH secret", "CLIENT UNPAUSE", "CONFIG SET requirepass \"\"", "FLUSHALL"] {
-            broom.call(&words(command)?)?;
-        }
-        Ok(Clients::new(addr, resp3))
-    };
     let label = |who: &'static str| move |fault: String| format!("{who}: {fault}");
     let mut faults = Vec::new();
     let played = script.play(&mut clean(redis, false)?, true);
@@ -607,10 +608,22 @@ fn compare(path: &Path, script: &Script, ours: &str, redis: &str) -> Result<Vec<
 /// # Errors
 /// With all violations.
 pub fn play_on_both(folders: &[&str], ours: &str, redis: &str) -> Result<()> {
+    play_each(folders, |path, script| compare(path, script, ours, redis))
+}
+
+/// Plays all scripts of some directories of the workspace on a server, in RESP2. It needs no Redis.
+///
+/// # Errors
+/// With all replies that differ from the scripts.
+pub fn play_on(folders: &[&str], addr: &str) -> Result<()> {
+    play_each(folders, |_, script| Ok(script.play(&mut clean(addr, false)?, false).faults))
+}
+
+fn play_each(folders: &[&str], play: impl Fn(&Path, &Script) -> Result<Vec<String>>) -> Result<()> {
     let (mut played, mut faults) = (0, Vec::new());
     for folder in folders {
         for (path, script) in below(folder)? {
-            let held = compare(&path, &script, ours, redis).with_context(|| script.name.clone());
+            let held = play(&path, &script).with_context(|| script.name.clone());
             faults.extend(held.unwrap_or_else(|why| vec![format!("{why:#}")]));
             played += 1;
         }
