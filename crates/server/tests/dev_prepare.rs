@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
+use kvorum_testkit::os::ports::PortBlock;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
@@ -73,9 +74,10 @@ fn a_contradicting_flag_is_refused() {
 fn a_busy_port_stops_everything_and_is_named_with_its_holder() {
     let dir = tempfile::tempdir().unwrap();
     // A listener on some free port, and a playground whose second server would want it for shard 1.
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
-    let base = (port - 101).to_string();
+    let ports = PortBlock::take().unwrap();
+    let port = ports.base() + 101;
+    let _listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
+    let base = ports.base().to_string();
     let error = refusal(&kvorum(dir.path(), &["dev", "--base-port", &base, "--sentinel-port", "0"]));
     let me = std::process::id();
     assert!(error.contains(&format!("port {port} is in use by ")), "{error}");

@@ -9,19 +9,16 @@ use kvorum_cluster::Mode;
 use kvorum_testkit::client::connection::{Connection, words};
 use kvorum_testkit::client::http::{self, Exposition, Response};
 use kvorum_testkit::os::ports::PortBlock;
+use kvorum_testkit::wait::{self, TIMEOUT};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
-use support::{Server, TIMEOUT, create};
+use support::{Server, connect, create};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Address of the port, once it is open.
 async fn open(port: u16) -> String {
-    let start = Instant::now();
-    while let Err(error) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await {
-        assert!(start.elapsed() < TIMEOUT, "port {port}: {error}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    connect(port).await;
     format!("127.0.0.1:{port}")
 }
 
@@ -45,16 +42,12 @@ async fn start(dir: &std::path::Path) -> (Server, u16) {
 }
 
 async fn until_ready(port: u16) {
-    let start = Instant::now();
-    loop {
-        let response = get(port, "/readyz").await;
-        if response.status == 200 {
-            return;
-        }
-        assert_eq!(response.status, 503);
-        assert!(start.elapsed() < TIMEOUT, "not ready: {}", response.body);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let is_ready = async || {
+        let status = get(port, "/readyz").await.status;
+        assert!(matches!(status, 200 | 503), "{status}");
+        status == 200
+    };
+    wait::until("the server is ready", is_ready).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,15 +107,9 @@ async fn metrics_count_the_work_of_clients_and_raft() {
     }
     // What a client makes up is no label.
     client.call(&words("CLIENT SETNAME me")).await.unwrap();
-    let start = Instant::now();
-    let after = loop {
-        let after = scrape(http).await;
-        if after.value("kvorum_expired_keys_total", &[]) > 0.0 {
-            break after;
-        }
-        assert!(start.elapsed() < TIMEOUT, "the key expires");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
+    let has_expired = async || scrape(http).await.value("kvorum_expired_keys_total", &[]) > 0.0;
+    wait::until("the key expires", has_expired).await.unwrap();
+    let after = scrape(http).await;
     let shard = ("shard", "0");
     let counted = |name: &str, labels: &[(&str, &str)]| after.value(name, labels);
     assert_eq!(counted("kvorum_connected_clients", &[shard]), 1.0);
@@ -155,10 +142,8 @@ async fn metrics_count_the_work_of_clients_and_raft() {
     assert!(counted("process_open_fds", &[]) > 3.0);
     assert_eq!(counted("kvorum_build_info", &[("redis_version", "7.4.0")]), 1.0);
     client.call(&words("QUIT")).await.unwrap();
-    let start = Instant::now();
-    while scrape(http).await.value("kvorum_client_connections_closed_total", &[shard]) < 1.0 {
-        assert!(start.elapsed() < TIMEOUT, "the connection is counted as closed");
-    }
+    let closed = async || scrape(http).await.value("kvorum_client_connections_closed_total", &[shard]) >= 1.0;
+    wait::until("the connection is counted as closed", closed).await.unwrap();
     server.stop().await;
 }
 
@@ -168,6 +153,7 @@ async fn silent_connections_make_room_for_probes() {
     let (server, base_port) = start(dir.path()).await;
     let http = base_port + 99;
     assert_eq!(get(http, "/healthz").await.status, 200);
+    let start = Instant::now();
     // More than there is room for.
     let mut silent = Vec::new();
     for _ in 0..70 {
@@ -175,17 +161,14 @@ async fn silent_connections_make_room_for_probes() {
         let _ = stream.write_all(b"GET /healthz HT").await;
         silent.push(stream);
     }
-    let start = Instant::now();
     assert_eq!(get(http, "/healthz").await.status, 200);
-    assert!(
-        start.elapsed() < Duration::from_secs(2),
-        "a probe gets the place of a silent connection at once"
-    );
+    // The probe did not wait for the first 64 connections to time out.
+    assert_eq!(silent[16].try_read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
     // The first had to go. The last is closed when it has been silent for too long.
     let mut rest = String::new();
     assert!(silent[0].read_to_string(&mut rest).await.is_err() || rest.is_empty());
     let mut rest = String::new();
-    let _ = silent[69].read_to_string(&mut rest).await;
-    assert!((Duration::from_secs(2)..TIMEOUT).contains(&start.elapsed()), "{:?}", start.elapsed());
+    let _ = tokio::time::timeout(TIMEOUT, silent[69].read_to_string(&mut rest)).await.expect("it is closed");
+    assert!(start.elapsed() >= Duration::from_secs(5), "{:?}", start.elapsed());
     server.stop().await;
 }

@@ -13,11 +13,11 @@ use kvorum_cluster::{
 use kvorum_node::{NewDirectory, WalConfig};
 use kvorum_testkit::client::http;
 use kvorum_testkit::os::ports::PortBlock;
+use kvorum_testkit::wait::{self, eventually};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::time::{Duration, Instant};
-use support::{Server, TIMEOUT};
+use support::Server;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -65,14 +65,13 @@ async fn replicas_listen_at_their_offsets_and_a_removed_shard_leaves_no_metrics(
     let base = ports.base();
     write_cluster(dir.path(), base).await;
     let server = Server::start(dir.path(), ports, |config| config.http_port = HttpPort(None)).await;
-    let (start, removed) = (Instant::now(), ShardId(201));
-    while ask(base + 5, "SET foo 1").await.as_deref() != Some("+OK")
-        || !server.node.view().unwrap().topology.has_removed(removed)
-        || server.node.shard(removed).is_some()
-    {
-        assert!(start.elapsed() < TIMEOUT);
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let serves = async || ask(base + 5, "SET foo 1").await.as_deref() == Some("+OK");
+    wait::until("shard 200 serves", serves).await.unwrap();
+    let removed = ShardId(201);
+    eventually("shard 201 is removed", || {
+        server.node.view().unwrap().topology.has_removed(removed) && server.node.shard(removed).is_none()
+    })
+    .await;
     assert_eq!(server.node.describe().replicas[0].port(base), base + 5);
     assert_eq!(
         ask(base, "INCR foo").await.unwrap(),

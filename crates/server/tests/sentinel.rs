@@ -7,12 +7,14 @@ mod support;
 use kvorum::{HttpPort, SentinelPort};
 use kvorum_cluster::{Mode, ShardId};
 use kvorum_node::Node;
+use kvorum_testkit::client::connection::{Connection, Value};
 use kvorum_testkit::client::http::{self, Exposition};
 use kvorum_testkit::os::ports::PortBlock;
+use kvorum_testkit::wait::{self, TIMEOUT, eventually};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use support::{Server, TIMEOUT, create};
+use support::{Server, connect, create};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -34,27 +36,19 @@ async fn start(dir: &Path, output_limits: &str) -> Server {
     .await;
     create(server.base_port(), Mode::Standalone, 1, 1).await;
     // What the server itself has to tell is told before anybody counts.
-    let begun = Instant::now();
-    while server.node.events_told() == 0 {
-        assert!(begun.elapsed() < TIMEOUT, "no leader");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    eventually("there is a leader", || server.node.events_told() > 0).await;
     server
 }
 
 /// A client that is told of `+set`, and how much it takes without reading.
 async fn subscribe(server: &Server, receive_buffer: u32) -> TcpStream {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, server.base_port() + 97));
-    let start = Instant::now();
-    let mut stream = loop {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.set_recv_buffer_size(receive_buffer).unwrap();
-        match socket.connect(address).await {
-            Ok(stream) => break stream,
-            Err(error) => assert!(start.elapsed() < TIMEOUT, "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+    let open = async || {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_recv_buffer_size(receive_buffer)?;
+        Ok(socket.connect(address).await?)
     };
+    let mut stream = wait::until("the Sentinel port is open", open).await.unwrap();
     let (request, reply) = (b"SUBSCRIBE +set\r\n", b"*3\r\n$9\r\nsubscribe\r\n$4\r\n+set\r\n:1\r\n");
     stream.write_all(request).await.unwrap();
     let mut said = vec![0; reply.len()];
@@ -110,9 +104,9 @@ async fn one_that_misses_events_is_disconnected() {
 #[tokio::test]
 async fn one_that_leaves_too_much_unread_for_too_long_is_disconnected() {
     const EVENTS: usize = 2000;
-    const SOFT_LIMIT: Duration = Duration::from_secs(3);
+    const SOFT_LIMIT: Duration = Duration::from_secs(1);
     let dir = tempfile::tempdir().unwrap();
-    let server = start(dir.path(), "pubsub 0 65536 3").await;
+    let server = start(dir.path(), "pubsub 0 65536 3600").await;
     let (mut slow, mut deaf) = (subscribe(&server, LARGE).await, subscribe(&server, SMALL).await);
     tell(&server.node, EVENTS);
     let told = Instant::now();
@@ -120,10 +114,11 @@ async fn one_that_leaves_too_much_unread_for_too_long_is_disconnected() {
     let mut said = vec![0; EVENTS * MESSAGE_BYTES];
     tokio::time::sleep(Duration::from_millis(500)).await;
     slow.read_exact(&mut said).await.unwrap();
-    while figure(&server, DROPPED).await == 0.0 {
-        assert!(told.elapsed() < TIMEOUT, "a client that does not read is still there");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    assert_eq!(figure(&server, DROPPED).await, 0.0);
+    let mut admin = Connection::over(connect(server.base_port()).await);
+    let shorten = ["CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 65536 1"];
+    assert_eq!(admin.call(&shorten).await.unwrap(), Value::ok());
+    wait::until("a client is disconnected", async || figure(&server, DROPPED).await > 0.0).await.unwrap();
     assert!(told.elapsed() >= SOFT_LIMIT, "it was disconnected after {:?}", told.elapsed());
     let had = rest(&mut deaf).await;
     assert!(had < EVENTS * MESSAGE_BYTES, "it got everything");

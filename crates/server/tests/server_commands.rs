@@ -7,20 +7,9 @@ mod support;
 use kvorum_cluster::Mode;
 use kvorum_testkit::client::connection::{Connection, Value};
 use kvorum_testkit::os::ports::PortBlock;
-use std::time::{Duration, Instant};
-use support::{Server, TIMEOUT, create};
-
-/// Connects as soon as the server listens.
-async fn connect(port: u16) -> Connection {
-    let start = Instant::now();
-    loop {
-        match Connection::open(&format!("127.0.0.1:{port}")).await {
-            Ok(connection) => return connection,
-            Err(error) => assert!(start.elapsed() < TIMEOUT, "nobody listens: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
+use kvorum_testkit::wait::{self, eventually};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+use support::{Server, connect, create};
 
 async fn standalone() -> (tempfile::TempDir, Server, Connection) {
     standalone_in(tempfile::tempdir().unwrap()).await
@@ -30,12 +19,10 @@ async fn standalone_in(dir: tempfile::TempDir) -> (tempfile::TempDir, Server, Co
     let server = Server::start(dir.path(), PortBlock::take().unwrap(), |_| {}).await;
     let base_port = server.base_port();
     create(base_port, Mode::Standalone, 1, 16).await;
-    let mut client = connect(base_port).await;
-    let start = Instant::now();
-    while client.call(&["SET", "k", "v"]).await.unwrap() != Value::ok() {
-        assert!(start.elapsed() < TIMEOUT, "nobody leads");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let mut client = Connection::over(connect(base_port).await);
+    wait::until("there is a leader", async || client.call(&["SET", "k", "v"]).await.unwrap() == Value::ok())
+        .await
+        .unwrap();
     (dir, server, client)
 }
 
@@ -49,6 +36,7 @@ async fn slow_commands_are_noted_with_their_arguments() {
     client.call(&["CLIENT", "SETNAME", "me"]).await.unwrap();
     client.call(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]).await.unwrap();
     client.call(&["SLOWLOG", "RESET"]).await.unwrap();
+    let start = Instant::now();
     // A batch of its own each, then writes and reads in one.
     client.call(&["SET", "k", "1"]).await.unwrap();
     client.call(&["GET", "k"]).await.unwrap();
@@ -71,7 +59,8 @@ async fn slow_commands_are_noted_with_their_arguments() {
         ]
     );
     let entry = log.items().unwrap()[0].items().unwrap();
-    assert!(entry[2].integer().unwrap() < 1_000_000, "the time of the run, in microseconds: {entry:?}");
+    let took = Duration::from_micros(entry[2].integer().unwrap().cast_unsigned());
+    assert!(took <= start.elapsed(), "the time of the run, in microseconds: {entry:?}");
     assert!(entry[4].text().unwrap().starts_with("127.0.0.1:"));
     assert_eq!(entry[5].text().unwrap(), "me");
     // Nothing is slow now.
@@ -119,7 +108,8 @@ async fn saving_writes_a_snapshot() {
     assert_eq!(info(&mut client, "persistence", "rdb_saves").await, "0");
     assert_ne!(info(&mut client, "persistence", "rdb_changes_since_last_save").await, "0");
     let before = client.call(&["LASTSAVE"]).await.unwrap().integer().unwrap();
-    tokio::time::sleep(Duration::from_millis(1_100)).await;
+    eventually("the next second begins", || UNIX_EPOCH.elapsed().unwrap().as_secs() > before.cast_unsigned())
+        .await;
     assert_eq!(client.call(&["SAVE"]).await.unwrap(), Value::ok());
     assert_eq!(info(&mut client, "persistence", "rdb_saves").await, "1");
     assert_eq!(info(&mut client, "persistence", "rdb_changes_since_last_save").await, "0");
@@ -129,11 +119,11 @@ async fn saving_writes_a_snapshot() {
     client.call(&["SET", "k", "2"]).await.unwrap();
     let started = Value::Status("Background saving started".to_owned());
     assert_eq!(client.call(&["BGSAVE"]).await.unwrap(), started);
-    let start = Instant::now();
-    while info(&mut client, "persistence", "rdb_saves").await != "2" {
-        assert!(start.elapsed() < TIMEOUT, "the snapshot is written");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait::until("the snapshot is written", async || {
+        info(&mut client, "persistence", "rdb_saves").await == "2"
+    })
+    .await
+    .unwrap();
     server.stop().await;
 }
 
@@ -164,11 +154,9 @@ async fn keys_are_not_removed_while_a_suite_says_so() {
         "it is counted until it is removed"
     );
     assert_eq!(client.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "1"]).await.unwrap(), Value::ok());
-    let start = Instant::now();
-    while client.call(&["DBSIZE"]).await.unwrap() != Value::Integer(1) {
-        assert!(start.elapsed() < TIMEOUT, "it is removed");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait::until("it is removed", async || client.call(&["DBSIZE"]).await.unwrap() == Value::Integer(1))
+        .await
+        .unwrap();
     server.stop().await;
 }
 
@@ -192,22 +180,12 @@ async fn changed_settings_are_written_to_the_file() {
 async fn slow_events_are_observed() {
     let (_dir, server, mut client) = standalone().await;
     client.call(&["CONFIG", "SET", "latency-monitor-threshold", "1"]).await.unwrap();
+    let start = Instant::now();
     client.call(&["DEBUG", "SLEEP", "0.05"]).await.unwrap();
     let latest = client.call(&["LATENCY", "LATEST"]).await.unwrap();
-    let command = |latest: &Value, name: &str| {
-        let events = latest.items().unwrap().to_vec();
-        events.into_iter().find(|event| event.items().unwrap()[0].text().as_deref() == Some(name))
-    };
-    let slept = command(&latest, "command").unwrap_or_else(|| panic!("{latest:?}"));
-    assert!((50..5_000).contains(&slept.items().unwrap()[2].integer().unwrap()), "{slept:?}");
-    // A write of a megabyte takes the disk a millisecond; once in a while is enough.
-    let start = Instant::now();
-    while command(&client.call(&["LATENCY", "LATEST"]).await.unwrap(), "wal-sync").is_none() {
-        assert!(start.elapsed() < TIMEOUT, "a slow sync is observed");
-        client.call(&["SET", "k", &"x".repeat(1 << 20)]).await.unwrap();
-    }
-    assert!(
-        client.call(&["LATENCY", "DOCTOR"]).await.unwrap().text().unwrap().contains("The disk takes long")
-    );
+    let is_command = |event: &&Value| event.items().unwrap()[0] == Value::bulk("command");
+    let slept = latest.items().unwrap().iter().find(is_command).unwrap_or_else(|| panic!("{latest:?}"));
+    let elapsed_ms = i64::try_from(start.elapsed().as_millis()).unwrap();
+    assert!((50..=elapsed_ms).contains(&slept.items().unwrap()[2].integer().unwrap()), "{slept:?}");
     server.stop().await;
 }

@@ -6,9 +6,8 @@ mod support;
 
 use kvorum_cluster::Mode;
 use kvorum_testkit::os::ports::PortBlock;
-use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
-use support::{Server, TIMEOUT, create};
+use kvorum_testkit::wait::{self, TIMEOUT};
+use support::{Server, connect, create};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -16,14 +15,7 @@ struct Client(TcpStream);
 
 impl Client {
     async fn connect(port: u16) -> Client {
-        let start = Instant::now();
-        loop {
-            match TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await {
-                Ok(stream) => return Client(stream),
-                Err(error) => assert!(start.elapsed() < TIMEOUT, "port {port}: {error}"),
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        Client(connect(port).await)
     }
 
     async fn send(&mut self, requests: &str) {
@@ -39,18 +31,15 @@ impl Client {
 
     /// Sends one request until its reply is this one.
     async fn expect_in_time(&mut self, request: &str, reply: &str) {
-        let start = Instant::now();
-        loop {
-            self.0.write_all(request.as_bytes()).await.unwrap();
+        let ask = async || {
+            self.send(request).await;
             let mut got = vec![0; 4096];
-            let read = tokio::time::timeout(TIMEOUT, self.0.read(&mut got)).await.unwrap().unwrap();
-            let got = String::from_utf8_lossy(&got[..read]).into_owned();
-            if got == reply {
-                return;
-            }
-            assert!(start.elapsed() < TIMEOUT, "{request}: {got}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            let read = self.0.read(&mut got).await.unwrap();
+            let got = String::from_utf8_lossy(&got[..read]);
+            anyhow::ensure!(got == reply, "the reply is {got:?}");
+            Ok(())
+        };
+        wait::until(&format!("{request:?} returns {reply:?}"), ask).await.unwrap();
     }
 }
 

@@ -4,12 +4,11 @@ use kvorum::{Config, Control, HttpPort, LiveSettings, SentinelPort, serve};
 use kvorum_cluster::{Durability, Mode};
 use kvorum_node::{AdminClient, CreateCluster, Node};
 use kvorum_testkit::os::ports::PortBlock;
+use kvorum_testkit::wait::{self, TIMEOUT};
 use std::path::Path;
-use std::time::Duration;
+use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Server {
     pub(crate) node: Node,
@@ -65,4 +64,10 @@ pub(crate) async fn create(base_port: u16, mode: Mode, shards: u16, databases: u
         databases,
     };
     admin.create_cluster(&create).await.unwrap();
+}
+
+/// Connects as soon as the port is open.
+pub(crate) async fn connect(port: u16) -> TcpStream {
+    let connect = async || Ok(TcpStream::connect(("127.0.0.1", port)).await?);
+    wait::until(&format!("port {port} is open"), connect).await.unwrap()
 }
