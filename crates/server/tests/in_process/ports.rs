@@ -1,10 +1,6 @@
 //! The client ports of a server whose shards have numbers that are no ports.
 
-#![expect(clippy::unwrap_used, reason = "a test ends where something is not as it should be")]
-
-#[expect(dead_code, reason = "this test writes the data directory of its cluster")]
-mod support;
-
+use crate::support::Server;
 use kvorum::HttpPort;
 use kvorum_cluster::{
     Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, Mode, NewServer, ServerId, ShardId, SlotSet,
@@ -17,7 +13,6 @@ use kvorum_testkit::wait::{self, eventually};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use support::Server;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 

@@ -1,9 +1,6 @@
 //! Subscribers of the Sentinel port that do not take their events: what the server keeps for them is bounded.
 
-#![expect(clippy::unwrap_used, reason = "a test ends where something is not as it should be")]
-
-mod support;
-
+use crate::support::{Server, connect, create};
 use kvorum::{HttpPort, SentinelPort};
 use kvorum_cluster::{Mode, ShardId};
 use kvorum_node::Node;
@@ -14,7 +11,6 @@ use kvorum_testkit::wait::{self, TIMEOUT, eventually};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use support::{Server, connect, create};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 

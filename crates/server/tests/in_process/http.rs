@@ -1,9 +1,6 @@
 //! The HTTP port of a server, over real sockets.
 
-#![expect(clippy::unwrap_used, reason = "a test ends where something is not as it should be")]
-
-mod support;
-
+use crate::support::{Server, connect, create};
 use kvorum::HttpPort;
 use kvorum_cluster::Mode;
 use kvorum_testkit::client::connection::{Connection, words};
@@ -12,7 +9,6 @@ use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::wait::{self, TIMEOUT};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
-use support::{Server, connect, create};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -1,15 +1,11 @@
 //! Commands about the server, on a server with data, a log and a clock.
 
-#![expect(clippy::unwrap_used, reason = "a test ends where something is not as it should be")]
-
-mod support;
-
+use crate::support::{Server, connect, create};
 use kvorum_cluster::Mode;
 use kvorum_testkit::client::connection::{Connection, Value};
 use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::wait::{self, eventually};
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use support::{Server, connect, create};
 
 async fn standalone() -> (tempfile::TempDir, Server, Connection) {
     standalone_in(tempfile::tempdir().unwrap()).await

@@ -1,13 +1,9 @@
 //! One server in this process, from its first start to its second, over a real socket.
 
-#![expect(clippy::unwrap_used, reason = "a test ends where something is not as it should be")]
-
-mod support;
-
+use crate::support::{Server, connect, create};
 use kvorum_cluster::Mode;
 use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::wait::{self, TIMEOUT};
-use support::{Server, connect, create};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -1,0 +1,6 @@
+//! Tests that run the `kvorum` binary.
+
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+mod dev_prepare;
+mod shutdown;

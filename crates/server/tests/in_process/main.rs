@@ -1,0 +1,11 @@
+//! Tests of a server that runs in the test process, over real sockets.
+
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+mod http;
+mod ports;
+mod sentinel;
+mod server_commands;
+mod single_server;
+#[path = "../support/mod.rs"]
+mod support;
