@@ -66,42 +66,27 @@ pub fn release() {
     mi_collect(true);
 }
 
-/// Keeps glibc's allocator, which only the C library itself uses here, from reserving 64 MiB of address space for each thread. That would
-/// count against `ulimit -v`. Call this before threads start.
-pub fn limit_system_arenas() {
-    #[cfg(target_env = "gnu")]
-    {
-        unsafe extern "C" {
-            safe fn mallopt(parameter: std::ffi::c_int, value: std::ffi::c_int) -> std::ffi::c_int;
-        }
-        const M_ARENA_MAX: std::ffi::c_int = -8;
-        mallopt(M_ARENA_MAX, 1);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Number of pages of this process that are in memory.
-    fn resident_pages() -> usize {
-        let figures = std::fs::read_to_string("/proc/self/statm").unwrap();
-        figures.split(' ').nth(1).unwrap().parse().unwrap()
+    fn resident_bytes() -> u64 {
+        kvorum_platform::memory::usage().resident_bytes
     }
 
     #[test]
     fn freed_memory_is_released_on_demand() {
-        let (layout, before) = (Layout::from_size_align(4096, 8).unwrap(), resident_pages());
+        let (layout, before) = (Layout::from_size_align(4096, 8).unwrap(), resident_bytes());
         // SAFETY: the size is not 0, and each block is written within its size and freed once.
         let full = unsafe {
             let blocks: Vec<_> = (0..1 << 16).map(|_| Allocator.alloc(layout)).collect();
             blocks.iter().for_each(|block| block.write_volatile(1));
-            let full = resident_pages();
+            let full = resident_bytes();
             blocks.into_iter().for_each(|block| Allocator.dealloc(block, layout));
             full
         };
         release();
-        assert!(resident_pages() < before + (full - before) / 2);
+        assert!(resident_bytes() < before + (full - before) / 2);
     }
 
     #[test]

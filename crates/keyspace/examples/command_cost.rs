@@ -135,8 +135,6 @@ fn run(keyspace: &mut Keyspace, args: Args<'_>) {
     outcome.expect("the command succeeds");
 }
 
-/// Resident set of this process; 0 when /proc does not show it.
 fn resident_bytes() -> usize {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).unwrap_or(0) * 4096
+    kvorum_platform::memory::usage().resident_bytes as usize
 }

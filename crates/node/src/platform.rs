@@ -79,8 +79,7 @@ impl Platform {
 
 /// The kernel's boot id. Tests set the variable, because they cannot reboot the machine.
 pub fn boot_id() -> String {
-    let read = std::env::var("KVORUM_BOOT_ID")
-        .or_else(|_| std::fs::read_to_string("/proc/sys/kernel/random/boot_id"));
+    let read = std::env::var("KVORUM_BOOT_ID").ok().or_else(kvorum_platform::machine::boot_id);
     read.map(|id| id.trim().to_owned()).unwrap_or_default()
 }
 

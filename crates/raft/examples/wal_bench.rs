@@ -19,7 +19,6 @@ use kvorum_raft::{
     disk::StdDisk,
     wal::{GroupId, Position, Record, SyncMode, Wal, WalConfig},
 };
-use rustix::time::{ClockId, clock_gettime};
 
 const RUN: Duration = Duration::from_millis(1000);
 
@@ -166,6 +165,5 @@ fn run(dir: &std::path::Path, case: &Case) -> io::Result<String> {
 
 /// CPU time of this process.
 fn cpu() -> Duration {
-    let now = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or(0))
+    kvorum_platform::cpu::process_usage().total()
 }

@@ -244,7 +244,7 @@ fn resources(node: &Node, settings: &Settings) -> Resources {
     // In each direction: a connection for each thread, one for control, and two for gRPC.
     let peer_files = peer_port_files() + (peers * 2 * (node.config().threads + 3)) as u64;
     Resources {
-        files: rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX),
+        files: kvorum_platform::process::open_file_limit().unwrap_or(u64::MAX),
         peer_files,
         replicas: shards.len() as u64,
         memory: process::usable_memory_bytes(),

@@ -7,11 +7,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kvorum_platform::cpu::children_usage;
 use kvorum_testkit::client::cluster_slots;
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::loadgen::template::Template;
 use kvorum_testkit::loadgen::{self, Measured, Pace, Plan, Target, single, spread};
-use kvorum_testkit::os::process::{children_cpu_time, cpu_time};
+use kvorum_testkit::os::process::cpu_time;
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Connection, Shape, os::binary};
 
@@ -225,9 +226,9 @@ pub(crate) async fn calibrate(redis: &Redis) -> Result<String> {
     let ours = subject.measure(&ping, "", Load::new(16, closed(1.5))).await?.load;
     // Enough requests to keep redis-benchmark busy for about the same time.
     let requests = ((ours.rate() * 1.5) as u64).max(16_000);
-    let before = children_cpu_time()?;
+    let before = children_usage().total();
     let theirs = redis_benchmark(redis.port(), 16, requests)?;
-    let cpu = (children_cpu_time()? - before).as_nanos() as f64 / requests as f64;
+    let cpu = (children_usage().total() - before).as_nanos() as f64 / requests as f64;
     Ok(format!(
         "The generator on the same Redis, PING P16: {:.0} k/s and {:.0} ns of processor time for a request; redis-benchmark: \
          {:.0} k/s and {cpu:.0} ns.",

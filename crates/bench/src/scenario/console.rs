@@ -116,7 +116,7 @@ fn open_pages(addr: String, pages: u32) -> Result<(oneshot::Sender<()>, JoinHand
         }
     };
     let thread = std::thread::Builder::new().spawn(move || {
-        rustix::process::setpriority_process(None, 19)?;
+        kvorum_platform::cpu::lower_thread_priority(19)?;
         runtime.block_on(run)
     })?;
     Ok((close, thread))

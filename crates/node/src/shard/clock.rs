@@ -24,19 +24,17 @@ pub trait TimeSource: Send + Sync {
     fn wall_ms(&self) -> u64;
 }
 
-/// The machine's clocks: CLOCK_BOOTTIME and CLOCK_REALTIME.
+/// The machine's clocks: the time since boot, and the wall clock.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct SystemTimeSource;
 
 impl TimeSource for SystemTimeSource {
     fn monotonic_us(&self) -> u64 {
-        let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        now.tv_sec as u64 * 1_000_000 + now.tv_nsec as u64 / 1_000
+        kvorum_platform::clock::since_boot().as_micros() as u64
     }
 
     fn wall_ms(&self) -> u64 {
-        let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);
-        now.tv_sec as u64 * 1_000 + now.tv_nsec as u64 / 1_000_000
+        std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
     }
 }
 

@@ -8,6 +8,7 @@ use crate::shard::clock::LogClock;
 use crate::shard::proposer::submission::Submission;
 use kvorum_cluster::WORK_PER_US;
 use kvorum_keyspace::{Command, Flags, Halt, Supervisor, Surroundings, argv};
+use kvorum_platform::cpu::thread_time;
 use kvorum_raft::Environment;
 use parking_lot::Mutex;
 use std::cell::Cell;
@@ -289,10 +290,4 @@ impl Drop for Watch {
             self.scripts.long.lock().retain(|script| !Arc::ptr_eq(script, own));
         }
     }
-}
-
-/// The processor time of this thread.
-fn thread_time() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    Duration::try_from(time).unwrap_or_default()
 }

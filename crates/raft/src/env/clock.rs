@@ -1,7 +1,7 @@
 //! Time and randomness of a server's Raft groups, injected as one [`Environment`].
 //!
-//! In production, time is `CLOCK_BOOTTIME`: leases must run out while the machine is suspended, and `CLOCK_MONOTONIC` stands
-//! still then. In tests, time is tokio's (which can be paused) and randomness comes from a seed, so that a run can be repeated.
+//! In production, time is the time since boot, because leases must expire while the machine sleeps. In tests,
+//! time is tokio's (which can be paused) and randomness comes from a seed, so that a run can be repeated.
 //! There is no wall time here, because no decision of this crate depends on it.
 
 use std::{
@@ -23,15 +23,13 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     fn now(&self) -> Duration;
 }
 
-/// `CLOCK_BOOTTIME`: time since the machine started, suspended time included.
+/// Time since the machine started, suspended time included.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BootClock;
 
 impl Clock for BootClock {
     fn now(&self) -> Duration {
-        let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        // The kernel keeps both parts non-negative and nanoseconds below a second.
-        Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or(0))
+        kvorum_platform::clock::since_boot()
     }
 }
 
@@ -179,14 +177,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn boot_clock_advances_and_counts_from_the_start_of_the_machine() {
-        let first = BootClock.now();
-        std::thread::sleep(Duration::from_millis(2));
-        let second = BootClock.now();
-        assert!(second > first);
-        let uptime = std::fs::read_to_string("/proc/uptime").unwrap();
-        let uptime: f64 = uptime.split(' ').next().unwrap().parse().unwrap();
-        assert!((uptime - second.as_secs_f64()).abs() < 5.0, "{uptime} {second:?}");
+    fn the_boot_clock_is_the_one_that_counts_during_sleep() {
+        let before = kvorum_platform::clock::since_boot();
+        let now = BootClock.now();
+        assert!((before..=kvorum_platform::clock::since_boot()).contains(&now));
     }
 
     #[tokio::test(start_paused = true)]

@@ -127,8 +127,7 @@ impl Flow {
 async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     let (done, result) = oneshot::channel();
     thread::Builder::new().name("kvorum-snapshot".to_owned()).spawn(move || {
-        // On Linux this concerns the calling thread alone.
-        let _ = rustix::process::setpriority_process(None, NICENESS);
+        let _ = kvorum_platform::cpu::lower_thread_priority(NICENESS);
         let _ = done.send(work());
     })?;
     result.await.map_err(|_| io::Error::other("the thread has ended early"))

@@ -13,7 +13,6 @@ use kvorum_proto::peer::{Open, Opened, open::Lane};
 use kvorum_tls::{ReadHalf, Stream, WriteHalf};
 use parking_lot::Mutex;
 use prost::Message;
-use rustix::net::Shutdown;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     runtime::Handle,
@@ -335,7 +334,7 @@ impl Outbox {
         self.0.sending.lock().over = true;
         self.0.room.notify_waiters();
         // The socket closes only when the last clone is dropped, but the peer should learn of the end now.
-        let _ = rustix::net::shutdown(self.0.socket.tcp(), Shutdown::Both);
+        let _ = kvorum_platform::net::shutdown(self.0.socket.tcp());
     }
 }
 
@@ -431,7 +430,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn both_sides_say_that_they_are_alive_and_a_silent_one_is_left() {
+    async fn both_sides_say_that_they_are_alive() {
         let (one, other) = pair().await;
         let mut one = tokio::spawn(one.run(|_| Ok(())));
         let other = tokio::spawn(other.run(|_| Ok(())));
@@ -439,9 +438,14 @@ mod tests {
         assert!(tokio::time::timeout(long, &mut one).await.is_err(), "nobody was silent");
         other.abort();
         assert!(!one.await.unwrap().is_empty());
+    }
 
+    #[tokio::test]
+    async fn a_silent_peer_is_disconnected() {
         // The socket stays open, but the other side sends nothing.
         let (one, _other) = pair().await;
+        tokio::time::pause();
+        let long = SIGN_OF_LIFE * (SILENT_TIMES + 2);
         let reason = tokio::time::timeout(long, one.run(|_| Ok(()))).await.unwrap();
         assert_eq!(reason, "the peer is silent");
     }

@@ -14,9 +14,9 @@ use std::{
     time::Duration,
 };
 
+use kvorum_platform::process::open_file_limit;
 use kvorum_proto::peer::{Open, Opened, Relay};
 use kvorum_tls::{PeerTls, Stream, begins_handshake};
-use rustix::process::{Resource, getrlimit};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -44,7 +44,7 @@ const NEEDS_TLS: &str = "this peer port requires TLS: the other side needs the c
 /// Most files that the peer port takes beside the byte streams of peers. Half of them are for connections that have not greeted yet, and half
 /// for gRPC.
 pub fn peer_port_files() -> u64 {
-    (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 8).clamp(64, 1024)
+    (open_file_limit().unwrap_or(u64::MAX) / 8).clamp(64, 1024)
 }
 
 /// Accepts connections at the peer port. It serves the byte streams of peers itself and passes all other connections to

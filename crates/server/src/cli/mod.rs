@@ -105,7 +105,7 @@ enum Command {
 /// Runs the command in the process's arguments.
 pub(crate) fn run() -> ExitCode {
     // Files with data belong to their owner alone.
-    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    kvorum_platform::fs::make_new_files_private();
     let done = match parse().command {
         Command::Dev(args) => dev::run(args),
         Command::Server(args) => server::run(*args),

@@ -1,27 +1,18 @@
 //! A terminal that shows one screen at a time: its size, its keys, and text that fits it.
 
-use rustix::termios::{
-    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetwinsize, tcsetattr,
-};
-use std::io::{Read as _, stdin, stdout};
+use kvorum_platform::terminal::{self, RawMode};
+use std::io::{Read as _, stdin};
 use std::time::Duration;
 
 /// Columns and rows of a terminal that does not tell its size.
 pub(super) const USUAL_SIZE: (usize, usize) = (80, 24);
 
 /// Reads single keys until it is dropped. `None` when standard input is no terminal.
-pub(super) struct Keys(Option<Termios>);
+pub(super) struct Keys(Option<RawMode>);
 
 impl Keys {
     pub(super) fn take() -> Keys {
-        Keys(tcgetattr(stdin()).ok().filter(|before| {
-            let mut raw = before.clone();
-            // Ctrl-C becomes a key, so that the terminal is always restored.
-            raw.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
-            raw.special_codes[SpecialCodeIndex::VMIN] = 0;
-            raw.special_codes[SpecialCodeIndex::VTIME] = 10;
-            tcsetattr(stdin(), OptionalActions::Now, &raw).is_ok()
-        }))
+        Keys(RawMode::enter())
     }
 
     /// Waits for a key or for a second. Returns whether the key was `q` or Ctrl-C.
@@ -32,12 +23,6 @@ impl Keys {
         }
         let mut keys = [0; 64];
         stdin().read(&mut keys).is_err() || keys.iter().any(|key| b"qQ\x03".contains(key))
-    }
-}
-
-impl Drop for Keys {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|before| _ = tcsetattr(stdin(), OptionalActions::Now, before));
     }
 }
 
@@ -52,8 +37,7 @@ pub(super) fn bytes(bytes: u64) -> String {
 
 /// Columns and rows of standard output.
 pub(super) fn size() -> (usize, usize) {
-    let size = tcgetwinsize(stdout()).ok().filter(|size| size.ws_col > 0 && size.ws_row > 0);
-    size.map_or(USUAL_SIZE, |size| (size.ws_col.into(), size.ws_row.into()))
+    terminal::size().unwrap_or(USUAL_SIZE)
 }
 
 /// Begins a line that is a command for a shell.

@@ -9,7 +9,6 @@ use super::replication::others;
 use super::{Answer, Call, DONE, Timing, serve, timed};
 use crate::acl::Reason;
 use crate::client::pubsub::Kind;
-use crate::stats::process;
 use crate::{
     port::{
         Port, PortContext, REDIS_VERSION,
@@ -159,10 +158,10 @@ fn server(facts: &Facts<'_>) -> String {
             ("redis_mode", &mode),
             ("kvorum_version", &env!("CARGO_PKG_VERSION")),
             ("kvorum_git_sha1", &crate::COMMIT),
-            ("os", &process::operating_system()),
+            ("os", &kvorum_platform::machine::operating_system()),
             ("arch_bits", &usize::BITS),
             ("monotonic_clock", &"POSIX clock_gettime"),
-            ("multiplexing_api", &"epoll"),
+            ("multiplexing_api", &kvorum_platform::net::MULTIPLEXING_API),
             ("atomicvar_api", &"c11-builtin"),
             ("gcc_version", &"0.0.0"),
             ("process_id", &std::process::id()),
@@ -213,7 +212,7 @@ fn memory(facts: &Facts<'_>) -> String {
     let memory = Memory::of(facts.place);
     let (used, resident) = (memory.used(), memory.resident);
     let resident_peak = PEAK.fetch_max(resident, Ordering::Relaxed).max(resident);
-    let total = process::total_memory_bytes();
+    let total = kvorum_platform::memory::total_bytes().unwrap_or(0);
     let limit = u64::try_from(facts.place.setting(MAX_MEMORY)).unwrap_or(0);
     let [scripts, libraries, functions] = facts.keyspace.scripts;
     let percent = |part, whole| format!("{:.2}%", 100.0 * ratio(part, whole));
@@ -491,17 +490,19 @@ fn replication(facts: &Facts<'_>) -> String {
 }
 
 fn cpu(_: &Facts<'_>) -> String {
-    let cpu = process::cpu_time();
-    let (thread_user, thread_system) = process::thread_cpu_time();
+    let process = kvorum_platform::cpu::process_usage();
+    let children = kvorum_platform::cpu::children_usage();
+    let thread = kvorum_platform::cpu::thread_usage();
+    let seconds = |time: Duration| format!("{:.6}", time.as_secs_f64());
     section(
         "CPU",
         &[
-            ("used_cpu_sys", &format_args!("{:.6}", cpu.system)),
-            ("used_cpu_user", &format_args!("{:.6}", cpu.user)),
-            ("used_cpu_sys_children", &format_args!("{:.6}", cpu.system_children)),
-            ("used_cpu_user_children", &format_args!("{:.6}", cpu.user_children)),
-            ("used_cpu_sys_main_thread", &format_args!("{thread_system:.6}")),
-            ("used_cpu_user_main_thread", &format_args!("{thread_user:.6}")),
+            ("used_cpu_sys", &seconds(process.system)),
+            ("used_cpu_user", &seconds(process.user)),
+            ("used_cpu_sys_children", &seconds(children.system)),
+            ("used_cpu_user_children", &seconds(children.user)),
+            ("used_cpu_sys_main_thread", &seconds(thread.system)),
+            ("used_cpu_user_main_thread", &seconds(thread.user)),
         ],
     )
 }

@@ -3,7 +3,6 @@
 use super::{Answer, Call, DONE, help, in_order, serve};
 use crate::port::PortContext;
 use crate::port::backend::DatabaseFacts;
-use crate::stats::process;
 use kvorum_keyspace::{Command, Run, Sink, command::memory::USAGE};
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Container)
@@ -60,7 +59,7 @@ impl Memory {
             clients,
             peak,
             databases: keyspace.databases,
-            resident: process::memory_bytes().0,
+            resident: kvorum_platform::memory::usage().resident_bytes,
             accounted: PROCESS_BYTES + place.port.all_ports.used_bytes().max(dataset + clients),
         }
     }

@@ -64,34 +64,23 @@ impl Arrivals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection::socket::since_last_packet;
-    use std::io::Write;
-    use std::net::{TcpListener, TcpStream};
-    use std::os::fd::AsFd;
 
     #[test]
     fn each_request_has_the_time_of_its_own_bytes() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let socket = listener.accept().unwrap().0;
-        client.write_all(b"x").unwrap();
-        let start = Instant::now();
-        std::thread::sleep(Duration::from_millis(60));
-
+        let waited = Duration::from_millis(60);
         let mut arrivals = Arrivals::default();
         let read_at = Instant::now();
-        arrivals.note(100, true, || since_last_packet(socket.as_fd()), read_at);
+        arrivals.note(100, true, || waited, read_at);
         let first = arrivals.of(100).unwrap();
-        assert!(read_at - first >= Duration::from_millis(40), "they lay in the kernel's buffer");
-        assert!(first + Duration::from_millis(10) >= start, "they did not come before they were sent");
+        assert_eq!(read_at - first, waited, "the time in the kernel's buffer counts");
         // These bytes are read while the first request still waits.
         let later = read_at + Duration::from_micros(500);
-        arrivals.note(50, false, || since_last_packet(socket.as_fd()), later);
+        arrivals.note(50, false, || waited, later);
         assert_eq!(arrivals.of(60), Some(first));
         assert_eq!(arrivals.of(50), Some(later));
         // The rest of an incomplete request.
         let end = later + Duration::from_micros(500);
-        arrivals.note(10, true, || since_last_packet(socket.as_fd()), end);
+        arrivals.note(10, true, || waited, end);
         assert_eq!(arrivals.of(30), Some(end));
     }
 

@@ -362,20 +362,22 @@ pub(crate) fn backups(node: &kvorum_node::Node, settings: &crate::settings::Sett
 
 /// The metrics of the process.
 pub(crate) fn process(out: &mut dyn Metrics) {
-    let (resident, reserved) = process::memory_bytes();
-    let cpu = process::cpu_time();
-    let (open, most) = process::files();
+    let memory = kvorum_platform::memory::usage();
     out.counter(
         "process_cpu_seconds_total",
         "CPU time of the process, user and system.",
         &[],
-        cpu.user + cpu.system,
+        kvorum_platform::cpu::process_usage().total().as_secs_f64(),
     );
     let gauges: [(&'static str, &'static str, f64); 5] = [
-        ("process_resident_memory_bytes", "Memory that the process has.", resident as f64),
-        ("process_virtual_memory_bytes", "Memory that the process has reserved.", reserved as f64),
-        ("process_open_fds", "Open files.", open as f64),
-        ("process_threads", "Threads.", process::threads() as f64),
+        ("process_resident_memory_bytes", "Memory that the process has.", memory.resident_bytes as f64),
+        (
+            "process_virtual_memory_bytes",
+            "Memory that the process has reserved.",
+            memory.virtual_bytes as f64,
+        ),
+        ("process_open_fds", "Open files.", kvorum_platform::process::open_files() as f64),
+        ("process_threads", "Threads.", kvorum_platform::process::threads() as f64),
         (
             "process_start_time_seconds",
             "When the process started, since the Unix epoch.",
@@ -383,7 +385,7 @@ pub(crate) fn process(out: &mut dyn Metrics) {
         ),
     ];
     gauges.into_iter().for_each(|(name, help, value)| out.gauge(name, help, &[], value));
-    if let Some(most) = most {
+    if let Some(most) = kvorum_platform::process::open_file_limit() {
         out.gauge("process_max_fds", "How many files may be open.", &[], most as f64);
     }
     let build = [("version", env!("CARGO_PKG_VERSION")), ("redis_version", REDIS_VERSION)];

@@ -1,6 +1,6 @@
 //! A load generator for measurements. It must be cheap, because on a small machine it takes processor time from the measured server.
 //!
-//! It has a few threads (by default one), each with an epoll instance and its share of the connections. The bytes of the requests are
+//! It has a few threads (by default one), each with a poller and its share of the connections. The bytes of the requests are
 //! prepared; only the numbers of the keys change ([`template`]). Of the replies only the ends are searched ([`frames`]). Durations are
 //! counted in buckets ([`histogram`]). Any error reply, a closed connection, or [`TIMEOUT`] without a reply ends the run.
 //!
@@ -17,6 +17,7 @@ pub mod frames;
 pub mod histogram;
 pub mod schedule;
 pub mod template;
+mod ticker;
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -26,13 +27,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use rustix::buffer::spare_capacity;
-use rustix::event::{Timespec, epoll};
-use rustix::fd::OwnedFd;
-use rustix::time::{
-    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, clock_gettime, timerfd_create,
-    timerfd_settime,
-};
+use kvorum_platform::cpu::thread_time;
+use mio::{Events, Interest, Poll, Token};
 
 use crate::client::SlotRange;
 use crate::client::slots::{SLOTS, slot_of};
@@ -41,19 +37,19 @@ use frames::Frames;
 use histogram::Histogram;
 use schedule::Schedule;
 use template::{MOST_KEYS, Pipeline, Template, key};
+use ticker::Ticker;
 
 /// Longest time without a reply while some are outstanding.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Events that are taken from epoll at a time, and bytes that are read at a time.
+/// Events that are taken from the poller at a time, and bytes that are read at a time.
 const EVENTS: usize = 64;
 const READ_BYTES: usize = 64 * 1024;
 /// The timer of an open loop is not faster than this; requests that are due between two ticks are sent together.
 const SHORTEST_TICK_NS: u64 = 50_000;
-const TIMER: u64 = u64::MAX;
-/// A reply, or an end of the connection, which the next read reports.
-const READABLE: epoll::EventFlags =
-    epoll::EventFlags::IN.union(epoll::EventFlags::HUP).union(epoll::EventFlags::ERR);
+/// How often a thread without events checks for [`TIMEOUT`].
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+const TIMER: Token = Token(usize::MAX);
 
 /// The requests to send, and the servers to send them to.
 #[derive(Clone, Debug)]
@@ -229,7 +225,7 @@ fn check(plan: &Plan) -> Result<()> {
 /// A connection.
 #[derive(Debug)]
 struct Line {
-    socket: TcpStream,
+    socket: mio::net::TcpStream,
     addr: SocketAddr,
     keys: Arc<[u32]>,
     choice: Choice,
@@ -278,7 +274,7 @@ impl Line {
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
         Ok(Line {
-            socket,
+            socket: mio::net::TcpStream::from_std(socket),
             addr: target.addr,
             keys: Arc::clone(&target.keys),
             choice,
@@ -309,7 +305,7 @@ struct Worker<'a> {
     plan: &'a Plan,
     lines: Vec<Line>,
     pipeline: Pipeline,
-    epoll: OwnedFd,
+    poll: Poll,
     incoming: Vec<u8>,
     began: Instant,
     /// The time of the measurement, in nanoseconds since the start.
@@ -322,7 +318,7 @@ struct Worker<'a> {
 
 /// The schedule of an open loop.
 struct Arrivals {
-    timer: OwnedFd,
+    ticker: Ticker,
     schedule: Schedule,
     next_line: usize,
     /// All requests that were due during the run have been sent.
@@ -330,10 +326,10 @@ struct Arrivals {
 }
 
 impl<'a> Worker<'a> {
-    fn new(plan: &'a Plan, lines: Vec<Line>, began: Instant) -> Result<Worker<'a>> {
-        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        for (n, line) in lines.iter().enumerate() {
-            epoll::add(&epoll, &line.socket, epoll::EventData::new_u64(n as u64), epoll::EventFlags::IN)?;
+    fn new(plan: &'a Plan, mut lines: Vec<Line>, began: Instant) -> Result<Worker<'a>> {
+        let poll = Poll::new()?;
+        for (n, line) in lines.iter_mut().enumerate() {
+            poll.registry().register(&mut line.socket, Token(n), Interest::READABLE)?;
         }
         let window = match plan.pace {
             Pace::Closed { warm_up, length } | Pace::Open { warm_up, length, .. } => {
@@ -345,7 +341,7 @@ impl<'a> Worker<'a> {
             plan,
             lines,
             pipeline: plan.template.repeat(plan.depth),
-            epoll,
+            poll,
             incoming: vec![0; READ_BYTES],
             began,
             window,
@@ -356,9 +352,9 @@ impl<'a> Worker<'a> {
     }
 
     fn run(mut self) -> Result<Measured> {
-        let cpu_before = thread_cpu();
+        let cpu_before = thread_time();
         let mut arrivals = match self.plan.pace {
-            Pace::Open { per_second, .. } => Some(Arrivals::start(per_second, &self.epoll)?),
+            Pace::Open { per_second, .. } => Some(Arrivals::start(per_second, &self.poll)?),
             _ => None,
         };
         if arrivals.is_none() {
@@ -366,33 +362,29 @@ impl<'a> Worker<'a> {
                 self.send(at, self.now_ns(), self.plan.depth)?;
             }
         }
-        let mut events: Vec<epoll::Event> = Vec::with_capacity(EVENTS);
+        let mut events = Events::with_capacity(EVENTS);
+        let timeout =
+            arrivals.as_ref().map_or(Some(IDLE_INTERVAL), |arrivals| arrivals.ticker.poll_timeout());
         while self.owed > 0 || arrivals.as_ref().is_some_and(|arrivals| !arrivals.are_over) {
-            let waiting = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
-            match epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&waiting)) {
-                Ok(_) | Err(rustix::io::Errno::INTR) => {}
-                Err(error) => bail!("epoll: {error}"),
+            match self.poll.poll(&mut events, timeout) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                result => result.context("polling the connections")?,
             }
             if let Some(arrivals) = arrivals.as_mut().filter(|arrivals| !arrivals.are_over) {
                 self.send_due(arrivals)?;
             }
-            for event in events.drain(..) {
-                let at = match event.data.u64() {
-                    TIMER => {
-                        let timer = &arrivals.as_ref().context("a timer nobody started")?.timer;
-                        // The number of ticks does not matter, because the schedule knows which requests are due.
-                        let _ = rustix::io::read(timer, &mut [0; 8]);
-                        continue;
-                    }
-                    at => at as usize,
-                };
-                // Copied: the event is a packed structure.
-                let flags = event.flags;
-                if flags.contains(epoll::EventFlags::OUT) {
+            for event in &events {
+                if event.token() == TIMER {
+                    arrivals.as_ref().context("a timer nobody started")?.ticker.acknowledge();
+                    continue;
+                }
+                let Token(at) = event.token();
+                if event.is_writable() {
                     self.flush(at)?;
                 }
-                if flags.intersects(READABLE) {
-                    let now_ns = self.receive(at)?;
+                let is_closed = event.is_read_closed() || event.is_error();
+                if event.is_readable() || is_closed {
+                    let now_ns = self.drain(at, is_closed)?;
                     let more = arrivals.is_none() && now_ns < self.window.end;
                     if more && self.lines[at].owed.is_empty() {
                         self.send(at, now_ns, self.plan.depth)?;
@@ -410,7 +402,7 @@ impl<'a> Worker<'a> {
             Pace::Counted(_) | Pace::Once => self.began.elapsed(),
             _ => Duration::from_nanos(self.window.end - self.window.start),
         };
-        self.measured.cpu = thread_cpu().saturating_sub(cpu_before);
+        self.measured.cpu = thread_time().saturating_sub(cpu_before);
         Ok(self.measured)
     }
 
@@ -457,7 +449,7 @@ impl<'a> Worker<'a> {
             written((&line.socket).write(bytes)).with_context(|| format!("sending to {}", line.addr))?;
         if sent < bytes.len() {
             line.unsent.extend_from_slice(&bytes[sent..]);
-            self.watch(at, epoll::EventFlags::IN | epoll::EventFlags::OUT)?;
+            self.watch(at, Interest::READABLE | Interest::WRITABLE)?;
         }
         Ok(())
     }
@@ -465,22 +457,34 @@ impl<'a> Worker<'a> {
     /// Sends bytes that the socket did not accept before.
     fn flush(&mut self, at: usize) -> Result<()> {
         let line = &mut self.lines[at];
-        let sent = written((&line.socket).write(&line.unsent))
-            .with_context(|| format!("sending to {}", line.addr))?;
-        line.unsent.drain(..sent);
-        if line.unsent.is_empty() {
-            self.watch(at, epoll::EventFlags::IN)?;
+        while !line.unsent.is_empty() {
+            let sent = written((&line.socket).write(&line.unsent))
+                .with_context(|| format!("sending to {}", line.addr))?;
+            if sent == 0 {
+                return Ok(());
+            }
+            line.unsent.drain(..sent);
         }
-        Ok(())
+        self.watch(at, Interest::READABLE)
     }
 
-    fn watch(&self, at: usize, flags: epoll::EventFlags) -> Result<()> {
-        let socket = &self.lines[at].socket;
-        Ok(epoll::modify(&self.epoll, socket, epoll::EventData::new_u64(at as u64), flags)?)
+    fn watch(&mut self, at: usize, interest: Interest) -> Result<()> {
+        Ok(self.poll.registry().reregister(&mut self.lines[at].socket, Token(at), interest)?)
     }
 
-    /// Reads replies; returns the time of the read.
-    fn receive(&mut self, at: usize) -> Result<u64> {
+    /// Reads all that has arrived, because the poller reports it only once. Returns the time of the last read.
+    fn drain(&mut self, at: usize, is_closed: bool) -> Result<u64> {
+        loop {
+            let (length, now_ns) = self.receive(at)?;
+            // A short read has emptied the socket, but only a further read reports a close.
+            if length == 0 || (length < READ_BYTES && !is_closed) {
+                return Ok(now_ns);
+            }
+        }
+    }
+
+    /// Reads replies once. Returns the number of bytes and the time of the read.
+    fn receive(&mut self, at: usize) -> Result<(usize, u64)> {
         let line = &mut self.lines[at];
         let length = match (&line.socket).read(&mut self.incoming) {
             Ok(0) => bail!("{} closed a connection", line.addr),
@@ -515,7 +519,7 @@ impl<'a> Worker<'a> {
                 line.owed.pop_front();
             }
         }
-        Ok(now_ns)
+        Ok((length, now_ns))
     }
 
     fn now_ns(&self) -> u64 {
@@ -524,15 +528,10 @@ impl<'a> Worker<'a> {
 }
 
 impl Arrivals {
-    fn start(per_second: u64, epoll: &OwnedFd) -> Result<Arrivals> {
-        let timer =
-            timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        let tick_ns = (1_000_000_000 / per_second).clamp(SHORTEST_TICK_NS, 999_999_999);
-        let tick = Timespec { tv_sec: 0, tv_nsec: tick_ns.try_into()? };
-        let ticks = Itimerspec { it_interval: tick, it_value: tick };
-        timerfd_settime(&timer, TimerfdTimerFlags::empty(), &ticks)?;
-        epoll::add(epoll, &timer, epoll::EventData::new_u64(TIMER), epoll::EventFlags::IN)?;
-        Ok(Arrivals { timer, schedule: Schedule::new(per_second), next_line: 0, are_over: false })
+    fn start(per_second: u64, poll: &Poll) -> Result<Arrivals> {
+        let interval = Duration::from_nanos((1_000_000_000 / per_second).max(SHORTEST_TICK_NS));
+        let ticker = Ticker::start(interval, poll, TIMER)?;
+        Ok(Arrivals { ticker, schedule: Schedule::new(per_second), next_line: 0, are_over: false })
     }
 }
 
@@ -548,19 +547,9 @@ fn nanos(time: Duration) -> u64 {
     time.as_nanos().try_into().unwrap_or(u64::MAX)
 }
 
-fn thread_cpu() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::blocking::Plain;
-    use crate::client::cluster_slots;
-    use crate::client::connection::Connection;
-    use crate::client::reply::Reply;
-    use crate::redis::oracle::Redis;
     use std::collections::BTreeMap;
     use std::net::TcpListener;
 
@@ -604,8 +593,8 @@ mod tests {
 
     #[test]
     fn connections_share_the_keys_of_a_target() {
-        let addr: SocketAddr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let _listener = TcpListener::bind(addr).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap();
         let target = Target { addr, connections: 3, keys: (0..10).collect() };
         let mut seen = BTreeMap::new();
         for n in 0..3 {
@@ -665,26 +654,33 @@ mod tests {
         assert!(requests.len() >= 16 && requests.iter().all(|r| *r == request));
     }
 
-    #[tokio::test]
-    async fn each_leader_of_a_real_cluster_gets_its_own_keys() {
-        let nodes = Redis::cluster_of(3, 1, &[]).unwrap();
-        let ranges = cluster_slots(&mut Connection::open(&nodes[0].addr()).await.unwrap()).await.unwrap();
-        let mut targets = spread(&ranges, "key:", 3_000, 7).unwrap();
-        let set = Template::set("key:", 3);
-        let once = Plan { template: set, depth: 8, targets: targets.clone(), threads: 2, pace: Pace::Once };
-        assert_eq!(run(&once).unwrap().all_replies, 3_000);
-        for target in &targets {
-            let mut connection = Plain::open(target.addr).unwrap();
-            assert_eq!(
-                connection.call(&["DBSIZE"]).unwrap(),
-                Reply::Int(target.keys.len().try_into().unwrap())
-            );
+    #[test]
+    fn replies_larger_than_the_read_buffer_are_counted() {
+        let value = "x".repeat(5 * READ_BYTES);
+        let reply = format!("${}\r\n{value}\r\n", value.len());
+        let (addr, _) = server(6, move |_| Some(reply.clone().into_bytes()));
+        let measured = run(&plan(addr, Template::raw(b"PING\r\n"), Pace::Counted(20))).unwrap();
+        assert_eq!(measured.all_replies, 20);
+    }
+
+    #[test]
+    fn each_leader_receives_exactly_the_keys_of_its_slots() {
+        let template = Template::set("key:", 3);
+        let request = |number| template.repeat(1).fill(1, || number).to_vec();
+        let mut ranges = Vec::new();
+        let mut leaders = Vec::new();
+        for (first, last) in [(0, 4_999), (5_000, 9_999), (10_000, SLOTS - 1)] {
+            let (addr, leader) = server(request(0).len(), |_| Some(b"+OK\r\n".to_vec()));
+            ranges.push(SlotRange { first, last, leader: addr.to_string(), followers: Vec::new() });
+            leaders.push((first..=last, leader));
         }
-        // After the keys of two leaders are exchanged, each leader redirects all requests.
-        let keys = Arc::clone(&targets[0].keys);
-        targets[0].keys = std::mem::replace(&mut targets[1].keys, keys);
-        let error = run(&Plan { targets, ..once }).unwrap_err();
-        assert!(format!("{error:#}").contains("MOVED"), "{error:#}");
+        let targets = spread(&ranges, "key:", 300, 3).unwrap();
+        let plan = Plan { template: template.clone(), depth: 8, targets, threads: 2, pace: Pace::Once };
+        assert_eq!(run(&plan).unwrap().all_replies, 300);
+        for (slots, leader) in leaders {
+            let own = (0..300).filter(|number| slots.contains(&slot_of(key("key:", *number).as_bytes())));
+            assert_eq!(leader.join().unwrap(), own.map(request).collect::<Vec<_>>());
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kvorum_platform::{cpu, memory};
 
 /// Whether this process runs as root.
 pub fn is_root() -> bool {
@@ -15,7 +16,7 @@ pub fn is_root() -> bool {
 /// # Errors
 /// When there is no such process.
 pub fn resident_bytes(pid: u32) -> Result<u64> {
-    status_bytes(pid, "VmRSS:")
+    Ok(memory::usage_of(pid).with_context(|| format!("the memory of process {pid}"))?.resident_bytes)
 }
 
 /// The largest resident memory that a process has had, in bytes.
@@ -23,14 +24,7 @@ pub fn resident_bytes(pid: u32) -> Result<u64> {
 /// # Errors
 /// When there is no such process.
 pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
-    status_bytes(pid, "VmHWM:")
-}
-
-fn status_bytes(pid: u32, field: &str) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).with_context(|| field.to_owned())?;
-    let kilobytes: u64 = line.trim().trim_end_matches(" kB").parse()?;
-    Ok(kilobytes * 1024)
+    memory::peak_resident_bytes_of(pid).with_context(|| format!("the peak memory of process {pid}"))
 }
 
 /// Processor time that a process took so far, with all its threads.
@@ -38,17 +32,13 @@ fn status_bytes(pid: u32, field: &str) -> Result<u64> {
 /// # Errors
 /// When there is no such process.
 pub fn cpu_time(pid: u32) -> Result<Duration> {
-    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.try_into()?));
-    Ok(clock
-        .and_then(nix::time::clock_gettime)
-        .with_context(|| format!("the clock of process {pid}"))?
-        .into())
+    cpu::time_of(pid).with_context(|| format!("the CPU time of process {pid}"))
 }
 
 /// Processor time of each thread of a process that runs, by name. Threads of the same name are added up.
 ///
 /// # Errors
-/// When there is no such process.
+/// When there is no such process, or the system is not Linux.
 pub fn thread_cpu_times(pid: u32) -> Result<BTreeMap<String, Duration>> {
     let mut took = BTreeMap::new();
     for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
@@ -57,15 +47,6 @@ pub fn thread_cpu_times(pid: u32) -> Result<BTreeMap<String, Duration>> {
         *took.entry(name).or_default() += times(&path.join("stat").display().to_string(), 14)?;
     }
     Ok(took)
-}
-
-/// The processor time of all children of this process that have ended and were waited for.
-///
-/// # Errors
-/// When the kernel does not report it.
-pub fn children_cpu_time() -> Result<Duration> {
-    // cutime and cstime.
-    times("/proc/self/stat", 16)
 }
 
 /// The sum of two fields, numbered from 1 as in proc(5).
@@ -94,13 +75,6 @@ mod tests {
     }
 
     #[test]
-    fn a_process_has_memory_and_had_no_less() {
-        let me = std::process::id();
-        let now = resident_bytes(me).unwrap();
-        assert!(now > 0 && peak_resident_bytes(me).unwrap() >= now);
-    }
-
-    #[test]
     fn a_process_that_waits_takes_no_processor_time() {
         let mut sleeper = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         std::thread::sleep(Duration::from_millis(100));
@@ -108,16 +82,5 @@ mod tests {
         sleeper.kill().unwrap();
         sleeper.wait().unwrap();
         assert!(took.unwrap() < Duration::from_millis(50));
-    }
-
-    #[test]
-    fn a_busy_process_takes_processor_time() {
-        let (me, before) = (std::process::id(), cpu_time(std::process::id()).unwrap());
-        let mut sum = 0u64;
-        let began = std::time::Instant::now();
-        while cpu_time(me).unwrap() < before + Duration::from_millis(50) {
-            sum = std::hint::black_box(sum + 1);
-            assert!(began.elapsed() < Duration::from_secs(60));
-        }
     }
 }

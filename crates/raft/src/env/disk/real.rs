@@ -3,16 +3,10 @@
 use std::{
     fs::{self, File, OpenOptions},
     io,
-    num::NonZeroU64,
     ops::Range,
     os::unix::fs::FileExt,
     path::Path,
     sync::Arc,
-};
-
-use rustix::{
-    fs::{Advice, CWD, FallocateFlags, RenameFlags, fadvise, fallocate, renameat_with, statvfs},
-    io::Errno,
 };
 
 use super::{Disk, DiskFile};
@@ -35,10 +29,7 @@ impl Disk for StdDisk {
     }
 
     fn exchange(&self, a: &Path, b: &Path) -> io::Result<()> {
-        match renameat_with(CWD, a, CWD, b, RenameFlags::EXCHANGE) {
-            Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => Err(io::ErrorKind::Unsupported.into()),
-            result => Ok(result?),
-        }
+        kvorum_platform::fs::exchange(a, b)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -81,8 +72,7 @@ impl Disk for StdDisk {
     }
 
     fn available_bytes(&self, dir: &Path) -> io::Result<u64> {
-        let stat = statvfs(dir)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        kvorum_platform::fs::available_bytes(dir)
     }
 }
 
@@ -159,9 +149,7 @@ impl DiskFile for File {
     }
 
     fn write_back(&self, bytes: Range<u64>) {
-        // Linux begins to write dirty pages that it is asked to forget (mm/fadvise.c). An error costs nothing but the hint.
-        let len = NonZeroU64::new(bytes.end.saturating_sub(bytes.start));
-        let _ = len.map(|len| fadvise(self, bytes.start, Some(len), Advice::DontNeed));
+        kvorum_platform::fs::start_writeback(self, bytes);
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -173,21 +161,6 @@ impl DiskFile for File {
     }
 
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
-        match fallocate(self, FallocateFlags::empty(), 0, bytes) {
-            // Some file systems (NFSv3, a few FUSE ones) cannot reserve blocks. Writing zeros allocates them as well.
-            Err(Errno::OPNOTSUPP) => write_zeros(self, self.metadata()?.len(), bytes),
-            result => Ok(result?),
-        }
+        kvorum_platform::fs::preallocate(self, bytes)
     }
-}
-
-fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
-    static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-    let mut at = from;
-    while at < to {
-        let bytes = usize::try_from(to - at).unwrap_or(usize::MAX).min(ZEROS.len());
-        file.write_all_at(&ZEROS[..bytes], at)?;
-        at += bytes as u64;
-    }
-    Ok(())
 }

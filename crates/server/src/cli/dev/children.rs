@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kvorum::{Config, ServerMemory, Source};
-use rustix::process::{Pid, Signal};
+use kvorum_platform::process::{Signal, send_signal};
 use tokio::process::Command;
 use tokio::sync::mpsc;
 
@@ -57,7 +57,7 @@ impl Ended {
 /// The server processes that run.
 #[derive(Debug)]
 pub(crate) struct Children {
-    running: Vec<(u16, Pid)>,
+    running: Vec<(u16, u32)>,
     ended: mpsc::Receiver<(u16, io::Result<ExitStatus>)>,
 }
 
@@ -77,12 +77,12 @@ impl Children {
             let mut child = match child {
                 Ok(child) => child,
                 Err(e) => {
-                    children.signal_all(Signal::KILL);
+                    children.signal_all(Signal::Kill);
                     return Err(e);
                 }
             };
-            let pid = child.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
-            children.running.push((server.number, pid.context("a server ended while it was started")?));
+            let pid = child.id().context("a server ended while it was started")?;
+            children.running.push((server.number, pid));
             let (number, report) = (server.number, report.clone());
             tokio::spawn(async move {
                 let status = child.wait().await;
@@ -93,8 +93,8 @@ impl Children {
     }
 
     /// Number and process id of each running server.
-    pub(crate) fn running(&self) -> impl Iterator<Item = (u16, i32)> {
-        self.running.iter().map(|(number, pid)| (*number, pid.as_raw_nonzero().get()))
+    pub(crate) fn running(&self) -> impl Iterator<Item = (u16, u32)> {
+        self.running.iter().copied()
     }
 
     /// Whether all servers have ended.
@@ -117,7 +117,7 @@ impl Children {
     /// resolves. Returns the servers that did not stop cleanly.
     pub(crate) async fn stop(mut self, hurry: impl Future<Output = ()>) -> Vec<Ended> {
         let mut unclean = Vec::new();
-        self.signal_all(Signal::TERM);
+        self.signal_all(Signal::Terminate);
         let deadline = tokio::time::sleep(STOP_TIMEOUT);
         tokio::pin!(deadline, hurry);
         let mut killed = false;
@@ -132,7 +132,7 @@ impl Children {
                 () = &mut hurry, if !killed => killed = true,
             }
             if killed {
-                self.signal_all(Signal::KILL);
+                self.signal_all(Signal::Kill);
             }
         }
         unclean
@@ -141,7 +141,7 @@ impl Children {
     fn signal_all(&self, signal: Signal) {
         for (_, pid) in &self.running {
             // An error means that the process has just ended; `ended` will report it.
-            let _ = rustix::process::kill_process(*pid, signal);
+            let _ = send_signal(*pid, signal);
         }
     }
 }

@@ -10,9 +10,8 @@ mod reload;
 pub(crate) mod signals;
 mod systemd;
 
-use std::fs::File;
 use std::io;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, parent_id};
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,8 +19,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use kvorum::{Config, Control, LiveSettings, ServeError};
 use kvorum_cluster::BASE_LEVEL;
 use kvorum_node::{Failure, Node};
-use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
-use rustix::process::{Pid, Resource, Rlimit, Signal};
+use kvorum_platform::{PORTABLE_VARIABLE, process};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -36,15 +34,16 @@ use super::dev::ports::{self, PortError};
 /// How long a server that stops may take to finish with its clients, to transfer its leaderships and to close its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Variables that replace the kernel's boot id and shift the wall clock.
-const TEST_VARIABLES: [&str; 2] = ["KVORUM_BOOT_ID", "KVORUM_CLOCK_OFFSET_MS"];
+/// Variables that replace the kernel's boot id, shift the wall clock, and ignore the cgroup's limit and
+/// other features of Linux.
+const TEST_VARIABLES: [&str; 3] = ["KVORUM_BOOT_ID", "KVORUM_CLOCK_OFFSET_MS", PORTABLE_VARIABLE];
 
 /// Arguments of `kvorum server`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Stop when this process, which must be the parent, ends
     #[arg(long, value_name = "PID", hide = true)]
-    exit_with_parent: Option<i32>,
+    exit_with_parent: Option<u32>,
     #[command(flatten)]
     sources: Sources,
 }
@@ -52,7 +51,7 @@ pub(crate) struct Args {
 /// Runs the server until it is told to stop.
 pub(crate) fn run(args: Args) -> Result<()> {
     kvorum::defer_huge_pages();
-    kvorum_allocator::limit_system_arenas();
+    kvorum_platform::memory::limit_system_arenas();
     if let Some(parent) = args.exit_with_parent {
         exit_with_parent(parent)?;
     }
@@ -80,9 +79,7 @@ enum Ended {
 /// Replaces this process by a new run of the program with the same arguments. The process id stays the same, so a service manager or a parent
 /// process does not notice. The kernel closes files and ports and releases locks.
 fn start_again() -> Result<()> {
-    // A package manager may have replaced the file meanwhile. The kernel still has this program.
-    let program =
-        std::env::current_exe().ok().filter(|file| file.exists()).unwrap_or_else(|| "/proc/self/exe".into());
+    let program = process::executable().context("finding the path of this binary")?;
     info!("starting again");
     let mut args = std::env::args_os();
     let error = std::process::Command::new(&program).arg0(args.next().unwrap_or_default()).args(args).exec();
@@ -101,7 +98,8 @@ fn run_once(config: Config, sources: Sources, log: Log) -> Result<Ended> {
     if let (Some(sentinel), Some(_)) = (config.sentinel(), config.sentinel_port.0) {
         ports::check_free(sentinel)?;
     }
-    raise_file_limit();
+    // If this fails, clients are refused earlier, and the log says so.
+    let _ = process::raise_open_file_limit();
     // This thread only waits for signals. The node has its own threads.
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
@@ -218,48 +216,27 @@ fn explain(error: ServeError) -> anyhow::Error {
     if let ServeError::Listen { address, ref source } = error
         && source.kind() == io::ErrorKind::AddrInUse
     {
-        return PortError::Busy(address, ports::holder_of(address)).into();
+        return PortError::Busy(address, kvorum_platform::net::port_holder(address)).into();
     }
     error.into()
 }
 
-/// Asks the kernel to send SIGTERM to this process when its parent ends.
-fn exit_with_parent(parent: i32) -> Result<()> {
-    rustix::process::set_parent_process_death_signal(Some(Signal::TERM))
-        .context("watching the parent process")?;
+/// Arranges that this process gets SIGTERM when its parent exits.
+fn exit_with_parent(parent: u32) -> Result<()> {
+    process::terminate_with_parent().context("watching the parent process")?;
     // The parent may have ended before this call.
-    if rustix::process::getppid().map(Pid::as_raw_nonzero).map(|pid| pid.get()) != Some(parent) {
+    if parent_id() != parent {
         bail!("the process that started this server has ended");
     }
     Ok(())
 }
 
-/// Raises the limit of open files as far as it is allowed. Each client connection takes one.
-fn raise_file_limit() {
-    /// The kernel's default for the highest limit.
-    const MOST: u64 = 1 << 20;
-    let limit = rustix::process::getrlimit(Resource::Nofile);
-    let wanted = limit.maximum.map_or(MOST, |maximum| maximum.min(MOST));
-    if limit.current.is_some_and(|current| current < wanted) {
-        // If this fails, clients are refused earlier, and the log says so.
-        let _ = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit });
-    }
-}
-
 /// On btrfs, turns copy-on-write off for the files that are created in a data directory from now on. With it, a full disk refuses writes even
 /// into blocks that are allocated.
 fn overwrite_in_place(dir: &Path) {
-    const BTRFS: u32 = 0x9123_683e;
     let _ = std::fs::create_dir_all(dir);
-    if !rustix::fs::statfs(dir).is_ok_and(|system| system.f_type as u32 == BTRFS) {
-        return;
-    }
-    let turn_off = |dir: &Path| -> io::Result<()> {
-        let dir = File::open(dir)?;
-        Ok(ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW)?)
-    };
     for dir in [dir.to_owned(), dir.join("wal")].iter().filter(|dir| dir.exists()) {
-        if let Err(error) = turn_off(dir) {
+        if let Err(error) = kvorum_platform::fs::disable_copy_on_write(dir) {
             warn!(%error, dir = %dir.display(), "copy-on-write cannot be turned off, so a full disk will stop the server");
         }
     }

@@ -512,7 +512,7 @@ impl Console {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_ms: millis(process::start()),
             console_port: self.port,
-            memory_bytes: process::memory_bytes().0,
+            memory_bytes: kvorum_platform::memory::usage().resident_bytes,
             memory_short: self.node.is_memory_short(),
             disk_full: self.node.is_disk_full(),
             cpu_cores: last.map_or(0.0, |last| last.cpu_ms as f64 / last.step_ms.max(1) as f64),

@@ -8,7 +8,6 @@ use super::cache::{CacheFigures, CacheTotals};
 use super::totals::Totals;
 use crate::command::lookup;
 use crate::port::Port;
-use crate::stats::process;
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::Flags;
 use kvorum_node::{Buckets, Metrics, Node};
@@ -172,11 +171,10 @@ impl Sampler {
         sample.cache = Some(CacheFigures { disk_free_bytes: disk.free_bytes, ..cache });
         sample.syncs = growth_of_all(&disk.syncs, &self.syncs);
         self.syncs = disk.syncs;
-        let cpu = process::cpu_time();
-        let cpu_ms = ((cpu.user + cpu.system) * 1000.0) as u64;
+        let cpu_ms = kvorum_platform::cpu::process_usage().total().as_millis() as u64;
         sample.cpu_ms = growth(cpu_ms, self.cpu_ms);
         self.cpu_ms = cpu_ms;
-        sample.memory_bytes = process::memory_bytes().0;
+        sample.memory_bytes = kvorum_platform::memory::usage().resident_bytes;
         // The first sample holds everything since the start, so it is no sample of a step.
         began.map(|_| sample)
     }

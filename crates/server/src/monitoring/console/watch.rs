@@ -43,15 +43,11 @@ struct Known {
     deposed_at: Option<Instant>,
 }
 
-fn boot_id() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
-}
-
 impl Watch {
     /// Begins when this server has a cluster. Notes the start of this server.
     pub(super) fn begin(node: &Node, view: &View, me: u64, journal: &Journal) -> Watch {
         let own = journal.notes_after(me, 0);
-        let boot_id = boot_id();
+        let boot_id = kvorum_platform::machine::boot_id().unwrap_or_default();
         let last_boot = own.iter().rev().find_map(|note| match &note.fact {
             Fact::Started { boot_id, .. } => Some(boot_id.clone()),
             _ => None,

@@ -114,7 +114,7 @@ pub(crate) fn start(address: SocketAddr, subject: Arc<dyn Subject>) -> io::Resul
     };
     let (stop, stopped) = oneshot::channel();
     thread::Builder::new().name("kvorum-http".to_owned()).spawn(move || {
-        if let Err(error) = rustix::process::setpriority_process(None, NICE) {
+        if let Err(error) = kvorum_platform::cpu::lower_thread_priority(NICE) {
             debug!(%error, "the thread for HTTP keeps its priority");
         }
         runtime.block_on(async {

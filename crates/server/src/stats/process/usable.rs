@@ -1,8 +1,6 @@
 //! How much memory the process may use, and whether that is running out.
 
-use super::cgroup::Cgroup;
-use super::{field, memory_bytes, read, total_memory_bytes};
-use rustix::process::{Resource, getrlimit};
+use kvorum_platform::memory::{self, Cgroup};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
@@ -22,13 +20,12 @@ struct KernelLimits {
 }
 
 static LIMITS: LazyLock<KernelLimits> = LazyLock::new(|| {
-    // Without /proc there is no limit that could be known.
-    let machine = Some(total_memory_bytes()).filter(|bytes| *bytes > 0).unwrap_or(1 << 60);
-    let cgroup = Cgroup::find(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
+    // An unknown size is no limit.
+    let machine = memory::total_bytes().unwrap_or(1 << 60);
     KernelLimits {
         machine,
-        cgroup: cgroup.filter(|group| group.limit < machine),
-        address_space: getrlimit(Resource::As).current,
+        cgroup: memory::cgroup().filter(|group| group.limit < machine),
+        address_space: memory::address_space_limit(),
     }
 });
 
@@ -69,9 +66,10 @@ fn pause(bytes: u64) -> Duration {
 
 /// Memory that this process could still take, in bytes.
 fn spare_memory_bytes() -> u64 {
-    let of_machine = field(&read("/proc/meminfo"), "MemAvailable:").map_or(u64::MAX, |kib| kib * 1024);
-    let of_addresses =
-        LIMITS.address_space.map(|limit| limit.saturating_sub(memory_bytes().0 + UNUSED_ADDRESS_BYTES));
+    let of_machine = memory::available_bytes().unwrap_or(u64::MAX);
+    let of_addresses = LIMITS
+        .address_space
+        .map(|limit| limit.saturating_sub(memory::usage().resident_bytes + UNUSED_ADDRESS_BYTES));
     LIMITS.cgroup.iter().map(Cgroup::spare_bytes).chain(of_addresses).fold(of_machine, u64::min)
 }
 

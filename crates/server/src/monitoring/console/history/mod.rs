@@ -188,7 +188,7 @@ impl Worker {
         let (place, own) = (place.clone(), state.clone());
         let started = std::thread::Builder::new().name("kvorum-history".to_owned()).spawn(move || {
             // sled's threads inherit this.
-            let _ = rustix::process::setpriority_process(None, 10);
+            let _ = kvorum_platform::cpu::lower_thread_priority(10);
             if failures > 0 {
                 place.move_aside();
             }

@@ -1,13 +1,13 @@
 //! The memory limit of the process's control group, of version 1 or 2: that of a container, or `MemoryMax=` of a systemd unit.
 
-use super::{field, read};
+use super::text::{field, read};
 use std::path::{Path, PathBuf};
 
 /// The control group with the tightest limit, among that of the process and those above it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Cgroup {
+pub struct Cgroup {
     /// Its limit in bytes.
-    pub(super) limit: u64,
+    pub limit: u64,
     dir: PathBuf,
     files: &'static Files,
 }
@@ -62,7 +62,7 @@ impl Cgroup {
     }
 
     /// Bytes that the group could still take. The kernel drops cached files when a process needs the memory.
-    pub(super) fn spare_bytes(&self) -> u64 {
+    pub fn spare_bytes(&self) -> u64 {
         let used: u64 = read(self.dir.join(self.files.usage)).trim().parse().unwrap_or(0);
         let stat = read(self.dir.join("memory.stat"));
         let cached: u64 = self.files.cached.iter().filter_map(|name| field(&stat, name)).sum();

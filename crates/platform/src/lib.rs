@@ -1,0 +1,20 @@
+//! The operating system calls that Kvorum needs beyond std, tokio and socket2, for Linux and macOS.
+//!
+//! The public modules state what each call guarantees. The private module `os` has the code that differs
+//! between systems, and portable fallbacks for features that a system lacks. `KVORUM_PORTABLE=1` selects all
+//! fallbacks, so that tests can run them on Linux.
+//!
+//! No other crate of the product names an operating system or uses libc; `tests/boundary.rs` checks that.
+
+pub mod clock;
+pub mod cpu;
+pub mod fs;
+pub mod machine;
+pub mod memory;
+pub mod net;
+mod os;
+pub mod process;
+pub mod terminal;
+
+/// The test variable that selects the portable fallbacks when its value is `1`.
+pub const PORTABLE_VARIABLE: &str = "KVORUM_PORTABLE";

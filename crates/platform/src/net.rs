@@ -1,0 +1,45 @@
+//! Socket operations and diagnostics that tokio lacks.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use crate::os::{features, native};
+
+/// The system call with which tokio waits for sockets, as INFO names it.
+pub const MULTIPLEXING_API: &str = native::MULTIPLEXING_API;
+
+/// The process that holds a port.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PortHolder {
+    /// Process ID.
+    pub pid: u32,
+    /// Process name, as the kernel reports it.
+    pub program: String,
+}
+
+/// The process that prevents listening on `addr`. Only Linux reports it, and not for other users' processes.
+pub fn port_holder(addr: SocketAddr) -> Option<PortHolder> {
+    features().port_holder(addr)
+}
+
+/// How long ago data last arrived on a TCP connection, accurate to 10 ms. Only Linux reports it.
+pub fn since_last_data(socket: impl AsFd) -> Option<Duration> {
+    features().since_last_data(socket.as_fd())
+}
+
+/// Shuts down both directions of a socket that other tasks may share.
+///
+/// # Errors
+/// When the socket is not connected.
+pub fn shutdown(socket: impl AsFd) -> io::Result<()> {
+    Ok(rustix::net::shutdown(socket, rustix::net::Shutdown::Both)?)
+}
+
+/// Makes glibc resolve hosts only with `/etc/hosts` and DNS. Otherwise a static binary loads the modules of
+/// `/etc/nsswitch.conf`, and crashes if they were built for another glibc. Call this before threads start.
+pub fn use_built_in_resolver() {
+    #[cfg(target_env = "gnu")]
+    native::use_built_in_resolver();
+}

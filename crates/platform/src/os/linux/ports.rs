@@ -1,0 +1,99 @@
+//! Finds the process that holds a TCP port, in the socket tables of `/proc`.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use crate::net::PortHolder;
+
+/// The process whose socket prevents listening on `addr`, if `/proc` shows it.
+pub(super) fn holder_of(addr: SocketAddr) -> Option<PortHolder> {
+    let mut sockets: Vec<Socket> = ["/proc/net/tcp", "/proc/net/tcp6"]
+        .iter()
+        .filter_map(|table| std::fs::read_to_string(table).ok())
+        .flat_map(|table| table.lines().skip(1).filter_map(parse_socket).collect::<Vec<_>>())
+        .filter(|socket| socket.inode != 0 && stands_in_the_way(socket.local, addr))
+        .collect();
+    // Listeners first: a connection that happens to use the port is a rare cause.
+    sockets.sort_by_key(|socket| !socket.listens);
+    sockets.iter().find_map(|socket| owner_of(socket.inode))
+}
+
+struct Socket {
+    local: SocketAddr,
+    listens: bool,
+    inode: u64,
+}
+
+/// Parses a line of `/proc/net/tcp` or `tcp6`: `sl local_address rem_address st … uid timeout inode …`.
+fn parse_socket(line: &str) -> Option<Socket> {
+    let mut fields = line.split_ascii_whitespace();
+    let (ip, port) = fields.nth(1)?.split_once(':')?;
+    let state = fields.nth(1)?;
+    let inode = fields.nth(5)?.parse().ok()?;
+    let word = |at: usize| Some(u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    let ip: IpAddr = match ip.len() {
+        8 => Ipv4Addr::from(word(0)?).into(),
+        32 => {
+            let mut bytes = [0; 16];
+            for (i, chunk) in bytes.chunks_exact_mut(4).enumerate() {
+                chunk.copy_from_slice(&word(8 * i)?);
+            }
+            Ipv6Addr::from(bytes).into()
+        }
+        _ => return None,
+    };
+    let port = u16::from_str_radix(port, 16).ok()?;
+    Some(Socket { local: SocketAddr::new(ip, port), listens: state == "0A", inode })
+}
+
+fn stands_in_the_way(held: SocketAddr, wanted: SocketAddr) -> bool {
+    let (a, b) = (held.ip().to_canonical(), wanted.ip().to_canonical());
+    held.port() == wanted.port() && (a == b || a.is_unspecified() || b.is_unspecified())
+}
+
+/// The process that has the socket with this inode open.
+fn owner_of(inode: u64) -> Option<PortHolder> {
+    let link = format!("socket:[{inode}]");
+    for process in std::fs::read_dir("/proc").ok()?.flatten() {
+        let Some(pid) = process.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
+            continue;
+        };
+        let Ok(files) = std::fs::read_dir(process.path().join("fd")) else { continue };
+        let holds = files.flatten().any(|file| {
+            std::fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == link.as_str())
+        });
+        if holds {
+            let program = std::fs::read_to_string(process.path().join("comm")).unwrap_or_default();
+            return Some(PortHolder { pid, program: program.trim().to_owned() });
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listener_on_the_same_or_a_wildcard_address_holds_the_port() {
+        for listen in ["127.0.0.1:0", "0.0.0.0:0", "[::]:0"] {
+            let listener = std::net::TcpListener::bind(listen).unwrap();
+            let port = listener.local_addr().unwrap().port();
+            let holder = holder_of((Ipv4Addr::LOCALHOST, port).into()).unwrap();
+            assert_eq!(holder.pid, std::process::id(), "{listen}");
+        }
+    }
+
+    #[test]
+    fn lines_of_the_socket_tables_are_understood() {
+        let v4 = "   1: 0100007F:1BBC 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 81234 1 0 100 0 0 10 0";
+        let socket = parse_socket(v4).unwrap();
+        assert_eq!(
+            (socket.local, socket.listens, socket.inode),
+            ("127.0.0.1:7100".parse().unwrap(), true, 81234)
+        );
+        let v6 = "   0: 00000000000000000000000001000000:0016 00000000000000000000000000000000:0000 01 0:0 00:0 0 0 0 7 1";
+        let socket = parse_socket(v6).unwrap();
+        assert_eq!((socket.local, socket.listens, socket.inode), ("[::1]:22".parse().unwrap(), false, 7));
+        assert!(parse_socket("garbage").is_none());
+    }
+}

@@ -1,0 +1,150 @@
+//! Process lifetime, signals and open files.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, kill_process, setrlimit};
+
+use crate::os::{features, native};
+
+/// A signal that ends a process.
+#[derive(Clone, Copy, Debug)]
+pub enum Signal {
+    /// SIGTERM.
+    Terminate,
+    /// SIGKILL.
+    Kill,
+}
+
+/// The scheduling state of a process.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProcessState {
+    /// It runs or waits.
+    Running,
+    /// A signal has suspended it.
+    Stopped,
+    /// It does not exist, or is a zombie.
+    Exited,
+}
+
+/// Sends a signal to one process.
+///
+/// # Errors
+/// When there is no such process.
+pub fn send_signal(pid: u32, signal: Signal) -> io::Result<()> {
+    let pid = pid.try_into().ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
+    let signal = match signal {
+        Signal::Terminate => rustix::process::Signal::TERM,
+        Signal::Kill => rustix::process::Signal::KILL,
+    };
+    Ok(kill_process(pid, signal)?)
+}
+
+/// The state of any process of this user.
+pub fn state_of(pid: u32) -> ProcessState {
+    native::state_of(pid)
+}
+
+/// Arranges that this process gets SIGTERM when its current parent exits. Afterwards the caller must check
+/// that the parent is still the expected one. Linux watches the parent's thread that started this process.
+///
+/// # Errors
+/// When the parent cannot be watched.
+pub fn terminate_with_parent() -> io::Result<()> {
+    features().terminate_with_parent()
+}
+
+/// A path from which this binary can be started again. On Linux it works even if the file was removed.
+///
+/// # Errors
+/// When the system does not know the path.
+pub fn executable() -> io::Result<PathBuf> {
+    features().executable()
+}
+
+/// How long ago this process started; zero if unknown.
+pub fn age() -> Duration {
+    native::age().unwrap_or_default()
+}
+
+/// Number of threads of this process; 0 if unknown.
+pub fn threads() -> u64 {
+    native::threads().unwrap_or(0)
+}
+
+/// Number of open file descriptors; 0 if unknown.
+pub fn open_files() -> u64 {
+    features().open_files()
+}
+
+/// The limit on open file descriptors, if any.
+pub fn open_file_limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
+/// Raises the limit on open file descriptors as far as the system allows. It never lowers it.
+///
+/// # Errors
+/// When the system rejects the new limit.
+pub fn raise_open_file_limit() -> io::Result<()> {
+    match raised(getrlimit(Resource::Nofile), native::max_open_files()) {
+        Some(limit) => Ok(setrlimit(Resource::Nofile, limit)?),
+        None => Ok(()),
+    }
+}
+
+/// The higher limit, if there is one. It is finite, because macOS rejects an infinite soft limit.
+fn raised(limit: Rlimit, system_max: u64) -> Option<Rlimit> {
+    let wanted = limit.maximum.map_or(system_max, |maximum| maximum.min(system_max));
+    (limit.current? < wanted).then_some(Rlimit { current: Some(wanted), ..limit })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+
+    use kvorum_testkit::wait;
+
+    use super::*;
+
+    #[test]
+    fn the_file_limit_rises_to_a_finite_value_and_never_falls() {
+        let raise = |current, maximum| raised(Rlimit { current, maximum }, 10_240).map(|new| new.current);
+        assert_eq!(raise(Some(256), None), Some(Some(10_240)));
+        assert_eq!(raise(Some(256), Some(4_096)), Some(Some(4_096)));
+        assert_eq!(raise(Some(20_000), None), None);
+        assert_eq!(raise(None, None), None);
+    }
+
+    #[test]
+    fn the_system_accepts_the_raised_file_limit() {
+        raise_open_file_limit().unwrap();
+        assert_eq!(raised(getrlimit(Resource::Nofile), native::max_open_files()), None);
+    }
+
+    #[test]
+    fn the_state_of_a_child_follows_its_signals() {
+        let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
+        let pid = child.id();
+        assert_eq!(state_of(pid), ProcessState::Running);
+        kill_process(Pid::from_child(&child), rustix::process::Signal::STOP).unwrap();
+        let stopped = wait::blocking("it has stopped", || state_of(pid) == ProcessState::Stopped);
+        send_signal(pid, Signal::Kill).unwrap();
+        stopped.unwrap();
+        wait::blocking("it has exited", || state_of(pid) == ProcessState::Exited).unwrap();
+        assert_eq!(child.wait().unwrap().signal(), Some(libc::SIGKILL));
+    }
+
+    #[test]
+    fn the_age_counts_from_the_start_of_the_process() {
+        std::thread::sleep(Duration::from_millis(50));
+        // Linux counts in steps of 10 ms.
+        assert!((Duration::from_millis(30)..Duration::from_secs(3_600)).contains(&age()), "{:?}", age());
+    }
+
+    #[test]
+    fn a_new_thread_is_counted() {
+        assert!(std::thread::spawn(threads).join().unwrap() >= 2);
+    }
+}
