@@ -21,3 +21,15 @@ pub(crate) unsafe extern "C" fn getrandom(buffer: *mut u8, bytes: usize, _flags:
     }
     isize::try_from(bytes).unwrap_or(isize::MAX)
 }
+
+/// Replaces the function that std calls instead of `getrandom` on macOS. It returns 0 for success.
+///
+/// # Safety
+/// `buffer` must be valid for writes of `bytes` bytes.
+#[cfg(target_os = "macos")]
+#[unsafe(export_name = "CCRandomGenerateBytes")]
+pub(crate) unsafe extern "C" fn generate_bytes(buffer: *mut u8, bytes: usize) -> i32 {
+    // SAFETY: both functions have the same precondition.
+    unsafe { getrandom(buffer, bytes, 0) };
+    0
+}
