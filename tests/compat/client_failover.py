@@ -7,6 +7,7 @@ tried again. It goes on until it is ended.
 
 import asyncio
 import itertools
+import random
 import sys
 import time
 
@@ -59,6 +60,8 @@ async def write_async(make, key):
 
 
 def main(kind, key, master, *addrs):
+    # For the jitter and the choice of nodes in redis-py.
+    random.seed(1)
     nodes = [(host, int(port)) for host, port in (addr.rsplit(":", 1) for addr in addrs)]
     if kind == "cluster":
         startup = [redis.cluster.ClusterNode(*node) for node in nodes]

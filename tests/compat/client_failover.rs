@@ -4,8 +4,7 @@
 //! Every server has its own network namespace, which needs root. Each client has one writer. It marks increasing numbers in its own string,
 //! in the shard whose leader fails, with a SETRANGE of one byte. So a delayed write after an indefinite error cannot undo another write.
 //! redis-py, redis-cli and hiredis are separate programs in this directory, which print the result of each number; redis-rs runs in this
-//! process. The gaps between acknowledged writes are printed, but only checked against a generous limit, because most of them come from the
-//! clients' own time-outs.
+//! process. The gaps between acknowledged writes are printed, not checked.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -18,20 +17,18 @@ use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary::{self, workspace};
+use kvorum_testkit::repetitions;
+use kvorum_testkit::wait;
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Network, Shape, Value};
 use redis::sentinel::{SentinelClient, SentinelServerType};
 
 const MASTER: &str = "mymaster";
 /// The writer whose connection is closed at every change of leader.
 const LEADER_PORT: &str = "leader port";
-/// Within this time every client must write again.
-const LIMIT: Duration = Duration::from_secs(15);
-/// Shortest duration of a fault, and of the time to recover after it.
-const LASTS: Duration = Duration::from_secs(3);
+/// Errors count for this long after a leader transfer, because the former leader closes connections later.
+const AFTERMATH: Duration = Duration::from_secs(2);
 /// After this many acknowledged writes in a row a client counts as recovered. The first one may have been in transit before the fault.
 const WELL: usize = 10;
-/// Number of leader transfers requested by a client, and also by an operator.
-const TRANSFERS: usize = 3;
 /// Pause between two writes of a client.
 const PACE: Duration = Duration::from_millis(5);
 /// Time-outs that docs/clients.md recommends.
@@ -286,20 +283,20 @@ impl Trial {
         }
         act(&mut self.cluster).await.context(name)?;
         self.writers.iter().for_each(|writer| writer.told().well = 0);
-        let acted = Instant::now();
-        let unwell = |writer: &&Writer| writer.told().well < WELL;
-        while let Some(writer) = self.writers.iter().find(unwell) {
-            if acted.elapsed() > LIMIT {
-                let state = |writer: &Writer| {
-                    let told = writer.told();
-                    format!("{}: {} writes since, errors: {}", writer.name, told.well, told.errors())
-                };
-                let states: Vec<String> = self.writers.iter().map(state).collect();
-                bail!("{name}: {} does not write after {LIMIT:?}:\n{}", writer.name, states.join("\n"));
+        wait::until(&format!("all clients write after {name}"), async || {
+            for writer in &self.writers {
+                let told = writer.told();
+                ensure!(
+                    told.well >= WELL,
+                    "{}: {} writes, errors: {}",
+                    writer.name,
+                    told.well,
+                    told.errors()
+                );
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        tokio::time::sleep(LASTS.saturating_sub(acted.elapsed())).await;
+            Ok(())
+        })
+        .await?;
         let outcome = |writer: &Writer| {
             let told = writer.told();
             (told.longest.as_secs_f64(), told.errors())
@@ -314,7 +311,13 @@ impl Trial {
         name: &'static str,
         act: impl AsyncFnOnce(&mut Cluster) -> Result<()>,
     ) -> Result<()> {
-        self.step(name, act).await?;
+        self.cluster.caught_up().await?;
+        self.step(name, async |cluster: &mut Cluster| {
+            act(cluster).await?;
+            tokio::time::sleep(AFTERMATH).await;
+            Ok(())
+        })
+        .await?;
         let (_, outcomes) = self.steps.last().expect("it was one");
         for (writer, (_, errors)) in self.writers.iter().zip(outcomes) {
             ensure!(errors.is_empty() || writer.name == LEADER_PORT, "{name}: {}: {errors}", writer.name);
@@ -329,6 +332,7 @@ impl Trial {
         self.step(names[0], async |cluster: &mut Cluster| cluster.inflict(&fault(victim))).await?;
         self.step(names[1], async |cluster: &mut Cluster| {
             cluster.heal()?;
+            cluster.caught_up().await?;
             cluster.ready().await
         })
         .await
@@ -406,7 +410,7 @@ async fn all_harms(trial: &mut Trial) -> Result<()> {
     trial.harm(["kill -9", "start"], Fault::Kill).await?;
     trial.harm(["SIGSTOP", "SIGCONT"], Fault::Freeze).await?;
     trial.harm(["cut off", "healed"], Fault::Unplug).await?;
-    for _ in 0..TRANSFERS {
+    for _ in 0..repetitions(1, 3) {
         trial.handover("failover by a client", transfer_leadership).await?;
         trial.handover("kvorum cluster failover", async |cluster: &mut Cluster| cluster.handover(0)).await?;
     }

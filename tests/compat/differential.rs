@@ -48,3 +48,25 @@ async fn random_conversations_go_as_with_redis() -> Result<()> {
     ensure!(differences.is_empty(), "seed {seed}\n\n{}", differences.join("\n\n"));
     Ok(())
 }
+
+#[test]
+fn the_oracle_keeps_its_data_through_a_restart() -> Result<()> {
+    for arguments in [&["--save", "3600", "1"][..], &["--appendonly", "yes"]] {
+        let mut redis = Redis::start(arguments)?;
+        assert!(redis.start_again("k", 3).is_err(), "it runs already");
+        assert_eq!(redis.connect()?.call(&["SET", "k", "abc"])?.render(), "OK");
+        redis.stop()?;
+        redis.start_again("k", 3)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn each_master_of_an_oracle_cluster_has_a_replica() -> Result<()> {
+    let nodes = Redis::cluster_of(2, 1, &[])?;
+    for (master, replica) in [(0, 2), (1, 3)] {
+        let info = nodes[replica].connect()?.call(&["INFO", "replication"])?.text().unwrap_or_default();
+        assert!(info.contains(&format!("master_port:{}\r", nodes[master].port())), "{info}");
+    }
+    Ok(())
+}

@@ -9,15 +9,15 @@ use std::io::{BufRead, BufReader, Write, pipe};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::thread::JoinHandle;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_testkit::os::binary::{self, workspace};
+use kvorum_testkit::repetitions;
+use kvorum_testkit::wait::{self, Fatal};
 use kvorum_testkit::{Cluster, Shape};
 use rustix::process::{Pid, Signal};
 
-/// Within this time a program must answer, or end.
-const LIMIT: Duration = Duration::from_secs(30);
 /// Number of lines that are shown of a program that failed.
 const TAIL_LINES: usize = 30;
 
@@ -30,6 +30,8 @@ struct Program {
     lines: Arc<Mutex<Vec<String>>>,
     /// Number of lines that the test has read.
     read: usize,
+    /// Collects the lines, until the program closes its outputs.
+    reader: JoinHandle<()>,
 }
 
 impl Program {
@@ -39,12 +41,12 @@ impl Program {
         let mut process = command.spawn().with_context(|| format!("starting {name}"))?;
         let (input, lines) = (process.stdin.take(), Arc::new(Mutex::new(Vec::new())));
         let heard = Arc::clone(&lines);
-        std::thread::spawn(move || {
+        let reader = std::thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
                 heard.lock().expect("no panic").push(line);
             }
         });
-        Ok(Program { name, process, input, lines, read: 0 })
+        Ok(Program { name, process, input, lines, read: 0, reader })
     }
 
     /// Starts a Python program of this suite, or an example.
@@ -62,19 +64,17 @@ impl Program {
 
     /// Waits for its next line that contains `text`.
     async fn says(&mut self, text: &str) -> Result<String> {
-        let began = Instant::now();
-        loop {
-            let ended = self.process.try_wait()?;
+        wait::until(&format!("{} says {text:?}", self.name), async || {
+            let has_ended = self.reader.is_finished();
             let heard = self.lines.lock().expect("no panic").get(self.read..).unwrap_or_default().to_vec();
             if let Some(at) = heard.iter().position(|line| line.contains(text)) {
                 self.read += at + 1;
                 return Ok(heard[at].clone());
             }
-            if ended.is_some() || began.elapsed() > LIMIT {
-                bail!("{} ({ended:?}) does not say {text:?}:\n{}", self.name, self.tail());
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+            let output = anyhow!("its output ends with:\n{}", self.tail());
+            Err(if has_ended { output.context(Fatal) } else { output })
+        })
+        .await
     }
 
     /// Tells it of a step, and waits until it has worked since. A planned step may cause no error.
@@ -104,16 +104,10 @@ impl Program {
     }
 
     async fn exit(&mut self) -> Result<ExitStatus> {
-        let began = Instant::now();
-        loop {
-            if let Some(status) = self.process.try_wait()? {
-                // The last lines may still be in the pipe.
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                return Ok(status);
-            }
-            ensure!(began.elapsed() < LIMIT, "{} does not end:\n{}", self.name, self.tail());
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait::until(&format!("{} ends", self.name), async || {
+            self.process.try_wait()?.filter(|_| self.reader.is_finished()).with_context(|| self.tail())
+        })
+        .await
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
@@ -156,6 +150,7 @@ async fn lose_leaders(
 ) -> Result<()> {
     tokio::task::block_in_place(|| cluster.handover(0))?;
     works(TRANSFER).await?;
+    cluster.ready().await?;
     let leader = cluster.server_of(&cluster.leader(0).await?);
     cluster.kill(leader)?;
     works("kill -9").await?;
@@ -310,13 +305,18 @@ async fn a_plain_url_behind_haproxy_outlives_leaders() -> Result<()> {
 
 /// Fills a queue with `KVORUM_BACKLOG` jobs, starts its workers, and kills the leader when they have run a part.
 async fn backlog(name: &'static str, workers: &[&str]) -> Result<()> {
-    let jobs: u64 =
-        std::env::var("KVORUM_BACKLOG").map_or(Ok(1_000), |jobs| jobs.parse()).context("KVORUM_BACKLOG")?;
+    let jobs: u64 = std::env::var("KVORUM_BACKLOG")
+        .map_or(Ok(repetitions(300, 1_000)), |jobs| jobs.parse())
+        .context("KVORUM_BACKLOG")?;
     let mut cluster = start(Shape::standalone(3, "quorum-fsync")).await?;
     let mut producer =
         Program::start(name, queue_python(&cluster, &["backlog.py", name, &jobs.to_string()])?)?;
     while !producer.says("progress: ").await?.ends_with("filled") {}
-    let _workers = Workers::start(&queue_python(&cluster, workers)?, cluster.dir().join("workers.log"))?;
+    // The last job waits for this file, so the workers cannot finish before the kill.
+    let gate = cluster.dir().join("gate");
+    let mut workers = queue_python(&cluster, workers)?;
+    workers.env("GATE", &gate).env("GATED_JOB", (jobs - 1).to_string());
+    let _workers = Workers::start(&workers, cluster.dir().join("workers.log"))?;
     let mut killed_at = None;
     loop {
         let said = producer.says("progress: ").await?;
@@ -328,6 +328,7 @@ async fn backlog(name: &'static str, workers: &[&str]) -> Result<()> {
         if killed_at.is_none() && ran >= jobs / 10 {
             cluster.kill(cluster.server_of(&cluster.leader(0).await?))?;
             killed_at = Some(ran);
+            File::create(&gate)?;
         }
     }
     let said = producer.ends().await?;

@@ -1,18 +1,21 @@
-"""A mixed workload by redis-py's RedisCluster: `redis_py_mixed.py HOST PORT SECONDS`.
+"""A mixed workload by redis-py's RedisCluster: `redis_py_mixed.py HOST PORT`.
 
-What an application sees is what counts: any exception ends it, and so does any value that is not what was written. Prints one line at
-the end. With 0 seconds it works until its standard input is closed.
+What an application sees is what counts: any exception ends it, and so does any value that is not what was written.
+For each line on standard input, it prints a line when every thread has made progress. It ends when its input does.
 """
 
+import random
 import sys
 import threading
-import time
 import traceback
 
 import redis
 from redis.cluster import RedisCluster
+from waiting import wait
 
 THREADS = 4
+# In this many rounds a thread sends each kind of command.
+ROUNDS = 20
 
 
 def work(client, thread, over, done):
@@ -44,14 +47,16 @@ def work(client, thread, over, done):
         if n % 20 == 0:
             assert client.delete(key) == 1
             assert client.exists(key) == 0
+        done[thread] = n
     assert {counter: int(client.get(counter) or 0) for counter in counters} == expected
-    done[thread] = n
 
 
-def main(host, port, seconds):
+def main(host, port):
+    # For the jitter and the choice of nodes in redis-py.
+    random.seed(1)
     client = RedisCluster(host=host, port=port, decode_responses=True)
     over = threading.Event()
-    done, failed = {}, []
+    done, failed = dict.fromkeys(range(THREADS), 0), []
 
     def guarded(thread):
         try:
@@ -60,13 +65,15 @@ def main(host, port, seconds):
             at = next(frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "work")
             failed.append(f"thread {thread}: {type(error).__name__}: {error}, at {at.line!r}")
 
-    threads = [threading.Thread(target=guarded, args=(thread,)) for thread in range(THREADS)]
+    threads = [threading.Thread(target=guarded, args=(thread,), daemon=True) for thread in range(THREADS)]
     for thread in threads:
         thread.start()
-    if seconds:
-        time.sleep(seconds)
-    else:
-        sys.stdin.read()
+    for _ in sys.stdin:
+        before = done.copy()
+        wait("progress", lambda before=before: failed or all(done[n] >= before[n] + ROUNDS for n in before))
+        if failed:
+            break
+        print("progress", flush=True)
     over.set()
     for thread in threads:
         thread.join()
@@ -76,4 +83,4 @@ def main(host, port, seconds):
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], int(sys.argv[2]), float(sys.argv[3]))
+    main(sys.argv[1], int(sys.argv[2]))

@@ -2,11 +2,12 @@
 
 A thread of the synchronous client and a task of the asyncio client write numbers that only grow, one after the other, each to a
 key of its own in the slot of TAG; a failed write is not counted and the next number is tried. At the end each key holds at
-least the last number that was acknowledged. Prints `ready` when both have written, writes until standard input ends, and prints
-the pauses between acknowledged writes.
+least the last number that was acknowledged. For each line on standard input, it prints `written` when both
+have made progress. When its input ends, it prints the pauses between acknowledged writes.
 """
 
 import asyncio
+import random
 import sys
 import threading
 import time
@@ -19,6 +20,7 @@ from redis.asyncio.retry import Retry as AsyncRetry
 from redis.backoff import ExponentialWithJitterBackoff, NoBackoff
 from redis.exceptions import MovedError, RedisError
 from redis.retry import Retry
+from waiting import wait
 
 PATIENCE = 5
 # By default redis-py waits for seconds before it asks the next Sentinel, or looks for the master again.
@@ -35,12 +37,14 @@ class Writes:
         self.kind, self.acknowledged, self.failed = kind, 0, 0
         self.last, self.pauses = None, []
         self.errors = {}
+        self.successes = 0
 
     def took(self, number):
         now = time.monotonic()
         if self.last is not None and now - self.last > 0.1:
             self.pauses.append(now - self.last)
         self.last, self.acknowledged = now, number
+        self.successes += 1
 
     def lost(self, error):
         self.failed += 1
@@ -64,12 +68,7 @@ def is_elsewhere(error):
 
 def value_of(read):
     """What is there at the end, though the client may only learn now where that is."""
-    for _ in range(100):
-        try:
-            return int(read())
-        except (RedisError, OSError):
-            time.sleep(0.05)
-    return int(read())
+    return int(wait("the value", read))
 
 
 def write(ports, master, key, writes):
@@ -118,6 +117,8 @@ async def write_async(ports, master, key, writes):
 
 
 def main(master, tag, *ports):
+    # For the jitter and the choice of nodes in redis-py.
+    random.seed(1)
     ports = [int(port) for port in ports]
     first, second = Writes("sync"), Writes("asyncio")
     failed = []
@@ -132,17 +133,16 @@ def main(master, tag, *ports):
     thread = threading.Thread(target=run)
     thread.start()
 
-    def ready():
-        while not (first.acknowledged and second.acknowledged):
-            time.sleep(0.01)
-        print("ready", flush=True)
+    def answer():
+        try:
+            for _ in sys.stdin:
+                goals = {writes: writes.successes + 100 for writes in (first, second)}
+                wait("writes", lambda goals=goals: all(writes.successes >= goal for writes, goal in goals.items()))
+                print("written", flush=True)
+        finally:
+            stopped.set()
 
-    def wait():
-        sys.stdin.read()
-        stopped.set()
-
-    for task in (ready, wait):
-        threading.Thread(target=task, daemon=True).start()
+    threading.Thread(target=answer, daemon=True).start()
     asyncio.run(write_async(ports, master, f"{{{tag}}}:asyncio", second))
     thread.join()
     assert not failed, failed

@@ -4,9 +4,9 @@ Arguments: the authority's file, `cluster` or `sentinel`, and the ports.
 """
 
 import sys
-import time
 
 import redis
+from waiting import wait
 
 authority, mode, *ports = sys.argv[1:]
 access = {"ssl": True, "ssl_ca_certs": authority, "username": "app", "password": "pw", "socket_timeout": 5}
@@ -17,16 +17,17 @@ else:
     client = redis.Sentinel(addresses, sentinel_kwargs=access).master_for("mymaster", **access)
 
 
+def increment():
+    try:
+        return client.incr("{b}py")
+    except (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ClusterError):
+        raise
+    except redis.RedisError as error:
+        raise AssertionError("a failover does not explain this error") from error
+
+
 def write():
-    deadline = time.monotonic() + 20
-    while True:
-        try:
-            client.incr("{b}py")
-            break
-        except (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ClusterError):
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.1)
+    wait("a write", increment)
     try:
         client.get("forbidden")
     except redis.exceptions.NoPermissionError:

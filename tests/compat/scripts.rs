@@ -17,7 +17,8 @@ use kvorum_testkit::{Cluster, Shape};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_hold_on_three_servers_that_look_like_one_redis() -> Result<()> {
-    let cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
+    // Some scripts read a TTL to the second, which a slow fsync would change.
+    let cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
     let redis = Redis::start(&[])?;
     let folders = [
         "crates/keyspace/tests/scripts",

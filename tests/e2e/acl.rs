@@ -12,14 +12,11 @@ use kvorum_testkit::differential::{Pair, compare_rights};
 use kvorum_testkit::os::binary;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::redis::oracle::Redis;
+use kvorum_testkit::wait::{self, Fatal, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 async fn say(connection: &mut Connection, line: &str) -> Result<String> {
-    Ok(connection
-        .call_within(Duration::from_secs(20), &words(line))
-        .await
-        .with_context(|| line.to_owned())?
-        .to_string())
+    Ok(connection.call_within(TIMEOUT, &words(line)).await.with_context(|| line.to_owned())?.to_string())
 }
 
 async fn expect(connection: &mut Connection, line: &str, part: &str) -> Result<()> {
@@ -35,7 +32,7 @@ async fn login(addr: &str, credentials: &str) -> Result<Connection> {
 }
 
 async fn is_closed(connection: &mut Connection) -> bool {
-    connection.receive_within(Duration::from_secs(10)).await.is_err()
+    connection.receive_within(TIMEOUT).await.is_err()
 }
 
 async fn status(cluster: &Cluster, path: &str, headers: &str) -> Result<u16> {
@@ -174,16 +171,15 @@ async fn rights_hold_in_transactions_scripts_relays_and_after_a_handover() -> Re
     expect(&mut admin, "INFO stats", "acl_access_denied_key:3").await?;
     // The former leader forwards the scripts of its clients.
     expect(&mut admin, "FAILOVER", "OK").await?;
-    let deadline = Instant::now() + Duration::from_secs(20);
     let mut forwarded = 0;
-    while forwarded < 3 {
-        let reply = ann.call(&script).await?.to_string();
-        ensure!(
-            reply.contains("can't access at least one of the keys") && Instant::now() < deadline,
-            "{reply}"
-        );
+    wait::until("three scripts are forwarded", async || {
+        let reply = ann.call(&script).await.context(Fatal)?.to_string();
+        assert!(reply.contains("can't access at least one of the keys"), "{reply}");
         forwarded += u32::from(say(&mut admin, "ROLE").await?.contains("slave"));
-    }
+        ensure!(forwarded == 3);
+        Ok(())
+    })
+    .await?;
     expect(&mut admin, "EXISTS b ab", "0").await
 }
 
@@ -207,7 +203,8 @@ async fn a_deleted_user_stops_waiting_and_listening_on_every_server() -> Result<
     say(&mut admin, "PUBLISH sport secret").await?;
     say(&mut admin, "PUBLISH news public").await?;
     ensure!(is_closed(&mut sport).await && news.receive().await?.to_string().contains("public"));
-    expect(&mut admin, "CLIENT LIST", "cmd=blpop user=ann").await?;
+    wait::until("the client waits", async || expect(&mut admin, "CLIENT LIST", "cmd=blpop user=ann").await)
+        .await?;
     let mut own = login(&leader, "ann pw").await?;
     expect(&mut own, "ACL DELUSER ann bob", "1").await?;
     for connection in [&mut own, &mut waiter, &mut news, &mut sentinel] {

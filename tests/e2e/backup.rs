@@ -14,6 +14,7 @@ use kvorum_testkit::cluster::dev::{Playground, kvorum};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::{binary, ports::PortBlock};
 use kvorum_testkit::random::Random;
+use kvorum_testkit::repetitions;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 /// A hash tag in each of three shards.
@@ -129,7 +130,8 @@ fn whole(place: &Path) -> Vec<PathBuf> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_backup_under_faults_has_a_later_increment_without_the_earlier_one() -> Result<()> {
     const CHAINS: usize = 8;
-    let backups: usize = std::env::var("KVORUM_BACKUPS").map_or(Ok(12), |number| number.parse())?;
+    let backups: usize =
+        std::env::var("KVORUM_BACKUPS").map_or(Ok(repetitions(4, 12)), |number| number.parse())?;
     let (mut random, _) = Random::for_run("backups");
     let (mut cluster, place) = (Cluster::start(Shape::default()).await?, tempfile::tempdir()?);
     let stop = Arc::new(AtomicBool::new(false));

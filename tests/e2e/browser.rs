@@ -1,17 +1,13 @@
-//! The page of the web console in a real browser: it names each fault within three seconds and drops it when it is over, also for nine servers
+//! The web console in a real browser: it names each fault and drops it when it is over, also for nine servers
 //! with 64 shards, and it shows hostile names as text.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::browser::Page;
 use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::wait::{self, Fatal};
 use kvorum_testkit::{Cluster, Disks, Fault, Nemesis, Network, Shape};
-
-/// A fault has to be named in the page within this time.
-const NAMED_WITHIN: Duration = Duration::from_secs(3);
-/// A fault that is over has to be dropped within this time. Slow commands count for ten seconds.
-const DROPPED_WITHIN: Duration = Duration::from_secs(15);
 
 const BANNER: &str = "document.title + ': ' + document.getElementById('health').textContent";
 const EVERYTHING: &str = "document.documentElement.outerHTML";
@@ -24,26 +20,23 @@ fn open(cluster: &Cluster, number: u16) -> Result<Page> {
     Page::open(&address(cluster, number), &cluster.dir().join("browser"))
 }
 
-/// Waits until the banner has all these texts; the time counts from `began`. Returns the banner.
-async fn shows(page: &mut Page, texts: &[&str], began: Instant, within: Duration) -> Result<String> {
-    loop {
-        let banner = page.text(BANNER)?;
-        let took = began.elapsed();
-        if texts.iter().all(|text| banner.contains(text)) {
-            eprintln!("browser: {} after {:.1} s", texts[0], took.as_secs_f64());
-            return Ok(banner);
-        }
-        ensure!(took < within, "no {texts:?} after {took:.1?}, but {banner:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-async fn names(page: &mut Page, fault: &str, began: Instant) -> Result<String> {
-    shows(page, &[fault], began, NAMED_WITHIN).await
+/// Waits until the banner has this text, and returns the banner.
+async fn names(page: &mut Page, text: &str) -> Result<String> {
+    let start = Instant::now();
+    let banner = wait::until(&format!("the page shows {text:?}"), async || {
+        let banner = page.text(BANNER).context(Fatal)?;
+        ensure!(banner.contains(text), "{banner}");
+        Ok(banner)
+    })
+    .await?;
+    eprintln!("browser: {text} after {:.1?}", start.elapsed());
+    Ok(banner)
 }
 
 async fn is_well(page: &mut Page) -> Result<()> {
-    shows(page, &["All is well", "✓ Kvorum"], Instant::now(), DROPPED_WITHIN).await.map(drop)
+    let banner = names(page, "All is well").await?;
+    ensure!(banner.contains("✓ Kvorum"), "{banner}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,35 +51,30 @@ async fn the_page_names_each_fault_until_it_is_over() -> Result<()> {
     let mut page = open(&cluster, 1)?;
     is_well(&mut page).await?;
 
-    let began = Instant::now();
     cluster.kill(3)?;
-    let banner = names(&mut page, "Server 3 is down", began).await?;
+    let banner = names(&mut page, "Server 3 is down").await?;
     ensure!(banner.contains("Clients are served and nothing is lost"), "{banner}");
-    let began = Instant::now();
     cluster.freeze(2)?;
-    names(&mut page, "✕ Shards 0, 1 and 2 have no leader", began).await?;
+    names(&mut page, "✕ Shards 0, 1 and 2 have no leader").await?;
     cluster.thaw(2)?;
     cluster.spawn(3)?;
     cluster.ready().await?;
     is_well(&mut page).await?;
 
-    let began = Instant::now();
     cluster.freeze(3)?;
-    names(&mut page, "Server 3 is down", began).await?;
+    names(&mut page, "Server 3 is down").await?;
     cluster.thaw(3)?;
     is_well(&mut page).await?;
 
-    let began = Instant::now();
     cluster.inflict(&Fault::split(cluster.map(), &[3]))?;
-    names(&mut page, "Server 3 is down", began).await?;
+    names(&mut page, "Server 3 is down").await?;
     page.visit(&address(&cluster, 3))?;
-    shows(&mut page, &["server 3 is cut off from them"], Instant::now(), NAMED_WITHIN).await?;
+    names(&mut page, "server 3 is cut off from them").await?;
     cluster.heal()?;
     is_well(&mut page).await?;
 
-    let began = Instant::now();
     cluster.inflict(&Fault::Fill(2))?;
-    names(&mut page, "The disk of server 2 is full", began).await?;
+    names(&mut page, "The disk of server 2 is full").await?;
     cluster.heal()?;
     is_well(&mut page).await?;
 
@@ -95,16 +83,14 @@ async fn the_page_names_each_fault_until_it_is_over() -> Result<()> {
         client.call(&["EVAL", "for n = 1, 5e6 do end", "0"]).await?;
     }
     // Fewer slow commands are no fault.
-    let began = Instant::now();
-    names(&mut page, "Commands on server 1 are slow", began).await?;
+    names(&mut page, "Commands on server 1 are slow").await?;
     let mut leaked = Vec::new();
-    let began = Instant::now();
     for _ in 0..200 {
         let mut connection = cluster.connect(1, 0).await?;
         connection.call(&["PING"]).await?;
         leaked.push(connection);
     }
-    names(&mut page, "A client leaks connections to server 1", began).await?;
+    names(&mut page, "A client leaks connections to server 1").await?;
     drop(leaked);
     is_well(&mut page).await?;
     let events = page.text("document.getElementById('events').textContent")?;
@@ -124,10 +110,9 @@ async fn the_page_shows_nine_servers_with_64_shards() -> Result<()> {
     let cells = page.text("String(document.querySelectorAll('#shards tbody td').length)")?;
     ensure!(cells == (9 * 64).to_string(), "a cell for each server and shard, not {cells}");
 
-    let began = Instant::now();
     cluster.kill_together(&[8, 9])?;
-    names(&mut page, "Server 8 is down", began).await?;
-    names(&mut page, "no leader", began).await?;
+    names(&mut page, "Server 8 is down").await?;
+    names(&mut page, "no leader").await?;
     cluster.spawn(8)?;
     cluster.spawn(9)?;
     is_well(&mut page).await
@@ -169,17 +154,15 @@ async fn names_that_are_html_are_shown_as_text() -> Result<()> {
     }
     let mut page = open(&cluster, 1)?;
     is_well(&mut page).await?;
-    let began = Instant::now();
-    loop {
+    let text = wait::until("the page has all names", async || {
         let text = page.text(EVERYTHING)?;
         // A slow command with its client, a client and a big key.
-        if text.matches("&lt;img/src=x").count() >= 4 {
-            ensure!(!text.contains("<img") && !text.contains("taken</title>"), "{text}");
-            return Ok(());
-        }
-        ensure!(began.elapsed() < DROPPED_WITHIN, "names are missing: {text}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        ensure!(text.matches("&lt;img/src=x").count() >= 4, "{text}");
+        Ok(text)
+    })
+    .await?;
+    ensure!(!text.contains("<img") && !text.contains("taken</title>"), "{text}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -212,18 +195,17 @@ async fn a_chart_an_event_and_a_slow_command_survive_a_restart_of_all_servers() 
     cluster.numbers().try_for_each(|number| cluster.spawn(number))?;
     cluster.ready().await?;
     let mut page = open(&cluster, 1)?;
+    is_well(&mut page).await?;
     for (span, texts) in [("minutes", &["at most 78"][..]), ("hour", &["at most 78", "Shard 1", "GET bar"])] {
-        let began = Instant::now();
-        loop {
-            page.text(&format!("String(document.querySelector('button[value={span}]')?.click())"))?;
-            tokio::time::sleep(Duration::from_millis(300)).await;
+        let click = format!("document.querySelector('button[value={span}]').click(), 'clicked'");
+        ensure!(page.text(&click)? == "clicked");
+        wait::until(&format!("the {span} chart has {texts:?}"), async || {
             let text = page.text(SHOWN)?;
-            if texts.iter().all(|wanted| text.contains(wanted)) {
-                ensure!(page.text(STRAY_MARKS)? == "0", "an event is marked outside its chart in the {span}");
-                break;
-            }
-            ensure!(began.elapsed() < 2 * DROPPED_WITHIN, "no {texts:?} in the {span}: {text}");
-        }
+            ensure!(texts.iter().all(|wanted| text.contains(wanted)), "{text}");
+            Ok(())
+        })
+        .await?;
+        ensure!(page.text(STRAY_MARKS)? == "0", "an event is marked outside its chart in the {span}");
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::os::process::resident_bytes;
+use kvorum_testkit::repetitions;
 use kvorum_testkit::workload::storm::{Established, arrivals, burst, many_files};
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
@@ -22,7 +23,6 @@ async fn nothing_is_lost_and_memory_is_bounded() -> Result<()> {
     let leader = cluster.leader(0).await?;
     let pid = cluster.pid(cluster.server_of(&leader)).context("the leader runs")?;
     let quiet = Established::start(&leader)?;
-    tokio::time::sleep(Duration::from_secs(1)).await;
     let quiet_p99 = quiet.p99_ms().await?;
     let before = resident_bytes(pid)?;
 
@@ -45,17 +45,17 @@ async fn nothing_is_lost_and_memory_is_bounded() -> Result<()> {
     ensure!(connection.call(&["DBSIZE"]).await? == Value::Integer(3_001), "a counter is missing");
 
     let probe = Established::start(&leader)?;
-    let came = arrivals(&leader, 10_000, Duration::from_secs(10)).await?;
+    let mut served = 0;
+    while served < repetitions(20_000, 100_000) {
+        served += arrivals(&leader, 10_000, Duration::from_secs(1)).await?.served;
+    }
     let p99 = probe.p99_ms().await?;
     let after_arrivals = resident_bytes(pid)?;
     eprintln!(
-        "{} connections, {:.0} in a second; p99 of an established client {p99:.1} ms; resident {} MB",
-        came.served,
-        came.per_second,
+        "{served} connections; p99 of an established client {p99:.1} ms; resident {} MB",
         after_arrivals / MEGABYTE
     );
     let grown = after_arrivals.saturating_sub(after_burst) / MEGABYTE;
     ensure!(grown <= ARRIVALS_MEGABYTES, "connections that went left {grown} MB");
-    ensure!(came.served > 1_000, "only {} connections in ten seconds", came.served);
     Ok(())
 }

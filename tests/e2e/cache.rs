@@ -9,7 +9,10 @@ use kvorum_testkit::cluster::dev::Playground;
 use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::os::process::peak_resident_bytes;
+use kvorum_testkit::wait::{self, Fatal};
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
+
+use super::LONG_LEASE;
 
 async fn page(cluster: &Cluster, number: u16, path: &str) -> Result<String> {
     Ok(http::get(&cluster.http_addr(number), path).await?.body)
@@ -192,8 +195,12 @@ async fn ten_times_the_limit_is_written_under_a_limit_of_the_kernel() -> Result<
     let number = |name: &str, usual: u64| std::env::var(name).map_or(Ok(usual), |number| number.parse());
     let (memory, value) =
         (number("KVORUM_MEMORY_MB", 256)? << 20, "x".repeat(number("KVORUM_VALUE_BYTES", 200)? as usize));
-    let settings =
-        ["maxmemory-policy = \"allkeys-lru\"", "snapshot-log-bytes = \"16mb\"", "leader-balance = false"];
+    let settings = [
+        "maxmemory-policy = \"allkeys-lru\"",
+        "snapshot-log-bytes = \"16mb\"",
+        "leader-balance = false",
+        LONG_LEASE,
+    ];
     let settings = settings.map(str::to_owned).into();
     let mut cluster =
         Cluster::start(Shape { settings, memory: Some(memory), ..Shape::standalone(3, "quorum-fsync") })
@@ -206,9 +213,14 @@ async fn ten_times_the_limit_is_written_under_a_limit_of_the_kernel() -> Result<
                 .value("kvorum_memory_limit_bytes", &[]) as u64,
         )
     };
-    while figure(&mut client, "used_memory_dataset").await? == 0 || limit(&cluster).await? > memory / 2 {
-        each(&mut client, 0..1, "SET first v").await?;
-    }
+    wait::until("the leader knows the limit", async || {
+        each(&mut client, 0..1, "SET first v").await.context(Fatal)?;
+        ensure!(
+            figure(&mut client, "used_memory_dataset").await? > 0 && limit(&cluster).await? <= memory / 2
+        );
+        Ok(())
+    })
+    .await?;
     let (mut keys, line) = (0, format!("SET key:# {value}"));
     for third in 0..3 {
         match third {

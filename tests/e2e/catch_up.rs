@@ -1,4 +1,4 @@
-//! A server misses a million writes and returns while the others serve. It must install their snapshots and end up with the same data.
+//! A server misses many writes and returns while the others serve. It must install their snapshots and end up with the same data.
 //! There must be no election, and no disk may run full.
 //!
 //! The slowdown of the other servers meanwhile is printed, but not checked, because servers, writers and other programs share this
@@ -11,32 +11,37 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::client::addresses::wait;
+use kvorum_testkit::repetitions;
+use kvorum_testkit::wait;
 use kvorum_testkit::workload::flood::Flood;
 use kvorum_testkit::{Cluster, Shape};
 
-const WRITES: u64 = 1_000_000;
-const KEYS: u64 = 300_000;
-const VALUE_BYTES: usize = 100;
+use super::LONG_LEASE;
+
+/// The size of all values that the server misses.
+const MISSED_BYTES: u64 = 130_000_000;
 /// Disk space that a server uses beside three times its data: log segments with data, spare ones and prepared ones.
 const CONSTANT_BYTES: u64 = 512 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_missed_a_million_writes() -> Result<()> {
-    let settings = vec!["snapshot-log-bytes = 16777216".to_owned()];
+async fn a_server_that_missed_many_writes() -> Result<()> {
+    let writes = repetitions(130_000, 1_000_000);
+    let settings =
+        ["snapshot-log-bytes = 16777216", "leader-balance = false", LONG_LEASE].map(str::to_owned).into();
     let mut cluster = Cluster::start(Shape { settings, ..Shape::default() }).await?;
     let map = cluster.map().clone();
     let everyone: Vec<u16> = map.numbers().collect();
-    let mut flood = Flood::new(&map, &everyone, KEYS, VALUE_BYTES).await?;
-    let (count, took) = flood.write(&map, &everyone, 100_000).await?;
+    let mut flood =
+        Flood::new(&map, &everyone, writes * 3 / 10, usize::try_from(MISSED_BYTES / writes)?).await?;
+    let (count, took) = flood.write(&map, &everyone, writes / 10).await?;
     let together = rate(count, took);
 
     let away = map.server_of(&map.leader(&everyone, 0).await?);
     cluster.kill(away)?;
     cluster.ready().await?;
     let others = cluster.running();
-    let (count, took) = flood.write(&map, &others, WRITES).await?;
-    ensure!(count >= WRITES, "only {count} writes");
+    let (count, took) = flood.write(&map, &others, writes).await?;
+    ensure!(count >= writes, "only {count} writes");
     let before = rate(count, took);
     eprintln!(
         "catch_up: {together:.0} writes/s with all three, {before:.0}/s with server {away} away, {count} writes"
@@ -51,7 +56,11 @@ async fn a_server_that_missed_a_million_writes() -> Result<()> {
         let (map, others, stop) = (map.clone(), others.clone(), stop.clone());
         async move { flood.write_until(&map, &others, &stop).await.map(|written| (flood, written)) }
     });
-    let caught_up = wait("the server is nearly level", async || nearly_level(&cluster, &others)).await;
+    let caught_up = wait::until("the server is nearly level", async || {
+        ensure!(cluster.log(away).contains("took over the state of a leader's snapshot"), "no snapshot");
+        nearly_level(&cluster, &others)
+    })
+    .await;
     let returned = returning.elapsed();
     stop.store(true, Ordering::Relaxed);
     let (flood, (count, took)) = writing.await.context("writing")??;
@@ -62,10 +71,6 @@ async fn a_server_that_missed_a_million_writes() -> Result<()> {
          of what all three do",
         during / before,
         during / together
-    );
-    ensure!(
-        cluster.log(away).contains("took over the state of a leader's snapshot"),
-        "server {away} came back without a snapshot"
     );
 
     cluster.ready().await?;

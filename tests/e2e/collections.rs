@@ -1,15 +1,14 @@
 //! Large collections on three servers: long commands hold up no other shard, and a scan goes on under another leader.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::SlotRange;
 use kvorum_testkit::client::connection::{Value, words};
 use kvorum_testkit::client::slots::key_in;
+use kvorum_testkit::wait::TIMEOUT;
 use kvorum_testkit::{Cluster, Connection, Shape};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Clients that wait for the busy shard: more than a runtime has threads for blocking work.
 const READERS: usize = 600;
@@ -33,7 +32,7 @@ fn key_of(range: &SlotRange) -> String {
     key_in("key", 0, |slot| (range.first..=range.last).contains(&slot))
 }
 
-/// The comparison is with the time of the long command itself, so it holds on a slow machine, too.
+/// Writes to another shard on the same thread overtake the long command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_commands_hold_up_no_other_shard() -> Result<()> {
     let settings = vec!["threads = 1".to_owned()];
@@ -61,38 +60,31 @@ async fn long_commands_hold_up_no_other_shard() -> Result<()> {
         vec!["MULTI".to_owned(), format!("ZINTERCARD {}", sources(40)), "EXEC".to_owned()],
         vec![format!("ZINTERSTORE {{{large}}}:new {}", sources(20))],
     ] {
-        let began = Instant::now();
-        let took = std::cell::OnceCell::new();
+        let is_done = std::cell::Cell::new(false);
         let long = async {
             for line in &lines {
                 call(&mut busy, line).await?;
             }
-            anyhow::Ok(*took.get_or_init(|| began.elapsed()))
+            is_done.set(true);
+            anyhow::Ok(())
         };
-        let waiting = async {
+        let others = async {
+            // A head start for the long command.
             tokio::time::sleep(Duration::from_millis(50)).await;
             for reader in &mut readers {
                 reader.send(&["ZCARD", &large]).await?;
             }
+            for _ in 0..5 {
+                call(&mut other, &format!("INCR {small}")).await?;
+            }
+            ensure!(!is_done.get(), "the other shard waited for {:.11}", lines[0]);
             for reader in &mut readers {
                 let reply = reader.receive_within(TIMEOUT).await?;
                 ensure!(reply.as_ref().and_then(Value::integer) == Some(200_000), "{reply:?}");
             }
             Ok(())
         };
-        let beside = async {
-            let mut longest = Duration::ZERO;
-            while took.get().is_none() {
-                let sent = Instant::now();
-                call(&mut other, &format!("INCR {small}")).await?;
-                longest = longest.max(sent.elapsed());
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-            anyhow::Ok(longest)
-        };
-        let (took, (), longest) = tokio::try_join!(long, waiting, beside)?;
-        eprintln!("{:.11} took {took:?}; the other shard waited {longest:?} at most", lines[0]);
-        ensure!(longest < took / 2, "the other shard had to wait");
+        tokio::try_join!(long, others)?;
     }
 
     let choose = format!("ZRANDMEMBER {large} 20000");
@@ -103,7 +95,7 @@ async fn long_commands_hold_up_no_other_shard() -> Result<()> {
     Ok(())
 }
 
-/// Like the test above, this one compares with the time of the command itself.
+/// Compares the best of three entries of the slow log for each way, so a stall does not change the result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_restore_is_decoded_beside_its_shard_and_equal_on_followers() -> Result<()> {
     let mut cluster =

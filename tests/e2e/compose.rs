@@ -8,20 +8,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_jepsen::{Plan, Target, Verdict, fault, test, workload};
-use kvorum_testkit::client::addresses::wait;
 use kvorum_testkit::cluster::compose::{self, Compose};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::workload::trial::{Promises, cut_off};
+use kvorum_testkit::repetitions;
+use kvorum_testkit::wait;
+use kvorum_testkit::workload::trial::cut_off;
 use kvorum_testkit::{Connection, Fault, Nemesis, Value, cluster::image, os::binary};
-
-/// The default settings hold commands for five seconds.
-const PROMISES: Promises = Promises {
-    lease: Duration::from_millis(600),
-    hold: Duration::from_secs(5),
-    serves_within: Duration::from_secs(2),
-    lasts: Duration::from_secs(14),
-};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_faults_in_five_containers_cause_no_anomaly() -> Result<()> {
@@ -33,7 +26,7 @@ async fn random_faults_in_five_containers_cause_no_anomaly() -> Result<()> {
         target: Target::Containers(5),
         faults: fault::ALL.iter().filter(|fault| faults.contains(&fault.name)).collect(),
         commands: None,
-        length: Duration::from_secs(25),
+        length: Duration::from_secs(repetitions(12, 25)),
         clients: 12,
         rate: 1000,
         seed,
@@ -56,7 +49,7 @@ async fn up_serve_survive_down() -> Result<()> {
     healthy(&compose).await?;
     the_image_is_lean(&compose)?;
     for number in map.numbers() {
-        wait("the status needs no flags", async || {
+        wait::until("the status needs no flags", async || {
             let status = kvorum(&compose, number, &["cluster", "status"])?;
             ensure!(status.contains("leader"), "{status}");
             Ok(())
@@ -82,8 +75,7 @@ async fn up_serve_survive_down() -> Result<()> {
     compose.up_again()?;
     ensure!(started(&compose)? == first, "a second `up` has restarted a server");
 
-    cut_off(&mut compose, "compose_partition", |map, n| Fault::split(map, &[n]), PROMISES, &mut random)
-        .await?;
+    cut_off(&mut compose, "compose_partition", |map, n| Fault::split(map, &[n]), &mut random).await?;
 
     // The data are in volumes, so they survive the removal of the containers.
     let written = map.client().call(&["SET", "kept", "through down and up"]).await.expect_ok();
@@ -133,8 +125,10 @@ async fn the_released_file_works_and_its_volumes_continue() -> Result<()> {
     healthy(&compose).await?;
     let read = map.client().call(&["GET", "kept"]).await.expect_ok();
     ensure!(read.text().as_deref() == Some("from the released file"), "{read}");
-    wait("the servers require the secret", async || kvorum(&compose, 1, &["cluster", "secure"]).map(drop))
-        .await
+    wait::until("the servers require the secret", async || {
+        kvorum(&compose, 1, &["cluster", "secure"]).map(drop)
+    })
+    .await
 }
 
 #[test]
@@ -170,7 +164,7 @@ fn the_static_program_ignores_nsswitch_conf() -> Result<()> {
 }
 
 async fn healthy(compose: &Compose) -> Result<()> {
-    wait("all containers are healthy", async || {
+    wait::until("all containers are healthy", async || {
         for number in compose.map().numbers() {
             let health = compose.inspect(&Compose::service(number), "{{.State.Health.Status}}")?;
             ensure!(health == "healthy", "server {number} is {health}");
@@ -189,7 +183,7 @@ fn kvorum(compose: &Compose, number: u16, arguments: &[&str]) -> Result<String> 
 async fn sentinels() -> Result<()> {
     const PORTS: [&str; 3] = ["26379", "26380", "26381"];
     for port in PORTS {
-        wait("a Sentinel names the masters and the other Sentinels", async || {
+        wait::until("a Sentinel names the masters and the other Sentinels", async || {
             let mut sentinel = Connection::open(&format!("127.0.0.1:{port}")).await?;
             for shard in 0..3 {
                 let name = format!("shard-{shard}");

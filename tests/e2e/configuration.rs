@@ -3,16 +3,14 @@
 use std::fs::File;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::{binary, ports::PortBlock};
+use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Connection, Value};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-
-const LIMIT: Duration = Duration::from_secs(40);
 
 /// Stands for the name of a container: only a look-up tells that it is this machine.
 const PEER_HOST: &str = "127.1";
@@ -67,15 +65,9 @@ impl Machine {
         std::fs::read_to_string(self.dir.path().join(format!("{server}.log"))).unwrap_or_default()
     }
 
-    async fn until(&self, mut condition: impl AsyncFnMut() -> Result<()>) -> Result<()> {
-        let deadline = Instant::now() + LIMIT;
-        while let Err(why) = condition().await {
-            if Instant::now() > deadline {
-                bail!("{why:#}\n{}", (0..4).map(|server| self.log(server)).collect::<Vec<_>>().join("\n"));
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        Ok(())
+    async fn until(&self, condition: impl AsyncFnMut() -> Result<()>) -> Result<()> {
+        let logs = || (0..4).map(|server| self.log(server)).collect::<Vec<_>>().join("\n");
+        wait::until("the servers are as expected", condition).await.with_context(logs)
     }
 
     async fn logs(&self, server: u16, text: &str) -> Result<()> {
@@ -115,7 +107,7 @@ async fn a_redis_conf_serves_at_once_and_is_reloaded_under_a_service_manager() -
     conf("requirepass \"old one\"\ntimeout 100\nmaxmemory 100mb\n")?;
     let socket = machine.dir.path().join("notify");
     let manager = UnixDatagram::bind(&socket)?;
-    manager.set_read_timeout(Some(LIMIT))?;
+    manager.set_read_timeout(Some(TIMEOUT))?;
     let is_told = |state: &str| {
         let mut notice = [0; 100];
         let bytes = manager.recv(&mut notice).with_context(|| machine.log(0))?;

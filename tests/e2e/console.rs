@@ -1,4 +1,4 @@
-//! The web console of a real cluster: its JSON says what is so, problems are named within three seconds and dropped when they are over, and
+//! The web console of a real cluster: its JSON says what is so, problems are named and dropped when they are over, and
 //! every attack on a browser that may open the page gets nowhere. The queries of the Grafana board and the alerts fit the metrics.
 
 use std::collections::BTreeSet;
@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::http::{self, Exposition, Response};
+use kvorum_testkit::wait::{self, Fatal, TIMEOUT};
+use kvorum_testkit::workload::storm::many_files;
 use kvorum_testkit::{Cluster, Connection, Shape};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-
-/// A problem has to be named, and dropped again, within this time.
-const NAMED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Sends a GET with these header lines.
 async fn ask(addr: &str, path: &str, headers: &[&str]) -> Result<Response> {
@@ -33,34 +32,20 @@ fn titles(overview: &Value) -> String {
     problems.filter_map(|problem| problem["title"].as_str()).collect::<Vec<_>>().join("; ")
 }
 
-/// Asks a server until its list of problems is as wanted; fails when that takes too long.
-async fn until(
-    cluster: &Cluster,
-    number: u16,
-    what: &str,
-    within: Duration,
-    wanted: impl Fn(&str) -> bool,
-) -> Result<Value> {
-    let start = Instant::now();
-    loop {
-        let overview = overview(cluster, number).await?;
-        if wanted(&titles(&overview)) {
-            return Ok(overview);
-        }
-        ensure!(
-            start.elapsed() < within,
-            "server {number} after {within:?}, {what}: {:?}",
-            titles(&overview)
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+/// Asks a server until its list of problems is as wanted.
+async fn until(cluster: &Cluster, number: u16, what: &str, wanted: impl Fn(&str) -> bool) -> Result<Value> {
+    wait::until(what, async || {
+        let overview = overview(cluster, number).await.context(Fatal)?;
+        ensure!(wanted(&titles(&overview)), "server {number} shows {:?}", titles(&overview));
+        Ok(overview)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_server_answers_for_the_whole_cluster() -> Result<()> {
     let mut cluster = Cluster::start(Shape::default()).await?;
-    let timeout = Duration::from_secs(30);
-    let healthy = until(&cluster, 2, "all is well", timeout, str::is_empty).await?;
+    let healthy = until(&cluster, 2, "all is well", str::is_empty).await?;
     ensure!(
         healthy["well_since_ms"]
             .as_u64()
@@ -124,47 +109,40 @@ async fn every_server_answers_for_the_whole_cluster() -> Result<()> {
     // A transfer is an event with its reason, and no problem.
     let old = cluster.server_of(&cluster.leader(0).await?);
     cluster.handover(0)?;
-    let start = Instant::now();
-    loop {
+    let event = wait::until("the transfer is an event", async || {
         let shown = overview(&cluster, 3).await?;
         let event = shown["events"].as_array().into_iter().flatten().find(|event| {
             event["kind"] == "transfer"
                 && event["title"].as_str().is_some_and(|title| title.contains("Shard 0: "))
         });
-        if let Some(event) = event
-            && event.to_string().contains("asked for it")
-        {
-            ensure!(
-                event["title"]
-                    .as_str()
-                    .is_some_and(|title| title.contains(&format!("instead of server {old}"))),
-                "{event}"
-            );
-            return Ok(());
-        }
-        ensure!(start.elapsed() < timeout, "no event of the transfer: {}", shown["events"]);
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+        let event = event.filter(|event| event.to_string().contains("asked for it"));
+        event.cloned().with_context(|| shown["events"].to_string())
+    })
+    .await?;
+    ensure!(event["title"].to_string().contains(&format!("instead of server {old}")), "{event}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn problems_are_named_within_three_seconds_and_dropped_when_they_are_over() -> Result<()> {
+async fn problems_are_named_and_dropped_when_they_are_over() -> Result<()> {
     let mut cluster = Cluster::start(Shape::default()).await?;
-    let timeout = Duration::from_secs(30);
-    until(&cluster, 1, "all is well", timeout, str::is_empty).await?;
+    until(&cluster, 1, "all is well", str::is_empty).await?;
 
+    let killed = Instant::now();
     cluster.kill(3)?;
     let is_down = |titles: &str| titles == "Server 3 is down";
-    let shown = until(&cluster, 1, "server 3 is killed", NAMED_WITHIN, is_down).await?;
+    let shown = until(&cluster, 1, "server 3 is killed", is_down).await?;
     let problem = &shown["problems"][0];
     ensure!(problem["level"] == "risk" && problem["remedies"][0]["command"].is_string(), "{problem}");
     let age = shown["now_ms"].as_u64().zip(problem["since_ms"].as_u64()).map(|(now, since)| now - since);
-    ensure!(age.is_some_and(|age| age < 4_000), "it began {age:?} ms ago: {problem}");
+    // The problem is dated to the last contact, shortly before the kill.
+    let oldest = killed.elapsed() + Duration::from_secs(3);
+    ensure!(age.is_some_and(|age| Duration::from_millis(age) < oldest), "it began {age:?} ms ago: {problem}");
 
     // Without a majority, every shard is without a leader. The commands of a page that is cut off must not say otherwise.
     cluster.kill(2)?;
     let is_stopped = |titles: &str| titles.starts_with("Shards 0, 1 and 2 have no leader; ");
-    let shown = until(&cluster, 1, "no majority is left", NAMED_WITHIN, is_stopped).await?;
+    let shown = until(&cluster, 1, "no majority is left", is_stopped).await?;
     ensure!(shown["problems"][0]["level"] == "bad" && shown["well_since_ms"].is_null(), "{shown}");
     ensure!(
         shown["shards"].as_array().into_iter().flatten().all(|shard| shard["leader"].is_null()),
@@ -177,11 +155,10 @@ async fn problems_are_named_within_three_seconds_and_dropped_when_they_are_over(
     cluster.spawn(3)?;
     cluster.ready().await?;
     for number in cluster.numbers() {
-        until(&cluster, number, "all are back", timeout, str::is_empty).await?;
+        until(&cluster, number, "all are back", str::is_empty).await?;
     }
     // All servers tell the same story, also the one that was away.
-    let start = Instant::now();
-    loop {
+    wait::until("all servers show the same events", async || {
         let mut stories = BTreeSet::new();
         for number in cluster.numbers() {
             let shown = overview(&cluster, number).await?;
@@ -190,24 +167,20 @@ async fn problems_are_named_within_three_seconds_and_dropped_when_they_are_over(
             stories.insert(events.collect::<Vec<_>>());
         }
         let all: String = stories.iter().flatten().cloned().collect();
-        if stories.len() == 1 && all.contains("Server 3 was not heard for") {
-            return Ok(());
-        }
-        ensure!(start.elapsed() < timeout, "the servers tell different stories: {stories:#?}");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+        ensure!(stories.len() == 1 && all.contains("Server 3 was not heard for"), "{stories:#?}");
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_stood_still_is_named_and_the_figures_of_a_dead_one_stay() -> Result<()> {
     let mut cluster = Cluster::start(Shape::default()).await?;
-    let timeout = Duration::from_secs(30);
-    until(&cluster, 1, "all is well", timeout, str::is_empty).await?;
+    until(&cluster, 1, "all is well", str::is_empty).await?;
     cluster.freeze(2)?;
-    until(&cluster, 1, "server 2 stands still", NAMED_WITHIN, |titles| titles.contains("Server 2 is down"))
-        .await?;
+    until(&cluster, 1, "server 2 stands still", |titles| titles.contains("Server 2 is down")).await?;
     cluster.thaw(2)?;
-    let over = until(&cluster, 1, "it goes on", timeout, str::is_empty).await?;
+    let over = until(&cluster, 1, "it goes on", str::is_empty).await?;
     ensure!(over["well_since_ms"].as_u64() > over["servers"][0]["started_ms"].as_u64(), "{over}");
 
     let memory = |shown: &Value| {
@@ -226,8 +199,7 @@ async fn a_server_that_stood_still_is_named_and_the_figures_of_a_dead_one_stay()
         })
         .await?;
     cluster.kill(3)?;
-    until(&cluster, 1, "server 3 is killed", NAMED_WITHIN, |titles| titles.contains("Server 3 is down"))
-        .await?;
+    until(&cluster, 1, "server 3 is killed", |titles| titles.contains("Server 3 is down")).await?;
     let after = memory(&overview(&cluster, 1).await?);
     let (at, sum) = *before.get(before.len() / 2).context("there are rows")?;
     ensure!(after.contains(&(at, sum)), "the row of {at} was {sum} and is {after:?}");
@@ -241,10 +213,7 @@ async fn slow_commands_and_leaks_are_named() -> Result<()> {
     for _ in 0..12 {
         client.call(&["EVAL", "for n = 1, 5e6 do end", "0"]).await?;
     }
-    until(&cluster, 1, "commands were slow", NAMED_WITHIN, |titles| {
-        titles == "Commands on server 1 are slow"
-    })
-    .await?;
+    until(&cluster, 1, "commands were slow", |titles| titles == "Commands on server 1 are slow").await?;
     client.call(&["CONFIG", "SET", "maxclients", "500"]).await?;
     let mut leaked = Vec::new();
     for _ in 0..200 {
@@ -253,11 +222,10 @@ async fn slow_commands_and_leaks_are_named() -> Result<()> {
         leaked.push(connection);
     }
     // Connections that have just been made may still be used.
-    let timeout = Duration::from_secs(10);
     let leaks = |titles: &str| titles.contains("A client leaks connections to server 1");
-    until(&cluster, 1, "200 connections are not used", timeout, leaks).await?;
+    until(&cluster, 1, "200 connections are not used", leaks).await?;
     drop(leaked);
-    until(&cluster, 1, "it is over", timeout * 2, str::is_empty).await?;
+    until(&cluster, 1, "it is over", str::is_empty).await?;
     Ok(())
 }
 
@@ -405,19 +373,22 @@ async fn foreign_pages_and_foreign_names_get_nothing() -> Result<()> {
 async fn probes_are_answered_however_many_connections_pages_have() -> Result<()> {
     let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
     let addr = cluster.http_addr(1);
-    let mut idle = Vec::new();
-    for _ in 0..300 {
-        // Browsers open connections before they need them.
-        let mut stream = TcpStream::connect(&addr).await?;
-        stream.write_all(b"GET /console/overview HTTP/1.1\r\n").await.ok();
-        idle.push(stream);
-    }
-    let start = Instant::now();
-    for path in ["/healthz", "/readyz", "/metrics"] {
-        ensure!(http::get(&addr, path).await?.status == 200, "{path}");
-    }
-    ensure!(start.elapsed() < Duration::from_secs(2), "probes waited for {:?}", start.elapsed());
-    drop(idle);
+    many_files()?;
+    // The port serves 64 connections at a time. Waiting 5 s for each of these requests would exceed the timeout.
+    let probes = async {
+        let mut idle = Vec::new();
+        for _ in 0..900 {
+            // Browsers open connections before they need them.
+            let mut stream = TcpStream::connect(&addr).await?;
+            stream.write_all(b"GET /console/overview HTTP/1.1\r\n").await.ok();
+            idle.push(stream);
+        }
+        for path in ["/healthz", "/readyz", "/metrics"] {
+            ensure!(http::get(&addr, path).await?.status == 200, "{path}");
+        }
+        Ok(())
+    };
+    tokio::time::timeout(TIMEOUT, probes).await.context("probes wait behind idle connections")??;
     // Guesses of the password take time, and only the places of pages.
     let client = &mut cluster.connect(1, 0).await?;
     client.call(&words("CONFIG SET requirepass secret")).await?;

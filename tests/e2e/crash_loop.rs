@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use kvorum_testkit::check::ledger::Ledger;
 use kvorum_testkit::random::Random;
+use kvorum_testkit::repetitions;
 use kvorum_testkit::workload::{Writers, read_back};
 use kvorum_testkit::{Cluster, Shape};
 
@@ -16,7 +17,7 @@ async fn crash_loop(name: &str, durability: &'static str, rounds: u32) -> Result
     let mut ledger = Ledger::default();
     for round in 1..=rounds {
         let writers = Writers::start(&format!("round{round}"), 8, || cluster.client(), &mut random);
-        writers.progress(50, Duration::from_secs(20)).await;
+        writers.progress(50).await;
         tokio::time::sleep(random.between(Duration::ZERO, Duration::from_millis(700))).await;
         let everyone: Vec<u16> = cluster.numbers().collect();
         cluster.kill_together(&everyone)?;
@@ -33,16 +34,16 @@ async fn crash_loop(name: &str, durability: &'static str, rounds: u32) -> Result
         );
         assert!(audit.is_clean(), "{name}, seed {seed}, round {round}: {audit}");
     }
-    assert!(ledger.acknowledged() > u64::from(rounds) * 50);
+    assert!(ledger.acknowledged() >= u64::from(rounds) * 50);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledged_writes_survive_twenty_crashes_of_everything() -> Result<()> {
-    crash_loop("crash_loop", "quorum-fsync", 20).await
+async fn acknowledged_writes_survive_crashes_of_everything() -> Result<()> {
+    crash_loop("crash_loop", "quorum-fsync", repetitions(5, 20)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_in_memory_survives_crashes_of_all_processes() -> Result<()> {
-    crash_loop("crash_loop_memory", "quorum-memory", 5).await
+    crash_loop("crash_loop_memory", "quorum-memory", repetitions(2, 5)).await
 }

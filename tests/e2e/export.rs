@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::redis::oracle::Redis;
+use kvorum_testkit::wait;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -56,7 +57,8 @@ async fn redis_loads_what_redis_cli_gets_from_any_replica() -> Result<()> {
         succeed(Command::new("redis-cli").args(["-p", port(&addr), "--rdb"]).arg(&file))?;
         let redis = Redis::start(&["--dir", dir.path().to_str().context("a path")?])?;
         let mut theirs = Connection::open(&redis.addr()).await?;
-        while say(&mut theirs, "DBSIZE").await?.starts_with("LOADING") {}
+        wait::until("Redis has loaded the file", async || theirs.call(&["DBSIZE"]).await.ok()?.integer())
+            .await?;
         assert_eq!(
             (say(&mut theirs, "DEBUG DIGEST").await?, &*say(&mut theirs, "FCALL seven 0").await?),
             (digest.clone(), "7")
@@ -90,23 +92,23 @@ async fn migrate_removes_only_what_the_target_has() -> Result<()> {
         say(&mut ours, "DEBUG DIGEST-VALUE text list set scores hash stream large").await?,
     );
     let steps = [
-        (format!("{to} absent 2 9000"), "NOKEY"),
-        (format!("{to} text 2 9000"), "ERR Target instance replied with error: NOAUTH"),
-        (format!("{to} text 99 9000 AUTH keys"), "ERR Target instance replied with error: ERR DB index"),
-        (format!("{to} text 2 9000 KEYS list"), "ERR When using MIGRATE KEYS option"),
-        (format!("MIGRATE 127.0.0.1 {} text 2 9000", cluster.base_port(1) + 50), "IOERR"),
-        (format!("{to} set 2 9000 COPY AUTH keys"), "OK"),
+        (format!("{to} absent 2 60000"), "NOKEY"),
+        (format!("{to} text 2 60000"), "ERR Target instance replied with error: NOAUTH"),
+        (format!("{to} text 99 60000 AUTH keys"), "ERR Target instance replied with error: ERR DB index"),
+        (format!("{to} text 2 60000 KEYS list"), "ERR When using MIGRATE KEYS option"),
+        (format!("MIGRATE 127.0.0.1 {} text 2 60000", cluster.base_port(1) + 50), "IOERR"),
+        (format!("{to} set 2 60000 COPY AUTH keys"), "OK"),
         (
-            format!("EVAL return(redis.pcall(unpack(ARGV))) 0 {to} set 2 9000"),
+            format!("EVAL return(redis.pcall(unpack(ARGV))) 0 {to} set 2 60000"),
             "ERR This Redis command is not allowed from script",
         ),
         ("DBSIZE".to_owned(), "7"),
         (
-            format!("{to} '' 2 9000 AUTH2 default keys KEYS text list absent"),
+            format!("{to} '' 2 60000 AUTH2 default keys KEYS text list absent"),
             "ERR Target instance replied with error: BUSYKEY",
         ),
         ("EXISTS text list".to_owned(), "1"),
-        (format!("{to} '' 2 9000 REPLACE AUTH keys KEYS list set scores hash stream large"), "OK"),
+        (format!("{to} '' 2 60000 REPLACE AUTH keys KEYS list set scores hash stream large"), "OK"),
         ("DBSIZE".to_owned(), "0"),
     ];
     for (command, reply) in steps {
@@ -120,7 +122,10 @@ async fn migrate_removes_only_what_the_target_has() -> Result<()> {
     say(&mut ours, "SET counter 1").await?;
     say(&mut theirs, "CLIENT PAUSE 60000 WRITE").await?;
     ours.send(&words(&format!("{to} counter 2 60000 AUTH keys"))).await?;
-    while !say(&mut theirs, "CLIENT LIST").await?.contains("flags=b") {}
+    wait::until("the target holds the write", async || {
+        say(&mut theirs, "CLIENT LIST").await.is_ok_and(|list| list.contains("flags=b"))
+    })
+    .await?;
     assert_eq!(cluster.client().call(&words("INCR counter")).await.expect_ok().integer(), Some(2));
     say(&mut theirs, "CLIENT UNPAUSE").await?;
     assert_eq!(ours.receive().await?, Value::ok());

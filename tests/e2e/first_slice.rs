@@ -10,6 +10,7 @@ use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::slots::{key_in, slot_of};
 use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::random::Random;
+use kvorum_testkit::wait::{self, Fatal, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Outcome, Shape, Value};
 
 /// A cluster, with the leader of its first shard and that shard's slots.
@@ -68,8 +69,8 @@ async fn commands_answer_as_redis_does() -> Result<()> {
         ("SET k w XX GET", Value::bulk("v")),
         ("SET k w EX 0", error("ERR invalid expire time in 'set' command")),
         ("SET k w BOGUS", error("ERR syntax error")),
-        ("SET k w EX 100", Value::ok()),
-        ("TTL k", Value::Integer(100)),
+        ("SET k w EXAT 4102444800", Value::ok()),
+        ("EXPIRETIME k", Value::Integer(4_102_444_800)),
         ("SET k x KEEPTTL", Value::ok()),
         ("PERSIST k", Value::Integer(1)),
         ("TTL k", Value::Integer(-1)),
@@ -146,7 +147,7 @@ async fn keyless_commands_answer_for_the_port() -> Result<()> {
     let in_slot = leader.call(&["CLUSTER", "GETKEYSINSLOT", &slot, "10"]).await?;
     assert_eq!(texts(&in_slot), BTreeSet::from([setting.key(0)]));
     let waited =
-        leader.call(&["WAIT", "1", "5000"]).await?.integer().context("WAIT answers with a number")?;
+        leader.call(&["WAIT", "1", "60000"]).await?.integer().context("WAIT answers with a number")?;
     assert!(waited >= 1, "WAIT 1 answered {waited}");
 
     let info = info_fields(&leader.call(&["INFO"]).await?);
@@ -270,18 +271,16 @@ async fn redirects_name_the_leader() -> Result<()> {
         let follows =
             setting.cluster.map().shard_of(&addr) == setting.cluster.map().shard_of(&setting.leader);
         let expected = if follows { Value::bulk("v") } else { moved.clone() };
-        let deadline = Instant::now() + Duration::from_secs(5);
-        loop {
+        wait::until("the follower has the value", async || {
             // A follower may be a moment behind, or may not have heard from its leader yet. Any other error is wrong.
-            let reply = connection.call(&["GET", &key]).await?;
-            if reply == expected {
-                break;
-            }
+            let reply = connection.call(&["GET", &key]).await.context(Fatal)?;
             let behind =
                 reply == Value::Null || reply.error().is_some_and(|text| text.starts_with("MASTERDOWN "));
-            assert!(follows && behind && Instant::now() < deadline, "{addr} after READONLY: {reply}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+            assert!(reply == expected || follows && behind, "{addr} after READONLY: {reply}");
+            ensure!(reply == expected, "{reply}");
+            Ok(())
+        })
+        .await?;
         assert_eq!(connection.call(&["SET", &key, "w"]).await?, moved, "a write on {addr} after READONLY");
     }
     let crossslot = error("CROSSSLOT Keys in request don't hash to the same slot");
@@ -385,7 +384,7 @@ async fn a_key_seen_as_expired_never_comes_back() -> Result<()> {
             let (keys, mut client) = (keys.clone(), setting.cluster.client());
             tokio::spawn(async move {
                 let mut gone: BTreeMap<String, Instant> = BTreeMap::new();
-                let deadline = Instant::now() + Duration::from_secs(40);
+                let deadline = Instant::now() + TIMEOUT;
                 while gone.len() < keys.len() {
                     for (key, ttl, sent_at) in &keys {
                         ensure!(

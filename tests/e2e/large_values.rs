@@ -10,6 +10,7 @@ use kvorum_testkit::client::connection::{Connection, Value};
 use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::os::process::peak_resident_bytes;
 use kvorum_testkit::random::Random;
+use kvorum_testkit::wait;
 use kvorum_testkit::workload::{Writers, read_back};
 use kvorum_testkit::{Cluster, Shape};
 
@@ -39,13 +40,7 @@ fn value(len: usize, seed: u64) -> Bytes {
 
 /// The leader of the shard. Waits until all servers agree, because a busy machine may just elect another one.
 async fn leader(cluster: &Cluster) -> Result<String> {
-    let began = Instant::now();
-    loop {
-        match cluster.leader(0).await {
-            Err(_) if began.elapsed() < TIMEOUT => tokio::time::sleep(Duration::from_millis(50)).await,
-            found => return found,
-        }
-    }
+    wait::until("the shard has a leader", async || cluster.leader(0).await).await
 }
 
 /// Sets a key and retries as a client does. After a definite error it sends the command again, to the new leader. It also does so
@@ -120,23 +115,15 @@ async fn the_largest_values() -> Result<()> {
 
     // Other clients continue to write to the same shard.
     let writers = Writers::start_in("small", 4, || cluster.client(), &mut random, in_shard);
-    writers.progress(200, TIMEOUT).await;
+    writers.progress(200).await;
     let content = value(LARGEST, 1);
     let began = Instant::now();
-    let mut beside = 0;
-    let others = async {
-        loop {
-            writers.progress(100, TIMEOUT).await;
-            beside += 100;
-        }
-    };
-    tokio::select! {
-        done = insist(&cluster, &largest, &content) => done?,
-        () = others => {}
-    }
+    let before = writers.acknowledged();
+    insist(&cluster, &largest, &content).await?;
+    let beside = writers.acknowledged() - before;
     let took = began.elapsed();
     eprintln!(
-        "large_values: 512 MiB in {took:.1?}, at least {beside} small writes beside it; the largest server took {} MiB",
+        "large_values: 512 MiB in {took:.1?}, {beside} small writes beside it; the largest server took {} MiB",
         peak_mib(&cluster)?
     );
     assert!(beside >= 500, "the shard stood still for others");
@@ -150,7 +137,7 @@ async fn the_largest_values() -> Result<()> {
     tokio::time::sleep(Duration::from_millis(200 + random.below(400))).await;
     cluster.kill(victim)?;
     let ending = upload.await?.map_err(|error| error.to_string());
-    writers.progress(100, TIMEOUT).await;
+    writers.progress(100).await;
     let there = ask(&cluster, &["STRLEN", &interrupted]).await?.integer();
     eprintln!("large_values: the interrupted write ended with {ending:?}, {there:?} bytes are there");
     let all = Some(i64::try_from(INTERRUPTED)?);

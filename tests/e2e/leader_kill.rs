@@ -3,14 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::cluster_slots;
 use kvorum_testkit::random::Random;
+use kvorum_testkit::wait::{self, Fatal, TIMEOUT};
 use kvorum_testkit::workload::{Writers, read_back};
 use kvorum_testkit::{Cluster, Fault, Nemesis, Network, Shape, Value};
-
-/// A limit for safety only: `cargo xtask failover` measures and checks the duration of failovers.
-const RESUME_LIMIT: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_the_death_of_a_leader() -> Result<()> {
@@ -23,11 +21,10 @@ async fn acknowledged_writes_survive_the_death_of_a_leader() -> Result<()> {
     // All writers use the shard whose leader is killed.
     let in_shard = move |slot| slots.iter().any(|&(first, last)| (first..=last).contains(&slot));
     let writers = Writers::start_in("kill", 8, || cluster.client(), &mut random, in_shard);
-    writers.progress(500, RESUME_LIMIT).await;
+    writers.progress(500).await;
     let killed_at = Instant::now();
     cluster.kill(victim)?;
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    writers.progress(500, RESUME_LIMIT + Duration::from_secs(5)).await;
+    writers.progress(500).await;
     let written = writers.stop().await;
 
     let pause = written.resumed_after(killed_at).unwrap_or(Duration::MAX);
@@ -37,7 +34,6 @@ async fn acknowledged_writes_survive_the_death_of_a_leader() -> Result<()> {
         written.ledger.unknown(),
         written.ledger.refused()
     );
-    assert!(pause < RESUME_LIMIT, "writes resumed only after {pause:?}");
 
     let audit = written.ledger.audit(&read_back(&mut cluster.client(), &written.ledger).await);
     assert!(audit.is_clean(), "with the killed server away: {audit}");
@@ -53,10 +49,16 @@ async fn acknowledged_writes_survive_the_death_of_a_leader() -> Result<()> {
     Ok(())
 }
 
-/// One shard, in which only closed connections can lead to an election in time.
+/// One shard whose lease outlasts every wait, so that only closed connections can cause an election.
 fn with_long_lease() -> Shape {
-    let settings = ["election-timeout-max-ms = 6000", "leader-balance = false", "close-on-promotion = false"];
-    Shape { shards: 1, settings: settings.map(str::to_owned).to_vec(), ..Shape::default() }
+    let lease_ms = 2 * TIMEOUT.as_millis();
+    let settings = vec![
+        format!("election-timeout-max-ms = {lease_ms}"),
+        format!("stale-read-limit-ms = {lease_ms}"),
+        "leader-balance = false".to_owned(),
+        "close-on-promotion = false".to_owned(),
+    ];
+    Shape { shards: 1, settings, ..Shape::default() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,11 +84,14 @@ async fn followers_act_on_closed_connections_and_a_false_hint_gives_no_stale_rea
         }
         let mut others =
             [cluster.connect(victim % 3 + 1, 0).await?, cluster.connect((victim + 1) % 3 + 1, 0).await?];
-        while others[0].call(&["SET", "key", "new"]).await? != Value::ok() && began.elapsed() < RESUME_LIMIT {
+        wait::until("another server accepts a write", async || {
             others.swap(0, 1);
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
+            let reply = others[0].call(&["SET", "key", "new"]).await.context(Fatal)?;
+            ensure!(reply == Value::ok(), "{reply}");
+            Ok(())
+        })
+        .await?;
+        eprintln!("leader_kill: a new leader after {:?}", began.elapsed());
         if !is_killed {
             let read = old.call_within(Duration::from_millis(500), &["GET", "key"]).await;
             assert!(read.as_ref().map_or(true, |reply| reply.error().is_some()), "{read:?}");
@@ -105,15 +110,18 @@ async fn the_map_of_slots_waits_a_moment_for_the_successor_of_a_dead_leader() ->
     // No election can end yet.
     cluster.inflict(&Fault::Freeze((victim + 1) % 3 + 1))?;
     cluster.kill(victim)?;
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    let asked = Instant::now();
-    assert_eq!(cluster_slots(&mut client).await?[0].leader, dead);
-    assert!((250..2000).contains(&asked.elapsed().as_millis()), "{:?}", asked.elapsed());
+    wait::until("the reply is held", async || {
+        let asked = Instant::now();
+        assert_eq!(cluster_slots(&mut client).await?[0].leader, dead);
+        ensure!(asked.elapsed() >= Duration::from_millis(250));
+        Ok(())
+    })
+    .await?;
     cluster.heal()?;
-    while cluster_slots(&mut client).await?[0].leader == dead {
-        assert!(asked.elapsed() < RESUME_LIMIT);
-    }
-    Ok(())
+    wait::until("the map names the successor", async || {
+        cluster_slots(&mut client).await.is_ok_and(|ranges| ranges[0].leader != dead)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,6 @@
 //! Leader ports and the unix socket: every server's reaches the leader, with everything that a connection can do, through changes of leader.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
@@ -8,10 +8,9 @@ use kvorum_testkit::cluster::dev::{Playground, kvorum};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
+use kvorum_testkit::wait::TIMEOUT;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 use tokio::net::{TcpSocket, UnixStream};
-
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// The path of the cluster's own directory may be too long for a socket.
 fn socket(folder: &tempfile::TempDir, server: u16) -> std::path::PathBuf {
@@ -19,7 +18,7 @@ fn socket(folder: &tempfile::TempDir, server: u16) -> std::path::PathBuf {
 }
 
 async fn start(shape: Shape) -> Result<(Cluster, tempfile::TempDir)> {
-    let settings = ["leader-balance = false", "failover-hold-ms = 3000"].map(str::to_owned).into();
+    let settings = ["leader-balance = false", "failover-hold-ms = 60000"].map(str::to_owned).into();
     let mut cluster = Cluster::prepare(binary::kvorum(), Shape { settings, leader_ports: true, ..shape })?;
     let sockets = tempfile::tempdir()?;
     for server in cluster.numbers() {
@@ -40,7 +39,7 @@ async fn roles(cluster: &Cluster) -> Result<(u16, u16)> {
 }
 
 async fn is_closed(connection: &mut Connection) -> bool {
-    connection.receive_within(LIMIT).await.is_err()
+    connection.receive_within(TIMEOUT).await.is_err()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -112,7 +111,7 @@ async fn a_former_leader_closes_connections_between_requests() -> Result<()> {
     for client in &mut clients {
         ensure!(is_closed(client).await);
     }
-    assert_eq!(begun.ask_within(LIMIT, b"$1\r\nn\r\n").await?, Value::Integer(1));
+    assert_eq!(begun.ask_within(TIMEOUT, b"$1\r\nn\r\n").await?, Value::Integer(1));
     ensure!(is_closed(&mut begun).await);
     Ok(())
 }
@@ -147,6 +146,7 @@ async fn new_connections_wait_through_the_election_after_a_leader_hangs_or_dies(
         assert_eq!(unix.call(&["GET", "n"]).await?, Value::bulk(count.to_string()));
     }
     let (leader, follower) = roles(&cluster).await?;
+    cluster.connect(follower, 0).await?.call(&words("CONFIG SET failover-hold-ms 300")).await?;
     cluster.kill_together(&[leader, follower % 3 + 1])?;
     let refusal = Connection::open(&cluster.leader_port(follower)).await?.call(&["INCR", "n"]).await?;
     ensure!(refusal.error().is_some_and(|error| error.starts_with("CLUSTERDOWN ")), "{refusal}");

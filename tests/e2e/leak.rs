@@ -3,11 +3,11 @@
 
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::{info_fields, succeed};
+use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::workload::storm::{Established, leak, many_files};
 use kvorum_testkit::{Cluster, Connection, Shape, Value, os::binary};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -26,9 +26,10 @@ async fn start(settings: &[&str]) -> Result<Cluster> {
 async fn establish(addr: &str) -> Result<(Established, Connection)> {
     let established = Established::start(addr)?;
     let mut connection = Connection::open(addr).await?;
-    while connection.call(&["EXISTS", "established"]).await? != Value::Integer(1) {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait::until("the client has written", async || {
+        connection.call(&["EXISTS", "established"]).await.is_ok_and(|reply| reply == Value::Integer(1))
+    })
+    .await?;
     Ok((established, connection))
 }
 
@@ -40,7 +41,7 @@ async fn connect_from(host: &str, addr: &str) -> Result<Result<TcpStream, String
     // The server may send the refusal before the request.
     let _ = stream.write_all(b"PING\r\n").await;
     let mut reply = [0; 256];
-    let read = tokio::time::timeout(Duration::from_secs(10), stream.read(&mut reply)).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read(&mut reply)).await;
     let text = String::from_utf8_lossy(&reply[..read.context("no reply")??]).into_owned();
     Ok(if text == "+PONG\r\n" { Ok(stream) } else { Err(text) })
 }
@@ -107,17 +108,12 @@ async fn one_name_has_so_many_connections() -> Result<()> {
     established.p99_ms().await?;
     // After closing connections, the client can connect again.
     connections.truncate(10);
-    let mut again = Err(anyhow::anyhow!("never tried"));
-    for _ in 0..200 {
-        let mut connection = Connection::open(&addr).await?;
-        let reply = connection.call(&["CLIENT", "SETNAME", "web"]).await?;
-        again = if reply == Value::ok() { Ok(()) } else { Err(anyhow::anyhow!("{reply}")) };
-        if again.is_ok() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    again.context("after the connections were closed")
+    wait::until("the name is accepted again", async || {
+        let reply = Connection::open(&addr).await?.call(&["CLIENT", "SETNAME", "web"]).await?;
+        ensure!(reply == Value::ok(), "{reply}");
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -147,7 +143,7 @@ async fn one_address_has_so_many_connections() -> Result<()> {
     }
     assert_eq!(ended, 110);
     for mut stream in leaked.into_iter().chain(more) {
-        let end = tokio::time::timeout(Duration::from_secs(10), stream.read(&mut [0; 16])).await?;
+        let end = tokio::time::timeout(TIMEOUT, stream.read(&mut [0; 16])).await?;
         ensure!(!matches!(end, Ok(1..)), "an ended connection says something");
     }
     established.p99_ms().await?;
@@ -178,13 +174,8 @@ async fn all_connections_are_taken_but_for_those_of_operators() -> Result<()> {
     established.p99_ms().await?;
     // After the leak has ended, all clients can connect again.
     drop(leaked);
-    for _ in 0..500 {
-        if connect_from("127.0.0.3", &addr).await?.is_ok() {
-            return Ok(());
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    bail!("there is no room after the leak has ended")
+    wait::until("a client is accepted", async || matches!(connect_from("127.0.0.3", &addr).await, Ok(Ok(_))))
+        .await
 }
 
 /// Connects as a multiplexer of StackExchange.Redis does: one connection for commands and one that subscribes, with a handshake and keep-alives.

@@ -3,7 +3,6 @@
 //! see no error during the planned steps.
 
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::check::ledger::Ledger;
@@ -91,7 +90,7 @@ async fn servers_come_and_go_under_writers() -> Result<()> {
 
     // During planned changes no write may fail, neither with a definite nor with an indefinite error.
     let writers = Writers::start("planned", 8, || cluster.client(), &mut random);
-    writers.progress(200, Duration::from_secs(20)).await;
+    writers.progress(200).await;
     cluster.spawn(4)?;
     cluster.listens(4).await?;
     let said = join(&cluster, 4)?;
@@ -102,7 +101,7 @@ async fn servers_come_and_go_under_writers() -> Result<()> {
         Ok(())
     })
     .await?;
-    writers.progress(200, Duration::from_secs(20)).await;
+    writers.progress(200).await;
     let refused = cluster_command(&["remove", "--server", &peer(&cluster, 3), "--id", "1"]).output()?;
     ensure!(String::from_utf8_lossy(&refused.stderr).contains("is up"), "{refused:?}");
     succeed(&mut cluster_command(&["leave", "--server", &peer(&cluster, 3), "--id", "1"]))?;
@@ -112,10 +111,10 @@ async fn servers_come_and_go_under_writers() -> Result<()> {
         Ok(())
     })
     .await?;
-    writers.progress(200, Duration::from_secs(20)).await;
+    writers.progress(200).await;
     let status = cluster.stop(1).await?;
     ensure!(status.success(), "{status}");
-    writers.progress(200, Duration::from_secs(20)).await;
+    writers.progress(200).await;
     let written = writers.stop().await;
     let (acknowledged, refused, unknown) =
         (written.ledger.acknowledged(), written.ledger.refused(), written.ledger.unknown());
@@ -136,7 +135,7 @@ async fn servers_come_and_go_under_writers() -> Result<()> {
     let said = succeed(&mut cluster_command(&arguments))?;
     ensure!(said.contains("is server 5"), "{said}");
     let writers = Writers::start("harm", 8, || cluster.client(), &mut random);
-    writers.progress(200, Duration::from_secs(20)).await;
+    writers.progress(200).await;
     cluster.kill(2)?;
     settled(&mut cluster, 3, "the second is made up for", |cluster, status| {
         ensure!(
@@ -147,7 +146,7 @@ async fn servers_come_and_go_under_writers() -> Result<()> {
         Ok(())
     })
     .await?;
-    writers.progress(200, Duration::from_secs(20)).await;
+    writers.progress(200).await;
 
     // The server returns without data, as an unknown server at a known address. The cluster adds it by itself.
     cluster.wipe(2)?;
@@ -164,7 +163,7 @@ async fn servers_come_and_go_under_writers() -> Result<()> {
         Ok(())
     })
     .await?;
-    writers.progress(200, Duration::from_secs(20)).await;
+    writers.progress(200).await;
     ledger.absorb(writers.stop().await.ledger);
     eprintln!(
         "membership: {} writes acknowledged in all, {} unknown",

@@ -2,12 +2,12 @@
 //! port does harm.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::http::{self, Exposition};
 use kvorum_testkit::cluster::info_fields;
+use kvorum_testkit::wait::TIMEOUT;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -139,6 +139,7 @@ async fn the_work_of_clients_is_counted() -> Result<()> {
     }
 
     // A read counts on the follower that served it, and an expired key is removed on all replicas.
+    cluster.caught_up().await?;
     let follower = cluster.addrs().into_iter().find(|other| *other != leader).context("a follower")?;
     let follower_addr = cluster.http_addr(cluster.server_of(&follower));
     let hits = |scrape: &Exposition| scrape.value("kvorum_keyspace_hits_total", &[shard]);
@@ -190,7 +191,7 @@ async fn the_sentinel_port_is_counted_apart() -> Result<()> {
     has_clients(&mut cluster, &addr, (3.0, 2.0)).await?;
     admin.call(&["CONFIG", "SET", "maxclients", "3"]).await?;
     let mut deaf = std::net::TcpStream::connect(&sentinel)?;
-    deaf.set_write_timeout(Some(Duration::from_secs(20)))?;
+    deaf.set_write_timeout(Some(TIMEOUT))?;
     has_clients(&mut cluster, &addr, (4.0, 3.0)).await?;
     let refused = Connection::open(&sentinel).await?.receive().await?;
     ensure!(refused.error().is_some(), "a fourth client is let in: {refused}");
@@ -438,7 +439,7 @@ async fn bad_requests_are_answered_and_do_no_harm() -> Result<()> {
     }
     ensure!(http::get(&addr, "/healthz").await?.status == 200, "a probe is answered");
     for _ in 0..100 {
-        let pong = client.call_within(Duration::from_secs(5), &["PING"]).await?;
+        let pong = client.call_within(TIMEOUT, &["PING"]).await?;
         assert_eq!(pong, Value::Status("PONG".to_owned()));
     }
     drop(idle);

@@ -59,3 +59,6 @@ mod tls;
 mod torn_and_flipped;
 mod transfer;
 mod upgrade;
+
+/// For tests whose leader must stay, even when the machine stalls for a second.
+const LONG_LEASE: &str = "election-timeout-max-ms = 2000";

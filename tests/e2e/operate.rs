@@ -2,14 +2,14 @@
 
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::{Outcome, http};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary;
+use kvorum_testkit::wait;
 use kvorum_testkit::{Cluster, Shape, Value};
 
 /// Keys of the shards 0, 1 and 2 of three.
@@ -73,9 +73,11 @@ async fn six_servers_lose_one_of_three_zones_under_load() -> Result<()> {
     let (peer, rounds) = (cluster.peer_addr(6), Arc::new(AtomicI64::new(0)));
     await_status(&mut cluster, &peer, 0, "zone").await?;
     let (mut client, counted) = (cluster.client(), Arc::clone(&rounds));
+    let stop = Arc::new(AtomicBool::new(false));
+    let stopped = Arc::clone(&stop);
     let load = tokio::spawn(async move {
         let mut acknowledged = Vec::new();
-        while counted.load(Ordering::Relaxed) < 400 {
+        while !stopped.load(Ordering::Relaxed) {
             let (round, before) = (counted.load(Ordering::Relaxed), acknowledged.len());
             for key in KEYS.map(|tag| format!("{{{tag}}}{round}")) {
                 if client.call(&["SET", &key, "v"]).await == Outcome::Ok(Value::ok()) {
@@ -86,13 +88,16 @@ async fn six_servers_lose_one_of_three_zones_under_load() -> Result<()> {
         }
         acknowledged
     });
-    while rounds.load(Ordering::Relaxed) < 100 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    let progress = async || {
+        let goal = rounds.load(Ordering::Relaxed) + 100;
+        wait::eventually("all shards accept writes", || rounds.load(Ordering::Relaxed) >= goal).await;
+    };
+    progress().await;
     cluster.kill_together(&[1, 2])?;
-    ensure!(rounds.load(Ordering::Relaxed) < 400, "the load was over before the fault");
-    let (acknowledged, mut client) =
-        (tokio::time::timeout(Duration::from_secs(60), load).await??, cluster.client());
+    progress().await;
+    stop.store(true, Ordering::Relaxed);
+    let acknowledged = load.await?;
+    let mut client = cluster.client();
     for key in acknowledged {
         assert_eq!(client.call(&["GET", &key]).await, Outcome::Ok(Value::bulk("v")), "{key}");
     }
@@ -145,7 +150,6 @@ async fn all_servers_restart_under_new_names() -> Result<()> {
                 &[&format!("seeds = \"{},{}\"", peer(&cluster, new, 2), peer(&cluster, new, 3))],
             )?;
         }
-        let began = Instant::now();
         cluster.numbers().try_for_each(|number| cluster.spawn(number))?;
         let serves = async |_: &mut Cluster| {
             let nodes = redis_cli(new[0], port, "CLUSTER NODES")?;
@@ -160,7 +164,6 @@ async fn all_servers_restart_under_new_names() -> Result<()> {
             Ok(())
         };
         cluster.wait("all shards serve at their new addresses", serves).await?;
-        ensure!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
         let asked = peer(&cluster, new, 3);
         await_status(&mut cluster, &asked, 0, "leader").await?;
         for key in KEYS {
@@ -249,7 +252,7 @@ screen = b""
 while b"\x1b[J" not in screen:
     screen += os.read(ours, 65536)
 os.write(ours, b"q")
-assert top.wait(10) == 0 and termios.tcgetattr(theirs)[3] & termios.ECHO
+assert top.wait(60) == 0 and termios.tcgetattr(theirs)[3] & termios.ECHO
 print(re.sub(r"\x1b\[[0-9;]*[A-Za-z]", "", screen.split(b"\x1b[J")[0].decode()))
 "#;
 

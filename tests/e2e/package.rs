@@ -9,10 +9,10 @@ use std::process::{Child, Command};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::Connection;
-use kvorum_testkit::client::addresses::{LIMIT, wait};
 use kvorum_testkit::cluster::{image, succeed};
 use kvorum_testkit::os::binary::workspace;
 use kvorum_testkit::os::ports::PortBlock;
+use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_xtask::{cargo, package};
 
 const UNIT: &str = "lib/systemd/system/kvorum.service";
@@ -149,7 +149,7 @@ async fn starts_and_reloads(unit: &str, root: &Path) -> Result<()> {
     write(&config, &settings)?;
 
     let systemd = UnixDatagram::bind(root.join("notify"))?;
-    systemd.set_read_timeout(Some(LIMIT))?;
+    systemd.set_read_timeout(Some(TIMEOUT))?;
     let mut start = command(values("ExecStart=").next().context("ExecStart")?);
     let server = Server(start.env("NOTIFY_SOCKET", root.join("notify")).spawn()?);
     let mut notice = [0; 1024];
@@ -167,7 +167,7 @@ async fn starts_and_reloads(unit: &str, root: &Path) -> Result<()> {
     ensure!(reload().is_err(), "the reload of a wrong file has succeeded");
     write(&config, format!("{settings}timeout = 4711\n"))?;
     reload()?;
-    wait("the server has read the file again", async || {
+    wait::until("the server has read the file again", async || {
         let mut client = Connection::open(&address).await?;
         let shown = format!("{}", client.call(&["CONFIG", "GET", "timeout"]).await?);
         ensure!(shown.contains("4711"), "{shown}");

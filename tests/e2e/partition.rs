@@ -8,17 +8,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::workload::trial::{Promises, cut_off, harm};
+use kvorum_testkit::workload::trial::{cut_off, harm};
 use kvorum_testkit::{Cluster, Fault, Network, Shape};
-
-const PROMISES: Promises = Promises {
-    lease: Duration::from_millis(600),
-    hold: Duration::from_millis(1000),
-    serves_within: Duration::from_secs(2),
-    lasts: Duration::from_secs(6),
-};
-/// For a one-way cut: the keep-alive time-out (1.5 s) and an election.
-const ONE_WAY: Promises = Promises { serves_within: Duration::from_secs(5), ..PROMISES };
 
 async fn cluster() -> Result<Cluster> {
     let settings = vec!["failover-hold-ms = 1000".to_owned(), "write-timeout-ms = 2000".to_owned()];
@@ -29,15 +20,15 @@ async fn cluster() -> Result<Cluster> {
 async fn a_leader_in_the_minority() -> Result<()> {
     let (mut random, _) = Random::for_run("partition");
     let mut cluster = cluster().await?;
-    cut_off(&mut cluster, "partition", |map, n| Fault::split(map, &[n]), PROMISES, &mut random).await
+    cut_off(&mut cluster, "partition", |map, n| Fault::split(map, &[n]), &mut random).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_behind_a_one_way_partition_in_each_direction() -> Result<()> {
     let (mut random, _) = Random::for_run("partition_one_way");
     let mut cluster = cluster().await?;
-    cut_off(&mut cluster, "partition_mute", Fault::mute, ONE_WAY, &mut random).await?;
-    cut_off(&mut cluster, "partition_deaf", Fault::deafen, ONE_WAY, &mut random).await
+    cut_off(&mut cluster, "partition_mute", Fault::mute, &mut random).await?;
+    cut_off(&mut cluster, "partition_deaf", Fault::deafen, &mut random).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::check::ledger::Ledger;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::random::Random;
+use kvorum_testkit::repetitions;
 use kvorum_testkit::workload::{Writers, read_back};
 use kvorum_testkit::{Cluster, Shape, os::binary};
 use serde_json::Value;
@@ -57,17 +57,17 @@ async fn a_minority_comes_back_under_new_ids_beside_clients_that_go_on() -> Resu
     let (mut random, seed) = Random::for_run("power_loss_minority");
     let mut cluster = Cluster::start(Shape { durability: "quorum-memory", ..Shape::default() }).await?;
     let mut ledger = Ledger::default();
-    for round in 0..3 {
+    for round in 0..repetitions(1, 3) {
         let number = 1 + round % 3;
         let before = ids_on(&cluster, number)?;
         assert_eq!(before.len(), 3);
         let writers = Writers::start(&format!("round{round}"), 8, || cluster.client(), &mut random);
-        writers.progress(50, Duration::from_secs(20)).await;
+        writers.progress(50).await;
         cluster.lose_power(number)?;
-        writers.progress(50, Duration::from_secs(20)).await;
+        writers.progress(50).await;
         cluster.spawn(number)?;
         replaced_under_load(&mut cluster, number, &before).await?;
-        writers.progress(50, Duration::from_secs(20)).await;
+        writers.progress(50).await;
         ledger.absorb(writers.stop().await.ledger);
         replaced(&mut cluster, &before).await?;
         assert!(ids_on(&cluster, number)?.iter().all(|id| *id > 9), "seed {seed}");
@@ -116,7 +116,7 @@ async fn a_majority_waits_for_an_operator() -> Result<()> {
     let (mut random, seed) = Random::for_run("power_loss_majority");
     let mut cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
     let writers = Writers::start("before", 4, || cluster.client(), &mut random);
-    writers.progress(100, Duration::from_secs(20)).await;
+    writers.progress(100).await;
     let ledger = writers.stop().await.ledger;
     let before = replicas(&cluster.status()?);
     for number in [1, 2] {

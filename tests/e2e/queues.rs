@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
+use kvorum_testkit::wait;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 /// Sends a blocking command and returns when the server shows the client as blocked.
@@ -12,15 +13,18 @@ async fn wait_for(addr: &str, argv: &[&str]) -> Result<(Connection, String)> {
     let id = waiting.call(&["CLIENT", "ID"]).await?.integer().context("an id")?.to_string();
     waiting.send(argv).await?;
     let mut other = Connection::open(addr).await?;
-    let began = Instant::now();
-    loop {
-        let list = other.call(&["CLIENT", "LIST", "ID", &id]).await?.text().unwrap_or_default();
-        if list.contains("flags=b") {
-            return Ok((waiting, id));
-        }
-        ensure!(began.elapsed() < Duration::from_secs(10), "not blocked: {list}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    shows(&mut other, &format!("CLIENT LIST ID {id}"), "flags=b").await?;
+    Ok((waiting, id))
+}
+
+/// Waits until the reply to a command contains this text.
+async fn shows(connection: &mut Connection, command: &str, text: &str) -> Result<()> {
+    wait::until(&format!("{command} shows {text}"), async || {
+        let reply = connection.call(&words(command)).await?.to_string();
+        ensure!(reply.contains(text), "{reply}");
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -44,13 +48,10 @@ async fn waits_end_by_time_by_command_and_with_the_client() -> Result<()> {
 
     // A client that has left gets no element.
     let (waiting, id) = wait_for(&leader, &["BLPOP", "a", "0"]).await?;
+    shows(&mut client, "INFO clients", "total_blocking_keys:1").await?;
     drop(waiting);
-    let gone = Instant::now();
-    while !client.call(&["CLIENT", "LIST", "ID", &id]).await?.text().unwrap_or_default().is_empty() {
-        ensure!(gone.elapsed() < Duration::from_secs(10), "the connection stays");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    shows(&mut client, &format!("CLIENT LIST ID {id}"), r#""""#).await?;
+    shows(&mut client, "INFO clients", "total_blocking_keys:0").await?;
     assert_eq!(client.call(&["RPUSH", "a", "x"]).await?, Value::Integer(1));
     assert_eq!(client.call(&["LLEN", "a"]).await?, Value::Integer(1));
     Ok(())
@@ -134,7 +135,7 @@ async fn a_pause_of_writes_holds_messages() -> Result<()> {
     let (mut client, mut operator) = (cluster.connect(1, 0).await?, cluster.connect(1, 0).await?);
     operator.call(&words("CLIENT PAUSE 60000 WRITE")).await?;
     client.send(&words("PUBLISH room hi")).await?;
-    assert_eq!(client.receive_within(Duration::from_millis(200)).await?, None);
+    shows(&mut operator, "INFO clients", "blocked_clients:1").await?;
     operator.call(&words("CLIENT UNPAUSE")).await?;
     assert_eq!(client.receive().await?, Value::Integer(0));
     Ok(())

@@ -3,7 +3,6 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::check::ledger::Ledger;
@@ -35,7 +34,7 @@ pub(super) fn recover(cluster: &Cluster, number: u16) -> Result<String> {
 async fn fill(cluster: &mut Cluster, name: &str) -> Result<Ledger> {
     let (mut random, _) = Random::for_run(name);
     let writers = Writers::start(name, 8, || cluster.client(), &mut random);
-    writers.progress(500, Duration::from_secs(20)).await;
+    writers.progress(500).await;
     let ledger = writers.stop().await.ledger;
     cluster.caught_up().await?;
     Ok(ledger)

@@ -1,18 +1,15 @@
 //! Slots move and shards come and go, while clients work.
 
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::http;
 use kvorum_testkit::cluster::{info_fields, succeed};
-use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 use super::backup::{backup, prepare, restore, start};
-use super::handover::redis_rs_works;
+use super::handover::under_load;
 use super::recover::recover;
 
 /// Runs `kvorum cluster` with these words.
@@ -62,32 +59,6 @@ async fn say(connection: &mut Connection, line: &str) -> Result<String> {
     Ok(connection.call(&words(line)).await?.to_string())
 }
 
-/// Runs `work` while redis-py and redis-rs check each of their replies.
-fn under_load(cluster: &Cluster, work: impl FnOnce() -> Result<()>) -> Result<()> {
-    let mut python = Command::new(binary::python()?)
-        .arg(workspace().join("tests/compat/redis_py_mixed.py"))
-        .args(["127.0.0.1", &cluster.base_port(1).to_string(), "0"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()?;
-    let (seed, goes_on) = (format!("redis://{}/", cluster.addr(1, 0)), AtomicBool::new(true));
-    let (outcome, rounds) = std::thread::scope(|scope| {
-        let worker = scope.spawn(|| redis_rs_works(&seed, 0, || goes_on.load(Ordering::Relaxed)));
-        std::thread::sleep(Duration::from_secs(1));
-        let outcome = work();
-        std::thread::sleep(Duration::from_secs(1));
-        goes_on.store(false, Ordering::Relaxed);
-        (outcome, worker.join().expect("a worker does not panic"))
-    });
-    drop(python.stdin.take());
-    let output = python.wait_with_output()?;
-    outcome?;
-    ensure!(output.status.success(), "redis-py: {}", String::from_utf8_lossy(&output.stderr));
-    ensure!(rounds.context("redis-rs")? > 0, "redis-rs has done nothing");
-    Ok(())
-}
-
 /// Checks the keys that `DEBUG POPULATE` has made in the slot of `{b}`.
 async fn assert_populated(cluster: &Cluster, keys: i64) {
     let count =
@@ -105,7 +76,7 @@ async fn populated(keys: i64) -> Result<Cluster> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_three_shards_to_six_and_back_without_an_error() -> Result<()> {
     let cluster = populated(100).await?;
-    under_load(&cluster, || {
+    under_load(&cluster, 1, |_| {
         ensure!(operate(&cluster, "add-shard --count 3 --dry-run")?.contains("nothing has changed"));
         operate(&cluster, "add-shard --count 3")?;
         ensure!(redis_cli(&cluster, "check", "")?.contains("keys in 6 masters"));
@@ -120,7 +91,7 @@ async fn from_three_shards_to_six_and_back_without_an_error() -> Result<()> {
 async fn redis_cli_reshards_checks_and_fixes() -> Result<()> {
     let cluster = populated(100).await?;
     let ids = leader_ids(&cluster, 2).await?;
-    under_load(&cluster, || {
+    under_load(&cluster, 1, |_| {
         reshard(&cluster, &ids[0], &ids[1], 20)?;
         ensure!(redis_cli(&cluster, "check", "")?.contains("5441 slots"));
         redis_cli(&cluster, "rebalance", "--cluster-threshold 0.01").map(drop)
@@ -142,7 +113,7 @@ async fn redis_cli_fills_three_new_shards_and_empties_them() -> Result<()> {
     let empty = nodes.lines().filter(|node| node.contains("master") && node.ends_with("connected"));
     ids.extend(empty.filter_map(|node| Some(node.split(' ').next()?.to_owned())));
     ensure!(ids.len() == 6, "{nodes}");
-    under_load(&cluster, || {
+    under_load(&cluster, 1, |_| {
         (0..3).try_for_each(|n| reshard(&cluster, &ids[n], &ids[n + 3], slots))?;
         ensure!(redis_cli(&cluster, "check", "")?.matches(&format!("| {slots} slots")).count() >= 3);
         (0..3).try_for_each(|n| reshard(&cluster, &ids[n + 3], &ids[n], slots))?;

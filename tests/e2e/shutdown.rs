@@ -2,10 +2,10 @@
 //! must be there afterwards. Settings that were changed at run time must be there, too, after they were written to the configuration file.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use kvorum_testkit::wait::{self, Fatal, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 /// The options of SHUTDOWN.
@@ -19,7 +19,7 @@ async fn shut_down(
     way: &[&str],
 ) -> Result<()> {
     let command: Vec<&str> = ["SHUTDOWN"].into_iter().chain(way.iter().copied()).collect();
-    match connection.call_within(Duration::from_secs(20), &command).await {
+    match connection.call_within(TIMEOUT, &command).await {
         Err(e) if e.kind() != std::io::ErrorKind::TimedOut => {}
         other => bail!("{command:?} is answered with {other:?}"),
     }
@@ -96,23 +96,18 @@ async fn a_shutdown_that_waits_is_called_off() -> Result<()> {
         cluster.freeze(*other)?;
     }
     asking.send(&["SHUTDOWN"]).await?;
-    let mut called_off = false;
-    for _ in 0..500 {
-        let reply = other.call_within(Duration::from_secs(5), &["SHUTDOWN", "ABORT"]).await?;
-        called_off = reply == Value::ok();
-        if called_off {
-            break;
-        }
-        assert_eq!(reply, Value::Error("ERR No shutdown in progress.".to_owned()));
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    wait::until("the shutdown is called off", async || {
+        let reply = other.call(&["SHUTDOWN", "ABORT"]).await.context(Fatal)?;
+        ensure!(reply.error() != Some("ERR No shutdown in progress."), "{reply}");
+        assert_eq!(reply, Value::ok());
+        Ok(())
+    })
+    .await?;
     for other in &others {
         cluster.thaw(*other)?;
     }
-    ensure!(called_off, "the shutdown cannot be called off");
     // The client that sent SHUTDOWN gets an error and can continue.
-    let told =
-        tokio::time::timeout(Duration::from_secs(10), asking.receive()).await.context("no reply")??;
+    let told = tokio::time::timeout(TIMEOUT, asking.receive()).await.context("no reply")??;
     assert_eq!(told, Value::Error("ERR Errors trying to SHUTDOWN. Check logs.".to_owned()));
     assert_eq!(asking.call(&["PING"]).await?, Value::Status("PONG".to_owned()));
     let again = other.call(&["SHUTDOWN", "ABORT"]).await?;
@@ -140,7 +135,7 @@ async fn pipeline_through_a_stop(
     let stopping = cluster.stop(number);
     let reading = async {
         while replies.len() < commands {
-            match tokio::time::timeout(Duration::from_secs(20), connection.receive()).await {
+            match tokio::time::timeout(TIMEOUT, connection.receive()).await {
                 Ok(Ok(reply)) => replies.push(reply),
                 Ok(Err(e)) => bail!("after {} of {commands} replies: {e}", replies.len()),
                 Err(_) => bail!("no more than {} of {commands} replies come", replies.len()),

@@ -1,6 +1,8 @@
 //! `--mode standalone`: one server and three servers must behave as a client of a single Redis expects.
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -8,6 +10,8 @@ use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::os::process::thread_cpu_times;
+use kvorum_testkit::repetitions;
+use kvorum_testkit::wait;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
 async fn looks_like_one_redis(addr: &str) -> Result<()> {
@@ -127,38 +131,53 @@ async fn a_shard_lives_on_one_thread() -> Result<()> {
 }
 
 /// Counts over one connection, without reconnecting or retrying.
-async fn counts(addr: String, number: u16, until: Instant) -> Result<(i64, Duration)> {
-    let mut connection = Connection::open(&addr).await?;
-    let key = format!("counter:{number}");
-    let (mut last, mut longest) = (0, Duration::ZERO);
-    while Instant::now() < until {
-        let began = Instant::now();
+async fn counts(
+    mut connection: Connection,
+    key: String,
+    done: Arc<AtomicI64>,
+    stop: Arc<AtomicBool>,
+) -> Result<()> {
+    for next in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         let counted = connection.call(&["INCR", &key]).await?;
-        longest = longest.max(began.elapsed());
-        last += 1;
-        ensure!(counted == Value::Integer(last), "INCR {key}: {counted:?} instead of {last}");
+        ensure!(counted == Value::Integer(next), "INCR {key}: {counted:?} instead of {next}");
         let read = connection.call(&["GET", &key]).await?;
-        ensure!(read == Value::bulk(last.to_string()), "GET {key}: {read:?} instead of {last}");
+        ensure!(read == Value::bulk(next.to_string()), "GET {key}: {read:?} instead of {next}");
+        done.store(next, Ordering::Relaxed);
     }
-    Ok((last, longest))
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_without_retries_sees_no_leader_transfer() -> Result<()> {
     let mut cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
     let first = cluster.leader(0).await?;
-    let until = Instant::now() + Duration::from_secs(10);
-    let clients: Vec<_> = (0..4).map(|number| tokio::spawn(counts(first.clone(), number, until))).collect();
-    let mut leaders = 0;
-    while Instant::now() + Duration::from_secs(2) < until {
-        tokio::time::sleep(Duration::from_millis(700)).await;
-        cluster.handover(0)?;
-        leaders += 1;
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut clients = Vec::new();
+    for number in 0..4 {
+        let connection = Connection::open(&first).await?;
+        let done = Arc::new(AtomicI64::new(0));
+        let task = tokio::spawn(counts(connection, format!("counter:{number}"), done.clone(), stop.clone()));
+        clients.push((task, done));
     }
-    for client in clients {
-        let (counted, longest) = client.await??;
-        eprintln!("{counted} times through {leaders} handovers, the longest took {longest:?}");
-        ensure!(counted > 100, "it counted {counted} times only");
+    let progress = async || {
+        for (task, done) in &clients {
+            let goal = done.load(Ordering::Relaxed) + 25;
+            wait::eventually("the client counts", || {
+                task.is_finished() || done.load(Ordering::Relaxed) >= goal
+            })
+            .await;
+        }
+    };
+    progress().await;
+    for _ in 0..repetitions(6, 30) {
+        cluster.handover(0)?;
+        progress().await;
+    }
+    // A former leader closes idle connections within two seconds. These are in use, and must stay open.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    stop.store(true, Ordering::Relaxed);
+    for (task, _) in clients {
+        task.await??;
     }
     // The data that the former leaders forwarded are there.
     cluster.ready().await?;
@@ -285,14 +304,21 @@ async fn cursors_fit_a_signed_integer_of_32_bits() -> Result<()> {
 /// The leader takes a write while it is cut off. The others elect a new leader, whose log proves that the write is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_a_former_leader_provably_lost_runs_once_on_the_next() -> Result<()> {
-    let mut cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
+    let settings =
+        ["write-timeout-ms = 60000", "failover-hold-ms = 60000", super::LONG_LEASE].map(str::to_owned).into();
+    let mut cluster = Cluster::start(Shape { settings, ..Shape::standalone(3, "quorum-memory") }).await?;
     let leader = cluster.server_of(&cluster.leader(0).await?);
     let others: Vec<u16> = cluster.numbers().filter(|number| *number != leader).collect();
     let mut client = cluster.connect(leader, 0).await?;
     assert_eq!(client.call(&words("INCR n")).await?, Value::Integer(1));
     cluster.kill_together(&others)?;
     client.send(&words("INCR n")).await?;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    wait::until("the write is in the leader's log", async || {
+        let info = info_fields(&cluster.connect(leader, 0).await?.call(&words("INFO raft")).await?);
+        ensure!(info["raft_last_log_index"] != info["raft_commit_index"]);
+        Ok(())
+    })
+    .await?;
     cluster.freeze(leader)?;
     others.iter().try_for_each(|number| cluster.spawn(*number))?;
     let is_replaced = async |cluster: &mut Cluster| {

@@ -3,13 +3,12 @@
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::{Connection, Value, words};
 use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::os::process::peak_resident_bytes;
+use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Shape};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn leader(cluster: &Cluster) -> Result<Connection> {
     Ok(Connection::open(&cluster.leader(0).await?).await?)
@@ -92,13 +91,11 @@ async fn a_burst_of_messages_reaches_the_subscribers_of_another_server() -> Resu
     let cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
     let (mut publisher, mut subscriber) = (cluster.connect(1, 0).await?, cluster.connect(2, 0).await?);
     subscriber.call(&["SUBSCRIBE", "news"]).await?;
-    // Until the other server has learned of the subscriber.
-    for _ in 0..20 {
+    wait::until("the other server knows of the subscriber", async || {
         publisher.call(&["PUBLISH", "news", "first"]).await?;
-        if subscriber.receive_within(Duration::from_millis(500)).await?.is_some() {
-            break;
-        }
-    }
+        subscriber.receive_within(Duration::from_millis(20)).await?.context("no message")
+    })
+    .await?;
     let reading = tokio::spawn(async move {
         let mut next = 0;
         while next < MESSAGES {

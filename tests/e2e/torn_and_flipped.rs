@@ -7,13 +7,12 @@ use kvorum_testkit::fault::wal;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::workload::{Writers, read_back};
 use kvorum_testkit::{Cluster, Shape};
-use std::time::Duration;
 
 /// A cluster with some writes that all replicas have, and the recorded outcomes of these writes.
 async fn cluster_with_data(random: &mut Random) -> Result<(Cluster, Ledger)> {
     let mut cluster = Cluster::start(Shape::default()).await?;
     let writers = Writers::start("data", 4, || cluster.client(), random);
-    writers.progress(1000, Duration::from_secs(30)).await;
+    writers.progress(1000).await;
     let written = writers.stop().await;
     // Only data that every replica has may be damaged on one server: the loss of acknowledged data is another failure.
     cluster.caught_up().await?;

@@ -5,13 +5,13 @@ import signal
 import socket
 import subprocess
 import tempfile
-import time
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import redis
+import waiting
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -20,20 +20,7 @@ TIMEOUT_SECONDS = 120 + int(os.environ.get("KVORUM_KEYS", "0")) // 5000
 # The first of a thousand ports that belong to this program.
 BASE_PORT = int(os.environ.get("KVORUM_BASE_PORT", "30000"))
 
-T = TypeVar("T")
-
-
-def wait(what: str, condition: Callable[[], T]) -> T:
-    """Returns the first true result. An error of a server counts as false."""
-    deadline, last = time.monotonic() + TIMEOUT_SECONDS, None
-    while time.monotonic() < deadline:
-        try:
-            if result := condition():
-                return result
-        except redis.RedisError as error:
-            last = error
-        time.sleep(0.02)
-    raise TimeoutError(f"waiting for {what}: {last}")
+wait = partial(waiting.wait, timeout=TIMEOUT_SECONDS)
 
 
 def connect(port: int, **options: Any) -> redis.Redis:

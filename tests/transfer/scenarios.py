@@ -8,6 +8,7 @@ KVORUM_KEYS sets the size of `psync`, `scan` and `speed`. `speed` is a measureme
 import hashlib
 import json
 import os
+import random
 import shutil
 import signal
 import subprocess
@@ -28,6 +29,8 @@ KEYS = int(os.environ.get("KVORUM_KEYS", "20000"))
 IN_STEP = "The target is in step"
 EQUAL = "both sides are equal"
 MOST_MEMORY_BYTES = 200_000_000
+
+noise = random.Random(1).randbytes
 
 
 def assert_same(found: dict[str, str], expected: dict[str, str]) -> None:
@@ -84,17 +87,16 @@ def databases(world: World) -> None:
     send(source.client, "SADD x 1 2", "SUNIONSTORE y x", "COPY y z DB 7")
     send(connect(source.port, db=9), "INCR gone", "FLUSHDB", "INCR n", "SWAPDB 0 9", "INCR n")
     source.client.rpush("long", *range(20_000))
-    source.client.set("large", os.urandom(3 << 20))
+    source.client.set("large", noise(3 << 20))
     for file in (source.dir / "appendonlydir", source.save()):
         world.importer(file, target, "--flush").finish("Imported")
         assert digest(target.leaders()) == digest([source.client])
 
     # The key's first deadline passes before the import, and its second does not.
     send(source.client, "SET session a PX 1500", "APPEND session b", "PERSIST session", "SET over a PX 1500")
-    first_deadline = time.monotonic() + 1.6
     shutil.copytree(source.dir / "appendonlydir", copy := world.path("aof"))
     expected = source.client.get("session")
-    time.sleep(max(0, first_deadline - time.monotonic()))
+    wait("the first deadline", lambda: source.client.get("over") is None)
     world.importer(copy, target, "--flush").finish("Imported")
     assert target.ask("GET", "session") == expected
     wait("expiry", lambda: target.ask("GET", "over") is None)
@@ -145,7 +147,7 @@ def export(world: World) -> None:
     """Redis 7.0 loads an export, and an import of it gives the same data again."""
     source, cluster, standalone = Redis(world, *dataset.SETTINGS), Kvorum(world, 1, shards=3), Kvorum(world, 1)
     dataset.fill(source.client, has_field_deadlines=False)
-    source.client.set("large", os.urandom(3 << 20))
+    source.client.set("large", noise(3 << 20))
     world.importer(source.save(), cluster).finish()
     (folder := world.path("export")).mkdir()
     file = folder / "dump.rdb"
@@ -407,7 +409,7 @@ def speed(world: World) -> None:
     send(source.client, "FLUSHALL")
     send(target.leaders()[0], "FLUSHALL")
     for _ in range(300):
-        source.client.rpush("huge", os.urandom(1_000_000))
+        source.client.rpush("huge", noise(1_000_000))
     huge = measured(world.importer(source.save(), target))
     assert target.ask("LLEN", "huge") == 300
     print(f"one list of 300 MB: at most {huge / 1e6:.0f} MB")

@@ -11,6 +11,7 @@
 //! @clock +1000                 advances the time by this many milliseconds
 //! @closed b                    the server closes that connection (`@closed` alone: the script's first connection)
 //! @silent b                    the server sends nothing on that connection
+//! @blocked b                   waits until CLIENT LIST shows that connection as blocked
 //! @resp2                       the script does not work on a connection that was switched to RESP3 before
 //! ```
 //!
@@ -39,6 +40,7 @@ use crate::client::blocking::Plain;
 use crate::client::connection::encode;
 use crate::client::reply::Reply;
 use crate::os::binary::workspace;
+use crate::wait;
 
 /// The name of the connection that a script begins with.
 const OWN: &str = "";
@@ -61,6 +63,7 @@ enum Step {
     Clock(u64),
     Closed(String),
     Silent(String),
+    Blocked(String),
 }
 
 #[derive(Clone, Debug)]
@@ -125,6 +128,14 @@ pub trait Subject {
     fn silent(&mut self, _connection: &str) -> Result<()> {
         bail!("there are no connections here")
     }
+
+    /// Waits until the server has blocked a connection.
+    ///
+    /// # Errors
+    /// When it does not.
+    fn blocked(&mut self, _connection: &str) -> Result<()> {
+        bail!("there are no connections here")
+    }
 }
 
 /// The result of playing a script.
@@ -161,6 +172,7 @@ impl Script {
                     }
                     ("closed", _) => script.steps.push(Step::Closed(rest.to_owned())),
                     ("silent", _) => script.steps.push(Step::Silent(rest.to_owned())),
+                    ("blocked", _) => script.steps.push(Step::Blocked(rest.to_owned())),
                     ("resp2", "") => script.resp2_only = true,
                     ("send", "") => replies = false,
                     ("raw", "") => raw = true,
@@ -246,6 +258,9 @@ impl Script {
                 }
                 Step::Closed(connection) => {
                     subject.closed(connection).with_context(|| format!("@closed {connection}"))
+                }
+                Step::Blocked(connection) => {
+                    subject.blocked(connection).with_context(|| format!("@blocked {connection}"))
                 }
                 Step::Silent(connection) => {
                     subject.silent(connection).with_context(|| format!("@silent {connection}"))
@@ -537,6 +552,16 @@ impl Subject for Clients {
             }
             Err(e) => bail!("it is open after {:?}: {e}", began.elapsed()),
         }
+    }
+
+    fn blocked(&mut self, connection: &str) -> Result<()> {
+        let addr = format!(" addr={} ", self.connection(connection)?.local_addr()?);
+        let mut observer = Plain::open(&self.addr)?;
+        wait::blocking("the connection is blocked", || {
+            let list = observer.call(&["CLIENT", "LIST"])?.text().unwrap_or_default();
+            ensure!(list.lines().any(|line| line.contains(&addr) && line.contains(" flags=b")), "{list}");
+            Ok(())
+        })
     }
 
     fn silent(&mut self, connection: &str) -> Result<()> {

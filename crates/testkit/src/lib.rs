@@ -50,3 +50,8 @@ pub use client::connection::{Connection, Value};
 pub use client::{Client, Outcome};
 pub use cluster::{Cluster, Disks, Network, Shape};
 pub use fault::{Fault, Nemesis};
+
+/// The number of repetitions of a test, or its size: `ci` by default, and `soak` with `KVORUM_SOAK=1`.
+pub fn repetitions<T>(ci: T, soak: T) -> T {
+    if std::env::var_os("KVORUM_SOAK").is_some_and(|value| value == "1") { soak } else { ci }
+}

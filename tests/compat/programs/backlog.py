@@ -10,9 +10,10 @@ import time
 import jobs
 import redis
 from redis.asyncio.sentinel import Sentinel
+from waiting import TIMEOUT_SECONDS
 
-# Seconds without progress after which the backlog counts as stuck.
-STUCK = 20
+# Seconds without progress after which a job that the queue may lose counts as lost.
+LOST_AFTER = 5
 AT_ONCE = 1000
 
 
@@ -99,7 +100,7 @@ def main(name, count):
         idle = time.monotonic() - progressed
         if len(missing) < before:
             progressed = time.monotonic()
-        elif idle > STUCK or (idle > STUCK / 4 and len(missing) <= may_lose):
+        elif idle > TIMEOUT_SECONDS or (idle > LOST_AFTER and len(missing) <= may_lose):
             break
         elif len(missing) <= 20:
             try:

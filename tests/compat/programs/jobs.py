@@ -11,6 +11,8 @@ import sys
 import threading
 import time
 
+from waiting import TIMEOUT_SECONDS, wait
+
 MASTER = "mymaster"
 SENTINELS = [(host, int(port)) for host, port in (a.rsplit(":", 1) for a in os.environ["SENTINELS"].split(","))]
 RAN = os.environ["RAN"]
@@ -20,12 +22,12 @@ ROUNDS = 5
 PACE = 0.05
 # The producer waits while this many jobs have not run, so that a step ends soon. More of them than can get lost.
 WAITING = 8
-# Seconds until jobs must have run.
-LIMIT = 25
 
 
 def note(number):
     """What each job does."""
+    if str(number) == os.environ.get("GATED_JOB"):
+        wait("the gate", lambda: os.path.exists(os.environ["GATE"]))
     with open(RAN, "a", encoding="ascii") as ran:
         ran.write(f"{number}\n")
 
@@ -55,21 +57,15 @@ def produce(send, errors, rescue, may_lose=0):
             except errors as error:
                 failed[type(error).__name__] += 1
             time.sleep(PACE)
-            while len(accepted) - len(ran()) >= WAITING:
-                time.sleep(PACE)
-
-    def wait(jobs, count, what):
-        began = time.monotonic()
-        while len(done := ran().keys() & set(jobs())) < count():
-            assert time.monotonic() < began + LIMIT, f"{what}: {len(done)} of {count()} jobs ran in {LIMIT} s"
-            time.sleep(PACE)
-        return time.monotonic() - began
+            wait("the workers", lambda: len(accepted) - len(ran()) < WAITING)
 
     producer = threading.Thread(target=work, daemon=True)
     producer.start()
     for line in sys.stdin:
         before = len(accepted)
-        took = wait(lambda: accepted[before:], lambda: ROUNDS, line.strip())
+        began = time.monotonic()
+        wait(f"jobs after {line.strip()}", lambda before=before: len(ran().keys() & set(accepted[before:])) >= ROUNDS)
+        took = time.monotonic() - began
         print(f"{line.strip()}: {took:.1f} s; errors: {dict(failed) or 'none'}", flush=True)
         failed.clear()
     ended.set()
@@ -81,7 +77,7 @@ def produce(send, errors, rescue, may_lose=0):
         rescued += again or 0
         # A job that the queue does not have may be running.
         gone = gone + 1 if again is None else 0
-        if gone == 10 or time.monotonic() > began + LIMIT:
+        if (gone >= 10 and len(missing) <= may_lose) or time.monotonic() > began + TIMEOUT_SECONDS:
             break
         time.sleep(0.2)
     assert len(missing) <= may_lose, f"lost: {missing}"

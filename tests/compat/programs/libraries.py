@@ -11,10 +11,10 @@ import collections
 import functools
 import itertools
 import logging
+import random
 import sys
 import threading
 import time
-import uuid
 
 import django.conf
 import django.core.cache
@@ -29,12 +29,11 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.exceptions import RedisClusterException, RedisError
 from redis.retry import Retry
 from redis.sentinel import Sentinel
+from waiting import wait
 
 MASTER = "mymaster"
 THREADS = 2
 ROUNDS = 3
-# Seconds until every library must have finished its rounds.
-LIMIT = 20
 PACE = 0.01
 # Seconds until a lock ends by itself, and that a thread keeps it.
 LOCK_ENDS = 3
@@ -46,6 +45,7 @@ OF_SENTINELS = {"socket_timeout": 1, "socket_connect_timeout": 1, "retry": NEVER
 
 ERRORS = (RedisError, RedisClusterException, OSError, pottery.exceptions.PrimitiveError, redis_lock.NotAcquired)
 stopped = threading.Event()
+limit_names = itertools.count()
 
 
 class Owner:
@@ -113,7 +113,7 @@ def limits_by(strategy, storage):
             return None
 
     def round(*_):
-        name = uuid.uuid4().hex
+        name = str(next(limit_names))
         answers = [ask(name) for _ in range(12)]
         passed, unknown = answers.count(True), answers.count(None)
         assert 10 - unknown <= passed <= 10, f"{strategy.__name__} let {passed} of 10 pass; {unknown} failed"
@@ -193,6 +193,8 @@ class Library:
 
 
 def main(kind, *addresses):
+    # For the jitter and the choice of nodes in redis-py.
+    random.seed(1)
     # It warns of each lock that another thread has.
     logging.getLogger("redis_lock").setLevel(logging.ERROR)
     addresses = [(host, int(port)) for host, port in (address.rsplit(":", 1) for address in addresses)]
@@ -208,15 +210,12 @@ def main(kind, *addresses):
         before = {library: library.rounds.copy() for library in libraries}
         began = time.monotonic()
 
-        def is_well(library):
-            return all(library.rounds[n] >= before[library][n] + ROUNDS for n in range(THREADS))
+        def is_done(library, before=before):
+            return library.fault or all(library.rounds[n] >= before[library][n] + ROUNDS for n in range(THREADS))
 
-        while not all(is_well(library) for library in libraries):
-            faults = [f"{library.name}: {library.fault}" for library in libraries if library.fault]
-            assert not faults, faults
-            late = [library.name for library in libraries if not is_well(library)]
-            assert time.monotonic() < began + LIMIT, f"{line.strip()}: after {LIMIT} s, {late} do not work"
-            time.sleep(PACE)
+        for library in libraries:
+            wait(f"{library.name} after {line.strip()}", functools.partial(is_done, library))
+            assert not library.fault, f"{library.name}: {library.fault}"
         errors = [f"{library.name} {dict(library.errors)}" for library in libraries if library.errors]
         for library in libraries:
             library.errors.clear()

@@ -19,11 +19,11 @@ from celery import Celery
 from django_redis.exceptions import ConnectionInterrupted
 from kombu.exceptions import OperationalError
 from rq import Queue
+from waiting import wait
 
 URL = os.environ["URL"]
 PACE = 0.02
 ROUNDS = 3
-LIMIT = 25
 # Most jobs that wait. On a busy machine a sender is faster than its worker, and each step would take longer than the one before.
 BACKLOG = 30
 
@@ -74,15 +74,6 @@ class Library:
             self.longest, last = max(self.longest, time.monotonic() - last), time.monotonic()
 
 
-def wait(condition: Callable[[], bool]) -> bool:
-    began = time.monotonic()
-    while not condition():
-        if time.monotonic() > began + LIMIT:
-            return False
-        time.sleep(PACE)
-    return True
-
-
 def main() -> None:
     note("start")
     connection = redis.Redis.from_url(URL)
@@ -100,7 +91,7 @@ def main() -> None:
             new = [(library, library.accepted[count:]) for library, count in zip(libraries, before, strict=True)]
             return all(len(names) >= ROUNDS and len(library.done(names) & set(names)) >= ROUNDS for library, names in new)
 
-        assert wait(all_work), f"{line.strip()}: not all libraries work"
+        wait(f"all libraries after {line.strip()}", all_work)
         pauses = ", ".join(f"{library.name} {library.longest:.2f} s" for library in libraries)
         errors = {library.name: dict(library.errors) for library in libraries if library.errors}
         print(f"{line.strip()}: longest pauses: {pauses}; errors: {errors or 'none'}", flush=True)
@@ -110,8 +101,11 @@ def main() -> None:
     for library in libraries:
         library.stopped.set()
         library.thread.join()
-    assert wait(lambda: connection.llen("celery") + queue.count == 0), "the queues are not worked off"
-    time.sleep(0.5)
+    # Each queue has one worker, so all earlier jobs have ended when its marker has run.
+    for library in libraries[:2]:
+        library.send(f"{library.name}-marker")
+    wait("the markers", lambda: {"celery-marker", "rq-marker"} <= ran())
+    wait("empty queues", lambda: connection.llen("celery") + queue.count == 0)
     celery, rq, cached = (set(library.accepted) - library.done(library.accepted) for library in libraries)
     # A worker that dies with a job leaves it stored, until the queue's own time-out.
     stored = b"".join(connection.hvals("unacked"))

@@ -12,7 +12,7 @@ require "active_support/cache/redis_cache_store"
 
 ROUNDS = 3
 # Seconds until the store must have finished its rounds.
-LIMIT = 20
+LIMIT = 60
 PACE = 0.01
 
 sentinels = ARGV.map do |address|

@@ -3,16 +3,15 @@
 //! The map works for servers in processes, network namespaces and containers. Server *n* (from 1) serves shard *s* on the port
 //! `base + 100 * (n - 1) + s`. Each server has its own host, or all share one.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::client::connection::Connection;
 use crate::client::slots::{SLOTS, key_in};
 use crate::client::{Client, SlotRange, cluster_slots};
+use crate::wait;
 
-/// Time limit for everything here, unless stated otherwise.
-pub const LIMIT: Duration = Duration::from_secs(60);
 /// Distance between the base ports of two servers.
 pub const PORTS_PER_SERVER: u16 = 100;
 const PEER_PORT: u16 = 98;
@@ -170,10 +169,10 @@ impl Map {
     /// Waits until the whole cluster serves.
     ///
     /// # Errors
-    /// After [`LIMIT`], with the last missing condition.
+    /// After [`wait::TIMEOUT`], with the last missing condition.
     pub async fn ready(&self) -> Result<()> {
         let everyone: Vec<u16> = self.numbers().collect();
-        wait("the cluster serves", async || self.serves(&everyone).await).await
+        wait::until("the cluster serves", async || self.serves(&everyone).await).await
     }
 
     /// Checks the output of `kvorum cluster status --json`: every replica of every shard runs and has applied as much as its
@@ -240,25 +239,6 @@ pub fn join(host: &str, port: impl std::fmt::Display) -> String {
 
 fn port_of(addr: &str) -> u16 {
     addr.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("host:port")
-}
-
-/// Checks `condition` repeatedly until it holds.
-///
-/// # Errors
-/// After [`LIMIT`], with the last reason why it did not hold.
-pub async fn wait(what: &str, mut condition: impl AsyncFnMut() -> Result<()>) -> Result<()> {
-    let deadline = Instant::now() + LIMIT;
-    loop {
-        let why = match tokio::time::timeout(LIMIT, condition()).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(why)) => why,
-            Err(_) => anyhow!("no answer"),
-        };
-        if Instant::now() >= deadline {
-            bail!("waiting until {what}: {why:#}");
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 #[cfg(test)]

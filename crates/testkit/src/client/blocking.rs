@@ -4,14 +4,14 @@
 //! tasks.
 
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use crate::client::connection::encode;
 use crate::client::reply::Reply;
 
 /// Time-out for a reply.
-pub const TIMEOUT: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = crate::wait::TIMEOUT;
 
 /// A connection.
 #[derive(Debug)]
@@ -33,6 +33,11 @@ impl Plain {
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(Plain { stream, received: Vec::new(), used: 0 })
+    }
+
+    /// The address of this end of the connection.
+    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.stream.local_addr()
     }
 
     /// Sends bytes as they are.

@@ -2,14 +2,12 @@
 //! specification.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Longest time for a response.
-const TIMEOUT: Duration = Duration::from_secs(20);
+use crate::wait::TIMEOUT;
 
 /// A response.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use crate::client::addresses::join;
 use crate::client::connection::{Connection, Value, encode, words};
 use crate::client::slots::{SLOTS, slot_of};
+use crate::wait::TIMEOUT;
 
 /// The result of a command.
 #[derive(Clone, PartialEq, Debug)]
@@ -88,7 +89,7 @@ pub struct Timeouts {
 
 impl Default for Timeouts {
     fn default() -> Timeouts {
-        Timeouts { reply: Duration::from_secs(10), command: Duration::from_secs(20) }
+        Timeouts { reply: TIMEOUT, command: TIMEOUT }
     }
 }
 
@@ -594,11 +595,9 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
+    /// A client that soon stops retrying a rejected command.
     fn impatient(addr: String) -> Client {
-        Client::new([addr]).with_timeouts(Timeouts {
-            reply: Duration::from_millis(200),
-            command: Duration::from_millis(100),
-        })
+        Client::new([addr]).with_timeouts(Timeouts { reply: TIMEOUT, command: Duration::from_millis(100) })
     }
 
     /// A server that answers each read with the next of `answers`, and closes the connection after the last.
@@ -690,10 +689,10 @@ mod tests {
         let master = server(vec!["+OK\r\n".to_owned()]).await;
         let (host, port) = master.rsplit_once(':').unwrap();
         let told = format!("*2\r\n${}\r\n{host}\r\n${}\r\n{port}\r\n", host.len(), port.len());
-        let sentinel = server(vec![told]).await;
+        let sentinel = server(vec![told; 100]).await;
         let silent = server(vec![String::new()]).await;
         let nobody = "127.0.0.1:1".to_owned();
-        let mut client = impatient(nobody).with_sentinels([silent, sentinel], "mymaster");
+        let mut client = Client::new([nobody]).with_sentinels([silent, sentinel], "mymaster");
         assert_eq!(client.call(&["SET", "k", "v"]).await, Outcome::Ok(Value::ok()));
     }
 
@@ -722,14 +721,16 @@ mod tests {
         let closes = server(vec![]).await;
         assert!(matches!(impatient(closes).call(&["SET", "k", "v"]).await, Outcome::Unknown(_)));
         let silent = server(vec![String::new()]).await;
-        assert!(matches!(impatient(silent).call(&["SET", "k", "v"]).await, Outcome::Unknown(_)));
+        let timeouts = Timeouts { reply: Duration::from_millis(100), command: TIMEOUT };
+        let mut client = Client::new([silent]).with_timeouts(timeouts);
+        assert!(matches!(client.call(&["SET", "k", "v"]).await, Outcome::Unknown(_)));
     }
 
     #[tokio::test]
     async fn refusals_are_retried_until_the_timeout() {
         let down = "-CLUSTERDOWN The cluster is down\r\n".to_owned();
         let addr = server(vec![down.clone(), down, "+OK\r\n".to_owned()]).await;
-        let mut client = impatient(addr);
+        let mut client = Client::new([addr]);
         assert_eq!(client.call(&["SET", "k", "v"]).await, Outcome::Ok(Value::ok()));
         assert_eq!(client.refusals(), &BTreeMap::from([("CLUSTERDOWN".to_owned(), 2)]));
     }

@@ -3,14 +3,13 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use rustix::process::{Pid, Signal};
 
 use crate::os::binary;
+use crate::wait::{self, Fatal};
 
-const LIMIT: Duration = Duration::from_secs(60);
 /// The last message of `kvorum dev` after it has started the cluster.
 const UP: &str = " is up.";
 
@@ -35,18 +34,14 @@ impl Playground {
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         let process = command.spawn().context("starting kvorum dev")?;
         let mut playground = Playground { process, output };
-        let deadline = Instant::now() + LIMIT;
-        while !playground.said().contains(UP) {
+        wait::blocking(&format!("kvorum dev {arguments:?} is up"), || {
             if let Some(status) = playground.process.try_wait()? {
-                bail!("kvorum dev {arguments:?} ended ({status}):\n{}", playground.said());
+                return Err(anyhow!("it ended ({status}):\n{}", playground.said()).context(Fatal));
             }
-            ensure!(
-                Instant::now() < deadline,
-                "kvorum dev is not up after {LIMIT:?}:\n{}",
-                playground.said()
-            );
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            let said = playground.said();
+            ensure!(said.contains(UP), "{said}");
+            Ok(())
+        })?;
         Ok(playground)
     }
 
@@ -62,14 +57,9 @@ impl Playground {
     pub fn interrupt(mut self) -> Result<(ExitStatus, String)> {
         let pid = self.process.id().try_into().ok().and_then(Pid::from_raw).context("a process id")?;
         rustix::process::kill_process(pid, Signal::INT).context("interrupting kvorum dev")?;
-        let deadline = Instant::now() + LIMIT;
-        loop {
-            if let Some(status) = self.process.try_wait()? {
-                return Ok((status, self.said()));
-            }
-            ensure!(Instant::now() < deadline, "kvorum dev does not stop:\n{}", self.said());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let status =
+            wait::blocking("kvorum dev stops", || self.process.try_wait()?.with_context(|| self.said()))?;
+        Ok((status, self.said()))
     }
 }
 

@@ -16,12 +16,11 @@ use std::fs::{File, OpenOptions};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::{Pid, Signal};
 
-use crate::client::addresses::{LIMIT, Map, join};
+use crate::client::addresses::{Map, join};
 use crate::client::connection::{Connection, Value};
 use crate::client::{Client, SlotRange};
 use crate::fault::disk::Disk;
@@ -31,6 +30,7 @@ use crate::fault::proxy::Proxies;
 use crate::fault::{Fault, Nemesis};
 use crate::os::binary;
 use crate::os::ports::PortBlock;
+use crate::wait::{self, Fatal};
 
 const LOOPBACK: &str = "127.0.0.1";
 /// Sentinel port of server 1 of a playground, unless it is configured.
@@ -157,7 +157,7 @@ impl Cluster {
     /// Starts a cluster with the program under test and waits until every shard serves.
     ///
     /// # Errors
-    /// When a step fails or takes longer than [`LIMIT`]; the servers' logs are printed then.
+    /// When a step fails or takes longer than [`wait::TIMEOUT`]; the servers' logs are printed then.
     pub async fn start(shape: Shape) -> Result<Cluster> {
         Cluster::start_program(binary::kvorum(), shape).await
     }
@@ -450,11 +450,7 @@ impl Cluster {
         // A busy machine may let it run on for a moment.
         let stat = format!("/proc/{}/stat", self.pid(number).context("it runs")?);
         let is_stopped = || std::fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") T "));
-        let deadline = Instant::now() + Duration::from_secs(5);
-        while !is_stopped() && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        Ok(())
+        wait::blocking(&format!("server {number} is suspended"), is_stopped)
     }
 
     /// Continues a frozen server (SIGCONT).
@@ -468,7 +464,7 @@ impl Cluster {
     /// Shuts a server down (SIGTERM) and waits until its process has ended.
     ///
     /// # Errors
-    /// When the server does not run, or still runs after [`LIMIT`].
+    /// When the server does not run, or still runs after [`wait::TIMEOUT`].
     pub async fn stop(&mut self, number: u16) -> Result<ExitStatus> {
         self.signal(number, Signal::TERM)?;
         self.exit_of(number).await
@@ -477,19 +473,14 @@ impl Cluster {
     /// Waits until the process of a server ends by itself.
     ///
     /// # Errors
-    /// When the server does not run, or still runs after [`LIMIT`].
+    /// When the server does not run, or still runs after [`wait::TIMEOUT`].
     pub async fn exit_of(&mut self, number: u16) -> Result<ExitStatus> {
-        let deadline = Instant::now() + LIMIT;
-        loop {
-            let process = self.server_mut(number).process.as_mut();
-            let process = process.ok_or_else(|| anyhow!("server {number} does not run"))?;
-            if let Some(status) = process.try_wait()? {
-                self.server_mut(number).process = None;
-                return Ok(status);
-            }
-            ensure!(Instant::now() < deadline, "server {number} still runs after {LIMIT:?}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let process = self.server_mut(number).process.as_mut();
+        let process = process.with_context(|| format!("server {number} does not run"))?;
+        let status =
+            wait::until(&format!("server {number} exits"), async || process.try_wait().transpose()).await??;
+        self.server_mut(number).process = None;
+        Ok(status)
     }
 
     /// Starts a server that does not run, and returns at once.
@@ -598,7 +589,7 @@ impl Cluster {
     /// Waits until a server listens on its peer port.
     ///
     /// # Errors
-    /// After [`LIMIT`], or when its process has ended.
+    /// After [`wait::TIMEOUT`], or when its process has ended.
     pub async fn listens(&mut self, number: u16) -> Result<()> {
         let peer = self.peer_addr(number);
         self.wait(&format!("server {number} listens on {peer}"), async |cluster: &mut Cluster| {
@@ -612,7 +603,7 @@ impl Cluster {
     /// Waits until every shard has a leader that serves, and all running servers agree on each leader.
     ///
     /// # Errors
-    /// After [`LIMIT`], with the last missing condition.
+    /// After [`wait::TIMEOUT`], with the last missing condition.
     pub async fn ready(&mut self) -> Result<()> {
         self.wait("the cluster serves", async |cluster: &mut Cluster| {
             for number in cluster.running() {
@@ -627,7 +618,7 @@ impl Cluster {
     /// `kvorum cluster status`. Clients may go on writing.
     ///
     /// # Errors
-    /// After [`LIMIT`], with the last missing condition.
+    /// After [`wait::TIMEOUT`], with the last missing condition.
     pub async fn caught_up(&mut self) -> Result<()> {
         let mut before = None;
         self.wait("all replicas have caught up", async |cluster: &mut Cluster| {
@@ -712,29 +703,16 @@ impl Cluster {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Checks `condition` repeatedly until it holds.
+    /// [`wait::until`], which also prints the servers' logs when it fails.
     ///
     /// # Errors
-    /// After [`LIMIT`], with the last reason why it did not hold.
+    /// After [`wait::TIMEOUT`], with the last reason why it did not hold.
     pub async fn wait(
         &mut self,
         what: &str,
         mut condition: impl AsyncFnMut(&mut Cluster) -> Result<()>,
     ) -> Result<()> {
-        let deadline = Instant::now() + LIMIT;
-        loop {
-            let asked = tokio::time::timeout(LIMIT, condition(self)).await;
-            let why = match asked {
-                Ok(Ok(())) => return Ok(()),
-                Ok(Err(why)) => why,
-                Err(_) => anyhow!("no answer"),
-            };
-            if why.is::<Ended>() || Instant::now() >= deadline {
-                self.print_logs();
-                bail!("waiting until {what}: {why:#}");
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        wait::until(what, async || condition(self).await).await.inspect_err(|_| self.print_logs())
     }
 
     /// The servers that ended though the test has not ended them, since the last call. They do not run again by themselves.
@@ -756,7 +734,7 @@ impl Cluster {
             None => bail!("server {number} does not run"),
         };
         match ended {
-            Some(status) => Err(anyhow::Error::new(Ended { number, status })),
+            Some(status) => Err(anyhow!("server {number} ended by itself: {status}").context(Fatal)),
             None => Ok(()),
         }
     }
@@ -918,20 +896,6 @@ impl Nemesis for Cluster {
         self.map.has_applied(&status, &before)
     }
 }
-
-#[derive(Debug)]
-struct Ended {
-    number: u16,
-    status: ExitStatus,
-}
-
-impl std::fmt::Display for Ended {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "server {} ended by itself: {}", self.number, self.status)
-    }
-}
-
-impl std::error::Error for Ended {}
 
 /// Runs a command to its end and returns its output.
 ///

@@ -3,7 +3,7 @@
 //! In each step one connection sends a pipeline. Then both are asked for a marker, and everything that they received before it is compared:
 //! the replies, the messages and the invalidations, each in their order.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
@@ -13,11 +13,11 @@ use crate::client::connection::encode;
 use crate::client::reply::Reply;
 use crate::golden::words;
 use crate::random::Random;
+use crate::wait::{self, Fatal};
 
 const STEPS: u64 = 40;
 const KEYS: &[&[u8]] = &[b"a", b"ab", b"b", b"c"];
 const MARKER: &str = "marker";
-const LIMIT: Duration = Duration::from_secs(10);
 
 /// Lines of commands, separated by `;`. `key` and `room` stand for random names, `other` for the id of the other connection.
 const ON_DATA: &[&str] = &[
@@ -342,17 +342,18 @@ impl Talkers {
 
     /// Ends the pause when the connection has got its marker, or waits.
     fn is_answered_in_pause(&mut self, n: usize, heard: &mut Heard) -> Result<bool> {
-        let began = Instant::now();
-        let is_answered = loop {
-            if let Some(reply) = self.connections[n].receive_within(Duration::from_millis(1))? {
-                if heard.add_whole(reply, &mut self.connections[n])? {
-                    break true;
+        let is_answered = wait::blocking("the connection is answered or blocked", || {
+            while let Some(reply) =
+                self.connections[n].receive_within(Duration::from_millis(1)).context(Fatal)?
+            {
+                if heard.add_whole(reply, &mut self.connections[n]).context(Fatal)? {
+                    return Ok(true);
                 }
-            } else if self.operator.call(&["INFO", "clients"])?.render().contains("blocked_clients:1") {
-                break false;
             }
-            ensure!(began.elapsed() < LIMIT, "the connection is neither answered nor blocked");
-        };
+            let clients = self.operator.call(&["INFO", "clients"]).context(Fatal)?.render();
+            ensure!(clients.contains("blocked_clients:1"), "{clients}");
+            Ok(false)
+        })?;
         self.operator.call(&["CLIENT", "UNPAUSE"])?;
         Ok(is_answered)
     }

@@ -27,6 +27,7 @@ use crate::client::blocking::Plain;
 use crate::client::connection::encode;
 use crate::client::reply::{Reply, error_text};
 use crate::random::Random;
+use crate::wait;
 
 /// Number of commands of an episode.
 const EPISODE: u64 = 400;
@@ -111,8 +112,7 @@ pub fn run(
             Some(Stop::NoLeader) => {
                 findings.interrupted += 1;
                 ensure!(findings.interrupted < 50, "the server under test is no leader, again and again");
-                std::thread::sleep(Duration::from_millis(500));
-                pair.ours = leader()?;
+                pair.ours = wait::blocking("a server leads", &mut leader)?;
             }
             Some(Stop::Difference(difference)) => {
                 let found = shrink(&pair, &history, difference)?;

@@ -203,8 +203,6 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, faults: watch::R
 mod tests {
     use super::*;
 
-    const SOON: Duration = Duration::from_millis(100);
-
     /// Two servers; the second answers every byte with the next higher one.
     async fn network() -> (Proxies, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -227,7 +225,12 @@ mod tests {
 
     async fn ask(stream: &mut TcpStream, byte: u8) -> Option<u8> {
         stream.write_u8(byte).await.ok()?;
-        tokio::time::timeout(SOON, stream.read_u8()).await.ok()?.ok()
+        tokio::time::timeout(crate::wait::TIMEOUT, stream.read_u8()).await.ok()?.ok()
+    }
+
+    async fn is_unanswered(stream: &mut TcpStream, byte: u8) -> bool {
+        stream.write_u8(byte).await.unwrap();
+        tokio::time::timeout(Duration::from_millis(100), stream.read_u8()).await.is_err()
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -246,10 +249,10 @@ mod tests {
             let mut stream = TcpStream::connect(address).await.unwrap();
             assert_eq!(ask(&mut stream, 1).await, Some(2));
             proxies.inflict(&Fault::Cut(vec![direction])).unwrap();
-            assert_eq!(ask(&mut stream, 3).await, None, "{direction:?}");
+            assert!(is_unanswered(&mut stream, 3).await, "{direction:?}");
             // A new connection is cut, too.
             let mut second = TcpStream::connect(address).await.unwrap();
-            assert_eq!(ask(&mut second, 5).await, None, "{direction:?}");
+            assert!(is_unanswered(&mut second, 5).await, "{direction:?}");
             proxies.heal();
             assert_eq!(stream.read_u8().await.unwrap(), 4);
             assert_eq!(second.read_u8().await.unwrap(), 6);

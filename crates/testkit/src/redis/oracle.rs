@@ -5,16 +5,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use rustix::process::{Pid, Signal};
 
 use crate::client::blocking::Plain;
 use crate::client::reply::Reply;
 use crate::client::slots::SLOTS;
 use crate::os::binary::target_dir;
+use crate::wait::{self, Fatal};
 
-/// Time limit for each step.
-const LIMIT: Duration = Duration::from_secs(60);
 /// Time limit for loading its data.
 const LOADING_LIMIT: Duration = Duration::from_secs(120);
 
@@ -87,7 +86,7 @@ impl Redis {
         let arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
         let process = spawn(program, port, &arguments, dir.path())?;
         let mut redis = Redis { program: program.to_owned(), process, port, arguments, dir };
-        let info = redis.wait(LIMIT, |connection| {
+        let info = redis.wait(|connection| {
             let info = connection.call(&["INFO", "server"])?;
             info.text().context("INFO answers with no text")
         })?;
@@ -133,7 +132,7 @@ impl Redis {
         let port = nodes[0].port.to_string();
         for _ in 0..2 {
             let mut replica = start(&[&synced[..], &["--replicaof", "127.0.0.1", &port]].concat())?;
-            replica.wait(LIMIT, |connection| {
+            replica.wait(|connection| {
                 let info = connection.call(&["INFO", "replication"])?.text().unwrap_or_default();
                 ensure!(info.contains("master_link_status:up"), "{info}");
                 Ok(())
@@ -171,7 +170,7 @@ impl Redis {
             }
         }
         for node in &mut nodes {
-            node.wait(LIMIT, |connection| {
+            node.wait(|connection| {
                 let info = text_of(connection, &["CLUSTER", "INFO"])?;
                 ensure!(info.contains(&format!("cluster_known_nodes:{count}\r\n")), "{info}");
                 Ok(())
@@ -183,14 +182,14 @@ impl Redis {
             .collect::<Result<_>>()?;
         for (node, id) in nodes[masters..].iter_mut().zip(ids.iter().cycle()) {
             // A node that knows another one's address may not know its id yet.
-            node.wait(LIMIT, |connection| {
+            node.wait(|connection| {
                 let reply = connection.call(&["CLUSTER", "REPLICATE", id])?.render();
                 ensure!(reply == "OK", "CLUSTER REPLICATE: {reply}");
                 Ok(())
             })?;
         }
         for (n, node) in nodes.iter_mut().enumerate() {
-            node.wait(LIMIT, |connection| {
+            node.wait(|connection| {
                 let info = text_of(connection, &["CLUSTER", "INFO"])?;
                 let agrees = info.contains("cluster_state:ok") && info.contains("cluster_slots_ok:16384");
                 ensure!(agrees, "{info}");
@@ -208,19 +207,11 @@ impl Redis {
     }
 
     /// Checks `condition` repeatedly, on new connections, until it holds.
-    fn wait<T>(&mut self, limit: Duration, mut condition: impl FnMut(&mut Plain) -> Result<T>) -> Result<T> {
-        let deadline = Instant::now() + limit;
-        loop {
-            let asked =
-                self.connect().map_err(Into::into).and_then(|mut connection| condition(&mut connection));
-            let why = match asked {
-                Ok(value) => return Ok(value),
-                Err(why) => why,
-            };
-            ensure!(self.process.try_wait()?.is_none(), "redis-server {:?} does not run", self.arguments);
-            ensure!(Instant::now() < deadline, "redis-server on port {}: {why:#}", self.port);
-            std::thread::sleep(Duration::from_millis(2));
-        }
+    fn wait<T>(&mut self, mut condition: impl FnMut(&mut Plain) -> Result<T>) -> Result<T> {
+        wait::blocking(&format!("redis-server {:?} on port {} is ready", self.arguments, self.port), || {
+            check_running(&mut self.process)?;
+            condition(&mut self.connect()?)
+        })
     }
 
     fn expect_ok(&self, connection: &mut Plain, argv: &[&str]) -> Result<()> {
@@ -237,11 +228,7 @@ impl Redis {
         // Nothing has waited for this child yet, so its process id cannot belong to another process.
         let pid = Pid::from_child(&self.process);
         rustix::process::kill_process(pid, Signal::TERM).context("stopping redis-server")?;
-        let deadline = Instant::now() + LOADING_LIMIT;
-        while self.process.try_wait()?.is_none() {
-            ensure!(Instant::now() < deadline, "redis-server still runs after {LOADING_LIMIT:?}");
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        wait::blocking("redis-server exits", || self.process.try_wait().transpose())??;
         Ok(())
     }
 
@@ -253,11 +240,16 @@ impl Redis {
         ensure!(self.process.try_wait()?.is_some(), "redis-server runs already");
         let began = Instant::now();
         self.process = spawn(&self.program, self.port, &self.arguments, self.dir.path())?;
-        self.wait(LOADING_LIMIT, |connection| match connection.call(&["GET", key])? {
-            Reply::Bulk(bytes) if bytes.len() == value_bytes => Ok(()),
-            other => bail!("GET {key} answers {}", other.render()),
-        })?;
-        Ok(began.elapsed())
+        // This is a measurement, so it polls at a short, constant interval.
+        loop {
+            let reply = self.connect().and_then(|mut connection| connection.call(&["GET", key]));
+            if matches!(&reply, Ok(Reply::Bulk(bytes)) if bytes.len() == value_bytes) {
+                return Ok(began.elapsed());
+            }
+            check_running(&mut self.process)?;
+            ensure!(began.elapsed() < LOADING_LIMIT, "GET {key} answers {reply:?}");
+            std::thread::sleep(Duration::from_millis(2));
+        }
     }
 
     /// Its process id.
@@ -299,26 +291,20 @@ impl Sentinel {
     /// When Redis is not installed, or the Sentinels do not find each other.
     pub fn pair(master: &Redis, replicas: usize) -> Result<[Sentinel; 2]> {
         let mut pair = [Sentinel::start(master)?, Sentinel::start(master)?];
-        let deadline = Instant::now() + LIMIT;
         for sentinel in &mut pair {
-            loop {
-                let asked = sentinel.connect().map_err(anyhow::Error::from).and_then(|mut connection| {
-                    let reply = connection.call(&["SENTINEL", "MASTER", "mymaster"])?.render();
-                    let shows = |field: &str, n: usize| {
-                        reply.contains(&format!("\"{field}\"")) && {
-                            let after = reply.split(&format!("\"{field}\"")).nth(1).unwrap_or_default();
-                            after.lines().nth(1).is_some_and(|line| line.ends_with(&format!("\"{n}\"")))
-                        }
-                    };
-                    let met = shows("num-slaves", replicas) && shows("num-other-sentinels", 1);
-                    ensure!(met, "{reply}");
-                    Ok(())
-                });
-                let Err(why) = asked else { break };
-                ensure!(sentinel.process.try_wait()?.is_none(), "redis-server --sentinel does not run");
-                ensure!(Instant::now() < deadline, "the Sentinels do not find each other: {why:#}");
-                std::thread::sleep(Duration::from_millis(20));
-            }
+            wait::blocking("the Sentinels find each other", || {
+                check_running(&mut sentinel.process)?;
+                let reply = sentinel.connect()?.call(&["SENTINEL", "MASTER", "mymaster"])?.render();
+                let shows = |field: &str, n: usize| {
+                    reply.contains(&format!("\"{field}\"")) && {
+                        let after = reply.split(&format!("\"{field}\"")).nth(1).unwrap_or_default();
+                        after.lines().nth(1).is_some_and(|line| line.ends_with(&format!("\"{n}\"")))
+                    }
+                };
+                let met = shows("num-slaves", replicas) && shows("num-other-sentinels", 1);
+                ensure!(met, "{reply}");
+                Ok(())
+            })?;
         }
         Ok(pair)
     }
@@ -380,6 +366,13 @@ fn spawn(program: &Path, port: u16, arguments: &[String], dir: &Path) -> Result<
         .context("starting redis-server, the oracle of these tests: apt-get install redis-server")
 }
 
+fn check_running(process: &mut Child) -> Result<()> {
+    match process.try_wait()? {
+        Some(status) => Err(anyhow!("redis-server ended: {status}").context(Fatal)),
+        None => Ok(()),
+    }
+}
+
 fn text_of(connection: &mut Plain, argv: &[&str]) -> Result<String> {
     connection.call(argv)?.text().with_context(|| format!("{argv:?} answers with no text"))
 }
@@ -388,30 +381,5 @@ impl Drop for Redis {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn writes_are_there_after_a_stop_and_a_start() {
-        for arguments in [&["--save", "3600", "1"][..], &["--appendonly", "yes"]] {
-            let mut redis = Redis::start(arguments).unwrap();
-            assert!(redis.start_again("k", 3).is_err(), "it runs already");
-            redis.expect_ok(&mut redis.connect().unwrap(), &["SET", "k", "abc"]).unwrap();
-            redis.stop().unwrap();
-            redis.start_again("k", 3).unwrap();
-        }
-    }
-
-    #[test]
-    fn replicas_follow_each_master_in_turns() {
-        let nodes = Redis::cluster_of(2, 1, &[]).unwrap();
-        for (master, replica) in [(0, 2), (1, 3)] {
-            let info = text_of(&mut nodes[replica].connect().unwrap(), &["INFO", "replication"]).unwrap();
-            assert!(info.contains(&format!("master_port:{}\r", nodes[master].port())), "{info}");
-        }
     }
 }

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal};
@@ -19,6 +18,7 @@ use crate::fault::namespaces::Namespaces;
 use crate::fault::{Fault, Nemesis};
 use crate::os::binary::target_dir;
 use crate::os::ports::PortBlock;
+use crate::wait;
 
 /// Number of masters in a cluster. Each has one replica.
 pub const MASTERS: u16 = 3;
@@ -26,10 +26,6 @@ pub const MASTERS: u16 = 3;
 const NODE_TIMEOUT_MS: &str = "1000";
 /// The port of each Sentinel. Sentinels always run in namespaces.
 const SENTINEL_PORT: u16 = 26379;
-/// Time limit for each step.
-const LIMIT: Duration = Duration::from_secs(90);
-/// Interval between two checks of a condition.
-const LOOK: Duration = Duration::from_millis(100);
 
 /// Redis servers, with Sentinels if there are any. Dropping this ends them and removes their data.
 #[derive(Debug)]
@@ -67,7 +63,7 @@ impl Redises {
                 .map(str::to_owned)
                 .collect()
         })?;
-        redises.wait("the servers answer", |redises| {
+        wait::blocking("the servers answer", || {
             redises.map.numbers().try_for_each(|number| redises.ask(number, &["PING"]).map(drop))
         })?;
         let mut create = Command::new("redis-cli");
@@ -238,16 +234,7 @@ impl Redises {
     /// # Errors
     /// After a time limit, with the missing condition.
     pub fn settle(&mut self) -> Result<()> {
-        self.wait("the servers have settled", Redises::settled)
-    }
-
-    fn wait(&mut self, what: &str, condition: impl Fn(&Redises) -> Result<()>) -> Result<()> {
-        let deadline = Instant::now() + LIMIT;
-        while let Err(why) = condition(self) {
-            ensure!(Instant::now() < deadline, "waiting until {what}: {why:#}");
-            std::thread::sleep(LOOK);
-        }
-        Ok(())
+        wait::blocking("the servers have settled", || self.settled())
     }
 }
 

@@ -14,9 +14,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::check::counter::{self, Increment};
@@ -24,12 +25,13 @@ use crate::check::history::{self, Action, Ending, Recorder};
 use crate::check::ledger::Ledger;
 use crate::check::register::{self, Verdict};
 use crate::check::set::Elements;
-use crate::client::addresses::{Map, wait};
+use crate::client::addresses::Map;
 use crate::client::connection::{Connection, Value};
 use crate::client::slots::key_in;
 use crate::client::{Client, Outcome};
 use crate::os::binary::target_dir;
 use crate::random::Random;
+use crate::wait::{self, TIMEOUT};
 use crate::workload::read_back;
 
 const REGISTERS: u64 = 400;
@@ -60,6 +62,7 @@ struct LoadState {
     slots: Vec<(u16, u16)>,
     next_value: AtomicU64,
     done: AtomicUsize,
+    calls: Mutex<Vec<Call>>,
 }
 
 /// The recorded outcomes of a client.
@@ -68,7 +71,6 @@ struct Books {
     ledger: Ledger,
     elements: Elements,
     increments: BTreeMap<usize, (Vec<Increment>, u64)>,
-    calls: Vec<Call>,
 }
 
 /// One command of a client. Times are those of the load, see [`Load::now_ns`].
@@ -108,6 +110,7 @@ impl Load {
             slots: slots.clone(),
             next_value: AtomicU64::new(1),
             done: AtomicUsize::new(0),
+            calls: Mutex::default(),
         });
         let tasks = clients
             .into_iter()
@@ -137,20 +140,16 @@ impl Load {
     /// Waits until `more` further commands are done.
     ///
     /// # Errors
-    /// When that takes longer than `limit`.
-    pub async fn progress(&self, more: usize, limit: Duration) -> Result<()> {
+    /// After [`TIMEOUT`].
+    pub async fn progress(&self, more: usize) -> Result<()> {
         let done = || self.shared.done.load(Ordering::Relaxed);
-        let (goal, deadline) = (done() + more, Instant::now() + limit);
-        while done() < goal {
-            ensure!(
-                Instant::now() < deadline,
-                "{}: {} of {more} commands done within {limit:?}",
-                self.name,
-                more - (goal - done())
-            );
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        Ok(())
+        let goal = done() + more;
+        wait::until(&format!("{more} more commands of {} are done", self.name), async || done() >= goal).await
+    }
+
+    /// Passes the commands that have ended so far to `inspect`.
+    pub fn with_calls<T>(&self, inspect: impl FnOnce(&[Call]) -> T) -> T {
+        inspect(&self.shared.calls.lock())
     }
 
     /// Lets every client finish its current command, and collects the recorded outcomes.
@@ -164,14 +163,14 @@ impl Load {
             let other = ended.expect("a client panicked");
             books.ledger.absorb(other.ledger);
             books.elements.absorb(other.elements);
-            books.calls.extend(other.calls);
             for (counter, (increments, unknown)) in other.increments {
                 let sum = books.increments.entry(counter).or_default();
                 sum.0.extend(increments);
                 sum.1 += unknown;
             }
         }
-        Evidence { name: self.name, shard: self.shard, shared: self.shared, books }
+        let calls = std::mem::take(&mut *self.shared.calls.lock());
+        Evidence { name: self.name, shard: self.shard, shared: self.shared, books, calls }
     }
 }
 
@@ -212,7 +211,7 @@ impl Worker {
         }
         let end_ns = self.shared.recorder.now_ns();
         let call = Call { client: self.number, writes, start_ns, end_ns, outcome: outcome.clone() };
-        self.books.calls.push(call);
+        self.shared.calls.lock().push(call);
         (start_ns, outcome)
     }
 
@@ -306,12 +305,13 @@ pub struct Evidence {
     shard: u16,
     shared: Arc<LoadState>,
     books: Books,
+    calls: Vec<Call>,
 }
 
 impl Evidence {
-    /// All commands, by client.
+    /// All commands, in the order in which they ended.
     pub fn calls(&self) -> &[Call] {
-        &self.books.calls
+        &self.calls
     }
 
     /// Reads all data back and runs every check. Returns a summary.
@@ -319,7 +319,8 @@ impl Evidence {
     /// # Errors
     /// With the violation. A history that is not linearizable is written to a file.
     pub async fn evaluate(&self, map: &Map) -> Result<String> {
-        let Books { ledger, elements, increments, calls } = &self.books;
+        let Books { ledger, elements, increments } = &self.books;
+        let calls = &self.calls;
         let history = self.shared.recorder.history();
         let verdict = register::check(&history);
         if verdict != Verdict::Linearizable {
@@ -356,11 +357,11 @@ impl Evidence {
     async fn elements(&self, map: &Map) -> Result<Vec<String>> {
         let everyone: Vec<u16> = map.numbers().collect();
         let mut found = Vec::new();
-        wait("the set can be read", async || {
+        wait::until("the set can be read", async || {
             let leader = map.leader(&everyone, self.shard).await?;
             let mut connection = Connection::open(&leader).await?;
             let pattern = format!("{}*", self.shared.element);
-            let reply = connection.call_within(Duration::from_secs(10), &["KEYS", &pattern]).await?;
+            let reply = connection.call_within(TIMEOUT, &["KEYS", &pattern]).await?;
             let keys = reply.items().with_context(|| format!("KEYS answers {reply}"))?;
             found = keys.iter().map(|key| key.text().context("a key")).collect::<Result<_>>()?;
             Ok(())

@@ -18,6 +18,7 @@ use crate::check::ledger::Ledger;
 use crate::client::connection::Value;
 use crate::client::{Client, Outcome, Timeouts};
 use crate::random::Random;
+use crate::wait;
 
 /// Number of keys that each writer uses at a time.
 const KEYS_PER_WRITER: usize = 8;
@@ -91,13 +92,10 @@ impl Writers {
     /// Waits until `more` further writes are acknowledged.
     ///
     /// # Panics
-    /// When that takes longer than `limit`.
-    pub async fn progress(&self, more: usize, limit: Duration) {
-        let (goal, deadline) = (self.acknowledged() + more, Instant::now() + limit);
-        while self.acknowledged() < goal {
-            assert!(Instant::now() < deadline, "writers made no progress within {limit:?}");
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+    /// After [`wait::TIMEOUT`].
+    pub async fn progress(&self, more: usize) {
+        let goal = self.acknowledged() + more;
+        wait::eventually("the writers make progress", || self.acknowledged() >= goal).await;
     }
 
     /// Lets every writer finish its current command, and collects their results.

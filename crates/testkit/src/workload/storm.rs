@@ -14,9 +14,12 @@ use tokio::sync::{Barrier, Semaphore};
 use tokio::task::JoinSet;
 
 use crate::client::connection::{Connection, Value};
+use crate::wait::TIMEOUT;
 
 /// Pause of an established client between two commands.
 const PACE: Duration = Duration::from_millis(2);
+/// An established client sends at least this many commands, however early it is stopped.
+const MIN_SAMPLES: usize = 20;
 /// Number of loopback addresses that the connections come from: one address has too few ports, because ports stay reserved after a
 /// connection ends.
 const SOURCES: u64 = 100;
@@ -73,9 +76,7 @@ impl Established {
     pub async fn times_ms(self) -> Result<Vec<f64>> {
         self.stop.store(true, Ordering::Relaxed);
         let times = tokio::task::spawn_blocking(|| self.thread.join()).await?;
-        let times = times.map_err(|_| anyhow::anyhow!("the established client panicked"))??;
-        ensure!(times.len() >= 20, "the established client got only {} replies", times.len());
-        Ok(times)
+        times.map_err(|_| anyhow::anyhow!("the established client panicked"))?
     }
 }
 
@@ -90,7 +91,7 @@ async fn ask(addr: &str, stopped: &AtomicBool) -> Result<Vec<f64>> {
     let mut connection = Connection::open(addr).await?;
     let mut times = Vec::new();
     let mut n = 0u64;
-    while !stopped.load(Ordering::Relaxed) {
+    while !stopped.load(Ordering::Relaxed) || times.len() < MIN_SAMPLES {
         n += 1;
         let began = Instant::now();
         let reply = match n % 2 {
@@ -204,7 +205,7 @@ pub async fn leak(addr: &str, name: &str, most: usize) -> Result<Leaked> {
     let mut connections = Vec::new();
     while connections.len() < most {
         let mut connection = Connection::open(addr).await?;
-        match connection.call_within(Duration::from_secs(10), &["CLIENT", "SETNAME", name]).await {
+        match connection.call_within(TIMEOUT, &["CLIENT", "SETNAME", name]).await {
             Ok(Value::Error(refusal)) => return Ok(Leaked { connections, refusal }),
             Ok(_) => connections.push(connection),
             Err(e) => anyhow::bail!("connection {} was closed without a word: {e}", connections.len() + 1),
