@@ -9,6 +9,7 @@ use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::os::binary::target_dir;
 use kvorum_testkit::random::Random;
+use kvorum_testkit::wait;
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Outcome};
 
 use crate::reshard::Resharder;
@@ -269,12 +270,8 @@ impl<'s> FaultContext<'s> {
 
     /// Waits until every replica has what its leader had.
     pub(crate) async fn catches_up(&mut self) -> Result<()> {
-        let deadline = Instant::now() + CATCH_UP;
-        while let Err(why) = self.nemesis()?.settled() {
-            ensure!(Instant::now() < deadline, "the replicas do not catch up: {why:#}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        Ok(())
+        let nemesis = self.nemesis()?;
+        wait::until("the replicas catch up", async || nemesis.settled()).await
     }
 
     /// A server: in three of four cases one that leads something.

@@ -42,9 +42,16 @@ pub struct Scenario {
     pub promise: &'static str,
     /// The tools that the machine must have.
     pub needs: &'static [Need],
-    /// Whether it runs in every test of Kvorum: it takes at most half a minute, and the promise holds today.
-    pub guards: bool,
     run: for<'a> fn(&'a mut ScenarioContext) -> Performance<'a>,
+}
+
+/// How a scenario is run.
+#[derive(Clone, Copy, Debug)]
+pub struct ScenarioOptions {
+    /// Whether logs and data stay on the disk.
+    pub keep: bool,
+    /// Whether latencies count for the verdict, which needs an idle machine. Otherwise they are only printed.
+    pub checks_latency: bool,
 }
 
 /// A running scenario. An error gives no verdict.
@@ -104,8 +111,8 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
 }
 
 /// Runs a scenario and prints its steps on the standard output. At the end, or when this future is dropped, everything that the scenario
-/// started is stopped and removed. With `keep`, logs and data stay on the disk.
-pub async fn play(scenario: &'static Scenario, keep: bool) -> Verdict {
+/// started is stopped and removed.
+pub async fn play(scenario: &'static Scenario, options: ScenarioOptions) -> Verdict {
     println!("\n{}", scenario.name);
     println!("    fault    {}", scenario.fault);
     println!("    promise  {}\n", scenario.promise);
@@ -113,7 +120,7 @@ pub async fn play(scenario: &'static Scenario, keep: bool) -> Verdict {
         Some(missing) => Verdict::None(format!("this needs {missing}")),
         None => {
             // Runs as a separate task: a panic gives no verdict, and the next scenario still runs.
-            let task = async { tokio::task::spawn_local(perform(scenario, keep)).await };
+            let task = async { tokio::task::spawn_local(perform(scenario, options)).await };
             let played = tokio::task::LocalSet::new().run_until(task).await;
             played.unwrap_or_else(|panic| Verdict::None(panic.to_string()))
         }
@@ -125,8 +132,8 @@ pub async fn play(scenario: &'static Scenario, keep: bool) -> Verdict {
     verdict
 }
 
-async fn perform(scenario: &'static Scenario, keep: bool) -> Verdict {
-    let mut stage = ScenarioContext::new(keep);
+async fn perform(scenario: &'static Scenario, options: ScenarioOptions) -> Verdict {
+    let mut stage = ScenarioContext::new(options);
     let ended = match tokio::time::timeout(LIMIT, (scenario.run)(&mut stage)).await {
         Ok(ended) => ended,
         Err(_) => Err(anyhow::anyhow!("the scenario was still not over after {} s", LIMIT.as_secs())),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Parser, Subcommand};
-use kvorum_jepsen::{Plan, Scenario, Target, Verdict, all, fault, play, workload};
+use kvorum_jepsen::{Plan, Scenario, ScenarioOptions, Target, Verdict, all, fault, play, workload};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{cluster::image, os::binary};
 use tokio::signal::unix::{SignalKind, signal};
@@ -264,7 +264,7 @@ async fn play_all(scenarios: &[&'static Scenario], keep: bool) -> Result<ExitCod
     for scenario in scenarios {
         // Dropping a scenario stops everything that it started.
         let verdict = tokio::select! {
-            verdict = play(scenario, keep) => verdict,
+            verdict = play(scenario, ScenarioOptions { keep, checks_latency: true }) => verdict,
             _ = interrupt.recv() => bail!("interrupted; everything that was started is gone"),
             _ = terminate.recv() => bail!("ended; everything that was started is gone"),
         };

@@ -9,14 +9,15 @@ use kvorum_testkit::check::ledger::Ledger;
 use kvorum_testkit::client::Timeouts;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::random::Random;
+use kvorum_testkit::wait;
 use kvorum_testkit::workload::{Writers, Written, read_back};
 use kvorum_testkit::{Client, Cluster, Connection, Fault, Nemesis, Outcome, Shape, Value, os::binary};
 
+use crate::ScenarioOptions;
 use crate::verdict::Verdict;
 
-/// Time for a cluster to recover, to elect a leader or to reply, when no promise states a limit. It is generous because the machine
-/// may be busy.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The limit of a wait for which no promise states one.
+pub(crate) const TIMEOUT: Duration = wait::TIMEOUT;
 /// Time-out for one request.
 const ANSWER: Duration = Duration::from_secs(10);
 
@@ -25,7 +26,7 @@ const ANSWER: Duration = Duration::from_secs(10);
 pub struct ScenarioContext {
     began: Instant,
     steps: usize,
-    keep: bool,
+    options: ScenarioOptions,
     cluster: Option<Cluster>,
     ledger: Ledger,
     /// Number of rows of keys so far: each writer has a row of its own.
@@ -35,11 +36,11 @@ pub struct ScenarioContext {
 }
 
 impl ScenarioContext {
-    pub(crate) fn new(keep: bool) -> ScenarioContext {
+    pub(crate) fn new(options: ScenarioOptions) -> ScenarioContext {
         ScenarioContext {
             began: Instant::now(),
             steps: 0,
-            keep,
+            options,
             cluster: None,
             ledger: Ledger::default(),
             rows: 0,
@@ -77,6 +78,11 @@ impl ScenarioContext {
         }
     }
 
+    /// Whether a latency is within its limit, or latencies are not checked.
+    pub(crate) fn is_in_time<T: PartialOrd>(&self, took: T, limit: T) -> bool {
+        !self.options.checks_latency || took <= limit
+    }
+
     /// Stops everything and returns the verdict.
     pub(crate) fn close(mut self, ended: Result<()>) -> Verdict {
         let verdict = match ended {
@@ -87,7 +93,7 @@ impl ScenarioContext {
             Ok(()) => Verdict::Held,
         };
         if let Some(cluster) = &self.cluster
-            && self.keep
+            && self.options.keep
         {
             println!("\nLogs and data stay in {}.", cluster.dir().display());
         }
@@ -125,7 +131,7 @@ impl ScenarioContext {
         // Enables DEBUG, because the replicas are compared by their digests, also from another network namespace.
         shape.settings.push("enable-debug-command = \"yes\"".to_owned());
         let mut cluster = Cluster::prepare(binary::kvorum(), shape)?;
-        if self.keep {
+        if self.options.keep {
             cluster.keep();
         }
         self.cluster = Some(cluster);
@@ -434,25 +440,23 @@ impl ScenarioContext {
 
     // Conditions that must hold
 
-    /// Waits until `condition` holds. When it still does not hold after `limit`, returns the reason.
+    /// Waits until `condition` holds. When it still does not hold after `limit`, which is at most
+    /// [`wait::TIMEOUT`], returns the reason.
     pub async fn wait(
         &mut self,
         limit: Duration,
         mut condition: impl AsyncFnMut(&mut ScenarioContext) -> Result<()>,
     ) -> Option<String> {
         let deadline = Instant::now() + limit;
-        loop {
-            // The digests of large shards take long, and each request has a time-out of its own.
-            let why = match tokio::time::timeout(limit, condition(self)).await {
-                Ok(Ok(())) => return None,
-                Ok(Err(why)) => format!("{why:#}"),
-                Err(_) => "no answer".to_owned(),
-            };
-            if Instant::now() >= deadline {
-                return Some(why);
+        let ended = wait::until("the condition holds", async || {
+            let checked = tokio::time::timeout(limit, condition(self)).await.context("no answer").flatten();
+            match checked {
+                Ok(()) => Ok(None),
+                Err(why) if Instant::now() >= deadline => Ok(Some(why)),
+                Err(why) => Err(why),
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        });
+        ended.await.unwrap_or_else(Some).map(|why| format!("{why:#}"))
     }
 
     /// Checks that every shard has a leader that serves, and that all running servers agree on each leader.

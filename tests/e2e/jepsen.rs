@@ -1,63 +1,72 @@
-//! The quick scenarios of `jepsen/` whose promise was broken before, or might break, some of the others, and a short test with random faults.
+//! A fixed selection of the scenarios of `jepsen/`, and short workloads under faults.
+//!
+//! The selection has a scenario of each kind, and prefers faults that no other suite causes. Latencies are
+//! printed, not checked. `cargo xtask soak all` runs all scenarios with their latency limits.
 
-use std::process::Command;
 use std::time::Duration;
 
-use kvorum_jepsen::{Need, Plan, Target, Verdict, all, fault, play, test, workload};
-use kvorum_testkit::os::{binary, process};
+use kvorum_jepsen::{Plan, ScenarioOptions, Target, Verdict, all, fault, play, test, workload};
+use kvorum_testkit::os::binary;
 use kvorum_testkit::random::Random;
+use kvorum_testkit::repetitions;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn promises_hold() {
-    for scenario in all().filter(|scenario| scenario.guards) {
-        assert_eq!(play(scenario, false).await, Verdict::Held, "{}", scenario.name);
+async fn assert_hold(names: &[&str]) {
+    for name in names {
+        let scenario = all().find(|scenario| scenario.name == *name).expect(name);
+        let options = ScenarioOptions { keep: false, checks_latency: false };
+        assert_eq!(play(scenario, options).await, Verdict::Held, "{name}");
     }
 }
 
-/// The hash of the commit chooses them, so all take turns, and a run can be repeated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_other_scenarios_hold() {
-    let commit = Command::new("git")
-        .args(["rev-parse", "HEAD"])
-        .output()
-        .map(|output| output.stdout)
-        .unwrap_or_default();
-    let mut random = Random::new(
-        commit.iter().fold(0, |seed: u64, byte| seed.wrapping_mul(31).wrapping_add((*byte).into())),
-    );
-    let mut others: Vec<_> = all().filter(|scenario| !scenario.guards).collect();
-    if !process::is_root() {
-        println!("without root, the choice is among the scenarios that do not need it");
-        others.retain(|scenario| !scenario.needs.contains(&Need::Root));
-    }
-    for _ in 0..5 {
-        let scenario = others.swap_remove(usize::try_from(random.below(others.len() as u64)).unwrap());
-        assert_eq!(play(scenario, false).await, Verdict::Held, "{}", scenario.name);
-    }
+async fn scenarios_of_lost_data_hold() {
+    assert_hold(&["lost-log", "lost-metadata", "copied-identity", "copy-runs-first", "damaged-log"]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scenarios_of_clients_hold() {
+    assert_hold(&["half-close", "multi", "scan-as-double", "send-all-first", "send-and-close"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scenarios_of_outages_hold() {
+    assert_hold(&["night-off", "never-sent", "killed-at-creation", "last-one-left"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scenarios_with_much_data_hold() {
+    assert_hold(&["long-command", "info"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scenarios_that_need_root_hold() {
+    assert_hold(&["failed-sync", "full-leader", "lost-appends"]).await;
+}
+
+/// Each workload has one kind of fault, so that a short run covers every kind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_faults_cause_no_anomaly() {
-    let (_, seed) = Random::for_run("jepsen");
-    let faults = ["kill", "pause", "partition", "reset", "transfer"];
-    let workloads = ["register", "set", "append", "watch", "bank", "series"];
-    let workloads = workload::ALL.iter().filter(|workload| workloads.contains(&workload.name));
-    for (turn, workload) in (seed % 5..).zip(workloads) {
+    let (mut random, _) = Random::for_run("jepsen");
+    for (name, fault, target) in [
+        ("register", "pause", Target::Kvorum(3)),
+        ("set", "kill", Target::LeaderPorts(3)),
+        ("append", "partition", Target::Kvorum(3)),
+        ("watch", "transfer", Target::Kvorum(3)),
+        ("bank", "reshard", Target::Kvorum(3)),
+        ("series", "reset", Target::Kvorum(3)),
+    ] {
         let plan = Plan {
-            workload,
-            target: if turn % 5 == 0 { Target::LeaderPorts(3) } else { Target::Kvorum(3) },
-            faults: fault::ALL
-                .iter()
-                .filter(|fault| faults.contains(&fault.name) || fault.name == "reshard" && turn % 5 != 0)
-                .collect(),
+            workload: workload::ALL.iter().find(|workload| workload.name == name).expect(name),
+            target,
+            faults: vec![fault::ALL.iter().find(|kind| kind.name == fault).expect(fault)],
             commands: None,
-            length: Duration::from_secs(12),
+            length: Duration::from_secs(repetitions(8, 30)),
             clients: 12,
             rate: 1000,
-            seed,
+            seed: random.next(),
             program: binary::kvorum().to_owned(),
             upgrade_from: None,
-            report: binary::target_dir().join("jepsen").join(workload.name),
+            report: binary::target_dir().join("jepsen").join(name),
         };
         let verdict = test(&plan).await.expect("the report can be written");
         assert_eq!(verdict, Verdict::Held, "{}", plan.report.display());

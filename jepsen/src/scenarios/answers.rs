@@ -18,7 +18,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "none: a monitoring tool reads INFO as it reads Redis's",
         promise: "INFO has every field that monitoring reads from Redis, and each can be believed.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(info(stage)),
     },
     Scenario {
@@ -26,7 +25,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "two of three servers are killed, and the third one is asked",
         promise: "No server calls itself or another one a working master when it is none.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(last_one_left(stage)),
     },
     Scenario {
@@ -34,7 +32,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a client waits behind somebody else's slow command",
         promise: "The time of a command, as /metrics has it, includes what its client waited behind others.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(waits_show(stage)),
     },
     Scenario {
@@ -42,7 +39,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a server with much data is killed and started again",
         promise: "A restarted server needs no more memory than before.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(restart_memory(stage)),
     },
 ];
@@ -106,7 +102,7 @@ async fn last_one_left(stage: &mut ScenarioContext) -> Result<()> {
     stage.kill(&[2, 3])?;
     // Long enough for the lease to end and for server 1 to notice the failure.
     let why = stage
-        .wait(Duration::from_secs(10), async |stage| {
+        .wait(TIMEOUT, async |stage| {
             let status = stage.status(1).await?;
             let up = status["servers"].as_array().into_iter().flatten().filter(|s| s["up"] == true).count();
             ensure!(up == 1, "cluster status calls {up} servers up");

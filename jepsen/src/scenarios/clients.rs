@@ -15,7 +15,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a client sends its whole pipeline, 40 MB with as much to answer, before it reads",
         promise: promise::REPLIES,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(send_all_first(stage)),
     },
     Scenario {
@@ -23,7 +22,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a client sends 1,000 commands and closes the connection without reading",
         promise: "What a client sent before it closed the connection runs.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(send_and_close(stage)),
     },
     Scenario {
@@ -31,7 +29,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a client closes its sending half, as `printf … | nc` does, and reads on",
         promise: promise::REPLIES,
         needs: &[],
-        guards: true,
         run: |stage| Box::pin(half_close(stage)),
     },
     Scenario {
@@ -39,7 +36,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a client sends a whole transaction in one write",
         promise: promise::ERRORS,
         needs: &[],
-        guards: true,
         run: |stage| Box::pin(multi(stage)),
     },
     Scenario {
@@ -47,7 +43,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a client keeps SCAN's cursor in a double, as JavaScript and Lua do",
         promise: promise::SCAN,
         needs: &[],
-        guards: true,
         run: |stage| Box::pin(scan_as_double(stage)),
     },
     Scenario {
@@ -55,7 +50,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a leader is killed under clients that look for it in CLUSTER NODES",
         promise: "A leader dies: the others of its shard notice after the lease and elect. Other shards are unaffected.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(dead_master(stage)),
     },
 ];
@@ -106,7 +100,7 @@ async fn send_and_close(stage: &mut ScenarioContext) -> Result<()> {
     for round in 0..5 {
         let counter = format!("n{round}");
         let why = stage
-            .wait(Duration::from_secs(10), async |stage| {
+            .wait(TIMEOUT, async |stage| {
                 let value = stage.client().call(&["GET", &counter]).await;
                 ensure!(value == Outcome::Ok(Value::bulk("1000")), "the counter says {value}");
                 Ok(())
@@ -210,8 +204,8 @@ async fn dead_master(stage: &mut ScenarioContext) -> Result<()> {
     stage.progress(&writers, 100).await?;
     let written = stage.settle(writers).await;
     let pause = written.resumed_after(killed).map_or(f64::INFINITY, |pause| pause.as_secs_f64());
-    stage.check("clients write again", pause < 5.0, format!("{pause:.1} s after the kill"));
+    stage.check("clients write again", stage.is_in_time(pause, 5.0), format!("{pause:.1} s after the kill"));
     let evidence = why.clone().unwrap_or_else(|| format!("it is flagged `fail` after {took:.1} s"));
-    stage.check("the dead node is flagged", why.is_none() && took < 5.0, evidence);
+    stage.check("the dead node is flagged", why.is_none() && stage.is_in_time(took, 5.0), evidence);
     stage.keeps_writes().await
 }

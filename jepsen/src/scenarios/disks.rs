@@ -19,7 +19,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "other files fill the disks of all servers",
         promise: FULL,
         needs: NEEDS,
-        guards: false,
         run: |stage| Box::pin(foreign_files(stage)),
     },
     Scenario {
@@ -27,7 +26,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "clients write until the disks of all servers are full",
         promise: FULL,
         needs: NEEDS,
-        guards: false,
         run: |stage| Box::pin(own_data(stage)),
     },
     Scenario {
@@ -35,7 +33,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "other files fill the disk of the leader only",
         promise: FULL,
         needs: NEEDS,
-        guards: false,
         run: |stage| Box::pin(one_full(stage, 1)),
     },
     Scenario {
@@ -43,7 +40,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "other files fill the disk of one follower only",
         promise: FULL,
         needs: NEEDS,
-        guards: false,
         run: |stage| Box::pin(one_full(stage, 2)),
     },
     Scenario {
@@ -51,7 +47,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the disks fill up while snapshots are written",
         promise: FULL,
         needs: NEEDS,
-        guards: false,
         run: |stage| Box::pin(full_during_snapshot(stage)),
     },
     Scenario {
@@ -59,7 +54,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a server joins whose disk is full",
         promise: promise::MEMBERS,
         needs: NEEDS,
-        guards: false,
         run: |stage| Box::pin(full_newcomer(stage)),
     },
 ];

@@ -14,7 +14,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the log of one server is deleted while it is down; then it meets one that was away, without the leader",
         promise: promise::WRITES,
         needs: &[],
-        guards: true,
         run: |stage| Box::pin(lost_log(stage)),
     },
     Scenario {
@@ -22,7 +21,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "with quorum-memory, the disk of one server cannot keep what was written, and works again later",
         promise: promise::WRITES,
         needs: &[Need::Root, Need::Mount, Need::Loop],
-        guards: false,
         run: |stage| Box::pin(failed_sync(stage)),
     },
     Scenario {
@@ -30,7 +28,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the data of one server are put back to an older state, as by an image of its machine",
         promise: promise::WRITES,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(old_image(stage)),
     },
     Scenario {
@@ -38,7 +35,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the data of one follower are put back to an older state, while the leader goes on",
         promise: promise::WRITES,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(old_follower(stage)),
     },
     Scenario {
@@ -46,7 +42,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "one byte of the leader's log is wrong, and it finds out when a follower needs that part",
         promise: promise::WRITES,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(damaged_log(stage)),
     },
     Scenario {
@@ -54,7 +49,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a follower's disk loses the end of what it had confirmed, while the leader lives",
         promise: promise::WRITES,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(cut_log(stage)),
     },
     Scenario {
@@ -62,7 +56,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the folder with the snapshots of one server is deleted; it meets one that was away, without the leader",
         promise: promise::WRITES,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(lost_snapshots(stage)),
     },
     Scenario {
@@ -70,7 +63,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a server loses power with quorum-memory, and running.json, which would tell, is an old copy",
         promise: promise::WRITES,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(old_notes(stage)),
     },
     Scenario {
@@ -78,7 +70,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a server loses power with quorum-memory, and running.json, which would tell, is gone",
         promise: promise::WRITES,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(no_notes(stage)),
     },
     Scenario {
@@ -86,7 +77,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "topology.json of one server is deleted",
         promise: promise::WRITES,
         needs: &[],
-        guards: true,
         run: |stage| Box::pin(lost_metadata(stage)),
     },
     Scenario {
@@ -94,7 +84,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a server gets a copy of another one's data, and both run",
         promise: promise::WRITES,
         needs: &[],
-        guards: true,
         run: |stage| Box::pin(copied_identity(stage, false)),
     },
     Scenario {
@@ -102,7 +91,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a server gets a copy of another one's data, and serves with it before the original starts",
         promise: promise::WRITES,
         needs: &[],
-        guards: true,
         run: |stage| Box::pin(copied_identity(stage, true)),
     },
     Scenario {
@@ -110,7 +98,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "two servers start with each other's data",
         promise: promise::WRITES,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(swapped_data(stage)),
     },
     Scenario {
@@ -118,7 +105,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "two of three servers are put back to an older state while all are down",
         promise: promise::WRITES,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(old_majority(stage)),
     },
     Scenario {
@@ -126,7 +112,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "all servers are put back to the same backup",
         promise: "Everything dies and restarts: a shard serves as soon as a majority of its replicas is back and has elected a leader.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(old_cluster(stage)),
     },
 ];

@@ -16,7 +16,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a client asks for KEYS over 1,500,000 keys, again and again, while others write",
         promise: "No command holds up heartbeats: the leader stays, and others' writes go on.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(long_command(stage)),
     },
     Scenario {
@@ -24,7 +23,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "twelve other programs compute without a pause for a minute",
         promise: "No leader is replaced because a machine is busy.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(busy_machine(stage)),
     },
 ];
@@ -56,7 +54,7 @@ async fn long_command(stage: &mut ScenarioContext) -> Result<()> {
     let slowest = slowest_write(stage, || !asked.is_finished()).await?;
     let took = asked.await.context("KEYS")??;
     let evidence = format!("KEYS took {} ms, the slowest write {} ms", took.as_millis(), slowest.as_millis());
-    stage.check("writes go on", slowest < Duration::from_millis(500), evidence);
+    stage.check("writes go on", stage.is_in_time(slowest, Duration::from_millis(500)), evidence);
     stays(stage, term).await
 }
 
@@ -74,7 +72,7 @@ async fn busy_machine(stage: &mut ScenarioContext) -> Result<()> {
         other.wait()?;
     }
     let evidence = format!("the slowest write took {} ms", slowest.as_millis());
-    stage.check("writes go on", slowest < Duration::from_secs(3), evidence);
+    stage.check("writes go on", stage.is_in_time(slowest, Duration::from_secs(3)), evidence);
     stays(stage, term).await
 }
 

@@ -14,7 +14,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "one server does not answer while the cluster is made, and all are started again",
         promise: "Nothing changes for clients when one server of three is lost.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(slow_founder(stage)),
     },
     Scenario {
@@ -22,7 +21,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "one server is killed while the cluster is made, and started later",
         promise: "Nothing changes for clients when one server of three is lost.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(killed_at_creation(stage)),
     },
     Scenario {
@@ -30,7 +28,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the leader is killed while a fourth server joins and the third one leaves",
         promise: promise::MEMBERS,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(killed_at_join(stage)),
     },
     Scenario {
@@ -38,7 +35,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "a server lost power with quorum-memory, and the leader is killed while its replicas are made anew",
         promise: promise::MEMBERS,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(killed_at_replacement(stage)),
     },
     Scenario {
@@ -46,7 +42,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "two of three servers are gone for good, with their disks",
         promise: "A majority that is gone for good is not the end: a new cluster goes on with the data that are left.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(lost_majority(stage)),
     },
 ];
@@ -57,7 +52,7 @@ async fn all_three_count(stage: &mut ScenarioContext) -> Result<()> {
     stage.heals().await;
     stage.write(20).await?;
     stage.kill(&[1])?;
-    let why = stage.wait(Duration::from_secs(20), async |stage| stage.serves().await).await;
+    let why = stage.wait(TIMEOUT, async |stage| stage.serves().await).await;
     let evidence = why.clone().unwrap_or_else(|| "servers 2 and 3 serve".to_owned());
     stage.check("the cluster tolerates the loss of a server", why.is_none(), evidence);
     stage.keeps_writes().await

@@ -16,7 +16,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "large packets of the leader are lost on the way (a wrong MTU), and its heartbeats are not",
         promise: "A leader that gets nothing done gives way, so that one fault does not stop a shard.",
         needs: NEEDS,
-        guards: false,
         run: |stage| Box::pin(lost_appends(stage)),
     },
     Scenario {
@@ -24,7 +23,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "large packets of the leader are lost on the way to one follower, and its heartbeats are not",
         promise: "Nothing changes for clients of the leader, as long as a majority is left.",
         needs: NEEDS,
-        guards: false,
         run: |stage| Box::pin(lost_appends_one_way(stage)),
     },
     Scenario {
@@ -32,7 +30,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "servers have IPv6 addresses, and one was away until it needs a snapshot",
         promise: "IPv6 addresses work everywhere, between servers too.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(ipv6(stage)),
     },
     Scenario {
@@ -40,7 +37,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "in standalone mode the leader dies while another server forwards commands to it",
         promise: promise::ERRORS,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(never_sent(stage)),
     },
     Scenario {
@@ -48,7 +44,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the server that leads all shards dies",
         promise: "After a failure leaderships spread over the servers again, so that the next loss does not take all of them.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(one_leads_all(stage)),
     },
     Scenario {
@@ -56,7 +51,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the leader is suspended for 40 s, with a client's read in its socket, and goes on",
         promise: promise::READS,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(long_pause(stage)),
     },
 ];
@@ -98,7 +92,7 @@ async fn lost_appends(stage: &mut ScenarioContext) -> Result<()> {
         }
         Err(why) => format!("no write in a minute: {why}"),
     };
-    stage.check("the leader gives way", took.is_ok_and(|took| took <= GIVES_WAY), evidence);
+    stage.check("the leader gives way", took.is_ok_and(|took| stage.is_in_time(took, GIVES_WAY)), evidence);
     stage.heal()?;
     stage.heals().await;
     stage.keeps_writes().await?;
@@ -125,7 +119,7 @@ async fn lost_appends_one_way(stage: &mut ScenarioContext) -> Result<()> {
     }
     stage.settle(writers).await;
     let evidence = format!("the slowest of the large writes took {} ms", slowest.as_millis());
-    stage.check("the shard goes on", slowest < Duration::from_secs(3), evidence);
+    stage.check("the shard goes on", stage.is_in_time(slowest, Duration::from_secs(3)), evidence);
     stage.heal()?;
     stage.heals().await;
     stage.keeps_writes().await?;
@@ -220,7 +214,7 @@ async fn spread(stage: &mut ScenarioContext) {
     let took = killed.elapsed().as_secs_f64();
     let evidence = why.clone().unwrap_or_else(|| format!("servers 1 and 3 both lead after {took:.1} s"));
     // The promised 5 s begin after the elections, which get 2 s here.
-    stage.check("leaderships spread", why.is_none() && took <= 7.0, evidence);
+    stage.check("leaderships spread", why.is_none() && stage.is_in_time(took, 7.0), evidence);
 }
 
 async fn long_pause(stage: &mut ScenarioContext) -> Result<()> {

@@ -18,7 +18,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "nobody writes for half a minute, then all servers start again",
         promise: COUNTS,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(idle_clock(stage)),
     },
     Scenario {
@@ -26,7 +25,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "nobody writes, and the servers start again one after the other",
         promise: COUNTS,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(rolling_restart(stage)),
     },
     Scenario {
@@ -34,7 +32,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the whole cluster is switched off for eight hours",
         promise: COUNTS,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(night_off(stage)),
     },
     Scenario {
@@ -42,7 +39,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the clock of the leader's machine is five hours ahead",
         promise: ONE_CLOCK,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(wrong_clock(stage, 5 * HOUR)),
     },
     Scenario {
@@ -50,7 +46,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the clock of the leader's machine is five hours behind",
         promise: ONE_CLOCK,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(wrong_clock(stage, -5 * HOUR)),
     },
     Scenario {
@@ -58,7 +53,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the clock of the first leader's machine is five hours ahead when the cluster is made",
         promise: ONE_CLOCK,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(wrong_at_birth(stage)),
     },
     Scenario {
@@ -66,7 +60,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "clients write keys that live for half a second, as fast as they can",
         promise: "Expired keys take no memory: there are at most 10 % more keys than live ones, besides those that expired within the last 200 ms.",
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(busy_expiry(stage)),
     },
     Scenario {
@@ -74,7 +67,6 @@ pub(super) const ALL: &[Scenario] = &[
         fault: "the leader is killed just before 10,000 keys expire at the same moment",
         promise: promise::EXPIRY,
         needs: &[],
-        guards: false,
         run: |stage| Box::pin(expiry_at_failover(stage)),
     },
 ];
@@ -137,20 +129,16 @@ async fn deadline_is_in_time(stage: &mut ScenarioContext, offset_ms: i64) -> Res
     let deadline = now_ms() + offset_ms + 4_000;
     ask(stage, &["SET", "deadline", "v", "PXAT", &deadline.to_string()]).await?;
     stage.say("A key is written that ends at a wall time, in 4 s.");
-    stage
-        .wait(Duration::from_secs(20), async |stage| {
+    let left = stage
+        .wait(TIMEOUT, async |stage| {
             let there = ask(stage, &["EXISTS", "deadline"]).await?;
             ensure!(there == Some(0), "it is still there");
             Ok(())
         })
         .await;
     let late = now_ms() + offset_ms - deadline;
-    let evidence = if late > 15_000 {
-        "still there after 16 s".to_owned()
-    } else {
-        format!("gone {late} ms after its time")
-    };
-    stage.check("EXAT is right", (-1_000..=1_500).contains(&late), evidence);
+    let held = left.is_none() && late >= -1_000 && stage.is_in_time(late, 1_500);
+    stage.check("EXAT is right", held, left.unwrap_or_else(|| format!("gone {late} ms after its time")));
     Ok(())
 }
 
