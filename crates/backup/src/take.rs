@@ -3,7 +3,7 @@
 use crate::manifest::{MANIFEST, Manifest, ShardFile, formatted};
 use crate::store::Store;
 use anyhow::{Context, Result, ensure};
-use kvorum_cluster::BACKUPS_LEVEL;
+use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_node::{AdminClient, AdminError, BackupCut, BackupParts};
 use kvorum_tls::PeerTls;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub fn take(server: &str, tls: Option<Arc<PeerTls>>, store: &Store, origin: Orig
         std::thread::sleep(pause);
         pause = PAUSES.1.min(2 * pause);
     };
-    if taken.manifest.level >= BACKUPS_LEVEL {
+    if taken.manifest.level.supports(Feature::BackupTimes) {
         let recorded =
             runtime.block_on(client.record_backup(taken.manifest.at_ms, origin == Origin::Schedule));
         taken.unrecorded = recorded.err().map(|error| error.to_string());

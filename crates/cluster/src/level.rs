@@ -6,11 +6,7 @@
 
 use std::fmt;
 
-/// The highest level that this version knows.
-pub const FEATURE_LEVEL: u16 = 2;
-
-/// The level of data that name none.
-pub const BASE_LEVEL: u16 = 1;
+pub use kvorum_keyspace::{BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel};
 
 /// What each level brings, for operators.
 const CHANGES: &[(u16, &str)] = &[
@@ -30,6 +26,7 @@ const CHANGES: &[(u16, &str)] = &[
     (2, "XSETID refuses an id below that of a deleted entry."),
     (2, "HELP of OBJECT, SCRIPT, FUNCTION, XGROUP and XINFO has Kvorum's own texts, also in scripts."),
     (2, "Scripts run once, on the leader, and can be killed. Their default limits rise to 30 s and 1 GiB."),
+    (3, "Servers of Kvorum 0.2 are rejected, and that version cannot restore new backups."),
 ];
 
 /// What a cluster gets when its level is raised from `from` to `to`.

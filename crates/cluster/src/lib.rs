@@ -32,7 +32,7 @@ pub use kvorum_keyspace::SplitMix64;
 pub use leaders::failover::{FailoverEvent, FailoverWatch, MasterNames, Picture, SentinelId, quorum};
 pub use leaders::liveness::{Evidence, Heartbeat, Liveness, Outage, ServingLeaders};
 pub use leaders::{Leader, Leaders, ShownRole, View};
-pub use level::{BASE_LEVEL, FEATURE_LEVEL, NewerLevel, VERSION, VersionOf};
+pub use level::{BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel, NewerLevel, VERSION, VersionOf};
 pub use route::{ExpectedRole, Intent, Route, route};
 pub use settings::{
     ClusterSetting, IMPORT_MODE, MAX_MEMORY, MAX_MEMORY_POLICY, NOTIFY_EVENTS, SETTINGS, Unit,
@@ -47,16 +47,16 @@ pub use shard::{
 };
 pub use slots::{ParseSlotsError, SlotSet};
 pub use topology::meta::{Create, MetaCommand, MetaError, MetaFault, MetaMachine, MetaRefusal, NewServer};
-pub use topology::moves::{EndedMove, MOVES_LEVEL, MoveEnd, MoveRefusal, Moves, SlotMove, Transfer};
+pub use topology::moves::{EndedMove, MoveEnd, MoveRefusal, Moves, SlotMove, Transfer};
 pub use topology::place::{MAX_SHARDS, place, slots_of_shard};
 pub use topology::ports::REPLICAS_PER_SERVER;
 pub use topology::recovered::Successor;
-pub use topology::zones::{ZONES_LEVEL, is_zone};
+pub use topology::zones::is_zone;
 pub use topology::{
-    BACKUPS_LEVEL, Backups, Durability, Layout, Location, Mode, ParseDurabilityError, ParseModeError,
-    Replica, Server, ServerState, Shard, Stage, Topology, TopologyError,
+    Backups, Durability, Layout, Location, Mode, ParseDurabilityError, ParseModeError, Replica, Server,
+    ServerState, Shard, Stage, Topology, TopologyError,
 };
-pub use users::{StoredUser, StoredUsers, USERS_BYTES, USERS_LEVEL, UserChange, UserChanges, UsersRefusal};
+pub use users::{StoredUser, StoredUsers, USERS_BYTES, UserChange, UserChanges, UsersRefusal};
 
 pub use shard::checks;
 

@@ -1,6 +1,6 @@
 //! Settings of the whole cluster. The meta group's log has their values, so all servers have the same ones.
 
-use crate::{BASE_LEVEL, Layout, VERSION};
+use crate::{BASE_LEVEL, Feature, FeatureLevel, Layout, VERSION};
 use kvorum_keyspace::{EncodingLimits, POLICIES, Policy};
 use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
@@ -94,9 +94,15 @@ const fn of_data(
     }
 }
 
-/// The same for a setting that came with level 2.
-const fn of_level_2(name: &'static str, unit: Unit, default: i64, about: &'static str) -> ClusterSetting {
-    ClusterSetting { level: 2, ..of_data(name, None, unit, default, about) }
+/// The same for a setting that came with a feature.
+const fn of_feature(
+    feature: Feature,
+    name: &'static str,
+    unit: Unit,
+    default: i64,
+    about: &'static str,
+) -> ClusterSetting {
+    ClusterSetting { level: feature.level(), ..of_data(name, None, unit, default, about) }
 }
 
 /// All settings of the whole cluster.
@@ -113,7 +119,8 @@ pub const SETTINGS: &[ClusterSetting] = &[
     },
     ClusterSetting {
         range: 0..=7,
-        ..of_level_2(
+        ..of_feature(
+            Feature::Eviction,
             MAX_MEMORY_POLICY,
             Unit::Word(POLICIES),
             7,
@@ -122,11 +129,18 @@ pub const SETTINGS: &[ClusterSetting] = &[
     },
     ClusterSetting {
         range: 1..=64,
-        ..of_level_2(SAMPLES, Unit::Count, 5, "How many keys are looked at for each one that is evicted")
+        ..of_feature(
+            Feature::Eviction,
+            SAMPLES,
+            Unit::Count,
+            5,
+            "How many keys are looked at for each one that is evicted",
+        )
     },
     ClusterSetting {
         range: 0..=i32::MAX as i64,
-        ..of_level_2(
+        ..of_feature(
+            Feature::Eviction,
             LOG_FACTOR,
             Unit::Count,
             10,
@@ -135,7 +149,8 @@ pub const SETTINGS: &[ClusterSetting] = &[
     },
     ClusterSetting {
         range: 0..=i32::MAX as i64,
-        ..of_level_2(
+        ..of_feature(
+            Feature::Eviction,
             DECAY_TIME,
             Unit::Count,
             1,
@@ -144,7 +159,8 @@ pub const SETTINGS: &[ClusterSetting] = &[
     },
     ClusterSetting {
         range: 0..=1,
-        ..of_level_2(
+        ..of_feature(
+            Feature::ImportMode,
             IMPORT_MODE,
             Unit::Word(&["no", "yes"]),
             0,
@@ -159,7 +175,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
         default: 0,
         range: 0..=0x3fff,
         in_shards: false,
-        level: 2,
+        level: Feature::ClusterNotifications.level(),
     },
     of_data(
         HASH_ENTRIES,
@@ -182,13 +198,14 @@ pub const SETTINGS: &[ClusterSetting] = &[
         512,
         "Most members of a set of integers that is stored in one piece, with the encoding intset",
     ),
-    of_level_2(
+    of_feature(
+        Feature::EncodingSettings,
         SET_TEXTS,
         Unit::Count,
         128,
         "Most members of another set that is stored in one piece. OBJECT ENCODING does not show it",
     ),
-    of_level_2(SET_VALUE, Unit::Count, 64, "The longest member of such a set"),
+    of_feature(Feature::EncodingSettings, SET_VALUE, Unit::Count, 64, "The longest member of such a set"),
     of_data(
         SORTED_SET_ENTRIES,
         Some("zset-max-ziplist-entries"),
@@ -223,19 +240,27 @@ pub const SETTINGS: &[ClusterSetting] = &[
         in_shards: false,
         level: BASE_LEVEL,
     },
-    of_level_2(
+    of_feature(
+        Feature::EncodingSettings,
         STREAM_ENTRIES,
         Unit::Count,
         100,
         "Most entries of a block of a stream; 0 for any number. Trimming with `~` removes whole blocks",
     ),
-    of_level_2(
+    of_feature(
+        Feature::EncodingSettings,
         STREAM_BYTES,
         Unit::Bytes,
         4096,
         "Most bytes of such a block. 0 and values above 1 MiB count as 1 MiB",
     ),
-    of_level_2(SPARSE_BYTES, Unit::Bytes, 3000, "Most bytes of a HyperLogLog in the sparse encoding"),
+    of_feature(
+        Feature::EncodingSettings,
+        SPARSE_BYTES,
+        Unit::Bytes,
+        3000,
+        "Most bytes of a HyperLogLog in the sparse encoding",
+    ),
     ClusterSetting {
         name: SCRIPT_WORK,
         old_name: None,
@@ -286,7 +311,10 @@ impl ClusterSetting {
 /// The value of a setting among those that were changed. An unknown name has the value 0.
 fn value_of(changed: &BTreeMap<String, i64>, name: &str, level: u16) -> i64 {
     let former = || {
-        LEVEL_1_DEFAULTS.iter().find(|(own, _)| level == BASE_LEVEL && *own == name).map(|(_, value)| *value)
+        LEVEL_1_DEFAULTS
+            .iter()
+            .find(|(own, _)| !level.supports(Feature::ScriptEffects) && *own == name)
+            .map(|(_, value)| *value)
     };
     let default = || ClusterSetting::named(name).map(|setting| setting.default);
     changed.get(name).copied().or_else(former).or_else(default).unwrap_or(0)
@@ -314,7 +342,7 @@ impl Layout {
 /// The limits of the data by these settings.
 pub(crate) fn limits(changed: &BTreeMap<String, i64>) -> EncodingLimits {
     let value = |name| usize::try_from(value_of(changed, name, BASE_LEVEL)).unwrap_or(0);
-    let supervised = |name| value_of(changed, name, BASE_LEVEL + 1).unsigned_abs();
+    let supervised = |name| value_of(changed, name, Feature::ScriptEffects.level()).unsigned_abs();
     let is_importing = value(IMPORT_MODE) == 1;
     let policy = Policy::numbered(value(MAX_MEMORY_POLICY));
     EncodingLimits {

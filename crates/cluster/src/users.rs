@@ -4,9 +4,6 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The level that brought users.
-pub const USERS_LEVEL: u16 = 2;
-
 /// Most bytes of the names and rules of all users together.
 pub const USERS_BYTES: usize = 1 << 20;
 

@@ -5,7 +5,7 @@
 //! memory than a small multiple of the bytes' length, and nothing unknown is skipped. There is no checksum here,
 //! because the write-ahead log and the transport have their own.
 
-use crate::{BASE_LEVEL, Mode, NewerLevel, Shard, ShardId, SlotSet, Step, Topology, VERSION, hex};
+use crate::{Feature, FeatureLevel, Mode, NewerLevel, Shard, ShardId, SlotSet, Step, Topology, VERSION, hex};
 use kvorum_keyspace::{ArgVec, Budget, argv};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub const CHUNKED_BYTES_MAX: u64 = (1 << 30) + (64 << 20);
 
 /// The format of the entries of a level. In format 2, the budget follows the header.
 fn format_of(level: u16) -> u8 {
-    if level <= BASE_LEVEL { 1 } else { 2 }
+    if level.supports(Feature::MemoryBudget) { 2 } else { 1 }
 }
 
 const HEADER_BYTES: usize = 20;
@@ -169,7 +169,7 @@ impl EntryBuilder {
         bytes.extend_from_slice(&header.feature_level.to_le_bytes());
         bytes.extend_from_slice(&header.clock_ms.to_le_bytes());
         bytes.extend_from_slice(&header.seed.to_le_bytes());
-        if header.feature_level > BASE_LEVEL {
+        if header.feature_level.supports(Feature::MemoryBudget) {
             let Budget { max_memory, ceiling, room } = header.budget;
             // "No limit" becomes 0.
             [max_memory, ceiling, room]
@@ -412,25 +412,24 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
             let db = u16::try_from(argv::take_varint(rest).ok()?).ok()?;
             Some(Part::Assembled { db, total: argv::take_varint(rest).ok()? })
         }
-        GUARD if level > BASE_LEVEL => {
+        GUARD if level.supports(Feature::ScriptEffects) => {
             *rest = after;
             Some(Part::Guard { index: argv::take_varint(rest).ok()?, chunked: argv::take_varint(rest).ok()? })
         }
-        MOVE if level > BASE_LEVEL => {
+        MOVE if level.supports(Feature::SlotMigration) => {
             *rest = after;
             Some(Part::Move {
                 step: serde_json::from_slice(take_sized(rest)?).ok()?,
                 piece: take_sized(rest)?,
             })
         }
-        EFFECTS | EVICT | USES if level > BASE_LEVEL => {
+        EFFECTS if level.supports(Feature::ScriptEffects) => {
             *rest = after;
-            let bytes = take_sized(rest)?;
-            Some(match kind {
-                EFFECTS => Part::Effects(bytes),
-                EVICT => Part::Evict(bytes),
-                _ => Part::Uses(bytes),
-            })
+            take_sized(rest).map(Part::Effects)
+        }
+        EVICT | USES if level.supports(Feature::Eviction) => {
+            *rest = after;
+            take_sized(rest).map(if kind == EVICT { Part::Evict } else { Part::Uses })
         }
         _ => None,
     }

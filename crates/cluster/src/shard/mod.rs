@@ -17,7 +17,10 @@ mod trial;
 mod uses;
 
 use crate::settings::{self, limits};
-use crate::{BASE_LEVEL, Configure, Entry, EntryError, Header, Mode, Part, SplitMix64, VersionOf};
+use crate::{
+    BASE_LEVEL, Configure, Entry, EntryError, Feature, FeatureLevel, Header, Mode, Part, SplitMix64,
+    VersionOf,
+};
 use assembly::Assembly;
 use history::History;
 use kvorum_keyspace::command::{
@@ -476,6 +479,9 @@ impl ShardMachine {
     fn raise_level(&mut self, level: u16) {
         self.level = self.level.max(level);
         self.keyspace.set_level(self.level);
+        if let Some(staging) = &mut self.staging {
+            staging.set_level(self.level);
+        }
     }
 
     fn enter(&mut self, index: u64, term: u64) -> Result<(), EntryError> {
@@ -510,7 +516,7 @@ impl ShardMachine {
             Ok(()) => {
                 self.applied = Some(index);
                 self.term = term;
-                if self.level > BASE_LEVEL {
+                if self.level.supports(Feature::TermHistory) {
                     self.history.note(index, term);
                 }
             }
@@ -734,7 +740,7 @@ impl ShardMachine {
         let context = Context { key, decoded, runner: witness.runner(), ..Context::default() };
         witness.begins(command, is_long);
         let sink = witness.sink(n, self);
-        let is_outdated = self.level > BASE_LEVEL && command.runs_lua(args);
+        let is_outdated = self.level.supports(Feature::ScriptEffects) && command.runs_lua(args);
         let refusal =
             self.check_ownership(command, args).err().or(is_outdated.then_some(Refusal::Incomplete));
         if let Some(refusal) = refusal {
@@ -762,8 +768,13 @@ impl ShardMachine {
         sink: &mut dyn Sink,
     ) -> Option<u64> {
         // From level 2 on, the leader's verdict is about the servers.
-        let verdict =
-            || if self.level > BASE_LEVEL { Error::OVER_SERVER_MEMORY } else { Error::OVER_MAX_MEMORY };
+        let verdict = || {
+            if self.level.supports(Feature::MemoryBudget) {
+                Error::OVER_SERVER_MEMORY
+            } else {
+                Error::OVER_MAX_MEMORY
+            }
+        };
         let full = self.keyspace.out_of_memory().or_else(|| header.out_of_memory.then(verdict));
         if let Some(error) = full.as_ref().filter(|_| command.flags.has(Flags::DENYOOM)) {
             sink.error(&refused(command, error.text()));

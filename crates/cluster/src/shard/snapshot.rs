@@ -10,7 +10,8 @@ use super::history::{History, TERMS};
 use super::{NOTES, Note, ShardMachine, assembly::Assembly};
 use crate::settings::{self, limits};
 use crate::{
-    BASE_LEVEL, CHUNKED_BYTES_MAX, Configure, MoveState, NewerLevel, Phase, UnknownSetting, VERSION,
+    CHUNKED_BYTES_MAX, Configure, Feature, FeatureLevel, MoveState, NewerLevel, Phase, UnknownSetting,
+    VERSION,
 };
 use kvorum_keyspace::{Keyspace, Purpose, Settings, Snapshot, Staging, StagingSnapshot, argv};
 use serde::de::DeserializeOwned;
@@ -29,7 +30,7 @@ const MAX_CONFIGURATION_BYTES: u64 = 1 << 20;
 
 /// The format of the snapshots of a level. Format 2 has the history of terms, and the tombstones of each database.
 fn format_of(level: u16) -> u8 {
-    if level <= BASE_LEVEL { 1 } else { 2 }
+    if level.supports(Feature::TermHistory) { 2 } else { 1 }
 }
 
 /// The state of a replica at one moment. Taking it copies only a few pointers. While it exists, the replica copies the
@@ -160,7 +161,10 @@ impl<'a> Loading<'a> {
             return Err(RestoreError::malformed(BEFORE_FIRST));
         }
         // The state of a shard that never had a move ends here.
-        if machine.level > BASE_LEVEL && machine.configuration.is_some() && !from.fill_buf()?.is_empty() {
+        if machine.level.supports(Feature::SlotMigration)
+            && machine.configuration.is_some()
+            && !from.fill_buf()?.is_empty()
+        {
             read_move(&mut machine, is_check, &mut from)?;
         }
         if from.read(&mut [0])? != 0 {
@@ -197,7 +201,7 @@ impl ShardSnapshot {
             head.extend_from_slice(&note.index.to_le_bytes());
             head.extend_from_slice(&note.checksum.to_le_bytes());
         }
-        if self.level > BASE_LEVEL {
+        if self.level.supports(Feature::TermHistory) {
             argv::put_varint(&mut head, self.history.0.len() as u64);
             for number in self.history.0.iter().flat_map(|&(term, first)| [term, first]) {
                 argv::put_varint(&mut head, number);
@@ -276,7 +280,7 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
         ..ShardMachine::new()
     };
     machine.raise_level(level);
-    if level > BASE_LEVEL {
+    if level.supports(Feature::TermHistory) {
         machine.history = read_history(from)?;
     }
     let blank = (machine.term, machine.clock_ms, index) == (0, 0, 0) && machine.notes.is_empty();

@@ -7,23 +7,22 @@
 
 use crate::level::{base_level, is_base_level};
 use crate::{
-    Address, BACKUPS_LEVEL, BASE_LEVEL, Backups, Durability, Layout, Location, MAX_SHARDS, Mode, NewerLevel,
-    Replica, ReplicaId, RestoreError, Server, ServerId, ServerState, Shard, ShardId, SplitMix64, Stage,
-    Topology, TopologyError, USERS_LEVEL, UnknownSetting, UserChanges, UsersRefusal, VERSION, ZONES_LEVEL,
-    hex, settings,
+    Address, BASE_LEVEL, Backups, Durability, Feature, FeatureLevel, Layout, Location, MAX_SHARDS, Mode,
+    NewerLevel, Replica, ReplicaId, RestoreError, Server, ServerId, ServerState, Shard, ShardId, SplitMix64,
+    Stage, Topology, TopologyError, UnknownSetting, UserChanges, UsersRefusal, VERSION, hex, settings,
     topology::{
         place::{node_id, place_in_zones},
         spread,
     },
     users,
 };
-use crate::{MOVES_LEVEL, MoveEnd, MoveRefusal, Moves, REPLICAS_PER_SERVER, Transfer};
+use crate::{MoveEnd, MoveRefusal, Moves, REPLICAS_PER_SERVER, Transfer};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The format of entries and snapshots of a level: 1 for level 1, and above it 2, which names the level.
 fn format_of(level: u16) -> u32 {
-    if level == BASE_LEVEL { 1 } else { 2 }
+    if level.supports(Feature::StoredLevel) { 2 } else { 1 }
 }
 
 /// The commands in the meta log.
@@ -268,7 +267,7 @@ pub struct NewServer {
     /// Its peer address, if it is not `host` with the port 98 above `base_port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<Address>,
-    /// Its zone, from [`ZONES_LEVEL`] on.
+    /// Its zone, with [`Feature::Zones`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
 }
@@ -327,12 +326,12 @@ impl MetaCommand {
     fn feature_level(&self) -> u16 {
         match self {
             MetaCommand::Create(Create { level, .. }) | MetaCommand::RaiseLevel { level, .. } => *level,
-            MetaCommand::SetUsers { .. } => USERS_LEVEL,
-            MetaCommand::BackedUp { .. } => BACKUPS_LEVEL,
-            MetaCommand::Relocate { .. } => ZONES_LEVEL,
-            MetaCommand::AddShard { .. } | MetaCommand::RemoveShard { .. } => MOVES_LEVEL,
+            MetaCommand::SetUsers { .. } => Feature::AclUsers.level(),
+            MetaCommand::BackedUp { .. } => Feature::BackupTimes.level(),
+            MetaCommand::Relocate { .. } => Feature::Zones.level(),
+            MetaCommand::AddShard { .. } | MetaCommand::RemoveShard { .. } => Feature::SlotMigration.level(),
             MetaCommand::MoveSlots { .. } | MetaCommand::CancelMoves { .. } | MetaCommand::EndMove { .. } => {
-                MOVES_LEVEL
+                Feature::SlotMigration.level()
             }
             _ => BASE_LEVEL,
         }
@@ -536,6 +535,10 @@ impl MetaCommand {
                 {
                     return Err(MetaRefusal::LevelNotReported(*server));
                 }
+                // The target of a migration repeats the commands of the source, so both need the same level.
+                if *level > layout.level && !layout.moves.queue.is_empty() {
+                    return Err(MetaRefusal::MigrationInProgress);
+                }
                 layout.level = layout.level.max(*level);
                 Ok(())
             }),
@@ -608,6 +611,8 @@ pub enum MetaRefusal {
     Setting(String, i64),
     #[error("server {0} has joined meanwhile, and its version is not known")]
     LevelNotReported(ServerId),
+    #[error("a slot migration is in progress: wait for it, or run `kvorum cluster moves --cancel`")]
+    MigrationInProgress,
     #[error(transparent)]
     Users(#[from] UsersRefusal),
     #[error(transparent)]

@@ -12,8 +12,8 @@ pub(crate) mod zones;
 
 use crate::level::{base_level, is_base_level};
 use crate::{
-    Address, MAX_SHARDS, MOVES_LEVEL, NewerLevel, NodeId, REPLICAS_PER_SERVER, ReplicaId, ServerId, ShardId,
-    SlotSet, UnknownSetting, address::is_host, hex, settings,
+    Address, Feature, FeatureLevel, MAX_SHARDS, NewerLevel, NodeId, REPLICAS_PER_SERVER, ReplicaId, ServerId,
+    ShardId, SlotSet, UnknownSetting, address::is_host, hex, settings,
 };
 use kvorum_keyspace::{SLOTS, Slot};
 use serde::{Deserialize, Serialize};
@@ -95,9 +95,6 @@ pub struct Layout {
     #[serde(default, skip_serializing_if = "moves::Moves::is_none")]
     pub moves: moves::Moves,
 }
-
-/// The level from which a cluster records its backups.
-pub const BACKUPS_LEVEL: u16 = 2;
 
 /// The cuts of the last whole backups, in milliseconds since the Unix epoch; 0 for none.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -535,7 +532,7 @@ fn check_cluster(layout: &Layout) -> Result<(), TopologyError> {
     let needs_offset = |shard: &Shard| {
         shard.id.0 >= REPLICAS_PER_SERVER || shard.replicas.iter().any(|it| it.port_offset.is_some())
     };
-    if layout.level < MOVES_LEVEL && layout.shards.iter().any(needs_offset) {
+    if !layout.level.supports(Feature::SlotMigration) && layout.shards.iter().any(needs_offset) {
         return Err(TopologyError::PortsLevel);
     }
     let whole = layout.shards.len() == 1 && layout.shards[0].slots == SlotSet::all();

@@ -4,12 +4,10 @@
 //! order of their ids, and a move that runs keeps running until it ends. No slot is in two moves. The topology only records an end: the log of the
 //! source has decided it before ([`crate::Step`]).
 
-use crate::{IMPORT_MODE, Layout, Mode, ShardId, SlotSet, Topology};
+use crate::{Feature, FeatureLevel, IMPORT_MODE, Layout, Mode, ShardId, SlotSet, Topology};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The level from which slots move, and shards are added and removed.
-pub const MOVES_LEVEL: u16 = 2;
 /// The longest queue.
 const QUEUED_MOVES_MAX: usize = 8192;
 /// Number of ended moves that a topology remembers.
@@ -156,7 +154,7 @@ impl Layout {
     pub fn may_reshard(&self) -> Result<(), MoveRefusal> {
         match self.mode {
             Mode::Standalone => Err(MoveRefusal::Standalone),
-            Mode::Cluster if self.level < MOVES_LEVEL => Err(MoveRefusal::Level),
+            Mode::Cluster if !self.level.supports(Feature::SlotMigration) => Err(MoveRefusal::Level),
             Mode::Cluster => Ok(()),
         }
     }

@@ -3,7 +3,7 @@
 //! Contract: a replica has its shard's number as its offset if that is below [`REPLICAS_PER_SERVER`] and free on its server. Only other offsets
 //! are stored, so a cluster whose shard numbers are all below that limit stores none.
 
-use crate::{Layout, MOVES_LEVEL, Replica, ServerId, Shard, ShardId, Topology, TopologyError};
+use crate::{Feature, FeatureLevel, Layout, Replica, ServerId, Shard, ShardId, Topology, TopologyError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Largest number of replicas on one server. Their ports lie between its base port and its peer port.
@@ -43,7 +43,7 @@ impl Topology {
 impl Layout {
     /// Records the offsets that are free now and were not in `old`. They matter only when the next shard's number is no offset.
     pub(super) fn record_freed_ports(&mut self, old: &Topology) {
-        if old.level < MOVES_LEVEL || old.last_shard().0 < REPLICAS_PER_SERVER - 1 {
+        if !old.level.supports(Feature::SlotMigration) || old.last_shard().0 < REPLICAS_PER_SERVER - 1 {
             return;
         }
         let taken: BTreeSet<(ServerId, u16)> = ports(&self.shards).collect();

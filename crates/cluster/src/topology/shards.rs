@@ -5,8 +5,8 @@
 
 use crate::topology::place::node_id;
 use crate::{
-    Layout, MAX_SHARDS, MOVES_LEVEL, MetaCommand, MetaRefusal, Mode, MoveRefusal, Replica, ReplicaId,
-    ServerId, Shard, ShardId, SlotSet, SplitMix64, Stage, Topology,
+    Feature, FeatureLevel, Layout, MAX_SHARDS, MetaCommand, MetaRefusal, Mode, MoveRefusal, Replica,
+    ReplicaId, ServerId, Shard, ShardId, SlotSet, SplitMix64, Stage, Topology,
 };
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ impl Topology {
         if self.mode == Mode::Standalone {
             return Err(MoveRefusal::Standalone.into());
         }
-        if self.level < MOVES_LEVEL {
+        if !self.level.supports(Feature::SlotMigration) {
             return Err(MetaRefusal::FixedShards);
         }
         if self.shards.len() >= usize::from(MAX_SHARDS) {

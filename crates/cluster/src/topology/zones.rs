@@ -6,9 +6,6 @@
 use crate::{ServerId, Shard, Topology};
 use std::collections::BTreeMap;
 
-/// The level from which the topology has zones.
-pub const ZONES_LEVEL: u16 = 2;
-
 /// Whether a text is the name of a zone: 1 to 63 letters, digits, `-`, `_` and `.`.
 pub fn is_zone(name: &str) -> bool {
     (1..=63).contains(&name.len())

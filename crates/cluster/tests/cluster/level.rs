@@ -1,9 +1,9 @@
 //! The active level in the two state machines, and data of later versions.
 
-use crate::support::{create, pack};
+use crate::support::{after, create, pack};
 use kvorum_cluster::{
     Configure, Create, EntryBuilder, EntryError, FEATURE_LEVEL, Header, MetaCommand, MetaError, MetaMachine,
-    MetaRefusal, Mode, ServerId, ShardMachine, Unobserved, VERSION,
+    MetaRefusal, Mode, MoveEnd, ServerId, ShardId, ShardMachine, Transfer, Unobserved, VERSION,
 };
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{argv, lookup};
@@ -52,6 +52,20 @@ fn the_level_of_the_topology_rises_when_all_servers_are_named_and_never_falls() 
     meta.apply(3, &raise(1, &[1, 2, 3])).unwrap();
     assert!(meta.snapshot().starts_with(br#"{"format":2,"level":2,"#));
     assert_eq!(MetaMachine::restore(&meta.snapshot()).unwrap().topology().unwrap().level, 2);
+}
+
+#[test]
+fn the_level_does_not_rise_during_a_slot_migration() {
+    let mut meta = MetaMachine::new();
+    meta.apply(0, &MetaCommand::Create(Create { level: 2, ..create(3, 2, Mode::Cluster) }).encode()).unwrap();
+    let transfers = vec![Transfer { slots: "0".parse().unwrap(), source: ShardId(0), target: ShardId(1) }];
+    let migrate = MetaCommand::MoveSlots { transfers, bandwidth: 0, leaving: None };
+    let migrating = after(&meta.topology().unwrap(), &migrate);
+    let raise = |level| MetaCommand::RaiseLevel { level, servers: [1, 2, 3].map(ServerId).into() };
+    assert_eq!(raise(3).applied_to(&migrating), Err(MetaRefusal::MigrationInProgress));
+    assert_eq!(raise(2).applied_to(&migrating), Ok(None), "as in Kvorum 0.2");
+    let idle = after(&migrating, &MetaCommand::EndMove { id: 1, end: MoveEnd::Finished });
+    assert_eq!(after(&idle, &raise(3)).level, 3);
 }
 
 #[test]

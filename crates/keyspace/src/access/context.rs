@@ -13,7 +13,7 @@ pub struct Context<'a> {
     pub out_of_memory: bool,
     /// Whether a command may wait for a key. In transactions and scripts it gets null instead.
     pub may_wait: bool,
-    /// Set for a command that runs Lua on this server only. Without it, a script is one of a log of level 1, and ends alike on all replicas.
+    /// Set for a command that runs Lua on this server only. It selects the `ScriptReplication`.
     pub supervisor: Option<&'a Rc<Supervisor>>,
     /// A key of the command, if it was hashed before.
     pub key: Option<Key<'a>>,
@@ -23,7 +23,26 @@ pub struct Context<'a> {
     pub runner: fn(&mut dyn FnMut()),
 }
 
-impl Context<'_> {
+/// How the writes of a script reach the replicas.
+#[derive(Clone, Copy)]
+pub(crate) enum ScriptReplication<'a> {
+    /// The log holds the script, and every replica runs it. Only logs of level 1 do this.
+    Verbatim,
+    /// One server runs the script, and the log holds its writes: [`crate::Feature::ScriptEffects`].
+    Effects(&'a Rc<Supervisor>),
+}
+
+impl<'a> Context<'a> {
+    /// How a script in this command is replicated.
+    pub(crate) fn script_replication(&self) -> ScriptReplication<'a> {
+        self.supervisor.map_or(ScriptReplication::Verbatim, ScriptReplication::Effects)
+    }
+
+    /// Whether the log holds the writes of this command instead of the command itself.
+    pub(crate) fn logs_effects(&self) -> bool {
+        matches!(self.script_replication(), ScriptReplication::Effects(_))
+    }
+
     /// Runs work, through the runner if it is long.
     #[inline]
     pub fn run<T>(&self, is_long: bool, work: impl FnOnce() -> T) -> T {

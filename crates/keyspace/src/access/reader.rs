@@ -1,7 +1,8 @@
 //! The view that a reading command has of the keyspace.
 
 use crate::{
-    Context, Keyspace, Seen, Slot, access::random::SplitMix64, keyspace::table::Record, value::Moment,
+    Context, Feature, FeatureLevel, Keyspace, Seen, Slot, access::random::SplitMix64,
+    keyspace::table::Record, value::Moment,
 };
 use std::{
     cell::{Cell, RefCell},
@@ -156,7 +157,9 @@ impl<'a> Reader<'a> {
     pub(crate) fn watch(&self, key: &[u8]) -> Seen {
         match self.peek(key) {
             Some(_) => Seen::Present(self.keyspace.sequence),
-            None if self.keyspace.rules.level >= 2 => Seen::Absent(self.keyspace.sequence),
+            None if self.keyspace.rules.level.supports(Feature::WatchTombstones) => {
+                Seen::Absent(self.keyspace.sequence)
+            }
             None => Seen::AbsentAtLevel1,
         }
     }
@@ -213,7 +216,9 @@ impl<'a> Reader<'a> {
         let tables = self.keyspace.tables(self.db);
         for _ in 0..DRAWS {
             let (first, second) = (self.draw(), self.draw());
-            let found = if self.random.is_some() && self.keyspace.rules.level >= 2 {
+            let found = if self.random.is_some()
+                && self.keyspace.rules.level.supports(Feature::OrderedRandomKey)
+            {
                 tables.random_in_order(first, second).filter(|key| self.peek(key).is_some())
             } else {
                 let found = tables.random(first, second).filter(|(_, record)| self.see(*record).is_some());

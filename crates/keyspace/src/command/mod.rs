@@ -30,7 +30,7 @@ pub mod transaction;
 pub mod usage;
 pub mod work;
 
-use crate::{Args, Error, Outcome, Reader, Sink, Writer};
+use crate::{Args, BASE_LEVEL, Error, Feature, Outcome, Reader, Sink, Writer};
 pub use flags::Flags;
 pub use key_spec::{Begin, Find, KeySpec, key, keys};
 use key_spec::{counted, unknown};
@@ -234,7 +234,7 @@ impl Command {
             work: Work::Values,
             transaction: false,
             refused_in_cluster: None,
-            level: 1,
+            level: BASE_LEVEL,
             subcommands: &[],
             opaque: false,
         }
@@ -286,8 +286,8 @@ impl Command {
     }
 
     /// Sets [`Command::level`].
-    const fn level(mut self, level: u16) -> Command {
-        self.level = level;
+    const fn requires(mut self, feature: Feature) -> Command {
+        self.level = feature.level();
         self
     }
 

@@ -12,7 +12,7 @@
 
 use super::{Command, Flags, Run, message};
 use crate::{
-    ArgVec, Args, Called, Error, Outcome, Reader, Seen, Sink, Watched, Writer,
+    ArgVec, Args, BASE_LEVEL, Called, Error, Outcome, Reader, Seen, Sink, Watched, Writer,
     argv::{self, Malformed},
 };
 
@@ -140,7 +140,7 @@ pub fn level(args: Args<'_>) -> Result<u16, Vec<u8>> {
         let command = super::DATA.lookup(argv[0]).and_then(|command| command.resolve(&argv).ok());
         command.map(|command| command.level).ok_or_else(|| argv[0].to_vec())
     };
-    args[2..].iter().map(level_of).try_fold(1, |highest, level| Ok(level?.max(highest)))
+    args[2..].iter().map(level_of).try_fold(BASE_LEVEL, |highest, level| Ok(level?.max(highest)))
 }
 
 /// Calls `f` with each command on data, and its arguments.
@@ -297,7 +297,7 @@ fn write(writer: &mut Writer<'_>, command: &Command, args: Args<'_>, out: &mut d
     let Run::Write(run) = command.run else { return read(&writer.reader(), command, args, out) };
     writer.begin_command();
     writer.admit_part(command)?;
-    if writer.context().supervisor.is_some() && !command.runs_lua(args) {
+    if writer.context().logs_effects() && !command.runs_lua(args) {
         writer.run_recorded(run, args, out)
     } else {
         writer.run((command, run), args, out)

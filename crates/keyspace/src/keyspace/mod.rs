@@ -19,7 +19,7 @@ pub(crate) mod tombstones;
 pub(crate) mod waiters;
 
 use crate::{
-    Budget, Context, Error, Key, Slot,
+    Budget, Context, Error, Feature, FeatureLevel, Key, Slot,
     keyspace::{
         checksum::{Change, Checksum, Effect},
         database::{Database, Locator, Remains, Tables},
@@ -203,7 +203,7 @@ impl Keyspace {
 
     /// Sets the feature level for the commands from now on. A new keyspace has level 1.
     pub fn set_level(&mut self, level: u16) {
-        if level >= 2 && self.rules.level < 2 {
+        if level.supports(Feature::WatchTombstones) && !self.rules.level.supports(Feature::WatchTombstones) {
             self.databases.iter_mut().for_each(Database::keep_tombstones);
         }
         (self.rules.level, self.scripts.level) = (level, level);

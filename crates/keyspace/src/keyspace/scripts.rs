@@ -8,7 +8,7 @@
 //! promise, so its scripts stay until SCRIPT FLUSH.
 
 use crate::{
-    Error, RestoreError,
+    Error, Feature, FeatureLevel, RestoreError,
     keyspace::libraries::StoredLibrary,
     read_number,
     snapshot::chunks::{Chunks, read_text},
@@ -121,7 +121,7 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, CompileError>) -> Resu
 impl Scripts {
     /// The version of Redis that scripts see. Those in logs of level 1 must see what they saw when they were written.
     pub(crate) fn version(&self) -> RedisVersion {
-        if self.level >= 2 { RedisVersion::V7_4 } else { RedisVersion::V7_0 }
+        if self.level.supports(Feature::RedisVersion74) { RedisVersion::V7_4 } else { RedisVersion::V7_0 }
     }
 
     /// The compiled script with this name, if the shard knows it.
@@ -219,8 +219,11 @@ impl Scripts {
     /// A function, and the library that has it. From level 2 on, the case of its name matters only among functions that differ in nothing else.
     pub(crate) fn function(&self, name: &[u8]) -> Option<(&Arc<StoredLibrary>, &FunctionInfo)> {
         let (name, functions) = (std::str::from_utf8(name).ok()?, &self.known.functions);
-        let in_any_case =
-            || functions.iter().find(|(own, _)| self.level >= 2 && own.eq_ignore_ascii_case(name));
+        let in_any_case = || {
+            functions.iter().find(|(own, _)| {
+                self.level.supports(Feature::CaseInsensitiveFunctions) && own.eq_ignore_ascii_case(name)
+            })
+        };
         let (library, place) = functions.get(name).or_else(|| Some(in_any_case()?.1))?;
         Some((library, &library.functions[*place]))
     }
@@ -355,9 +358,10 @@ impl Scripts {
         let mut last = String::new();
         for _ in 0..read_number(from)? {
             let source = read_text(from)?;
-            let library = match level {
-                ..2 => StoredLibrary::load(scripts.version(), &source).ok(),
-                _ => StoredLibrary::described(&source, &read_text(from)?),
+            let library = if level.supports(Feature::ScriptEffects) {
+                StoredLibrary::described(&source, &read_text(from)?)
+            } else {
+                StoredLibrary::load(scripts.version(), &source).ok()
             };
             let library = library.filter(|library| scripts.admit_library(library, false).is_ok());
             let library = library.ok_or(RestoreError::Malformed("a library that cannot be loaded"))?;
@@ -416,7 +420,7 @@ impl Known {
         out.number(self.libraries.len() as u64);
         for library in self.libraries.values() {
             out.text(&library.source);
-            if level >= 2 {
+            if level.supports(Feature::ScriptEffects) {
                 out.text(&library.description());
             }
         }

@@ -74,6 +74,11 @@ impl Staging {
         Staging { keyspace, unfinished: Vec::new(), carry: Vec::new(), value: None }
     }
 
+    /// Follows the feature level of the shard, at which [`restore`](Self::restore) reads the staged keys.
+    pub fn set_level(&mut self, level: u16) {
+        self.keyspace.set_level(level);
+    }
+
     /// Accounted bytes.
     pub fn used_memory(&self) -> u64 {
         self.keyspace.used_memory() + self.unfinished.iter().map(|bytes| bytes.len() as u64).sum::<u64>()

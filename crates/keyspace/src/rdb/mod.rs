@@ -18,6 +18,7 @@ use crate::value::{
     Data, Elements, Encoding, EncodingLimits, Large, MAX_STRING_BYTES, Member, Members, Rules, ValueRef,
     double, hash, integer, list, set, sorted_set,
 };
+use crate::{Feature, FeatureLevel};
 use input::Input;
 use std::borrow::Cow;
 
@@ -392,7 +393,7 @@ fn decode(rest: &mut Input<'_>, rules: &Rules) -> Option<(Encoding, Data)> {
             };
             hash::build_expiring(triples.iter().map(field).collect::<Option<Vec<_>>>()?, rules)
         }
-        series::KIND if rules.level >= crate::command::series::LEVEL => {
+        series::KIND if rules.level.supports(Feature::TimeSeries) => {
             Some((Encoding::Series, series::decode(rest)?.into()))
         }
         stream::OLDEST | stream::KIND | stream::NEWEST => {

@@ -5,6 +5,7 @@
 
 use super::{Input, add_bytes, array, read, read_len, write, write_len};
 use crate::value::stream::{Entries, Group, Id, Order, Pending, Stream};
+use crate::{Feature, FeatureLevel};
 
 /// The type of Redis 5 and 6.
 pub(super) const OLDEST: u8 = 15;
@@ -111,7 +112,7 @@ fn decode_group(kind: u8, level: u16, rest: &mut Input<'_>, entries: &Entries) -
             return None;
         }
         let consumer = group.see(&name, seen_ms);
-        if level >= 2 {
+        if level.supports(Feature::ConsumerActivity) {
             group.set_active_ms(consumer, active_ms);
         }
         for _ in 0..read_len(rest)?.number() {

@@ -10,7 +10,7 @@
 pub(crate) mod chunks;
 
 use crate::{
-    Keyspace, RestoreError, SLOTS, Settings, Slot,
+    Feature, FeatureLevel, Keyspace, RestoreError, SLOTS, Settings, Slot,
     keyspace::{
         checksum::Checksum,
         database::{Database, Loader, Tables},
@@ -215,7 +215,12 @@ fn read_database<R: BufRead>(
     from: &mut R,
 ) -> Result<Loader, RestoreError> {
     let flushed = sequence(keyspace, from)?;
-    let tombstones = (keyspace.rules.level >= 2).then(|| Tombstones::restore(from)).transpose()?;
+    let tombstones = keyspace
+        .rules
+        .level
+        .supports(Feature::WatchTombstones)
+        .then(|| Tombstones::restore(from))
+        .transpose()?;
     let mut database = Loader::new(keyspace.hash, flushed, tombstones);
     let is_check = matches!(purpose, Purpose::Check);
     let mut keys = 0;

@@ -18,7 +18,7 @@ pub(crate) mod stream;
 mod texts;
 pub(crate) mod tree;
 
-use crate::Error;
+use crate::{BASE_LEVEL, Error};
 pub(crate) use flat::is_same;
 pub use hash::Fields;
 use large_hash::LargeHash;
@@ -147,7 +147,7 @@ impl Rules {
     }
 
     pub(crate) fn new(seed: [u8; 16]) -> Rules {
-        Rules { seed, limits: EncodingLimits::default(), level: 1 }
+        Rules { seed, limits: EncodingLimits::default(), level: BASE_LEVEL }
     }
 
     /// The hash that orders the names in large collections.

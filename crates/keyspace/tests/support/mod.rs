@@ -110,7 +110,7 @@ pub struct Bare {
 }
 
 /// The newest feature level.
-pub const LEVEL: u16 = 2;
+pub const LEVEL: u16 = kvorum_keyspace::FEATURE_LEVEL;
 
 const SETTINGS: Settings = Settings { databases: 16, hash_seed: *b"sixteen bytes ok" };
 

@@ -54,7 +54,7 @@ const USES: [&str; 26] = [
 /// # Panics
 /// When a command does, or when a replica could not load the value from a snapshot.
 pub fn check(body: &[u8]) {
-    (1..=2).for_each(|level| check_at(level, body));
+    (1..=kvorum_keyspace::FEATURE_LEVEL).for_each(|level| check_at(level, body));
 }
 
 fn check_at(level: u16, body: &[u8]) {

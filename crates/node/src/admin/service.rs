@@ -10,7 +10,7 @@ use crate::peer::rpc::{Answer, Call};
 use crate::peer::versions::Build;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    BASE_LEVEL, Create, Durability, MetaCommand, MetaMachine, Mode, ServerId, ShardId, ZONES_LEVEL,
+    BASE_LEVEL, Create, Durability, Feature, FeatureLevel, MetaCommand, MetaMachine, Mode, ServerId, ShardId,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::admin_server::{Admin, AdminServer};
@@ -106,7 +106,7 @@ impl AdminService {
         if !seen.contains(&self.node.server().server_hex) {
             return Err("the server that is asked must be one of the new cluster's".to_owned());
         }
-        if level < ZONES_LEVEL {
+        if !level.supports(Feature::Zones) {
             servers.iter_mut().for_each(|server| server.zone = None);
         }
         let create = MetaCommand::Create(Create {

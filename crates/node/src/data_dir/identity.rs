@@ -4,7 +4,7 @@
 use crate::data_dir::atomic_file::{read, write_durably};
 use crate::data_dir::old_formats::OldData;
 use kvorum_cluster::level::{base_level, is_base_level};
-use kvorum_cluster::{BASE_LEVEL, NewerLevel};
+use kvorum_cluster::{BASE_LEVEL, Feature, FeatureLevel, NewerLevel};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::Environment;
 use kvorum_raft::disk::Disk;
@@ -43,7 +43,7 @@ struct OfAnyFormat {
 }
 
 fn format_of(level: u16) -> u32 {
-    if level == BASE_LEVEL { FORMAT } else { FORMAT_WITH_LEVEL }
+    if level.supports(Feature::StoredLevel) { FORMAT_WITH_LEVEL } else { FORMAT }
 }
 
 /// A server's membership in its cluster.

@@ -13,7 +13,7 @@ use crate::peer::liveness::Peers;
 use crate::peer::rpc::{Answer, Call, CallError};
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    BACKUPS_LEVEL, ClusterSetting, IMPORT_MODE, MetaCommand, ParseAddressError, ReplicaId, ServerId,
+    ClusterSetting, Feature, FeatureLevel, IMPORT_MODE, MetaCommand, ParseAddressError, ReplicaId, ServerId,
     ServerState, ShardId, Topology, VersionOf, View, needs_upgrade, spread,
 };
 use kvorum_proto::admin as rpc;
@@ -266,7 +266,7 @@ impl MetaChanges {
         self.change_topology(topology, &MetaCommand::RaiseLevel { level, servers }).await?;
         match self.views.current() {
             Some(view) if view.topology.level >= level => Ok(()),
-            _ => Err("a server has joined meanwhile; ask again".to_owned()),
+            _ => Err("a server has joined or a slot migration has started meanwhile; ask again".to_owned()),
         }
     }
 
@@ -366,7 +366,7 @@ fn command_for(
             }
             MetaCommand::Set { settings: values.into_iter().collect() }
         }
-        Change::BackedUp(_) if topology.level < BACKUPS_LEVEL => {
+        Change::BackedUp(_) if !topology.level.supports(Feature::BackupTimes) => {
             return Err("the cluster records backups when its upgrade is finished".to_owned());
         }
         Change::BackedUp(rpc::BackedUp { at_ms, scheduled }) => MetaCommand::BackedUp { at_ms, scheduled },

@@ -6,7 +6,7 @@ use super::changes::MetaChanges;
 use crate::config::DOWN_AFTER;
 use crate::peer::rpc::Call;
 use kvorum_cluster::{
-    MetaCommand, MetaRefusal, Topology, USERS_LEVEL, UserChanges, UsersRefusal, View, needs_upgrade,
+    Feature, FeatureLevel, MetaCommand, MetaRefusal, Topology, UserChanges, UsersRefusal, View, needs_upgrade,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
@@ -76,8 +76,11 @@ impl MetaChanges {
         let reply =
             |topology: &Topology| rpc::ChangeReply { version: topology.version, ..Default::default() };
         let before = topology()?;
-        if before.level < USERS_LEVEL {
-            return Ok(rpc::ChangeReply { refused: needs_upgrade(USERS_LEVEL), ..reply(&before) });
+        if !before.level.supports(Feature::AclUsers) {
+            return Ok(rpc::ChangeReply {
+                refused: needs_upgrade(Feature::AclUsers.level()),
+                ..reply(&before)
+            });
         }
         match command.applied_to(&before) {
             Err(MetaRefusal::Users(UsersRefusal::Outdated)) => {

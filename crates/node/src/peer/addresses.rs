@@ -11,7 +11,7 @@ use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use crate::peer::rpc::{ANY_SERVER, Answer, Call};
-use kvorum_cluster::{Address, Location, MetaCommand, Server, ServerId, Topology, ZONES_LEVEL};
+use kvorum_cluster::{Address, Feature, FeatureLevel, Location, MetaCommand, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,7 +211,7 @@ fn relocation(
     topology: &Topology,
     claims: impl Iterator<Item = (ServerId, Location)>,
 ) -> Option<MetaCommand> {
-    let has_zones = topology.level >= ZONES_LEVEL;
+    let has_zones = topology.level.supports(Feature::Zones);
     let changed: BTreeMap<ServerId, Location> = claims
         .map(|(id, claim)| (id, Location { zone: claim.zone.clone().filter(|_| has_zones), ..claim }))
         .filter(|(id, claim)| topology.server(*id).is_some_and(|server| server.location() != *claim))

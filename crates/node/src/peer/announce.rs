@@ -15,7 +15,7 @@ use crate::peer::addresses::Addresses;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
 use crate::shard::clock::WallClocks;
-use kvorum_cluster::{ReplicaId, ServerId, ShardId, Topology};
+use kvorum_cluster::{Feature, FeatureLevel, ReplicaId, ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::Host;
 use kvorum_raft::wal::Wal;
@@ -78,7 +78,7 @@ impl Announcements {
             self.capacity.learn(me, self.resources.room(), self.local.now());
             self.shards.all().iter().for_each(Shard::record_lease);
             let Some(view) = views.borrow_and_update().clone() else { continue };
-            if view.topology.level >= 2 {
+            if view.topology.level.supports(Feature::ShortLeases) {
                 self.shards.all().iter().for_each(|shard| shard.group().shorten_promises());
                 self.shards.meta_group().inspect(|meta| meta.shorten_promises());
             }

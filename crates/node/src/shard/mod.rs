@@ -25,7 +25,7 @@ use crate::shard::proposer::{
     submission::{Submission, SubmitError, Upload},
 };
 use crate::shard::state::{ChangeListener, ShardState, Waiting};
-use kvorum_cluster::{Note, ReplicaId, ServerId, ShardId, ShardMachine, Topology};
+use kvorum_cluster::{Feature, FeatureLevel, Note, ReplicaId, ServerId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{NullSink, Slot, command::blocking};
 use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
 use parking_lot::Mutex;
@@ -448,7 +448,7 @@ impl Shard {
         if let Some(busy) = replica.scripts.busy(|| asker) {
             return Err(SubmitError::Busy(busy));
         }
-        let is_tried = batch.runs_lua() && replica.active_level() >= 2;
+        let is_tried = batch.runs_lua() && replica.active_level().supports(Feature::ScriptEffects);
         let only_reads = is_tried && batch.may_only_read() && !replica.scripts.probably_writes(&batch);
         // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
         if (batch.may_be_idle() || only_reads) && self.0.read_mode == ReadMode::Lease && self.serves() {

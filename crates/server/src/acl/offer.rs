@@ -8,7 +8,7 @@ use super::file::AclFile;
 use super::{DEFAULT, Hash, UserMap};
 use crate::settings::password::Password;
 use crate::settings::{Settings, replace_file};
-use kvorum_cluster::USERS_LEVEL;
+use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_node::Node;
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -82,8 +82,9 @@ pub(crate) fn offer(
             node.server().server_id.and_then(|id| view.topology.server(id).cloned())
         };
         let has_users = |view: &Option<Arc<_>>| {
-            view.as_deref()
-                .is_some_and(|view| is_member(view).is_some() && view.topology.level >= USERS_LEVEL)
+            view.as_deref().is_some_and(|view| {
+                is_member(view).is_some() && view.topology.level.supports(Feature::AclUsers)
+            })
         };
         let Some(view) = views.wait_for(has_users).await.ok().and_then(|view| view.clone()) else { return };
         let has_joined = is_new && is_member(&view).is_some_and(|server| server.hex.is_some());

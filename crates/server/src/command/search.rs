@@ -7,7 +7,7 @@ use crate::port::route::CLUSTER_DOWN;
 use crate::resp::RespSink;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use kvorum_cluster::{ShardId, needs_upgrade};
+use kvorum_cluster::{Feature, FeatureLevel, ShardId, needs_upgrade};
 use kvorum_keyspace::command::series::{self, MAX_REPLY_BYTES, Search, TOO_LARGE};
 use kvorum_keyspace::{ArgVec, Error, Sink};
 use kvorum_node::{Batch, ForwardError, ForwardedClient, Node};
@@ -82,8 +82,8 @@ impl Gathering {
     async fn parts(&self) -> Result<Vec<Bytes>, Error> {
         let view = self.node.views().borrow().clone().ok_or(Error::new(CLUSTER_DOWN))?;
         let topology = &view.topology;
-        if topology.level < series::LEVEL {
-            return Err(Error::owned(needs_upgrade(series::LEVEL)));
+        if !topology.level.supports(Feature::TimeSeries) {
+            return Err(Error::owned(needs_upgrade(Feature::TimeSeries.level())));
         }
         let owners = topology
             .shards

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::client::monitor;
-use kvorum_cluster::{Mode, USERS_LEVEL, needs_upgrade};
+use kvorum_cluster::{Feature, FeatureLevel, Mode, needs_upgrade};
 use kvorum_keyspace::Error;
 use kvorum_keyspace::command::message;
 
@@ -218,12 +218,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let kills = command.kills_scripts();
         let has_no_rights = || {
-            self.view.as_ref().is_some_and(|view| view.topology.level < USERS_LEVEL) && command.runs_lua(args)
+            self.view.as_ref().is_some_and(|view| !view.topology.level.supports(Feature::AclUsers))
+                && command.runs_lua(args)
         };
         let refusal = match decision {
             // At level 1 every replica runs a script, and none knows its user.
             _ if self.client.if_restricted(|_| has_no_rights()) == Some(true) => {
-                Some(needs_upgrade(USERS_LEVEL))
+                Some(needs_upgrade(Feature::AclUsers.level()))
             }
             Decision::Run(Executor::Forward) if command.flags.has(Flags::PUBLISHES) => {
                 return self.publish_in_turn(args, options.muted).await;

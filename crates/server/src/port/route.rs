@@ -1,6 +1,6 @@
 //! Decides where a command runs, and gives the error reply of a command that does not run.
 
-use kvorum_cluster::{ExpectedRole, Intent, Mode, ReplicaId, Route, View, route};
+use kvorum_cluster::{ExpectedRole, Feature, FeatureLevel, Intent, Mode, ReplicaId, Route, View, route};
 use kvorum_keyspace::{Args, Command, Keyspace, Run, Settings, Sink, Slot, slot_of};
 use smallvec::SmallVec;
 use std::sync::LazyLock;
@@ -56,8 +56,11 @@ pub(crate) fn decide(
     }
     let intent = if command.is_write() { Intent::Write } else { Intent::Read };
     let route_for = |intent| route(view, me, slots.iter().copied(), intent, expected_role);
-    let is_read_here =
-        || view.topology.level >= 2 && command.may_only_read(args) && route_for(Intent::Read) == Route::Stale;
+    let is_read_here = || {
+        view.topology.level.supports(Feature::ScriptEffects)
+            && command.may_only_read(args)
+            && route_for(Intent::Read) == Route::Stale
+    };
     match route_for(intent) {
         // A follower runs a script until it writes.
         Route::Moved { .. } | Route::ReadOnly if is_read_here() => Decision::Run(Executor::Stale),

@@ -8,7 +8,7 @@ use super::live::parse_number;
 use super::{Change, Config, EventClasses, Password, ROWS, Row, Settings, cluster, redis};
 use crate::command::is_secret_setting;
 use crate::port::PortContext;
-use kvorum_cluster::{ClusterSetting, NOTIFY_EVENTS, SETTINGS, USERS_LEVEL};
+use kvorum_cluster::{ClusterSetting, Feature, FeatureLevel, NOTIFY_EVENTS, SETTINGS};
 use kvorum_keyspace::{Args, Error, Outcome, Sink, glob};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::warn;
@@ -91,7 +91,9 @@ impl Shown {
     fn parse(self, text: &[u8], place: PortContext<'_>) -> Result<Effect, String> {
         let is_same = match self {
             Shown::Own(Row { field: "requirepass", .. })
-                if place.replica.is_some_and(|replica| replica.view().topology.level >= USERS_LEVEL) =>
+                if place
+                    .replica
+                    .is_some_and(|replica| replica.view().topology.level.supports(Feature::AclUsers)) =>
             {
                 return Ok(Effect::Password(text.into()));
             }

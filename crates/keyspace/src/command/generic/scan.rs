@@ -1,7 +1,9 @@
 //! Listing keys: KEYS, RANDOMKEY and SCAN.
 
 use super::number;
-use crate::{Args, Context, Error, Outcome, Reader, Record, SLOTS, Sink, value::ScanStep};
+use crate::{
+    Args, Context, Error, Feature, FeatureLevel, Outcome, Reader, Record, SLOTS, Sink, value::ScanStep,
+};
 
 pub(super) fn keys(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let pattern = args[1];
@@ -58,7 +60,7 @@ const IGNORED_BITS: u32 = u8::BITS + 1;
 
 /// Whether cursors are at most [`SHORT`]. Scripts in logs of level 1 depend on the longer ones.
 fn has_short_cursors(reader: &Reader<'_>) -> bool {
-    reader.keyspace().rules.level >= 2
+    reader.keyspace().rules.level.supports(Feature::ShortCursors)
 }
 
 /// HSCAN, SSCAN and ZSCAN; `of` decides about the options. `scan` adds the elements of a step, and returns the hash of the next one.

@@ -3,7 +3,7 @@
 pub(crate) mod level_1;
 
 use super::{Command, data};
-use crate::{Args, Reader, Sink};
+use crate::{Args, Feature, FeatureLevel, Reader, Sink};
 
 /// Writes a heading, and two lines for each subcommand: its usage, and what it does.
 pub fn write(container: &Command, out: &mut dyn Sink) {
@@ -19,7 +19,7 @@ pub fn write(container: &Command, out: &mut dyn Sink) {
 
 /// Answers HELP of a container of commands on data.
 pub(crate) fn of_data(reader: &Reader<'_>, args: Args<'_>, at_level_1: &[&str], out: &mut dyn Sink) {
-    match data().lookup(args[0]).filter(|_| reader.keyspace().rules.level >= 2) {
+    match data().lookup(args[0]).filter(|_| reader.keyspace().rules.level.supports(Feature::GeneratedHelp)) {
         Some(container) => write(container, out),
         None => {
             out.array(at_level_1.len());

@@ -104,7 +104,7 @@ fn prepare(
 ) -> Result<Arc<StoredLibrary>, Error> {
     let library = writer.context().run(true, || StoredLibrary::load(scripts.version(), source))?;
     scripts.admit_library(&library, replaces)?;
-    if writer.context().supervisor.is_some() {
+    if writer.context().logs_effects() {
         scripts.admit_names(&library)?;
     }
     Ok(Arc::new(library))
@@ -120,7 +120,7 @@ fn load(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
         replaces = true;
     }
     let library = prepare(writer, writer.scripts(), source, replaces)?;
-    if writer.context().supervisor.is_some() {
+    if writer.context().logs_effects() {
         records::add_library(writer, &library)?;
     } else {
         writer.change_scripts("funcload", &[source], |scripts| scripts.add_library(Arc::clone(&library)));
@@ -241,7 +241,7 @@ fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
         after.add_library(Arc::clone(&library));
         libraries.push(library);
     }
-    if writer.context().supervisor.is_none() {
+    if !writer.context().logs_effects() {
         writer.change_scripts("funcrestore", &[args[2], &policy], |scripts| *scripts = after);
     } else {
         if policy == b"flush" {

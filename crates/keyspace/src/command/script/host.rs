@@ -1,7 +1,7 @@
 //! The data of one call of a script, and the checks of the commands that it calls.
 
 use crate::{
-    Args, Context, Error, Keyspace, Outcome, Reader, Sink, Slot, Writer,
+    Args, Context, Error, Feature, FeatureLevel, Keyspace, Outcome, Reader, Sink, Slot, Writer,
     command::{self, Command, Flags},
 };
 use kvorum_script::{Flags as Permissions, Level};
@@ -121,7 +121,7 @@ impl<'d, 'k> Access<'d, 'k> {
         self.check_slots(command, args)?;
         // Such a command may use keys of other slots, so the target of a move cannot repeat it. Logs of level 1 have scripts that ran it.
         let keyspace = self.data.keyspace();
-        if self.context.owns.is_some() && keyspace.rules.level >= 2 {
+        if self.context.owns.is_some() && keyspace.rules.level.supports(Feature::SlotMigration) {
             let refusal = command.refused_in_cluster.and_then(|check| check(args, keyspace.databases()));
             refusal.map_or(Ok(()), Err)?;
         }

@@ -13,6 +13,7 @@ mod reply;
 mod supervised;
 
 use super::{Command, Run, counted, number};
+use crate::access::context::ScriptReplication;
 use crate::command::help;
 use crate::{
     Args, Error, Halt, Outcome, Reader, Sink, Writer,
@@ -113,20 +114,23 @@ fn eval(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let (keys, others) = split(args, Error::NOT_AN_INTEGER)?;
     let sha = sha_of(args[1]);
     let script = compiled(&data, &sha, args[1])?;
-    let (is_new, supervisor) = (data.keyspace().scripts.is_new(&sha, false), data.context().supervisor);
-    match (&mut data, supervisor) {
-        (Data::Writes(writer), Some(_)) => {
+    let is_new = data.keyspace().scripts.is_new(&sha, false);
+    let replication = data.context().script_replication();
+    match (&mut data, replication) {
+        (Data::Writes(writer), ScriptReplication::Effects(_)) => {
             writer.savepoint();
             if is_new {
                 records::add_script(writer, args[1], false)?;
             }
         }
-        (Data::Writes(writer), None) if is_new => {
+        (Data::Writes(writer), ScriptReplication::Verbatim) if is_new => {
             writer.change_scripts("script", &[&sha], |scripts| scripts.add(&sha, args[1], false));
         }
-        (Data::Writes(writer), None) => writer.use_script(&sha),
+        (Data::Writes(writer), ScriptReplication::Verbatim) => writer.use_script(&sha),
         // EVALSHA has to find it after a failover.
-        (Data::Attempts(_), Some(supervisor)) if is_new && supervisor.surroundings.leads() => {
+        (Data::Attempts(_), ScriptReplication::Effects(supervisor))
+            if is_new && supervisor.surroundings.leads() =>
+        {
             supervisor.halt(Halt::Writes);
             return Ok(());
         }
@@ -138,7 +142,7 @@ fn eval(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
 
 fn evalsha(mut data: Data<'_, '_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let sha = parse_sha(args[1]).ok_or(NO_SCRIPT)?;
-    let is_in_log = matches!(data, Data::Writes(_)) && data.context().supervisor.is_none();
+    let is_in_log = matches!(data, Data::Writes(_)) && !data.context().logs_effects();
     let scripts = &data.keyspace().scripts;
     let script = if is_in_log { scripts.find(&sha) } else { scripts.find_here(&sha) }.ok_or(NO_SCRIPT)?;
     let (keys, others) = split(args, Error::NOT_AN_INTEGER)?;
@@ -177,9 +181,9 @@ fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Outcome {
             ));
         }
     }
-    match context.supervisor {
-        Some(supervisor) => supervised::run(data, supervisor, call, out),
-        None => level_1::run(data, call, out),
+    match context.script_replication() {
+        ScriptReplication::Effects(supervisor) => supervised::run(data, supervisor, call, out),
+        ScriptReplication::Verbatim => level_1::run(data, call, out),
     }
 }
 
@@ -205,7 +209,7 @@ fn load(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     let script = compiled(&Data::Writes(writer), &sha, args[2])?;
     if writer.scripts().is_new(&sha, true) {
         writer.keyspace().admit_growth(args[2].len())?;
-        if writer.context().supervisor.is_some() {
+        if writer.context().logs_effects() {
             records::add_script(writer, args[2], true)?;
         } else {
             writer.change_scripts("scriptload", &[&sha], |scripts| scripts.add(&sha, args[2], true));

@@ -1,7 +1,7 @@
 //! The commands by which a leader tells its replicas of a script or a library that it has compiled. Only the records of a trial hold them.
 
 use crate::{
-    Args, Error, NullSink, Outcome, Sink, Writer,
+    Args, Error, Feature, NullSink, Outcome, Sink, Writer,
     command::{Command, Run},
     keyspace::{libraries::StoredLibrary, scripts::sha_of},
 };
@@ -13,11 +13,17 @@ const ADD_LIBRARY: &[u8] = b"library-add";
 static ROWS: [(&[u8], Command); 2] = [
     (
         ADD_SCRIPT,
-        Command::new("script-add", 4, Run::Write(script_add)).flags("write fast").level(2).internal(),
+        Command::new("script-add", 4, Run::Write(script_add))
+            .flags("write fast")
+            .requires(Feature::ScriptEffects)
+            .internal(),
     ),
     (
         ADD_LIBRARY,
-        Command::new("library-add", 3, Run::Write(library_add)).flags("write fast").level(2).internal(),
+        Command::new("library-add", 3, Run::Write(library_add))
+            .flags("write fast")
+            .requires(Feature::ScriptEffects)
+            .internal(),
     ),
 ];
 

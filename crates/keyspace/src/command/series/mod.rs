@@ -10,7 +10,7 @@ mod search;
 mod write;
 
 use super::{Command, ReadFn, Run, WriteFn, counted, key, keys, number, work::Work};
-use crate::{Args, Error};
+use crate::{Args, Error, Feature};
 pub(crate) use read::without_wait;
 pub use reply::{MAX_REPLY_BYTES, TOO_LARGE};
 pub(super) use rules::renamed;
@@ -20,8 +20,6 @@ pub use search::{Search, ask_shard};
 pub const MODULE: &str = "timeseries";
 /// The version of the module whose commands these are.
 pub const MODULE_VERSION: i64 = 81_000;
-/// The feature level that brought time series.
-pub const LEVEL: u16 = 2;
 
 const MISSING: Error = Error::new("ERR TSDB: the key does not exist");
 const WRONG_PARAMETERS: Error = Error::new("ERR TSDB: wrong parameters");
@@ -113,7 +111,7 @@ static READ_NOW: Command = READ;
 /// The share of one shard in a search.
 static PART: Command = super::read("series-part", -4, search::part)
     .work(Work::Other(|reader, args| search::work(reader, &args[2..])))
-    .level(LEVEL)
+    .requires(Feature::TimeSeries)
     .internal();
 
 /// The row of the command that servers send each other. Clients cannot name it.
@@ -125,14 +123,14 @@ const fn writes(name: &'static str, arity: i8, run: WriteFn, summary: &'static s
     super::write(name, arity, run)
         .keys(const { &[key(1, "RW update")] })
         .about(MODULE, "8.0.0", summary)
-        .level(LEVEL)
+        .requires(Feature::TimeSeries)
 }
 
 const fn reads(name: &'static str, arity: i8, run: ReadFn, summary: &'static str) -> Command {
     super::read(name, arity, run)
         .keys(const { &[key(1, "RO access")] })
         .about(MODULE, "8.0.0", summary)
-        .level(LEVEL)
+        .requires(Feature::TimeSeries)
 }
 
 const fn joins(name: &'static str, run: ReadFn, summary: &'static str) -> Command {

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::command::help;
 use crate::{
-    Args, Error, Outcome, Reader, Sink, Writer,
+    Args, Error, Feature, FeatureLevel, Outcome, Reader, Sink, Writer,
     command::number,
     value::stream::{Group, Id},
 };
@@ -142,7 +142,7 @@ fn createconsumer(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -
     let (key, now_ms) = (writer.key(args[2]), writer.now_ms().cast_signed());
     let group = of_record(writer.get(key))?.and_then(|stream| stream.group(args[3]));
     let is_new = group.is_some_and(|group| group.consumer(args[4]).is_none());
-    if is_new && writer.rules().level >= 2 {
+    if is_new && writer.rules().level.supports(Feature::ConsumerActivity) {
         see_consumer(writer, args[2], args[3], args[4]);
     } else if is_new {
         change(writer, args[2], "xgroup-createconsumer", &args[3..], |stream| {

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::command::help;
 use crate::{
-    Args, Error, Outcome, Reader, Sink,
+    Args, Error, Feature, FeatureLevel, Outcome, Reader, Sink,
     command::number,
     value::stream::{Entries, Entry, Group, Id, NEVER, Stream},
 };
@@ -47,7 +47,7 @@ fn read_stream<'a>(reader: &'a Reader<'_>, args: Args<'_>) -> Result<&'a Stream,
 
 /// Whether consumers have the second time, which came with Redis 7.2.
 fn shows_activity(reader: &Reader<'_>) -> bool {
-    reader.keyspace().rules.level >= 2
+    reader.keyspace().rules.level.supports(Feature::ConsumerActivity)
 }
 
 fn number_field(name: &str, number: u64, out: &mut dyn Sink) {

@@ -12,7 +12,7 @@ use super::{
     number, read as reading, write,
 };
 use crate::{
-    Args, Error, Outcome, Reader, Record, Sink, Writer,
+    Args, Error, Feature, FeatureLevel, Outcome, Reader, Record, Sink, Writer,
     argv::ArgVec,
     error::until_zero,
     keyspace::checksum::UNANNOUNCED,
@@ -156,7 +156,7 @@ fn change<T>(
 /// Notes that a consumer of an existing group asks for entries, and creates it if it is new. Level 1 does that only for one that gets entries.
 fn see_consumer(writer: &mut Writer<'_>, name: &[u8], group: &[u8], consumer: &[u8]) {
     let (key, now_ms) = (writer.key(name), writer.now_ms().cast_signed());
-    if writer.rules().level < 2 {
+    if !writer.rules().level.supports(Feature::ConsumerActivity) {
         return;
     }
     let found = of_record(writer.get(key)).ok().flatten().and_then(|stream| stream.group(group));
@@ -504,7 +504,7 @@ fn xsetid(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
         }
     }
     // A later entry would stand behind a deleted one with a higher id.
-    if stream.entries.last_stored() > Some(last) && writer.rules().level >= 2 {
+    if stream.entries.last_stored() > Some(last) && writer.rules().level.supports(Feature::StrictSetId) {
         return Err(Error::new(
             "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
         ));

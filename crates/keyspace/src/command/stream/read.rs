@@ -2,7 +2,7 @@
 
 use super::{change, exact_id, no_group, of_record, reply_entries, reply_entry, reply_id, see_consumer};
 use crate::{
-    Args, Error, Outcome, Reader, Sink, Writer,
+    Args, Error, Feature, FeatureLevel, Outcome, Reader, Sink, Writer,
     command::number,
     error::until_zero,
     value::stream::PENDING_CHARGE,
@@ -122,7 +122,7 @@ fn read(
         let stream = of_record(reader.get(key))?;
         let after = match until_zero(id) {
             b"$" => stream.map_or(Id::MIN, |stream| stream.entries.last),
-            b"+" if reader.keyspace().rules.level >= 2 => {
+            b"+" if reader.keyspace().rules.level.supports(Feature::ReadLastEntry) => {
                 stream.and_then(|stream| stream.entries.newest()?.previous()).unwrap_or(Id::MIN)
             }
             b">" => {
@@ -176,7 +176,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         }
         let after = match until_zero(id) {
             b"$" => return Err(meaningless('$')),
-            b"+" if writer.rules().level >= 2 => return Err(meaningless('+')),
+            b"+" if writer.rules().level.supports(Feature::ReadLastEntry) => return Err(meaningless('+')),
             b">" => NEW,
             _ => exact_id(id, 0)?,
         };
@@ -206,7 +206,8 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         if finds_nothing {
             continue;
         }
-        let is_active = writer.rules().level < 2 || after == NEW && !request.is_acknowledged;
+        let is_active = !writer.rules().level.supports(Feature::ConsumerActivity)
+            || after == NEW && !request.is_acknowledged;
         let given = change(writer, name, "xreadgroup", &args[1..], |stream| {
             stream.edit_group(group, |group, entries| {
                 let consumer =

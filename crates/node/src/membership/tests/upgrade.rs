@@ -73,6 +73,24 @@ async fn the_level_rises_only_when_an_operator_finishes_and_all_servers_report_i
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cluster_of_two_later_versions_rises_to_the_level_of_the_older_one() {
+    let mut town = Town::of_level_1().await;
+    town.restart_with(1, None).await;
+    town.restart_with(2, None).await;
+    town.restart_with(3, Some(2)).await;
+    town.finish().await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(town.levels(&[1, 2, 3]), [2].into());
+    assert!(town.finish().await.unwrap_err().contains("server 3 runs version"));
+
+    town.restart_with(3, None).await;
+    town.finish().await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(town.levels(&[1, 2, 3]), [FEATURE_LEVEL].into());
+    assert_eq!(town.get(0).await, "value:0");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_server_that_missed_the_finish_and_went_back_is_refused_until_it_is_upgraded() {
     let mut town = Town::of_level_1().await;
     for server in 1..=3 {

@@ -29,7 +29,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use kvorum_cluster::{BASE_LEVEL, Configure, EntryBuilder, Header};
+use kvorum_cluster::{Configure, EntryBuilder, Feature, FeatureLevel, Header};
 use kvorum_keyspace::{Evictor, argv, command::blocking};
 use kvorum_raft::wal::{Purpose, Wal};
 use kvorum_raft::{Environment, Group, NotLeased, ProposeError};
@@ -549,7 +549,7 @@ impl Proposer {
     /// Whether all commands of an entry that may grow the data are refused. From level 2 on, the replicas apply the budget to each command.
     fn is_out_of_memory(&self, header: &Header) -> bool {
         let most = header.budget.max_memory.min(header.budget.ceiling);
-        header.feature_level == BASE_LEVEL && self.replica.used_bytes() > most
+        !header.feature_level.supports(Feature::MemoryBudget) && self.replica.used_bytes() > most
             || self.capacity.is_memory_short(|| self.group.status().borrow().clone())
     }
 

@@ -3,7 +3,7 @@
 
 use super::{InFlight, OVERHEAD_BYTES, Proposer};
 use bytes::Bytes;
-use kvorum_cluster::{EntryBuilder, MOVES_LEVEL, Step};
+use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, Step};
 use kvorum_raft::wal::Purpose;
 use std::future::pending;
 use tokio::sync::{mpsc, oneshot};
@@ -86,7 +86,9 @@ impl Proposer {
         let header = self.header();
         let is_full =
             || !self.may_grow() || self.is_out_of_memory(&header) || self.replica.memory.is_at_ceiling();
-        let refusal = if !self.replica.is_configured() || !self.leads() || header.feature_level < MOVES_LEVEL
+        let refusal = if !self.replica.is_configured()
+            || !self.leads()
+            || !header.feature_level.supports(Feature::SlotMigration)
         {
             Some(StepError::NotLeader)
         } else {

@@ -3,6 +3,7 @@
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::proposer::cancellation::Cancellation;
 use crate::shard::state::Draft;
+use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_keyspace::Decoded;
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
@@ -87,7 +88,9 @@ impl Submission {
 
     /// Whether the batch goes through a trial at this feature level.
     pub(crate) fn needs_trial(&self, level: u16) -> bool {
-        self.batch.runs_lua() && level >= 2 && matches!(self.upload, Upload::NotNeeded)
+        self.batch.runs_lua()
+            && level.supports(Feature::ScriptEffects)
+            && matches!(self.upload, Upload::NotNeeded)
     }
 
     /// The chunks of a trial have displaced those of the batch's large write, if it had any.

@@ -1,0 +1,106 @@
+//! Feature levels, and the features that each one enables.
+//!
+//! A log must produce the same data and replies in every version. So a change to `apply`, to stored bytes or
+//! to messages between servers gets a [`Feature`] at the newest level, and the code keeps the old behaviour
+//! for lower levels. A released level is frozen: see `docs/releasing.md`.
+
+/// The highest level that this version knows.
+pub const FEATURE_LEVEL: u16 = 3;
+
+/// The level of data that does not state its level.
+pub const BASE_LEVEL: u16 = 1;
+
+/// Behaviour that all servers of a cluster must enable together.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Feature {
+    /// Data directories, meta entries and meta snapshots state their level.
+    StoredLevel,
+    /// Entries carry memory limits, which replicas apply to each command.
+    MemoryBudget,
+    /// `maxmemory-policy` and its related settings.
+    Eviction,
+    /// A script runs on one server, and the log holds its writes.
+    ScriptEffects,
+    /// The meta group stores ACL users.
+    AclUsers,
+    /// Servers have zones, and can swap addresses.
+    Zones,
+    /// Slots migrate, and shards are added and removed.
+    SlotMigration,
+    /// The `TS.*` commands and their value type.
+    TimeSeries,
+    /// Leaders use short read leases, for faster failover.
+    ShortLeases,
+    /// The meta group records the time of the last backup.
+    BackupTimes,
+    /// The setting `import-mode`.
+    ImportMode,
+    /// `notify-keyspace-events` applies to the whole cluster.
+    ClusterNotifications,
+    /// Settings for the encodings of sets, streams and HyperLogLogs.
+    EncodingSettings,
+    /// A shard remembers where recent terms began.
+    TermHistory,
+    /// WATCH detects that an absent key was created and deleted.
+    WatchTombstones,
+    /// RANDOMKEY in a log does not depend on the layout of hash tables.
+    OrderedRandomKey,
+    /// SCAN cursors fit into a signed 32-bit integer.
+    ShortCursors,
+    /// HELP is generated from the command table.
+    GeneratedHelp,
+    /// Scripts see Redis version 7.4.
+    RedisVersion74,
+    /// FCALL ignores the case of function names.
+    CaseInsensitiveFunctions,
+    /// Stream consumers have separate times for their last attempt and their last delivery.
+    ConsumerActivity,
+    /// XREAD accepts the ID `+`.
+    ReadLastEntry,
+    /// XSETID rejects an ID below that of a deleted entry.
+    StrictSetId,
+}
+
+impl Feature {
+    /// The level that introduced the feature.
+    pub const fn level(self) -> u16 {
+        match self {
+            Feature::StoredLevel
+            | Feature::MemoryBudget
+            | Feature::Eviction
+            | Feature::ScriptEffects
+            | Feature::AclUsers
+            | Feature::Zones
+            | Feature::SlotMigration
+            | Feature::TimeSeries
+            | Feature::ShortLeases
+            | Feature::BackupTimes
+            | Feature::ImportMode
+            | Feature::ClusterNotifications
+            | Feature::EncodingSettings
+            | Feature::TermHistory
+            | Feature::WatchTombstones
+            | Feature::OrderedRandomKey
+            | Feature::ShortCursors
+            | Feature::GeneratedHelp
+            | Feature::RedisVersion74
+            | Feature::CaseInsensitiveFunctions
+            | Feature::ConsumerActivity
+            | Feature::ReadLastEntry
+            | Feature::StrictSetId => 2,
+        }
+    }
+}
+
+/// Feature tests on a level, which entries, snapshots and messages hold as a plain number.
+pub trait FeatureLevel: Copy {
+    /// Whether the feature is enabled at this level.
+    fn supports(self, feature: Feature) -> bool;
+}
+
+impl FeatureLevel for u16 {
+    #[inline]
+    fn supports(self, feature: Feature) -> bool {
+        self >= feature.level()
+    }
+}
