@@ -24,6 +24,7 @@
 //! @like                        `*` in the expected text stands for any text
 //! @range 90 100                the reply is an integer from 90 to 100; the script has no expected text
 //! @member                      the reply is one of the expected lines
+//! @x86                         compares the reply with Redis only on x86-64, whose `long double` Kvorum has
 //! @differs <id>                does not compare the reply with Redis; docs/compatibility.md has the reason with this name
 //! ```
 //!
@@ -183,6 +184,7 @@ impl Script {
                         let (low, high) = rest.split_once(' ').with_context(at)?;
                         rule = Rule::Range(low.parse().with_context(at)?, high.parse().with_context(at)?);
                     }
+                    ("x86", "") => differs |= !cfg!(target_arch = "x86_64"),
                     ("differs", _) => {
                         let id = rest.split([' ', ':']).next().unwrap_or_default();
                         ensure!(reasons.contains_key(id), "{}: docs/compatibility.md knows no {id:?}", at());

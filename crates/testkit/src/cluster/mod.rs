@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use kvorum_platform::process::{ProcessState, state_of};
 use rustix::process::{Pid, Signal};
 
 use crate::client::addresses::{Map, join};
@@ -448,8 +449,8 @@ impl Cluster {
     pub fn freeze(&mut self, number: u16) -> Result<()> {
         self.signal(number, Signal::STOP)?;
         // A busy machine may let it run on for a moment.
-        let stat = format!("/proc/{}/stat", self.pid(number).context("it runs")?);
-        let is_stopped = || std::fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") T "));
+        let pid = self.pid(number).context("it runs")?;
+        let is_stopped = || state_of(pid) == ProcessState::Stopped;
         wait::blocking(&format!("server {number} is suspended"), is_stopped)
     }
 

@@ -389,7 +389,12 @@ pub struct Commands {
 
 /// The forms of all commands.
 fn all() -> impl Iterator<Item = &'static Form> {
-    FORMS.iter().chain(collections::FORMS).chain(streams::FORMS)
+    FORMS.iter().chain(collections::FORMS).chain(streams::FORMS).filter(|form| is_comparable(form))
+}
+
+/// Whether a local Redis must give the same replies. Its `long double` is Kvorum's only on x86-64.
+fn is_comparable(form: &Form) -> bool {
+    cfg!(target_arch = "x86_64") || !form.name.ends_with("INCRBYFLOAT")
 }
 
 impl Commands {
@@ -401,7 +406,8 @@ impl Commands {
 
     /// Creates commands on collections and streams under these keys.
     pub fn on_collections(random: Random, keys: &'static [&'static [u8]]) -> Commands {
-        let forms = collections::FORMS.iter().chain(streams::FORMS).collect();
+        let forms =
+            collections::FORMS.iter().chain(streams::FORMS).filter(|form| is_comparable(form)).collect();
         Commands { forms, keys, ..Commands::new(random, &[]) }
     }
 

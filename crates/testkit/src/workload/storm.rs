@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 use tokio::sync::{Barrier, Semaphore};
@@ -30,12 +29,8 @@ const IN_FLIGHT: usize = 512;
 ///
 /// # Errors
 /// An error of the operating system.
-pub fn many_files() -> Result<u64> {
-    let limit = getrlimit(Resource::Nofile);
-    let hard = limit.maximum.unwrap_or(1 << 20);
-    setrlimit(Resource::Nofile, Rlimit { current: Some(hard), maximum: limit.maximum })
-        .context("raising the limit of open files")?;
-    Ok(hard)
+pub fn many_files() -> Result<()> {
+    kvorum_platform::process::raise_open_file_limit().context("raising the limit of open files")
 }
 
 /// An established client that sends commands at a steady pace, reads and writes in turns. It has a thread of its own, so that it waits
