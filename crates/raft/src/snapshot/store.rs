@@ -752,3 +752,65 @@ impl SnapshotStore {
         length > FOOTER_BYTES as u64
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kvorum_testkit::wait::eventually;
+
+    use super::*;
+    use crate::{
+        Committed, Fatal, GroupId, Host, HostConfig, LocalNetwork, Member, TokioClock,
+        disk::MemoryDisk,
+        wal::{Wal, WalConfig},
+    };
+
+    /// A state of one MiB.
+    struct Constant;
+
+    impl Image for Constant {
+        fn write(self: Box<Self>, out: &mut dyn io::Write) -> io::Result<()> {
+            out.write_all(&vec![7; 1 << 20])
+        }
+    }
+
+    impl Machine for Constant {
+        fn apply(&self, _: Committed<'_>) -> Result<(), Fatal> {
+            Ok(())
+        }
+        fn blank(&self, _: u64, _: u64) {}
+        fn snapshot(&self) -> Box<dyn Image> {
+            Box::new(Constant)
+        }
+        fn restore(&self, _: &mut dyn io::Read) -> Result<(), Fatal> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_background_snapshot_becomes_urgent_when_a_caller_waits() {
+        let environment = Environment::simulated(Arc::new(TokioClock::new()), 1);
+        let disk = MemoryDisk::default();
+        // The snapshot has 256 blocks, so it takes more than ten seconds.
+        disk.set_delays(Duration::from_millis(40), Duration::from_millis(50), 1);
+        let config = WalConfig { segment_bytes: 1 << 20, reserve_bytes: 0, ..WalConfig::default() };
+        let (wal, _) = Wal::open_in(&environment, Arc::new(disk), "/wal".into(), config).unwrap();
+        let snapshots =
+            SnapshotConfig { log_bytes: 64 << 10, block_bytes: 4 << 10, ..SnapshotConfig::default() };
+        let config = HostConfig { server: 1, snapshots, ..HostConfig::default() };
+        let host = Host::start(config, wal, Arc::new(LocalNetwork::new().transport(1)), environment).unwrap();
+        let group = host.open(GroupId(1), 1, Arc::new(Constant)).await.unwrap();
+        group.initialize([(1, Member { server: 1, addr: "server-1:1".to_owned() })].into()).await.unwrap();
+        eventually("it leads", || group.status().borrow().ready).await;
+        group.propose(vec![0; 64 << 10].into(), None).await.unwrap().await.unwrap();
+
+        let urgency = || *group.inner().shared.snapshots.urgency.lock();
+        eventually("a background snapshot begins", || urgency() != Urgency::High).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_ne!(urgency(), Urgency::High);
+        let caller = group.clone();
+        let waiting = tokio::spawn(async move { caller.snapshot().await });
+        eventually("it is urgent", || urgency() == Urgency::High).await;
+        assert_eq!(group.snapshot_stats().built, 0, "it is still being written");
+        waiting.await.unwrap().unwrap();
+    }
+}

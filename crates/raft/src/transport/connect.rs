@@ -205,6 +205,7 @@ impl tower_service::Service<Uri> for Connector {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kvorum_testkit::os::ports::PortBlock;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use tokio::net::TcpListener;
 
@@ -240,7 +241,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_look_up_that_hangs_blocks_no_caller_and_is_not_repeated() {
         let (connector, addresses, asked) = connector();
         let began = Instant::now();
@@ -250,6 +251,7 @@ mod tests {
         }
         assert!(began.elapsed() < 3 * TIMEOUT, "{:?}", began.elapsed());
         assert_eq!(asked.load(Ordering::SeqCst), 1, "each attempt took another thread");
+        tokio::time::resume();
         // The hanging look-up does not hold up another name.
         let (_listener, address) = listener().await;
         addresses.lock().push(address);
@@ -269,8 +271,8 @@ mod tests {
 
     #[tokio::test]
     async fn every_address_of_a_name_is_tried() {
-        let (gone, closed) = listener().await;
-        drop(gone);
+        let ports = PortBlock::take().unwrap();
+        let closed = SocketAddr::from(([127, 0, 0, 1], ports.base()));
         let (_listener, address) = listener().await;
         let (connector, addresses, _) = connector();
         *addresses.lock() = vec![closed, address];
@@ -288,8 +290,9 @@ mod tests {
     #[tokio::test]
     async fn the_system_knows_localhost_and_not_everything() {
         let (_listener, address) = listener().await;
-        let connector = Connector::new(Duration::from_secs(5), BTreeMap::new());
+        let connector = Connector::new(kvorum_testkit::wait::TIMEOUT, BTreeMap::new());
         connector.connect(&format!("localhost:{}", address.port())).await.unwrap();
-        assert!(connector.connect("no-such-name.invalid:1").await.is_err());
+        // The resolver rejects an empty label without a DNS query.
+        assert!(connector.connect("no-such-name..invalid:1").await.is_err());
     }
 }

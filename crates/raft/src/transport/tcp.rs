@@ -663,6 +663,7 @@ fn status_text(status: &Status) -> String {
 mod tests {
     use super::*;
     use crate::transport::PeerIncoming;
+    use kvorum_testkit::wait::{self, TIMEOUT};
     use tokio::net::TcpListener;
 
     fn request(bytes: usize) -> raft::AppendRequest {
@@ -702,23 +703,18 @@ mod tests {
                 async move { Ok(vec![address]) }.boxed()
             }
         };
-        let connector = Connector::with_lookup(Duration::from_secs(1), BTreeMap::new(), lookup);
+        let connector = Connector::with_lookup(TIMEOUT, BTreeMap::new(), lookup);
         let transport = TcpTransport::with_connector(TcpConfig::default(), connector);
         transport.start(inbound);
         let link = transport.link(0, "name:7198");
         let ask = || {
             let request = peer::ControlRequest { group: 1, to: 1, request: None };
-            link.control(request, Duration::from_secs(1))
+            link.control(request, TIMEOUT)
         };
         ask().await.unwrap();
         first_runs.shutdown_background();
         *current.lock() = second;
-        let mut tries = 0;
-        while let Err(error) = ask().await {
-            tries += 1;
-            assert!(tries < 100, "{error}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait::until("the peer is found again", async || ask().await.is_ok()).await.unwrap();
         second_runs.shutdown_background();
     }
 
@@ -733,18 +729,13 @@ mod tests {
         let link = transport.link(2, &address.to_string());
         let ask = || {
             let request = peer::ControlRequest { group: 1, to: 1, request: None };
-            link.control(request, Duration::from_secs(1))
+            link.control(request, TIMEOUT)
         };
         ask().await.unwrap();
         served.identity().set(2, "a");
         ask().await.unwrap();
         served.identity().set(2, "b");
-        let mut tries = 0;
-        while ask().await.is_ok() {
-            tries += 1;
-            assert!(tries < 100, "a server of another cluster answers");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait::until("the connection ends", async || ask().await.is_err()).await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert!(ask().await.is_err(), "it answers again");
         runs.shutdown_background();

@@ -2,6 +2,7 @@
 //! applies.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     io::{self, Read, Write},
     path::PathBuf,
@@ -9,7 +10,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -19,17 +20,16 @@ use kvorum_proto::{
 };
 use kvorum_raft::{
     Committed, Environment, Fatal, Group, GroupId, Host, HostConfig, Image, Local, LocalNetwork, Machine,
-    Member, RaftTiming, Role, SnapshotConfig, Status, Threads, Transport,
+    Member, NetworkFaults, RaftTiming, Role, SnapshotConfig, Status, Threads, TokioClock, Transport,
     disk::MemoryDisk,
     wal::{Wal, WalConfig},
 };
+use kvorum_testkit::wait::{TIMEOUT, eventually};
 use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// The group that tests with one group use.
 pub(crate) const GROUP: GroupId = GroupId(1);
-
-/// Longest wait for anything that should happen.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A machine that records the applied entries.
 #[derive(Default)]
@@ -146,18 +146,16 @@ pub(crate) struct Replica {
 
 impl Server {
     /// Starts a server on a disk, whose log may be empty or from an earlier start.
-    pub(crate) fn start(id: u64, disk: &MemoryDisk, transport: Arc<dyn Transport>) -> Server {
-        Server::start_with(id, disk, transport, snapshot_config(), RaftTiming::default())
-    }
-
-    pub(crate) fn start_with(
+    pub(crate) fn start(
         id: u64,
         disk: &MemoryDisk,
         transport: Arc<dyn Transport>,
         snapshots: SnapshotConfig,
         timing: RaftTiming,
     ) -> Server {
-        let (wal, _) = Wal::open(Arc::new(disk.clone()), PathBuf::from("/wal"), wal_config()).unwrap();
+        let environment = environment();
+        let (wal, _) =
+            Wal::open_in(&environment, Arc::new(disk.clone()), PathBuf::from("/wal"), wal_config()).unwrap();
         let config = HostConfig {
             server: id,
             cluster: "test".to_owned(),
@@ -165,7 +163,7 @@ impl Server {
             snapshots,
             threads: Threads::default(),
         };
-        let host = Host::start(config, wal.clone(), transport, Environment::real()).unwrap();
+        let host = Host::start(config, wal.clone(), transport, environment).unwrap();
         Server { id, host, wal, groups: BTreeMap::new() }
     }
 
@@ -198,6 +196,29 @@ impl Server {
         }
         self.host.shutdown().await;
         self.wal.close();
+        // A simulated WAL writer is a task. It finishes before the paused clock advances.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Real on a multi-threaded runtime. Otherwise simulated, with another seed for each start within a test.
+fn environment() -> Environment {
+    thread_local!(static STARTS: Cell<u64> = const { Cell::new(0) });
+    if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+        return Environment::real();
+    }
+    STARTS.set(STARTS.get() + 1);
+    Environment::simulated(Arc::new(TokioClock::new()), STARTS.get())
+}
+
+/// Timeouts for tests in real time, so long that a busy machine causes no election.
+pub(crate) fn stable_timing() -> RaftTiming {
+    RaftTiming {
+        election_min_ms: 20_000,
+        election_max_ms: 30_000,
+        quorum_loss_probe_ms: 60_000,
+        stall_ms: 60_000,
+        ..RaftTiming::default()
     }
 }
 
@@ -259,7 +280,7 @@ impl Cluster {
 
     pub(crate) fn start_with(&mut self, id: u64, snapshots: SnapshotConfig) -> &mut Server {
         let transport = Arc::new(self.network.transport(id));
-        let server = Server::start_with(id, &self.disks[&id], transport, snapshots, self.timing.clone());
+        let server = Server::start(id, &self.disks[&id], transport, snapshots, self.timing.clone());
         self.servers.insert(id, server);
         self.servers.get_mut(&id).unwrap()
     }
@@ -320,7 +341,7 @@ impl Cluster {
     /// Waits until every machine has applied `count` entries, and checks that these are the same.
     pub(crate) async fn agree_on(&self, count: usize) {
         for server in self.servers.values() {
-            eventually("all entries applied", || (server.machine().len() >= count).then_some(())).await;
+            eventually("all entries applied", || server.machine().len() >= count).await;
         }
         let mut contents = self.servers.values().map(|server| server.machine().entries.lock().clone());
         let first = contents.next().unwrap();
@@ -349,14 +370,8 @@ pub(crate) fn local(value: impl Send + Sync + 'static) -> Option<Local> {
     Some(Arc::new(value))
 }
 
-/// Calls `ask` until it returns a value.
-pub(crate) async fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let begin = Instant::now();
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(begin.elapsed() < TIMEOUT, "never came: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+/// A network with a latency of 2 to 3 ms.
+pub(crate) fn slow() -> NetworkFaults {
+    let (shortest, longest) = (Duration::from_millis(2), Duration::from_millis(3));
+    NetworkFaults { shortest, longest, ..NetworkFaults::default() }
 }

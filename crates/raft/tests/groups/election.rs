@@ -5,29 +5,30 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kvorum_raft::{Group, ProposeError, ReadError};
+use kvorum_testkit::wait::{TIMEOUT, eventually};
+use tokio::time::Instant;
 
-use crate::cluster::{Cluster, TIMEOUT, eventually, put, text};
+use crate::cluster::{Cluster, put, text};
 
-/// Checks a group's lease continuously. Returns when the lease was last valid.
-fn watch_lease(group: Group, stop: Arc<AtomicBool>) -> std::thread::JoinHandle<Option<Instant>> {
-    std::thread::spawn(move || {
-        let mut last = None;
+/// Checks a group's lease every millisecond. Returns the times at which it was valid.
+fn watch_lease(group: Group, stop: Arc<AtomicBool>) -> tokio::task::JoinHandle<Vec<Instant>> {
+    tokio::spawn(async move {
+        let mut valid_at = Vec::new();
         while !stop.load(Ordering::Relaxed) {
             if group.lease().is_ok() {
-                // Taken after the check: the lease was valid at some moment before this one.
-                last = Some(Instant::now());
+                valid_at.push(Instant::now());
             }
-            std::thread::sleep(Duration::from_micros(200));
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        last
+        valid_at
     })
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_lease_of_a_leader_that_is_cut_off_ends_before_the_next_leader_answers() {
     let cluster = Cluster::with_group().await;
     let old = cluster.leader().await;
@@ -37,21 +38,19 @@ async fn the_lease_of_a_leader_that_is_cut_off_ends_before_the_next_leader_answe
 
     let stop = Arc::new(AtomicBool::new(false));
     let watching = watch_lease(cluster.server(old).group().clone(), stop.clone());
+    let successors: Vec<_> =
+        others.iter().map(|id| watch_lease(cluster.server(*id).group().clone(), stop.clone())).collect();
     let cut_at = Instant::now();
     cluster.network.isolate(old);
     let lost = cluster.server(old).group().propose(text(1), None).await.unwrap();
 
-    let answered_at = eventually("a lease of another", || {
-        // Taken before the check: the first moment at which the next leader could have answered.
-        let asked_at = Instant::now();
-        others.iter().any(|id| cluster.server(*id).group().lease().is_ok()).then_some(asked_at)
-    })
-    .await;
     let new = cluster.leader_among(&others).await;
     put(cluster.server(new).group(), text(2)).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     stop.store(true, Ordering::Relaxed);
-    let last_old = watching.join().unwrap().expect("the old leader had a lease");
+    let last_old = watching.await.unwrap().pop().expect("the old leader had a lease");
+    let new_leases = futures::future::try_join_all(successors).await.unwrap();
+    let answered_at = new_leases.into_iter().flatten().min().expect("the new leader has a lease");
     assert!(
         last_old < answered_at,
         "old lease until {:?}, new lease from {:?} after the cut",
@@ -72,7 +71,7 @@ async fn the_lease_of_a_leader_that_is_cut_off_ends_before_the_next_leader_answe
     assert_eq!(cluster.server(old).machine().contents(), [text(0), text(2)]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_minority_elects_no_leader_and_causes_no_election_when_it_returns() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -88,31 +87,32 @@ async fn a_minority_elects_no_leader_and_causes_no_election_when_it_returns() {
     assert_eq!(cluster.server(leader).status().term, term);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_lease_is_renewed_while_nothing_happens() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.server(cluster.leader().await);
     eventually("a lease", || leader.group().lease().ok()).await;
-    let (mut asked, mut refused) = (0, 0);
-    let end = Instant::now() + Duration::from_secs(2);
-    while Instant::now() < end {
-        asked += 1;
-        refused += usize::from(leader.group().lease().is_err());
+    for _ in 0..2000 {
+        assert_eq!(leader.group().lease(), Ok(()));
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert!(refused * 10 < asked, "refused {refused} of {asked}");
     leader.group().read_index().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn asking_for_the_lease_is_cheap() {
+#[tokio::test(start_paused = true)]
+async fn checking_the_lease_sends_no_messages() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.server(cluster.leader().await);
     eventually("a lease", || leader.group().lease().ok()).await;
-    let begin = Instant::now();
-    let asked = 200_000;
-    let granted = (0..asked).filter(|_| leader.group().lease().is_ok()).count();
-    let each = begin.elapsed() / asked;
-    println!("a question costs {each:?}, {granted} of {asked} granted");
-    assert!(each < Duration::from_micros(5), "{each:?}");
+    let mut messages = Vec::new();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    for checks in [0, 10] {
+        let before = cluster.network.traffic().0;
+        for _ in 0..1000 {
+            assert!((0..checks).all(|_| leader.group().lease().is_ok()));
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        messages.push(cluster.network.traffic().0 - before);
+    }
+    assert_eq!(messages[0], messages[1], "only heartbeats are sent");
 }

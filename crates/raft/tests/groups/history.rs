@@ -1,22 +1,13 @@
 //! Voters that lose data: a server starts with an old copy of its disk, and a majority elects a leader that lacks committed
 //! entries.
 
-use crate::cluster::{Cluster, GROUP, eventually, put, text};
+use crate::cluster::{Cluster, GROUP, put, text};
+use kvorum_testkit::wait::eventually;
 
 /// Creates two histories of one group, then lets them meet. The first ten entries are the same. A leader and one follower have
 /// ten more, which the follower loses. Then that follower and the third server elect a leader of their own, and write fifteen
 /// other entries.
 async fn fork_and_meet(same_term: bool) {
-    for _ in 0..10 {
-        if try_fork_and_meet(same_term).await {
-            return;
-        }
-    }
-    panic!("the two leaders never had the wanted terms");
-}
-
-/// Returns `false` before the histories meet if a split vote has given the second leader another term than the wanted one.
-async fn try_fork_and_meet(same_term: bool) -> bool {
     let mut cluster = Cluster::with_group().await;
     let first = cluster.leader().await;
     let [second, third] = cluster.others(first)[..] else { panic!("three servers") };
@@ -46,9 +37,7 @@ async fn try_fork_and_meet(same_term: bool) -> bool {
         put(cluster.server(other).group(), text(number)).await;
     }
     let terms = [leader, other].map(|id| cluster.server(id).status().term);
-    if (terms[0] == terms[1]) != same_term {
-        return false;
-    }
+    assert_eq!(terms[0] == terms[1], same_term, "{terms:?}");
 
     cluster.network.heal();
     let reason = eventually("the old leader stops", || cluster.server(leader).status().failed.clone()).await;
@@ -57,20 +46,19 @@ async fn try_fork_and_meet(same_term: bool) -> bool {
     assert_eq!(cluster.server(leader).machine().contents(), expected, "nothing was replaced or added");
     let other = cluster.leader_among(&[forgetful, third]).await;
     put(cluster.server(other).group(), text(200)).await;
-    true
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn committed_entries_are_never_replaced() {
     fork_and_meet(false).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn two_histories_of_one_term_do_not_mix() {
     fork_and_meet(true).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_lost_acknowledged_entries_is_named_by_its_leader() {
     let mut cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;

@@ -1,4 +1,6 @@
 //! Groups, tested through the crate's public interface: hosts on in-memory disks, connected in process or over TCP.
+//!
+//! Tests on a paused clock are simulated. Those on a multi-threaded runtime use real time and threads.
 
 #![allow(clippy::unwrap_used, reason = "helpers beside the test functions unwrap as well")]
 

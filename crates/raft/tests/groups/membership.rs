@@ -6,19 +6,16 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kvorum_raft::{Group, Member, MembershipError, Role, disk::MemoryDisk};
+use kvorum_testkit::wait::{self, eventually};
+use tokio::time::Instant;
 
-use crate::cluster::{Cluster, GROUP, Recorder, Server, TIMEOUT, eventually, members, put, text};
+use crate::cluster::{Cluster, GROUP, Recorder, Server, members, put, slow, text};
 
 const STEP: Duration = Duration::from_secs(2);
-
-/// Whether an error is temporary: on a slow machine, the previous step may not have ended yet.
-fn is_passing(error: &MembershipError) -> bool {
-    matches!(error, MembershipError::InProgress | MembershipError::TimedOut)
-}
 
 impl Cluster {
     /// Starts another server, with an empty replica.
@@ -32,19 +29,13 @@ impl Cluster {
     }
 }
 
-/// Asks the current leader again and again until the members are the requested ones. Returns the errors on the way.
-async fn drive(cluster: &Cluster, among: &[u64], target: &BTreeMap<u64, Member>) -> Vec<MembershipError> {
-    let begin = Instant::now();
-    let mut met = Vec::new();
-    loop {
+/// Repeats the request at the current leader until the members are the requested ones.
+async fn drive(cluster: &Cluster, among: &[u64], target: &BTreeMap<u64, Member>) {
+    let change = async || {
         let leader = cluster.leader_among(among).await;
-        match cluster.server(leader).group().set_members(target, STEP).await {
-            Ok(()) => return met,
-            Err(error) => met.push(error),
-        }
-        assert!(begin.elapsed() < TIMEOUT, "{met:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        cluster.server(leader).group().set_members(target, STEP).await.is_ok()
+    };
+    wait::until("the members have changed", change).await.unwrap();
 }
 
 /// Writes until `stop` is set. Returns the numbers of the acknowledged entries.
@@ -76,7 +67,7 @@ fn lacks(machine: &Recorder, acknowledged: &[usize]) -> Vec<usize> {
     acknowledged.iter().copied().filter(|number| !there.contains(&text(*number))).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_replica_is_replaced_while_clients_write() {
     let mut cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -95,8 +86,7 @@ async fn a_replica_is_replaced_while_clients_write() {
     assert!(acknowledged.len() > 10, "{}", acknowledged.len());
     let last = cluster.server(cluster.leader_among(&left).await).status().last;
     for id in left {
-        eventually("everything applied", || (cluster.server(id).status().applied >= last).then_some(()))
-            .await;
+        eventually("everything applied", || cluster.server(id).status().applied >= last).await;
         assert_eq!(lacks(cluster.server(id).machine(), &acknowledged), [0; 0], "server {id}");
         assert_ne!(cluster.server(id).status().role, Role::Learner);
     }
@@ -109,7 +99,7 @@ async fn a_replica_is_replaced_while_clients_write() {
     put(cluster.server(leader).group(), text(1_000_000)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn asking_for_the_present_state_changes_nothing() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.server(cluster.leader().await);
@@ -124,7 +114,7 @@ async fn asking_for_the_present_state_changes_nothing() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn no_replica_becomes_a_voter_before_it_has_the_log() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -136,14 +126,7 @@ async fn no_replica_becomes_a_voter_before_it_has_the_log() {
     }
     // Replica 4 does not exist: it stays a learner, and the group goes on with its three voters.
     for _ in 0..3 {
-        let begin = Instant::now();
-        let refused = loop {
-            let refused = cluster.server(leader).group().set_members(&target, STEP).await;
-            if !refused.as_ref().is_err_and(is_passing) || begin.elapsed() > TIMEOUT {
-                break refused;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        };
+        let refused = cluster.server(leader).group().set_members(&target, STEP).await;
         assert!(
             matches!(refused, Err(MembershipError::Lagging { replica: 4, behind: 300.. })),
             "{refused:?}"
@@ -157,7 +140,7 @@ async fn no_replica_becomes_a_voter_before_it_has_the_log() {
     assert!(!cluster.server(leader).status().members.contains_key(&4));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_is_removed_hands_over_and_is_quiet() {
     let mut cluster = Cluster::with_group().await;
     let old = cluster.leader().await;
@@ -165,22 +148,18 @@ async fn a_leader_that_is_removed_hands_over_and_is_quiet() {
     put(cluster.server(old).group(), text(0)).await;
     let rest: Vec<u64> = cluster.others(old);
     let target = members(&rest);
-    let begin = Instant::now();
-    while let Err(error) = cluster.server(old).group().set_members(&target, STEP).await {
-        assert!(
-            is_passing(&error)
-                || matches!(error, MembershipError::Lagging { .. } | MembershipError::Silent { .. }),
-            "{error:?}"
-        );
-        assert!(begin.elapsed() < TIMEOUT);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let change = async || match cluster.server(old).group().set_members(&target, STEP).await {
+        Ok(()) => true,
+        Err(
+            MembershipError::InProgress | MembershipError::Lagging { .. } | MembershipError::Silent { .. },
+        ) => false,
+        Err(error) => panic!("{error:?}"),
+    };
+    wait::until("the members have changed", change).await.unwrap();
     let new = cluster.leader_among(&rest).await;
     put(cluster.server(new).group(), text(1)).await;
-    eventually("the removed leader to be a learner", || {
-        (cluster.server(old).status().role == Role::Learner).then_some(())
-    })
-    .await;
+    eventually("the removed leader to be a learner", || cluster.server(old).status().role == Role::Learner)
+        .await;
     assert!(cluster.server(old).group().lease().is_err());
     // From now on, the removed leader disturbs no other replica.
     let term = cluster.server(new).status().term;
@@ -188,7 +167,7 @@ async fn a_leader_that_is_removed_hands_over_and_is_quiet() {
     assert_eq!((cluster.leader_among(&rest).await, cluster.server(new).status().term), (new, term));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_removed_follower_causes_no_election() {
     let mut cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -217,29 +196,24 @@ async fn a_removed_follower_causes_no_election() {
     assert_ne!(cluster.server(gone).status().role, Role::Leader);
 }
 
-/// Checks the leases of all servers continuously: two leases at one moment are a violation.
+/// Checks the leases of all servers every millisecond: two leases at one moment are a violation.
 fn watch_leases(
     groups: Vec<Group>,
     stop: Arc<AtomicBool>,
     overlaps: Arc<AtomicUsize>,
-) -> std::thread::JoinHandle<()> {
-    std::thread::spawn(move || {
+) -> tokio::task::JoinHandle<()> {
+    tokio::spawn(async move {
         while !stop.load(Ordering::Relaxed) {
-            let first = groups.iter().position(|group| group.lease().is_ok());
-            if let Some(first) = first {
-                let second = groups.iter().enumerate().any(|(n, group)| n != first && group.lease().is_ok());
-                // Both replicas held a lease at one moment only if the first still holds it after the second was seen.
-                if second && groups[first].lease().is_ok() {
-                    overlaps.fetch_add(1, Ordering::Relaxed);
-                }
+            if groups.iter().filter(|group| group.lease().is_ok()).count() > 1 {
+                overlaps.fetch_add(1, Ordering::Relaxed);
             }
-            std::thread::sleep(Duration::from_micros(100));
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     })
 }
 
 /// In the middle of a change, the leader is cut off, alone with the new server. The change goes on elsewhere.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_change_under_a_partition_never_gives_two_leaders() {
     for round in 0..3u64 {
         let mut cluster = Cluster::with_group().await;
@@ -247,6 +221,8 @@ async fn a_change_under_a_partition_never_gives_two_leaders() {
         let (gone, stays) = (cluster.others(old)[0], cluster.others(old)[1]);
         cluster.newcomer(4).await;
         put(cluster.server(old).group(), text(0)).await;
+        // With network latency, the steps of the change happen at different times.
+        cluster.network.set_faults(slow(), 1);
         let groups: Vec<Group> = cluster.servers.values().map(|server| server.group().clone()).collect();
         let (stop, overlaps) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let watching = watch_leases(groups.clone(), stop.clone(), overlaps.clone());
@@ -275,13 +251,12 @@ async fn a_change_under_a_partition_never_gives_two_leaders() {
         let leader = cluster.leader_among(&left).await;
         put(cluster.server(leader).group(), text(1_000_000)).await;
         stop.store(true, Ordering::Relaxed);
-        watching.join().unwrap();
+        watching.await.unwrap();
         let acknowledged = writing.await.unwrap();
         assert_eq!(overlaps.load(Ordering::Relaxed), 0, "two leases at one moment, round {round}");
         let last = cluster.server(cluster.leader_among(&left).await).status().last;
         for id in left {
-            eventually("everything applied", || (cluster.server(id).status().applied >= last).then_some(()))
-                .await;
+            eventually("everything applied", || cluster.server(id).status().applied >= last).await;
             let missing = lacks(cluster.server(id).machine(), &acknowledged);
             assert_eq!(missing, [0; 0], "server {id} lost acknowledged entries, round {round}");
         }
@@ -289,7 +264,7 @@ async fn a_change_under_a_partition_never_gives_two_leaders() {
 }
 
 /// The leader stops in the middle of a change, and the next leader completes it.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_change_goes_on_under_the_next_leader() {
     let mut cluster = Cluster::with_group().await;
     let old = cluster.leader().await;
@@ -300,8 +275,7 @@ async fn an_interrupted_change_goes_on_under_the_next_leader() {
     let target = members(&[one, two, 4]);
     let _ = cluster.server(old).group().set_members(&target, STEP).await;
     cluster.stop(old).await;
-    let met = drive(&cluster, &[one, two, 4], &target).await;
-    println!("met {met:?}");
+    drive(&cluster, &[one, two, 4], &target).await;
     let leader = cluster.leader_among(&[one, two, 4]).await;
     let status = cluster.server(leader).status();
     assert_eq!(*status.voters, BTreeSet::from([one, two, 4]));
@@ -313,7 +287,7 @@ async fn an_interrupted_change_goes_on_under_the_next_leader() {
     cluster.network.heal();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_group_that_was_forgotten_stays_forgotten() {
     let mut cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -336,7 +310,7 @@ async fn a_group_that_was_forgotten_stays_forgotten() {
 }
 
 /// Stops the leader at different moments of a change.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_change_survives_the_loss_of_its_leader_at_any_moment() {
     for pause_ms in [0, 1, 2, 4, 8, 16, 32, 64, 128] {
         let mut cluster = Cluster::with_group().await;
@@ -345,6 +319,8 @@ async fn a_change_survives_the_loss_of_its_leader_at_any_moment() {
         let stays = cluster.others(old)[1];
         cluster.newcomer(4).await;
         put(cluster.server(old).group(), text(0)).await;
+        // With network latency, the steps of the change happen at different times.
+        cluster.network.set_faults(slow(), 1);
         let target = members(&[old, stays, 4]);
         let (group, goal) = (cluster.server(old).group().clone(), target.clone());
         let changing = tokio::spawn(async move {

@@ -4,10 +4,11 @@ use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
 use kvorum_raft::{ENTRY_BYTES, GroupId, HostError, NotLeased, ProposeError, SyncMode};
+use kvorum_testkit::wait::{TIMEOUT, eventually};
 
-use crate::cluster::{Cluster, GROUP, Recorder, TIMEOUT, eventually, local, members, put, text};
+use crate::cluster::{Cluster, GROUP, Recorder, local, members, put, text};
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn three_replicas_apply_in_order() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.server(cluster.leader().await);
@@ -38,7 +39,7 @@ async fn three_replicas_apply_in_order() {
 }
 
 /// A network that drops large packets delays appends, but not heartbeats.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn appends_that_get_stuck_arrive_when_the_network_is_whole_again() {
     let cluster = Cluster::with_group().await;
     let id = cluster.leader().await;
@@ -56,13 +57,12 @@ async fn appends_that_get_stuck_arrive_when_the_network_is_whole_again() {
     cluster.agree_on(2).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_refuses_and_names_the_leader() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
     let follower = cluster.server(cluster.others(leader)[0]);
-    eventually("the follower knows the leader", || (follower.status().leader == Some(leader)).then_some(()))
-        .await;
+    eventually("the follower knows the leader", || follower.status().leader == Some(leader)).await;
     let outcome = follower.group().propose(text(0), None).await.unwrap().await;
     assert_eq!(outcome, Err(ProposeError::NotLeader { leader: Some(leader) }));
     assert_eq!(follower.group().lease(), Err(NotLeased::NotLeader));
@@ -70,7 +70,7 @@ async fn a_follower_refuses_and_names_the_leader() {
     assert_eq!(read, Err(kvorum_raft::ReadError::NotLeader { leader: Some(leader) }));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_largest_entry_passes_and_a_larger_one_is_refused() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.server(cluster.leader().await);
@@ -81,7 +81,7 @@ async fn the_largest_entry_passes_and_a_larger_one_is_refused() {
     cluster.agree_on(2).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn groups_on_one_host_are_independent() {
     let mut cluster = Cluster::new();
     let groups: Vec<GroupId> = (1..=6).map(GroupId).collect();
@@ -104,7 +104,7 @@ async fn groups_on_one_host_are_independent() {
     for (server, group) in cluster.servers.values().flat_map(|server| groups.iter().map(move |g| (server, g)))
     {
         let replica = &server.groups[group];
-        eventually("all applied", || (replica.machine.len() == 50).then_some(())).await;
+        eventually("all applied", || replica.machine.len() == 50).await;
         let expected: Vec<Bytes> = (0..50).map(|number| Bytes::from(format!("{group} {number}"))).collect();
         assert_eq!(replica.machine.contents(), expected);
     }
@@ -112,7 +112,7 @@ async fn groups_on_one_host_are_independent() {
     assert!(matches!(again, Err(HostError::AlreadyOpen(group)) if group == groups[0]));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_machine_that_fails_or_panics_stops_its_replica_and_no_other() {
     for poison in ["fail", "panic"] {
         let mut cluster = Cluster::new();
@@ -135,7 +135,7 @@ async fn a_machine_that_fails_or_panics_stops_its_replica_and_no_other() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_was_away_catches_up() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -153,7 +153,7 @@ async fn a_follower_that_was_away_catches_up() {
     assert_eq!(cluster.leader().await, leader, "a replica that was away unseated the leader");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_sole_replica_leads_and_leases_to_itself() {
     let mut cluster = Cluster::new();
     let server = cluster.servers.get_mut(&1).unwrap();

@@ -1,16 +1,18 @@
 //! Servers that stop and start again with their log.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvorum_proto::{
     peer::{control_reply::Reply, control_request::Request},
     raft::{LogId, Vote, VoteRequest},
 };
 use kvorum_raft::{ProposeError, RaftTiming};
+use kvorum_testkit::wait::{TIMEOUT, eventually};
+use tokio::time::Instant;
 
-use crate::cluster::{Cluster, GROUP, TIMEOUT, eventually, members, put, text};
+use crate::cluster::{Cluster, GROUP, members, put, text};
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn each_start_applies_the_whole_log_once() {
     let mut cluster = Cluster::with_group().await;
     let mut written = 0;
@@ -32,14 +34,14 @@ async fn each_start_applies_the_whole_log_once() {
         cluster.leader().await;
         cluster.agree_on(written).await;
         for server in cluster.servers.values() {
-            eventually("recovered", || server.status().recovered.then_some(())).await;
+            eventually("recovered", || server.status().recovered).await;
         }
     }
     let expected: Vec<_> = (0..written).map(text).collect();
     assert_eq!(cluster.server(2).machine().contents(), expected);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_leader_leads_no_more_and_its_proposals_are_lost() {
     let mut cluster = Cluster::with_group().await;
     let old = cluster.leader().await;
@@ -58,7 +60,7 @@ async fn a_restarted_leader_leads_no_more_and_its_proposals_are_lost() {
     assert!(cluster.server(new).status().term > term);
     put(cluster.server(new).group(), text(2)).await;
     for server in cluster.servers.values() {
-        eventually("applied", || (server.machine().contents().last() == Some(&text(2))).then_some(())).await;
+        eventually("applied", || server.machine().contents().last() == Some(&text(2))).await;
     }
 }
 
@@ -70,7 +72,7 @@ fn candidate(term: u64, last: LogId, transfer: bool) -> VoteRequest {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_voter_is_silent_for_one_lease_unless_the_leader_asks() {
     let mut cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -86,10 +88,9 @@ async fn a_restarted_voter_is_silent_for_one_lease_unless_the_leader_asks() {
     for _ in 0..3 {
         let vote = cluster.ask(1, Request::Vote(candidate(term + 1, last, false))).await;
         let pre_vote = cluster.ask(1, Request::PreVote(candidate(term + 1, last, false))).await;
-        if started.elapsed() < RaftTiming::default().lease() {
-            assert!(matches!(&vote, Reply::Silent(reason) if reason.contains("promised")), "{vote:?}");
-            assert!(matches!(pre_vote, Reply::Silent(_)), "{pre_vote:?}");
-        }
+        assert!(started.elapsed() < RaftTiming::default().lease());
+        assert!(matches!(&vote, Reply::Silent(reason) if reason.contains("promised")), "{vote:?}");
+        assert!(matches!(pre_vote, Reply::Silent(_)), "{pre_vote:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let transfer = cluster.ask(1, Request::Vote(candidate(term + 1, last, true))).await;
@@ -99,7 +100,7 @@ async fn a_restarted_voter_is_silent_for_one_lease_unless_the_leader_asks() {
     assert!(matches!(&pre_vote, Reply::PreVote(reply) if reply.granted), "{pre_vote:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn restarted_voters_elect_no_leader_within_one_lease() {
     let mut cluster = Cluster::with_group().await;
     let term = cluster.server(cluster.leader().await).status().term;
@@ -120,14 +121,14 @@ async fn restarted_voters_elect_no_leader_within_one_lease() {
     println!("a leader {:?} after the start", started.elapsed());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_new_group_elects_at_once() {
     let begin = Instant::now();
     Cluster::with_group().await;
     assert!(begin.elapsed() < RaftTiming::default().lease() * 2, "{:?}", begin.elapsed());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_sole_replica_leads_again_at_once() {
     let mut cluster = Cluster::new();
     cluster.servers.get_mut(&1).unwrap().open(GROUP).await;

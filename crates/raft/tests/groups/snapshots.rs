@@ -3,7 +3,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::atomic::Ordering,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -15,8 +15,9 @@ use kvorum_proto::{
     raft::{LogId, Vote},
 };
 use kvorum_raft::{GroupId, HostError, NetworkFaults, SnapshotConfig, SnapshotError, Transport, disk::Disk};
+use kvorum_testkit::wait::eventually;
 
-use crate::cluster::{Cluster, GROUP, TIMEOUT, eventually, members, put, snapshot_config, text};
+use crate::cluster::{Cluster, GROUP, members, put, slow, snapshot_config, text};
 
 /// Files of the group's directory on a server's disk.
 fn files(cluster: &Cluster, server: u64) -> Vec<PathBuf> {
@@ -47,11 +48,6 @@ async fn fill(cluster: &Cluster, server: u64, entries: std::ops::Range<usize>, b
     }
 }
 
-fn slow() -> NetworkFaults {
-    let (shortest, longest) = (Duration::from_millis(2), Duration::from_millis(3));
-    NetworkFaults { shortest, longest, ..NetworkFaults::default() }
-}
-
 /// A cluster whose server `away` was cut off while the leader got `entries` entries of `bytes`, took a snapshot and purged its log.
 async fn with_one_away(entries: usize, bytes: usize) -> (Cluster, u64, u64) {
     let cluster = Cluster::with_group().await;
@@ -65,11 +61,11 @@ async fn with_one_away(entries: usize, bytes: usize) -> (Cluster, u64, u64) {
     let index = group.snapshot().await.unwrap();
     let log = cluster.server(leader).host.wal().group(GROUP);
     let is_purged = || log.state().purged.is_some_and(|purged| purged.index == index);
-    eventually("the log was purged", || is_purged().then_some(())).await;
+    eventually("the log was purged", is_purged).await;
     (cluster, leader, away)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_log_is_purged_behind_a_snapshot_and_replicas_start_from_it() {
     let mut cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -107,7 +103,7 @@ async fn a_log_is_purged_behind_a_snapshot_and_replicas_start_from_it() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_was_away_for_too_long_gets_a_snapshot() {
     let (cluster, leader, away) = with_one_away(3000, 50).await;
     let term = cluster.server(leader).status().term;
@@ -125,7 +121,7 @@ async fn a_replica_that_was_away_for_too_long_gets_a_snapshot() {
     assert_eq!((status.term, status.leader), (term, Some(leader)), "it unseated the leader");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_got_a_snapshot_starts_from_it_and_can_lead() {
     let (mut cluster, leader, away) = with_one_away(500, 50).await;
     cluster.network.heal();
@@ -150,10 +146,7 @@ async fn a_replica_that_got_a_snapshot_starts_from_it_and_can_lead() {
 
 /// Waits until a server has installed the snapshot that it received.
 async fn installed(cluster: &Cluster, server: u64) {
-    eventually("installed", || {
-        (cluster.server(server).group().snapshot_stats().installed == 1).then_some(())
-    })
-    .await;
+    eventually("installed", || cluster.server(server).group().snapshot_stats().installed == 1).await;
 }
 
 /// Lets the transfer to `away` begin, and interrupts it when a part has arrived.
@@ -171,7 +164,7 @@ async fn interrupt(cluster: &Cluster, leader: u64, away: u64) -> u64 {
     received
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_transfer_goes_on_where_it_was() {
     let (mut cluster, leader, away) = with_one_away(200, 64 << 10).await;
     interrupt(&cluster, leader, away).await;
@@ -195,7 +188,7 @@ async fn an_interrupted_transfer_goes_on_where_it_was() {
     assert_eq!(files(&cluster, away).len(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_unneeded_transfer_is_removed() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -214,19 +207,16 @@ async fn an_unneeded_transfer_is_removed() {
     assert_eq!(files(&cluster, follower).len(), 1);
     fill(&cluster, leader, 10..30, 50).await;
     cluster.agree_on(30).await;
-    eventually("it is removed", || files(&cluster, follower).is_empty().then_some(())).await;
+    eventually("it is removed", || files(&cluster, follower).is_empty()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_new_leader_begins_its_own_transfer() {
     let (mut cluster, leader, away) = with_one_away(200, 64 << 10).await;
     let other = cluster.others(leader).into_iter().find(|id| *id != away).unwrap();
-    eventually("applied", || (cluster.server(other).machine().len() == 200).then_some(())).await;
+    eventually("applied", || cluster.server(other).machine().len() == 200).await;
     let index = cluster.server(other).group().snapshot().await.unwrap();
-    eventually("purged", || {
-        (cluster.server(other).group().snapshot_stats().purged == Some(index)).then_some(())
-    })
-    .await;
+    eventually("purged", || cluster.server(other).group().snapshot_stats().purged == Some(index)).await;
     interrupt(&cluster, leader, away).await;
     cluster.stop(leader).await;
     cluster.network.set_faults(NetworkFaults::default(), 1);
@@ -239,7 +229,7 @@ async fn a_new_leader_begins_its_own_transfer() {
     assert_eq!(files(&cluster, away).len(), 1, "the unfinished one is left");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_older_snapshot_takes_no_entry_from_a_replica() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -272,7 +262,7 @@ fn chunk(id: u64, offset: u64, content: &[u8]) -> SnapshotChunk {
     SnapshotChunk { id, offset, content: Bytes::copy_from_slice(content), crc: crc32c::crc32c(&salted) }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn senseless_and_damaged_pieces_are_refused() {
     let (cluster, leader, away) = with_one_away(100, 50).await;
     let (status, vote) = (cluster.server(leader).status(), cluster.vote(leader).await);
@@ -335,7 +325,7 @@ async fn senseless_and_damaged_pieces_are_refused() {
     cluster.agree_on(100).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_snapshot_is_refused_with_file_and_offset_once_the_log_was_purged() {
     let (mut cluster, leader, _) = with_one_away(300, 50).await;
     cluster.stop(leader).await;
@@ -365,7 +355,7 @@ async fn a_damaged_snapshot_is_refused_with_file_and_offset_once_the_log_was_pur
     cluster.agree_on(300).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_snapshot_is_passed_over_while_the_log_has_everything() {
     let mut cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -389,7 +379,7 @@ async fn a_damaged_snapshot_is_passed_over_while_the_log_has_everything() {
     assert_eq!(cluster.server(leader).machine().restored.load(Ordering::Relaxed), 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_snapshot_rots_makes_another() {
     let (cluster, leader, away) = with_one_away(300, 50).await;
     let path = files(&cluster, leader).pop().unwrap();
@@ -400,7 +390,7 @@ async fn a_leader_whose_snapshot_rots_makes_another() {
     assert!(!files(&cluster, leader).contains(&path));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_full_disk_stops_a_snapshot_and_not_the_replica() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -418,7 +408,7 @@ async fn a_full_disk_stops_a_snapshot_and_not_the_replica() {
     cluster.agree_on(110).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_log_stays_behind_a_snapshot_that_cannot_be_read() {
     let cluster = alone(snapshot_config(), &[GROUP]).await;
     let server = cluster.server(1);
@@ -433,7 +423,7 @@ async fn the_log_stays_behind_a_snapshot_that_cannot_be_read() {
     assert!(server.group().snapshot_stats().purged <= Some(readable));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_short_log_that_takes_long_makes_a_snapshot_due() {
     let cluster =
         alone(SnapshotConfig { log_work: Duration::from_millis(200), ..snapshot_config() }, &[GROUP]).await;
@@ -453,12 +443,12 @@ async fn alone(snapshots: SnapshotConfig, groups: &[GroupId]) -> Cluster {
         server.open(*group).await.group.initialize(members(&[1])).await.unwrap();
     }
     for replica in cluster.server(1).groups.values() {
-        eventually("ready", || replica.group.status().borrow().ready.then_some(())).await;
+        eventually("ready", || replica.group.status().borrow().ready).await;
     }
     cluster
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_log_stays_short_by_itself_and_keeps_a_tail() {
     const LOG_BYTES: u64 = 256 << 10;
     let snapshots = SnapshotConfig { log_bytes: LOG_BYTES, keep_entries: 5, ..snapshot_config() };
@@ -474,7 +464,7 @@ async fn the_log_stays_short_by_itself_and_keeps_a_tail() {
         })
         .await;
         let index = stats.index.unwrap();
-        eventually("purged", || (group.snapshot_stats().purged >= index.checked_sub(5)).then_some(())).await;
+        eventually("purged", || group.snapshot_stats().purged >= index.checked_sub(5)).await;
     }
     let stats = group.snapshot_stats();
     let last = group.status().borrow().last;
@@ -484,20 +474,17 @@ async fn the_log_stays_short_by_itself_and_keeps_a_tail() {
     assert_eq!(group.snapshot_stats(), stats);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_slow_snapshot_hurries_when_another_one_is_awaited() {
-    // At its calm speed, this snapshot would take twice the time-out.
-    let cluster = alone(SnapshotConfig { log_bytes: 160 << 20, ..snapshot_config() }, &[GROUP]).await;
-    fill(&cluster, 1, 0..160, 1 << 20).await;
-    let is_writing = || files(&cluster, 1).iter().any(|file| file.ends_with("build.tmp"));
-    eventually("a snapshot begins", || is_writing().then_some(())).await;
-    let group = cluster.server(1).group();
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    assert_eq!(group.snapshot_stats().built, 0);
-    tokio::time::timeout(TIMEOUT, group.snapshot()).await.expect("it has not hurried").unwrap();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_background_snapshot_is_rate_limited() {
+    let cluster = alone(SnapshotConfig { log_bytes: 2 << 20, ..snapshot_config() }, &[GROUP]).await;
+    let began = Instant::now();
+    fill(&cluster, 1, 0..2, 1 << 20).await;
+    eventually("a snapshot", || cluster.server(1).group().snapshot_stats().index).await;
+    // The limit is 4 MiB per second.
+    assert!(began.elapsed() >= Duration::from_millis(450), "{:?}", began.elapsed());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_idle_group_does_not_hold_the_log_for_ever() {
     const IDLE: GroupId = GroupId(2);
     let snapshots = SnapshotConfig { pinned_bytes: 20 << 20, keep_entries: 5, ..snapshot_config() };
@@ -519,7 +506,7 @@ async fn an_idle_group_does_not_hold_the_log_for_ever() {
     assert!(busy.status().borrow().failed.is_none());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_of_nothing_is_refused() {
     let mut cluster = Cluster::new();
     cluster.servers.get_mut(&1).unwrap().open(GROUP).await;

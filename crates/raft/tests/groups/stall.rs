@@ -1,11 +1,13 @@
 //! Leaders whose heartbeats arrive, but whose entries do not.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_raft::{Group, ProposeError, RaftTiming};
+use kvorum_testkit::wait::{TIMEOUT, eventually};
+use tokio::time::Instant;
 
-use crate::cluster::{Cluster, TIMEOUT, put, text};
+use crate::cluster::{Cluster, put, text};
 
 /// Leaders resign sooner than by default, so that tests need not wait.
 fn timing() -> RaftTiming {
@@ -24,7 +26,7 @@ async fn is_written(group: &Group, content: Bytes) -> bool {
     matches!(tokio::time::timeout(Duration::from_millis(300), proposal).await, Ok(Ok(_)))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_entries_reach_no_majority_hands_over() {
     let cluster = Cluster::with_group_and(timing()).await;
     let old = cluster.leader().await;
@@ -49,7 +51,7 @@ async fn a_leader_whose_entries_reach_no_majority_hands_over() {
 
 /// The replica that was asked to lead gets no vote at first. The old leader has the most entries, so it would win the next
 /// election.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_resigned_leaves_the_next_attempt_to_others() {
     let cluster = Cluster::with_group_and(timing()).await;
     let old = cluster.leader().await;
@@ -60,26 +62,24 @@ async fn a_leader_that_resigned_leaves_the_next_attempt_to_others() {
     drop_large();
     cluster.network.cut(a, b);
     drop(cluster.server(old).group().propose(large(), None).await.unwrap());
-    while [a, b].iter().all(|other| cluster.server(*other).status().term == term) {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually("an election begins", || {
+        [a, b].iter().any(|other| cluster.server(*other).status().term > term)
+    })
+    .await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.network.heal();
     drop_large();
-    let new = loop {
-        let leaders =
-            cluster.servers.values().map(|server| server.status()).filter(|status| status.term > term);
-        if let Some(leader) = leaders.filter_map(|status| status.leader).next() {
-            break leader;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    };
+    let new = eventually("a leader is elected", || {
+        let statuses = cluster.servers.values().map(|server| server.status());
+        statuses.filter(|status| status.term > term).find_map(|status| status.leader)
+    })
+    .await;
     assert_ne!(new, old, "elected again, it would get nothing done again");
     cluster.leader_among(&[new]).await;
     put(cluster.server(new).group(), large()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_without_a_successor_stays_and_goes_on_when_the_network_heals() {
     let cluster = Cluster::with_group_and(timing()).await;
     let leader = cluster.leader().await;
@@ -98,7 +98,7 @@ async fn a_leader_without_a_successor_stays_and_goes_on_when_the_network_heals()
     cluster.agree_on(3).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leaders_that_all_fail_take_turns_ever_more_seldom() {
     let cluster = Cluster::with_group_and(timing()).await;
     let first = cluster.leader().await;

@@ -1,12 +1,14 @@
 //! Groups of servers that are connected over TCP.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
 use kvorum_proto::peer::{
     ControlRequest, Frame, Open, Opened, SnapshotRequest, open::Lane, peer_client::PeerClient,
 };
-use kvorum_raft::{Member, TcpConfig, TcpTransport, disk::MemoryDisk};
+use kvorum_raft::{Member, RaftTiming, TcpConfig, TcpTransport, disk::MemoryDisk};
+use kvorum_testkit::os::ports::PortBlock;
+use kvorum_testkit::wait::{self, TIMEOUT, eventually};
 use prost::Message;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -15,10 +17,11 @@ use tokio::{
 };
 use tonic::{Code, Request, transport::Server as TonicServer};
 
-use crate::cluster::{GROUP, Server, eventually, put, text};
+use crate::cluster::{GROUP, Server, put, snapshot_config, stable_timing, text};
 
 struct Served {
     server: Server,
+    disk: MemoryDisk,
     /// The runtime of the listener and its connections. They end with it, as they would with the process.
     listening: Listening,
 }
@@ -34,8 +37,9 @@ impl Drop for Listening {
 }
 
 /// Starts a server that listens at `addr`.
-async fn serve(id: u64, disk: &MemoryDisk, addr: SocketAddr) -> Served {
-    let server = Server::start(id, disk, Arc::new(TcpTransport::new(TcpConfig::default())));
+async fn serve(id: u64, disk: &MemoryDisk, addr: SocketAddr, timing: RaftTiming) -> Served {
+    let transport = Arc::new(TcpTransport::new(TcpConfig::default()));
+    let server = Server::start(id, disk, transport, snapshot_config(), timing);
     let service = server.host.peer_service();
     let listening = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let listener = std::net::TcpListener::bind(addr).unwrap();
@@ -45,7 +49,7 @@ async fn serve(id: u64, disk: &MemoryDisk, addr: SocketAddr) -> Served {
         server.host.peer_incoming(TcpListener::from_std(listener).unwrap()).into_stream()
     };
     listening.spawn(TonicServer::builder().add_service(service).serve_with_incoming(incoming));
-    Served { server, listening: Listening(Some(listening)) }
+    Served { server, disk: disk.clone(), listening: Listening(Some(listening)) }
 }
 
 impl Served {
@@ -55,8 +59,23 @@ impl Served {
     }
 }
 
-async fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
+fn address(ports: &PortBlock, id: u64) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], ports.base() + u16::try_from(id).unwrap()))
+}
+
+/// Starts servers 1 to 3, and creates a group on them.
+async fn start_group(ports: &PortBlock, timing: RaftTiming) -> BTreeMap<u64, Served> {
+    let mut servers = BTreeMap::new();
+    let mut members = BTreeMap::new();
+    for id in 1..=3 {
+        let addr = address(ports, id);
+        let mut served = serve(id, &MemoryDisk::default(), addr, timing.clone()).await;
+        served.server.open(GROUP).await;
+        servers.insert(id, served);
+        members.insert(id, Member { server: id, addr: addr.to_string() });
+    }
+    servers[&1].server.group().initialize(members).await.unwrap();
+    servers
 }
 
 fn ready(servers: &BTreeMap<u64, Served>) -> Option<u64> {
@@ -66,19 +85,8 @@ fn ready(servers: &BTreeMap<u64, Served>) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_of_all_sizes_over_tcp_through_a_restart() {
-    let mut addresses = BTreeMap::new();
-    let mut servers = BTreeMap::new();
-    let disks: BTreeMap<u64, MemoryDisk> = (1..=3).map(|id| (id, MemoryDisk::default())).collect();
-    for id in 1..=3 {
-        let addr = free_address().await;
-        addresses.insert(id, addr);
-        let mut served = serve(id, &disks[&id], addr).await;
-        served.server.open(GROUP).await;
-        servers.insert(id, served);
-    }
-    let members: BTreeMap<u64, Member> =
-        addresses.iter().map(|(id, addr)| (*id, Member { server: *id, addr: addr.to_string() })).collect();
-    servers[&1].server.group().initialize(members).await.unwrap();
+    let ports = PortBlock::take().unwrap();
+    let mut servers = start_group(&ports, stable_timing()).await;
     let leader = eventually("a leader", || ready(&servers)).await;
     let group = servers[&leader].server.group();
     let sizes = [1, 1000, 256 << 10, (256 << 10) - 100, 1 << 20, 5 << 20, 3];
@@ -93,24 +101,22 @@ async fn entries_of_all_sizes_over_tcp_through_a_restart() {
     }
 
     // A server stops, misses entries, and starts again at the same address.
-    let away = *addresses.keys().find(|id| **id != leader).unwrap();
+    let away = leader % 3 + 1;
+    let disk = servers[&away].disk.clone();
     servers.remove(&away).unwrap().stop().await;
     for number in 1000..1200 {
         put(servers[&leader].server.group(), text(number)).await;
     }
     // The entries that it misses are only in a snapshot, which is larger than one chunk.
     let index = servers[&leader].server.group().snapshot().await.unwrap();
-    eventually("purged", || {
-        (servers[&leader].server.group().snapshot_stats().purged == Some(index)).then_some(())
-    })
-    .await;
-    let mut back = serve(away, &disks[&away], addresses[&away]).await;
+    eventually("purged", || servers[&leader].server.group().snapshot_stats().purged == Some(index)).await;
+    let mut back = serve(away, &disk, address(&ports, away), stable_timing()).await;
     back.server.open(GROUP).await;
     servers.insert(away, back);
 
     let total = sizes.len() + 1200;
     for (id, served) in &servers {
-        eventually("all applied", || (served.server.machine().len() >= total).then_some(())).await;
+        eventually("all applied", || served.server.machine().len() >= total).await;
         let contents = served.server.machine().contents();
         assert_eq!(contents.len(), total);
         assert!(contents == servers[&leader].server.machine().contents(), "server {id} differs");
@@ -123,18 +129,23 @@ async fn entries_of_all_sizes_over_tcp_through_a_restart() {
     })
     .await;
     assert_eq!(received.received_bytes, received.bytes);
+}
 
-    // The leader stops; the other servers go on.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_is_elected_over_tcp() {
+    let ports = PortBlock::take().unwrap();
+    let mut servers = start_group(&ports, RaftTiming::default()).await;
+    let leader = eventually("a leader", || ready(&servers)).await;
     servers.remove(&leader).unwrap().stop().await;
-    let next = eventually("another leader", || ready(&servers)).await;
-    put(servers[&next].server.group(), text(0)).await;
-    eventually("a lease", || servers[&next].server.group().lease().ok()).await;
+    // A leader is ready once it has committed an entry of its own term.
+    eventually("another leader has a lease", || servers[&ready(&servers)?].server.group().lease().ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_for_another_server_or_cluster_are_refused() {
-    let addr = free_address().await;
-    let served = serve(1, &MemoryDisk::default(), addr).await;
+    let ports = PortBlock::take().unwrap();
+    let addr = address(&ports, 1);
+    let served = serve(1, &MemoryDisk::default(), addr, stable_timing()).await;
     let ask = |cluster: &str, to: u64| {
         let mut request = Request::new(SnapshotRequest { group: 1, to: 1, request: None });
         request.metadata_mut().insert("kvorum-cluster", cluster.parse().unwrap());
@@ -173,8 +184,9 @@ fn message(content: &impl Message) -> Vec<u8> {
 /// Invalid bytes at the peer port end their own connection and nothing else.
 #[tokio::test(flavor = "multi_thread")]
 async fn nonsense_ends_its_own_connection_only() {
-    let addr = free_address().await;
-    let served = serve(1, &MemoryDisk::default(), addr).await;
+    let ports = PortBlock::take().unwrap();
+    let addr = address(&ports, 1);
+    let served = serve(1, &MemoryDisk::default(), addr, stable_timing()).await;
     let open = Open { lane: Lane::Append.into(), ..Open::default() };
     let begin = [&b"KVORUM\0\x01"[..], &message(&open)].concat();
     let no_content = Frame { group: 1, to: 1, stream: 1, request: 1, content: None };
@@ -190,7 +202,7 @@ async fn nonsense_ends_its_own_connection_only() {
         let mut stream = TcpStream::connect(addr).await.unwrap();
         stream.write_all(&bytes).await.unwrap();
         let mut rest = Vec::new();
-        let reading = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut rest));
+        let reading = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut rest));
         // The server closes the connection, or resets it because of bytes that it did not read.
         let _ = reading.await.expect("the connection goes on");
     }
@@ -201,17 +213,16 @@ async fn nonsense_ends_its_own_connection_only() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_fails_fast_while_the_peer_is_down_and_works_once_it_is_up() {
     use kvorum_raft::Transport;
-    let addr = free_address().await;
+    let ports = PortBlock::take().unwrap();
+    let addr = address(&ports, 1);
     let transport = TcpTransport::new(TcpConfig::default());
     let link = transport.link(1, &addr.to_string());
     let request = ControlRequest { group: 1, to: 1, request: None };
-    assert!(link.control(request.clone(), Duration::from_millis(500)).await.is_err());
-    let served = serve(1, &MemoryDisk::default(), addr).await;
-    let reply = eventually("an answer", || {
-        let asking = link.control(request.clone(), Duration::from_millis(500));
-        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(asking)).ok()
-    })
-    .await;
+    let failed = tokio::time::timeout(TIMEOUT, link.control(request.clone(), 2 * TIMEOUT)).await;
+    assert!(failed.expect("it fails before its own timeout").is_err());
+    let served = serve(1, &MemoryDisk::default(), addr, stable_timing()).await;
+    let ask = async || link.control(request.clone(), TIMEOUT).await.ok();
+    let reply = wait::until("the peer answers", ask).await.unwrap();
     assert!(reply.reply.is_some());
     served.stop().await;
 }

@@ -4,17 +4,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvorum_raft::{NotLeased, ProposeError, TransferError};
+use kvorum_testkit::wait::eventually;
 
-use crate::cluster::{Cluster, eventually, put, text};
+use crate::cluster::{Cluster, put, text};
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leadership_goes_to_the_target_and_comes_back() {
     let cluster = Cluster::with_group().await;
     let mut leader = cluster.leader().await;
     for round in 0..6 {
         put(cluster.server(leader).group(), text(round)).await;
         let target = cluster.others(leader)[round % 2];
-        eventually("a transfer", || (cluster.server(leader).status().matched.len() == 3).then_some(())).await;
+        eventually("a transfer", || cluster.server(leader).status().matched.len() == 3).await;
         let group = cluster.server(leader).group();
         group.transfer_leader(target).await.unwrap();
         assert!(group.lease().is_err());
@@ -27,13 +28,13 @@ async fn leadership_goes_to_the_target_and_comes_back() {
     cluster.agree_on(6).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_known_leader_has_recorded_its_own_vote() {
     let cluster = Cluster::with_group().await;
     let mut leader = cluster.leader().await;
     for round in 0..10 {
         put(cluster.server(leader).group(), text(round)).await;
-        eventually("a transfer", || (cluster.server(leader).status().matched.len() == 3).then_some(())).await;
+        eventually("a transfer", || cluster.server(leader).status().matched.len() == 3).await;
         let [target, witness] = cluster.others(leader)[..] else { panic!("three replicas") };
         let before = cluster.server(leader).status().term;
         let mut statuses = cluster.server(witness).group().status();
@@ -48,7 +49,7 @@ async fn a_known_leader_has_recorded_its_own_vote() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_transfer_that_fails_ends_the_lease_for_the_term() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
@@ -76,7 +77,7 @@ async fn a_transfer_that_fails_ends_the_lease_for_the_term() {
     cluster.agree_on(2).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn transfers_that_cannot_work_are_refused_and_change_nothing() {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;

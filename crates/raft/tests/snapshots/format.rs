@@ -7,6 +7,7 @@ use kvorum_raft::{
     LocalNetwork,
     disk::{Disk, MemoryDisk},
 };
+use kvorum_testkit::wait::eventually;
 
 use crate::support::{DIR, List, Server, Settings, Watched, entry, files, members, simulate};
 
@@ -24,7 +25,7 @@ fn with_snapshot(entries: &[Bytes]) -> MemoryDisk {
             assert!(server.put(entry.clone()).await);
         }
         let index = server.group.snapshot().await.unwrap();
-        crate::support::eventually("purged", || server.group.snapshot_stats().purged == Some(index)).await;
+        eventually("purged", || server.group.snapshot_stats().purged == Some(index)).await;
         server.stop(&network, 1).await;
         disk
     })

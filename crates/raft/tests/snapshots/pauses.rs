@@ -7,7 +7,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -16,28 +15,32 @@ use kvorum_raft::{
     disk::MemoryDisk,
     wal::{Wal, WalConfig},
 };
+use kvorum_testkit::wait;
 
 use crate::support::{GROUP, members};
 
-/// A state of many megabytes that is written slowly, as on a slow disk.
+/// Entries that must be applied while the snapshot is being written.
+const ENTRIES: u64 = 50;
+
+/// A state whose snapshot is complete only after [`ENTRIES`] further entries.
 #[derive(Default)]
 struct Large {
-    applied: AtomicU64,
+    applied: Arc<AtomicU64>,
     panics: AtomicBool,
 }
 
 struct Slow {
+    applied: Arc<AtomicU64>,
     panics: bool,
 }
 
 impl Image for Slow {
     fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
         assert!(!self.panics, "told to panic");
-        for _ in 0..100 {
-            std::thread::sleep(Duration::from_millis(10));
-            out.write_all(&[7; 100 << 10])?;
-        }
-        Ok(())
+        out.write_all(&[7; 100 << 10])?;
+        let target = self.applied.load(Ordering::Relaxed) + ENTRIES;
+        wait::blocking("entries are applied", || self.applied.load(Ordering::Relaxed) >= target)
+            .map_err(io::Error::other)
     }
 }
 
@@ -50,7 +53,7 @@ impl Machine for Large {
     fn blank(&self, _: u64, _: u64) {}
 
     fn snapshot(&self) -> Box<dyn Image> {
-        Box::new(Slow { panics: self.panics.load(Ordering::Relaxed) })
+        Box::new(Slow { applied: self.applied.clone(), panics: self.panics.load(Ordering::Relaxed) })
     }
 
     fn restore(&self, _: &mut dyn Read) -> Result<(), Fatal> {
@@ -81,23 +84,10 @@ async fn entries_do_not_wait_for_a_snapshot() {
         let group = group.clone();
         async move { group.snapshot().await }
     });
-    let begun = Instant::now();
-    let mut latencies = Vec::new();
     while !building.is_finished() {
-        let begun = Instant::now();
         group.propose(Bytes::from_static(b"entry"), None).await.unwrap().await.unwrap();
-        latencies.push(begun.elapsed());
     }
-    let took = begun.elapsed();
     building.await.unwrap().unwrap();
-    latencies.sort();
-    let (median, worst) = (latencies[latencies.len() / 2], latencies[latencies.len() - 1]);
-    println!(
-        "{} entries in {took:?} while a snapshot was written: median {median:?}, worst {worst:?}",
-        latencies.len()
-    );
-    assert!(took > Duration::from_millis(900), "the snapshot was not slow");
-    assert!(latencies.len() > 50 && worst < took / 2, "entries waited for it");
     group.shutdown().await;
     host.shutdown().await;
     wal.close();

@@ -8,10 +8,9 @@ use kvorum_raft::{
     LocalNetwork,
     disk::{Fault, MemoryDisk},
 };
+use kvorum_testkit::wait::eventually;
 
-use crate::support::{
-    Points, Server, Settings, Watched, entry, eventually, files, members, remains, simulate,
-};
+use crate::support::{Points, Server, Settings, Watched, entry, files, members, remains, simulate};
 
 const AWAY: u64 = 3;
 

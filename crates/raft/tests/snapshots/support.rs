@@ -15,6 +15,7 @@ use kvorum_raft::{
     disk::{Disk, DiskFile, MemoryDisk},
     wal::{Wal, WalConfig, WalError},
 };
+use kvorum_testkit::wait::TIMEOUT;
 use parking_lot::Mutex;
 
 /// The only group.
@@ -22,9 +23,6 @@ pub(crate) const GROUP: GroupId = GroupId(1);
 
 /// Directory of its snapshots.
 pub(crate) const DIR: &str = "/snapshots/group-0000000000000001";
-
-/// Longest wait, in simulated time.
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a future in simulated time.
 pub(crate) fn simulate<T>(future: impl Future<Output = T>) -> T {
@@ -352,17 +350,6 @@ pub(crate) fn entry(number: usize, bytes: usize) -> Bytes {
     let mut content = format!("entry {number} ").into_bytes();
     content.resize(bytes.max(content.len()), b'.');
     Bytes::from(content)
-}
-
-/// Waits in simulated time until `condition` holds.
-pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    for _ in 0..TIMEOUT.as_millis() / 5 {
-        if condition() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("never came: {what}");
 }
 
 /// Names of the files in the group's directory.

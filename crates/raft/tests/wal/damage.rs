@@ -7,9 +7,10 @@ use kvorum_raft::{
     disk::{Disk, MemoryDisk, StdDisk},
     wal::{GroupId, Wal, WalConfig, WalError},
 };
+use kvorum_testkit::wait;
 use proptest::prelude::*;
 
-use crate::support::{DIR, Sync, at, open, open_with, plain, record, records, segments, small, until};
+use crate::support::{DIR, Sync, at, open, open_with, plain, record, records, segments, small};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -164,7 +165,7 @@ fn the_last_frame_is_guarded_once_the_log_was_idle() {
     log.append_now(vec![record(0, 1, 50)]).unwrap();
     log.vote_now(b"a vote that must not be forgotten").unwrap();
     let end = wal.stats().bytes as usize;
-    until("a mark is written", || wal.stats().bytes as usize > end);
+    wait::blocking("a mark is written", || wal.stats().bytes as usize > end).unwrap();
     let marked = wal.stats();
     // The log is killed, not stopped cleanly.
     let disk = disk.kill();
@@ -235,7 +236,7 @@ fn the_real_disk_repairs_and_refuses_alike() {
             log.append_now(vec![record(index, 1, 500)]).unwrap();
         }
         log.purge_now(at(149, 1)).unwrap();
-        until("segments are dropped", || wal.stats().dropped_segments > 0);
+        wait::blocking("segments are dropped", || wal.stats().dropped_segments > 0).unwrap();
     }
     let files = segments(&StdDisk, &wal_dir);
     let newest = files.last().unwrap();

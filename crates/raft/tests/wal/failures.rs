@@ -17,9 +17,10 @@ use kvorum_raft::{
     disk::{Fault, MemoryDisk},
     wal::{GroupId, Purpose, SyncMode, Wal, WalConfig, WalError},
 };
+use kvorum_testkit::wait;
 use parking_lot::Mutex;
 
-use crate::support::{Ack, Sync, at, open, open_with, record, records, small, until};
+use crate::support::{Ack, Sync, at, open, open_with, record, records, small};
 
 const ONE: GroupId = GroupId(1);
 const TWO: GroupId = GroupId(2);
@@ -83,7 +84,7 @@ fn a_log_reports_lost_acknowledged_entries_until_that_is_recorded() {
     disk.set_capacity(0);
     disk.inject(Fault::SyncFails { syncs: 0 });
     log.append_now(records(0..3, 1, 10)).unwrap();
-    until("the sync that follows fails", || wal.failed());
+    wait::blocking("the sync that follows fails", || wal.failed()).unwrap();
     drop((log, wal));
     disk.set_capacity(u64::MAX);
     // The same machine keeps running, or it loses power.
@@ -149,9 +150,15 @@ fn lazy_appends_are_synced_by_themselves() {
     log.set_sync(SyncMode::Lazy);
     log.append_now(records(0..3, 1, 10)).unwrap();
     log.save_committed(Bytes::from_static(b"2"));
-    until("the append is synced", || open(&disk.power_cut(0)).group(ONE).state().last == Some(at(2, 1)));
+    wait::blocking("the append is synced", || {
+        open(&disk.power_cut(0)).group(ONE).state().last == Some(at(2, 1))
+    })
+    .unwrap();
     // The committed position is written even if no other request follows.
-    until("the committed position is written", || open(&disk.kill()).group(ONE).state().committed.is_some());
+    wait::blocking("the committed position is written", || {
+        open(&disk.kill()).group(ONE).state().committed.is_some()
+    })
+    .unwrap();
 }
 
 #[test]
@@ -165,7 +172,7 @@ fn much_that_waits_for_a_lazy_sync_does_not_wait_for_long() {
         log.append_now(records(0..3, 1, 1 << 20)).unwrap();
         assert_eq!(log.frames().1, 1, "only the first frame is synced");
         log.append_now(records(3..6, 1, 1 << 20)).unwrap();
-        until("the appends are synced", || log.frames().1 == log.frames().0);
+        wait::blocking("the appends are synced", || log.frames().1 == log.frames().0).unwrap();
         drop((log, wal));
         let (wal, _) = open_with(&disk.power_cut(0), config).unwrap();
         assert_eq!(wal.group(ONE).state().last, Some(at(5, 1)));
@@ -224,10 +231,10 @@ fn a_full_disk_stops_growth_and_nothing_else() {
     }
     // Dropped segments return to the reserve, and a larger disk has room for more.
     one.purge_now(at(next - 5, 1)).unwrap();
-    until("segments are dropped", || wal.stats().dropped_segments > 0);
-    until("there is a reserve", || wal.admit(Purpose::Upkeep, 100).is_ok());
+    wait::blocking("segments are dropped", || wal.stats().dropped_segments > 0).unwrap();
+    wait::blocking("there is a reserve", || wal.admit(Purpose::Upkeep, 100).is_ok()).unwrap();
     disk.set_capacity(200 << 10);
-    until("there is room", || wal.admit(Purpose::Growth, 500).is_ok());
+    wait::blocking("there is room", || wal.admit(Purpose::Growth, 500).is_ok()).unwrap();
     drop((one, two, wal));
     assert_eq!(open(&disk).group(ONE).all().len(), 4);
 }
@@ -247,9 +254,9 @@ fn dropped_segments_are_kept_for_reuse_only_while_there_is_plenty_of_room() {
     let log = wal.group(ONE);
     (0..100).for_each(|index| log.append_now(vec![record(index, 1, 500)]).unwrap());
     log.purge_now(at(99, 1)).unwrap();
-    until("twice the reserve is kept", || spares() == 8);
+    wait::blocking("twice the reserve is kept", || spares() == 8).unwrap();
     disk.set_capacity(200 << 10);
-    until("only the reserve is left", || spares() == 4);
+    wait::blocking("only the reserve is left", || spares() == 4).unwrap();
 }
 
 #[test]
@@ -263,11 +270,11 @@ fn the_reserve_is_refilled_after_a_failed_attempt() {
         log.append_now(records(next..next + 1, 1, 500)).unwrap();
         next += 1;
     }
-    until("the reserve is in use", || wal.is_disk_full());
+    wait::blocking("the reserve is in use", || wal.is_disk_full()).unwrap();
     disk.inject(Fault::SyncFails { syncs: 0 });
     let syncs = disk.syncs();
     disk.set_capacity(1 << 20);
-    until("there is room", || wal.admit(Purpose::Growth, 500).is_ok());
+    wait::blocking("there is room", || wal.admit(Purpose::Growth, 500).is_ok()).unwrap();
     assert!(disk.syncs() > syncs + 1, "no attempt has failed");
     assert!(!wal.failed());
 }
@@ -355,7 +362,7 @@ fn a_full_queue_makes_appends_wait() {
     drop(release);
     waiting.join().unwrap();
     ack.wait().unwrap();
-    wait_for_room.recv_timeout(Duration::from_secs(30)).unwrap();
+    wait_for_room.recv_timeout(wait::TIMEOUT).unwrap();
     assert_eq!(log.state().last.map(|last| last.index), Some(4));
 }
 
@@ -453,7 +460,7 @@ fn a_callback_that_panics_fails_the_log_instead_of_hanging_it() {
     let wal = open(&disk);
     let log = wal.group(ONE);
     log.save_vote(Bytes::new(), Box::new(|_| panic!("a bug in a callback, on purpose")));
-    until("the log fails", || wal.failed());
+    wait::blocking("the log fails", || wal.failed()).unwrap();
     assert!(log.append_now(records(0..1, 1, 10)).is_err());
 }
 

@@ -1,13 +1,15 @@
 //! The bytes on disk, as `docs/internals/formats.md` describes them. These tests do not use the log's own code to decode
 //! them.
 
-use std::{path::Path, thread, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvorum_raft::{
+    Environment, TokioClock,
     disk::{Disk, Fault, MemoryDisk},
-    wal::{GroupId, SyncMode, WalConfig, WalError},
+    wal::{Done, GroupId, SyncMode, Wal, WalConfig, WalError},
 };
+use tokio::{sync::oneshot, time::sleep};
 
 use crate::support::{DIR, Sync, at, open, open_with, record, records, segments, small};
 
@@ -72,23 +74,38 @@ fn content(disk: &MemoryDisk, segment: usize) -> Vec<u8> {
 /// A frame takes a committed position along that has waited for a tenth of this. The tests end before it is over.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-#[test]
-fn the_format_is_the_documented_one() {
+fn open_simulated(disk: &MemoryDisk) -> Wal {
+    let environment = Environment::simulated(Arc::new(TokioClock::new()), 1);
+    let config = WalConfig { lazy_sync_interval: INTERVAL, ..small() };
+    Wal::open_in(&environment, Arc::new(disk.clone()), DIR.into(), config).unwrap().0
+}
+
+/// Makes a request and waits for its callback.
+async fn acked(request: impl FnOnce(Done)) {
+    let (sender, receiver) = oneshot::channel();
+    request(Box::new(move |result| sender.send(result).unwrap()));
+    receiver.await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_format_is_the_documented_one() {
     let disk = MemoryDisk::default();
-    let (wal, _) = open_with(&disk, WalConfig { lazy_sync_interval: INTERVAL, ..small() }).unwrap();
+    let wal = open_simulated(&disk);
     let log = wal.group(GroupId(0x0102));
-    log.vote_now(b"vote").unwrap();
-    log.append_now(vec![record(0, 1, 5), record(1, 1, 0)]).unwrap();
-    log.truncate_now(Some(0)).unwrap();
-    log.truncate_now(None).unwrap();
-    log.purge_now(at(7, 2)).unwrap();
+    acked(|done| log.save_vote(Bytes::from_static(b"vote"), done)).await;
+    acked(|done| log.append(vec![record(0, 1, 5), record(1, 1, 0)], done)).await;
+    acked(|done| log.truncate_after(Some(0), done)).await;
+    acked(|done| log.truncate_after(None, done)).await;
+    acked(|done| log.purge_to(at(7, 2), done)).await;
     log.save_committed(Bytes::from_static(b"committed"));
-    log.append_now(vec![record(8, 3, 2)]).unwrap();
-    thread::sleep(INTERVAL / 9);
-    log.append_now(vec![record(9, 3, 2)]).unwrap();
+    acked(|done| log.append(vec![record(8, 3, 2)], done)).await;
+    sleep(INTERVAL / 9).await;
+    acked(|done| log.append(vec![record(9, 3, 2)], done)).await;
     let other = wal.group(GroupId(9));
     other.forget();
     drop((log, other, wal));
+    // The writer task finishes before the paused clock advances.
+    sleep(Duration::from_millis(1)).await;
 
     let words = |words: &[u64]| words.iter().flat_map(|word| word.to_le_bytes()).collect::<Vec<_>>();
     let entry = |index, term, bytes: usize| {
@@ -142,18 +159,18 @@ fn the_head_has_two_copies_of_which_the_newer_counts() {
     assert_ne!(salt(&disk, 1), salt(&other, 1));
 }
 
-#[test]
-fn a_new_segment_begins_with_all_there_is_beside_entries() {
+#[tokio::test(start_paused = true)]
+async fn a_new_segment_begins_with_all_there_is_beside_entries() {
     let disk = MemoryDisk::default();
-    let (wal, _) = open_with(&disk, WalConfig { lazy_sync_interval: INTERVAL, ..small() }).unwrap();
+    let wal = open_simulated(&disk);
     let (one, two) = (wal.group(GroupId(1)), wal.group(GroupId(2)));
-    one.vote_now(b"v1").unwrap();
-    two.append_now(records(0..4, 1, 1000)).unwrap();
-    two.purge_now(at(1, 1)).unwrap();
+    acked(|done| one.save_vote(Bytes::from_static(b"v1"), done)).await;
+    acked(|done| two.append(records(0..4, 1, 1000), done)).await;
+    acked(|done| two.purge_to(at(1, 1), done)).await;
     two.save_committed(Bytes::from_static(b"c"));
-    thread::sleep(INTERVAL / 9);
-    two.append_now(records(4..6, 1, 1000)).unwrap();
-    two.append_now(records(6..9, 1, 1000)).unwrap();
+    sleep(INTERVAL / 9).await;
+    acked(|done| two.append(records(4..6, 1, 1000), done)).await;
+    acked(|done| two.append(records(6..9, 1, 1000), done)).await;
     let position: Vec<_> = [1_u64, 1, 1].iter().flat_map(|word| word.to_le_bytes()).collect();
     let first = frames(salt(&disk, 2), &content(&disk, 1)).swap_remove(0);
     let beside = vec![

@@ -4,8 +4,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{Arc, mpsc},
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use kvorum_raft::{
     disk::{Disk, MemoryDisk},
     wal::{Done, GroupLog, Position, Record, Recovery, Wal, WalConfig, WalError},
 };
+use kvorum_testkit::wait::TIMEOUT;
 
 /// The directory of the log on a disk in memory.
 pub(crate) const DIR: &str = "/wal";
@@ -76,7 +76,7 @@ impl Ack {
 
     /// Waits for the callback.
     pub(crate) fn wait(self) -> io::Result<()> {
-        self.0.recv_timeout(Duration::from_secs(30)).expect("the callback is called within 30 s")
+        self.0.recv_timeout(TIMEOUT).expect("the callback is called")
     }
 }
 
@@ -121,15 +121,6 @@ impl Sync for GroupLog {
 
     fn all(&self) -> Vec<Record> {
         self.read(0..u64::MAX, usize::MAX).unwrap()
-    }
-}
-
-/// Waits for a condition that another thread fulfils.
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !condition() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "{what}");
-        thread::sleep(Duration::from_millis(1));
     }
 }
 
