@@ -571,7 +571,7 @@ mod tests {
         let second = clients.enter(address, address, 3);
         assert_eq!((first.id, second.id, clients.len()), (1, 2, 1));
         second.update(|profile| profile.name = b"worker".to_vec());
-        let line = second.describe(Instant::now());
+        let line = second.describe(second.created);
         assert!(line.starts_with("id=2 addr=127.0.0.1:9 laddr=127.0.0.1:9 fd=3 name=worker age=0"), "{line}");
     }
 
@@ -618,10 +618,9 @@ mod tests {
         let clients = Clients::default();
         let address: SocketAddr = "127.0.0.1:9".parse().unwrap();
         let client = clients.enter(address, address, 3);
-        std::thread::sleep(Duration::from_millis(20));
-        let now = Instant::now();
-        assert!(client.idle(now) >= Duration::from_millis(20));
-        client.record_active(Instant::now());
-        assert!(client.idle(Instant::now()) < Duration::from_millis(20));
+        let after = |ms| client.created + Duration::from_millis(ms);
+        assert_eq!(client.idle(after(20)), Duration::from_millis(20));
+        client.record_active(after(25));
+        assert_eq!(client.idle(after(30)), Duration::from_millis(5));
     }
 }

@@ -10,7 +10,7 @@ use crate::port::admission::Refusal;
 use crate::port::backend::Backend;
 use crate::port::tls::{NEEDS_TLS, negotiate};
 use crate::settings::{Settings, TlsMode};
-use crate::stats::SAMPLE_INTERVAL;
+use crate::stats::{SAMPLE_INTERVAL, clock};
 use futures::FutureExt;
 use kvorum_node::{ClientAddresses, RELAY_TAKEN, next_turn};
 use kvorum_tls::{Parked, Stream};
@@ -76,7 +76,7 @@ pub(crate) async fn listen<R: Backend>(
     shared: Arc<PortState<R>>,
     stopped: watch::Receiver<()>,
 ) {
-    let (mut refused, mut refusals_told) = (0, Instant::now());
+    let (mut refused, mut refusals_told) = (0, clock::now());
     let on_tick = |now: Instant| {
         if let Some(replica) = shared.replica() {
             shared.port.saves.observe(replica.snapshots().built, || replica.keyspace().sequence);
@@ -155,7 +155,7 @@ pub(crate) async fn accept_until<C>(
             }
             Some(ended) = connections.join_next() => report(ended),
             _ = sample.tick() => {
-                let now = Instant::now();
+                let now = clock::now();
                 port.stats.sample(now);
                 end_idle(port, now);
                 end_unread(port, now);
@@ -203,15 +203,20 @@ fn admit(
     peer: SocketAddr,
     local: SocketAddr,
 ) -> Result<Arc<Client>, &'static str> {
-    let is_open = port.settings.protected_mode.get() && !port.settings.needs_login();
-    let admitted = match is_open && !peer.ip().to_canonical().is_loopback() {
-        true => Err(DENIED),
-        false => port.admit(peer.ip(), Instant::now()).map_err(Refusal::text),
-    };
-    admitted.inspect_err(|_| _ = port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed))?;
+    check_admission(port, peer)?;
     keep_alive(stream, &port.settings);
     port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
     Ok(port.clients.enter(peer, local, stream.as_raw_fd()))
+}
+
+/// Applies `protected-mode` and the connection limits, and counts a rejection.
+pub(super) fn check_admission(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
+    let is_open = port.settings.protected_mode.get() && !port.settings.needs_login();
+    let admitted = match is_open && !peer.ip().to_canonical().is_loopback() {
+        true => Err(DENIED),
+        false => port.admit(peer.ip(), clock::now()).map_err(Refusal::text),
+    };
+    admitted.inspect_err(|_| _ = port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed))
 }
 
 /// The stream of an admitted client on a port with TLS. `None` when it is refused or disconnected, or the port closes.

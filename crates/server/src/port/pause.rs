@@ -179,13 +179,13 @@ mod tests {
         assert_eq!(held(&pause), [true; 3]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn it_opens_by_itself_and_by_hand() {
         let pause = Pause::default();
         pause.close(Holder::Sleep, Held::Requests, Duration::from_millis(20));
         let until = pause.holds(None).unwrap();
         pause.changed(until).await;
-        assert!(Instant::now() >= until);
+        assert!(clock::now() >= until);
         assert_eq!(held(&pause), [false; 3]);
         pause.close(Holder::Pause, Held::Commands, LONG);
         let opened = pause.changed(pause.holds(lookup(b"get")).unwrap());

@@ -116,7 +116,7 @@ mod tests {
         assert!(known.must_wait(now + SILENCE));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_dropped_permit_admits_the_next_connection() {
         let throttle = Throttle::default();
         let mut permits: Vec<ThrottlePermit> =

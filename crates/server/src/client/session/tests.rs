@@ -25,10 +25,12 @@ struct Conversation {
 
 impl Conversation {
     fn with(replica: Option<Scripted>) -> Conversation {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        let _inside = runtime.enter();
         let port = port();
         let client =
             port.clients.enter("127.0.0.1:50000".parse().unwrap(), "127.0.0.1:7000".parse().unwrap(), 8);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         Conversation { runtime, replica, session: Session::new(client, &port), port }
     }
 

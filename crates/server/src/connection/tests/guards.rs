@@ -4,7 +4,7 @@ use super::*;
 
 const TRANSACTION: &str = "MULTI\r\nSET bar 2\r\nEXEC\r\n";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_that_failed_stops_the_next_transaction_only() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -17,7 +17,7 @@ async fn a_watch_that_failed_stops_the_next_transaction_only() {
     client.expect("+OK\r\n+QUEUED\r\n*-1\r\n+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_former_leader_keeps_a_guard_through_the_next_one() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Another replica replaces the first one on this server; clients keep their connections.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_goes_on_with_the_replica_that_is_behind_the_port_now() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let mut client = server.client().await;
@@ -14,7 +14,7 @@ async fn a_connection_goes_on_with_the_replica_that_is_behind_the_port_now() {
     client.expect("$-1\r\n+OK\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_during_an_election_wait_and_then_run_in_order() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
@@ -27,7 +27,7 @@ async fn requests_during_an_election_wait_and_then_run_in_order() {
     client.expect("+OK\r\n+PONG\r\n:2\r\n-MOVED 12182 10.0.0.3:7002\r\n$1\r\n2\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_held_client_is_sent_to_the_new_leader() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
@@ -40,7 +40,7 @@ async fn a_held_client_is_sent_to_the_new_leader() {
     assert!(replica.log().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn holding_ends_with_an_error() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
@@ -59,7 +59,7 @@ async fn holding_ends_with_an_error() {
 }
 
 /// A leader that lost its majority still accepts batches, and returns them later.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn holding_ends_at_a_leader_without_a_majority_too() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -78,7 +78,7 @@ async fn holding_ends_at_a_leader_without_a_majority_too() {
 }
 
 /// The server cannot elect a leader, so clients should look for another server.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_is_cut_off_holds_no_client_for_longer_than_an_election() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -88,14 +88,14 @@ async fn a_server_that_is_cut_off_holds_no_client_for_longer_than_an_election() 
     replica.silence(&[3]);
     client.send("SET bar 1\r\n").await;
     client.expect_silence().await;
-    until("it is held", || server.held() == 1).await;
+    eventually("it is held", || server.held() == 1).await;
     replica.silence(&[2, 3]);
     client.expect(DOWN).await;
     assert!(replica.log().is_empty());
 }
 
 /// Each hold has a hold time of its own.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_was_redirected_is_held_anew() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
@@ -103,7 +103,7 @@ async fn a_client_that_was_redirected_is_held_anew() {
     server.shared.port.settings.failover_hold_ms.set(200);
     let mut client = server.client().await;
     client.send("SET bar 1\r\n").await;
-    until("it is held", || server.held() == 1).await;
+    eventually("it is held", || server.held() == 1).await;
     replica.elect(0, 2, 2);
     client.expect("-MOVED 5061 10.0.0.2:7000\r\n").await;
     tokio::time::sleep(Duration::from_millis(250)).await;
@@ -114,22 +114,22 @@ async fn a_client_that_was_redirected_is_held_anew() {
     client.expect("+OK\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_goes_away_is_not_held() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
     let server = Server::start(Some(&replica)).await;
     let mut client = server.client().await;
     client.send("SET bar 1\r\n").await;
-    until("it is held", || server.held() == 1).await;
+    eventually("it is held", || server.held() == 1).await;
     drop(client);
-    until("it is gone", || server.shared.port.clients.len() == 0).await;
+    eventually("it is gone", || server.shared.port.clients.len() == 0).await;
     replica.elect(0, 2, 1);
     tokio::time::sleep(SILENCE).await;
     assert!(replica.log().is_empty(), "what was held was dropped");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_that_found_no_leader_runs_when_there_is_one() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -140,7 +140,7 @@ async fn a_batch_that_found_no_leader_runs_when_there_is_one() {
     assert_eq!(replica.log(), ["SET bar 1", "INCR bar"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_does_not_run_after_one_that_was_sent_later() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -158,7 +158,7 @@ async fn a_batch_does_not_run_after_one_that_was_sent_later() {
     assert_eq!(replica.log(), ["SET bar 2", "SET bar 3"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_outcome_is_told_for_each_command_and_nothing_runs_twice() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -179,7 +179,7 @@ async fn an_unknown_outcome_is_told_for_each_command_and_nothing_runs_twice() {
     assert_eq!(server.shared.port.stats.unknown_outcomes.load(Ordering::Relaxed), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reads_without_a_lease_wait_for_one() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -190,7 +190,7 @@ async fn reads_without_a_lease_wait_for_one() {
     assert!(server.held() >= 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn followers_serve_reads_after_readonly_as_long_as_they_are_fresh() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.elect(0, 2, 2);
@@ -207,7 +207,7 @@ async fn followers_serve_reads_after_readonly_as_long_as_they_are_fresh() {
     client.expect("-READONLY You can't write against a read only replica.\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn followers_pass_scripts_on_to_their_leader() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.elect(0, 2, 2);
@@ -219,7 +219,7 @@ async fn followers_pass_scripts_on_to_their_leader() {
     assert_eq!(replica.log().last().unwrap(), "forwarded to database 0");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_messages_of_a_client_of_a_former_leader_all_leave_from_here() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
@@ -228,7 +228,7 @@ async fn the_messages_of_a_client_of_a_former_leader_all_leave_from_here() {
     listener.expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
     let decide = replica.expect_later();
     client.send("INCR n\r\nPUBLISH c 1\r\nINCR n\r\n").await;
-    until("the batch is submitted", || replica.expected() == 0).await;
+    eventually("the batch is submitted", || replica.expected() == 0).await;
     replica.elect(0, 2, 2);
     assert!(decide.send(Step::NotLeader).is_ok());
     client.send("PUBLISH c 2\r\nINCR n\r\nPUBLISH c 3\r\n").await;
@@ -239,7 +239,7 @@ async fn the_messages_of_a_client_of_a_former_leader_all_leave_from_here() {
     assert!(!replica.log().iter().any(|line| line.starts_with("PUBLISH")), "{:?}", replica.log());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_of_a_standalone_leader_is_served_by_the_next_one() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
@@ -250,7 +250,7 @@ async fn a_client_of_a_standalone_leader_is_served_by_the_next_one() {
     client.send("INCR bar\r\nGET bar\r\nPING\r\nINCRBY bar x\r\n").await;
     client.expect(":2\r\n$1\r\n2\r\n+PONG\r\n-ERR value is not an integer or out of range\r\n").await;
     let forwarded = replica.log().iter().filter(|line| *line == "forwarded to database 3").count();
-    assert!(forwarded >= 1, "{:?}", replica.log());
+    assert_eq!(forwarded, 1, "the pipeline is one batch: {:?}", replica.log());
 
     // The new leader does not lead at the first attempt, but does at the second.
     replica.expect([Step::NotLeader]);
@@ -282,7 +282,7 @@ async fn a_client_of_a_standalone_leader_is_served_by_the_next_one() {
     other.expect(&format!("+OK\r\n$1\r\n3\r\n{read_only}")).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_of_a_deposed_leader_reads_no_stale_data() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
@@ -300,7 +300,7 @@ async fn a_client_of_a_deposed_leader_reads_no_stale_data() {
     client.expect(DOWN).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_client_of_a_deposed_leader_is_disconnected() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
@@ -317,12 +317,12 @@ async fn an_idle_client_of_a_deposed_leader_is_disconnected() {
     late.expect(":2\r\n").await;
     let began = Instant::now();
     let ending = tokio::spawn(async move { idle.expect_end().await });
-    while !ending.is_finished() {
-        assert!(began.elapsed() < TIMEOUT, "an idle client stays");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+    let has_ended = async || {
         busy.send("GET bar\r\n").await;
         busy.expect("$1\r\n2\r\n").await;
-    }
+        ending.is_finished()
+    };
+    wait::until("the idle client is disconnected", has_ended).await.unwrap();
     ending.await.unwrap();
     assert!(began.elapsed() >= Duration::from_secs(1));
     // To a client that connects now, this replica is a follower.
@@ -336,21 +336,21 @@ async fn an_idle_client_of_a_deposed_leader_is_disconnected() {
     late.expect_end().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_held_client_gets_an_error_when_the_port_closes() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
-    let Server { shared, address, stop, task } = Server::start(Some(&replica)).await;
-    let mut client = Client(TcpStream::connect(address).await.unwrap());
+    let server = Server::start(Some(&replica)).await;
+    let mut client = server.client().await;
     client.send("SET bar 1\r\n").await;
-    until("it is held", || shared.port.stats.holds.load(Ordering::Relaxed) == 1).await;
-    drop(stop);
+    eventually("it is held", || server.held() == 1).await;
+    drop(server.stop);
     client.expect(DOWN).await;
     client.expect_end().await;
-    tokio::time::timeout(TIMEOUT, task).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, server.task).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pause_holds_clients_and_refuses_nothing() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -363,7 +363,7 @@ async fn a_pause_holds_clients_and_refuses_nothing() {
     client.send("GET bar\r\nSET bar 1\r\nGET bar\r\nPING\r\nINCR bar\r\nNOPE\r\n").await;
     client.expect("$-1\r\n").await;
     client.expect_silence().await;
-    until("a held client is shown as such", || described(&server, 2).contains(" flags=b ")).await;
+    eventually("a held client is shown as such", || described(&server, 2).contains(" flags=b ")).await;
     assert!(described(&server, 2).contains(" cmd=set "), "{}", described(&server, 2));
     assert_eq!(server.shared.port.clients.blocked(), 1);
     assert_eq!(replica.log(), [""; 0]);
@@ -374,11 +374,11 @@ async fn a_pause_holds_clients_and_refuses_nothing() {
             "+OK\r\n$1\r\n1\r\n+PONG\r\n:2\r\n-ERR unknown command 'NOPE', with args beginning with: \r\n",
         )
         .await;
-    until("it is held no more", || server.shared.port.clients.blocked() == 0).await;
+    eventually("it is held no more", || server.shared.port.clients.blocked() == 0).await;
     assert_eq!(server.held(), 0, "no hold for want of a leader");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pause_of_everything_ends_by_itself() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let (mut admin, mut client) = (server.client().await, server.client().await);
@@ -400,7 +400,7 @@ async fn a_pause_of_everything_ends_by_itself() {
     admin.expect("+OK\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_paused_client_gets_an_error_when_the_port_closes() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let (mut admin, mut client) = (server.client().await, server.client().await);

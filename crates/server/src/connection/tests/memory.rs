@@ -3,7 +3,7 @@
 use super::*;
 use crate::port::allowance::Shares;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transactions_watched_keys_and_subscriptions_count() {
     let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
     for (id, (first, request)) in (1..).zip([
@@ -21,13 +21,13 @@ async fn transactions_watched_keys_and_subscriptions_count() {
             assert!(client.0.read(&mut replies).await.unwrap() > 0);
         }
         let held = || server.shared.port.clients.get(id).unwrap().memory_bytes();
-        until(request, || held() > 500_000).await;
+        eventually(request, || held() > 500_000).await;
         client.send("RESET\r\n").await;
-        until("it is freed", || held() < 100_000).await;
+        eventually("it is freed", || held() < 100_000).await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_reply_stops_growing_at_the_limit() {
     let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
     let mut client = server.client().await;
@@ -43,7 +43,7 @@ async fn one_reply_stops_growing_at_the_limit() {
     assert!(peak < 8_000_000, "{peak} bytes");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_and_messages_of_many_clients_count_at_once() {
     let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
     let port = &server.shared.port;
@@ -57,20 +57,20 @@ async fn requests_and_messages_of_many_clients_count_at_once() {
         // The last one fails.
         let _ = clients.last_mut().unwrap().0.write_all(most.as_bytes()).await;
     }
-    until("one is refused", || port.stats.query_limit_disconnections.load(Ordering::Relaxed) == 1).await;
+    eventually("one is refused", || port.stats.query_limit_disconnections.load(Ordering::Relaxed) == 1).await;
     clients.clear();
-    until("all are gone", || port.clients.all().is_empty()).await;
+    eventually("all are gone", || port.clients.all().is_empty()).await;
 
     for _ in 0..5 {
         clients.push(server.client().await);
     }
-    until("all are served", || port.clients.all().len() == 5).await;
+    eventually("all are served", || port.clients.all().len() == 5).await;
     tokio::time::sleep(SILENCE).await;
     port.clients.all().iter().for_each(|client| client.send(&vec![0; 3 << 20], usize::MAX));
     assert_eq!(port.clients.all().iter().filter(|client| client.is_killed()).count(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn names_have_a_limit() {
     let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
     let mut client = server.client().await;

@@ -1,4 +1,7 @@
-//! Tests of connections over real sockets, with a scripted replica.
+//! Tests of connections with a scripted replica.
+//!
+//! They run over in-memory streams on a paused clock. Only tests of the listener and of kernel behavior use
+//! TCP and real time.
 
 mod flow;
 mod guards;
@@ -8,24 +11,28 @@ mod order;
 mod promotion;
 
 use crate::connection::PortState;
-use crate::connection::listener::listen;
+use crate::connection::listener::{check_admission, listen};
 use crate::connection::wire::GOODBYE_TIMEOUT;
 use crate::testing::{Scripted, Step, port};
 use kvorum_cluster::Mode;
 use kvorum_node::ReadError;
+use kvorum_testkit::wait::{self, TIMEOUT, eventually};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
-/// Time-out for everything that should happen.
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which a test concludes that nothing happens.
 const SILENCE: Duration = Duration::from_millis(100);
+/// Bytes that an in-memory stream buffers in each direction.
+const BUFFER_BYTES: usize = 256 << 10;
+/// The source port of in-memory clients.
+const CLIENT_PORT: u16 = 50_000;
 
 /// A port in front of a replica.
 struct Server {
@@ -49,6 +56,24 @@ impl Server {
     }
 
     async fn client(&self) -> Client {
+        self.client_from(1).await
+    }
+
+    /// An in-memory connection from 127.0.0.`host`. Only 127.0.0.1 is trusted.
+    async fn client_from(&self, host: u8) -> Client {
+        let peer = SocketAddr::from(([127, 0, 0, host], CLIENT_PORT));
+        let (client_end, mut server_end) = tokio::io::duplex(BUFFER_BYTES);
+        match check_admission(&self.shared.port, peer) {
+            Ok(()) => {
+                let client = self.shared.port.clients.enter(peer, self.address, 0);
+                tokio::spawn(super::serve(Arc::clone(&self.shared), server_end, client));
+            }
+            Err(error) => server_end.write_all(format!("-{error}\r\n").as_bytes()).await.unwrap(),
+        }
+        Client(client_end)
+    }
+
+    async fn tcp_client(&self) -> Client<TcpStream> {
         Client(TcpStream::connect(self.address).await.unwrap())
     }
 
@@ -57,16 +82,9 @@ impl Server {
     }
 }
 
-/// A connection from an address that is not trusted.
-async fn stranger(server: &Server, last: u8) -> Client {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(SocketAddr::from(([127, 0, 0, last], 0))).unwrap();
-    Client(socket.connect(server.address).await.unwrap())
-}
+struct Client<S = DuplexStream>(S);
 
-struct Client(TcpStream);
-
-impl Client {
+impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     async fn send(&mut self, requests: &str) {
         self.0.write_all(requests.as_bytes()).await.unwrap();
     }
@@ -95,30 +113,22 @@ impl Client {
     }
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "{what}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-}
-
 const DOWN: &str = "-CLUSTERDOWN The cluster is down\r\n";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_blocks_its_client_until_it_is_aborted_or_the_port_closes() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let (mut client, mut other) = (server.client().await, server.client().await);
     client.send("SET bar 1\r\nSHUTDOWN\r\nGET bar\r\n").await;
     client.expect("+OK\r\n").await;
-    until("the wish arrives", || server.shared.port.control.is_asked()).await;
+    eventually("the wish arrives", || server.shared.port.control.is_asked()).await;
     client.expect_silence().await;
     other.send("SHUTDOWN ABORT\r\nSET bar 2\r\n").await;
     other.expect("+OK\r\n+OK\r\n").await;
     client.expect("-ERR Errors trying to SHUTDOWN. Check logs.\r\n$1\r\n2\r\n").await;
 
     other.send("SHUTDOWN NOW\r\nGET bar\r\n").await;
-    until("the wish arrives", || server.shared.port.control.is_asked()).await;
+    eventually("the wish arrives", || server.shared.port.control.is_asked()).await;
     server.shared.port.control.commit(false);
     drop(server.stop);
     other.expect_end().await;
@@ -126,7 +136,7 @@ async fn shutdown_blocks_its_client_until_it_is_aborted_or_the_port_closes() {
 }
 
 /// StackExchange.Redis sends its whole handshake at once. A missing reply would shift all later ones.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_wrong_password_within_a_pipeline_costs_no_reply() {
     const NO_AUTH: &str = "-NOAUTH Authentication required.\r\n";
     const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
@@ -147,7 +157,7 @@ async fn a_wrong_password_within_a_pipeline_costs_no_reply() {
     client.expect("$1\r\n1\r\n$6\r\ntracer\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unauthenticated_client_may_send_only_small_requests() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     server.shared.port.settings.requirepass.set("secret".parse().unwrap());
@@ -166,7 +176,7 @@ async fn an_unauthenticated_client_may_send_only_small_requests() {
     client.expect("+OK\r\n:0\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replies_can_be_turned_off() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -181,7 +191,7 @@ async fn replies_can_be_turned_off() {
     client.expect_silence().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hello_switches_the_protocol_of_later_replies() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -199,7 +209,7 @@ async fn hello_switches_the_protocol_of_later_replies() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bytes_that_are_no_request_end_the_connection_after_earlier_replies() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -220,21 +230,21 @@ async fn too_many_clients_are_turned_away() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
     server.shared.port.settings.maxclients.set(1);
-    let mut first = server.client().await;
+    let mut first = server.tcp_client().await;
     first.send("PING\r\n").await;
     first.expect("+PONG\r\n").await;
-    let mut second = server.client().await;
+    let mut second = server.tcp_client().await;
     second.expect("-ERR max number of clients reached\r\n").await;
     second.expect_end().await;
     drop(first);
-    until("the first is gone", || server.shared.port.clients.len() == 0).await;
-    let mut third = server.client().await;
+    eventually("the first is gone", || server.shared.port.clients.len() == 0).await;
+    let mut third = server.tcp_client().await;
     third.send("PING\r\n").await;
     third.expect("+PONG\r\n").await;
     assert_eq!(server.shared.port.stats.connections_rejected.load(Ordering::Relaxed), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_clients_are_ended_after_the_timeout() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -244,7 +254,7 @@ async fn silent_clients_are_ended_after_the_timeout() {
     client.expect_end().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn clients_can_be_killed() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -268,7 +278,8 @@ async fn stopping_finishes_the_requests_that_were_sent() {
     let mut busy = Client(TcpStream::connect(address).await.unwrap());
     let mut idle = Client(TcpStream::connect(address).await.unwrap());
     busy.send("SET bar 1\r\nGET bar\r\n").await;
-    until("both are there", || shared.port.clients.len() == 2).await;
+    eventually("both are there", || shared.port.clients.len() == 2).await;
+    eventually("the write is submitted", || replica.expected() == 0).await;
     busy.expect_silence().await;
     drop(stop);
     idle.expect_end().await;
@@ -279,7 +290,7 @@ async fn stopping_finishes_the_requests_that_were_sent() {
     assert!(TcpStream::connect(address).await.is_err(), "nobody listens any more");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_without_a_cluster_looks_like_an_empty_node() {
     let server = Server::start(None).await;
     let mut client = server.client().await;
@@ -288,7 +299,7 @@ async fn a_server_without_a_cluster_looks_like_an_empty_node() {
     client.expect(&format!("+PONG\r\n{not_served}{not_served}:0\r\n*0\r\n{not_served}:0\r\n")).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standalone_leader_takes_keys_of_all_slots() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
@@ -309,7 +320,7 @@ async fn a_standalone_leader_takes_keys_of_all_slots() {
     client.expect("+OK\r\n-READONLY You can't write against a read only replica.\r\n$1\r\n1\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wait_answers_in_its_place() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -321,25 +332,31 @@ async fn wait_answers_in_its_place() {
     client.expect("+OK\r\n:2\r\n+PONG\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn waiting_for_ever_ends_with_the_client() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.wait_for_ever();
     let server = Server::start(Some(&replica)).await;
     let mut client = server.client().await;
     client.send("WAIT 3 0\r\n").await;
-    until("it is there", || server.shared.port.clients.len() == 1).await;
+    eventually("it is there", || server.shared.port.clients.len() == 1).await;
     client.expect_silence().await;
     drop(client);
-    until("it is gone", || server.shared.port.clients.len() == 0).await;
+    eventually("it is gone", || server.shared.port.clients.len() == 0).await;
 }
 
 /// The line of CLIENT LIST for this connection.
 fn described(server: &Server, id: u64) -> String {
-    server.shared.port.clients.get(id).map(|client| client.describe(Instant::now())).unwrap_or_default()
+    server
+        .shared
+        .port
+        .clients
+        .get(id)
+        .map(|client| client.describe(Instant::now().into_std()))
+        .unwrap_or_default()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn debug_sleep_is_answered_at_its_end_and_pauses_the_port_meanwhile() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let (mut sleeper, mut client) = (server.client().await, server.client().await);
@@ -352,7 +369,7 @@ async fn debug_sleep_is_answered_at_its_end_and_pauses_the_port_meanwhile() {
     assert!(start.elapsed() >= Duration::from_millis(300), "{:?}", start.elapsed());
     sleeper.expect("+OK\r\n+PONG\r\n").await;
     let stats = &server.shared.port.stats;
-    until("the time it slept is counted", || {
+    eventually("the time it slept is counted", || {
         stats
             .commands()
             .any(|stats| stats.name == "debug|sleep" && stats.calls == 1 && stats.micros >= 300_000)
@@ -360,7 +377,7 @@ async fn debug_sleep_is_answered_at_its_end_and_pauses_the_port_meanwhile() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_wait_can_be_ended_by_others() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.wait_for_ever();
@@ -374,18 +391,18 @@ async fn a_wait_can_be_ended_by_others() {
         (" ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"),
     ] {
         client.send("WAIT 3 0\r\nPING\r\n").await;
-        until("it waits", || described(&server, 2).contains(" flags=b ")).await;
+        eventually("it waits", || described(&server, 2).contains(" flags=b ")).await;
         admin.send(&format!("CLIENT UNBLOCK 2{how}\r\n")).await;
         admin.expect(":1\r\n").await;
         client.expect(reply).await;
         client.expect("+PONG\r\n").await;
     }
-    until("it waits no more", || !described(&server, 2).contains(" flags=b ")).await;
+    eventually("it waits no more", || !described(&server, 2).contains(" flags=b ")).await;
     admin.send("CLIENT UNBLOCK 2\r\n").await;
     admin.expect(":0\r\n").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn monitors_see_the_commands_that_run() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let (mut monitor, mut client) = (server.client().await, server.client().await);
@@ -397,7 +414,7 @@ async fn monitors_see_the_commands_that_run() {
         )
         .await;
     client.expect("+OK\r\n-MOVED 12182 10.0.0.3:7002\r\n").await;
-    let address = client.0.local_addr().unwrap();
+    let address = format!("127.0.0.1:{CLIENT_PORT}");
     let mut seen = String::new();
     while !seen.contains("ECHO") {
         let mut bytes = [0; 1024];
@@ -418,37 +435,37 @@ async fn monitors_see_the_commands_that_run() {
     monitor.expect_silence().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_client_gets_the_reason_and_operators_still_get_in() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let port = &server.shared.port;
     port.settings.maxclients.set(200);
     port.settings.maxclients_per_address.set("2".parse().unwrap());
     port.settings.maxclients_per_name.set("2".parse().unwrap());
-    let (mut first, mut second) = (stranger(&server, 2).await, stranger(&server, 2).await);
+    let (mut first, mut second) = (server.client_from(2).await, server.client_from(2).await);
     for client in [&mut first, &mut second] {
         client.send("CLIENT SETNAME web\r\nPING\r\n").await;
         client.expect("+OK\r\n+PONG\r\n").await;
     }
-    let mut third = stranger(&server, 2).await;
+    let mut third = server.client_from(2).await;
     third.expect("-ERR max number of clients of this address reached (maxclients-per-address)\r\n").await;
     third.expect_end().await;
     // A client whose name is refused gets the error and is disconnected, whatever else it has sent.
     let name = "-ERR max number of clients of this name reached (maxclients-per-name)\r\n";
     for greeting in ["CLIENT SETNAME web", "HELLO 3 SETNAME web"] {
-        let mut third = stranger(&server, 3).await;
+        let mut third = server.client_from(3).await;
         third.send(&format!("PING\r\n{greeting}\r\nPING\r\n")).await;
         third.expect(&format!("+PONG\r\n{name}")).await;
         third.expect_end().await;
     }
-    let mut other = stranger(&server, 3).await;
+    let mut other = server.client_from(3).await;
     other.send("CLIENT SETNAME batch\r\n").await;
     other.expect("+OK\r\n").await;
     drop(first);
-    until("its place is free", || port.clients.len() == 2).await;
-    let mut third = stranger(&server, 2).await;
+    eventually("its place is free", || port.clients.len() == 2).await;
+    let mut third = server.client_from(2).await;
     third.send("HELLO 2 SETNAME web\r\nCLIENT GETNAME\r\n").await;
-    until("it has the name", || {
+    eventually("it has the name", || {
         port.clients.all().iter().any(|client| client.id > 5 && client.name() == b"web")
     })
     .await;
@@ -457,33 +474,23 @@ async fn a_refused_client_gets_the_reason_and_operators_still_get_in() {
     port.settings.maxclients_fair_reserve.set(crate::Quota::None);
     let mut all = Vec::new();
     while port.clients.len() < 198 {
-        let mut client = stranger(&server, 4).await;
+        let mut client = server.client_from(4).await;
         client.send("PING\r\n").await;
         client.expect("+PONG\r\n").await;
         all.push(client);
     }
     let full = "-ERR max number of clients reached\r\n";
-    stranger(&server, 5).await.expect(full).await;
+    server.client_from(5).await.expect(full).await;
     let mut operator = server.client().await;
     operator.send("PING\r\n").await;
     operator.expect("+PONG\r\n").await;
     port.settings.accept_rate_per_address.set(1);
     drop(all);
-    until("they are gone", || port.clients.len() < 10).await;
+    eventually("they are gone", || port.clients.len() < 10).await;
     let rate =
         "-ERR too many new connections of this address, try again in a second (accept-rate-per-address)\r\n";
-    let start = Instant::now();
-    let mut told = String::new();
-    while told.is_empty() {
-        // On a slow machine, more than a second may pass between two connections.
-        assert!(start.elapsed() < TIMEOUT, "none is refused");
-        let mut client = stranger(&server, 6).await;
-        let mut bytes = [0; 256];
-        if let Ok(read) = tokio::time::timeout(SILENCE, client.0.read(&mut bytes)).await {
-            told = String::from_utf8_lossy(&bytes[..read.unwrap()]).into_owned();
-        }
-    }
-    assert_eq!(told, rate);
+    server.client_from(6).await.expect_silence().await;
+    server.client_from(6).await.expect(rate).await;
     let refused: Vec<_> = port.limits.refused().map(|(refusal, count)| (refusal.word(), count)).collect();
     assert_eq!(refused[..4], [("maxclients", 1), ("address", 1), ("name", 2), ("rate", 0)]);
     let at_the_door = refused.iter().map(|(_, count)| count).sum::<u64>() - 2;
@@ -500,7 +507,7 @@ async fn a_refused_client_gets_the_reason_and_operators_still_get_in() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_blocked_or_monitoring_client_is_not_idle() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.wait_for_ever();
@@ -512,7 +519,7 @@ async fn a_blocked_or_monitoring_client_is_not_idle() {
     monitor.send("MONITOR\r\n").await;
     monitor.expect("+OK\r\n").await;
     waiting.send("WAIT 1 0\r\n").await;
-    until("it waits", || described(&server, 3).contains(" flags=b ")).await;
+    eventually("it waits", || described(&server, 3).contains(" flags=b ")).await;
     server.shared.port.settings.timeout.set(1);
     idle.expect_end().await;
     tokio::time::sleep(3 * SILENCE).await;
@@ -520,7 +527,7 @@ async fn a_blocked_or_monitoring_client_is_not_idle() {
 }
 
 /// A pipeline with a transaction, as redis-py sends it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_runs_as_one_command() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -534,7 +541,7 @@ async fn a_transaction_runs_as_one_command() {
 }
 
 /// Keys of another shard are refused when the command comes, and EXEC then runs nothing.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_redirect_aborts_a_transaction() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
     let mut client = server.client().await;
@@ -547,20 +554,22 @@ async fn a_redirect_aborts_a_transaction() {
 #[tokio::test]
 async fn latencies_include_the_wait_behind_other_clients() {
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
-    let mut client = server.client().await;
+    let mut client = server.tcp_client().await;
     client.send("SET bar 1\r\n").await;
     client.expect("+OK\r\n").await;
     client.send("GET bar\r\n").await;
+    let sent = Instant::now();
     // Blocks the only thread, as a slow command of another client would.
     std::thread::sleep(Duration::from_millis(300));
     client.expect("$1\r\n1\r\n").await;
     let stats = &server.shared.port.stats;
     let get = || stats.latencies().find(|(name, _)| *name == "get");
-    until("it is counted", || get().is_some()).await;
+    eventually("it is counted", || get().is_some()).await;
     let latency = Duration::from_nanos(get().unwrap().1.percentile_ns(50.0));
     assert!(latency >= Duration::from_millis(250), "{latency:?}");
     let ran = stats.commands().find(|stats| stats.name == "get").unwrap();
-    assert!(ran.micros < 100_000, "{ran:?}: it did not run for so long");
+    let without_wait = sent.elapsed() - Duration::from_millis(300);
+    assert!(Duration::from_micros(ran.micros) <= without_wait, "{ran:?}: the wait counts as run time");
 }
 
 #[test]

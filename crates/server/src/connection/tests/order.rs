@@ -1,8 +1,9 @@
 //! The order of requests, effects and replies.
 
 use super::*;
+use kvorum_testkit::random::Random;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pipeline_is_answered_in_its_order() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -23,7 +24,7 @@ async fn a_pipeline_is_answered_in_its_order() {
         )
         .await;
     let stats = &server.shared.port.stats;
-    until("statistics are added at the end of a turn", || {
+    eventually("statistics are added at the end of a turn", || {
         stats.commands().any(|stats| stats.name == "incr" && (stats.calls, stats.failed) == (3, 1))
     })
     .await;
@@ -36,7 +37,7 @@ async fn a_pipeline_is_answered_in_its_order() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_does_not_overtake_a_write_that_is_pending() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
@@ -52,7 +53,7 @@ async fn a_read_does_not_overtake_a_write_that_is_pending() {
 }
 
 /// The first batch stays pending, so a command that waited for it would not be in the same one.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn commands_of_the_session_do_not_end_a_batch() {
     for (requests, replies) in [
         ("INCR a\r\nPUBLISH c x\r\n", ":N\r\n:0\r\n"),
@@ -79,7 +80,7 @@ async fn commands_of_the_session_do_not_end_a_batch() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn later_writes_go_on_while_a_command_waits_to_look() {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
@@ -87,13 +88,13 @@ async fn later_writes_go_on_while_a_command_waits_to_look() {
     let mut client = server.client().await;
     client.send("INCR a\r\nPUBSUB NUMPAT\r\nINCR a\r\n").await;
     drop(second);
-    until("both batches are submitted", || replica.expected() == 0).await;
+    eventually("both batches are submitted", || replica.expected() == 0).await;
     client.expect_silence().await;
     assert!(first.send(Step::Run).is_ok());
     client.expect(":1\r\n:0\r\n-UNKNOWN").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_with_a_command_behind_it_keeps_its_guard() {
     let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
     let mut client = server.client().await;
@@ -104,24 +105,12 @@ async fn a_watch_with_a_command_behind_it_keeps_its_guard() {
     client.expect(":3\r\n+OK\r\n-ERR EXEC without MULTI\r\n:4\r\n+OK\r\n*-1\r\n").await;
 }
 
-/// Random numbers from a seed (SplitMix64).
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
-    }
-}
-
 /// Sends a pipeline to a replica that at random loses its leader, refuses batches, or leaves their outcome indefinite.
 /// It checks that each request has one reply, that writes run in order and at most once, that a write with the reply
 /// `+OK` ran and one with a definite error did not, and that a read sees every earlier acknowledged write of its connection.
 async fn invariant_order(seed: u64) {
     const REQUESTS: usize = 120;
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;
     server.shared.port.settings.failover_hold_ms.set(60);
@@ -142,7 +131,7 @@ async fn invariant_order(seed: u64) {
             _ => format!("SET bar {n}\r\n"),
         })
         .collect();
-    let (read, mut write) = server.client().await.0.into_split();
+    let (read, mut write) = tokio::io::split(server.client().await.0);
     let mut pieces = Vec::new();
     let mut rest = &requests[..];
     while !rest.is_empty() {
@@ -209,7 +198,7 @@ async fn one_reply(read: &mut (impl tokio::io::AsyncBufRead + Unpin)) -> String 
     line.trim_end().to_owned()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn order_holds_under_every_fault() {
     for seed in 0..40 {
         invariant_order(seed).await;
@@ -217,7 +206,7 @@ async fn order_holds_under_every_fault() {
 }
 
 /// A reply has the protocol that was selected when its request was sent, even behind replies that are still pending.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_reply_is_in_the_protocol_of_its_moment() {
     let replica = Scripted::leading(Mode::Cluster);
     let server = Server::start(Some(&replica)).await;

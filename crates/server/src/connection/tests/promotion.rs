@@ -20,7 +20,7 @@ async fn client_after(server: &Server, requests: &str, replies: &str) -> Client 
     client
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connections_to_the_follower_close_between_requests() {
     for mode in [Mode::Cluster, Mode::Standalone] {
         let (server, promote) = follower(mode).await;
@@ -40,21 +40,21 @@ async fn connections_to_the_follower_close_between_requests() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_whose_write_is_held_stays() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
     let server = Server::start(Some(&replica)).await;
     let mut client = server.client().await;
     client.send("SET bar 1\r\n").await;
-    until("it is held", || server.held() == 1).await;
+    eventually("it is held", || server.held() == 1).await;
     server.shared.port.promoted();
     replica.elect(0, 2, 1);
     client.expect("+OK\r\n").await;
     client.expect_silence().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_cluster_client_of_redis_rs_keeps_its_connections() {
     let (server, promote) = follower(Mode::Cluster).await;
     let mut spared = client_after(&server, "CLIENT SETINFO LIB-NAME redis-rs\r\n", "+OK\r\n").await;
@@ -64,7 +64,7 @@ async fn the_cluster_client_of_redis_rs_keeps_its_connections() {
     spared.expect_silence().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_setting_keeps_the_connections() {
     let (server, promote) = follower(Mode::Cluster).await;
     let mut client = client_after(&server, "CONFIG SET close-on-promotion no\r\n", "+OK\r\n").await;
