@@ -167,7 +167,7 @@ async fn usage_lines_describe_the_arguments_of_redis() {
 async fn slow_syncs_are_reported() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let server = Server::start(dir.path(), PortBlock::take().unwrap(), |_| {}).await;
-    create(server.base_port(), Mode::Standalone, 1, 1).await;
+    create(&server, Mode::Standalone, 1, 1).await;
     connect(server.base_port()).await;
     let mut client = Plain::open(("127.0.0.1", server.base_port())).unwrap();
     client.call(&["CONFIG", "SET", "latency-monitor-threshold", "1"]).unwrap();

@@ -58,7 +58,7 @@ async fn probes_say_whether_the_server_lives_and_is_ready() {
     let events = get(http, "/events").await;
     assert_eq!((events.status, events.body.as_str()), (200, "[]\n"));
     scrape(http).await;
-    create(base_port, Mode::Cluster, 2, 1).await;
+    create(&server, Mode::Cluster, 2, 1).await;
     until_ready(http).await;
 
     let page = get(http, "/").await;
@@ -84,7 +84,7 @@ async fn metrics_count_the_work_of_clients_and_raft() {
     let dir = tempfile::tempdir().unwrap();
     let (server, base_port) = start(dir.path()).await;
     let http = base_port + 99;
-    create(base_port, Mode::Standalone, 1, 16).await;
+    create(&server, Mode::Standalone, 1, 16).await;
     until_ready(http).await;
     let before = scrape(http).await;
     let mut client = Connection::open(&format!("127.0.0.1:{base_port}")).await.unwrap();

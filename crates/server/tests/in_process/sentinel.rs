@@ -30,7 +30,7 @@ async fn start(dir: &Path, output_limits: &str) -> Server {
         config.client_output_buffer_limit = output_limits;
     })
     .await;
-    create(server.base_port(), Mode::Standalone, 1, 1).await;
+    create(&server, Mode::Standalone, 1, 1).await;
     // What the server itself has to tell is told before anybody counts.
     eventually("there is a leader", || server.node.events_told() > 0).await;
     server

@@ -14,7 +14,7 @@ async fn standalone() -> (tempfile::TempDir, Server, Connection) {
 async fn standalone_in(dir: tempfile::TempDir) -> (tempfile::TempDir, Server, Connection) {
     let server = Server::start(dir.path(), PortBlock::take().unwrap(), |_| {}).await;
     let base_port = server.base_port();
-    create(base_port, Mode::Standalone, 1, 16).await;
+    create(&server, Mode::Standalone, 1, 16).await;
     let mut client = Connection::over(connect(base_port).await);
     wait::until("there is a leader", async || client.call(&["SET", "k", "v"]).await.unwrap() == Value::ok())
         .await

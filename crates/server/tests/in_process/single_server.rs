@@ -51,7 +51,7 @@ async fn a_cluster_of_one_server() {
         .expect("PING\r\nGET bar\r\nDBSIZE\r\n", "+PONG\r\n-CLUSTERDOWN Hash slot not served\r\n:0\r\n")
         .await;
 
-    create(base_port, Mode::Cluster, 2, 1).await;
+    create(&server, Mode::Cluster, 2, 1).await;
     // The same connection serves as soon as there is a leader; slots of the other shard are on the next port.
     client.expect_in_time("SET bar 1\r\n", "+OK\r\n").await;
     let moved = format!("-MOVED 12182 127.0.0.1:{}\r\n", base_port + 1);
@@ -87,6 +87,7 @@ async fn a_cluster_of_one_server() {
 
     // What was acknowledged is there after a restart.
     let server = Server::start(dir.path(), ports, |_| {}).await;
+    server.until_leading(2).await;
     let mut other = Client::connect(base_port + 1).await;
     other.expect("STRLEN foo\r\nSTRLEN {foo}bar\r\nDBSIZE\r\n", ":9437184\r\n:9437184\r\n:2\r\n").await;
     server.stop().await;
@@ -97,7 +98,7 @@ async fn a_standalone_server() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), PortBlock::take().unwrap(), |_| {}).await;
     let base_port = server.base_port();
-    create(base_port, Mode::Standalone, 1, 16).await;
+    create(&server, Mode::Standalone, 1, 16).await;
     let mut client = Client::connect(base_port).await;
     client.expect_in_time("SET a 1\r\n", "+OK\r\n").await;
     client
@@ -120,7 +121,7 @@ async fn long_scripts_that_read_hinder_no_one_and_can_be_killed() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), PortBlock::take().unwrap(), |_| {}).await;
     let base_port = server.base_port();
-    create(base_port, Mode::Standalone, 1, 1).await;
+    create(&server, Mode::Standalone, 1, 1).await;
     let mut client = Client::connect(base_port).await;
     client.expect_in_time("SET a 1\r\n", "+OK\r\n").await;
     client.expect_in_time("CONFIG SET script-work-limit 100000000000\r\n", "+OK\r\n").await;

@@ -1,7 +1,7 @@
 //! A server in this process.
 
 use kvorum::{Config, Control, HttpPort, LiveSettings, SentinelPort, serve};
-use kvorum_cluster::{Durability, Mode};
+use kvorum_cluster::{Durability, Mode, ShardId};
 use kvorum_node::{AdminClient, CreateCluster, Node};
 use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::wait::{self, TIMEOUT};
@@ -43,6 +43,12 @@ impl Server {
         self.ports.base()
     }
 
+    /// Waits until all shards have a leader. A promotion closes connections that were opened before it.
+    pub(crate) async fn until_leading(&self, shards: u16) {
+        let serves = |id| self.node.shard(ShardId(id)).is_some_and(|shard| shard.serves());
+        wait::eventually("all shards have a leader", || (0..shards).all(serves)).await;
+    }
+
     /// Ends it; its ports are there for the next one.
     pub(crate) async fn stop(self) -> PortBlock {
         drop(self.stop);
@@ -52,8 +58,9 @@ impl Server {
     }
 }
 
-pub(crate) async fn create(base_port: u16, mode: Mode, shards: u16, databases: u16) {
-    let peer = format!("127.0.0.1:{}", base_port + 98);
+/// Creates a cluster of this server, and waits until it leads.
+pub(crate) async fn create(server: &Server, mode: Mode, shards: u16, databases: u16) {
+    let peer = format!("127.0.0.1:{}", server.base_port() + 98);
     let mut admin = AdminClient::connect(&peer, None).await.unwrap();
     let create = CreateCluster {
         servers: vec![peer],
@@ -64,6 +71,7 @@ pub(crate) async fn create(base_port: u16, mode: Mode, shards: u16, databases: u
         databases,
     };
     admin.create_cluster(&create).await.unwrap();
+    server.until_leading(shards).await;
 }
 
 /// Connects as soon as the port is open.

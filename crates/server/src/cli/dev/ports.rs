@@ -67,12 +67,13 @@ pub(crate) fn joined(errors: Vec<PortError>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kvorum_testkit::os::ports::PortBlock;
     use std::net::Ipv4Addr;
 
     #[test]
     fn a_free_port_is_free() {
-        let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        check_free(addr).unwrap();
+        let ports = PortBlock::take().unwrap();
+        check_free(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), ports.base() + 50)).unwrap();
     }
 
     #[test]

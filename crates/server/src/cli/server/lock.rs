@@ -115,6 +115,7 @@ impl Drop for DirLock {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kvorum_testkit::wait;
 
     #[test]
     fn a_second_process_is_refused_with_the_pid_of_the_first() {
@@ -127,7 +128,8 @@ mod tests {
         );
         drop(first);
         assert!(!dir.path().join("pid").exists());
-        DirLock::take(dir.path(), "server").unwrap();
+        // A child that another test is spawning shares the lock until its exec.
+        wait::blocking("the lock is free", || DirLock::take(dir.path(), "server").is_ok()).unwrap();
     }
 
     #[test]
