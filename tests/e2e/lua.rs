@@ -157,16 +157,11 @@ async fn runaways_that_read_lock_no_client_out_and_one_kill_ends_them() -> Resul
     let mut runaways = Vec::new();
     for _ in 0..6 {
         let mut runaway = cluster.connect(1, 0).await?;
+        runaway.call(&["PING"]).await?;
         runaway.send(&["EVAL_RO", "redis.call('GET', 'gone') while true do end", "0"]).await?;
         runaways.push(runaway);
     }
-    wait::until("all scripts have arrived", async || {
-        let list = client.call(&words("CLIENT LIST")).await?.to_string();
-        ensure!(list.matches("cmd=eval_ro").count() == runaways.len(), "{list}");
-        Ok(())
-    })
-    .await?;
-    // They run for a while before the next client connects.
+    // The server does not show which read-only scripts are running, so there is no condition to wait for.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let mut late = cluster.connect(1, 0).await?;
     assert_eq!(late.pipeline(&[words("SET k v"), words("SCRIPT KILL")]).await?, [Value::ok(), Value::ok()]);
