@@ -3,4 +3,5 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 mod dev_prepare;
+mod portable;
 mod shutdown;
