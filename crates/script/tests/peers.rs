@@ -14,6 +14,20 @@ use programs::Programs;
 
 const BUDGET: Budget = Budget { work: 5_000_000, memory: 64 << 20 };
 
+/// Scripts that convert a number to an integer that cannot hold it. In Redis the result depends on the CPU;
+/// Kvorum always gives that of x86-64.
+const X86_SCRIPTS: [&str; 6] = [
+    "return 0/0",
+    "return 1e300",
+    "return cjson.decode('1e400')",
+    "return cmsgpack.pack(2^53, -2^53, 2^63, -2^63, 1/0)",
+    "return string.format('%x', -1)",
+    "return string.format('%u', -1)",
+];
+/// The default seeds whose programs differ in Redis on arm64: by such a conversion, or by the order in which
+/// C evaluates two invalid arguments. Other seeds need a Redis on x86-64.
+const X86_SEEDS: [u64; 3] = [157, 234, 444];
+
 /// Commands of the scripts here run in another database of the same Redis.
 struct Remote(Plain);
 
@@ -103,6 +117,8 @@ fn compile_error(error: CompileError) -> Wire {
 struct Comparison {
     redis: Plain,
     remote: Remote,
+    /// Whether Redis runs on x86-64.
+    is_x86: bool,
     _server: oracle::Redis,
 }
 
@@ -113,7 +129,8 @@ impl Comparison {
         remote.call(&["SELECT", "1"]).unwrap();
         let mut redis = server.connect().unwrap();
         redis.call(&["HELLO", "3"]).unwrap();
-        Comparison { redis, remote: Remote(remote), _server: server }
+        let is_x86 = remote.call(&["INFO", "server"]).unwrap().text().unwrap().contains(" x86_64\r\n");
+        Comparison { redis, remote: Remote(remote), is_x86, _server: server }
     }
 
     /// The replies of both, if they differ.
@@ -150,6 +167,9 @@ fn scripts_answer_like_redis() {
     let scripts = include_str!("data/scripts.txt");
     let mut differences = String::new();
     for source in scripts.lines().filter(|line| !line.is_empty() && !line.starts_with("# ")) {
+        if !comparison.is_x86 && X86_SCRIPTS.contains(&source) {
+            continue;
+        }
         // A line with a first line for the engine shows its end.
         let source = source.replace("<newline>", "\n");
         if let Some(difference) = comparison.difference(&source) {
@@ -203,6 +223,9 @@ fn random_programs_answer_like_redis() {
     let show = include_str!("data/show.lua");
     let (mut differences, mut found) = (String::new(), 0);
     for seed in first..first + count {
+        if !comparison.is_x86 && X86_SEEDS.contains(&seed) {
+            continue;
+        }
         let source = show.replace("CODE", &Programs::new(seed).program());
         if let Some(difference) = comparison.difference(&source) {
             found += 1;
