@@ -273,22 +273,22 @@ impl PeerRpc for GrpcPeerRpc {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kvorum_testkit::{os::ports::PortBlock, wait::TIMEOUT};
     use tokio::io::AsyncReadExt;
 
     fn peer_rpc() -> GrpcPeerRpc {
-        GrpcPeerRpc::new(Connector::new(Duration::from_secs(5), BTreeMap::new()), AddressBook::default())
+        GrpcPeerRpc::new(Connector::new(TIMEOUT, BTreeMap::new()), AddressBook::default())
     }
 
     async fn call(peer_rpc: &GrpcPeerRpc, addr: &str) -> CallError {
         let call = Call::Forward(rpc::ForwardRequest::default());
-        peer_rpc.call(ServerId(2), addr, call, Duration::from_millis(500)).await.unwrap_err()
+        peer_rpc.call(ServerId(2), addr, call, TIMEOUT).await.unwrap_err()
     }
 
     #[tokio::test]
     async fn a_request_without_a_connection_was_not_sent() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addr = listener.local_addr().unwrap().to_string();
-        drop(listener);
+        let ports = PortBlock::take().unwrap();
+        let addr = format!("127.0.0.1:{}", ports.base());
         let peer_rpc = peer_rpc();
         for _ in 0..3 {
             assert!(matches!(call(&peer_rpc, &addr).await, CallError::NotSent(_)), "nobody listens");
@@ -304,6 +304,9 @@ mod tests {
         let server = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut bytes = [0; 4096];
+            assert!(stream.read(&mut bytes).await.unwrap() > 0);
+            // The timeout of the call passes in virtual time.
+            tokio::time::pause();
             while stream.read(&mut bytes).await.is_ok_and(|read| read > 0) {}
         });
         assert!(matches!(call(&peer_rpc(), &addr).await, CallError::Unanswered(_)));

@@ -58,7 +58,6 @@ fn report_if_slow(batch: &Batch, n: usize, took: Duration, out: &mut dyn ReplySi
 mod tests {
     use super::*;
     use kvorum_keyspace::{Args, Command, Sink, Slot, lookup};
-    use std::thread::sleep;
 
     /// Records the slow commands and ignores replies.
     struct Slow {
@@ -99,9 +98,9 @@ mod tests {
         }
     }
 
-    /// Runs three fast commands and one that is not fast; the second and the last take 30 ms each.
+    /// Runs three fast commands and one that is not fast; the second and the last take 300 s each.
     fn noted(after: Option<Duration>) -> Vec<(String, Duration)> {
-        const TIME: Duration = Duration::from_millis(30);
+        const TIME: Duration = Duration::from_secs(300);
         let mut batch = Batch::new();
         for (name, key) in [("get", "a"), ("get", "b"), ("get", "c"), ("keys", "*")] {
             batch.push(lookup(name.as_bytes()).unwrap(), 0, &[name.as_bytes(), key.as_bytes()]);
@@ -110,7 +109,7 @@ mod tests {
         let mut watch = Stopwatch::start(after);
         for n in 0..4 {
             if n == 1 || n == 3 {
-                sleep(TIME);
+                watch.since = watch.since.map(|since| since - TIME);
             }
             watch.ran(&batch, n, n == 3, &mut out);
         }
@@ -120,16 +119,16 @@ mod tests {
     #[test]
     fn fast_commands_share_their_time_unless_short_times_are_asked_for() {
         assert_eq!(noted(None), []);
-        assert_eq!(noted(Some(Duration::from_secs(10))), []);
+        assert_eq!(noted(Some(Duration::from_secs(1000))), []);
         let names =
             |noted: &[(String, Duration)]| noted.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>();
-        // A third of 30 ms each.
-        let shared = noted(Some(Duration::from_millis(8)));
+        // A third of 300 s each.
+        let shared = noted(Some(Duration::from_secs(80)));
         assert_eq!(names(&shared), ["get a", "get b", "get c", "keys *"]);
         assert_eq!(shared[0].1, shared[2].1);
-        assert!(shared[3].1 >= Duration::from_millis(30));
+        assert!(shared[3].1 >= Duration::from_secs(300));
         let exact = noted(Some(Duration::ZERO));
         assert_eq!(names(&exact), ["get a", "get b", "get c", "keys *"]);
-        assert!(exact[1].1 >= Duration::from_millis(30) && exact[1].1 > exact[0].1);
+        assert!(exact[1].1 >= Duration::from_secs(300) && exact[1].1 > exact[0].1);
     }
 }

@@ -14,7 +14,7 @@ const LIFE_MS: i64 = 100 * HOUR_MS;
 const EXACT_MS: i64 = 10;
 
 impl Town {
-    fn running(&self) -> Vec<Shard> {
+    pub(super) fn running(&self) -> Vec<Shard> {
         (1..=3).filter_map(|server| self.shard(server)).collect()
     }
 

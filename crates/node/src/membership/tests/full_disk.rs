@@ -11,13 +11,9 @@ impl Town {
     }
 
     /// The leader's replies to a pipeline. The test fails if an outcome is indefinite.
-    async fn run(&self, lines: &[&str]) -> String {
-        let end = Instant::now() + TIMEOUT;
-        while Instant::now() < end {
-            let Some(shard) = (1..=3).filter_map(|server| self.shard(server)).find(Shard::serves) else {
-                sleep(Duration::from_millis(5)).await;
-                continue;
-            };
+    pub(super) async fn run(&self, lines: &[&str]) -> String {
+        let submit = async || {
+            let shard = (1..=3).filter_map(|server| self.shard(server)).find(Shard::serves)?;
             let mut batch = crate::Batch::new();
             for line in lines {
                 let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
@@ -26,22 +22,19 @@ impl Town {
             match shard.submit(batch, Box::new(Text::default())).await {
                 Ok(out) => {
                     let out: Box<dyn std::any::Any> = out;
-                    return out.downcast::<Text>().unwrap().0;
+                    Some(out.downcast::<Text>().unwrap().0)
                 }
-                Err(crate::SubmitError::NotLeader(..)) => sleep(Duration::from_millis(5)).await,
+                Err(crate::SubmitError::NotLeader(..)) => None,
                 Err(error) => panic!("{lines:?}: {error:?}"),
             }
-        }
-        panic!("nobody answers {lines:?}");
+        };
+        wait::until("a leader answers", submit).await.unwrap()
     }
 
     /// Waits until writes that grow the data are accepted, or until they are refused.
     async fn until_growth_is(&self, possible: bool) {
-        let end = Instant::now() + TIMEOUT;
-        while (self.run(&["SET probe x"]).await == "OK") != possible {
-            assert!(Instant::now() < end, "data may still grow: {}", !possible);
-            sleep(Duration::from_millis(100)).await;
-        }
+        let probe = async || (self.run(&["SET probe x"]).await == "OK") == possible;
+        wait::until(&format!("growth is possible: {possible}"), probe).await.unwrap();
     }
 }
 
@@ -90,7 +83,7 @@ async fn a_leader_without_room_hands_over_and_follows_when_it_has_some() {
     assert!(!town.node(leader).unready().iter().any(|reason| reason.contains("stopped")));
     town.resize_disks(&[leader], u64::MAX);
     let end = town.shard(others[0]).unwrap().status().last;
-    eventually("it has caught up", || (behind.status().applied >= end).then_some(())).await;
+    eventually("it has caught up", || behind.status().applied >= end).await;
 }
 
 #[tokio::test(start_paused = true)]

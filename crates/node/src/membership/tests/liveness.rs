@@ -32,7 +32,7 @@ impl Town {
         let transfer = async move { node.shard(shard).unwrap().group().transfer_leader(target).await };
         environment.spawn(transfer).await.unwrap().unwrap();
         let is_known = || (1..=3).all(|server| self.leader_seen_by(server, shard) == to);
-        eventually("all servers to know the leader", || is_known().then_some(())).await;
+        eventually("all servers to know the leader", is_known).await;
     }
 
     /// The servers that lead shards 0 to 2, as one server sees it.
@@ -119,7 +119,7 @@ async fn leaderships_spread_over_the_servers_that_are_left() {
     sleep(Duration::from_secs(20)).await;
     assert_eq!(town.leaders_seen_by(2), led);
     town.start(3).await;
-    eventually("the preferred leaders", || (town.leaders_seen_by(1) == [1, 2, 3]).then_some(())).await;
+    eventually("the preferred leaders", || town.leaders_seen_by(1) == [1, 2, 3]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -179,7 +179,7 @@ async fn a_leader_that_loses_its_followers_goes_on_with_stale_reads() {
     sleep(2 * bound).await;
 
     town.isolate(leader);
-    eventually("its lease to end", || (!shard.holds_lease()).then_some(())).await;
+    eventually("its lease to end", || !shard.holds_lease()).await;
     assert_eq!(read().await, Ok(()));
     let others: Vec<u64> = (1..=3).filter(|server| *server != leader).collect();
     town.leader(&others).await;
@@ -189,7 +189,7 @@ async fn a_leader_that_loses_its_followers_goes_on_with_stale_reads() {
 
     // The replicas that were heard all the time serve, also the one that leads no more.
     town.network.heal();
-    eventually("it to follow", || (shard.status().role == Role::Follower).then_some(())).await;
+    eventually("it to follow", || shard.status().role == Role::Follower).await;
     sleep(Duration::from_secs(1)).await;
     let second = town.leader(&others).await;
     let other = others.into_iter().find(|server| *server != second).unwrap();

@@ -1,6 +1,7 @@
 //! Tests with whole servers in this process, on paused time. Machines lose power, join and leave.
 
 mod clocks;
+mod divergence;
 mod full_disk;
 mod liveness;
 mod rejoin;
@@ -19,6 +20,7 @@ use kvorum_cluster::{Create, Durability, MetaCommand, Mode, NewServer, ReplicaId
 use kvorum_proto::admin as rpc;
 use kvorum_raft::disk::{Disk, MemoryDisk};
 use kvorum_raft::{Environment, LocalNetwork, Threads, TokioClock};
+use kvorum_testkit::wait::{self, TIMEOUT, eventually};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -28,9 +30,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 const SHARD: ShardId = ShardId(0);
-
-/// Time-out, in simulated time, for everything that these tests wait for.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Monotonic time is the runtime's. Wall time follows it, shifted by the error of the wall clock.
 struct Time {
@@ -299,27 +298,22 @@ impl Town {
 
     /// Writes a key again and again until the write is acknowledged.
     async fn must_set(&self, key: usize) {
-        let end = Instant::now() + TIMEOUT;
-        while !self.set(key).await {
-            assert!(Instant::now() < end, "key {key} cannot be written");
-            sleep(Duration::from_millis(20)).await;
-        }
+        wait::until(&format!("key {key} is written"), async || self.set(key).await).await.unwrap();
     }
 
     async fn get(&self, key: usize) -> String {
-        let end = Instant::now() + TIMEOUT;
-        while Instant::now() < end {
+        let read = async || {
             for shard in self.replicas_for(key) {
                 let mut out = Text::default();
                 let batch = batch(&format!("GET key:{key}"));
                 let read = shard.read(&batch, &mut out);
                 if timeout(Duration::from_secs(2), read).await.is_ok_and(|outcome| outcome.is_ok()) {
-                    return out.0;
+                    return Some(out.0);
                 }
             }
-            sleep(Duration::from_millis(20)).await;
-        }
-        panic!("key {key} cannot be read");
+            None
+        };
+        wait::until(&format!("key {key} is read"), read).await.unwrap()
     }
 
     async fn all_are_there(&self, keys: impl IntoIterator<Item = usize>) {
@@ -369,17 +363,6 @@ impl Town {
 
 fn host(server: u64) -> String {
     format!("10.0.0.{server}")
-}
-
-async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < end, "waited in vain for {what}");
-        sleep(Duration::from_millis(5)).await;
-    }
 }
 
 #[tokio::test(start_paused = true)]

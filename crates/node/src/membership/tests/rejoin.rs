@@ -3,6 +3,7 @@
 use super::*;
 use crate::error::Failure;
 use kvorum_raft::disk::Fault;
+use std::io;
 use std::path::Path;
 
 /// Damage to a data directory.
@@ -50,8 +51,7 @@ impl Town {
 
     /// Waits until a machine's server has another number than `old`, and the cluster has settled with these servers.
     async fn renewed(&mut self, machine: u64, old: u64, servers: &[u64]) -> u64 {
-        let end = Instant::now() + 3 * TIMEOUT;
-        loop {
+        let rejoined = async || {
             self.tend().await;
             let number = self.node(machine).server().server_id.map(|id| id.0);
             let voters = self.meta_voters();
@@ -63,11 +63,11 @@ impl Town {
                 _ => Some(format!("machine {machine} is server {number:?}")),
             };
             match why {
-                None => return number.unwrap(),
-                Some(why) => assert!(Instant::now() < end, "{why}: {:?}", self.topology().layout()),
+                None => Ok(number.unwrap()),
+                Some(why) => Err(io::Error::other(why).into()),
             }
-            sleep(Duration::from_millis(20)).await;
-        }
+        };
+        wait::until("the server has rejoined", rejoined).await.unwrap()
     }
 
     fn has_set_aside(&self, machine: u64) -> bool {
@@ -192,12 +192,11 @@ async fn an_interrupted_rejoin_goes_on() {
         }
         let servers: Vec<u64> = town.topology().servers.keys().map(|server| server.0).collect();
         assert_eq!(servers.len(), 3);
-        let end = Instant::now() + 3 * TIMEOUT;
-        while town.node(machine).server().server_id.is_none_or(|id| id.0 == old) {
-            assert!(Instant::now() < end, "machine {machine} is not taken in again");
+        let has_new_id = async || {
             town.tend().await;
-            sleep(Duration::from_millis(20)).await;
-        }
+            town.node(machine).server().server_id.is_some_and(|id| id.0 != old)
+        };
+        wait::until("the server has a new ID", has_new_id).await.unwrap();
         let servers: Vec<u64> = town.topology().servers.keys().map(|server| server.0).collect();
         town.renewed(machine, old, &servers).await;
     }
@@ -313,12 +312,11 @@ async fn a_server_whose_log_failed_does_not_trust_it_afterwards() {
         town.start(behind).await;
         town.nobody_serves_for([lost, behind], Duration::from_secs(10)).await;
         town.network.heal();
-        let end = Instant::now() + TIMEOUT;
-        while town.placed().keys().all(|replica| *replica <= 3) {
-            assert!(Instant::now() < end, "not replaced");
+        let is_replaced = async || {
             town.tend().await;
-            sleep(Duration::from_millis(20)).await;
-        }
+            town.placed().keys().any(|replica| *replica > 3)
+        };
+        wait::until("the replica is replaced", is_replaced).await.unwrap();
         let servers: Vec<u64> = town.topology().servers.keys().map(|server| server.0).collect();
         town.settled(&servers, 3).await;
         town.all_are_there(0..20).await;

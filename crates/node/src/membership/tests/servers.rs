@@ -6,6 +6,7 @@ use kvorum_cluster::{ServerState, Topology};
 use kvorum_proto::admin::admin_server::Admin;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::NetworkFaults;
+use std::io;
 
 impl Town {
     /// Adds an unused machine with a new server.
@@ -75,11 +76,11 @@ impl Town {
     /// Waits until the cluster has exactly these `servers`, each shard has `replicas`, no replica is moving, and each
     /// server has exactly the replicas that the topology places on it.
     pub(super) async fn settled(&self, servers: &[u64], replicas: usize) {
-        let end = Instant::now() + 3 * TIMEOUT;
-        while let Some(why) = self.unsettled(servers, replicas) {
-            assert!(Instant::now() < end, "{why}: {:?}", self.topology().layout());
-            sleep(Duration::from_millis(20)).await;
-        }
+        eventually("the cluster has settled", || match self.unsettled(servers, replicas) {
+            None => Ok(()),
+            Some(why) => Err(io::Error::other(why).into()),
+        })
+        .await;
     }
 
     pub(super) fn unsettled(&self, servers: &[u64], replicas: usize) -> Option<String> {
@@ -136,7 +137,7 @@ impl Town {
 
     async fn meta_is(&self, voters: &[u64]) {
         let wanted = voters.iter().copied().collect::<BTreeSet<_>>();
-        eventually("the voters of the meta group", || (self.meta_voters() == wanted).then_some(())).await;
+        eventually("the voters of the meta group", || self.meta_voters() == wanted).await;
     }
 }
 
@@ -243,12 +244,8 @@ async fn joining_and_leaving_go_on_after_any_crash() {
         let mut servers = vec![1, 2, 3];
         for next in 4..7 {
             town.add_machine(next).await;
-            let id = loop {
-                match town.join(servers[below(3) as usize], next, true).await {
-                    Ok(id) => break id,
-                    Err(_) => sleep(Duration::from_millis(100)).await,
-                }
-            };
+            let join = async || town.join(servers[below(3) as usize], next, true).await.ok();
+            let id = wait::until("the server joins", join).await.unwrap();
             assert_eq!(id, next);
             servers.push(next);
             let leaving = servers[0];
@@ -263,10 +260,8 @@ async fn joining_and_leaving_go_on_after_any_crash() {
                 sleep(Duration::from_millis(below(900))).await;
                 town.start(victim).await;
             }
-            while !asked {
-                asked = town.leave(servers[1], leaving, false).await.is_ok();
-                sleep(Duration::from_millis(100)).await;
-            }
+            let leave = async || asked || town.leave(servers[1], leaving, false).await.is_ok();
+            wait::until("the removal is accepted", leave).await.unwrap();
             servers.remove(0);
             town.settled(&servers, 3).await;
         }
@@ -285,7 +280,7 @@ async fn a_server_that_is_gone_for_good_is_removed() {
     town.settled(&[1, 2, 3, 4], 3).await;
     assert!(town.remove(1, 2).await.unwrap_err().contains("is up"));
     town.kill(2);
-    eventually("server 2 is down", || (!town.topology().server(ServerId(2)).unwrap().up).then_some(())).await;
+    eventually("server 2 is down", || !town.topology().server(ServerId(2)).unwrap().up).await;
     assert!(town.leave(1, 2, false).await.unwrap_err().contains("is down"));
     assert_eq!(town.remove(1, 2).await, Ok(0));
     town.settled(&[1, 3, 4], 3).await;
@@ -316,7 +311,7 @@ async fn a_server_that_stays_away_is_made_up_for_and_takes_part_again() {
         town.must_set(key).await;
     }
     town.add_machine(4).await;
-    eventually_joined(&town, 4).await;
+    wait::until("server 4 joins", async || town.join(1, 4, false).await.is_ok()).await.unwrap();
     town.settled(&[1, 2, 3, 4], 3).await;
     let away = town.leader(&[1, 2, 3, 4]).await;
     town.kill(away);
@@ -324,16 +319,14 @@ async fn a_server_that_stays_away_is_made_up_for_and_takes_part_again() {
     sleep(Duration::from_secs(20)).await;
     assert!(town.placed().values().any(|(server, _)| *server == away));
     town.must_set(20).await;
-    eventually("its replica is elsewhere", || {
-        town.placed().values().all(|(server, _)| *server != away).then_some(())
-    })
-    .await;
+    eventually("its replica is elsewhere", || town.placed().values().all(|(server, _)| *server != away))
+        .await;
     town.all_are_there(0..21).await;
     assert_eq!(town.topology().server(ServerId(away)).unwrap().tenure, ServerState::Away);
     // The server is back. It deletes the replica that was replaced.
     town.start(away).await;
     eventually("it is back", || {
-        (town.topology().server(ServerId(away)).unwrap().tenure == ServerState::Settled).then_some(())
+        town.topology().server(ServerId(away)).unwrap().tenure == ServerState::Settled
     })
     .await;
     town.settled(&[1, 2, 3, 4], 3).await;
@@ -349,14 +342,6 @@ async fn a_server_that_stays_away_is_made_up_for_and_takes_part_again() {
     .await;
     assert!(town.replica(away).is_some());
     town.all_are_there(0..21).await;
-}
-
-async fn eventually_joined(town: &Town, number: u64) {
-    let end = Instant::now() + TIMEOUT;
-    while let Err(why) = town.join(1, number, false).await {
-        assert!(Instant::now() < end, "{why}");
-        sleep(Duration::from_millis(100)).await;
-    }
 }
 
 /// A server that lost its data also lost its votes and acknowledged entries. It counts as a new server, even at the old address.
@@ -385,10 +370,7 @@ async fn a_wiped_server_is_another_server() {
     sleep(Duration::from_secs(2)).await;
     let refused = town.join(other, wiped, true).await.unwrap_err();
     assert!(refused.contains("lost its data directory"), "{refused}");
-    eventually("the old one is down", || {
-        (!town.topology().server(ServerId(wiped)).unwrap().up).then_some(())
-    })
-    .await;
+    eventually("the old one is down", || !town.topology().server(ServerId(wiped)).unwrap().up).await;
     assert_eq!(town.remove(other, wiped).await, Ok(0));
     let servers: Vec<u64> = (1..=3).filter(|server| *server != wiped).collect();
     town.settled(&servers, 2).await;
@@ -410,29 +392,26 @@ async fn leaderships_return_to_the_preferred_leaders_when_all_is_well() {
             node.and_then(|node| node.shard(shard.id)).is_some_and(|shard| shard.serves_for_sure())
         })
     };
-    eventually("everybody in place", || in_place(&town).then_some(())).await;
+    eventually("everybody in place", || in_place(&town)).await;
     let lead_elsewhere = |town: &Town| !in_place(town);
     town.kill(2);
     sleep(Duration::from_secs(10)).await;
     assert!(lead_elsewhere(&town), "nothing returns while a server is down");
     town.start(2).await;
-    eventually("everybody in place again", || in_place(&town).then_some(())).await;
+    eventually("everybody in place again", || in_place(&town)).await;
 
     let shard = town.topology().shards[0].clone();
     let other = shard.replicas[2].clone();
     let prefer = Change::Prefer(rpc::Prefer { shard: 0, replica: other.id.0 });
     assert!(town.change(1, prefer).await.is_ok());
     assert_eq!(town.topology().shards[0].replicas[0].id, other.id);
-    eventually("the new one leads", || in_place(&town).then_some(())).await;
+    eventually("the new one leads", || in_place(&town)).await;
     assert!(town.node(other.server.0).shard(ShardId(0)).unwrap().serves());
 
     // A leader transfer by an operator also changes the preferred leader.
     let asked = town.node(other.server.0).transfer(ShardId(0), Some(shard.replicas[1].id)).await;
     assert_eq!(asked, Ok(shard.replicas[1].id));
-    eventually("it is preferred", || {
-        (town.topology().shards[0].replicas[0].id == shard.replicas[1].id).then_some(())
-    })
-    .await;
+    eventually("it is preferred", || town.topology().shards[0].replicas[0].id == shard.replicas[1].id).await;
     sleep(Duration::from_secs(30)).await;
     assert!(in_place(&town), "it went back");
 }

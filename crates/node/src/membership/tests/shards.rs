@@ -40,7 +40,7 @@ impl Town {
             leaving: Some(shard),
         })
         .await;
-        eventually("the removal", || self.topology().has_removed(shard).then_some(())).await;
+        eventually("the removal", || self.topology().has_removed(shard)).await;
     }
 
     /// Waits until these servers have a configured replica of the shard that votes and knows the leader.
@@ -52,7 +52,7 @@ impl Town {
                     .shard(shard)
                     .is_some_and(|it| it.is_configured() && it.status().voters.contains(&it.replica().0))
         };
-        eventually("the new shard", || servers.iter().all(is_there).then_some(())).await;
+        eventually("the new shard", || servers.iter().all(is_there)).await;
     }
 
     async fn snapshot(&self, server: u64, group: kvorum_raft::Group) {
@@ -79,7 +79,7 @@ impl Town {
 
     async fn forgotten_on(&self, server: u64) {
         let is_gone = || self.node(server).shard(NEW).is_none() && self.data_on(server) == (false, false);
-        eventually("the deletion", || is_gone().then_some(())).await;
+        eventually("the deletion", is_gone).await;
     }
 }
 
