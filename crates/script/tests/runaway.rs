@@ -1,22 +1,19 @@
 //! Scripts that hang, explode or crash other interpreters. Here each of them ends, and always in the same way.
 
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "the test measures the time of a unit of work"
-)]
 
 mod support;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvorum_script::{Budget, End, Outcome, Script};
+use kvorum_testkit::os::process::cpu_time;
 use support::Plain;
 
 const BUDGET: Budget = Budget { work: 5_000_000, memory: 64 << 20 };
 
-/// Thirty times what the slowest script takes on an idle machine. One that takes longer does something that is not counted.
+/// Thirty times the CPU time of the slowest script. One that needs more does work that is not counted.
+/// The CPU time is that of the process, so this binary has only one test.
 const LONGEST: Duration = Duration::from_secs(20);
 
 fn run(source: &[u8]) -> Outcome {
@@ -34,9 +31,9 @@ fn runaway_scripts_end() {
     for path in paths {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let source = std::fs::read(&path).unwrap();
-        let began = Instant::now();
+        let began = cpu_time(std::process::id()).unwrap();
         let outcome = run(&source);
-        let elapsed = began.elapsed();
+        let elapsed = cpu_time(std::process::id()).unwrap() - began;
         let end = format!("{:?}", outcome.end);
         println!("{name:24} {elapsed:>12.3?} {:>10} {:.80}", outcome.work, end);
         assert!(elapsed < LONGEST, "{name} took {elapsed:?}");
