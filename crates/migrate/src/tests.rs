@@ -27,8 +27,20 @@ fn unpack(archive: &str, cluster: &str) -> TempDir {
 /// A copy of all files, by hard links.
 fn copy(root: &TempDir) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
-    assert!(Command::new("cp").arg("-alT").args([root.path(), copy.path()]).status().unwrap().success());
+    link_files(root.path(), copy.path());
     copy
+}
+
+fn link_files(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for name in names(from) {
+        let source = from.join(&name);
+        if source.is_dir() {
+            link_files(&source, &to.join(name));
+        } else {
+            fs::hard_link(source, to.join(name)).unwrap();
+        }
+    }
 }
 
 fn dirs(root: &TempDir, servers: &[u64]) -> Vec<PathBuf> {
