@@ -101,7 +101,7 @@ impl Change {
     fn apply(&self, content: &mut Vec<u8>) {
         match self {
             Change::Write { offset, bytes } => overwrite(content, *offset, bytes),
-            Change::SetLen(bytes) => content.resize(*bytes, 0),
+            Change::SetLen(bytes) => resize(content, *bytes),
         }
     }
 }
@@ -240,7 +240,7 @@ impl MemoryDisk {
                 let mut left = file.durable.clone();
                 for change in &file.changes {
                     match change {
-                        Change::SetLen(bytes) if dice.keeps(seed) => left.resize(*bytes, 0),
+                        Change::SetLen(bytes) if dice.keeps(seed) => resize(&mut left, *bytes),
                         Change::SetLen(_) => {}
                         Change::Write { offset, bytes } => {
                             let mut at = 0;
@@ -510,7 +510,7 @@ impl DiskFile for MemoryFile {
         state.make_room(self.inode, bytes)?;
         let bytes = usize::try_from(bytes).map_err(io::Error::other)?;
         let content = &mut state.files[self.inode];
-        content.visible.resize(bytes, 0);
+        resize(&mut content.visible, bytes);
         content.changes.push(Change::SetLen(bytes));
         Ok(())
     }
@@ -520,10 +520,20 @@ impl DiskFile for MemoryFile {
     }
 }
 
+/// Truncates, or extends with zeros. In an unoptimized build, `Vec::resize` writes one byte at a time.
+fn resize(content: &mut Vec<u8>, len: usize) {
+    if content.is_empty() {
+        *content = vec![0; len];
+    } else {
+        content.truncate(len);
+        content.extend_from_slice(&vec![0; len - content.len()]);
+    }
+}
+
 fn overwrite(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if content.len() < end {
-        content.resize(end, 0);
+        resize(content, end);
     }
     content[offset..end].copy_from_slice(bytes);
 }
