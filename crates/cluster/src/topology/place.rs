@@ -144,7 +144,7 @@ mod tests {
         for count in 1..=7 {
             let servers = servers(count);
             for replicas in 1..=u16::try_from(count).unwrap() {
-                for shard_count in (1..=100).chain([MAX_SHARDS]) {
+                for shard_count in (1..=kvorum_testkit::repetitions(15, 100)).chain([MAX_SHARDS]) {
                     let shards = place(&servers, shard_count, replicas, 42);
                     let mut load: BTreeMap<ServerId, (usize, usize)> =
                         servers.iter().map(|&server| (server, (0, 0))).collect();

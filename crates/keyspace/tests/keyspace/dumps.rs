@@ -5,6 +5,7 @@
 use crate::support::dumps::{corpus, damaged};
 use crate::support::{Bare, number, payload};
 use kvorum_testkit::random::Random;
+use kvorum_testkit::repetitions;
 
 #[test]
 fn newer_encodings_are_read() {
@@ -40,7 +41,9 @@ fn newer_encodings_are_read() {
 #[test]
 fn damaged_payloads_make_no_value_that_does_harm() {
     let mut random = Random::new(number("KVORUM_SEED", 1));
-    for (_, body) in corpus("").iter().cycle().take(number("KVORUM_COMMANDS", 10_000) as usize) {
+    for (_, body) in
+        corpus("").iter().cycle().take(number("KVORUM_COMMANDS", repetitions(3_000, 10_000)) as usize)
+    {
         payload::check(&damaged(body, &mut random));
     }
 }

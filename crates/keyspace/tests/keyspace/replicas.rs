@@ -2,6 +2,7 @@
 
 use crate::support::{Bare, LEVEL, Reply, generated::Generator, number};
 use kvorum_keyspace::{Budget, lookup};
+use kvorum_testkit::repetitions;
 use std::collections::BTreeSet;
 
 const KEYS: &[&[u8]] = &[b"a", b"b", b"c", b"d", b"", b"{tag}e"];
@@ -88,7 +89,7 @@ fn reloads(level: u16, seed: u64, groups: &[&str]) {
 
 #[test]
 fn every_state_loads_again_and_answers_as_before() {
-    for seed in 0..number("KVORUM_RUNS", 2) {
+    for seed in 0..number("KVORUM_RUNS", repetitions(1, 2)) {
         for level in 1..=LEVEL {
             reloads(level, seed, &[]);
             reloads(level, seed, &["stream"]);

@@ -2,6 +2,7 @@
 
 use crate::support::{Bare, Reply, number};
 use kvorum_testkit::random::Random;
+use kvorum_testkit::repetitions;
 use std::collections::{BTreeMap, BTreeSet};
 
 type Samples = BTreeMap<i64, f64>;
@@ -277,7 +278,7 @@ fn compare(bare: &mut Bare, models: &[Samples; 2], random: &mut Random) {
 
 #[test]
 fn every_query_and_rule_equals_the_model() {
-    for seed in (number("KVORUM_SEED", 0)..).take(number("KVORUM_SEEDS", 45) as usize) {
+    for seed in (number("KVORUM_SEED", 0)..).take(number("KVORUM_SEEDS", repetitions(15, 45)) as usize) {
         println!("seed {seed}");
         let (bare, random, mut models) =
             (&mut Bare::new(), &mut Random::new(seed), [Samples::new(), Samples::new()]);

@@ -214,8 +214,8 @@ fn environment() -> Environment {
 /// Timeouts for tests in real time, so long that a busy machine causes no election.
 pub(crate) fn stable_timing() -> RaftTiming {
     RaftTiming {
-        election_min_ms: 20_000,
-        election_max_ms: 30_000,
+        election_min_ms: 3_000,
+        election_max_ms: 5_000,
         quorum_loss_probe_ms: 60_000,
         stall_ms: 60_000,
         ..RaftTiming::default()

@@ -56,7 +56,7 @@ fn write(groups: Vec<Group>, stop: Arc<AtomicBool>) -> tokio::task::JoinHandle<V
                     break;
                 }
             }
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::time::sleep(Duration::from_millis(kvorum_testkit::repetitions(10, 1))).await;
         }
         acknowledged
     })

@@ -18,7 +18,7 @@ async fn each_start_applies_the_whole_log_once() {
     let mut written = 0;
     for round in 0..3 {
         let leader = cluster.leader().await;
-        for _ in 0..200 {
+        for _ in 0..kvorum_testkit::repetitions(20, 200) {
             put(cluster.server(leader).group(), text(written)).await;
             written += 1;
         }

@@ -8,11 +8,10 @@ use tokio::time::Instant;
 
 use crate::cluster::{Cluster, put, stable_timing, text};
 
-/// `KVORUM_ENTRIES` is the number of entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pipelined_entries_are_applied_on_threads() {
     const WINDOW: usize = 1024;
-    let entries = std::env::var("KVORUM_ENTRIES").map_or(10_000, |text| text.parse().unwrap());
+    let entries = kvorum_testkit::repetitions(10_000, 100_000);
     let cluster = Cluster::with_group_and(stable_timing()).await;
     let leader = cluster.server(cluster.leader().await);
     let mut window = VecDeque::new();

@@ -1,11 +1,12 @@
-//! A sole replica: appends, votes, snapshots, purges, dropped segments and restarts, while power fails at every single disk
-//! operation.
+//! A sole replica: appends, votes, snapshots, purges, dropped segments and restarts, while power fails at each
+//! kind of disk operation.
 
 use bytes::Bytes;
 use kvorum_raft::{
     LocalNetwork,
     disk::{Fault, MemoryDisk},
 };
+use kvorum_testkit::repetitions;
 
 use crate::support::{Points, Server, Settings, Watched, entry, files, members, remains, simulate};
 
@@ -102,14 +103,16 @@ async fn invariant_nothing_acknowledged_is_lost(disk: MemoryDisk, past: &Past, c
 
 fn crash_everywhere() -> Points {
     let mut points = Points::default();
-    for operations in 0.. {
+    let intact = Watched::new(MemoryDisk::default());
+    simulate(live(&intact, &mut Past::default())).unwrap();
+    for operations in intact.crash_points() {
         let disk = Watched::new(MemoryDisk::default());
         disk.disk.inject(Fault::Halt { operations });
         let mut past = Past::default();
         let finished = simulate(live(&disk, &mut past));
         let Some(failed) = disk.failed() else {
             assert!(finished.is_some(), "it ended before the end, and not for want of power");
-            break;
+            continue;
         };
         points.add(failed);
         for (outcome, left) in remains(&disk.disk, operations) {
@@ -123,7 +126,7 @@ fn crash_everywhere() -> Points {
 #[test]
 fn a_sole_replica_loses_nothing_wherever_power_fails() {
     let points = crash_everywhere();
-    assert!(points.report("a sole replica") > 200);
+    assert!(points.report("a sole replica") > repetitions(10, 200));
     for operation in
         ["write build", "sync build", "rename build", "sync snapshot directory", "remove snapshot"]
     {

@@ -1,5 +1,5 @@
-//! A replica that gets snapshots from its leader, twice, and builds its own in between, while power fails at every single
-//! operation of its disk.
+//! A replica that gets snapshots from its leader, twice, and builds its own in between, while power fails at
+//! each kind of disk operation.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use kvorum_raft::{
     LocalNetwork,
     disk::{Fault, MemoryDisk},
 };
+use kvorum_testkit::repetitions;
 use kvorum_testkit::wait::eventually;
 
 use crate::support::{Points, Server, Settings, Watched, entry, files, members, remains, simulate};
@@ -138,20 +139,29 @@ async fn invariant_it_comes_to_have_everything(
     cluster.stop().await;
 }
 
-/// Lets power fail at each operation of server 3, which begins with the data on the third disk. Returns the operations.
+/// Lets power fail at the crash points of server 3, which begins with the data on the third disk. Returns the operations.
 fn fail_everywhere(base: &[MemoryDisk], written: &[Bytes]) -> Points {
     let mut points = Points::default();
-    for operations in 0.. {
+    let run = |disk: &Watched| {
         let disks: Vec<_> = base[..2].iter().map(MemoryDisk::kill).collect();
+        simulate(async {
+            let mut cluster = Cluster::start(&disks, written.to_vec()).await;
+            (live(&mut cluster, disk).await, cluster.stop().await, disks)
+        })
+    };
+    let intact = Watched::new(base[2].kill());
+    run(&intact).0.unwrap();
+    for operations in intact.crash_points() {
         let disk = Watched::new(base[2].kill());
         disk.disk.inject(Fault::Halt { operations });
+        let (finished, written, disks) = run(&disk);
         let (finished, written) = simulate(async {
             let mut cluster = Cluster::start(&disks, written.to_vec()).await;
             (live(&mut cluster, &disk).await, cluster.stop().await)
         });
         let Some(failed) = disk.failed() else {
             assert!(finished.is_some(), "it ended before the end, and not for want of power");
-            break;
+            continue;
         };
         points.add(failed);
         for (outcome, left) in remains(&disk.disk, operations) {
@@ -168,7 +178,7 @@ fn fail_everywhere(base: &[MemoryDisk], written: &[Bytes]) -> Points {
 fn a_replica_that_gets_a_snapshot_loses_nothing_wherever_power_fails() {
     let (base, written) = prepare();
     let points = fail_everywhere(&base, &written);
-    assert!(points.report("a replica that is sent snapshots") > 100);
+    assert!(points.report("a replica that is sent snapshots") > repetitions(10, 100));
     for operation in ["write incoming", "sync incoming", "rename incoming", "rename build", "remove snapshot"]
     {
         assert!(points.has(operation), "power never failed at: {operation}");
@@ -183,5 +193,5 @@ fn a_new_replica_with_a_slow_log_starts_again_wherever_power_fails() {
     base[2] = MemoryDisk::default();
     base[2].set_delays(Duration::from_millis(150), Duration::from_millis(300), 1);
     let points = fail_everywhere(&base, &written);
-    assert!(points.report("a new replica with a slow log") > 50);
+    assert!(points.report("a new replica with a slow log") > repetitions(10, 50));
 }

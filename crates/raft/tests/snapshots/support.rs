@@ -1,7 +1,7 @@
 //! Servers in simulated time, on disks that record the operation at which power failed.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
     path::{Path, PathBuf},
     sync::Arc,
@@ -15,6 +15,7 @@ use kvorum_raft::{
     disk::{Disk, DiskFile, MemoryDisk},
     wal::{Wal, WalConfig, WalError},
 };
+use kvorum_testkit::repetitions;
 use kvorum_testkit::wait::TIMEOUT;
 use parking_lot::Mutex;
 
@@ -94,6 +95,8 @@ impl Machine for List {
 pub(crate) struct Watched {
     pub(crate) disk: MemoryDisk,
     failed: Arc<Mutex<Option<&'static str>>>,
+    /// The operations that succeeded, by their number.
+    trace: Arc<Mutex<BTreeMap<u64, &'static str>>>,
 }
 
 /// The name of an operation, by the kind of the file.
@@ -111,7 +114,7 @@ fn kind(path: &Path, names: [&'static str; 5]) -> &'static str {
 
 impl Watched {
     pub(crate) fn new(disk: MemoryDisk) -> Watched {
-        Watched { disk, failed: Arc::default() }
+        Watched { disk, failed: Arc::default(), trace: Arc::default() }
     }
 
     /// The operation at which power failed.
@@ -119,11 +122,30 @@ impl Watched {
         *self.failed.lock()
     }
 
+    /// After a run without faults: the numbers of the operations at which power is to fail. These are the
+    /// first operation of each kind and the one after the first rename of each kind, or all in a soak run.
+    pub(crate) fn crash_points(&self) -> BTreeSet<u64> {
+        let mut seen = BTreeSet::new();
+        let mut sample = BTreeSet::new();
+        let trace = self.trace.lock().clone();
+        for (number, operation) in trace {
+            if seen.insert(operation) {
+                sample.insert(number);
+                if operation.starts_with("rename") {
+                    sample.insert(number + 1);
+                }
+            }
+        }
+        repetitions(sample, (0..self.disk.operations()).collect())
+    }
+
     fn note<T>(&self, operation: &'static str, result: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &result
             && error.to_string().contains("lost power")
         {
             self.failed.lock().get_or_insert(operation);
+        } else if let Some(number) = self.disk.operations().checked_sub(1) {
+            self.trace.lock().entry(number).or_insert(operation);
         }
         result
     }
@@ -361,14 +383,15 @@ pub(crate) fn files(disk: &MemoryDisk) -> Vec<String> {
 
 /// The states in which a failure may leave the disk. After a loss of power, none, all or parts of the unsynced data are left.
 /// When only the process died, everything that was written is left.
-pub(crate) fn remains(disk: &MemoryDisk, at: u64) -> [(&'static str, MemoryDisk); 5] {
-    [
+pub(crate) fn remains(disk: &MemoryDisk, at: u64) -> impl Iterator<Item = (&'static str, MemoryDisk)> {
+    let all = [
         ("the process died", disk.kill()),
         ("nothing unsynced is left", disk.power_cut(0)),
-        ("all is left", disk.power_cut(1)),
         ("parts are left", disk.power_cut(2 + at)),
+        ("all is left", disk.power_cut(1)),
         ("other parts are left", disk.power_cut(2 + at * 31)),
-    ]
+    ];
+    all.into_iter().take(repetitions(3, 5))
 }
 
 /// Counts the losses of power by the operation at which they happened.
@@ -383,7 +406,7 @@ impl Points {
     #[expect(clippy::print_stdout, reason = "the figures are what a reader of the test wants")]
     pub(crate) fn report(&self, what: &str) -> u32 {
         let all = self.0.values().sum();
-        println!("{what}: {all} places, each with 5 outcomes");
+        println!("{what}: {all} places");
         self.0.iter().for_each(|(operation, count)| println!("{count:6} {operation}"));
         all
     }

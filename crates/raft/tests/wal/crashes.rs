@@ -7,6 +7,7 @@ use kvorum_raft::{
     disk::{Fault, MemoryDisk},
     wal::{GroupId, SyncMode, Wal, WalConfig},
 };
+use kvorum_testkit::repetitions;
 use proptest::{
     strategy::{Strategy, ValueTree},
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
@@ -150,7 +151,8 @@ fn crash_everywhere(mode: SyncMode, seeds: std::ops::Range<u8>, calls: usize, co
                 let forgot = check(&disk.kill(), config, &pasts, true, &format!("{context}, killed"));
                 assert_eq!(forgot, None, "{context}: and so it says nothing of that kind");
                 let durable = mode == SyncMode::Before;
-                for fate in [0, 1, operations + 2, operations * 31 + 7] {
+                let fates = [0, 1, operations + 2, operations * 31 + 7];
+                for fate in fates.into_iter().cycle().skip(operations as usize).take(repetitions(1, 4)) {
                     let context = format!("{context}, fate {fate}");
                     check(&disk.power_cut(fate), config, &pasts, durable, &context);
                     // The power fails once more, during the start that follows.
@@ -171,14 +173,14 @@ fn crash_everywhere(mode: SyncMode, seeds: std::ops::Range<u8>, calls: usize, co
 
 #[test]
 fn synced_changes_survive_a_crash_at_every_step() {
-    crash_everywhere(SyncMode::Before, 0..4, 60, &small());
+    crash_everywhere(SyncMode::Before, repetitions(0..1, 0..4), 60, &small());
 }
 
 #[test]
 fn lazy_changes_survive_kill_and_stay_a_prefix_after_loss_of_power() {
     // Syncs happen in between, at moments that differ from run to run.
     let config = WalConfig { lazy_sync_interval: Duration::from_micros(300), ..small() };
-    crash_everywhere(SyncMode::Lazy, 4..7, 60, &config);
+    crash_everywhere(SyncMode::Lazy, repetitions(4..5, 4..7), 60, &config);
 }
 
 #[test]

@@ -301,6 +301,8 @@ fn the_meta_group_has_an_odd_number_of_voters_that_stay() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(kvorum_testkit::repetitions(48, 256)))]
+
     /// Servers join, leave and are lost in any order. Every step is possible, the steps come to an end and move few
     /// replicas, and the cluster is balanced if that was asked for.
     #[test]

@@ -174,7 +174,7 @@ async fn a_log_that_is_gone_does_not_help_to_elect_a_server_that_lacks_writes() 
 async fn an_interrupted_rejoin_goes_on() {
     let mut town = Town::new(Durability::QuorumFsync).await;
     let mut key = 0;
-    for round in 0..6 {
+    for round in 0..kvorum_testkit::repetitions(3, 6) {
         let machine = round % 3 + 1;
         let old = town.node(machine).server().server_id.unwrap().0;
         for _ in 0..5 {

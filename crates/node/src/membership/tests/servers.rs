@@ -242,7 +242,7 @@ async fn joining_and_leaving_go_on_after_any_crash() {
         let mut town = Town::new(durability).await;
         let mut key = 0;
         let mut servers = vec![1, 2, 3];
-        for next in 4..7 {
+        for next in kvorum_testkit::repetitions(4..5, 4..7) {
             town.add_machine(next).await;
             let join = async || town.join(servers[below(3) as usize], next, true).await.ok();
             let id = wait::until("the server joins", join).await.unwrap();

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::{
+    Environment, TokioClock,
     env::disk::MemoryDisk,
     wal::{GroupId, Wal, WalConfig},
 };
@@ -78,13 +79,15 @@ struct Fresh;
 impl StoreBuilder<Types, LogStore, Marks, Wal> for Fresh {
     async fn build(&self) -> Result<(Wal, LogStore, Marks), StorageError<Types>> {
         let config = WalConfig { segment_bytes: 1 << 20, reserve_bytes: 0, ..WalConfig::default() };
-        let (wal, _) = Wal::open(Arc::new(MemoryDisk::default()), "/wal".into(), config).unwrap();
+        let environment = Environment::simulated(Arc::new(TokioClock::new()), 1);
+        let (wal, _) =
+            Wal::open_in(&environment, Arc::new(MemoryDisk::default()), "/wal".into(), config).unwrap();
         let store = LogStore(wal.group(GroupId(1)));
         Ok((wal, store, Marks::default()))
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_log_passes_the_suite_of_openraft() {
     Suite::test_all(Fresh).await.unwrap();
 }
