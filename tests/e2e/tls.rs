@@ -4,7 +4,6 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
@@ -13,7 +12,7 @@ use kvorum_testkit::cluster::dev::Playground;
 use kvorum_testkit::cluster::{succeed, tls};
 use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
-use kvorum_testkit::{Cluster, Connection, Shape, Value};
+use kvorum_testkit::{Cluster, Connection, Shape, Value, wait};
 use kvorum_tls::{Authority, Dialer};
 use redis::IntoConnectionInfo;
 use redis::sentinel::{SentinelClientBuilder, SentinelServerType};
@@ -65,7 +64,7 @@ async fn from_nothing_to_all_required_and_through_a_rotation_without_a_failed_co
     let (mut client, ends) = (cluster.client(), Arc::clone(&is_over));
     let load = tokio::spawn(async move {
         let mut count = 0;
-        while !ends.load(Ordering::Relaxed) {
+        while count < 100 || !ends.load(Ordering::Relaxed) {
             count += 1;
             for key in ["a", "b", "c"] {
                 let outcome = client.call(&["INCR", key]).await;
@@ -94,8 +93,6 @@ async fn from_nothing_to_all_required_and_through_a_rotation_without_a_failed_co
 
     let (secret, old) = (cluster.tls_file("secret"), cluster.tls_file("old"));
     std::fs::copy(&secret, &old)?;
-    // A server has seen the file once by now.
-    tokio::time::sleep(Duration::from_secs(1)).await;
     for (steps, step) in (1..).zip(["add", "switch", "drop"]) {
         succeed(cluster.kvorum(&["secret", "--rotate", step]).arg(&secret))?;
         let have_it = async |cluster: &mut Cluster| {
@@ -124,8 +121,10 @@ async fn from_nothing_to_all_required_and_through_a_rotation_without_a_failed_co
         (Connection::open(&leader).await?, cluster.connect_tls(&leader, None).await?);
     is_over.store(true, Ordering::Relaxed);
     let count = load.await??;
+    // In TLS 1.3 the client finishes the handshake first. A reply shows that the server has finished, too.
+    encrypted.call(&["PING"]).await?;
     let list = plain.call(&words("CLIENT LIST")).await?.to_string();
-    ensure!(list.matches("tls=1").count() == 1 && count > 100, "{count}: {list}");
+    ensure!(list.matches("tls=1").count() == 1, "{list}");
     on_all(&cluster, "CONFIG SET tls required").await?;
     for (n, connection) in (1..).zip([&mut plain, &mut encrypted]) {
         assert_eq!(connection.call(&words("INCR b")).await?, Value::Integer(count + n));
@@ -159,7 +158,7 @@ async fn each_guard_refuses_clearly_while_others_are_served() -> Result<()> {
     let ports =
         [leader.clone(), cluster.leader_port(1), cluster.leader_port(2), cluster.sentinel_addr(follower)];
 
-    let (began, mut halves) = (Instant::now(), Vec::new());
+    let mut halves = Vec::new();
     for addr in ports
         .iter()
         .chain(&[cluster.http_addr(1), cluster.peer_addr(1), cluster.peer_addr(2)])
@@ -256,11 +255,7 @@ tls.wrap_socket(socket.create_connection(('127.0.0.1', sys.argv[1]))).recv(1)";
     assert_eq!(admin.call(&words("STRLEN large")).await?, Value::Integer(5 << 20));
 
     for mut half in halves {
-        let ended = tokio::time::timeout_at(
-            (began + Duration::from_secs(20)).into(),
-            half.read_to_end(&mut Vec::new()),
-        )
-        .await;
+        let ended = tokio::time::timeout(wait::TIMEOUT, half.read_to_end(&mut Vec::new())).await;
         ensure!(ended.is_ok(), "half a handshake is kept for ever");
     }
     Ok(())

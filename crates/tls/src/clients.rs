@@ -2,8 +2,9 @@
 
 use crate::files::{self, TlsError};
 use crate::handshake::{self, OF_CLIENTS};
+use crate::stamps::FileStamps;
 use crate::stream::Stream;
-use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache, WebPkiClientVerifier};
+use rustls::server::{ClientHello, NoServerSessionStorage, ServerSessionMemoryCache, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, version};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -60,6 +61,11 @@ const SUITES: [(&str, rustls::CipherSuite); 9] = {
 };
 
 impl AcceptorConfig {
+    /// The current state of its files.
+    pub fn stamps(&self) -> FileStamps {
+        FileStamps::of([&self.certificate, &self.key].into_iter().chain(&self.authorities))
+    }
+
     fn provider(&self) -> Result<rustls::crypto::CryptoProvider, TlsError> {
         let mut provider = crate::provider();
         let all = std::mem::take(&mut provider.cipher_suites);
@@ -92,7 +98,13 @@ impl AcceptorConfig {
 
 /// The server's end. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Acceptor(Arc<ServerConfig>);
+pub struct Acceptor {
+    /// For clients that offer a fast key exchange.
+    fast: Arc<ServerConfig>,
+    /// For clients that are restricted to P-384.
+    fallback: Arc<ServerConfig>,
+    initial_stamps: FileStamps,
+}
 
 impl Acceptor {
     /// Reads the files.
@@ -100,6 +112,7 @@ impl Acceptor {
     /// # Errors
     /// When a file or a setting cannot be used.
     pub fn load(config: &AcceptorConfig) -> Result<Acceptor, TlsError> {
+        let initial_stamps = config.stamps();
         let (chain, key) = files::identity(&config.certificate, &config.key)?;
         let roots = files::authorities(config.authorities.iter().map(PathBuf::as_path))?;
         let provider = Arc::new(config.provider()?);
@@ -109,17 +122,29 @@ impl Acceptor {
             ClientProof::Optional => verifier.allow_unauthenticated().build(),
             ClientProof::Required => verifier.build(),
         };
-        let builder =
-            ServerConfig::builder_with_provider(provider).with_protocol_versions(&config.versions()?);
-        let builder =
-            builder.map_err(TlsError::of)?.with_client_cert_verifier(verifier.map_err(TlsError::of)?);
-        let mut server = builder.with_single_cert(chain, key).map_err(TlsError::of)?;
-        server.ignore_client_order = config.prefers_own_order;
-        server.session_storage = match config.sessions {
+        let verifier = verifier.map_err(TlsError::of)?;
+        let sessions: Arc<dyn rustls::server::StoresServerSessions> = match config.sessions {
             0 => Arc::new(NoServerSessionStorage {}),
             sessions => ServerSessionMemoryCache::new(sessions),
         };
-        Ok(Acceptor(Arc::new(server)))
+        let server_config = |provider| -> Result<Arc<ServerConfig>, TlsError> {
+            let mut server = ServerConfig::builder_with_provider(provider)
+                .with_protocol_versions(&config.versions()?)
+                .map_err(TlsError::of)?
+                .with_client_cert_verifier(Arc::clone(&verifier))
+                .with_single_cert(chain.clone(), key.clone_key())
+                .map_err(TlsError::of)?;
+            server.ignore_client_order = config.prefers_own_order;
+            server.session_storage = Arc::clone(&sessions);
+            Ok(Arc::new(server))
+        };
+        let fast = server_config(Arc::new(crate::with_fast_key_exchanges((*provider).clone())))?;
+        Ok(Acceptor { fast, fallback: server_config(provider)?, initial_stamps })
+    }
+
+    /// The state of its files when they were read.
+    pub fn initial_stamps(&self) -> FileStamps {
+        self.initial_stamps.clone()
     }
 
     /// Runs the handshake with a client.
@@ -127,7 +152,12 @@ impl Acceptor {
     /// # Errors
     /// The reason why it failed. The client has got an alert.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<Stream> {
-        handshake::accept(tcp, Arc::clone(&self.0), &OF_CLIENTS).await
+        let choose = |hello: ClientHello<'_>| {
+            let offered = hello.named_groups().unwrap_or_default();
+            let has_fast = offered.iter().any(|group| crate::FAST_KEY_EXCHANGES.contains(group));
+            Arc::clone(if has_fast { &self.fast } else { &self.fallback })
+        };
+        handshake::accept(tcp, choose, &OF_CLIENTS).await
     }
 }
 
@@ -162,5 +192,56 @@ impl Dialer {
     /// The reason why it failed.
     pub async fn connect(&self, tcp: TcpStream, host: &str) -> io::Result<Stream> {
         handshake::connect(tcp, (Arc::clone(&self.0), host), &OF_CLIENTS).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls::NamedGroup::{self, X25519, secp256r1, secp384r1};
+    use std::time::{Duration, SystemTime};
+
+    /// The key exchange of a handshake with a client that offers these.
+    async fn negotiated(protocol: &str, offered: &[NamedGroup]) -> NamedGroup {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: &str| {
+            std::fs::write(dir.path().join(name), text).unwrap();
+            dir.path().join(name)
+        };
+        let authority = crate::Authority::new("test").unwrap();
+        let issued = authority.issue(&["localhost"], SystemTime::now() + Duration::from_secs(3600)).unwrap();
+        let config = AcceptorConfig {
+            certificate: file("server.crt", &issued.certificate),
+            key: file("server.key", &issued.key),
+            protocols: protocol.to_owned(),
+            ..AcceptorConfig::default()
+        };
+        let mut provider = crate::provider();
+        provider.kx_groups.retain(|group| offered.contains(&group.name()));
+        let roots = files::authorities([file("ca.crt", &authority.certificate()).as_path()]).unwrap();
+        let client = ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let mut client =
+            rustls::ClientConnection::new(client.into(), "localhost".try_into().unwrap()).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let connecting = tokio::task::spawn_blocking(move || {
+            client.complete_io(&mut socket).unwrap();
+            (client.negotiated_key_exchange_group().unwrap().name(), socket)
+        });
+        Acceptor::load(&config).unwrap().accept(listener.accept().await.unwrap().0).await.unwrap();
+        connecting.await.unwrap().0
+    }
+
+    #[tokio::test]
+    async fn p384_is_used_only_when_the_client_offers_nothing_faster() {
+        for protocol in ["TLSv1.2", "TLSv1.3"] {
+            assert_eq!(negotiated(protocol, &[secp384r1, X25519, secp256r1]).await, X25519);
+            assert_eq!(negotiated(protocol, &[secp384r1, secp256r1]).await, secp256r1);
+            assert_eq!(negotiated(protocol, &[secp384r1]).await, secp384r1);
+        }
     }
 }

@@ -2,6 +2,7 @@
 //! shard and no heartbeat. The caller limits the time.
 
 use crate::stream::{Polled, Stream, flush, pending_if_blocked};
+use rustls::server::{AcceptedAlert, ClientHello};
 use std::future::poll_fn;
 use std::io;
 use std::sync::LazyLock;
@@ -56,13 +57,28 @@ pub(crate) async fn connect(
     }
 }
 
-/// Runs the handshake of the side that has accepted.
+/// Runs the handshake of the side that has accepted, with the configuration that `choose` picks.
 pub(crate) async fn accept(
-    tcp: TcpStream,
-    config: std::sync::Arc<rustls::ServerConfig>,
+    mut tcp: TcpStream,
+    choose: impl FnOnce(ClientHello<'_>) -> std::sync::Arc<rustls::ServerConfig>,
     threads: &'static Semaphore,
 ) -> io::Result<Stream> {
-    finish(tcp, rustls::ServerConnection::new(config).map_err(io::Error::other)?.into(), threads).await
+    let mut acceptor = rustls::server::Acceptor::default();
+    let accepted = loop {
+        receive(&mut tcp, |socket| acceptor.read_tls(socket)).await?;
+        match acceptor.accept() {
+            Ok(None) => {}
+            Ok(Some(accepted)) => break accepted,
+            Err((error, alert)) => return Err(reject_hello(tcp, error, alert).await),
+        }
+    };
+    let config = choose(accepted.client_hello());
+    let mut tls = match compute(threads, move || accepted.into_connection(config).map_err(Box::new)).await? {
+        Ok(tls) => tls.into(),
+        Err(rejection) => return Err(reject_hello(tcp, rejection.0, rejection.1).await),
+    };
+    send(&mut tls, &mut tcp).await?;
+    finish(tcp, tls, threads).await
 }
 
 async fn finish(
@@ -71,25 +87,50 @@ async fn finish(
     threads: &'static Semaphore,
 ) -> io::Result<Stream> {
     while tls.is_handshaking() {
-        if poll_fn(|cx| pending_if_blocked(tls.read_tls(&mut Polled(&mut tcp, cx)))).await? == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed during the handshake"));
-        }
-        let thread = threads.acquire().await.map_err(io::Error::other)?;
-        let step = move || {
-            let _thread = thread;
-            (tls.process_new_packets().map(drop), tls)
-        };
+        receive(&mut tcp, |socket| tls.read_tls(socket)).await?;
         let outcome;
-        (outcome, tls) = tokio::task::spawn_blocking(step).await?;
+        (outcome, tls) = compute(threads, move || (tls.process_new_packets().map(drop), tls)).await?;
         let sent = send(&mut tls, &mut tcp).await;
         if let Err(error) = outcome {
-            let _ = tcp.shutdown().await;
-            let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut tcp, &mut tokio::io::sink())).await;
-            return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+            return Err(close_after_alert(tcp, error).await);
         }
         sent?;
     }
     Ok(Stream::encrypted(tcp, tls))
+}
+
+/// Runs cryptography on one of the handshake threads.
+async fn compute<T: Send + 'static>(
+    threads: &'static Semaphore,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let thread = threads.acquire().await.map_err(io::Error::other)?;
+    let step = move || {
+        let _thread = thread;
+        work()
+    };
+    Ok(tokio::task::spawn_blocking(step).await?)
+}
+
+async fn reject_hello(mut tcp: TcpStream, error: rustls::Error, mut alert: AcceptedAlert) -> io::Error {
+    let _ = poll_fn(|cx| pending_if_blocked(alert.write_all(&mut Polled(&mut tcp, cx)))).await;
+    close_after_alert(tcp, error).await
+}
+
+async fn close_after_alert(mut tcp: TcpStream, error: rustls::Error) -> io::Error {
+    let _ = tcp.shutdown().await;
+    let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut tcp, &mut tokio::io::sink())).await;
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+async fn receive(
+    tcp: &mut TcpStream,
+    mut read: impl FnMut(&mut dyn io::Read) -> io::Result<usize>,
+) -> io::Result<()> {
+    match poll_fn(|cx| pending_if_blocked(read(&mut Polled(tcp, cx)))).await? {
+        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed during the handshake")),
+        _ => Ok(()),
+    }
 }
 
 async fn send(tls: &mut rustls::Connection, tcp: &mut TcpStream) -> io::Result<()> {

@@ -11,6 +11,7 @@ mod files;
 mod handshake;
 mod peers;
 mod secret;
+mod stamps;
 mod stream;
 
 pub use authority::{Authority, Issued};
@@ -19,6 +20,7 @@ pub use files::TlsError;
 pub use handshake::begins_handshake;
 pub use peers::{PeerFiles, PeerTls};
 pub use secret::{Rotation, Secrets};
+pub use stamps::FileStamps;
 pub use stream::{Parked, ReadHalf, Stream, WriteHalf};
 
 /// Lets libraries that make their own connections use the same cryptography.
@@ -27,11 +29,21 @@ pub fn install_provider() {
     let _ = provider().install_default();
 }
 
-/// The cryptography of all connections.
+/// All supported algorithms.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange; the provider that has one is a much larger C library"
 )]
 fn provider() -> rustls::crypto::CryptoProvider {
     rustls::crypto::ring::default_provider()
+}
+
+/// The key exchanges that servers prefer. Given the choice, rustls picks P-384, which costs several times
+/// the CPU time and, for most clients, another round trip.
+const FAST_KEY_EXCHANGES: [rustls::NamedGroup; 2] =
+    [rustls::NamedGroup::X25519, rustls::NamedGroup::secp256r1];
+
+fn with_fast_key_exchanges(mut provider: rustls::crypto::CryptoProvider) -> rustls::crypto::CryptoProvider {
+    provider.kx_groups.retain(|group| FAST_KEY_EXCHANGES.contains(&group.name()));
+    provider
 }

@@ -5,6 +5,7 @@
 use crate::files::{self, TlsError};
 use crate::handshake::{self, OF_PEERS};
 use crate::secret::{PEER_NAME, Secrets};
+use crate::stamps::FileStamps;
 use crate::stream::Stream;
 use parking_lot::RwLock;
 use rustls::client::Resumption;
@@ -37,11 +38,21 @@ pub enum PeerFiles {
 #[derive(Debug)]
 pub struct PeerTls {
     files: PeerFiles,
+    initial_stamps: FileStamps,
     configs: RwLock<(Arc<ServerConfig>, Arc<ClientConfig>)>,
     is_required: Arc<AtomicBool>,
 }
 
 impl PeerFiles {
+    fn stamps(&self) -> FileStamps {
+        match self {
+            PeerFiles::Secret(file) => FileStamps::of([file]),
+            PeerFiles::Pki { certificate, key, authorities } => {
+                FileStamps::of([certificate, key, authorities])
+            }
+        }
+    }
+
     fn configs(&self) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), TlsError> {
         let ((chain, key), roots) = match self {
             PeerFiles::Secret(file) => Secrets::read(file)?.credentials()?,
@@ -49,7 +60,8 @@ impl PeerFiles {
                 (files::identity(certificate, key)?, files::authorities([authorities.as_path()])?)
             }
         };
-        let (roots, provider) = (Arc::new(roots), Arc::new(crate::provider()));
+        let roots = Arc::new(roots);
+        let provider = Arc::new(crate::with_fast_key_exchanges(crate::provider()));
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
             .map_err(TlsError::of)?;
@@ -72,15 +84,23 @@ impl PeerTls {
     /// # Errors
     /// When one of them cannot be used.
     pub fn load(files: PeerFiles) -> Result<PeerTls, TlsError> {
-        Ok(PeerTls { configs: RwLock::new(files.configs()?), files, is_required: Arc::default() })
+        let initial_stamps = files.stamps();
+        Ok(PeerTls {
+            configs: RwLock::new(files.configs()?),
+            files,
+            initial_stamps,
+            is_required: Arc::default(),
+        })
     }
 
-    /// The files that it has read.
-    pub fn files(&self) -> Vec<PathBuf> {
-        match self.files.clone() {
-            PeerFiles::Secret(file) => vec![file],
-            PeerFiles::Pki { certificate, key, authorities } => vec![certificate, key, authorities],
-        }
+    /// The state of its files when [`PeerTls::load`] read them.
+    pub fn initial_stamps(&self) -> FileStamps {
+        self.initial_stamps.clone()
+    }
+
+    /// The current state of its files.
+    pub fn stamps(&self) -> FileStamps {
+        self.files.stamps()
     }
 
     /// Reads the files again, for new connections.
@@ -114,7 +134,7 @@ impl PeerTls {
     /// The reason why it failed.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<Stream> {
         let config = Arc::clone(&self.configs.read().0);
-        handshake::accept(tcp, config, &OF_PEERS).await.map_err(|error| self.explained(error))
+        handshake::accept(tcp, |_| config, &OF_PEERS).await.map_err(|error| self.explained(error))
     }
 
     /// Runs the handshake with the server at `host`.

@@ -3,7 +3,7 @@
 //! Contract: it ends within [`HANDSHAKE_TIMEOUT`]. With `tls = optional`, a client that is silent for that long counts as one without TLS.
 
 use crate::settings::{Settings, TlsMode};
-use kvorum_tls::{Acceptor, Stream, begins_handshake};
+use kvorum_tls::{Acceptor, FileStamps, Stream, begins_handshake};
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -39,6 +39,11 @@ pub(crate) struct ClientTls {
 impl ClientTls {
     pub(crate) fn set(&self, acceptor: Acceptor) {
         *self.acceptor.write() = Some(acceptor);
+    }
+
+    /// The state of the certificate files when they were last loaded.
+    pub(crate) fn loaded_stamps(&self) -> FileStamps {
+        self.acceptor.read().as_ref().map(Acceptor::initial_stamps).unwrap_or_default()
     }
 }
 

@@ -2,9 +2,8 @@
 
 use super::redis::one_of;
 use super::{Config, ConfigError, ROWS, Settings};
-use kvorum_tls::{Acceptor, AcceptorConfig, ClientProof, PeerFiles, PeerTls};
+use kvorum_tls::{Acceptor, AcceptorConfig, ClientProof, FileStamps, PeerFiles, PeerTls};
 use std::fmt;
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -167,28 +166,18 @@ impl Settings {
             && has_authority()
     }
 
-    fn tls_files(&self) -> Vec<PathBuf> {
-        let config = self.acceptor_config().ok().flatten();
-        config
-            .map(|config| [vec![config.certificate, config.key], config.authorities].concat())
-            .unwrap_or_default()
+    fn tls_stamps(&self) -> FileStamps {
+        self.acceptor_config().ok().flatten().map(|config| config.stamps()).unwrap_or_default()
     }
-}
-
-/// Differs when one of the files was changed or replaced.
-fn stamps(files: &[PathBuf]) -> Vec<Option<(u64, u64, i64, i64)>> {
-    files
-        .iter()
-        .map(|file| {
-            file.metadata().ok().map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec()))
-        })
-        .collect()
 }
 
 /// Loads the files of TLS again when they change. While they cannot be used, the old ones stay in force.
 pub(crate) async fn watch_files(settings: Arc<Settings>, peers: Option<Arc<PeerTls>>) {
-    // The first look loads them, too, because they may have changed since the start.
-    let mut seen = [None, None];
+    // Operators wait for the log line, so a change before the first check must be reported, too.
+    let mut seen = [
+        settings.client_tls.loaded_stamps(),
+        peers.as_deref().map(PeerTls::initial_stamps).unwrap_or_default(),
+    ];
     loop {
         tokio::time::sleep_until(kvorum_node::next_turn(WATCH_INTERVAL)).await;
         if peers.is_none() && settings.tls.get() == TlsMode::Off {
@@ -199,19 +188,19 @@ pub(crate) async fn watch_files(settings: Arc<Settings>, peers: Option<Arc<PeerT
             let reload_peers =
                 || peers.iter().try_for_each(|peers| peers.reload().map_err(|error| error.to_string()));
             let sides: [(&str, _, &dyn Fn() -> _); 2] = [
-                ("clients", settings.tls_files(), &|| settings.change_tls(&[])),
-                ("peers", peers.iter().flat_map(|peers| peers.files()).collect(), &reload_peers),
+                ("clients", settings.tls_stamps(), &|| settings.change_tls(&[])),
+                ("peers", peers.as_deref().map(PeerTls::stamps).unwrap_or_default(), &reload_peers),
             ];
-            for ((side, files, reload), seen) in sides.into_iter().zip(&mut seen) {
-                let before = seen.replace(stamps(&files));
+            for ((side, stamps, reload), seen) in sides.into_iter().zip(&mut seen) {
+                let before = std::mem::replace(seen, stamps);
                 match (before != *seen).then(reload) {
-                    Some(Ok(())) if before.is_some() => {
+                    Some(Ok(())) => {
                         info!(side, "the files of TLS have changed, and count for new connections")
                     }
                     Some(Err(error)) => {
                         warn!(side, error, "the files of TLS cannot be used; the old ones stay in force")
                     }
-                    _ => {}
+                    None => {}
                 }
             }
             seen
