@@ -11,8 +11,9 @@ use anyhow::{Context, Result};
 use crate::wait;
 
 const USUAL: (u16, u16) = (12_000, 31_999);
-/// Blocks that are never handed out, because the directories in `tests/released` name their ports.
-const FIXED: [u16; 2] = [22_000, 28_000];
+/// Blocks that are never handed out, because the directories in `tests/released` or the compose file
+/// name their ports.
+const FIXED: [u16; 3] = [22_000, 26_000, 28_000];
 const SIZE: u16 = 1_000;
 
 /// A thousand reserved ports.
@@ -76,7 +77,7 @@ mod tests {
     #[test]
     fn no_block_has_a_port_of_the_released_directories() {
         assert_eq!(bases(21_000, 23_999).collect::<Vec<_>>(), [21_000, 23_000]);
-        assert_eq!(bases(26_500, 30_499).collect::<Vec<_>>(), [26_500, 29_500]);
+        assert_eq!(bases(26_500, 30_499).collect::<Vec<_>>(), [29_500]);
     }
 
     #[test]

@@ -1,0 +1,8 @@
+//! Each main feature on a real cluster of three processes. These tests need no tool but the binary; the
+//! suites of `cargo xtask test` go deeper, with real clients and peers.
+
+mod data;
+mod failover;
+mod operations;
+mod security;
+mod support;
