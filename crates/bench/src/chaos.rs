@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::os::binary::workspace;
 
 use kvorum_xtask::prepare;
+use kvorum_xtask::tools::Tool;
 
 /// Arguments of `cargo xtask chaos`.
 #[derive(Debug, clap::Args)]
@@ -33,7 +34,7 @@ pub(crate) struct Args {
 
 /// Runs the test program on containers.
 pub(crate) fn run(args: &Args) -> Result<()> {
-    prepare::prepare(&["compose"])?;
+    prepare::require(&[Tool::Root, Tool::Docker, Tool::Firewall])?;
     let mut test = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     test.args(["run", "-p", "kvorum-jepsen", "--", "test", "--target", "containers"])
         .current_dir(workspace());

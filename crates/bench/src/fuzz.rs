@@ -29,7 +29,7 @@ pub(crate) struct Differential {
 
 /// Runs random commands on a cluster of three servers in standalone mode and on a real Redis. The replies must be equal.
 pub(crate) async fn differential(args: &Differential) -> Result<()> {
-    kvorum_xtask::prepare::prepare(&[])?;
+    kvorum_xtask::prepare::require(&[kvorum_xtask::tools::Tool::Redis])?;
     let program = args.program.get()?;
     let cluster = Cluster::start_program(&program, Shape::standalone(3, "quorum-memory")).await?;
     let redis = Redis::start(&[])?;

@@ -114,6 +114,8 @@ enum Bench {
 enum Soak {
     /// All random tests, one after the other; continues where it was interrupted
     All(soak::all::Args),
+    /// The suites of `cargo xtask test` once, with a fresh seed and more repetitions
+    Suites(soak::suites::Args),
     /// Planned leader transfers with the cluster clients of redis-py and redis-rs; fails when an application sees an error
     Handover(HandoverArgs),
     /// Full load of SET and GET; fails when a reply is an error, or a leader or a term changes
@@ -178,7 +180,8 @@ fn run(task: Task) -> Result<()> {
         Task::Chaos(args) => chaos::run(&args),
         Task::Upgrade(args) => upgrade::run(&args),
         Task::Soak(Soak::All(args)) => soak::all::run(&args),
-        Task::Soak(Soak::Handover(args)) => kvorum_xtask::suites::soak(
+        Task::Soak(Soak::Suites(args)) => soak::suites::run(&args),
+        Task::Soak(Soak::Handover(args)) => kvorum_xtask::runner::soak(
             "handover",
             &[("KVORUM_SECONDS", args.minutes * 60), ("KVORUM_EVERY_SECONDS", args.every_seconds)],
         ),

@@ -1,4 +1,4 @@
-//! Lints Python, JavaScript and shell files, and checks the types of those that are not tests. `.ci/older-files` lists the files that are exempt.
+//! Lints Python, JavaScript, shell and workflow files, and checks the types of those that are not tests. `.ci/older-files` lists the files that are exempt.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,6 +6,10 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::cargo::{in_workspace, target_dir, workspace};
+use crate::tools::{self, Tool};
+
+/// What [`run`] needs.
+pub(crate) const TOOLS: [Tool; 3] = [Tool::Python, Tool::Linters, Tool::Actionlint];
 
 /// A program that checks files.
 struct Linter {
@@ -18,7 +22,7 @@ struct Linter {
     samples: [&'static str; 2],
 }
 
-const LINTERS: [Linter; 5] = [
+const LINTERS: [Linter; 6] = [
     Linter {
         program: "ruff",
         arguments: &["check", "--no-cache", "--select=E4,E7,E9,F,B"],
@@ -54,13 +58,26 @@ const LINTERS: [Linter; 5] = [
         is_for_types: false,
         samples: ["#!/bin/sh\necho $1\n", "#!/bin/sh\necho \"$1\"\n"],
     },
+    Linter {
+        program: "actionlint",
+        arguments: &[],
+        extension: "yml",
+        is_for_types: false,
+        samples: [
+            "on: push\njobs: {a: {steps: [run: ls]}}\n",
+            "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [run: ls]}}\n",
+        ],
+    },
 ];
 
 impl Linter {
     /// `python` is the environment that has the linters of Python.
     fn command(&self, python: &Path) -> Command {
-        let program =
-            if self.extension == "py" { python.with_file_name(self.program) } else { self.program.into() };
+        let program = if self.extension == "py" {
+            python.with_file_name(self.program)
+        } else {
+            tools::find(self.program).unwrap_or_else(|| self.program.into())
+        };
         let mut command = in_workspace(program.as_os_str());
         // Debian's eslint finds its libraries there, also under another Node.js.
         command.args(self.arguments).env("NODE_PATH", "/usr/share/nodejs:/usr/lib/nodejs");
@@ -88,7 +105,8 @@ impl Linter {
         let is_its = file
             .extension()
             .map_or_else(|| self.extension == "sh" && is_shell(), |found| found == self.extension);
-        is_its && !(self.is_for_types && is_test)
+        let is_other_yaml = self.extension == "yml" && !file.starts_with(".github/workflows");
+        is_its && !is_other_yaml && !(self.is_for_types && is_test)
     }
 }
 
@@ -140,6 +158,8 @@ mod tests {
         assert_eq!(linters("tests/compat/new.py"), ["ruff"]);
         assert_eq!(linters("crates/server/assets/new.js"), ["eslint", "tsc"]);
         assert_eq!(linters(".ci/run"), ["shellcheck"]);
+        assert_eq!(linters(".github/workflows/ci.yml"), ["actionlint"]);
+        assert!(linters("tests/chaos/five.yml").is_empty());
         assert!(linters("LICENSE-MIT").is_empty());
     }
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use kvorum_xtask::{cargo, package, suites};
+use kvorum_xtask::{cargo, package, portability, runner};
 
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
@@ -18,12 +18,14 @@ struct Cli {
 enum Task {
     /// Format, linters and docs, then `test`
     Ci,
-    /// All tests: installs their tools, builds them, runs all suites and prints the minutes of each
-    Test(suites::Args),
+    /// The full suite: `cargo test --workspace`, then the tests that need peers, clients, a browser or Docker
+    Test(runner::Args),
     /// Installs the tools that the tests need, or prints how to install them
     Prepare,
     /// Builds the static program, and makes an archive and a Debian package of it
     Package(package::Args),
+    /// Type-checks all code for macOS and arm64 Linux
+    Portability(portability::Args),
     /// Builds the static program and its container image
     Image(Passed),
     /// Performance measurements
@@ -60,10 +62,11 @@ fn main() -> ExitCode {
 
 fn run(task: Task) -> Result<()> {
     match task {
-        Task::Ci => suites::ci(),
-        Task::Test(args) => suites::test(&args),
-        Task::Prepare => suites::prepare_all(),
+        Task::Ci => runner::ci(),
+        Task::Test(args) => runner::test(&args),
+        Task::Prepare => runner::prepare_all(),
         Task::Package(args) => package::run(&args),
+        Task::Portability(args) => portability::run(&args),
         _ => {
             let mut bench = cargo::command(&["run", "--quiet", "--package", "kvorum-bench", "--"]);
             // Paths among the arguments are those of the caller's directory.

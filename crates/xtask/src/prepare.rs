@@ -1,172 +1,172 @@
-//! The tools that the tests need beside Rust and a C compiler.
+//! Installs missing [tools](Tool). It prints its plan first, and asks at a terminal.
+//!
+//! A step that fails only leaves its tools missing. The caller decides what that means.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
-use crate::cargo::{target_dir, workspace};
+use crate::cargo::output;
+use crate::tools::{self, Tool};
 
-/// Tools that some tests need beside Rust and a C compiler, and the Debian packages that contain them.
-struct Need {
-    is_missing: fn() -> Vec<&'static str>,
-    packages: &'static [&'static str],
+/// Whether missing tools are installed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
+pub enum Install {
+    /// Ask at a terminal; without one, install
+    #[default]
+    Ask,
+    /// Install without asking
+    Yes,
+    /// Install and start nothing
+    No,
 }
 
-/// The tools that every suite needs.
-const ALWAYS: Need = Need {
-    is_missing: || {
-        let mut missing = not_on_path(&["redis-server", "redis-cli", "redis-benchmark"]);
-        if !succeeds(Command::new("python3").args(["-c", "import venv, ensurepip"])) {
-            missing.push("python3 with venv");
-        }
-        missing
-    },
-    packages: &["redis-server", "redis-tools", "python3-venv"],
-};
-const NAMESPACES: Need =
-    Need { is_missing: || not_on_path(&["ip", "iptables-restore"]), packages: &["iproute2", "iptables"] };
-const HIREDIS: Need = Need {
-    is_missing: || {
-        let includes = ["-fsyntax-only", "-include", "hiredis/hiredis.h", "-x", "c", "/dev/null"];
-        if succeeds(Command::new("cc").args(includes)) { Vec::new() } else { vec!["hiredis for C"] }
-    },
-    packages: &["libhiredis-dev"],
-};
-const BROWSER: Need = Need {
-    is_missing: || {
-        let names = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
-        if names.into_iter().any(on_path) { Vec::new() } else { vec!["chromium"] }
-    },
-    packages: &["chromium"],
-};
-const RAILS: Need = Need {
-    is_missing: || {
-        let libraries = ["-ractive_support", "-ractive_support/cache/redis_cache_store"];
-        let works = succeeds(Command::new("ruby").args(libraries).args(["-e", ""]));
-        if works { Vec::new() } else { vec!["Ruby with Active Support and redis-rb"] }
-    },
-    packages: &["ruby-activesupport", "ruby-redis"],
-};
-const HAPROXY: Need = Need { is_missing: || not_on_path(&["haproxy"]), packages: &["haproxy"] };
-const PACKAGE: Need =
-    Need { is_missing: || not_on_path(&["dpkg-deb", "systemd-analyze"]), packages: &["dpkg", "systemd"] };
-const LINTERS: Need = Need {
-    is_missing: || not_on_path(&["eslint", "tsc", "shellcheck"]),
-    packages: &["eslint", "node-typescript", "shellcheck"],
-};
-const COMPOSE: Need = Need {
-    is_missing: || {
-        let mut missing = not_on_path(&["docker", "nsenter", "iptables-restore"]);
-        let version = |program: &str, argument: Option<&str>| {
-            succeeds(Command::new(program).args(argument).arg("version"))
-        };
-        if !version("docker", Some("compose")) && !version("docker-compose", None) {
-            missing.push("docker-compose, or docker's plugin compose");
-        }
-        missing
-    },
-    packages: &["docker.io", "docker-compose", "iptables", "util-linux"],
-};
+/// One change to this machine.
+enum InstallStep {
+    DebianPackages(Vec<&'static str>),
+    PythonEnvironment,
+    Actionlint { conda: PathBuf },
+    StartDocker,
+}
 
-/// Makes sure that all tools for `suites` are installed. As root on Debian it installs the missing ones; otherwise it fails with the
-/// command that installs them. Starts Docker for the suite `compose`. Returns a Python with redis-py.
+/// Installs what it can of `wanted`, and returns the tools that are still missing.
+pub(crate) fn prepare(wanted: &BTreeSet<Tool>, install: Install) -> BTreeSet<Tool> {
+    let mut missing = wanted.clone();
+    missing.retain(|tool| !tool.is_ready());
+    let steps = plan(&missing);
+    if install != Install::No && !steps.is_empty() && is_confirmed(&steps, install) {
+        for step in &steps {
+            if let Err(error) = step.run() {
+                println!("failed to {step}: {error:#}");
+            }
+        }
+        missing.retain(|tool| !tool.is_ready());
+    }
+    let packages = missing_packages(&missing);
+    if !packages.is_empty() {
+        println!("To get the missing tools on Debian, run as root: apt-get install {}", packages.join(" "));
+    }
+    missing
+}
+
+/// Installs the tools of a task that cannot run without them.
 ///
 /// # Errors
-/// Names what is missing.
-pub fn prepare(suites: &[&str]) -> Result<PathBuf> {
-    let mut needs = vec![ALWAYS];
-    let needs_namespaces =
-        is_root() && ["namespaces", "client_failover", "jepsen"].iter().any(|suite| suites.contains(suite));
-    needs.extend(needs_namespaces.then_some(NAMESPACES));
-    needs.extend(suites.contains(&"client_failover").then_some(HIREDIS));
-    needs.extend(suites.contains(&"browser").then_some(BROWSER));
-    needs.extend(suites.contains(&"programs").then_some(RAILS));
-    needs.extend(suites.contains(&"programs").then_some(HAPROXY));
-    needs.extend(suites.contains(&"compose").then_some(COMPOSE));
-    needs.extend(suites.contains(&"package").then_some(PACKAGE));
-    needs.extend(suites.contains(&"linters").then_some(LINTERS));
-    let missing = || needs.iter().flat_map(|need| (need.is_missing)()).collect::<Vec<_>>();
-    let packages = || {
-        let wanted = needs.iter().filter(|need| !(need.is_missing)().is_empty());
-        wanted.flat_map(|need| need.packages).copied().collect::<Vec<_>>().join(" ")
-    };
-    if !missing().is_empty() {
-        let packages = packages();
-        let install = format!("apt-get update && apt-get install -y {packages}");
-        let may_install = is_root() && on_path("apt-get");
-        ensure!(may_install, "missing: {}. As root on Debian or Ubuntu: {install}", missing().join(", "));
-        println!("installing {packages}");
-        // With this run level, Debian does not start the installed redis-server.
-        let install = Command::new("bash")
-            .args(["-ec", &install])
-            .env("DEBIAN_FRONTEND", "noninteractive")
-            .env("RUNLEVEL", "1")
-            .stdout(Stdio::null())
-            .status()?;
-        ensure!(install.success(), "apt-get failed");
-        let missing = missing();
-        ensure!(missing.is_empty(), "still missing after apt-get: {}", missing.join(", "));
-    }
-    if suites.contains(&"compose") {
-        start_docker()?;
-    }
-    python_with_redis()
-}
-
-/// Whether this process may make network namespaces and file systems.
-pub(crate) fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
-/// Starts the engine by the machine's service manager, unless it answers already.
-fn start_docker() -> Result<()> {
-    let answers = || succeeds(Command::new("docker").arg("info"));
-    if answers() {
-        return Ok(());
-    }
-    println!("starting Docker");
-    let started = succeeds(Command::new("service").args(["docker", "start"]));
-    let comes = |_| {
-        std::thread::sleep(Duration::from_secs(1));
-        answers()
-    };
-    ensure!(started && (0..30).any(comes), "Docker does not answer, and `service docker start` did not help");
+/// Names those that are still missing.
+pub fn require(wanted: &[Tool]) -> Result<()> {
+    let missing = prepare(&wanted.iter().copied().collect(), Install::Ask);
+    ensure!(missing.is_empty(), "{}", needs(missing));
     Ok(())
 }
 
-fn not_on_path(programs: &[&'static str]) -> Vec<&'static str> {
-    programs.iter().copied().filter(|program| !on_path(program)).collect()
+/// The reason why something cannot run.
+pub(crate) fn needs(missing: impl IntoIterator<Item = Tool>) -> String {
+    format!("needs {}", missing.into_iter().map(Tool::description).collect::<Vec<_>>().join("; "))
 }
 
-/// A virtual environment below `target/` with the pinned clients.
-fn python_with_redis() -> Result<PathBuf> {
-    let venv = target_dir().join("python");
-    let python = venv.join("bin/python");
-    let wanted = workspace().join("tests/compat/requirements.txt");
-    let stamp = venv.join("requirements.txt");
-    let read = |path: &Path| std::fs::read_to_string(path).ok();
-    if python.exists() && read(&stamp).is_some() && read(&stamp) == read(&wanted) {
-        return Ok(python);
+fn missing_packages(tools: &BTreeSet<Tool>) -> Vec<&'static str> {
+    tools.iter().flat_map(|tool| tool.missing_packages()).collect()
+}
+
+/// The steps that this user can take on this machine.
+fn plan(missing: &BTreeSet<Tool>) -> Vec<InstallStep> {
+    let is_root = Tool::Root.is_ready();
+    let has_apt = is_root && tools::find("apt-get").is_some();
+    let can_set_up = |tool: Tool| missing.contains(&tool) && (has_apt || tool.missing_packages().is_empty());
+    let packages = missing_packages(missing);
+    let mut steps = Vec::new();
+    if has_apt && !packages.is_empty() {
+        steps.push(InstallStep::DebianPackages(packages));
     }
-    println!("making a Python environment with redis-py in {}", venv.display());
-    let made = Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv).status()?;
-    ensure!(made.success(), "python3 -m venv failed");
-    let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"];
-    let installed = Command::new(&python).args(pip).arg(&wanted).status()?;
-    ensure!(installed.success(), "pip install -r {} failed", wanted.display());
-    std::fs::copy(&wanted, &stamp).context("noting what was installed")?;
-    Ok(python)
+    if can_set_up(Tool::Python) {
+        steps.push(InstallStep::PythonEnvironment);
+    }
+    if can_set_up(Tool::Actionlint)
+        && let Some(conda) = ["micromamba", "conda"].into_iter().find_map(tools::find)
+    {
+        steps.push(InstallStep::Actionlint { conda });
+    }
+    if is_root && can_set_up(Tool::Docker) {
+        steps.push(InstallStep::StartDocker);
+    }
+    steps
 }
 
-fn on_path(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    // Directories with root's programs, which not every shell has in its path.
-    let more = ["/usr/sbin", "/sbin"].map(PathBuf::from);
-    std::env::split_paths(&path).chain(more).any(|dir| dir.join(program).is_file())
+fn is_confirmed(steps: &[InstallStep], install: Install) -> bool {
+    println!("Some tools are missing. This command will:");
+    for step in steps {
+        println!("  - {step}");
+    }
+    if install == Install::Yes || !std::io::stdin().is_terminal() {
+        return true;
+    }
+    println!("Go ahead? [y/N]");
+    let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }
 
-fn succeeds(command: &mut Command) -> bool {
-    command.stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
+impl InstallStep {
+    fn run(&self) -> Result<()> {
+        match self {
+            InstallStep::DebianPackages(packages) => {
+                output(Command::new("apt-get").arg("update"))?;
+                let mut install = Command::new("apt-get");
+                install.args(["install", "-y", "--no-install-recommends"]).args(packages);
+                // At this run level, Debian does not start the installed services.
+                output(install.env("DEBIAN_FRONTEND", "noninteractive").env("RUNLEVEL", "1"))?;
+            }
+            InstallStep::PythonEnvironment => {
+                output(
+                    Command::new("python3").args(["-m", "venv", "--clear"]).arg(tools::python_environment()),
+                )?;
+                output(
+                    Command::new(tools::python())
+                        .args(["-m", "pip", "install", "-r"])
+                        .arg(tools::requirements()),
+                )?;
+                std::fs::copy(tools::requirements(), tools::installed_requirements())?;
+            }
+            InstallStep::Actionlint { conda } => {
+                let create = ["create", "--yes", "--override-channels", "--channel=conda-forge", "--prefix"];
+                output(
+                    Command::new(conda).args(create).arg(tools::conda_environment()).arg("actionlint=1.7"),
+                )?;
+            }
+            InstallStep::StartDocker => {
+                output(Command::new("service").args(["docker", "start"]))?;
+                let answers = |_| {
+                    std::thread::sleep(Duration::from_secs(1));
+                    Tool::Docker.is_ready()
+                };
+                ensure!((0..30).any(answers), "it does not answer");
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for InstallStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            InstallStep::DebianPackages(packages) => {
+                write!(f, "install system-wide with apt-get: {}", packages.join(" "))
+            }
+            InstallStep::PythonEnvironment => {
+                write!(
+                    f,
+                    "install tests/compat/requirements.txt into {}",
+                    tools::python_environment().display()
+                )
+            }
+            InstallStep::Actionlint { .. } => {
+                write!(f, "install actionlint from conda-forge into {}", tools::conda_environment().display())
+            }
+            InstallStep::StartDocker => f.write_str("start the Docker service"),
+        }
+    }
 }

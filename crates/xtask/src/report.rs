@@ -10,17 +10,33 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal};
 
+use crate::cargo;
+
 /// Time limit of a command.
-const STEP_LIMIT: Duration = Duration::from_secs(20 * 60);
+const STEP_LIMIT: Duration = Duration::from_secs(40 * 60);
 /// The same for a command at idle priority, which may stand still for as long as all other steps take.
 const IDLE_LIMIT: Duration = Duration::from_secs(60 * 60);
-/// The program that runs a command at idle priority.
-pub(crate) const SCHEDULER: &str = "chrt";
+/// Commands that run another one at the lowest priority. `SCHED_IDLE` yields at once, but only Linux has it.
+const CHRT: [&str; 3] = ["chrt", "--idle", "0"];
+const NICE: [&str; 3] = ["nice", "-n", "19"];
+
+/// A cargo command that uses only the CPU time that other processes leave.
+pub(crate) fn at_idle(arguments: &[&str]) -> Command {
+    let [scheduler, priority @ ..] =
+        if cargo::output(Command::new(CHRT[0]).arg("--version")).is_ok() { CHRT } else { NICE };
+    let mut command = cargo::in_workspace(scheduler.as_ref());
+    command.args(priority).arg(cargo::program()).args(arguments);
+    command
+}
 
 /// The results of the steps so far.
 pub(crate) struct Report {
     began: Instant,
     steps: Mutex<Vec<Step>>,
+    /// Whether a suite that cannot run is a failure.
+    requires_all: bool,
+    /// The suites and tests that cannot run, each with the reason.
+    not_run: Mutex<Vec<String>>,
 }
 
 struct Step {
@@ -40,8 +56,18 @@ pub struct Tests {
 }
 
 impl Report {
-    pub(crate) fn new() -> Report {
-        Report { began: Instant::now(), steps: Mutex::default() }
+    pub(crate) fn new(requires_all: bool) -> Report {
+        Report { began: Instant::now(), steps: Mutex::default(), requires_all, not_run: Mutex::default() }
+    }
+
+    /// Names a suite or test that cannot run on this machine, now and again at the end.
+    pub(crate) fn cannot_run(&self, name: &str, why: String) {
+        if self.requires_all {
+            return self.add(name, Instant::now(), Err(why), Tests::default(), Excerpt::default());
+        }
+        let line = format!("NOT RUN: {name} {why}");
+        println!("{line}");
+        self.not_run.lock().expect("no step panics").push(line);
     }
 
     /// Runs a command. One that `has_tests` fails when it runs none.
@@ -78,7 +104,7 @@ impl Report {
 
     pub(crate) fn close(self) -> Result<()> {
         let steps = self.steps.into_inner().expect("no step panics");
-        for step in steps.iter().filter(|step| step.failure.is_some()) {
+        for step in steps.iter().filter(|step| step.failure.is_some() && !step.printed.last.is_empty()) {
             println!("\n=== of {}, which failed:", step.name);
             for line in step.printed.lines() {
                 println!("{line}");
@@ -94,6 +120,9 @@ impl Report {
             sum.failed += step.tests.failed;
         }
         println!("{:<18} {:>9.1}", "all", self.began.elapsed().as_secs_f64() / 60.0);
+        for line in self.not_run.into_inner().expect("no step panics") {
+            println!("{line}");
+        }
         println!("\n{} passed, {} failed", sum.passed, sum.failed);
         let failed: Vec<&str> =
             steps.iter().filter(|l| l.failure.is_some()).map(|l| l.name.as_str()).collect();
@@ -147,7 +176,8 @@ impl Excerpt {
 /// Runs a command and forwards its output. Keeps an excerpt in `printed`, and counts the tests that the output reports.
 pub fn watch(mut command: Command, printed: &mut Excerpt) -> (Tests, Result<()>) {
     let mut tests = Tests::default();
-    let limit = if command.get_program() == SCHEDULER { IDLE_LIMIT } else { STEP_LIMIT };
+    let is_idle = [CHRT, NICE].iter().any(|scheduler| command.get_program() == scheduler[0]);
+    let limit = if is_idle { IDLE_LIMIT } else { STEP_LIMIT };
     let spawned = pipe().and_then(|(output, input)| {
         // Sends stdout and stderr into one pipe, because the text of a panic comes on stderr. The command gets its own
         // process group, so that a time-out can end it with all processes that it started.

@@ -1,371 +1,237 @@
-//! `ci` and `test`: build the test programs once, and run their suites.
-//!
-//! All suites run even when one fails, so that one run shows all failures. A suite that ran no test has failed. The tests of an end-to-end
-//! suite run one at a time. They mostly wait, so the simulation, clippy and rustdoc run beside them, in the processor time that they leave.
+//! The suites of `cargo xtask test`, what each needs, and which of them can run on a machine.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::Mutex;
+use std::collections::BTreeSet;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
 
-use crate::cargo::{self, in_workspace, workspace};
-use crate::linters;
-use crate::prepare::{is_root, prepare};
-use crate::report::{Report, SCHEDULER};
+use crate::tools::Tool::{
+    self, Browser, Docker, Firewall, Haproxy, Hiredis, Packaging, Python, Rails, Redis, Root,
+};
+use Kind::{Concurrent, Exclusive, Quick, Simulation, Target};
 
-// The end-to-end suites are the modules of the test program `e2e`.
+/// How a suite is built and scheduled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    /// `cargo test --workspace`.
+    Quick,
+    /// The crates' test targets of this name, which have `test = false`.
+    Target,
+    /// A test target of `kvorum-sim`, optimised.
+    Simulation,
+    /// A module of the test target `e2e`. Several run at a time.
+    Concurrent,
+    /// A module of the test target `e2e` that saturates the CPU or the disk, and so runs alone.
+    Exclusive,
+}
 
-/// Suites without narrow time limits or fixed ports, the longest first. Several of them run at a time.
-const TOGETHER: [&str; 30] = [
-    "programs",
-    "crash_loop",
-    "scripts",
-    "operate",
-    "transfer",
-    "handshakes",
-    "backup",
-    "reshard",
-    "series",
-    "membership",
-    "first_slice",
-    "standalone",
-    "configuration",
-    "acl",
-    "lua",
-    "leader_port",
-    "power_loss",
-    "upgrade",
-    "addresses",
-    "released",
-    "torn_and_flipped",
-    "recover",
-    "queues",
-    "clients",
-    "differential",
-    "interfaces",
-    "survive",
-    "export",
-    "secure",
-    "package",
-];
-const AT_A_TIME: usize = 3;
+#[derive(Debug)]
+struct Suite {
+    name: &'static str,
+    kind: Kind,
+    tools: &'static [Tool],
+}
 
-/// Suites that measure time, or load the machine.
-const ALONE: [&str; 22] = [
-    "cache",
-    "tls",
-    "sentinel",
-    "metrics",
-    "console",
-    "browser",
-    "shutdown",
-    "leak",
-    "dev_command",
-    "readme_tour",
-    "burst",
-    "handover",
-    "leader_kill",
-    "large_values",
-    "collections",
-    "full_disk",
-    "jepsen",
-    "catch_up",
-    "partition",
-    "namespaces",
-    "client_failover",
-    "compose",
-];
+const fn suite(name: &'static str, kind: Kind, tools: &'static [Tool]) -> Suite {
+    Suite { name, kind, tools }
+}
 
-/// The suite that runs again as `shipped`, on a program without the features of the tests.
-const SHIPPED: &str = "first_slice";
+/// The suite `first_slice` again, on a server without test features.
+pub(crate) const SHIPPED: &str = "shipped";
 
-/// Suites, and single tests of other suites, that need root.
-const AS_ROOT: [&str; 6] = [
-    "cache::ten_times_the_limit",
-    "full_disk",
-    "namespaces",
-    "client_failover",
-    "compose",
-    "released::a_full_disk_is_refused",
-];
-
-/// The suites of the simulation, with the arguments that select their tests. Both use one optimised build.
-const SIMULATED: [(&str, &[&str]); 2] =
-    [("simulation", &["--bins", "--test", "simulation"]), ("bugs", &["--test", "bugs"])];
-const SIMULATION: [&str; 8] =
-    ["test", "--locked", "--profile", "e2e", "--package", "kvorum-sim", "--features", "bugs"];
-
-/// All other tests. One selection of packages is one set of features, so that nothing is compiled twice.
-const PACKAGES: [&str; 3] = ["--workspace", "--exclude", "kvorum-sim"];
-
-/// The program under test has the features of the simulation, and so shares its libraries. Nothing selects one of the known bugs in it.
-const PROGRAM: [&str; 6] = [
-    "rustc",
-    "--package=kvorum",
-    "--bin=kvorum",
-    "--profile=e2e",
-    "--features=simulation,kvorum-node/bugs",
-    "--",
+/// Suites of one kind start in this order, so the longest come first.
+const SUITES: &[Suite] = &[
+    suite("quick", Quick, &[]),
+    suite("peers", Target, &[Redis]),
+    suite("simulation", Simulation, &[]),
+    suite("bugs", Simulation, &[]),
+    suite("jepsen", Concurrent, &[]),
+    suite("compose", Concurrent, &[Root, Docker, Firewall, Python]),
+    suite("programs", Concurrent, &[Python]),
+    suite("browser", Concurrent, &[Browser]),
+    suite("reshard", Concurrent, &[Redis, Python]),
+    suite("transfer", Concurrent, &[Redis, Python]),
+    suite("client_failover", Concurrent, &[Root, Firewall, Redis, Python, Hiredis]),
+    suite("console", Concurrent, &[Redis]),
+    suite("operate", Concurrent, &[Redis, Python]),
+    suite("scripts", Concurrent, &[Redis]),
+    suite("sentinel", Concurrent, &[Redis, Python]),
+    suite("released", Concurrent, &[]),
+    suite("tls", Concurrent, &[Redis, Python]),
+    suite("backup", Concurrent, &[]),
+    suite("namespaces", Concurrent, &[Root, Firewall]),
+    suite("partition", Concurrent, &[]),
+    suite("lua", Concurrent, &[]),
+    suite("membership", Concurrent, &[]),
+    suite("configuration", Concurrent, &[]),
+    suite("package", Concurrent, &[Packaging]),
+    suite("series", Concurrent, &[Redis, Python]),
+    suite("standalone", Concurrent, &[]),
+    suite("differential", Concurrent, &[Redis]),
+    suite("full_disk", Concurrent, &[Root]),
+    suite("leader_kill", Concurrent, &[]),
+    suite("upgrade", Concurrent, &[]),
+    suite("crash_loop", Concurrent, &[]),
+    suite("first_slice", Concurrent, &[Redis]),
+    suite(SHIPPED, Concurrent, &[Redis]),
+    suite("acl", Concurrent, &[Redis]),
+    suite("leader_port", Concurrent, &[]),
+    suite("leak", Concurrent, &[]),
+    suite("metrics", Concurrent, &[]),
+    suite("power_loss", Concurrent, &[]),
+    suite("recover", Concurrent, &[]),
+    suite("shutdown", Concurrent, &[]),
+    suite("addresses", Concurrent, &[]),
+    suite("handshakes", Concurrent, &[Redis, Python]),
+    suite("survive", Concurrent, &[]),
+    suite("torn_and_flipped", Concurrent, &[]),
+    suite("clients", Concurrent, &[Redis, Python]),
+    suite("dev_command", Concurrent, &[]),
+    suite("handover", Concurrent, &[Python]),
+    suite("export", Concurrent, &[Redis]),
+    suite("queues", Concurrent, &[]),
+    suite("secure", Concurrent, &[]),
+    suite("readme_tour", Concurrent, &[Redis, Python]),
+    suite("interfaces", Concurrent, &[]),
+    suite("cache", Exclusive, &[]),
+    suite("catch_up", Exclusive, &[]),
+    suite("collections", Exclusive, &[]),
+    suite("burst", Exclusive, &[]),
+    suite("large_values", Exclusive, &[]),
 ];
 
-const ONE_AT_A_TIME: [&str; 3] = ["--test-threads", "1", "--nocapture"];
+/// Tests that need more than the rest of their suite, by the beginning of their names.
+const DEMANDING_TESTS: &[(&str, &[Tool])] = &[
+    ("browser::the_page_names_each_fault", &[Root]),
+    ("cache::ten_times_the_limit", &[Root]),
+    ("jepsen::scenarios_that_need_root", &[Root, Firewall]),
+    ("programs::a_plain_url", &[Haproxy]),
+    ("programs::the_cache_of_rails", &[Rails]),
+    ("released::a_full_disk_is_refused", &[Root]),
+];
 
-/// Arguments of `cargo xtask test`.
-#[derive(Debug, Default, clap::Args)]
-pub struct Args {
-    /// Run only these suites: `unit`, `doctest`, `simulation`, `bugs`, `shipped`, or an end-to-end suite
-    suites: Vec<String>,
-    /// Test this program instead of building one
-    #[arg(long, value_name = "FILE")]
-    bin: Option<PathBuf>,
+/// The suites of one run.
+#[derive(Debug)]
+pub(crate) struct Selection {
+    suites: Vec<&'static Suite>,
+    excluded_tests: Vec<&'static str>,
 }
 
-/// Runs all checks that must pass.
-///
-/// # Errors
-/// Names those that failed.
-pub fn ci() -> Result<()> {
-    ensure!(is_root(), "all checks need root; without it, `cargo xtask test` runs most tests");
-    let (report, suites) = (Report::new(), names());
-    // Installing mostly waits. The step `build tests` waits for this build, and reports its errors.
-    let mut early_build = cargo::command(&[&["test", "--locked", "--no-run"], &PACKAGES[..]].concat())
-        .spawn()
-        .context("starting cargo")?;
-    let python = report.perform("prepare", || prepare(&[&suites[..], &["linters"]].concat()));
-    let Some(python) = python else {
-        early_build.kill().context("stopping cargo")?;
-        return report.close();
-    };
-    report.run("format", cargo::command(&["fmt", "--all", "--check"]), false);
-    report.perform("linters", || linters::run(&python));
-    report.perform("licences", crate::licences::check);
-    // The fuzz targets are a separate workspace; nothing else checks its lock file.
-    report.run(
-        "fuzz lock",
-        cargo::command(&["fetch", "--locked", "--manifest-path", "fuzz/Cargo.toml"]),
-        false,
-    );
-    let lint = || {
-        report.run(
-            "clippy",
-            at_idle(&["clippy", "--locked", "--workspace", "--all-targets", "--", "-D", "warnings"]),
-            false,
-        );
-        let mut docs = at_idle(&["doc", "--locked", "--workspace", "--no-deps"]);
-        docs.env("RUSTDOCFLAGS", "-D warnings");
-        report.run("docs", docs, false);
-    };
-    run_suites(&suites, None, &python, &report, &lint);
-    early_build.wait().context("waiting for cargo")?;
-    report.close()
-}
-
-/// Runs the tests. Without root, it leaves out those that need it, and names them.
-///
-/// # Errors
-/// Names the suites that failed.
-pub fn test(args: &Args) -> Result<()> {
-    let (suites, left_out) = select(&args.suites, is_root())?;
-    let say_left_out =
-        || left_out.iter().for_each(|name| println!("left out, because it needs root: {name}"));
-    say_left_out();
-    let program = args
-        .bin
-        .as_ref()
-        .map(|file| file.canonicalize().with_context(|| format!("{}", file.display())))
-        .transpose()?;
-    let report = Report::new();
-    if let Some(python) = report.perform("prepare", || prepare(&suites)) {
-        run_suites(&suites, program, &python, &report, &|| ());
-    }
-    let closed = report.close();
-    say_left_out();
-    closed
-}
-
-/// Installs the tools of all suites.
-///
-/// # Errors
-/// Names what is missing.
-pub fn prepare_all() -> Result<()> {
-    prepare(&select(&[], is_root())?.0).map(drop)
-}
-
-/// Runs one end-to-end suite with other numbers, passed in environment variables.
-///
-/// # Errors
-/// When it fails.
-pub fn soak(suite: &str, numbers: &[(&str, u64)]) -> Result<()> {
-    let python = prepare(&[suite])?;
-    let tests = executable(&[&["test", "--no-run"], &PACKAGES[..]].concat(), "e2e")?;
-    let mut command = end_to_end(&tests, suite, &executable(&PROGRAM, "kvorum")?, &python);
-    command.envs(numbers.iter().map(|(name, number)| (name, number.to_string())));
-    ensure!(command.status().context("starting the tests")?.success(), "{suite} failed");
-    Ok(())
-}
-
-fn names() -> Vec<&'static str> {
-    let simulated = SIMULATED.map(|(suite, _)| suite);
-    [&["unit", "doctest", "shipped"][..], &simulated, &TOGETHER, &ALONE].concat()
-}
-
-/// The suites to run, and what is left out of them. A suite that is asked for by name is never left out.
-fn select(asked: &[String], is_root: bool) -> Result<(Vec<&'static str>, Vec<&'static str>)> {
-    let mut suites = names();
-    for name in asked {
-        if !suites.contains(&name.as_str()) {
-            bail!("there is no suite {name}; there are {}", suites.join(", "));
+impl Selection {
+    /// The suites with these names; all for none.
+    pub(crate) fn of(asked: &[String]) -> Result<Selection> {
+        let known: Vec<&str> = SUITES.iter().map(|suite| suite.name).collect();
+        for name in asked {
+            ensure!(
+                known.contains(&name.as_str()),
+                "unknown suite {name}; expected one of {}",
+                known.join(", ")
+            );
         }
-        ensure!(is_root || !AS_ROOT.contains(&name.as_str()), "the suite {name} needs root");
+        let is_asked = |suite: &&Suite| asked.is_empty() || asked.iter().any(|name| name == suite.name);
+        Ok(Selection { suites: SUITES.iter().filter(is_asked).collect(), excluded_tests: Vec::new() })
     }
-    suites.retain(|suite| asked.is_empty() || asked.iter().any(|name| name == suite));
-    let is_left_out =
-        |name: &&str| !is_root && suites.iter().any(|suite| name.split("::").next() == Some(suite));
-    let left_out: Vec<&str> = AS_ROOT.into_iter().filter(is_left_out).collect();
-    suites.retain(|suite| !left_out.contains(suite));
-    Ok((suites, left_out))
-}
 
-fn executable(arguments: &[&str], name: &str) -> Result<PathBuf> {
-    cargo::build(arguments)?.remove(name).with_context(|| format!("cargo has built no {name}"))
-}
-
-/// `beside` runs after the simulation, beside the end-to-end suites.
-fn run_suites(
-    suites: &[&str],
-    program: Option<PathBuf>,
-    python: &Path,
-    report: &Report,
-    beside: &(dyn Fn() + Sync),
-) {
-    let wanted = |list: &[&'static str]| -> Vec<_> {
-        list.iter().copied().filter(|name| suites.contains(name)).collect()
-    };
-    let simulated: Vec<_> = SIMULATED.into_iter().filter(|(suite, _)| suites.contains(suite)).collect();
-    let built = std::thread::scope(|scope| {
-        if !simulated.is_empty() {
-            scope.spawn(|| {
-                report.run("build simulation", at_idle(&[&SIMULATION[..], &["--no-run"]].concat()), false)
-            });
-        }
-        if suites.len() > simulated.len() {
-            build_and_test_crates(suites, report)
-        } else {
-            Some(BTreeMap::new())
-        }
-    });
-    let Some(built) = built else { return };
-    let static_program = (suites.contains(&"compose") || suites.contains(&"package"))
-        .then(|| report.perform("build static", build_static))
-        .flatten();
-    let (together, alone) = (wanted(&TOGETHER), wanted(&ALONE));
-    let is_needed = !together.is_empty() || !alone.is_empty();
-    let program =
-        program.or_else(|| is_needed.then(|| report.perform("build", || executable(&PROGRAM, "kvorum")))?);
-    let run = |name: &str, suite: &str, program: Option<&PathBuf>| {
-        // Without a program, its build has failed.
-        let Some(program) = program else { return };
-        let mut command = end_to_end(&built["e2e"], suite, program, python);
-        command.envs(static_program.iter().map(|program| ("KVORUM_STATIC_BIN", program)));
-        report.run(name, command, true);
-    };
-    if suites.contains(&"shipped") {
-        run("shipped", SHIPPED, Some(&built["kvorum"]));
+    /// Everything that these suites need.
+    pub(crate) fn tools(&self) -> BTreeSet<Tool> {
+        let of_tests = self.demanding_tests().into_iter().flat_map(|(_, tools)| tools);
+        self.suites.iter().flat_map(|suite| suite.tools).chain(of_tests).copied().collect()
     }
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            for (suite, arguments) in &simulated {
-                report.run(
-                    suite,
-                    at_idle(&[&SIMULATION[..], arguments, &["--"], &ONE_AT_A_TIME].concat()),
-                    true,
-                );
+
+    /// Removes the suites and tests that need a missing tool. Returns each with the tools that it lacks.
+    pub(crate) fn exclude(&mut self, missing: &BTreeSet<Tool>) -> Vec<(&'static str, Vec<Tool>)> {
+        let mut excluded = Vec::new();
+        let mut can_run = |name, tools: &[Tool]| {
+            let lacking: Vec<Tool> = tools.iter().copied().filter(|tool| missing.contains(tool)).collect();
+            if lacking.is_empty() {
+                return true;
             }
-            beside();
-        });
-        let waiting = Mutex::new(together.iter());
-        let next = || waiting.lock().expect("no suite panics").next();
-        std::thread::scope(|scope| {
-            for _ in 0..AT_A_TIME {
-                scope
-                    .spawn(|| std::iter::from_fn(next).for_each(|suite| run(suite, suite, program.as_ref())));
+            excluded.push((name, lacking));
+            false
+        };
+        self.suites.retain(|suite| can_run(suite.name, suite.tools));
+        for (test, tools) in self.demanding_tests() {
+            if !can_run(test, tools) {
+                self.excluded_tests.push(test);
             }
-        });
-        alone.iter().for_each(|suite| run(suite, suite, program.as_ref()));
-    });
-}
-
-/// Builds the test programs, and runs the tests of the crates if they are among the suites. `None` when the build has failed.
-fn build_and_test_crates(suites: &[&str], report: &Report) -> Option<BTreeMap<String, PathBuf>> {
-    let built =
-        report.perform("build tests", || cargo::build(&[&["test", "--no-run"], &PACKAGES[..]].concat()))?;
-    if suites.contains(&"unit") {
-        let arguments = [
-            &["test", "--locked", "--no-fail-fast", "--lib", "--bins", "--tests"],
-            &PACKAGES[..],
-            &["--", "--skip", "suite::"],
-        ];
-        report.run("unit", cargo::command(&arguments.concat()), true);
+        }
+        excluded
     }
-    if suites.contains(&"doctest") {
-        // Crates may have no examples; existing ones must pass.
-        let arguments = [&["test", "--locked", "--no-fail-fast", "--doc"], &PACKAGES[..]];
-        report.run("doctest", cargo::command(&arguments.concat()), false);
+
+    pub(crate) fn excluded_tests(&self) -> &[&'static str] {
+        &self.excluded_tests
     }
-    Some(built)
-}
 
-/// Builds the program for the containers.
-fn build_static() -> Result<PathBuf> {
-    let program = executable(&[&PROGRAM[..], &["-C", "target-feature=+crt-static"]].concat(), "kvorum")?;
-    // The next build of the normal program overwrites the original file.
-    let aside = program.with_file_name("kvorum-static");
-    std::fs::copy(&program, &aside).with_context(|| format!("{}", aside.display()))?;
-    Ok(aside)
-}
-
-/// A command of cargo with the scheduling policy `SCHED_IDLE`, which gives way to every other process at once.
-fn at_idle(arguments: &[&str]) -> Command {
-    let mut command = in_workspace(SCHEDULER.as_ref());
-    command.args(["--idle", "0"]).arg(cargo::program()).args(arguments);
-    command
-}
-
-/// The command for an end-to-end suite.
-fn end_to_end(tests: &Path, suite: &str, program: &Path, python: &Path) -> Command {
-    let mut command = in_workspace(tests.as_os_str());
-    command.current_dir(workspace().join("tests")).arg(format!("suite::{suite}::")).args(ONE_AT_A_TIME);
-    command.env("KVORUM_BIN", program).env("KVORUM_PYTHON", python);
-    if !is_root() {
-        command.args(AS_ROOT.iter().filter(|name| name.contains("::")).flat_map(|name| ["--skip", name]));
+    pub(crate) fn names(&self, kind: Kind) -> Vec<&'static str> {
+        self.suites.iter().filter(|suite| suite.kind == kind).map(|suite| suite.name).collect()
     }
-    command
+
+    pub(crate) fn has_end_to_end(&self) -> bool {
+        self.suites.iter().any(|suite| matches!(suite.kind, Concurrent | Exclusive))
+    }
+
+    fn demanding_tests(&self) -> Vec<(&'static str, &'static [Tool])> {
+        let is_selected =
+            |test: &str| self.suites.iter().any(|suite| test.split("::").next() == Some(suite.name));
+        DEMANDING_TESTS.iter().copied().filter(|(test, _)| is_selected(test)).collect()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cargo::{self, workspace};
 
     #[test]
-    fn every_module_of_the_test_program_is_a_suite() {
+    fn every_module_of_the_end_to_end_tests_is_a_suite() {
         let source = std::fs::read_to_string(workspace().join("tests/e2e/mod.rs")).unwrap();
-        let mut modules: Vec<&str> =
-            source.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')).collect();
-        let mut suites = [&TOGETHER[..], &ALONE].concat();
-        modules.sort_unstable();
-        suites.sort_unstable();
-        assert_eq!(modules, suites);
+        let modules = source.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
+        let all = Selection::of(&[]).unwrap();
+        let suites = BTreeSet::from_iter([all.names(Concurrent), all.names(Exclusive)].concat());
+        assert_eq!(BTreeSet::from_iter(modules.chain([SHIPPED])), suites);
     }
 
     #[test]
-    fn without_root_the_rest_runs_and_what_is_left_out_is_named() {
-        assert_eq!(select(&[], true).unwrap(), (names(), Vec::new()));
-        let (suites, left_out) = select(&[], false).unwrap();
-        assert_eq!((suites.len(), &left_out[..]), (names().len() - 4, &AS_ROOT[..]));
-        assert!(suites.contains(&"released") && !suites.contains(&"compose"));
-        assert_eq!(select(&["sentinel".to_owned()], false).unwrap(), (vec!["sentinel"], Vec::new()));
-        assert!(select(&["compose".to_owned()], false).is_err());
+    fn every_test_target_outside_the_quick_tier_is_a_suite() {
+        let json =
+            cargo::output(&mut cargo::command(&["metadata", "--no-deps", "--format-version=1"])).unwrap();
+        let metadata: serde_json::Value = serde_json::from_str(&json).unwrap();
+        let packages = metadata["packages"].as_array().unwrap();
+        let outside: BTreeSet<&str> = packages
+            .iter()
+            .flat_map(|package| package["targets"].as_array().unwrap())
+            .filter(|target| target["kind"][0] == "test")
+            .filter(|target| target["test"] == false || target["required-features"].is_array())
+            .map(|target| target["name"].as_str().unwrap())
+            .collect();
+        let all = Selection::of(&[]).unwrap();
+        let targets = [all.names(Target), all.names(Simulation), vec!["e2e"]].concat();
+        assert_eq!(outside, BTreeSet::from_iter(targets));
+    }
+
+    #[test]
+    fn every_demanding_test_exists() {
+        for (name, _) in DEMANDING_TESTS {
+            let (suite, test) = name.split_once("::").unwrap();
+            let read = |dir| std::fs::read_to_string(workspace().join(format!("tests/{dir}/{suite}.rs")));
+            assert!(read("e2e").or(read("compat")).unwrap().contains(&format!("fn {test}")), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_missing_tool_excludes_only_what_needs_it() {
+        let mut all = Selection::of(&[]).unwrap();
+        assert_eq!(all.exclude(&BTreeSet::new()), []);
+        let excluded = all.exclude(&[Docker, Haproxy].into());
+        assert_eq!(excluded, [("compose", vec![Docker]), ("programs::a_plain_url", vec![Haproxy])]);
+        assert_eq!(all.suites.len(), SUITES.len() - 1);
+        assert_eq!(all.excluded_tests(), ["programs::a_plain_url"]);
+    }
+
+    #[test]
+    fn only_the_tools_of_the_named_suites_are_wanted() {
+        let tools = |name: &str| Selection::of(&[name.to_owned()]).map(|selection| selection.tools());
+        assert_eq!(tools("quick").unwrap(), [].into());
+        assert_eq!(tools("programs").unwrap(), [Python, Rails, Haproxy].into());
+        assert!(tools("nothing").unwrap_err().to_string().starts_with("unknown suite nothing"));
     }
 }

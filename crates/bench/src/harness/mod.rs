@@ -37,7 +37,7 @@ impl Run {
 
     /// Prepares the measurement: returns the program and the conditions that are known before it.
     pub(crate) fn begin(&self) -> Result<(PathBuf, Conditions)> {
-        kvorum_xtask::prepare::prepare(&[])?;
+        kvorum_xtask::prepare::require(&[kvorum_xtask::tools::Tool::Redis])?;
         Ok((self.program.get()?, Conditions::now()?))
     }
 }

@@ -110,7 +110,7 @@ impl Load {
 /// Runs the measurements and prints the results.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     ensure!((10..=600).contains(&args.warm_seconds), "--warm-seconds must be in 10..=600");
-    kvorum_xtask::prepare::prepare(&[])?;
+    kvorum_xtask::prepare::require(&[kvorum_xtask::tools::Tool::Redis])?;
     let mut table = Table::new(["", "keys", "hits, %", "in the 10 s after a failover"]);
     let (mut missed, more_keys) = (Vec::new(), density(args).await?);
     for policy in ["allkeys-lru", "allkeys-lfu"] {

@@ -40,7 +40,7 @@ pub(crate) struct Args {
 /// Runs the measurement and prints the result.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     ensure!((3..=100).contains(&args.rounds), "--rounds must be in 3..=100");
-    kvorum_xtask::prepare::prepare(&[])?;
+    kvorum_xtask::prepare::require(&[kvorum_xtask::tools::Tool::Redis])?;
     let redis = Redis::start(&["--appendonly", "yes", "--appendfsync", "always"])?;
     let settings = vec!["leader-balance = false".to_owned()];
     let shape = Shape { settings, leader_ports: true, ..Shape::standalone(3, "quorum-fsync") };

@@ -17,6 +17,7 @@ use crate::harness::figures::{Rounds, digits};
 use crate::harness::program::Program;
 use crate::harness::report::Table;
 use kvorum_xtask::prepare;
+use kvorum_xtask::tools::{self, Tool};
 
 /// With so many sessions, requests hardly ever wait for each other.
 const SESSIONS: &str = "1000";
@@ -38,7 +39,8 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: &Args) -> Result<()> {
     ensure!((3..=100).contains(&args.rounds), "--rounds must be in 3..=100");
     ensure!((1..=60).contains(&args.seconds), "--seconds must be in 1..=60");
-    let python = prepare::prepare(&[])?;
+    prepare::require(&[Tool::Redis, Tool::Python])?;
+    let python = tools::python();
     let redis = Redis::start(&[])?;
     let ours = Cluster::start_program(&args.program.get()?, Shape::standalone(1, "none")).await?;
     let subjects = [

@@ -81,7 +81,7 @@ fn table(unit: &'static str, rates: &Rounds) -> Table {
 /// Runs the measurement and prints the result.
 pub(crate) async fn run(args: &Args) -> Result<()> {
     ensure!((3..=100).contains(&args.rounds), "--rounds must be in 3..=100");
-    kvorum_xtask::prepare::prepare(&[])?;
+    kvorum_xtask::prepare::require(&[kvorum_xtask::tools::Tool::Redis])?;
     let (program, shape) = (
         args.program.get()?,
         Shape { settings: vec!["leader-balance = false".to_owned()], ..Shape::standalone(3, "quorum-fsync") },

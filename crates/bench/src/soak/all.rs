@@ -41,7 +41,13 @@ struct Kind {
 /// Distance between the seeds of two runs: no run uses so many.
 const SEEDS: u64 = 1000;
 
-const KINDS: [Kind; 6] = [
+const KINDS: [Kind; 7] = [
+    Kind {
+        name: "crate tests",
+        about: "the quick tests and those against a real Redis, with a fresh seed",
+        first: "cargo test --workspace --no-run",
+        command: |seed| format!("cargo xtask soak suites --seed {seed} quick peers"),
+    },
     Kind {
         name: "simulation",
         about: "100 simulated clusters with faults",
@@ -70,7 +76,7 @@ const KINDS: [Kind; 6] = [
         name: "crash points",
         about: "25 crashes of all servers at random moments of their writes",
         first: "cargo xtask test leader_kill",
-        command: |seed| format!("env KVORUM_SEED={seed} cargo xtask test crash_loop"),
+        command: |seed| format!("cargo xtask soak suites --seed {seed} crash_loop"),
     },
     Kind {
         name: "commands",

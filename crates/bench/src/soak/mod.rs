@@ -3,3 +3,4 @@
 pub(crate) mod all;
 pub(crate) mod calm;
 pub(crate) mod load;
+pub(crate) mod suites;

@@ -1,0 +1,151 @@
+//! What the full test suite needs besides Rust and a C compiler, and how to detect it.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use crate::cargo::{output, target_dir, workspace};
+
+/// A prerequisite of some tests.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Tool {
+    /// The privileges for network namespaces, mounts and control groups.
+    Root,
+    /// The reference server and its command-line tools.
+    Redis,
+    /// A virtual environment with the pinned clients and linters.
+    Python,
+    /// The commands that create network namespaces and partition them.
+    Firewall,
+    /// The C client.
+    Hiredis,
+    /// A headless browser.
+    Browser,
+    /// The cache store of Rails.
+    Rails,
+    /// A load balancer.
+    Haproxy,
+    /// The commands that check a Debian package.
+    Packaging,
+    /// The linters for JavaScript and shell.
+    Linters,
+    /// The linter for GitHub Actions workflows.
+    Actionlint,
+    /// The Docker engine and Compose.
+    Docker,
+}
+
+impl Tool {
+    pub(crate) fn description(self) -> &'static str {
+        match self {
+            Tool::Root => "root",
+            Tool::Redis => "Redis 7.0 (redis-server, redis-cli and redis-benchmark on PATH)",
+            Tool::Python => "Python with the packages of tests/compat/requirements.txt",
+            Tool::Firewall => "ip, iptables and nsenter",
+            Tool::Hiredis => "hiredis",
+            Tool::Browser => "Chromium",
+            Tool::Rails => "Ruby with Active Support and redis-rb",
+            Tool::Haproxy => "HAProxy",
+            Tool::Packaging => "dpkg-deb and systemd-analyze",
+            Tool::Linters => "eslint, tsc and shellcheck",
+            Tool::Actionlint => "actionlint (or micromamba or conda, to install it)",
+            Tool::Docker => "a running Docker with Compose",
+        }
+    }
+
+    /// Whether tests can use it now.
+    pub(crate) fn is_ready(self) -> bool {
+        match self {
+            Tool::Root => rustix::process::geteuid().is_root(),
+            Tool::Redis => {
+                let version = output(Command::new("redis-server").arg("--version")).unwrap_or_default();
+                version.contains(" v=7.0.") && self.missing_packages().is_empty()
+            }
+            Tool::Python => {
+                let installed = std::fs::read(installed_requirements()).ok();
+                python().exists() && installed.is_some() && installed == std::fs::read(requirements()).ok()
+            }
+            Tool::Actionlint => find("actionlint").is_some(),
+            Tool::Docker => self.missing_packages().is_empty() && succeeds("docker", &["info"]),
+            _ => self.missing_packages().is_empty(),
+        }
+    }
+
+    /// The Debian packages that provide what this machine lacks of it.
+    pub(crate) fn missing_packages(self) -> Vec<&'static str> {
+        let has = |program| find(program).is_some();
+        let packages = match self {
+            Tool::Root | Tool::Actionlint => vec![],
+            Tool::Redis => vec![
+                ("redis-server", has("redis-server")),
+                ("redis-tools", has("redis-cli") && has("redis-benchmark")),
+            ],
+            Tool::Python => vec![("python3-venv", succeeds("python3", &["-c", "import venv, ensurepip"]))],
+            Tool::Firewall => vec![
+                ("iproute2", has("ip")),
+                ("iptables", has("iptables-restore")),
+                ("util-linux", has("nsenter")),
+            ],
+            Tool::Hiredis => {
+                let include = ["-fsyntax-only", "-include", "hiredis/hiredis.h", "-x", "c", "/dev/null"];
+                vec![("libhiredis-dev", succeeds("cc", &include))]
+            }
+            Tool::Browser => {
+                let names = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
+                vec![("chromium", names.into_iter().any(has))]
+            }
+            Tool::Rails => {
+                let load = ["-ractive_support", "-ractive_support/cache/redis_cache_store", "-e", ""];
+                let loads = succeeds("ruby", &load);
+                vec![("ruby-activesupport", loads), ("ruby-redis", loads)]
+            }
+            Tool::Haproxy => vec![("haproxy", has("haproxy"))],
+            Tool::Packaging => vec![("dpkg", has("dpkg-deb")), ("systemd", has("systemd-analyze"))],
+            Tool::Linters => vec![
+                ("eslint", has("eslint")),
+                ("node-typescript", has("tsc")),
+                ("shellcheck", has("shellcheck")),
+            ],
+            Tool::Docker => {
+                let has_compose =
+                    succeeds("docker", &["compose", "version"]) || succeeds("docker-compose", &["version"]);
+                vec![("docker.io", has("docker")), ("docker-compose", has_compose)]
+            }
+        };
+        packages.into_iter().filter(|(_, is_present)| !is_present).map(|(package, _)| package).collect()
+    }
+}
+
+/// The interpreter of [`Tool::Python`].
+pub fn python() -> PathBuf {
+    python_environment().join("bin/python")
+}
+
+pub(crate) fn python_environment() -> PathBuf {
+    target_dir().join("python")
+}
+
+pub(crate) fn requirements() -> PathBuf {
+    workspace().join("tests/compat/requirements.txt")
+}
+
+/// A copy of [`requirements`], written after a successful installation.
+pub(crate) fn installed_requirements() -> PathBuf {
+    python_environment().join("requirements.txt")
+}
+
+/// Where packages of conda-forge are installed.
+pub(crate) fn conda_environment() -> PathBuf {
+    target_dir().join("conda")
+}
+
+/// Looks for an executable on PATH, among root's commands, and in the [`conda_environment`].
+pub(crate) fn find(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let more = ["/usr/sbin".into(), "/sbin".into(), conda_environment().join("bin")];
+    std::env::split_paths(&path).chain(more).map(|dir| dir.join(program)).find(|file| file.is_file())
+}
+
+fn succeeds(program: &str, arguments: &[&str]) -> bool {
+    let status = Command::new(program).args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).status();
+    status.is_ok_and(|status| status.success())
+}

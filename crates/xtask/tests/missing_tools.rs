@@ -1,0 +1,65 @@
+//! `cargo xtask test` on a machine without the optional tools. Shell scripts stand in for cargo, the test
+//! binaries and the installers.
+#![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
+
+use std::process::Command;
+
+/// A shell writes the scripts, because a file that this process has open for writing cannot be executed.
+const MAKE_TOOLS: &str = r#"
+cat > cargo <<END
+#!/bin/sh
+echo "ran \$*"
+echo '{"profile":{"test":false},"target":{"name":"e2e"},"executable":"$PWD/cargo"}'
+echo '{"profile":{"test":false},"target":{"name":"kvorum"},"executable":"$PWD/cargo"}'
+echo "test result: ok. 1 passed; 0 failed; 0 ignored"
+END
+cat > python3 <<'END'
+#!/bin/sh
+[ "$1" = -c ]
+END
+cat > redis-server <<'END'
+#!/bin/sh
+echo "Redis server v=8.0.2"
+END
+chmod +x *
+for name in nice redis-cli redis-benchmark; do cp cargo $name; done
+"#;
+
+/// Whether the command succeeded, and its output.
+fn xtask_test(ci: &str, arguments: &[&str]) -> (bool, String) {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    assert!(Command::new("sh").args(["-ec", MAKE_TOOLS]).current_dir(&dir).status().unwrap().success());
+    let mut xtask = Command::new(env!("CARGO_BIN_EXE_kvorum-xtask"));
+    xtask.arg("test").args(arguments).env_clear().env("CI", ci);
+    let output = xtask.env("PATH", dir.path()).env("CARGO_TARGET_DIR", dir.path()).output().unwrap();
+    (output.status.success(), String::from_utf8(output.stdout).unwrap())
+}
+
+#[test]
+fn outside_ci_the_rest_runs_and_each_excluded_suite_is_named() {
+    let (succeeded, output) = xtask_test("", &["--install=no"]);
+    assert!(succeeded && !output.contains("This command will"), "{output}");
+    for line in [
+        "ran test --workspace",
+        "ran suite::leader_kill::",
+        "NOT RUN: peers needs Redis 7.0",
+        "NOT RUN: compose",
+    ] {
+        assert!(output.contains(line), "{line}: {output}");
+    }
+    assert!(!output.contains("ran suite::compose::"), "{output}");
+}
+
+#[test]
+fn in_ci_a_suite_that_cannot_run_is_a_failure() {
+    let (succeeded, output) = xtask_test("true", &["--install=no"]);
+    assert!(!succeeded && output.contains("peers: FAILED") && output.contains("quick: ok"), "{output}");
+}
+
+#[test]
+fn an_installation_is_announced_first_and_its_failure_stops_no_other_suite() {
+    let (succeeded, output) = xtask_test("", &["quick", "handover"]);
+    let position = |text| output.find(text).unwrap_or_else(|| panic!("{text}: {output}"));
+    assert!(position("  - install tests/compat/requirements.txt") < position("failed to install"));
+    assert!(!succeeded && position("handover: FAILED") < position("quick: ok"));
+}
