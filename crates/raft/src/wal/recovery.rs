@@ -393,16 +393,13 @@ impl Scan<'_> {
             let mut torn = !ends_cleanly;
             let mut behind = None;
             for id in segment..=newest {
-                let from = if id == segment { offset } else { 0 };
+                let mut from = if id == segment { offset } else { 0 };
                 if id > segment {
                     window = self.window(id, &files[&id])?;
                 }
                 // Checks every offset at which a frame may begin, whatever bytes lie between.
-                for place in (from..window.len).step_by(FRAME_ALIGN as usize) {
-                    let Some(header) = Header::decode(window.salt, place, window.at(place, HEADER_BYTES)?)
-                    else {
-                        continue;
-                    };
+                while let Some((place, header)) = window.next_header(from)? {
+                    from = place + FRAME_ALIGN;
                     torn = true;
                     behind = behind.or(Some(header.sequence).filter(|sequence| *sequence > lost));
                     if header.synced >= lost {
@@ -532,6 +529,23 @@ impl Window {
             self.start = offset;
         }
         Ok(self.bytes.get(usize_of(offset - self.start)..usize_of(end - self.start)).unwrap_or(&[]))
+    }
+
+    /// The first intact frame header at or after the aligned offset `from`, with its offset.
+    fn next_header(&mut self, from: u64) -> Result<Option<(u64, Header)>, WalError> {
+        const ZEROS: &[u8] = &[0; frame::BLOCK_BYTES as usize];
+        for block in (from..self.len).step_by(ZEROS.len()) {
+            // Most of a preallocated segment is empty, and no header begins with a zero.
+            if self.at(block, ZEROS.len())? == ZEROS {
+                continue;
+            }
+            for place in (block..self.len.min(block + frame::BLOCK_BYTES)).step_by(FRAME_ALIGN as usize) {
+                if let Some(header) = Header::decode(self.salt, place, self.at(place, HEADER_BYTES)?) {
+                    return Ok(Some((place, header)));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// The frame at `offset`; see [`frame::decode_frame`].
