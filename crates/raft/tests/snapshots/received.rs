@@ -139,7 +139,7 @@ async fn invariant_it_comes_to_have_everything(
     cluster.stop().await;
 }
 
-/// Lets power fail at the crash points of server 3, which begins with the data on the third disk. Returns the operations.
+/// Lets power fail at the crash points of server 3, which begins with the data on the third disk.
 fn fail_everywhere(base: &[MemoryDisk], written: &[Bytes]) -> Points {
     let mut points = Points::default();
     let run = |disk: &Watched| {
@@ -155,10 +155,6 @@ fn fail_everywhere(base: &[MemoryDisk], written: &[Bytes]) -> Points {
         let disk = Watched::new(base[2].kill());
         disk.disk.inject(Fault::Halt { operations });
         let (finished, written, disks) = run(&disk);
-        let (finished, written) = simulate(async {
-            let mut cluster = Cluster::start(&disks, written.to_vec()).await;
-            (live(&mut cluster, &disk).await, cluster.stop().await)
-        });
         let Some(failed) = disk.failed() else {
             assert!(finished.is_some(), "it ended before the end, and not for want of power");
             continue;
