@@ -108,6 +108,7 @@ pub(crate) fn node_id(random: &mut SplitMix64) -> NodeId {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kvorum_testkit::repetitions;
     use std::collections::BTreeSet;
 
     fn servers(count: u64) -> Vec<ServerId> {
@@ -144,7 +145,8 @@ mod tests {
         for count in 1..=7 {
             let servers = servers(count);
             for replicas in 1..=u16::try_from(count).unwrap() {
-                for shard_count in (1..=kvorum_testkit::repetitions(15, 100)).chain([MAX_SHARDS]) {
+                let largest = repetitions(count == 7 && replicas == 3, true).then_some(MAX_SHARDS);
+                for shard_count in (1..=repetitions(15, 100)).chain(largest) {
                     let shards = place(&servers, shard_count, replicas, 42);
                     let mut load: BTreeMap<ServerId, (usize, usize)> =
                         servers.iter().map(|&server| (server, (0, 0))).collect();
