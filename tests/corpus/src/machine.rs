@@ -57,6 +57,10 @@ impl Machine {
                 }
                 let (checksum, bytes) = (shard.checksum(), shard.keyspace().used_memory());
                 transcript.event(format!("checksum {checksum:016x}, {bytes} bytes"));
+                if let Some(migration) = shard.last_move() {
+                    let migration = serde_json::to_string(migration)?;
+                    transcript.event(format!("migration {migration}, {} bytes staged", shard.staged_bytes()));
+                }
             }
         }
         Ok(transcript.finish())

@@ -73,6 +73,10 @@ impl Clients for Transcript {
 }
 
 impl Sink for Transcript {
+    fn is_resp3(&self) -> bool {
+        true
+    }
+
     fn simple(&mut self, text: &str) {
         self.text_line(b'+', text.as_bytes());
     }

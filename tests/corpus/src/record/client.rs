@@ -31,6 +31,14 @@ impl Clients {
         Clients { addr, connections: BTreeMap::new(), replies: BTreeMap::new(), sent: Vec::new() }
     }
 
+    /// Opens a named connection to an address, which may be that of another shard.
+    pub(super) fn connect(&mut self, name: &str, addr: &str) -> Result<()> {
+        let mut connection = Plain::open(addr)?;
+        connection.call(&["HELLO", "3"])?;
+        self.connections.insert(name.to_owned(), connection);
+        Ok(())
+    }
+
     /// Closes all connections.
     pub(super) fn disconnect(&mut self) {
         self.connections.clear();
@@ -38,9 +46,7 @@ impl Clients {
 
     fn connection(&mut self, name: &str) -> Result<&mut Plain> {
         if !self.connections.contains_key(name) {
-            let mut connection = Plain::open(&self.addr)?;
-            connection.call(&["HELLO", "3"])?;
-            self.connections.insert(name.to_owned(), connection);
+            self.connect(name, &self.addr.clone())?;
         }
         Ok(self.connections.get_mut(name).expect("it was just opened"))
     }
@@ -55,6 +61,21 @@ impl Clients {
         lines.iter().try_for_each(|line| self.line(line).map(drop))
     }
 
+    /// Runs command lines that must not fail.
+    pub(super) fn succeed(&mut self, lines: &[&str]) -> Result<()> {
+        for line in lines {
+            if let Reply::Error(text) = self.line(line)? {
+                bail!("{line}: {}", text.escape_ascii());
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs reads in a transaction with a write, so that the log holds them.
+    pub(super) fn log_reads(&mut self, reads: &[&str]) -> Result<()> {
+        self.succeed(&[&["MULTI", "INCR reads"], reads, &["EXEC"]].concat())
+    }
+
     /// Sends commands in one write, so that they share an entry.
     pub(super) fn pipeline(&mut self, commands: &[Argv]) -> Result<Vec<Reply>> {
         self.send("", &commands.iter().flat_map(|argv| encode(argv)).collect::<Vec<u8>>())?;
@@ -67,10 +88,8 @@ impl Clients {
     }
 
     /// Changes a setting of the cluster, and waits until the log of the shard has it.
-    pub(super) fn configure(&mut self, name: &str, value: u64) -> Result<()> {
-        if let Reply::Error(text) = self.line(&format!("CONFIG SET {name} {value}"))? {
-            bail!("{name}: {}", text.escape_ascii());
-        }
+    pub(super) fn configure(&mut self, name: &str, value: impl std::fmt::Display) -> Result<()> {
+        self.succeed(&[&format!("CONFIG SET {name} {value}")])?;
         self.sleep(800);
         Ok(())
     }

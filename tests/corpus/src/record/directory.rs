@@ -2,6 +2,7 @@
 
 use crate::recording::Entry;
 use anyhow::{Context, Result, anyhow, ensure};
+use kvorum_cluster::Layout;
 use kvorum_raft::disk::ReadOnlyDisk;
 use kvorum_raft::{Committed, Environment, Fatal, GroupId, Image, Machine, OfflineGroups};
 use parking_lot::Mutex;
@@ -42,9 +43,8 @@ impl Machine for Capture {
     }
 }
 
-fn capture(dir: &Path, snapshots: PathBuf, group: u64) -> Result<Capture> {
-    let groups =
-        OfflineGroups::open(&Environment::real(), Arc::new(ReadOnlyDisk), dir.join("wal"), snapshots)?;
+fn capture(wal: PathBuf, snapshots: PathBuf, group: u64) -> Result<Capture> {
+    let groups = OfflineGroups::open(&Environment::real(), Arc::new(ReadOnlyDisk), wal, snapshots)?;
     let copy = groups.group(GroupId(group)).context("the log does not begin with its first entry")?;
     let capture = Capture::default();
     copy.replay(&capture).map_err(|reason| anyhow!(reason))?;
@@ -54,12 +54,27 @@ fn capture(dir: &Path, snapshots: PathBuf, group: u64) -> Result<Capture> {
 /// All entries of a group, without outcomes. The log must be short enough that a snapshot has purged none.
 pub(super) fn entries(dir: &Path, group: u64) -> Result<Vec<Entry>> {
     let no_snapshots = tempfile::tempdir()?;
-    let entries = capture(dir, no_snapshots.path().to_owned(), group)?.entries.into_inner();
+    let entries = capture(dir.join("wal"), no_snapshots.path().to_owned(), group)?.entries.into_inner();
     ensure!(!entries.is_empty(), "group {group} has no log");
     Ok(entries)
 }
 
+/// The topology that a server has stored last.
+pub(super) fn topology(dir: &Path) -> Result<Layout> {
+    let bytes = std::fs::read(dir.join("topology.json"))?;
+    // A checksum follows the object.
+    Ok(serde_json::Deserializer::from_slice(&bytes)
+        .into_iter()
+        .next()
+        .context("topology.json is empty")??)
+}
+
 /// The content of the newest snapshot of a group.
 pub(super) fn snapshot(dir: &Path, group: u64) -> Result<Vec<u8>> {
-    capture(dir, dir.join("snapshots"), group)?.snapshot.into_inner().context("there is no snapshot")
+    // Scanning the log would take longer than a phase of a slot migration.
+    let no_log = tempfile::tempdir()?;
+    capture(no_log.path().to_owned(), dir.join("snapshots"), group)?
+        .snapshot
+        .into_inner()
+        .context("there is no snapshot")
 }

@@ -1,86 +1,174 @@
 //! Runs workloads on a real program, and makes recordings of what it wrote.
 //!
 //! Entries and snapshots are the program's own bytes. This build computes the outcomes. They count only if each reply
-//! in them is one that the program sent, and if the state at each snapshot has the program's bytes.
+//! in them is one that the program sent, and if the state matches each snapshot and
+//! topology that the program stored.
 
 mod client;
 mod commands;
 mod directory;
+mod eviction;
+mod meta;
+mod migration;
 mod scripts;
+mod series;
 
 use crate::machine::Machine;
 use crate::recording::{Recording, Snapshot};
 use crate::replay::replay;
 use anyhow::{Context, Result, ensure};
-use client::Clients;
+use client::{Clients, words};
+use kvorum_cluster::{Layout, MetaMachine};
 use kvorum_testkit::client::reply::Reply;
 use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::golden::Subject;
 use kvorum_testkit::{Cluster, Shape};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 const META_GROUP: u64 = 0;
-/// The group of shard 0, which is the recorded one.
-const SHARD_GROUP: u64 = 1;
 
-/// Time that a cluster gets for a change of its members.
-const STEP_TIME: Duration = Duration::from_secs(6);
-
-/// Writes all recordings of the program's level into a folder.
-///
-/// # Errors
-/// When the program fails, or this build does not apply the log as the program did.
-pub async fn record(program: &Path, folder: &Path) -> Result<()> {
-    let standalone = || Shape::standalone(1, "quorum-fsync");
-
-    let mut run = Run::start(program, standalone()).await?;
-    commands::golden(&mut run)?;
-    commands::random(&mut run)?;
-    commands::transactions(&mut run)?;
-    commands::limits(&mut run)?;
-    commands::expiry(&mut run)?;
-    commands::waiting(&mut run).await?;
-    run.finish("commands")?.save(folder)?;
-
-    let mut run = Run::start(program, standalone()).await?;
-    scripts::language(&mut run)?;
-    scripts::functions(&mut run)?;
-    scripts::limits(&mut run)?;
-    scripts::costs(&mut run)?;
-    run.finish("scripts")?.save(folder)?;
-
-    let mut run = Run::start(program, Shape { shards: 2, spares: 1, ..Shape::default() }).await?;
-    scripts::slots(&mut run)?;
-    change_members(&mut run.cluster).await?;
-    let dir = run.cluster.server_dir(1);
-    run.finish("cluster")?.save(folder)?;
-    let entries = directory::entries(&dir, META_GROUP)?;
-    let mut meta = Recording { name: "cluster-meta".to_owned(), entries, snapshots: Vec::new() };
-    add_outcomes(&mut meta)?;
-    meta.save(folder)
+/// A workload on a cluster of its own.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum Workload {
+    /// Commands, transactions, expiry and blocked clients
+    Commands,
+    /// Script effects and functions
+    Scripts,
+    /// Every eviction policy
+    Eviction,
+    /// Time series and compaction rules
+    Series,
+    /// Slot migrations
+    Migration,
+    /// ACL users, backups, zones and membership changes
+    Cluster,
+    /// A log that begins at the previous level
+    Upgrade,
 }
 
-/// A cluster of the program, with the clients and the snapshots of its shard 0.
+/// Runs a workload on a released binary, and writes its recordings into a directory.
+///
+/// # Errors
+/// When the binary fails, or this build does not apply the log as the binary did.
+pub async fn record(program: &Path, workload: Workload, folder: &Path) -> Result<()> {
+    let shape = match workload {
+        Workload::Migration => Shape { servers: 1, shards: 2, ..Shape::default() },
+        Workload::Cluster => Shape { shards: 2, spares: 1, ..Shape::default() },
+        _ => Shape::standalone(1, "quorum-fsync"),
+    };
+    let run = &mut Run::start(program, shape).await?;
+    let recordings = match workload {
+        Workload::Commands => {
+            commands::golden(run)?;
+            commands::random(run)?;
+            commands::transactions(run)?;
+            commands::limits(run)?;
+            commands::expiry(run)?;
+            commands::waiting(run).await?;
+            run.finish(&["commands"])?
+        }
+        Workload::Scripts => {
+            scripts::language(run)?;
+            scripts::functions(run)?;
+            scripts::effects(run)?;
+            scripts::limits(run)?;
+            run.finish(&["scripts"])?
+        }
+        Workload::Eviction => {
+            eviction::policies(run)?;
+            run.finish(&["eviction"])?
+        }
+        Workload::Series => {
+            series::rules(run)?;
+            series::options(run)?;
+            run.finish(&["series"])?
+        }
+        Workload::Migration => {
+            migration::fill(run)?;
+            migration::cancelled(run)?;
+            migration::failed(run)?;
+            migration::finished(run).await?;
+            run.finish(&["migration-source", "migration-target", "migration-meta"])?
+        }
+        Workload::Cluster => {
+            scripts::slots(run)?;
+            meta::users(run)?;
+            meta::backup(run)?;
+            meta::members(run).await?;
+            run.finish(&["cluster", "cluster-meta"])?
+        }
+        Workload::Upgrade => {
+            meta::upgrade(program, &run.cluster).await?.finish(&["upgrade", "upgrade-meta"])?
+        }
+    };
+    recordings.iter().try_for_each(|recording| recording.save(folder))
+}
+
+/// A cluster of the released binary. The shards that server 1 leads are recorded.
 struct Run {
     cluster: Cluster,
     clients: Clients,
-    snapshots: Vec<Vec<u8>>,
+    /// The snapshots of each recorded shard.
+    snapshots: BTreeMap<u16, Vec<Vec<u8>>>,
+    /// Topologies that server 1 has stored.
+    topologies: Vec<Layout>,
+}
+
+/// The name of the main connection to a shard.
+fn connection_of(shard: u16) -> String {
+    if shard == 0 { String::new() } else { format!("shard {shard}") }
+}
+
+fn group_of(shard: u16) -> u64 {
+    u64::from(shard) + 1
 }
 
 impl Run {
     async fn start(program: &Path, shape: Shape) -> Result<Run> {
+        let led_shards = if shape.servers == 1 { shape.shards } else { 1 };
         let cluster = Cluster::start_program(program, shape).await?;
         let leader = cluster.leader(0).await?;
         ensure!(cluster.server_of(&leader) == 1, "server 1 does not lead shard 0");
-        Ok(Run { cluster, clients: Clients::new(leader), snapshots: Vec::new() })
+        let snapshots = (0..led_shards).map(|shard| (shard, Vec::new())).collect();
+        let mut run = Run { cluster, clients: Clients::new(leader), snapshots, topologies: Vec::new() };
+        run.connect()?;
+        Ok(run)
     }
 
-    /// Lets the program take a snapshot, and keeps it.
-    fn save(&mut self) -> Result<()> {
-        ensure!(self.clients.line("SAVE")? == Reply::Simple("OK".to_owned()), "SAVE fails");
-        self.snapshots.push(directory::snapshot(&self.cluster.server_dir(1), SHARD_GROUP)?);
+    fn connect(&mut self) -> Result<()> {
+        for &shard in self.snapshots.keys() {
+            self.clients.connect(&connection_of(shard), &self.cluster.addr(1, shard))?;
+        }
         Ok(())
+    }
+
+    /// Makes the server take a snapshot of a shard, and returns its content.
+    fn snapshot(&mut self, shard: u16) -> Result<Vec<u8>> {
+        let reply = self.clients.call(&connection_of(shard), &words("SAVE"))?;
+        ensure!(reply == Reply::Simple("OK".to_owned()), "SAVE: {}", reply.render());
+        directory::snapshot(&self.cluster.server_dir(1), group_of(shard))
+    }
+
+    /// Keeps a snapshot of each recorded shard, and the topology.
+    fn save(&mut self) -> Result<()> {
+        for shard in 0..self.snapshots.len().try_into()? {
+            let content = self.snapshot(shard)?;
+            self.snapshots.entry(shard).or_default().push(content);
+        }
+        self.save_topology()
+    }
+
+    fn save_topology(&mut self) -> Result<()> {
+        self.topologies.push(directory::topology(&self.cluster.server_dir(1))?);
+        Ok(())
+    }
+
+    /// Runs a subcommand of `kvorum cluster`.
+    fn operate(&mut self, arguments: &[&str]) -> Result<()> {
+        let server = self.cluster.peer_addr(1);
+        succeed(self.cluster.kvorum(&["cluster"]).args(arguments).args(["--server", &server]))?;
+        self.save_topology()
     }
 
     /// Kills server 1 and starts it again, which begins a new term.
@@ -88,47 +176,51 @@ impl Run {
         self.cluster.kill(1)?;
         self.clients.disconnect();
         self.cluster.spawn(1)?;
-        self.cluster.ready().await
+        self.cluster.ready().await?;
+        self.connect()
     }
 
-    /// Ends the servers, and reads the recording from the directory of server 1.
-    fn finish(&mut self, name: &str) -> Result<Recording> {
+    /// Kills the servers, and reads the logs of server 1. `names` are those of the shards, in order, and
+    /// optionally that of the meta group.
+    fn finish(&mut self, names: &[&str]) -> Result<Vec<Recording>> {
         self.save()?;
         self.cluster.kill_together(&self.cluster.running())?;
-        let entries = directory::entries(&self.cluster.server_dir(1), SHARD_GROUP)?;
-        let mut recording = Recording { name: name.to_owned(), entries, snapshots: Vec::new() };
-        for content in self.snapshots.drain(..) {
+        (0..)
+            .zip(names)
+            .map(|(shard, name)| self.recording(shard, name).context((*name).to_owned()))
+            .collect()
+    }
+
+    fn recording(&mut self, shard: u16, name: &str) -> Result<Recording> {
+        let mut recording = Recording { name: name.to_owned(), ..Recording::default() };
+        let group = if recording.is_meta() { META_GROUP } else { group_of(shard) };
+        recording.entries = directory::entries(&self.cluster.server_dir(1), group)?;
+        for content in self.snapshots.remove(&shard).unwrap_or_default() {
             let index = Machine::restore(&recording, &content)?.applied().context("an empty snapshot")?;
             recording.snapshots.push(Snapshot { index: index.try_into()?, content });
         }
         add_outcomes(&mut recording)?;
         check_replies(&recording, &mut self.clients.replies)?;
+        if recording.is_meta() {
+            check_topologies(&recording, &self.topologies)?;
+        }
         replay(&recording)?;
         Ok(recording)
     }
 }
 
-/// Lets servers join, leave, lose their data and fail, so that the meta log has the commands about members.
-async fn change_members(cluster: &mut Cluster) -> Result<()> {
-    let (first, new) = (cluster.peer_addr(1), cluster.peer_addr(4));
-    let operate = async |cluster: &Cluster, words: &[&str]| {
-        succeed(&mut cluster.kvorum(&[&["cluster"], words, &["--server", &first]].concat()))?;
-        tokio::time::sleep(STEP_TIME).await;
-        anyhow::Ok(())
-    };
-    cluster.spawn(4)?;
-    cluster.listens(4).await?;
-    operate(cluster, &["join", "--new", &new, "--no-rebalance"]).await?;
-    operate(cluster, &["replicas", "--count", "4"]).await?;
-    cluster.kill(3)?;
-    cluster.wipe(3)?;
-    cluster.spawn(3)?;
-    tokio::time::sleep(2 * STEP_TIME).await;
-    operate(cluster, &["prefer", "--shard", "1"]).await?;
-    operate(cluster, &["leave", "--id", "2", "--fewer-replicas"]).await?;
-    cluster.kill(4)?;
-    tokio::time::sleep(STEP_TIME).await;
-    operate(cluster, &["remove", "--id", "4"]).await
+/// Checks that the meta log produces each topology that the server stored.
+fn check_topologies(recording: &Recording, stored: &[Layout]) -> Result<()> {
+    let mut machine = Machine::new(recording);
+    let mut computed = Vec::new();
+    for (index, entry) in recording.entries.iter().enumerate() {
+        machine.apply(index, entry)?;
+        computed.extend(MetaMachine::restore(&machine.snapshot())?.topology());
+    }
+    for layout in stored {
+        ensure!(computed.iter().any(|topology| topology.layout() == layout), "no entry produces {layout:?}");
+    }
+    Ok(())
 }
 
 fn add_outcomes(recording: &mut Recording) -> Result<()> {

@@ -1,0 +1,169 @@
+//! Replays the corpus of each released level, and checks that it covers what it should.
+
+#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+use kvorum_cluster::{BASE_LEVEL, Entry, FEATURE_LEVEL, MAX_MEMORY_POLICY, Part, Phase, ShardMachine};
+use kvorum_corpus::{Recording, replay};
+use kvorum_keyspace::{command, lookup, records};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// What the logs of a level contain, as pairs of a category and a name.
+#[derive(Default)]
+struct Coverage {
+    found: BTreeSet<(&'static str, String)>,
+    outcomes: String,
+    /// The eviction policy at the current entry.
+    policy: i64,
+}
+
+impl Coverage {
+    fn of_level(level: u16) -> Coverage {
+        let mut coverage = Coverage::default();
+        for recording in Recording::of_level(level).unwrap() {
+            for entry in recording.entries.iter().filter(|entry| !entry.content.is_empty()) {
+                coverage.outcomes += &String::from_utf8_lossy(&entry.outcome);
+                if recording.is_meta() {
+                    let envelope: Value = serde_json::from_slice(&entry.content).unwrap();
+                    coverage.add_variant("meta", &envelope["command"]);
+                    continue;
+                }
+                for part in Entry::decode(&entry.content).unwrap().parts() {
+                    coverage.add_part(part.unwrap());
+                }
+            }
+        }
+        coverage
+    }
+
+    fn add(&mut self, category: &'static str, name: &str) {
+        self.found.insert((category, name.to_owned()));
+    }
+
+    fn add_variant(&mut self, category: &'static str, value: &Value) {
+        self.add(category, value.as_object().unwrap().keys().next().unwrap());
+    }
+
+    fn add_part(&mut self, part: Part<'_>) {
+        let name_of = |argv: &[&[u8]]| lookup(argv[0]).unwrap().resolve(argv).unwrap().name;
+        let kind = match part {
+            Part::Command { argv, .. } => {
+                self.add("command", name_of(&argv));
+                if argv[0].eq_ignore_ascii_case(b"ts.createrule")
+                    && let Some(aggregator) = argv.get(4)
+                {
+                    self.add("rule", &String::from_utf8_lossy(aggregator));
+                }
+                "command"
+            }
+            Part::Effects(effects) => {
+                for record in records(effects) {
+                    self.add("effect", name_of(&record.unwrap().argv));
+                }
+                "effects"
+            }
+            Part::Configure(configure) => {
+                self.policy = configure.settings.get(MAX_MEMORY_POLICY).copied().unwrap_or(-1);
+                "configure"
+            }
+            Part::Evict(_) => {
+                self.add("policy", &self.policy.to_string());
+                "evict"
+            }
+            Part::Move { step, .. } => {
+                self.add_variant("step", &serde_json::to_value(step).unwrap());
+                "move"
+            }
+            Part::Tick { .. } => "tick",
+            Part::Check => "check",
+            Part::Chunk { .. } => "chunk",
+            Part::Assembled { .. } => "assembled",
+            Part::Guard { chunked: 0, .. } => "guard",
+            Part::Guard { .. } => "chunked-guard",
+            Part::Uses(_) => "uses",
+        };
+        self.add("part", kind);
+    }
+
+    #[track_caller]
+    fn assert_has(&self, category: &'static str, names: &str) {
+        let is_missing = |name: &&str| !self.found.contains(&(category, (*name).to_owned()));
+        let missing: Vec<&str> = names.split(' ').filter(is_missing).collect();
+        assert!(missing.is_empty(), "{category}: {missing:?} missing");
+    }
+
+    #[track_caller]
+    fn assert_has_writes(&self, level: u16, except: &[&str]) {
+        let writes = command::data().rows().filter(|row| row.is_write() && row.level <= level);
+        let names: Vec<&str> = writes.map(|row| row.name).filter(|name| !except.contains(name)).collect();
+        self.assert_has("command", &names.join(" "));
+        self.assert_has("command", "exec stop-waiting");
+    }
+
+    #[track_caller]
+    fn assert_has_outcomes(&self, texts: &[&str]) {
+        for text in texts {
+            assert!(self.outcomes.contains(text), "no outcome contains {text}");
+        }
+    }
+}
+
+/// Every level below the newest is released, so a new level cannot be opened without a corpus for the last.
+#[test]
+fn this_build_gives_the_recorded_replies_checksums_and_data() {
+    for level in BASE_LEVEL..FEATURE_LEVEL {
+        for recording in Recording::of_level(level).unwrap() {
+            if let Err(difference) = replay(&recording) {
+                panic!("level {level}: {difference:#}");
+            }
+        }
+    }
+}
+
+#[test]
+fn level_1_covers_every_write_part_and_script_ending() {
+    let coverage = Coverage::of_level(1);
+    coverage.assert_has_writes(1, &[]);
+    coverage.assert_has("part", "command configure tick check chunk assembled");
+    coverage.assert_has_outcomes(&["script-work-limit", "script-memory-limit", "user_script:1"]);
+    coverage.assert_has_outcomes(&["OOM", "waits as", "is served"]);
+}
+
+#[test]
+fn level_2_covers_every_write_part_policy_aggregator_and_migration_step() {
+    let coverage = Coverage::of_level(2);
+    // The log holds only the effects of commands that run Lua.
+    coverage.assert_has_writes(
+        2,
+        &["eval", "evalsha", "fcall", "script|load", "function|load", "function|restore"],
+    );
+    coverage.assert_has("effect", "script-add library-add set spop xadd expire ts.add");
+    coverage.assert_has("part", "command configure tick check chunk assembled");
+    coverage.assert_has("part", "guard chunked-guard effects evict uses move");
+    coverage.assert_has("policy", "0 1 2 3 4 5 6");
+    coverage.assert_has("rule", "avg sum min max range count first last twa");
+    coverage.assert_has("rule", "std.p std.s var.p var.s countnan countall");
+    coverage.assert_has("step", "open release undo begin stage activate discard");
+    coverage.assert_has("meta", "set_users backed_up relocate raise_level");
+    coverage.assert_has("meta", "add_shard remove_shard move_slots cancel_moves end_move");
+    coverage.assert_has_outcomes(&["OOM", "waits as", "is served"]);
+    coverage.assert_has_outcomes(&[
+        r#""phase":"sending""#,
+        r#""phase":{"released""#,
+        r#""phase":{"undone":"cancelled""#,
+        r#""phase":{"undone":{"failed""#,
+        r#""phase":{"receiving""#,
+        r#""phase":{"refused""#,
+        r#""phase":"arrived""#,
+        r#""phase":"discarded""#,
+    ]);
+}
+
+#[test]
+fn level_2_has_a_snapshot_with_staged_keys() {
+    let recordings = Recording::of_level(2).unwrap();
+    let target = recordings.iter().find(|recording| recording.name == "migration-target").unwrap();
+    let shard = ShardMachine::restore(&mut target.snapshots[0].content.as_slice()).unwrap();
+    assert!(matches!(shard.last_move().unwrap().phase, Phase::Receiving { .. }));
+    assert!(shard.staged_bytes() > 0);
+}
