@@ -77,10 +77,16 @@ pub enum Bug {
     CostChanged,
     /// A deadline counts for one byte more than in the release.
     SizeChanged,
+    /// An eviction does not advance the change sequence, as it does in the release.
+    EvictionChanged,
+    /// The aggregator `avg` rounds differently than in the release.
+    AggregationChanged,
+    /// The target of an aborted slot migration keeps the staged keys, which the release discards.
+    MigrationStepChanged,
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 34] = [
+pub const BUGS: [(&str, Bug); 37] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -115,6 +121,9 @@ pub const BUGS: [(&str, Bug); 34] = [
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),
+    ("eviction-changed", Bug::EvictionChanged),
+    ("aggregation-changed", Bug::AggregationChanged),
+    ("migration-step-changed", Bug::MigrationStepChanged),
 ];
 
 static CHOSEN: OnceLock<Option<Bug>> = OnceLock::new();

@@ -8,8 +8,16 @@ const SEEDS: u64 = 200;
 /// Bugs that the simulation cannot show: its clients read nothing between a change and the message about it, and send no script that works too
 /// long. `docs/testing.md` tells how they are found.
 const LEFT_OUT: [&str; 2] = ["changes-told-early", "half-script-kept"];
-/// Changes of behaviour that no single version can show. The corpus finds them.
-const CHANGES: [&str; 3] = ["text-changed", "cost-changed", "size-changed"];
+/// Changes of behaviour that no single version can show. Each comes with the level and the name of the
+/// recording in the corpus that detects it.
+const CHANGES: [(&str, u16, &str); 6] = [
+    ("text-changed", 1, "commands"),
+    ("cost-changed", 1, "scripts"),
+    ("size-changed", 1, "commands"),
+    ("eviction-changed", 2, "eviction"),
+    ("aggregation-changed", 2, "series"),
+    ("migration-step-changed", 2, "migration-target"),
+];
 
 /// Bugs that need moves of slots.
 const OF_MOVES: [&str; 3] = ["release-unguarded", "activated-early", "released-move-undone"];
@@ -53,7 +61,7 @@ fn each_bug_is_found_within_two_hundred_seeds() {
     let names = kvorum_bugs::BUGS
         .iter()
         .map(|(name, _)| *name)
-        .filter(|name| !LEFT_OUT.contains(name) && !CHANGES.contains(name));
+        .filter(|name| !LEFT_OUT.contains(name) && CHANGES.iter().all(|(change, ..)| change != name));
     let hunts: Vec<_> = names.map(hunt).collect();
     for hunt in &hunts {
         match hunt {
@@ -66,13 +74,16 @@ fn each_bug_is_found_within_two_hundred_seeds() {
 
 /// A process has one bug, so this test runs itself again for each.
 #[test]
-fn the_corpus_notices_a_changed_text_cost_and_size() {
-    if std::env::var_os("KVORUM_BUG").is_some() {
-        let recordings = kvorum_corpus::Recording::of_level(1).expect("the corpus can be read");
-        let difference = recordings.iter().find_map(|recording| kvorum_corpus::replay(recording).err());
+fn the_corpus_notices_each_seeded_change() {
+    if let Ok(bug) = std::env::var("KVORUM_BUG") {
+        let (_, level, name) =
+            CHANGES.into_iter().find(|(change, ..)| *change == bug).expect("a seeded change");
+        let recordings = kvorum_corpus::Recording::of_level(level).expect("the corpus can be read");
+        let recording = recordings.iter().find(|recording| recording.name == name).expect("it is recorded");
+        let difference = kvorum_corpus::replay(recording).err();
         return eprintln!("{:#}", difference.expect("the corpus notices nothing"));
     }
-    for change in CHANGES {
+    for (change, ..) in CHANGES {
         let mut again = Command::new(std::env::current_exe().expect("this test is a file"));
         again.args(["the_corpus_notices", "--nocapture"]).env("KVORUM_BUG", change);
         let output = again.output().expect("this test can be started");

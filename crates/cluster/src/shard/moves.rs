@@ -204,6 +204,8 @@ impl ShardMachine {
                 self.activate(&last.slots);
                 self.enter_move(MoveState { phase: Phase::Arrived, ..last });
             }
+            #[cfg(feature = "bugs")]
+            (Step::Discard { .. }, _) if kvorum_bugs::has(kvorum_bugs::Bug::MigrationStepChanged) => {}
             (Step::Discard { id }, Phase::Receiving { .. }) if id == last.id => {
                 self.enter_move(MoveState { phase: Phase::Discarded, ..last });
             }

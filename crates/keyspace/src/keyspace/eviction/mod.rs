@@ -86,6 +86,8 @@ impl Keyspace {
                 evicted += 1;
             }
         }
+        #[cfg(feature = "bugs")]
+        let sequence = sequence - u64::from(kvorum_bugs::has(kvorum_bugs::Bug::EvictionChanged));
         if evicted > 0 {
             self.sequence = sequence;
         }

@@ -138,6 +138,10 @@ impl Summary {
             Aggregator::Last => self.last().or(edges.before).map_or(f64::NAN, |last| last.value),
             Aggregator::Twa => self.weighted(edges),
             _ if self.count == 0 => f64::NAN,
+            #[cfg(feature = "bugs")]
+            Aggregator::Avg if kvorum_bugs::has(kvorum_bugs::Bug::AggregationChanged) => {
+                self.sum * count.recip()
+            }
             Aggregator::Avg => self.sum / count,
             Aggregator::Min => self.min,
             Aggregator::Max => self.max,
