@@ -1,8 +1,9 @@
 use crate::support::pack;
 use kvorum_cluster::{
-    CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, FEATURE_LEVEL, Header, Mode, Part,
-    ShardId, SlotSet,
+    CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, FEATURE_LEVEL, Feature, FeatureLevel,
+    Header, Mode, MoveEnd, Part, ShardId, SlotSet, Step,
 };
+use kvorum_keyspace::Budget;
 use proptest::prelude::*;
 
 const HEADER: Header = Header {
@@ -10,7 +11,7 @@ const HEADER: Header = Header {
     clock_ms: 0x0102_0304,
     seed: 0xa0b0,
     out_of_memory: false,
-    budget: kvorum_keyspace::Budget::NONE,
+    budget: Budget::NONE,
 };
 
 fn configure() -> Configure {
@@ -201,60 +202,93 @@ type AnyPart = (u8, u16, Vec<Vec<u8>>, u64);
 
 fn any_part() -> impl Strategy<Value = AnyPart> {
     let argv = prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..12);
-    (0u8..6, any::<u16>(), argv, any::<u64>())
+    (0u8..11, any::<u16>(), argv, any::<u64>())
 }
 
 fn part((kind, db, argv, number): &AnyPart) -> Part<'_> {
+    // The builder omits an empty list of victims or uses.
+    let marks: &[u8] = if argv[0].is_empty() { &[0] } else { &argv[0] };
     match kind {
         0 => Part::Command { db: *db, argv: argv.iter().map(Vec::as_slice).collect() },
         1 => Part::Configure(Box::new(Configure { version: *number, slots: SlotSet::EMPTY, ..configure() })),
         2 => Part::Tick { limit: *number },
         3 => Part::Check,
         4 => Part::Chunk { offset: u64::from(*db), total: u64::from(*db) + 20, bytes: &argv[0] },
-        _ => Part::Assembled { db: *db, total: *number },
+        5 => Part::Assembled { db: *db, total: *number },
+        6 => Part::Guard { index: *number, chunked: u64::from(*db) },
+        7 => Part::Effects(&argv[0]),
+        8 => Part::Evict(marks),
+        9 => Part::Uses(marks),
+        _ => Part::Move { step: Box::new(step(*db, *number)), piece: &argv[0] },
     }
+}
+
+fn step(kind: u16, id: u64) -> Step {
+    let attempt = id.rotate_left(7);
+    let slots = configure().slots;
+    match kind % 8 {
+        0 => Step::Open { id, slots },
+        1 => Step::Release { attempt, sequence: id, pieces: !id },
+        2 => Step::Undo { id, end: MoveEnd::Cancelled },
+        3 => Step::Undo { id, end: MoveEnd::Failed(format!("\"{id}\"\n")) },
+        4 => Step::Begin { id, attempt, slots, settings: [("setting".to_owned(), id.cast_signed())].into() },
+        5 => Step::Stage { id, attempt, piece: !id },
+        6 => Step::Activate { id, attempt, clock_ms: !id },
+        _ => Step::Discard { id },
+    }
+}
+
+fn exists_at(level: u16, part: &Part<'_>) -> bool {
+    match part {
+        Part::Guard { .. } | Part::Effects(_) => level.supports(Feature::ScriptEffects),
+        Part::Evict(_) | Part::Uses(_) => level.supports(Feature::Eviction),
+        Part::Move { .. } => level.supports(Feature::SlotMigration),
+        _ => true,
+    }
+}
+
+fn build(header: Header, parts: &[Part<'_>]) -> Vec<u8> {
+    let mut builder = EntryBuilder::new(header);
+    for part in parts {
+        match part {
+            Part::Command { db, argv } => {
+                let mut packed = Vec::new();
+                kvorum_keyspace::argv::pack(&mut packed, argv.iter().copied());
+                builder.command(*db, &packed)
+            }
+            Part::Configure(configure) => builder.configure(configure),
+            Part::Tick { limit } => builder.tick(*limit),
+            Part::Check => builder.check(),
+            Part::Chunk { offset, total, bytes } => builder.chunk(*offset, *total, bytes),
+            Part::Assembled { db, total } => builder.assembled(*db, *total),
+            Part::Guard { index, chunked } => builder.guard(*index, *chunked),
+            Part::Effects(records) => builder.effects(records),
+            Part::Evict(victims) => builder.eviction(&[], victims),
+            Part::Uses(uses) => builder.eviction(uses, &[]),
+            Part::Move { step, piece } => builder.step(step, piece),
+        };
+    }
+    builder.finish()
 }
 
 proptest! {
     #[test]
     fn built_bytes_are_read_back(
         feature_level in 1..=FEATURE_LEVEL, clock_ms: u64, seed: u64, out_of_memory: bool,
-        any in prop::collection::vec(any_part(), 0..8),
+        max_memory: u64, ceiling: u64, room: u64,
+        any in prop::collection::vec(any_part(), 0..12),
     ) {
-        let header = Header { feature_level, clock_ms, seed, out_of_memory, budget: Default::default() };
-        let mut builder = EntryBuilder::new(header);
-        for part in any.iter().map(part) {
-            match &part {
-                Part::Command { db, argv } => {
-                    let mut packed = Vec::new();
-                    kvorum_keyspace::argv::pack(&mut packed, argv.iter().copied());
-                    builder.command(*db, &packed);
-                }
-                Part::Configure(configure) => {
-                    builder.configure(configure);
-                }
-                Part::Tick { limit } => {
-                    builder.tick(*limit);
-                }
-                Part::Move { step, piece } => {
-                    builder.step(step, piece);
-                }
-                Part::Check => {
-                    builder.check();
-                }
-                Part::Chunk { offset, total, bytes } => {
-                    builder.chunk(*offset, *total, bytes);
-                }
-                Part::Assembled { db, total } => {
-                    builder.assembled(*db, *total);
-                }
-                Part::Guard { .. } | Part::Effects(_) | Part::Evict(_) | Part::Uses(_) => unreachable!("only level 2 has them"),
-            }
-        }
-        let bytes = builder.finish();
+        let has_budget = feature_level.supports(Feature::MemoryBudget);
+        let budget = if has_budget { Budget { max_memory, ceiling, room } } else { Budget::NONE };
+        let header = Header { feature_level, clock_ms, seed, out_of_memory, budget };
+        let (known, later): (Vec<_>, _) = any.iter().map(part).partition(|it| exists_at(feature_level, it));
+        let bytes = build(header, &known);
         prop_assert_eq!(Entry::decode(&bytes).unwrap().header, header);
-        let (read, built): (_, Vec<Part<'_>>) = (parts(&bytes).unwrap(), any.iter().map(part).collect());
-        prop_assert_eq!(read, built);
+        let expected = any.iter().map(part).filter(|it| exists_at(feature_level, it));
+        prop_assert_eq!(parts(&bytes).unwrap(), expected.collect::<Vec<_>>());
+        for part in later {
+            prop_assert!(parts(&build(header, &[part])).is_err(), "a part of a later level is malformed");
+        }
     }
 
     /// Random bytes, and good entries with some bytes changed, never panic; an error ends the parts.
