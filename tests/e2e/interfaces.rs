@@ -9,14 +9,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::os::binary::{self, workspace};
-use kvorum_testkit::{Cluster, Connection, Shape, Value, client::http};
+use kvorum_testkit::{Cluster, Connection, Shape, Value, client::http, wait};
 
 /// Paths that are tried. A list has those that answer.
-const ROUTES: [&str; 9] = [
+const ROUTES: [&str; 10] = [
     "/",
     "/console.css",
     "/console.js",
     "/console/details",
+    "/console/history",
     "/console/overview",
     "/events",
     "/healthz",
@@ -25,8 +26,8 @@ const ROUTES: [&str; 9] = [
 ];
 /// The name under which Prometheus asks in Kubernetes.
 const FOREIGN_HOST: &str = "kvorum-0.kvorum.default.svc";
-/// Some fields appear only after a few seconds.
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// Some fields appear only after a few seconds, so a recording collects them for this long.
+const RECORDING_TIME: Duration = Duration::from_secs(20);
 
 /// Interfaces, one line each.
 #[derive(Default)]
@@ -134,7 +135,13 @@ impl Found {
             ("events", &["cluster", "events", "--json", "--server", &peer]),
             ("clients", &["clients", "--json", "--connect", &leader]),
         ] {
-            self.json(name, &serde_json::from_str(&succeed(&mut cluster.kvorum(words))?)?);
+            // With a server down, a command may print its report and still exit with an error.
+            let output = cluster.kvorum(words).output()?;
+            ensure!(
+                output.status.success() || cluster.running().len() < cluster.numbers().len(),
+                "{output:?}"
+            );
+            self.json(name, &serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?);
         }
         for server in cluster.running() {
             self.http(&cluster.http_addr(server)).await?;
@@ -149,7 +156,7 @@ async fn nothing_that_a_release_offered_is_gone() -> Result<()> {
     let list = |commit: &str| workspace().join(format!("tests/released/{commit}.interfaces.txt"));
     let recorded = std::env::var("KVORUM_RECORD").ok();
     let mut wanted = BTreeSet::new();
-    for commit in ["ae6f4dd", "b194e70"].into_iter().filter(|_| recorded.is_none()) {
+    for commit in ["ae6f4dd", "b194e70", "0021cce"].into_iter().filter(|_| recorded.is_none()) {
         wanted.extend(std::fs::read_to_string(list(commit))?.lines().map(str::to_owned));
     }
     let mut found = Found::default();
@@ -159,22 +166,25 @@ async fn nothing_that_a_release_offered_is_gone() -> Result<()> {
     // Events and problems have fields, too.
     cluster.handover(0)?;
     cluster.kill(3)?;
-    let deadline = Instant::now() + TIMEOUT;
-    while Instant::now() < deadline && (recorded.is_some() || !wanted.is_subset(&found.0)) {
-        if let Err(error) = found.cluster(&cluster).await {
-            eprintln!("asking again: {error:#}");
-        }
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
     if let Some(commit) = recorded {
-        return Ok(std::fs::write(
-            list(&commit),
-            found.0.iter().map(|line| format!("{line}\n")).collect::<String>(),
-        )?);
+        let began = Instant::now();
+        wait::until("the recording is complete", async || {
+            found.cluster(&cluster).await?;
+            ensure!(began.elapsed() >= RECORDING_TIME);
+            Ok(())
+        })
+        .await?;
+        let lines: String = found.0.iter().map(|line| format!("{line}\n")).collect();
+        return Ok(std::fs::write(list(&commit), lines)?);
     }
-    let gone: Vec<&String> = wanted.difference(&found.0).collect();
-    ensure!(gone.is_empty() && !wanted.is_empty(), "these are gone: {gone:#?}");
-    Ok(())
+    ensure!(!wanted.is_empty(), "the lists are empty");
+    wait::until("every released interface was seen", async || {
+        found.cluster(&cluster).await?;
+        let gone: Vec<&String> = wanted.difference(&found.0).collect();
+        ensure!(gone.is_empty(), "these are gone: {gone:#?}");
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,7 +8,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::client::blocking::Plain;
@@ -17,10 +16,12 @@ use kvorum_testkit::cluster::dev::{Playground, kvorum};
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::fault::disk::Disk;
 use kvorum_testkit::os::binary;
+use kvorum_testkit::wait;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+use super::upgrade::NEWEST_LEVEL;
+
 const CLUSTERS: [&str; 3] = ["standalone-stopped", "standalone-killed", "cluster-killed"];
 const ALL: [&str; 3] = ["server-1", "server-2", "server-3"];
 const SEGMENT: &str = "wal/segment-0000000000000001.wal";
@@ -130,12 +131,15 @@ impl Released {
         Ok(self.expected.len())
     }
 
+    fn status(&self, ask: u16) -> Result<Value> {
+        let peer = format!("127.0.0.1:{}", self.base_port(ask)? + 98);
+        Ok(serde_json::from_str(&self.run(&["cluster", "status", "--json", "--server", &peer])?)?)
+    }
+
     /// Waits until each replica votes and has all entries, and returns the ids of the replicas.
     fn whole(&self, ask: u16) -> Result<Vec<u64>> {
-        let peer = format!("127.0.0.1:{}", self.base_port(ask)? + 98);
-        retry(|| {
-            let status: Value =
-                serde_json::from_str(&self.run(&["cluster", "status", "--json", "--server", &peer])?)?;
+        wait::blocking("all replicas have caught up", || {
+            let status = self.status(ask)?;
             let shards = status["shards"].as_array().context("no shards")?;
             let replicas = shards.iter().filter_map(|shard| shard["replicas"].as_array()).flatten();
             let is_whole = |replica: &Value| replica["lag"] == 0 && replica["role"] != "learner";
@@ -159,7 +163,7 @@ impl Client {
     fn call<A: AsRef<str>>(&mut self, db: i64, command: &[A]) -> Result<Reply> {
         let latin1 = |word: &A| word.as_ref().chars().map(|c| c as u8).collect();
         let command: Vec<Vec<u8>> = command.iter().map(latin1).collect();
-        retry(|| {
+        wait::blocking("a leader answers", || {
             self.attempt(db, &command).inspect_err(|_| {
                 self.seeds.rotate_left(1);
                 self.port = self.seeds[0];
@@ -185,16 +189,6 @@ impl Client {
             error.rsplit_once(':').filter(|_| error.starts_with("MOVED")).context(error.to_string())?;
         self.port = port.parse()?;
         self.attempt(db, command)
-    }
-}
-
-fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match attempt() {
-            Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(10)),
-            result => return result,
-        }
     }
 }
 
@@ -229,7 +223,7 @@ fn files(dir: &Path) -> Result<BTreeMap<PathBuf, Option<Stamp>>> {
 
 #[test]
 fn each_release_opens_with_all_its_data() -> Result<()> {
-    for (release, replies) in [("ae6f4dd", 820), ("b194e70", 1403)] {
+    for (release, replies) in [("ae6f4dd", 820), ("b194e70", 1403), ("0021cce", 1465)] {
         let mut checked = 0;
         for cluster in CLUSTERS {
             let mut released = Released::unpack(release, cluster)?;
@@ -240,6 +234,46 @@ fn each_release_opens_with_all_its_data() -> Result<()> {
             checked += released.check().with_context(|| format!("{release}, {cluster}"))?;
         }
         ensure!(checked == replies, "{release}: {checked}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_backups_of_0_2_are_restored_at_the_newest_level() -> Result<()> {
+    let clusters = [
+        ("0021cce", "standalone-killed"),
+        ("0021cce", "cluster-killed"),
+        ("0021cce-playground", "playground"),
+    ];
+    for (archive, cluster) in clusters {
+        let mut released = Released::unpack(archive, cluster)?;
+        let config = format!("base-port = {}\nsentinel-port = 0\n", released.base_port(1)?);
+        for number in released.numbers() {
+            fs::remove_dir_all(released.path(&format!("server-{number}")))?;
+        }
+        fs::create_dir(released.path("server-1"))?;
+        fs::write(released.path("server-1/kvorum.toml"), config)?;
+        released.run(&["restore", "--from", "backup", "--config", "server-1/kvorum.toml"])?;
+        released.start(&[1])?;
+        ensure!(released.check().context(cluster)? > 0);
+        assert_eq!(released.status(1)?["level"], NEWEST_LEVEL);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_playground_of_0_2_continues_with_its_data_and_is_upgraded() -> Result<()> {
+    let released = Released::unpack("0021cce-playground", "playground")?;
+    // The second start replays logs that span both levels.
+    for start in 1..=2 {
+        let playground = Playground::start(released.root.path(), &["--data", "."])?;
+        let said = playground.said();
+        assert_eq!(said.contains("the playground is upgraded"), start == 1, "{said}");
+        assert_eq!(released.status(1)?["level"], NEWEST_LEVEL);
+        assert_eq!(released.check()?, 28);
+        assert_eq!(released.client()?.call(0, &["INCR", "starts"])?, Reply::Int(start));
+        playground.interrupt()?;
+        ensure!(!released.path("server-1/history.aside").exists(), "the console history was discarded");
     }
     Ok(())
 }
@@ -297,6 +331,7 @@ fn a_killed_conversion_is_finished_by_the_same_command() -> Result<()> {
         let mut command = Command::new(binary::kvorum());
         command.arg("migrate").args(ALL).current_dir(released.root.path()).stdout(Stdio::null());
         let mut attempt = Process(command.spawn()?);
+        // The pauses of `wait` would miss these short phases.
         while !released.path(file).exists() && attempt.0.try_wait()?.is_none() {
             std::thread::yield_now();
         }

@@ -1,16 +1,31 @@
-//! Upgrades, with the program under test standing in for the version of level 1. `cargo xtask upgrade` uses the real one.
+//! Upgrades, with the binary under test standing in for earlier versions. `cargo xtask upgrade` uses the
+//! real releases.
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kvorum_jepsen::{Plan, Target, Verdict, test, workload};
 use kvorum_testkit::cluster::dev::Playground;
 use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::random::Random;
-use kvorum_testkit::{Cluster, Outcome, Shape, Value, client::http, os::binary};
+use kvorum_testkit::{Cluster, Outcome, Shape, Value, client::http, os::binary, wait};
+
+/// The level of the binary under test, and the version that introduced it.
+pub(super) const NEWEST_LEVEL: u16 = 3;
+const NEWEST_VERSION: &str = "Kvorum 0.3";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_write_is_lost_and_no_replica_is_replaced() -> Result<()> {
+async fn no_write_is_lost_and_no_replica_is_replaced_from_level_1() -> Result<()> {
+    upgrade_under_load(1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_write_is_lost_and_no_replica_is_replaced_from_level_2() -> Result<()> {
+    upgrade_under_load(2).await
+}
+
+/// Upgrades, rolls back, upgrades again and finishes.
+async fn upgrade_under_load(level: u16) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let plan = Plan {
         workload: workload::ALL.iter().find(|workload| workload.name == "append").context("a workload")?,
@@ -22,8 +37,8 @@ async fn no_write_is_lost_and_no_replica_is_replaced() -> Result<()> {
         rate: 500,
         seed: Random::for_run("upgrade").1,
         program: binary::kvorum().to_owned(),
-        upgrade_from: Some(binary::at_level(dir.path(), 1)?),
-        report: binary::target_dir().join("jepsen/upgrade"),
+        upgrade_from: Some(binary::at_level(dir.path(), level)?),
+        report: binary::target_dir().join(format!("jepsen/upgrade-from-{level}")),
     };
     assert_eq!(test(&plan).await?, Verdict::Held, "{}", plan.report.display());
     Ok(())
@@ -45,30 +60,45 @@ async fn restart_with_this_version(cluster: &mut Cluster, server: u16) -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_is_told_each_step_and_an_earlier_version_is_refused_after_the_finish() -> Result<()> {
+async fn an_operator_is_told_each_step_from_level_1() -> Result<()> {
+    upgrade_step_by_step(1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_is_told_each_step_from_level_2() -> Result<()> {
+    upgrade_step_by_step(2).await
+}
+
+/// After the upgrade, the earlier version can neither join nor open a data directory.
+async fn upgrade_step_by_step(level: u16) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let earlier = binary::at_level(dir.path(), 1)?;
+    let earlier = binary::at_level(dir.path(), level)?;
     let mut cluster = Cluster::prepare(binary::kvorum(), Shape { spares: 1, ..Shape::default() })?;
     cluster.set_program(3, &earlier);
     cluster.set_program(4, &earlier);
     cluster.spawn_founders().await?;
     succeed(&mut cluster.create())?;
     cluster.ready().await?;
-    assert_eq!(cluster.status()?["level"], 1, "one founder runs the earlier version");
+    assert_eq!(cluster.status()?["level"], level, "one founder runs the earlier version");
     let (_, said) = operate(&cluster, &["upgrade"])?;
     assert!(said.contains("brings:\n  - ") && said.contains("one after the other: server 3."), "{said}");
+    assert_eq!(said.contains("Time series"), level == 1, "only new features are listed: {said}");
+    assert_eq!(cluster.client().call(&["SET", "kept", "1"]).await, Outcome::Ok(Value::ok()));
     let (finished, said) = operate(&cluster, &["upgrade", "--finish"])?;
     assert!(!finished && said.contains("server 3 runs version"), "{said}");
 
     restart_with_this_version(&mut cluster, 3).await?;
     let waits = "waits to be finished: `kvorum cluster upgrade --finish`";
-    assert!(operate(&cluster, &["status"])?.1.contains(waits));
-    let console = cluster.http_addr(1);
-    assert!(http::get(&console, "/console/overview").await?.body.contains(waits));
+    wait::until("the status and the console ask to finish", async || {
+        ensure!(operate(&cluster, &["status"])?.1.contains(waits));
+        ensure!(http::get(&cluster.http_addr(1), "/console/overview").await?.body.contains(waits));
+        Ok(())
+    })
+    .await?;
     let (finished, said) = operate(&cluster, &["upgrade", "--finish"])?;
     assert!(finished && said.contains("is finished"), "{said}");
     let status = cluster.status()?;
-    assert_eq!((&status["level"], status["upgrade"].is_null()), (&2.into(), true));
+    assert_eq!((&status["level"], status["upgrade"].is_null()), (&NEWEST_LEVEL.into(), true));
 
     let version = succeed(&mut cluster.kvorum(&["--version"]))?;
     let info = info_fields(&cluster.connect(1, 0).await?.call(&["INFO"]).await?);
@@ -79,12 +109,28 @@ async fn an_operator_is_told_each_step_and_an_earlier_version_is_refused_after_t
     cluster.spawn(4)?;
     cluster.listens(4).await?;
     let (joined, said) = operate(&cluster, &["join", "--new", &cluster.peer_addr(4)])?;
-    assert!(!joined && said.contains("start it with Kvorum 0.2 or later"), "{said}");
+    assert!(!joined && said.contains(&format!("start it with {NEWEST_VERSION} or later")), "{said}");
+    let identity = cluster.server_dir(3).join("identity.json");
+    wait::until("server 3 has stored the level", async || {
+        std::fs::read_to_string(&identity)
+            .is_ok_and(|text| text.contains(&format!("\"level\": {NEWEST_LEVEL}")))
+    })
+    .await?;
     cluster.stop(3).await?;
     cluster.set_program(3, &earlier);
     cluster.spawn(3)?;
     assert!(!cluster.exit_of(3).await?.success());
-    assert!(cluster.log(3).contains("the data directory needs Kvorum 0.2 or later"), "{}", cluster.log(3));
+    assert!(
+        cluster.log(3).contains(&format!("the data directory needs {NEWEST_VERSION} or later")),
+        "{}",
+        cluster.log(3)
+    );
+
+    cluster.set_program(3, binary::kvorum());
+    cluster.spawn(3)?;
+    cluster.listens(3).await?;
+    cluster.caught_up().await?;
+    assert_eq!(cluster.client().call(&["GET", "kept"]).await, Outcome::Ok(Value::bulk("1")));
     Ok(())
 }
 
@@ -95,7 +141,11 @@ async fn a_playground_of_an_earlier_version_continues_and_is_upgraded() -> Resul
     assert_eq!(cluster.client().call(&["SET", "kept", "1"]).await, Outcome::Ok(Value::ok()));
     cluster.kill_together(&[1, 2, 3])?;
     let playground = Playground::start(cluster.dir(), &["--data", "."])?;
-    assert!(playground.said().contains("the playground is upgraded to Kvorum 0.2"), "{}", playground.said());
+    assert!(
+        playground.said().contains(&format!("the playground is upgraded to {NEWEST_VERSION}")),
+        "{}",
+        playground.said()
+    );
     assert_eq!(cluster.client().call(&["GET", "kept"]).await, Outcome::Ok(Value::bulk("1")));
     playground.interrupt()?;
     Ok(())

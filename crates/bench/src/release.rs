@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::os::binary::{target_dir, workspace};
 
-/// The last release that can run in one cluster with this version.
-pub(crate) const PREVIOUS: &str = "b194e70";
+/// The commits of the releases that can run in one cluster with this version: 0.2.0 and 0.1.0.
+pub(crate) const UPGRADABLE: [&str; 2] = ["0021cce", "b194e70"];
 
 /// The program of a commit, in the profile `release`. It is built once, and kept below `target/releases`.
 pub(crate) fn program(commit: &str) -> Result<PathBuf> {
@@ -31,6 +31,8 @@ pub(crate) fn program(commit: &str) -> Result<PathBuf> {
     );
     let mut build = Command::new(kvorum_xtask::cargo::program());
     build.args(["build", "--release", "--locked", "--bin", "kvorum"]).env_remove("CARGO_TARGET_DIR");
+    // The archive has no git metadata.
+    build.env("KVORUM_BUILD_COMMIT", commit);
     ensure!(build.current_dir(&source).status()?.success(), "commit {commit} cannot be built");
     std::fs::create_dir_all(&releases)?;
     let unfinished = program.with_extension("tmp");

@@ -1,4 +1,4 @@
-//! `upgrade`: workloads on a cluster of the previous release, while it is upgraded to this version.
+//! `upgrade`: workloads on a cluster of each earlier release, while it is upgraded to this version.
 
 use anyhow::{Context, Result, ensure};
 
@@ -8,9 +8,9 @@ use kvorum_xtask::cargo;
 /// Arguments of `cargo xtask upgrade`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The commit that the servers run at first
-    #[arg(long, default_value = release::PREVIOUS)]
-    from: String,
+    /// The commits to upgrade from, one after the other
+    #[arg(long, value_delimiter = ',', default_values = release::UPGRADABLE)]
+    from: Vec<String>,
     /// Kinds of load, as `cargo run -p kvorum-jepsen -- list` shows them, or `all`
     #[arg(long, default_value = "register,set,append,bank,queue,lock,functions,expiry")]
     workload: String,
@@ -22,9 +22,16 @@ pub(crate) struct Args {
     minutes: f64,
 }
 
-/// Builds both programs, and runs the test program on them.
+/// Builds each release, and runs the workloads during an upgrade from it.
 pub(crate) fn run(args: &Args) -> Result<()> {
-    let earlier = release::program(&args.from)?;
+    for commit in &args.from {
+        upgrade_from(commit, args).with_context(|| format!("upgrading from {commit}"))?;
+    }
+    Ok(())
+}
+
+fn upgrade_from(commit: &str, args: &Args) -> Result<()> {
+    let earlier = release::program(commit)?;
     let mut test =
         cargo::command(&["run", "-p", "kvorum-jepsen", "--", "test", "--workload", &args.workload]);
     test.args(["--minutes", &args.minutes.to_string(), "--upgrade-from"]).arg(earlier);
