@@ -302,3 +302,38 @@ fn worst(lists: impl IntoIterator<Item = Vec<Slow>>) -> Vec<Slow> {
     lists.into_iter().for_each(|slow| all.add(Details { slow, ..Details::default() }));
     all.slow
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::Value;
+    use std::fs;
+
+    /// Records expire, so this test reads them at the time of their recording, which a server cannot do.
+    #[test]
+    fn the_history_of_release_0_2_shows_what_that_release_showed() {
+        let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/0021cce-history");
+        let read = |name: &str| fs::read(recorded.join(name)).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["conf", "db"] {
+            fs::write(dir.path().join(name), read(name)).unwrap();
+        }
+        let expected: Value = serde_json::from_slice(&read("expected.json")).unwrap();
+        let now_ms = expected["now_ms"].as_u64().unwrap();
+        let mut store = Store::open(dir.path(), expected["cluster_id"].as_str().unwrap(), 7).unwrap();
+        for span in [Span::Minutes, Span::Hour] {
+            let mut past = store.past(span, Notes::new(), now_ms).unwrap();
+            // The shutdown added events after the responses were recorded.
+            past.events.retain(|event| event.at_ms <= now_ms);
+            assert!(!past.rows.is_empty() && !past.events.is_empty());
+            // Both sides are parsed from text, so that floats are rounded in the same way.
+            let shown: Value = serde_json::from_str(&serde_json::to_string(&past).unwrap()).unwrap();
+            assert_eq!(shown, expected["spans"][span.name()], "{span:?}");
+        }
+        store.write(News::default(), now_ms).unwrap();
+        for span in Span::ALL {
+            assert_eq!(store.samples(span, now_ms).unwrap().len(), 3, "{span:?}");
+            assert!(store.summary.slow[&span].iter().any(|slow| slow.command == "KEYS"), "{span:?}");
+        }
+    }
+}
