@@ -36,7 +36,7 @@ enum Task {
     Fuzz(Passed),
     /// Random faults in a cluster of containers; needs root
     Chaos(Passed),
-    /// Runs workloads while servers of the previous release are upgraded one by one
+    /// Runs workloads while servers of earlier releases are upgraded one by one
     Upgrade(Passed),
     /// The effect of a lost leader on clients, beside Redis Cluster and Sentinel
     Failover(Passed),

@@ -19,7 +19,7 @@ use crate::suites::{self, Kind, Selection};
 use crate::tools::{self, Tool};
 
 /// The number of [`Kind::Concurrent`] suites that run at a time.
-const AT_A_TIME: usize = 3;
+const AT_A_TIME: usize = 4;
 
 /// The README's test command. One selection of packages is one set of features, so nothing compiles twice.
 const WORKSPACE: [&str; 4] = ["test", "--workspace", "--locked", "--no-fail-fast"];
@@ -148,7 +148,8 @@ fn run_suites(
     let simulated = selection.names(Kind::Simulation);
     let binaries = std::thread::scope(|scope| {
         if !simulated.is_empty() {
-            let build = at_idle(&[&SIMULATION[..], &["--no-run", "--test=simulation", "--test=bugs"]].concat());
+            let build =
+                at_idle(&[&SIMULATION[..], &["--no-run", "--test=simulation", "--test=bugs"]].concat());
             scope.spawn(|| report.run("build simulation", build, false));
         }
         for suite in selection.names(Kind::Quick) {
