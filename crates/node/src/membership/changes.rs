@@ -38,6 +38,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(25);
 const NO_LEADER: &str = "the meta group has no leader";
 const NOT_LEADER: &str = "this server does not lead the meta group";
 
+const NO_MAJORITY: &str = "no majority of the meta group answered in time";
+
 /// Changes the topology through the meta group.
 pub(crate) struct MetaChanges {
     pub(crate) local: Arc<LocalServer>,
@@ -47,6 +49,8 @@ pub(crate) struct MetaChanges {
     pub(crate) serving: Arc<Serving>,
     /// Held around a change whose outcome is read from the topology behind it.
     pub(crate) alone: tokio::sync::Mutex<()>,
+    /// Shared by all changes while they are proposed. Raising the level takes it exclusively.
+    pub(crate) proposing: tokio::sync::RwLock<()>,
 }
 
 impl MetaChanges {
@@ -108,7 +112,7 @@ impl MetaChanges {
         let timeout = self.serving.second_look() + ASK_TIMEOUT;
         if self.local.identity().server_id == Some(leader) {
             let answer = tokio::time::timeout(timeout, self.answer(call)).await;
-            return answer.map_err(|_| "no majority of the meta group answered in time")?;
+            return answer.map_err(|_| NO_MAJORITY)?;
         }
         let server = topology.server(leader).ok_or_else(|| format!("there is no server {leader}"))?;
         let answer = self.peers.rpc().call(leader, &server.peer_addr(), call, timeout).await;
@@ -263,10 +267,25 @@ impl MetaChanges {
             ));
         }
         let (level, servers) = (oldest.level, topology.servers.keys().copied().collect());
-        self.change_topology(topology, &MetaCommand::RaiseLevel { level, servers }).await?;
+        // Older versions cannot read this entry, even if applying it is rejected. To keep rollback possible
+        // after a failure, it is checked against the very topology that it will be applied to.
+        let _exclusive = self.proposing.write().await;
+        let group = self.shards.meta_group().ok_or(NOT_LEADER)?;
+        // A request that timed out may have left an entry in the log.
+        let last = group.status().borrow().last;
+        let applied = async {
+            while group.status().borrow().applied < last {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        tokio::time::timeout(STEP_TIMEOUT, applied).await.map_err(|_| NO_MAJORITY)?;
+        let view = self.view_of(&topology.cluster_id)?;
+        self.propose(&view.topology, &MetaCommand::RaiseLevel { level, servers }).await?;
         match self.views.current() {
             Some(view) if view.topology.level >= level => Ok(()),
-            _ => Err("a server has joined or a slot migration has started meanwhile; ask again".to_owned()),
+            _ => {
+                Err("the topology has changed meanwhile; repeat the command, and do not roll back".to_owned())
+            }
         }
     }
 
@@ -283,6 +302,11 @@ impl MetaChanges {
         topology: &Topology,
         command: &MetaCommand,
     ) -> Result<(), String> {
+        let _shared = self.proposing.read().await;
+        self.propose(topology, command).await
+    }
+
+    async fn propose(&self, topology: &Topology, command: &MetaCommand) -> Result<(), String> {
         let group = self.shards.meta_group().filter(|group| group.status().borrow().ready);
         let group = group.ok_or(NOT_LEADER)?;
         if command.applied_to(topology).map_err(|refusal| refusal.to_string())?.is_none() {

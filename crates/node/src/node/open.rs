@@ -92,6 +92,7 @@ impl Node {
             peers: Arc::clone(&peers),
             serving: Arc::clone(&serving),
             alone: tokio::sync::Mutex::default(),
+            proposing: tokio::sync::RwLock::default(),
         });
         let transfers = Arc::new(LeaderTransfers::new(
             Arc::clone(&local),

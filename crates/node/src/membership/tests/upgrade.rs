@@ -1,7 +1,7 @@
 //! Servers are upgraded one by one, and the cluster's level rises only when all of them know it.
 
 use super::*;
-use kvorum_cluster::{BASE_LEVEL, FEATURE_LEVEL};
+use kvorum_cluster::{BASE_LEVEL, FEATURE_LEVEL, MetaRefusal, Transfer};
 use kvorum_proto::admin::change_request::Change;
 
 impl Town {
@@ -88,6 +88,30 @@ async fn a_cluster_of_two_later_versions_rises_to_the_level_of_the_older_one() {
     sleep(Duration::from_secs(1)).await;
     assert_eq!(town.levels(&[1, 2, 3]), [FEATURE_LEVEL].into());
     assert_eq!(town.get(0).await, "value:0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_finish_that_loses_a_race_with_a_slot_migration_is_rejected_before_it_reaches_the_log() {
+    let mut town = Town::without_cluster().await;
+    town.restart_with(3, Some(2)).await;
+    town.create(Durability::QuorumFsync, 2, 3).await;
+    town.must_set(0).await;
+    town.restart_with(3, None).await;
+    let leader = eventually("a meta leader", || (1..=3).find(|n| town.node(*n).leads_meta_group())).await;
+    let transfer = Transfer {
+        slots: town.topology().shard(ShardId(0)).unwrap().slots.clone(),
+        source: ShardId(0),
+        target: ShardId(1),
+    };
+    let migration = MetaCommand::MoveSlots { transfers: vec![transfer], bandwidth: 1, leaving: None };
+    // The migration starts while the leader asks the servers for their versions.
+    let (finished, started) = tokio::join!(
+        town.change(leader, Change::Finish(rpc::FinishUpgrade {})),
+        town.change(leader, Change::Reshard(serde_json::to_vec(&migration).unwrap().into())),
+    );
+    started.unwrap();
+    assert_eq!(finished.unwrap_err(), MetaRefusal::MigrationInProgress.to_string());
+    assert_eq!(town.topology().level, 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -314,7 +314,9 @@ async fn finish_upgrade(admin: &Admin, overview: &Overview) {
     }
     match finished {
         Ok((_, level)) => say(format!("kvorum: the playground is upgraded to {}\n", VersionOf(level))),
-        Err(e) => say(format!("kvorum: the upgrade of the playground is not finished: {e:#}\n")),
+        Err(e) => say(format!(
+            "kvorum: the upgrade of the playground is not finished: {e:#}; the next start tries again\n"
+        )),
     }
 }
 
