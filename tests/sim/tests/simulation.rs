@@ -3,10 +3,8 @@
 mod support;
 
 use kvorum_testkit::random::Random;
+use kvorum_testkit::repetitions;
 use support::{assert_passes, simulator};
-
-/// Number of seeds of this test; run thousands with `kvorum-sim check --seeds`.
-const SEEDS: u64 = 100;
 
 fn first_seed() -> String {
     Random::for_run("simulation").1.to_string()
@@ -21,14 +19,14 @@ fn the_same_seed_twice_in_two_processes_gives_the_same_trace() {
 
 #[test]
 fn no_seed_breaks_an_invariant() {
-    assert_passes(&simulator(&["check", "--first", &first_seed(), "--seeds", &SEEDS.to_string()]));
+    assert_passes(&simulator(&["check", "--first", &first_seed(), "--seeds", repetitions("50", "200")]));
 }
 
 /// Slow disks, servers that are silent for a moment, and a bad network must cause no election. After a leader is killed, another one must
 /// lead soon after the lease has ended.
 #[test]
 fn leaders_stay_and_are_replaced_at_once() {
-    assert_passes(&simulator(&["steady", "--first", &first_seed(), "--seeds", "10"]));
+    assert_passes(&simulator(&["steady", "--first", &first_seed(), "--seeds", repetitions("3", "10")]));
 }
 
 #[test]
