@@ -150,7 +150,7 @@ impl Acceptor {
     /// Runs the handshake with a client.
     ///
     /// # Errors
-    /// The reason why it failed. The client has got an alert.
+    /// The reason why it failed. A client that sent a ClientHello has got an alert.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<Stream> {
         let choose = |hello: ClientHello<'_>| {
             let offered = hello.named_groups().unwrap_or_default();

@@ -40,7 +40,7 @@ pub fn run(args: &Args) -> Result<()> {
     for target in &args.targets {
         for selection in SELECTIONS {
             let mut check = tool(toolchain, "cargo");
-            check.args(["check", "--workspace", "--locked", "--keep-going"]);
+            check.args(["check", "--workspace", "--features=kvorum-sim/bugs", "--locked", "--keep-going"]);
             check.args([selection, "--target", target]);
             check.arg("--target-dir").arg(cargo::target_dir().join("portability"));
             for library in &libraries {

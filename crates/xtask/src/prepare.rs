@@ -116,7 +116,7 @@ impl InstallStep {
             InstallStep::DebianPackages(packages) => {
                 output(Command::new("apt-get").arg("update"))?;
                 let mut install = Command::new("apt-get");
-                install.args(["install", "-y", "--no-install-recommends"]).args(packages);
+                install.args(["install", "-y"]).args(packages);
                 // At this run level, Debian does not start the installed services.
                 output(install.env("DEBIAN_FRONTEND", "noninteractive").env("RUNLEVEL", "1"))?;
             }

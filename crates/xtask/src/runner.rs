@@ -1,4 +1,4 @@
-//! `ci` and `test`: builds the test binaries once, and runs the [suites](crate::suites).
+//! `ci` and `test`: builds the test binaries once, and runs the suites.
 //!
 //! All suites run even when one fails, so that one run shows all failures. A suite that ran no test has
 //! failed. Tests on real servers mostly wait, so the optimised build, the simulation, clippy and rustdoc run
@@ -82,7 +82,15 @@ pub fn ci() -> Result<()> {
         for (name, targets) in [("clippy", "--all-targets"), ("clippy, full tier", "--test=*")] {
             report.run(
                 name,
-                at_idle(&["clippy", "--locked", "--workspace", targets, "--", "-Dwarnings"]),
+                at_idle(&[
+                    "clippy",
+                    "--locked",
+                    "--workspace",
+                    "--features=kvorum-sim/bugs",
+                    targets,
+                    "--",
+                    "-Dwarnings",
+                ]),
                 false,
             );
         }
