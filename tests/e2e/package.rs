@@ -46,6 +46,7 @@ async fn the_packages_are_complete_and_their_unit_runs_a_server() -> Result<()> 
 fn a_program_that_is_not_static_is_refused() -> Result<()> {
     let error = package::make(&std::env::current_exe()?, tempfile::tempdir()?.path()).unwrap_err();
     ensure!(error.to_string().ends_with("is not static"), "{error}");
+    ensure!(!kvorum_testkit::cluster::image::is_static(&std::env::current_exe()?)?);
     Ok(())
 }
 

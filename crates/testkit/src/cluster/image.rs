@@ -69,17 +69,10 @@ fn last_stage(base: &str) -> Result<String> {
 }
 
 /// Whether an ELF file needs no dynamic loader.
-fn is_static(program: &Path) -> Result<bool> {
+///
+/// # Errors
+/// When `readelf` fails.
+pub fn is_static(program: &Path) -> Result<bool> {
     let headers = succeed(Command::new("readelf").arg("--program-headers").arg("--wide").arg(program))?;
     Ok(!headers.contains("INTERP"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn this_test_is_not_static() {
-        assert!(!is_static(&std::env::current_exe().unwrap()).unwrap());
-    }
 }
