@@ -58,7 +58,12 @@ async fn a_store_that_cannot_be_used_is_moved_aside() {
     ];
     for (number, (cluster_id, harm)) in harms.into_iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(History::open(dir.path(), "a", 7).write(news(START_MS), START_MS).await);
+        let first = History::open(dir.path(), "a", 7);
+        assert!(first.write(news(START_MS), START_MS).await);
+        // The worker still uses the directory after its reply, and would move it aside a second time.
+        let worker = Arc::downgrade(&first.worker.lock().as_ref().unwrap().state);
+        drop(first);
+        kvorum_testkit::wait::eventually("the worker has ended", || worker.strong_count() == 0).await;
         harm(&dir.path().join("history"));
         let history = History::open(dir.path(), cluster_id, 7);
         assert_eq!(counts(&history, Span::Day, START_MS).await, None, "harm {number}");
