@@ -19,6 +19,17 @@ pub enum ReadMode {
     Quorum,
 }
 
+/// How current the data of a read on a follower must be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FollowerReads {
+    /// At a read index; within the staleness bound when none is available.
+    Fresh,
+    /// At a read index, or not at all.
+    Linearizable,
+    /// Within the staleness bound, without a round trip.
+    Local,
+}
+
 /// Raft's timers, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {
@@ -75,6 +86,8 @@ pub struct NodeConfig {
     pub read_mode: ReadMode,
     /// A write without an outcome after this long gets an error: `-UNKNOWN` if it was proposed, `-CLUSTERDOWN` if it was not.
     pub write_timeout: Duration,
+    /// Whether reads on a follower wait for a read index.
+    pub follower_reads: FollowerReads,
     /// A follower whose data may be older than this refuses stale reads with `MASTERDOWN`.
     pub stale_bound: Duration,
     /// Writes whose packed form is larger go through the log in chunks of this many bytes: [`CHUNK_BYTES`].
@@ -116,6 +129,7 @@ impl NodeConfig {
             timing: Timing::default(),
             read_mode: ReadMode::Lease,
             write_timeout: Duration::from_secs(5),
+            follower_reads: FollowerReads::Fresh,
             stale_bound: Duration::from_secs(10),
             chunk_bytes: CHUNK_BYTES,
             data_memory: u64::MAX,

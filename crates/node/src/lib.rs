@@ -29,7 +29,7 @@ pub use admin::{
     AdminClient, AdminError, BackupCut, BackupParts, ClusterStatus, CreateCluster, Created, Description,
     ReplicaStatus, ServerStatus, ShardCut, ShardStatus,
 };
-pub use config::{CHUNK_BYTES, LEADER_CALM, NodeConfig, ReadMode, Timing};
+pub use config::{CHUNK_BYTES, FollowerReads, LEADER_CALM, NodeConfig, ReadMode, Timing};
 pub use data_dir::applying::Interrupted;
 pub use data_dir::create::{NewDirectory, WriteError};
 pub use data_dir::identity::IdentityError;
@@ -58,6 +58,7 @@ pub use shard::batch::{Batch, ReplySink};
 pub use shard::blocked::{Served, Waiter};
 pub use shard::clock::{SystemTimeSource, TimeSource};
 pub use shard::copy::{CopyError, ShardCopy};
+pub use shard::follower_reads::MASTER_DOWN;
 pub use shard::memory::Occupancy;
 pub use shard::proposer::submission::SubmitError;
 pub use shard::state::ChangeListener;

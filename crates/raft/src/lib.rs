@@ -37,11 +37,13 @@ mod types;
 pub use env::clock::{BootClock, Clock, Environment, TokioClock};
 pub use env::runtime::{block_in_place, blocking, copying, next_turn};
 pub use env::threads::Threads;
+pub use group::follower_reads::CatchUpError;
 pub use group::membership::MembershipError;
 pub use group::{Group, InitializeError, Proposal, ReadError, TransferError};
 pub use host::offline::{Beginning, GroupCopy, OfflineGroups, Reached, Replayed, begin_with};
 pub use host::{Host, HostConfig, HostError};
 pub use lease::{LEASE_MARGIN_PERCENT, NotLeased};
+pub use replica::visibility::{EAGER_COMMITS, LeaderCheck};
 pub use snapshot::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use state_machine::{Committed, Fatal, Image, Machine};
 pub use transport::{

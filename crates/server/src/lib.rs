@@ -29,9 +29,9 @@ pub use settings::password::Password;
 pub use settings::units::Bytes;
 pub use settings::{
     AuthClients, Bootstrap, BootstrapDurability, ClusterValues, Config, ConfigError, DebugCommand,
-    HTTP_PORT_OFFSET, HttpPort, LiveSettings, LogFormat, LogLevel, OwnBind, PEER_PORT_OFFSET, PeerAddresses,
-    Percentiles, ReadMode, Reloaded, SentinelPort, ServerMemory, Source, TlsMode, reachable, replace_file,
-    unknown_variable,
+    FollowerReads, HTTP_PORT_OFFSET, HttpPort, LiveSettings, LogFormat, LogLevel, OwnBind, PEER_PORT_OFFSET,
+    PeerAddresses, Percentiles, ReadMode, Reloaded, SentinelPort, ServerMemory, Source, TlsMode, reachable,
+    replace_file, unknown_variable,
 };
 pub use stats::process::defer_huge_pages;
 

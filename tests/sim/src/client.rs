@@ -6,11 +6,11 @@
 
 use crate::judge::{Expiring, StaleRead};
 use crate::lines::Lines;
-use crate::server::{Directory, machine_at};
+use crate::server::{Directory, follower_reads, machine_at};
 use crate::trace::{Trace, say};
 use kvorum_cluster::{ExpectedRole, Intent, Route, route};
 use kvorum_keyspace::{Sink, Slot, lookup, slot_of};
-use kvorum_node::{Batch, Node, ReplySink, SubmitError};
+use kvorum_node::{Batch, FollowerReads, Node, ReplySink, SubmitError};
 use kvorum_testkit::check::counter::Increment;
 use kvorum_testkit::check::history::{Action, Ending, Operation};
 use kvorum_testkit::random::Random;
@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// Time-out for a reply.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -340,6 +341,7 @@ impl Client {
         let server = self.random.below(self.town.servers) + 1;
         let began_us = self.town.trace.now_us();
         let argv = vec![b"GET".to_vec(), format!("r{key}").into_bytes()];
+        let start_ns = self.event();
         let served = self.call(server, argv, Way::Stale).await;
         let value = match served {
             Served::Told(Told::Reply(Reply::Null)) => None,
@@ -347,6 +349,9 @@ impl Client {
             _ => return,
         };
         say!(self.town.trace, "client {} reads r{key} at {server}, stale: {value:?}", self.number);
+        if follower_reads(server) == FollowerReads::Linearizable {
+            self.record(key, Action::Read, start_ns, Ending::Ok(value));
+        }
         let ended = self.event();
         self.town.books.lock().stale_reads.push(StaleRead { key, value, began_us, ended });
     }
@@ -610,7 +615,7 @@ async fn serve(node: Node, argv: Vec<Vec<u8>>, way: Way) -> Served {
         }
     } else {
         let read = match way {
-            Way::Stale => handle.read_stale(&batch, &mut out).await,
+            Way::Stale => handle.read_on_follower(&batch, Instant::now(), &mut out).await,
             Way::Routed | Way::Misrouted => handle.read(&batch, &mut out).await,
         };
         match read {

@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use kvorum::simulation::ClientPorts;
 use kvorum_cluster::ServerId;
 use kvorum_node::{
-    Answer, Call, CallError, Node, NodeConfig, PeerRpc, Platform, ReadMode, SnapshotConfig, TimeSource,
-    WalConfig,
+    Answer, Call, CallError, FollowerReads, Node, NodeConfig, PeerRpc, Platform, ReadMode, SnapshotConfig,
+    TimeSource, WalConfig,
 };
 use kvorum_raft::disk::MemoryDisk;
 use kvorum_raft::{Clock, Environment, LocalNetwork, Threads};
@@ -202,9 +202,15 @@ fn config(id: u64, settings: Settings) -> NodeConfig {
     if settings.long_promises {
         config.timing.promise_ms = config.timing.election_max_ms;
     }
+    config.follower_reads = follower_reads(id);
     config.stale_bound = STALE_BOUND;
     config.leader_balance = Some(Duration::from_secs(1));
     config
+}
+
+/// Every cluster has servers of each mode.
+pub(crate) fn follower_reads(id: u64) -> FollowerReads {
+    [FollowerReads::Linearizable, FollowerReads::Fresh, FollowerReads::Local][id as usize % 3]
 }
 
 pub(crate) fn host(id: u64) -> String {

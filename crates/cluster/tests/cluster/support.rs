@@ -199,6 +199,10 @@ impl Surroundings for Impatient {
         false
     }
 
+    fn is_stale(&self) -> bool {
+        false
+    }
+
     fn leads(&self) -> bool {
         true
     }

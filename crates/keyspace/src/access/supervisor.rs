@@ -12,6 +12,8 @@ pub enum Halt {
     Long,
     /// It ran as a read, and wants to write.
     Writes,
+    /// It may write, and must not decide that on a follower's stale data. It has not started.
+    Stale,
     /// Its replica has lost the leadership.
     Deposed,
     /// SCRIPT KILL or FUNCTION KILL.
@@ -27,7 +29,7 @@ pub enum Halt {
 impl Halt {
     /// Whether the command has no reply, because the caller has to run it in another way.
     pub fn runs_again(self) -> bool {
-        matches!(self, Halt::Long | Halt::Writes | Halt::Deposed)
+        matches!(self, Halt::Long | Halt::Writes | Halt::Stale | Halt::Deposed)
     }
 }
 
@@ -44,6 +46,9 @@ pub trait Surroundings {
 
     /// Whether this replica can put the source of a new script into the log.
     fn leads(&self) -> bool;
+
+    /// Whether the data may lack acknowledged writes.
+    fn is_stale(&self) -> bool;
 }
 
 /// The supervisor of one command. The scripts of a transaction share it.

@@ -63,6 +63,12 @@ pub(crate) fn report(
                     limit as f64,
                 );
         }
+        out.counter(
+            "kvorum_follower_read_fallbacks_total",
+            "Batches of reads that follower-reads = fresh answered from possibly stale data, without a read index.",
+            &labels,
+            shard.fallback_reads() as f64,
+        );
         if let Some(age) = shard.data_age() {
             out.gauge(
                     "kvorum_replica_data_age_seconds",

@@ -171,6 +171,11 @@ impl Batch {
         self.items.iter().any(|item| item.command.flags.has(Flags::BLOCKING))
     }
 
+    /// Whether the batch is a SCRIPT KILL or FUNCTION KILL, which must not wait for the log.
+    pub(crate) fn kills_scripts(&self) -> bool {
+        matches!(&self.items[..], [only] if only.command.kills_scripts())
+    }
+
     pub(crate) fn touches(&self) -> bool {
         !self.untouching
     }

@@ -52,14 +52,14 @@ pub(crate) struct Hold {
 }
 
 impl Shard {
-    /// Copies the data. A leader's copy has every acknowledged write; a follower's is as fresh as its stale reads.
+    /// Copies the data. A leader's copy has every acknowledged write; a follower's is as current as its reads.
     ///
     /// # Errors
     /// See [`CopyError`].
     pub async fn copy(&self) -> Result<ShardCopy, CopyError> {
         let permit = self.copy_permit()?;
         if self.confirm_leadership().await.is_err() || !self.is_configured() {
-            self.confirm_freshness().await.map_err(|_| CopyError::TooStale)?;
+            self.confirm_follower_data().await.map_err(|_| CopyError::TooStale)?;
         }
         Ok(ShardCopy(Some((self.0.replica.with(ShardMachine::frozen), permit))))
     }

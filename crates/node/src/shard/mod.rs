@@ -4,17 +4,19 @@ pub(crate) mod batch;
 pub(crate) mod blocked;
 pub(crate) mod clock;
 pub(crate) mod copy;
+pub(crate) mod follower_reads;
 mod lock;
 pub(crate) mod memory;
 mod moves;
 pub(crate) mod proposer;
+mod read_index;
 mod scripts;
 pub(crate) mod state;
 mod stopwatch;
 #[cfg(test)]
 pub(crate) mod testing;
 
-use crate::config::{NodeConfig, ReadMode};
+use crate::config::{FollowerReads, NodeConfig, ReadMode};
 use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::memory::{Allowed, Occupancy};
 use crate::shard::proposer::cancellation::Cancellation;
@@ -24,6 +26,8 @@ use crate::shard::proposer::{
     steps::Control,
     submission::{Submission, SubmitError, Upload},
 };
+use crate::shard::read_index::ReadIndexRounds;
+use crate::shard::scripts::ReadSite;
 use crate::shard::state::{ChangeListener, ShardState, Waiting};
 use kvorum_cluster::{Feature, FeatureLevel, Note, ReplicaId, ServerId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{NullSink, Slot, command::blocking};
@@ -32,7 +36,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TrySendError;
@@ -55,6 +59,9 @@ struct Inner {
     read_mode: ReadMode,
     write_timeout: Duration,
     chunk_bytes: usize,
+    follower_reads: FollowerReads,
+    rounds: Arc<ReadIndexRounds>,
+    fallback_reads: AtomicU64,
     stale_bound: Duration,
     freshness: Mutex<Freshness>,
     /// Whether this replica held its lease when [`Shard::record_lease`] last looked, or has answered a read since.
@@ -137,7 +144,9 @@ impl Shard {
         config: &NodeConfig,
     ) -> Shard {
         let (controls, requests) = mpsc::unbounded_channel();
-        Shard(Arc::new(Inner {
+        let rounds = Arc::new(ReadIndexRounds::new(&config.timing));
+        environment.spawn(Arc::clone(&rounds).run(group.clone()));
+        let inner = Arc::new(Inner {
             id,
             replica_id,
             group,
@@ -149,12 +158,17 @@ impl Shard {
             read_mode: config.read_mode,
             write_timeout: config.write_timeout,
             chunk_bytes: config.chunk_bytes,
+            follower_reads: config.follower_reads,
+            rounds,
+            fallback_reads: AtomicU64::new(0),
             stale_bound: config.stale_bound,
             freshness: Mutex::default(),
             led: AtomicBool::new(false),
             copies: Arc::new(Semaphore::new(copy::COPIES)),
             runtime: Handle::current(),
-        }))
+        });
+        inner.group.set_leader_check(follower_reads::leader_check(Arc::downgrade(&inner)));
+        Shard(inner)
     }
 
     /// The runtime on which this replica lives. Its clients' connections should run on it, too: then a command waits for no other
@@ -326,6 +340,10 @@ impl Shard {
         if !replica.is_configured() || !replica.clock.is_set() {
             return Err(ReadError::NotLeader);
         }
+        let group = &self.0.group;
+        if group.trails_followers() && !batch.kills_scripts() && !Box::pin(group.wait_announced()).await {
+            return Err(ReadError::NotLeader);
+        }
         let mut from = 0;
         // A script that waits for the clock runs again at the time of its first wait. At a later time it could meet other keys that have just expired.
         let mut fixed_ms: Option<u64> = None;
@@ -337,7 +355,7 @@ impl Shard {
             let now_ms = |machine: &ShardMachine| {
                 fixed_ms.map_or_else(|| replica.clock.now_ms(), |fixed_ms| fixed_ms.max(machine.clock_ms()))
             };
-            match replica.read(batch, from, now_ms, out).await {
+            match replica.read(batch, (from, ReadSite::Current), now_ms, out).await {
                 Ok(()) => return Ok(()),
                 Err(Waiting { command, clock_ms }) => {
                     from = command;
@@ -372,20 +390,6 @@ impl Shard {
             }
             Ok(Err(_)) | Err(_) => Err(ReadError::NotLeader),
         }
-    }
-
-    /// Runs a batch of reads on the entries that this replica has applied. The log's clock decides which keys have expired.
-    ///
-    /// # Errors
-    /// [`ReadError::TooStale`] when the data here may be older than the configured bound.
-    ///
-    /// # Panics
-    /// When the batch holds a write other than a script. A script is refused when it writes.
-    pub async fn read_stale(&self, batch: &Batch, out: &mut dyn ReplySink) -> Result<(), ReadError> {
-        self.confirm_freshness().await?;
-        let read = self.0.replica.read(batch, 0, |machine| machine.clock_ms(), out).await;
-        debug_assert!(read.is_ok(), "a read at the log's own clock waits for nothing");
-        Ok(())
     }
 
     /// How old the data here can be: this replica has everything that the leader had this long ago. `None` while that
@@ -455,6 +459,7 @@ impl Shard {
             let (term, lease) = (self.term(), self.0.group.read_lease());
             // The batch runs before any wait, so that later ones cannot overtake it.
             let is_answered = matches!(lease, Ok(()) | Err(NotLeased::Lapsed))
+                && !self.0.group.trails_followers()
                 && (batch.may_be_idle() && replica.answer_idle(&batch, &mut *out)
                     || only_reads && replica.attempt(&batch, &mut *out));
             if is_answered {
@@ -585,24 +590,23 @@ impl Shard {
         self.0.replica.with(|machine| machine.notes().collect())
     }
 
-    /// Waits until `n` followers have everything that this replica has applied by now, or until the time-out `timeout`
+    /// Waits until `n` followers have applied everything that is committed by now, or until the time-out `timeout`
     /// (`None`: no time-out). Returns the number of followers that have it.
     pub async fn wait_replicas(&self, n: usize, timeout: Option<Duration>) -> usize {
         let deadline = timeout.map(|timeout| self.0.environment.now() + timeout);
-        let wanted = self.status().applied;
+        let wanted = self.status().committed;
         loop {
             let status = self.status();
-            let others = status.matched.iter().filter(|&(&replica, _)| replica != self.0.replica_id.0);
-            let have = others.filter(|&(_, &index)| index >= wanted).count();
+            let have = self.0.group.followers_at(wanted);
             let late = deadline.is_some_and(|deadline| self.0.environment.now() >= deadline);
             if have >= n || late || !status.ready {
                 return have;
             }
-            tokio::time::sleep(WAIT_INTERVAL).await;
+            let _ = tokio::time::timeout(WAIT_INTERVAL, self.0.group.followers_advance()).await;
         }
     }
 
-    /// Waits until everything that this replica has applied by now is on the disks of `n` followers and, if `local`, on
+    /// Waits until everything that is committed by now is applied and on the disks of `n` followers and, if `local`, on
     /// its own disk, or until the time-out `timeout` (`None`: no time-out). Returns whether it is on the own disk, and
     /// on how many others.
     ///
@@ -616,7 +620,7 @@ impl Shard {
     ) -> (bool, usize) {
         let me = self.0.replica_id.0;
         let deadline = timeout.map(|timeout| self.0.environment.now() + timeout);
-        let wanted = self.status().applied;
+        let wanted = self.status().committed;
         // The last frame of the log that was written when everything wanted had been written. It has to be on disk.
         let mut frame = None;
         loop {
@@ -627,13 +631,12 @@ impl Shard {
                 frame.get_or_insert(written);
             }
             let own = frame.is_some_and(|frame| synced || on_disk >= frame);
-            let others = status.matched.keys().filter(|replica| **replica != me && has(replica));
-            let others = if synced { others.count() } else { 0 };
+            let others = if synced { self.0.group.followers_at(wanted) } else { 0 };
             let late = deadline.is_some_and(|deadline| self.0.environment.now() >= deadline);
             if (own || !local) && others >= n || late || !status.ready {
                 return (own, others);
             }
-            tokio::time::sleep(WAIT_INTERVAL).await;
+            let _ = tokio::time::timeout(WAIT_INTERVAL, self.0.group.followers_advance()).await;
         }
     }
 

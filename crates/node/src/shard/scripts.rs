@@ -78,9 +78,19 @@ pub(crate) struct Stall<'a>(&'a Scripts);
 pub(crate) struct Terms {
     /// The processor time that it may take.
     pub(crate) limit: Duration,
-    /// Whether the replica can log the source of a new script.
-    pub(crate) leads: bool,
+    pub(crate) site: ReadSite,
     pub(crate) place: Place,
+}
+
+/// The data that a command reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ReadSite {
+    /// The leader's, and the caller can take the command through the log instead.
+    Proposer,
+    /// They contain every acknowledged write.
+    Current,
+    /// A follower's, without a read index.
+    Stale,
 }
 
 /// Where a script runs.
@@ -280,7 +290,11 @@ impl Surroundings for Watch {
     }
 
     fn leads(&self) -> bool {
-        self.terms.leads
+        self.terms.site == ReadSite::Proposer
+    }
+
+    fn is_stale(&self) -> bool {
+        self.terms.site == ReadSite::Stale
     }
 }
 

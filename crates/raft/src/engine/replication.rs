@@ -133,6 +133,11 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                     let (sent, reply) = (self.in_flight.pop_front()?, answer.ok()?);
                     return Some(reply.map_err(unreachable).and_then(|reply| self.answered(&sent, reply)));
                 }
+                () = self.client.shared.wants_commit(self.client.to), if held.is_some() => {
+                    if let Some((_, due)) = &mut self.held {
+                        *due = now;
+                    }
+                }
                 () = self.alarm.rings() => {}
             }
         }
@@ -149,6 +154,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         if let Some(loss) = shared.followers.forgot(append.vote.term, *to) {
             return Err(unreachable(loss));
         }
+        shared.visibility.record_announced(append.committed.map_or(0, |committed| committed.index));
         let (tell, answer) = oneshot::channel();
         let sent = Sent {
             vote: append.vote,

@@ -1,5 +1,6 @@
 //! One replica of a group: propose entries, read, watch the status, transfer the leadership.
 
+pub(crate) mod follower_reads;
 pub(crate) mod membership;
 pub(crate) mod proposal;
 

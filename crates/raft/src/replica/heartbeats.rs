@@ -235,6 +235,8 @@ impl Sent {
         }
         shared.lease.promised(term, to, self.at, self.promise_us.map(Duration::from_micros));
         shared.reports.heard(to, self.at, LogReport { received, writing: answer.writing });
+        // Version 0.2 reports only the commit index, which it applies next.
+        shared.visibility.record_applied(to, answer.applied.unwrap_or(answer.committed.saturating_sub(1)));
         if answer.committed < self.committed {
             shared.mailbox.notify(Event::Behind(to));
         }
@@ -271,6 +273,7 @@ impl RaftNode {
                 committed: shared.committed.load(Ordering::Relaxed),
                 received: shared.log.last().map(to_log_id),
                 writing: shared.writing.load(Ordering::Relaxed) > 0,
+                applied: Some(shared.applied()),
             },
             Err(own) => {
                 if vote.committed {

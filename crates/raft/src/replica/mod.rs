@@ -20,6 +20,7 @@ pub(crate) mod progress;
 pub(crate) mod reports;
 mod stall;
 mod state;
+pub(crate) mod visibility;
 
 use std::{
     io,
@@ -82,6 +83,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) entries_wait: Notify,
     /// Notified when entries were applied, or acknowledged by a follower.
     pub(crate) progress: Notify,
+    pub(crate) visibility: visibility::Visibility,
     state: Mutex<State>,
     status: watch::Sender<Arc<Status>>,
 }
@@ -241,6 +243,7 @@ impl RaftNode {
             writing: AtomicU64::new(0),
             entries_wait: Notify::new(),
             progress: Notify::new(),
+            visibility: visibility::Visibility::default(),
             state: Mutex::new(State::new(parts.clone(), begin)),
             status: watch::Sender::new(Arc::default()),
             parts,

@@ -290,7 +290,7 @@ impl Inbound {
             (_, Some(Request::Beats(beats))) => Ok(Reply::Beats(self.answer_beats(beats))),
             (Some(replica), Some(request)) => answer(&replica, request).await,
             (None, _) => Err(format!("replica {to} of group {group} is not here")),
-            (_, None) => Err("malformed control request".to_owned()),
+            (_, None) => Err(super::UNKNOWN_REQUEST.to_owned()),
         };
         let reply = reply.unwrap_or_else(Reply::Silent);
         peer::ControlReply { reply: Some(reply) }
@@ -332,6 +332,12 @@ async fn answer(
             let refused = replica.take_over(&request).err().unwrap_or_default();
             Ok(Reply::Transfer(wire::TransferReply { refused }))
         }
+        Request::ReadIndex(request) => replica
+            .grant_read_index(request)
+            .await
+            .map(Reply::ReadIndex)
+            .ok_or_else(|| "not the leader".to_owned()),
+        Request::AwaitApplied(index) => Ok(Reply::Applied(replica.report_applied(index).await)),
         Request::Note(_) | Request::Beats(_) => Err("not for one group".to_owned()),
     }
 }

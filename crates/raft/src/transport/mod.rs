@@ -50,6 +50,9 @@ pub const ENTRY_BYTES: usize = 8 << 20;
 /// Largest append request, bytes: one entry of the largest size, or several that are smaller together.
 pub(crate) const APPEND_BYTES: usize = ENTRY_BYTES + FRAME_BYTES;
 
+/// The answer to a control request of an unknown kind. Frozen: it tells later versions what a peer lacks.
+pub(crate) const UNKNOWN_REQUEST: &str = "malformed control request";
+
 /// Makes links to peers.
 pub trait Transport: Send + Sync + 'static {
     /// Sets the receiver of incoming requests, which also holds this server's identity. Called once, before any link is

@@ -22,6 +22,8 @@ pub(super) struct Arrivals {
     reads: VecDeque<(u64, Instant)>,
     /// When bytes were last read; `None` before the first read.
     last_read: Option<Instant>,
+    /// When a forwarded batch was last answered.
+    last_forwarded: Option<Instant>,
 }
 
 impl Arrivals {
@@ -49,6 +51,16 @@ impl Arrivals {
             Some((end, _)) if full => *end = self.total,
             _ => self.reads.push_back((self.total, now.checked_sub(waited).unwrap_or(now))),
         }
+    }
+
+    /// Notes the outcome of a forwarded batch. Pipelined reads behind it must see its writes.
+    pub(super) fn note_forwarded(&mut self, now: Instant) {
+        self.last_forwarded = Some(now);
+    }
+
+    /// A read index that is requested after this time is valid for all requests that wait.
+    pub(super) fn latest(&self) -> Option<Instant> {
+        self.last_read.max(self.last_forwarded)
     }
 
     /// When the request arrived that begins `pending` bytes before the end of what was read; `None` before the first read.

@@ -285,7 +285,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.out.reset_counts();
         let mark = self.out.mark();
         let read = if options.executor == Executor::Stale {
-            replica.read_stale(&batch, &mut self.out).await
+            replica.read_on_follower(&batch, self.arrivals.latest().unwrap_or(since), &mut self.out).await
         } else {
             replica.read(&batch, &mut self.out).await
         };
@@ -311,7 +311,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 return self.hold(since);
             }
             Err(ReadError::TooStale) => {
-                (0..commands.len()).for_each(|_| self.out.error(route::MASTER_DOWN.as_bytes()));
+                (0..commands.len()).for_each(|_| self.out.error(kvorum_node::MASTER_DOWN.as_bytes()));
             }
         }
         let mut out = std::mem::take(&mut self.out);
@@ -382,6 +382,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             // The time of a wait does not count as the time of the command.
             arrived = clock::now();
             since = arrived;
+        }
+        if options.executor == Executor::Forward {
+            self.arrivals.note_forwarded(clock::now());
         }
         self.batches_in_flight -= 1;
         self.bytes_in_flight -= bytes;

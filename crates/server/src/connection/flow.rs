@@ -44,7 +44,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.read_closed = read == 0;
         if read > 0 {
             let socket = self.wire.socket();
-            self.arrivals.note(read, self.wants_bytes, || socket.since_last_bytes(), now);
+            // Not `now`: the bytes may be younger, and a follower must not serve them with an older read index.
+            self.arrivals.note(read, self.wants_bytes, || socket.since_last_bytes(), clock::now());
             self.wants_bytes = false;
         }
         self.client.record_active(now);

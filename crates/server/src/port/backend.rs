@@ -19,7 +19,7 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// Why a submitted batch has no replies.
@@ -164,7 +164,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Whether expired keys are removed even if no command touches them.
     fn set_active_expire(&self, on: bool);
 
-    /// Waits until this many followers have everything that is applied here, or until the time-out. Returns how many have it.
+    /// Waits until this many followers have applied everything that is committed, or until the time-out. Returns how many have it.
     fn wait_replicas(&self, replicas: usize, timeout: Option<Duration>) -> BoxFuture<'static, usize>;
 
     /// Waits until everything applied here is on the disks of this many followers and, if `local`, on this server's
@@ -213,10 +213,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
     where
         Self: Sized;
 
-    /// Runs reads on a follower's state. On an error, `out` is unchanged.
-    fn read_stale(
+    /// Runs reads on a follower's state; all of them had arrived at `arrived`. On an error, `out` is unchanged.
+    fn read_on_follower(
         &self,
         batch: &Batch,
+        arrived: Instant,
         out: &mut BatchOutcome,
     ) -> impl Future<Output = Result<(), ReadError>> + Send
     where
@@ -355,8 +356,13 @@ impl Backend for NodeBackend {
         Ok(())
     }
 
-    async fn read_stale(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
-        self.shard.read_stale(batch, out).await?;
+    async fn read_on_follower(
+        &self,
+        batch: &Batch,
+        arrived: Instant,
+        out: &mut BatchOutcome,
+    ) -> Result<(), ReadError> {
+        Box::pin(self.shard.read_on_follower(batch, arrived.into(), out)).await?;
         if out.has_unserved() {
             self.await_owners(out).await;
         }
@@ -385,12 +391,16 @@ impl Backend for NodeBackend {
         batch: Batch,
         mut out: Box<BatchOutcome>,
     ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static {
-        let (node, shard) = (self.node.clone(), self.shard.id());
+        let (node, shard) = (self.node.clone(), self.shard.clone());
         async move {
+            let is_needed_here = batch.commands().any(|(command, ..)| route::is_for_all_nodes(command));
             let protocol = out.protocol().number().unsigned_abs() as u32;
             let user = out.user.as_ref().map(|user| user.forwarded()).unwrap_or_default();
-            match node.forward(shard, db, ForwardedClient { protocol, user }, batch).await {
+            match node.forward(shard.id(), db, ForwardedClient { protocol, user }, batch).await {
                 Ok(replies) => {
+                    if is_needed_here && !shard.catch_up().await {
+                        return Err(Failure::Unknown);
+                    }
                     out.append_forwarded(&replies);
                     Ok(out)
                 }

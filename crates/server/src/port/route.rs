@@ -13,9 +13,6 @@ pub(crate) const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// A write on a follower, in standalone mode.
 pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
-/// A read on a follower that has not heard from its leader for too long.
-pub(crate) const MASTER_DOWN: &str =
-    "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 /// The one indefinite error.
 pub(crate) const UNKNOWN: &str = "UNKNOWN the outcome is not known: the leader changed or no majority answered \
                                   in time, the command may or may not have run";
@@ -75,11 +72,14 @@ pub(crate) fn decide(
         Route::CrossSlot => Decision::Refused(CROSS_SLOT.to_owned()),
         Route::NotServed => Decision::Refused(NOT_SERVED.to_owned()),
         // Clients of a cluster send such commands to each node, and a replica of Redis accepts them.
-        Route::ReadOnly if command.tips.contains("request_policy:all_nodes") => {
-            Decision::Run(Executor::Forward)
-        }
+        Route::ReadOnly if is_for_all_nodes(command) => Decision::Run(Executor::Forward),
         Route::ReadOnly => Decision::Refused(READ_ONLY.to_owned()),
     }
+}
+
+/// Whether clients expect the command to take effect on the replica that answers it: SCRIPT LOAD and FLUSH.
+pub(crate) fn is_for_all_nodes(command: &Command) -> bool {
+    command.tips.contains("request_policy:all_nodes")
 }
 
 /// The error for a command that would leave the only database that a cluster-mode client may use.

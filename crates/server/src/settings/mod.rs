@@ -38,8 +38,8 @@ pub use sources::{ConfigError, Source, unknown_variable};
 pub(crate) use tls::watch_files;
 pub use tls::{AuthClients, TlsMode};
 pub use types::{
-    Bootstrap, DebugCommand, HttpPort, LogFormat, OwnBind, PeerAddresses, Percentiles, ReadMode,
-    SentinelPort, ServerMemory,
+    Bootstrap, DebugCommand, FollowerReads, HttpPort, LogFormat, OwnBind, PeerAddresses, Percentiles,
+    ReadMode, SentinelPort, ServerMemory,
 };
 
 use self::limits::{MemoryLimit, Networks, OutputLimits, Quota};
@@ -291,7 +291,10 @@ settings! {
         /// A write that no majority has confirmed after this time is answered with `UNKNOWN`, or with `CLUSTERDOWN` if it was not proposed yet. A
         /// leader whose entries have not arrived at a majority for this long transfers its leadership [default: 5000]
         write_timeout_ms: u64 = 5000, 100..=600_000;
-        /// How old the data may be that a follower returns after `READONLY`. A follower with older data answers `MASTERDOWN` [default: 10000]
+        /// Reads on a follower: `fresh` asks the leader for a read index, and serves stale data when no leader answers;
+        /// `linearizable` answers `MASTERDOWN` instead; `local` skips the round trip [default: fresh]
+        follower_reads: FollowerReads = FollowerReads::Fresh;
+        /// How old the data may be that a follower returns without a read index. A follower with older data answers `MASTERDOWN` [default: 10000]
         stale_read_limit_ms: u64 = 10_000;
         /// How many seconds a server must be down before its replicas are replaced by new ones on other servers, where there is room; 0 for never. The
         /// value of the server that leads the meta group counts, so give all servers the same [default: 600]
@@ -545,6 +548,11 @@ impl Config {
                 ReadMode::Quorum => kvorum_node::ReadMode::Quorum,
             },
             write_timeout: Duration::from_millis(self.write_timeout_ms),
+            follower_reads: match self.follower_reads {
+                FollowerReads::Fresh => kvorum_node::FollowerReads::Fresh,
+                FollowerReads::Linearizable => kvorum_node::FollowerReads::Linearizable,
+                FollowerReads::Local => kvorum_node::FollowerReads::Local,
+            },
             stale_bound: Duration::from_millis(self.stale_read_limit_ms),
             server_replace_after: Duration::from_secs(self.server_replace_after),
             leader_balance: self.leader_balance.then_some(LEADER_CALM),

@@ -190,6 +190,17 @@ pub enum ReadMode {
     Quorum,
 }
 
+/// How current the data of a read on a follower must be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum FollowerReads {
+    /// Current while a leader answers; otherwise within `stale-read-limit-ms`.
+    Fresh,
+    /// Current, or the read fails.
+    Linearizable,
+    /// Within `stale-read-limit-ms`, without a round trip to the leader.
+    Local,
+}
+
 /// Which clients may use DEBUG.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum DebugCommand {
@@ -254,6 +265,13 @@ impl FromStr for ReadMode {
     }
 }
 
+impl FromStr for FollowerReads {
+    type Err = String;
+    fn from_str(text: &str) -> Result<FollowerReads, String> {
+        variant(text)
+    }
+}
+
 impl FromStr for LogFormat {
     type Err = String;
     fn from_str(text: &str) -> Result<LogFormat, String> {
@@ -295,7 +313,7 @@ macro_rules! shown_by_name {
     )*};
 }
 
-shown_by_name!(Bootstrap, ReadMode, DebugCommand, LogFormat);
+shown_by_name!(Bootstrap, ReadMode, FollowerReads, DebugCommand, LogFormat);
 
 impl Value for PathBuf {
     fn shown(&self) -> Vec<u8> {

@@ -329,7 +329,12 @@ impl Backend for Scripted {
         }
     }
 
-    async fn read_stale(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
+    async fn read_on_follower(
+        &self,
+        batch: &Batch,
+        _: std::time::Instant,
+        out: &mut BatchOutcome,
+    ) -> Result<(), ReadError> {
         self.read(batch, out).await
     }
 

@@ -3,6 +3,7 @@
 
 mod data;
 mod failover;
+mod followers;
 mod operations;
 mod security;
 mod support;

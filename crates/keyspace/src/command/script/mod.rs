@@ -16,7 +16,7 @@ use super::{Command, Run, counted, number};
 use crate::access::context::ScriptReplication;
 use crate::command::help;
 use crate::{
-    Args, Error, Halt, Outcome, Reader, Sink, Writer,
+    Args, Error, Halt, Outcome, Reader, Sink, Surroundings, Writer,
     keyspace::scripts::{Sha, parse_sha, sha_of},
 };
 use host::Data;
@@ -182,8 +182,26 @@ fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Outcome {
         }
     }
     match context.script_replication() {
-        ScriptReplication::Effects(supervisor) => supervised::run(data, supervisor, call, out),
+        ScriptReplication::Effects(supervisor) => {
+            if matches!(data, Data::Attempts(_))
+                && let Some(halt) = halt_on_follower(&*supervisor.surroundings, call.permissions)
+            {
+                supervisor.halt(halt);
+                return Ok(());
+            }
+            supervised::run(data, supervisor, call, out)
+        }
         ScriptReplication::Verbatim => level_1::run(data, call, out),
+    }
+}
+
+/// Why a script of EVAL, EVALSHA or FCALL must not start here. A script that checks before it writes would
+/// report success if stale data made it skip the write.
+fn halt_on_follower(surroundings: &dyn Surroundings, flags: Option<Permissions>) -> Option<Halt> {
+    match flags {
+        _ if surroundings.leads() => None,
+        Some(flags) => (!flags.no_writes).then_some(Halt::Writes),
+        None => surroundings.is_stale().then_some(Halt::Stale),
     }
 }
 

@@ -73,7 +73,9 @@ async fn invariant_a_wrong_replica_stops_and_is_replaced(leader_is_wrong: bool) 
     // It answers neither as a leader nor as a follower.
     assert!(run(&wrong, "GET counter").await.is_none());
     assert!(run(&wrong, "INCR counter").await.is_none());
-    assert!(wrong.read_stale(&batch("GET counter"), &mut Text::default()).await.is_err());
+    assert!(
+        wrong.read_on_follower(&batch("GET counter"), Instant::now(), &mut Text::default()).await.is_err()
+    );
     // The other replicas continue with the correct data.
     let reply = town.run(&["INCR counter"]).await;
     assert_eq!(reply, "42");

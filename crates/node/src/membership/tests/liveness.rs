@@ -174,7 +174,8 @@ async fn a_leader_that_loses_its_followers_goes_on_with_stale_reads() {
     town.must_set(1).await;
     let shard = town.shard(leader).unwrap();
     let bound = town.node(leader).config().stale_bound;
-    let read = async || shard.read_stale(&batch("GET key:1"), &mut Text::default()).await;
+    let read =
+        async || shard.read_on_follower(&batch("GET key:1"), Instant::now(), &mut Text::default()).await;
     // Its data from the time as a follower are older than the bound by now.
     sleep(2 * bound).await;
 
@@ -196,7 +197,10 @@ async fn a_leader_that_loses_its_followers_goes_on_with_stale_reads() {
     sleep(2 * bound).await;
     town.transfer_leadership(SHARD, other).await;
     let former = town.shard(second).unwrap();
-    assert_eq!(former.read_stale(&batch("GET key:1"), &mut Text::default()).await, Ok(()));
+    assert_eq!(
+        former.read_on_follower(&batch("GET key:1"), Instant::now(), &mut Text::default()).await,
+        Ok(())
+    );
 }
 
 /// Counts how often its shard may have missed changes.

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod divergence;
+mod follower_reads;
 mod full_disk;
 mod liveness;
 mod rejoin;
@@ -87,6 +88,7 @@ struct Machine {
     wrong_by_ms: Arc<AtomicI64>,
     /// The highest level that its program knows, if that is an earlier version.
     level: Option<u16>,
+    follower_reads: Option<crate::FollowerReads>,
     boots: u32,
     starts: u64,
 }
@@ -200,6 +202,7 @@ impl Town {
             ..WalConfig::default()
         };
         config.write_timeout = Duration::from_secs(2);
+        config.follower_reads = machine.follower_reads.unwrap_or(config.follower_reads);
         config.server_replace_after = self.replace_after;
         config.leader_balance = Some(Duration::from_secs(3));
         // Keep few entries, so that a replica that returns without data needs a snapshot.

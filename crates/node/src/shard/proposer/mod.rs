@@ -24,6 +24,7 @@ use crate::shard::proposer::linger::{Linger, TIMEOUT};
 use crate::shard::proposer::steps::{Control, Controls};
 use crate::shard::proposer::submission::{Submission, Upload};
 use crate::shard::proposer::upload::{UploadError, Uploader};
+use crate::shard::scripts::ReadSite;
 use crate::shard::state::{Pending, ShardState, local};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -511,7 +512,7 @@ impl Proposer {
             let start = submission.out.mark();
             match self.replica.read_at_once(
                 &submission.batch,
-                (0, false),
+                (0, ReadSite::Current),
                 |_| self.replica.clock.now_ms(),
                 &mut *submission.out,
             ) {

@@ -3,7 +3,7 @@
 
 use super::ShardState;
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
-use crate::shard::scripts::{Place, Terms, kills};
+use crate::shard::scripts::{Place, ReadSite, Terms, kills};
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{Mode, ReadTerms, Refusal, ShardMachine};
 use kvorum_keyspace::command::transaction::refused;
@@ -32,12 +32,12 @@ impl ShardState {
     pub(crate) async fn read(
         &self,
         batch: &Batch,
-        mut from: usize,
+        (mut from, site): (usize, ReadSite),
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Waiting> {
         loop {
-            match self.read_at_once(batch, (from, false), &now_ms, out) {
+            match self.read_at_once(batch, (from, site), &now_ms, out) {
                 Ok(()) => return Ok(()),
                 Err(Pause::Clock(waiting)) => return Err(waiting),
                 Err(Pause::Locked(n)) => {
@@ -57,7 +57,7 @@ impl ShardState {
                     match self.read_long_script(
                         self.with(ShardMachine::frozen),
                         batch,
-                        (n, false),
+                        (n, site),
                         &now_ms,
                         out,
                     ) {
@@ -76,12 +76,11 @@ impl ShardState {
         }
     }
 
-    /// Like [`read`](Self::read), up to the first command that cannot run at once. `may_log` says that the caller can take the batch through
-    /// the log instead.
+    /// Like [`read`](Self::read), up to the first command that cannot run at once.
     pub(crate) fn read_at_once(
         &self,
         batch: &Batch,
-        (from, may_log): (usize, bool),
+        (from, site): (usize, ReadSite),
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Pause> {
@@ -103,7 +102,7 @@ impl ShardState {
             } else if let Some(functions) = kills(command) {
                 self.kill_scripts(functions, batch, next, &now_ms, out)?;
             } else {
-                self.read_script(lock()?, batch, (next, may_log), &now_ms, out)?;
+                self.read_script(lock()?, batch, (next, site), &now_ms, out)?;
             }
             if out.is_full() {
                 break;
@@ -117,7 +116,8 @@ impl ShardState {
     pub(crate) fn attempt(&self, batch: &Batch, out: &mut dyn ReplySink) -> bool {
         let start = out.mark();
         let is_answered =
-            self.read_at_once(batch, (0, true), |_| self.clock.now_ms(), out).is_ok() && !out.is_full();
+            self.read_at_once(batch, (0, ReadSite::Proposer), |_| self.clock.now_ms(), out).is_ok()
+                && !out.is_full();
         if !is_answered {
             out.rewind(start);
         }
@@ -125,7 +125,7 @@ impl ShardState {
     }
 
     /// Answers a script that wants to write on a follower.
-    fn refuse_write(&self, item: &BatchItem<'_>, out: &mut dyn ReplySink) {
+    pub(crate) fn refuse_write(&self, item: &BatchItem<'_>, out: &mut dyn ReplySink) {
         let mut slot = None;
         if self.with(|machine| machine.configured().is_some_and(|shard| shard.mode == Mode::Cluster)) {
             let argv = item.argv().expect("a batch holds what it packed itself");
@@ -179,14 +179,14 @@ impl ShardState {
         &self,
         machine: RwLockReadGuard<'_, ShardMachine>,
         batch: &Batch,
-        (n, leads): (usize, bool),
+        (n, site): (usize, ReadSite),
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Pause> {
         let item = batch.item(n);
         let argv = item.argv().expect("a batch holds what it packed itself");
         if !item.command.transaction || !machine.is_long(item.command, item.db, (&argv, None), &mut 0) {
-            match self.run_script(&machine, Place::Locked(Duration::MAX), batch, (n, leads), &now_ms, out) {
+            match self.run_script(&machine, Place::Locked(Duration::MAX), batch, (n, site), &now_ms, out) {
                 Err(Pause::LongScript(_)) => {}
                 outcome => return outcome,
             }
@@ -194,14 +194,14 @@ impl ShardState {
         let _turn = self.long_scripts.try_acquire().map_err(|_| Pause::LongScript(n))?;
         let frozen = machine.frozen();
         drop(machine);
-        self.read_long_script(frozen, batch, (n, leads), now_ms, out)
+        self.read_long_script(frozen, batch, (n, site), now_ms, out)
     }
 
     fn read_long_script(
         &self,
         frozen: ShardMachine,
         batch: &Batch,
-        command: (usize, bool),
+        command: (usize, ReadSite),
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Pause> {
@@ -216,13 +216,13 @@ impl ShardState {
         machine: &ShardMachine,
         place: Place,
         batch: &Batch,
-        (n, leads): (usize, bool),
+        (n, site): (usize, ReadSite),
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Pause> {
         let (mut draft, mut watch) = (out.draft(), Stopwatch::start(out.slow_after()));
         let limit = machine.keyspace().limits().supervised_time;
-        let supervisor = self.scripts.supervise(batch.command(n), Terms { limit, leads, place });
+        let supervisor = self.scripts.supervise(batch.command(n), Terms { limit, site, place });
         let runner = |work: &mut dyn FnMut()| block_in_place(work);
         let terms = ReadTerms { supervisor: Some(&supervisor), runner, ..machine.terms(now_ms(machine)) };
         match read_one(machine, batch, n, terms, &mut *draft) {
@@ -231,6 +231,7 @@ impl ShardState {
                 out.append_draft(draft);
             }
             Err(Refusal::Halted(Halt::Long)) => return Err(Pause::LongScript(n)),
+            Err(Refusal::Halted(Halt::Stale)) => return Err(Waiting { command: n, clock_ms: 0 }.into()),
             Err(Refusal::Halted(_)) => return Err(Pause::Writes(n)),
             Err(refusal) => answered(Err(refusal), n, out)?,
         }
@@ -262,7 +263,7 @@ impl ShardState {
     }
 }
 
-/// A read that waits for the log's clock.
+/// A read that waits for the log's clock, or on [stale](ReadSite::Stale) data a script that waits for a read index.
 pub(crate) struct Waiting {
     /// Index of the command in its batch.
     pub(crate) command: usize,

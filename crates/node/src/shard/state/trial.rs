@@ -4,7 +4,7 @@ use super::ShardState;
 use super::read::{read_between, refuse};
 use crate::shard::batch::ReplySink;
 use crate::shard::proposer::submission::Submission;
-use crate::shard::scripts::{Place, Terms};
+use crate::shard::scripts::{Place, ReadSite, Terms};
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{EntryBuilder, Header, Refusal, ShardMachine, Trial};
 use kvorum_keyspace::Halt;
@@ -75,7 +75,8 @@ impl ShardState {
     ) -> Tried {
         let next_index = machine.applied().map_or(0, |applied| applied + 1);
         let is_in_doubt = next_deadline.is_some_and(|deadline| deadline <= header.clock_ms);
-        let terms = Terms { limit: machine.keyspace().limits().supervised_time, leads: true, place };
+        let terms =
+            Terms { limit: machine.keyspace().limits().supervised_time, site: ReadSite::Proposer, place };
         let mut trial = machine.trial(header, |work| block_in_place(work));
         let (began, mut batches, mut halt) = (self.scripts.now(), 0, None);
         for submission in submissions {

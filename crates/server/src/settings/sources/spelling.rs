@@ -52,7 +52,7 @@ forms! {
     Memory: MemoryLimit, types::ServerMemory;
     Address: IpAddr, types::OwnBind;
     List: Networks, OutputLimits, types::Percentiles, types::PeerAddresses;
-    Word: types::ReadMode, types::DebugCommand, types::LogFormat, types::TlsMode, types::AuthClients;
+    Word: types::ReadMode, types::FollowerReads, types::DebugCommand, types::LogFormat, types::TlsMode, types::AuthClients;
     Word: types::Bootstrap, types::BootstrapDurability;
     Text: String, PathBuf, Password, types::LogLevel;
 }
