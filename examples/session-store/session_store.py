@@ -125,7 +125,8 @@ class Session:
 
 
 class Farm:
-    def __init__(self, client, sessions, execution_timeout):
+    def __init__(self, client, sessions, execution_timeout, follower):
+        self.follower = follower
         self.client, self.execution_timeout = client, execution_timeout
         self.sessions = sessions
         self.stopped = threading.Event()
@@ -152,6 +153,16 @@ class Farm:
                     raise
             time.sleep(pause)
             pause, again = 1, True
+
+    def save_on_follower(self, session, owner, arguments):
+        """StackExchange.Redis sends scripts to any server while it knows no primary. Returns whether that stored the session."""
+        try:
+            reply = self.follower.eval(session.layout.save, len(session.keys), *session.keys, owner, *arguments)
+        except ERRORS:
+            self.counts["saves rejected by a follower"] += 1
+            return False
+        assert reply is None or age(owner) > 0.9 * self.execution_timeout, f"{session.name}: a follower dropped a save"
+        return reply is None
 
     def take(self, session):
         """Locks a session. Returns the owner, the number of the lock, and the visits."""
@@ -203,7 +214,11 @@ class Farm:
         with session.mutex:
             if session.locks == lock:
                 session.held_until, session.visits = 0, {visits, visits + 1}
-        reply, again = self.run(session.layout.save, session, owner, SESSION_TIMEOUT, *positions, *removed, *new)
+        arguments = [SESSION_TIMEOUT, *positions, *removed, *new]
+        if self.follower and lock % 4 == 0 and self.save_on_follower(session, owner, arguments):
+            reply, again = None, False
+        else:
+            reply, again = self.run(session.layout.save, session, owner, *arguments)
         with session.mutex:
             if reply is None and session.locks == lock:
                 session.visits = {visits + 1}
@@ -249,7 +264,7 @@ class Farm:
             assert not any(self.client.exists(key) for key in session.keys), f"{session.name} is still there"
 
 
-def connect(arguments):
+def connect(arguments, to_follower=False):
     def split(addresses):
         return [(host, int(port)) for host, port in (address.rsplit(":", 1) for address in addresses.split(","))]
 
@@ -263,7 +278,8 @@ def connect(arguments):
         return redis.Redis(host, port, retry=never, **TIMEOUTS)
     quick = {"socket_timeout": 1, "socket_connect_timeout": 1, "retry": never}
     sentinel = Sentinel(split(arguments.sentinels), sentinel_kwargs=quick)
-    return sentinel.master_for(arguments.master, retry=never, **TIMEOUTS)
+    client_for = sentinel.slave_for if to_follower else sentinel.master_for
+    return client_for(arguments.master, retry=never, **TIMEOUTS)
 
 
 def main():
@@ -273,17 +289,21 @@ def main():
     servers.add_argument("--cluster", help="HOST:PORT,… of nodes")
     servers.add_argument("--server", help="HOST:PORT of a single server")
     parser.add_argument("--master", default="mymaster")
+    parser.add_argument("--misroute", action="store_true", help="with --sentinels: send some saves to a follower first")
     parser.add_argument("--workers", type=int, default=16)
     parser.add_argument("--sessions", type=int, default=12)
     parser.add_argument("--seconds", type=float, default=3600)
     parser.add_argument("--execution-timeout", type=int, default=3, help="seconds that a request may take")
     arguments = parser.parse_args()
+    if arguments.misroute and not arguments.sentinels:
+        parser.error("--misroute needs --sentinels")
     # Service managers end a program with SIGTERM.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
     tag = f"{time.time_ns():x}"
     sessions = [Session(f"{tag}-{n}", [STRINGS, HASHES][n % 2]) for n in range(arguments.sessions)]
-    farm = Farm(connect(arguments), sessions, arguments.execution_timeout)
+    follower = connect(arguments, to_follower=True) if arguments.misroute else None
+    farm = Farm(connect(arguments), sessions, arguments.execution_timeout, follower)
     workers = [threading.Thread(target=farm.work, daemon=True) for _ in range(arguments.workers)]
     for worker in workers:
         worker.start()

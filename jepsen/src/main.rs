@@ -135,10 +135,15 @@ impl TestArgs {
         let unknown = |kind: &str, name: &str| format!("there is no {kind} {name}: `list` shows all");
         let seed = self.seed.unwrap_or_else(Random::new_seed);
         let mut random = Random::new(seed);
+        let is_configurable = self.addresses.is_empty()
+            && matches!(self.target, Started::Kvorum)
+            && self.upgrade_from.is_none();
+        let possible: Vec<&workload::Kind> =
+            workload::ALL.iter().filter(|kind| is_configurable || kind.setting().is_none()).collect();
         let workloads: Vec<&workload::Kind> = if self.workload == ["all"] {
-            workload::ALL.iter().collect()
+            possible
         } else if self.workload == ["any"] {
-            vec![&workload::ALL[random.below(workload::ALL.len() as u64) as usize]]
+            vec![possible[random.below(possible.len() as u64) as usize]]
         } else {
             let find = |name: &String| workload::ALL.iter().find(|workload| workload.name == name);
             let find = |name: &String| find(name).with_context(|| unknown("workload", name));

@@ -163,8 +163,13 @@ async fn run(plan: &Plan) -> Result<Record> {
         let possible = fault.needs.iter().all(|feature| plan.target.has(*feature));
         ensure!(possible, "the test cannot cause the fault {} in {}", fault.name, plan.target.name());
     }
-    let mut system =
-        System::start(&plan.target, &features, plan.upgrade_from.as_ref().unwrap_or(&plan.program)).await?;
+    let mut system = System::start(
+        &plan.target,
+        &features,
+        plan.workload.setting(),
+        plan.upgrade_from.as_ref().unwrap_or(&plan.program),
+    )
+    .await?;
     if plan.workload.needs_transactions {
         system.has_transactions().await?;
     }

@@ -98,7 +98,12 @@ pub(crate) enum System {
 
 impl System {
     /// Starts a cluster with these features and waits until it serves.
-    pub(crate) async fn start(target: &Target, features: &[Feature], program: &Path) -> Result<System> {
+    pub(crate) async fn start(
+        target: &Target,
+        features: &[Feature],
+        setting: Option<&str>,
+        program: &Path,
+    ) -> Result<System> {
         let needs = |feature| features.contains(&feature);
         match target {
             Target::Kvorum(servers) | Target::LeaderPorts(servers) => {
@@ -111,7 +116,7 @@ impl System {
                 let spares = u16::from(needs(Feature::Members));
                 let durability = if needs(Feature::Memory) { "quorum-memory" } else { "quorum-fsync" };
                 // More threads than the default on a small machine, so that the shards of a server live on several.
-                let settings = vec!["threads = 3".to_owned()];
+                let settings = ["threads = 3"].into_iter().chain(setting).map(str::to_owned).collect();
                 let servers = *servers;
                 let shape = match target {
                     Target::LeaderPorts(_) => {

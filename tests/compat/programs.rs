@@ -402,8 +402,11 @@ const USAGE_COUNTERS: &str = "examples/usage-counters/usage_counters.py";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_are_locked_and_saved() -> Result<()> {
     let mut cluster = start(Shape::standalone(3, "quorum-fsync")).await?;
-    let mut store =
-        Program::python("session store", &[SESSION_STORE, "--sentinels"], &[sentinels(&cluster).join(",")])?;
+    let mut store = Program::python(
+        "session store",
+        &[SESSION_STORE, "--misroute", "--sentinels"],
+        &[sentinels(&cluster).join(",")],
+    )?;
     reports(&mut store, "start").await?;
     lose_leaders(&mut cluster, async |step| reports(&mut store, step).await).await?;
     let leader = cluster.server_of(&cluster.leader(0).await?);

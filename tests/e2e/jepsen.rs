@@ -51,6 +51,7 @@ async fn random_faults_cause_no_anomaly() {
         ("register", "pause", Target::Kvorum(3)),
         ("set", "kill", Target::LeaderPorts(3)),
         ("append", "partition", Target::Kvorum(3)),
+        ("read-index", "partition", Target::Kvorum(3)),
         ("watch", "transfer", Target::Kvorum(3)),
         ("bank", "reshard", Target::Kvorum(3)),
         ("series", "reset", Target::Kvorum(3)),

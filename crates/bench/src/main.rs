@@ -88,6 +88,8 @@ enum Bench {
     Multiplexed(scenario::multiplexed::Args),
     /// Hit rates of a cache before and after a failover, and the cost of eviction, compared with a redis-server in the same run
     Cache(scenario::cache::Args),
+    /// The cost of a read on a follower in each mode, compared with a Redis replica in the same run
+    Followers(scenario::followers::Args),
     /// The cost of TLS and of a restricted user, compared with a redis-server in the same run, and a burst of handshakes
     Tls(scenario::tls::Args),
     /// How long a backup holds writes
@@ -168,6 +170,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Backup(args)) => block_on(scenario::backup::run(&args)),
         Task::Bench(Bench::Reshard(args)) => block_on(scenario::reshard::run(&args)),
         Task::Bench(Bench::Series(args)) => block_on(scenario::series::run(&args)),
+        Task::Bench(Bench::Followers(args)) => block_on(scenario::followers::run(&args)),
         Task::Bench(Bench::Tls(args)) => block_on(scenario::tls::run(&args)),
         Task::Bench(Bench::Multiplexed(args)) => block_on(scenario::multiplexed::run(&args)),
         Task::Bench(Bench::Cache(args)) => block_on(scenario::cache::run(&args)),

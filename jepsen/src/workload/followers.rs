@@ -5,11 +5,12 @@ use std::fmt;
 use std::time::Duration;
 
 use kvorum_testkit::Value;
+use kvorum_testkit::check::search::Finds;
 use kvorum_testkit::client::Client;
 use kvorum_testkit::random::Random;
 
 use super::register::number;
-use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, load, nil_or, reads};
+use super::{Anomaly, CheckResult, Ending, Keys, Kind, Operation, Workload, judgement, load, nil_or, reads};
 
 pub(super) const KIND: Kind = Kind {
     name: "followers",
@@ -18,10 +19,17 @@ pub(super) const KIND: Kind = Kind {
     start: load::start::<Followers>,
 };
 
+pub(super) const LINEARIZABLE: Kind = Kind {
+    name: "read-index",
+    about: "GET on followers with follower-reads = linearizable, GET and SET on leaders: any stale read",
+    needs_transactions: false,
+    start: load::start::<Followers<true>>,
+};
+
 /// The greatest age of a read on a follower, which Kvorum promises (`stale-read-limit-ms`).
 const OLDEST: Duration = Duration::from_secs(10);
 
-struct Followers {
+struct Followers<const IS_LINEARIZABLE: bool = false> {
     keys: Keys,
     written: u64,
 }
@@ -91,11 +99,11 @@ impl super::Op for Op {
     }
 }
 
-impl Workload for Followers {
+impl<const IS_LINEARIZABLE: bool> Workload for Followers<IS_LINEARIZABLE> {
     type Op = Op;
     type Client = Client;
 
-    fn new(first_key: u64) -> Followers {
+    fn new(first_key: u64) -> Self {
         Followers { keys: Keys::new(first_key), written: 0 }
     }
 
@@ -136,13 +144,24 @@ impl Workload for Followers {
     }
 
     fn evaluate(history: &[Operation<Op>]) -> CheckResult {
+        let reads = history.iter().filter(|o| matches!(o.done(), Some(Op::Stale { .. }))).count();
+        if IS_LINEARIZABLE {
+            let mut result = judgement::linearizable(history, |operation| match operation.sent {
+                Op::Write { key, value } => {
+                    operation.may_have_run().then_some((key, Finds::Anything, Some(value)))
+                }
+                read => Some((read.key(), Finds::Exactly(operation.done()?.seen()?), None)),
+            });
+            result.checked = format!("{}, with {reads} reads on followers", result.checked);
+            result.undecided.extend((reads == 0).then(|| "no follower answered a read".to_owned()));
+            return result;
+        }
         let mut keys: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for (at, operation) in history.iter().enumerate() {
             keys.entry(operation.sent.key()).or_default().push(at);
         }
         let anomalies =
             keys.iter().filter_map(|(key, operations)| check_key(history, *key, operations)).collect();
-        let reads = history.iter().filter(|o| matches!(o.done(), Some(Op::Stale { .. }))).count();
         let checked = format!("{reads} reads on followers");
         CheckResult { checked, anomalies, undecided: Vec::new() }
     }
@@ -233,6 +252,12 @@ mod tests {
         let history =
             [write(1, 0), stale(None, 0), write(2, 1), stale(Some(2), 1), stale(None, 2), stale(Some(1), 9)];
         assert!(names::<Followers>(&history).is_empty());
+    }
+
+    #[test]
+    fn linearizable_followers_may_not_be_late() {
+        assert!(names::<Followers<true>>(&[write(1, 0), stale(Some(1), 0)]).is_empty());
+        assert_eq!(names::<Followers<true>>(&[write(1, 0), stale(None, 0)]).len(), 1);
     }
 
     #[test]

@@ -47,6 +47,11 @@ pub struct Kind {
 }
 
 impl Kind {
+    /// The line of configuration that all servers need for it, if any.
+    pub fn setting(&self) -> Option<&'static str> {
+        (self.name == followers::LINEARIZABLE.name).then_some("follower-reads = \"linearizable\"")
+    }
+
     /// Starts clients. The current runtime runs them.
     pub fn start(&self, start: Start) -> Box<dyn Underway> {
         (self.start)(start)
@@ -62,6 +67,7 @@ pub const ALL: &[Kind] = &[
     ids::KIND,
     expiry::KIND,
     followers::KIND,
+    followers::LINEARIZABLE,
     transaction::APPEND,
     transaction::REGISTERS,
     watch::KIND,

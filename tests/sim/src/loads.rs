@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 /// Workloads that are left out. The clients of this simulation write registers and keys with deadlines, and read on followers, with limits that
 /// take its clocks into account.
-const LEFT_OUT: [&str; 4] = ["register", "cas", "expiry", "followers"];
+const LEFT_OUT: [&str; 5] = ["register", "cas", "expiry", "followers", "read-index"];
 /// Workloads that measure deadlines by the true time. While one clock is wrong and another server is out of reach, no majority knows that time.
 const TIMED: [&str; 2] = ["lock", "limiter"];
 /// Number of workloads of a run, and of the clients of each.

@@ -31,8 +31,8 @@ pub(crate) struct Args {
     program: Program,
 }
 
-/// Requests a second of redis-benchmark with 50 connections.
-fn rate(addr: &str, flags: &str, requests: u32) -> Result<f64> {
+/// Requests a second of redis-benchmark with these flags; by default it has 50 connections.
+pub(super) fn rate(addr: &str, flags: &str, requests: u32) -> Result<f64> {
     let (mut load, began) = (Command::new("redis-benchmark"), Instant::now());
     load.args(["-p", addr.rsplit(':').next().unwrap_or_default(), "-q", "-n", &requests.to_string()]);
     succeed(load.args(flags.split_ascii_whitespace()))?;
