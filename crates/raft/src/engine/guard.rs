@@ -12,6 +12,7 @@ use openraft::{
 };
 
 use super::{
+    log_reader::LogReader,
     log_store::LogStore,
     types::{NOBODY, Types, from_engine, position, record},
 };
@@ -47,14 +48,14 @@ impl GuardedLog {
 }
 
 impl RaftLogStorage<Types> for GuardedLog {
-    type LogReader = LogStore;
+    type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         self.store.get_log_state().await
     }
 
-    async fn get_log_reader(&mut self) -> LogStore {
-        self.store.clone()
+    async fn get_log_reader(&mut self) -> LogReader {
+        LogReader(self.store.clone())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<Types>>> {

@@ -8,6 +8,7 @@
 
 mod channel;
 mod guard;
+mod log_reader;
 mod log_store;
 mod network;
 mod replication;
@@ -40,7 +41,7 @@ pub(crate) async fn start(shared: &Arc<ReplicaContext>) -> Result<Raft, String> 
     let config = Arc::new(config(&shared.timing).validate().map_err(|error| error.to_string())?);
     let (log, machine) = (GuardedLog::new(shared.clone()), StateMachine(shared.clone()));
     let starting = Raft::new(shared.me, config, Network::new(shared.clone()), log, machine);
-    shared.scope.run(starting).await.map_err(|fatal| fatal.to_string())
+    shared.scope.run(starting).await.map_err(|error| error.to_string())
 }
 
 fn config(timing: &RaftTiming) -> Config {
@@ -50,7 +51,7 @@ fn config(timing: &RaftTiming) -> Config {
         enable_tick: false,
         enable_heartbeat: false,
         enable_elect: false,
-        // Without ticks, these only say how long openraft waits for the answer to a heartbeat or a vote.
+        // Without timers, these only become the timeout that openraft suggests for a request. The network has to enforce it.
         heartbeat_interval: timeout,
         election_timeout_min: timeout + 1,
         election_timeout_max: timeout + 2,

@@ -21,8 +21,8 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
 };
 
@@ -94,7 +94,7 @@ impl Client {
         let question = wire::VoteRequest {
             vote: Some(from_engine(&request.vote)),
             last: request.last_log_id.map(position).map(to_log_id),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         };
         let (Reply::Vote(reply) | Reply::PreVote(reply)) = self.control(kind(question), option).await? else {
             return Err(unreachable("no answer to a request for a vote"));
@@ -117,24 +117,25 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let answer = self.pipeline(futures::stream::iter([request])).next_answer().await;
-        answer.unwrap_or_else(|| Err(unreachable("no answer"))).map(Into::into)
+        answer.unwrap_or_else(|| Err(unreachable("no answer")))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,
         _: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        let answers = futures::stream::unfold(Box::new(self.pipeline(requests)), |mut pipeline| async {
-            Some((pipeline.next_answer().await?, pipeline))
+        // The stream ends with its first failure, because openraft reads a stream that it has closed to the end.
+        let answers = futures::stream::unfold(Some(Box::new(self.pipeline(requests))), |pipeline| async {
+            let mut pipeline = pipeline?;
+            let answer = pipeline.next_answer().await?;
+            let rest = matches!(answer, Ok(Ok(_))).then_some(pipeline);
+            Some((answer, rest))
         });
         std::future::ready(Ok(answers.boxed())).boxed()
     }
@@ -213,13 +214,16 @@ impl RaftNetworkV2<Types> for Client {
         shared.lease.give_up(from.term);
         shared.mailbox.work.notify_one();
         let last = request.last_log_id().copied().map(position);
-        loop {
-            let progress = shared.progress.notified();
-            if shared.followers.has(from.term, to) >= last.map(|last| last.index) {
-                break;
+        let caught_up = async {
+            loop {
+                let progress = shared.progress.notified();
+                if shared.followers.has(from.term, to) >= last.map(|last| last.index) {
+                    break;
+                }
+                progress.await;
             }
-            progress.await;
-        }
+        };
+        tokio::time::timeout(shared.timing.leaving(), caught_up).await.map_err(unreachable)?;
         let request =
             wire::TransferRequest { from: Some(from), to, last: last.map(to_log_id), stalled: false };
         match self.control(Request::Transfer(request), &option).await {

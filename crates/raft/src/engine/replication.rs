@@ -9,7 +9,7 @@ use futures::{Stream, StreamExt};
 use kvorum_proto::raft::{self as wire, append_reply::Outcome};
 use openraft::{
     errors::RPCError,
-    raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendError, AppendResult},
 };
 use tokio::sync::oneshot;
 
@@ -39,7 +39,7 @@ const COMMIT_HOLD: Duration = Duration::from_millis(5);
 /// Answers renew the lease at most this often. The heartbeats renew it, too.
 const RENEWAL: Duration = Duration::from_millis(50);
 
-type Answered = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type Answered = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// One stream.
 pub(super) struct Pipeline<S> {
@@ -201,11 +201,11 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 if shared.followers.has(term, to) >= Some(previous.index) {
                     return Err(unreachable("it lacks an entry that it has acknowledged"));
                 }
-                Ok(Err(StreamAppendError::Conflict(log_id(previous))))
+                Ok(Err(AppendError::Conflict { log_id: log_id(previous), hint: None }))
             }
             (Some(Outcome::HigherVote(theirs)), _) => {
                 let theirs = shared.outvoted(&sent.vote, theirs).map_err(unreachable)?;
-                Ok(Err(StreamAppendError::HigherVote(hearsay(theirs, shared.me))))
+                Ok(Err(AppendError::HigherVote(hearsay(theirs, shared.me))))
             }
             (Some(Outcome::Refused(reason)), _) => Err(unreachable(reason)),
             _ => Err(unreachable("an answer to another append")),

@@ -72,6 +72,14 @@ impl Instant for Moment {
     fn now() -> Moment {
         SCOPE.try_with(|scope| scope.now()).unwrap_or_default()
     }
+
+    fn checked_add(&self, by: Duration) -> Option<Moment> {
+        self.0.checked_add(by).map(Moment)
+    }
+
+    fn checked_sub(&self, by: Duration) -> Option<Moment> {
+        self.0.checked_sub(by).map(Moment)
+    }
 }
 
 impl Add<Duration> for Moment {
@@ -118,7 +126,7 @@ impl AsyncRuntime for Runtime {
     type Instant = Moment;
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + Send> = tokio::time::Timeout<T>;
-    /// Only for the timers, which never end. So a simulation repeats without a seed for it.
+    /// Only for the election timer, which is turned off. So a simulation repeats without a seed for it.
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = Queues;
     type Watch = Watches;

@@ -11,8 +11,14 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine},
 };
 
-use super::types::{SnapshotData, Types, log_id, record, snapshot, stored_membership};
-use crate::replica::ReplicaContext;
+use super::{
+    log_store::read,
+    types::{SnapshotData, Types, log_id, position, snapshot, stored_membership},
+};
+use crate::{
+    replica::ReplicaContext,
+    state_machine::{APPLY_BYTES, missing},
+};
 
 /// The machine of a replica.
 pub(crate) struct StateMachine(pub(super) Arc<ReplicaContext>);
@@ -38,13 +44,23 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok((applier.last().map(log_id), stored_membership(applier.membership())?))
     }
 
+    /// The entries come [without their payloads](super::log_reader).
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
         let shared = &self.0;
+        let mut records = Vec::new().into_iter();
         while let Some((entry, responder)) = entries.next().await.transpose()? {
-            let record = record(entry);
+            let next = position(entry.log_id);
+            if records.as_slice().is_empty() {
+                let end = next.index + 1 + entries.size_hint().0 as u64;
+                records = read(&shared.log, next.index..end, APPLY_BYTES)?.into_iter();
+            }
+            let record = records
+                .next()
+                .filter(|record| record.position() == next)
+                .ok_or_else(|| missing(next.index))?;
             // Locked for each entry, so that a snapshot can begin while entries keep coming. That also lets other tasks run.
             let mut applier = shared.applier.lock().await;
             if shared.follower_lease.has_ended() {

@@ -111,7 +111,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Data, u64, Member>;
+    type Membership = openraft::Membership<u64, Member>;
+    type MembershipEdit = openraft::ChangeMembers<u64, Member>;
+    type Payload = EntryPayload<Data, Self::Membership>;
     type Entry = openraft::Entry<CommittedLeaderId, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>

@@ -289,7 +289,10 @@ impl RaftNode {
         if !is_transfer {
             self.may_vote().await?;
         }
-        let request = VoteRequest { leadership_transfer: is_transfer, ..self.question(&request)? };
+        // The message does not name the leader that asked. openraft skips its own lease only for the one that this replica follows.
+        let leader = self.shared.read(super::State::last_vote).filter(|_| is_transfer);
+        let request =
+            VoteRequest { leadership_transfer_from: leader.map(to_engine), ..self.question(&request)? };
         self.raft.vote(request).await.map(reply).map_err(|error| self.failure(error))
     }
 

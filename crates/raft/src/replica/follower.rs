@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use kvorum_proto::raft::{self as wire, append_reply::Outcome};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::mpsc;
 
 use super::RaftNode;
 use crate::{
-    engine::types::{entry, from_engine, log_id, snapshot, to_engine},
+    engine::types::{entry, from_engine, log_id, position, snapshot, to_engine},
     snapshot::SnapshotFile,
     transport::Asker,
     types::{Append, Vote, answer, log_order, refused, to_log_id},
@@ -127,19 +127,18 @@ impl RaftNode {
             entries,
             leader_commit: committed.map(log_id),
         };
-        match (self.raft.append_entries(request).await.map_err(|error| self.failure(error))?, previous) {
-            (AppendEntriesResponse::Success, _) => {
+        match self.raft.append_entries(request).await.map_err(|error| self.failure(error))? {
+            Ok(_) => {
                 if !self.shared.status.borrow().recovered {
                     self.shared.update(|state| state.recover(committed.map_or(0, |last| last.index + 1)));
                 }
                 Ok(answer(Outcome::Matched(wire::Matched { log_id: last.map(to_log_id) })))
             }
-            (AppendEntriesResponse::Conflict, Some(previous)) => {
+            Err(AppendError::Conflict { log_id: previous, .. }) => {
                 let received = self.shared.log.last().map(to_log_id);
-                Ok(wire::AppendReply { received, ..answer(Outcome::Conflict(to_log_id(previous))) })
+                Ok(wire::AppendReply { received, ..answer(Outcome::Conflict(to_log_id(position(previous)))) })
             }
-            (AppendEntriesResponse::HigherVote(own), _) => Ok(answer(Outcome::HigherVote(from_engine(&own)))),
-            (other, _) => Err(format!("an unexpected answer: {other}")),
+            Err(AppendError::HigherVote(own)) => Ok(answer(Outcome::HigherVote(from_engine(&own)))),
         }
     }
 

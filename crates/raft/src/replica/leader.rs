@@ -157,8 +157,9 @@ impl RaftNode {
     pub(super) fn step_down(&self, term: u64) {
         let vote = to_engine(Vote { term: term + 1, replica: NOBODY, committed: false, election: 0 });
         let last = Some(log_id(Position { index: 0, term: u64::MAX, leader: 0 }));
-        let (raft, request) =
-            (self.raft.clone(), VoteRequest { vote, last_log_id: last, leadership_transfer: true });
+        let own = self.shared.read(State::last_vote).map(to_engine);
+        let request = VoteRequest { vote, last_log_id: last, leadership_transfer_from: own };
+        let raft = self.raft.clone();
         self.shared.environment.spawn(async move { _ = raft.vote(request).await });
     }
 }

@@ -37,6 +37,7 @@ mod tests {
         Suite::test_mpsc_send().await;
         Suite::test_mpsc_send_to_closed_channel().await;
         Suite::test_mpsc_backpressure().await;
+        Suite::test_watch_changed_reports_final_value_before_close().await;
         Suite::test_watch_init_value().await;
         Suite::test_watch_overwrite_init_value().await;
         Suite::test_watch_send_error_no_receiver().await;

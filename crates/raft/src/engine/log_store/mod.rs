@@ -8,7 +8,6 @@ use std::{
     ops::{Bound, Range, RangeBounds},
 };
 
-use futures::{Stream, TryStreamExt, stream};
 use kvorum_proto::raft as wire;
 use openraft::{
     LogState, RaftLogReader,
@@ -23,7 +22,7 @@ use crate::{
     state_machine::{APPLY_BYTES, missing},
     transport::FRAME_BYTES,
     types::{from_log_id, saved_committed, saved_vote, to_log_id},
-    wal::{GroupLog, finish},
+    wal::{GroupLog, Record, finish},
 };
 
 /// Most bytes of entries in one request to a follower, unless a single entry is larger. Together with the positions and lengths of its
@@ -34,42 +33,27 @@ pub(super) const REQUEST_BYTES: usize = FRAME_BYTES - (32 << 10);
 #[derive(Clone)]
 pub(crate) struct LogStore(pub(super) GroupLog);
 
-impl LogStore {
-    /// The first entries of `range`, up to `max_bytes`; none if the log does not have the first one.
-    fn entries(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<EntryOf<Types>>> {
-        if range.is_empty() {
-            return Ok(Vec::new());
-        }
-        let start = range.start;
-        let records = match self.0.read_recent(range.clone(), max_bytes) {
-            Some(recent) => recent,
-            None => block_in_place(|| self.0.read(range, max_bytes))?,
-        };
-        if records.first().is_some_and(|record| record.index != start) {
-            return Ok(Vec::new());
-        }
-        records.into_iter().map(|record| Ok(entry(record)?)).collect()
+/// The first records of `range`, up to `max_bytes`; none if the log does not have the first one.
+pub(super) fn read(log: &GroupLog, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Record>> {
+    if range.is_empty() {
+        return Ok(Vec::new());
     }
+    let start = range.start;
+    let records = match log.read_recent(range.clone(), max_bytes) {
+        Some(recent) => recent,
+        None => block_in_place(|| log.read(range, max_bytes))?,
+    };
+    Ok(if records.first().is_some_and(|record| record.index == start) { records } else { Vec::new() })
+}
 
-    /// The entries of `range` that the log has. They are read a few at a time.
-    fn all(
-        &self,
-        range: impl RangeBounds<u64>,
-    ) -> impl Stream<Item = io::Result<EntryOf<Types>>> + Send + 'static {
-        let (store, Range { start, end }) = (self.clone(), self.within(range));
-        let read = move |next: u64| {
-            if next >= end {
-                return Ok(None);
-            }
-            let entries = store.entries(next..end, APPLY_BYTES)?;
-            let after = entries.last().ok_or_else(|| missing(next))?.log_id.index + 1;
-            Ok::<_, io::Error>(Some((stream::iter(entries.into_iter().map(Ok)), after)))
-        };
-        stream::try_unfold(start, move |next| std::future::ready(read(next))).try_flatten()
+impl LogStore {
+    /// Like [`read`], in openraft's types.
+    fn entries(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<EntryOf<Types>>> {
+        read(&self.0, range, max_bytes)?.into_iter().map(|record| Ok(entry(record)?)).collect()
     }
 
     /// The part of `range` that the log has.
-    fn within(&self, range: impl RangeBounds<u64>) -> Range<u64> {
+    pub(super) fn within(&self, range: impl RangeBounds<u64>) -> Range<u64> {
         let from = match range.start_bound() {
             Bound::Included(index) => *index,
             Bound::Excluded(index) => index.saturating_add(1),
@@ -90,21 +74,18 @@ impl RaftLogReader<Types> for LogStore {
     where
         R: RangeBounds<u64> + Clone + Debug + Send,
     {
-        self.all(self.within(range)).try_collect().await
+        let mut left = self.within(range);
+        let mut all = Vec::new();
+        while !left.is_empty() {
+            let entries = self.entries(left.clone(), APPLY_BYTES)?;
+            left.start = entries.last().ok_or_else(|| missing(left.start))?.log_id.index + 1;
+            all.extend(entries);
+        }
+        Ok(all)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<EntryOf<Types>>> {
         self.entries(start..end, REQUEST_BYTES)
-    }
-
-    async fn entries_stream<R>(
-        &mut self,
-        range: R,
-    ) -> impl Stream<Item = io::Result<EntryOf<Types>>> + Send + use<'_, R>
-    where
-        R: RangeBounds<u64> + Clone + Debug + Send,
-    {
-        self.all(self.within(range))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {

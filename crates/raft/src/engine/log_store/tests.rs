@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::StreamExt;
+use futures::{Stream, StreamExt};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder, StorageError,
     alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf},
@@ -90,4 +90,21 @@ impl StoreBuilder<Types, LogStore, Marks, Wal> for Fresh {
 #[tokio::test(start_paused = true)]
 async fn the_log_passes_the_suite_of_openraft() {
     Suite::test_all(Fresh).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn entries_that_wait_to_be_applied_hold_no_payload() {
+    let (_wal, store, _) = Fresh.build().await.unwrap();
+    let payload = crate::types::data_payload(vec![7; 1000].into());
+    let data = |index| Record { index, term: 1, leader: 9, payload: payload.clone(), local: None };
+    finish(|done| store.0.append((0..3).map(data).collect(), done)).await.unwrap();
+    let mut reader = crate::engine::log_reader::LogReader(store);
+
+    let waiting: Vec<_> = reader.entries_stream(1..3).await.map(Result::unwrap).collect().await;
+    let positions: Vec<_> = waiting.iter().map(|entry| position(entry.log_id)).collect();
+    assert_eq!(positions, [data(1).position(), data(2).position()]);
+    assert!(waiting.iter().all(|entry| matches!(entry.payload, EntryPayload::Blank)));
+
+    let replicated = reader.limited_get_log_entries(1, 2).await.unwrap().remove(0);
+    assert_eq!(record(replicated).payload, payload);
 }
