@@ -47,8 +47,8 @@ pub use replica::visibility::{EAGER_COMMITS, LeaderCheck};
 pub use snapshot::{SnapshotConfig, SnapshotError, SnapshotStats};
 pub use state_machine::{Committed, Fatal, Image, Machine};
 pub use transport::{
-    AddressBook, Answer, Append, Connector, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Handshake, Identity,
-    Inbound, Link, LinkError, LocalNetwork, LocalTransport, MeetError, NetworkFaults, NoteTaker,
+    AddressBook, Answer, Append, Connector, Departure, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Handshake,
+    Identity, Inbound, Link, LinkError, LocalNetwork, LocalTransport, MeetError, NetworkFaults, NoteTaker,
     PeerIncoming, PeerService, RELAY_TAKEN, TcpConfig, TcpTransport, Transport, open_relay, peer_port_files,
 };
 pub use types::Member;

@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, future::OptionFuture};
 use kvorum_proto::raft::{self as wire, append_reply::Outcome};
 use openraft::{
     errors::RPCError,
@@ -14,20 +14,22 @@ use openraft::{
 use tokio::sync::oneshot;
 
 use super::{
-    log_store::REQUEST_BYTES,
     network::{Client, unreachable},
     types::{Types, from_engine, hearsay, log_id, position, record},
 };
 use crate::{
     env::runtime::Alarm,
     replica::{Event, progress::Moment},
-    transport::{self, Answer, LinkError},
+    transport::{self, Answer, Departure, LinkError},
     types::{Append, Vote, from_log_id},
     wal::Position,
 };
 
 /// Most requests in flight.
 const WINDOW: usize = 64;
+
+/// No request is sent while this many bytes of entries are in flight.
+const WINDOW_BYTES: usize = 8 << 20;
 
 /// Longest wait for an answer, so that a follower whose disk stalls is not given up too early. The transport notices a dead
 /// connection much sooner.
@@ -50,6 +52,9 @@ pub(super) struct Pipeline<S> {
     /// A request without entries, and when it has to leave.
     held: Option<(AppendEntriesRequest<Types>, Duration)>,
     in_flight: VecDeque<Sent>,
+    bytes_in_flight: usize,
+    /// Sends the newest request, which has not left completely.
+    departure: Option<Departure>,
     /// The follower has accepted a request of this stream.
     is_steady: bool,
     /// When the follower last answered, or the first request after that was sent.
@@ -64,8 +69,7 @@ struct Sent {
     vote: Vote,
     previous: Option<Position>,
     last: Option<Position>,
-    /// It is larger than a frame, so other requests could overtake it.
-    is_large: bool,
+    bytes: usize,
     at: Duration,
     moment: Moment,
     answer: oneshot::Receiver<Result<wire::AppendReply, LinkError>>,
@@ -79,6 +83,8 @@ impl<S> Pipeline<S> {
             requests: Some(requests),
             held: None,
             in_flight: VecDeque::new(),
+            bytes_in_flight: 0,
+            departure: None,
             is_steady: false,
             heard: Duration::ZERO,
             renewed: None,
@@ -93,8 +99,9 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         loop {
             let now = self.client.shared.environment.now();
             let window = if self.is_steady { WINDOW } else { 1 };
-            let may_send =
-                self.in_flight.len() < window && self.in_flight.back().is_none_or(|sent| !sent.is_large);
+            let may_send = self.in_flight.len() < window
+                && self.bytes_in_flight < WINDOW_BYTES
+                && self.departure.is_none();
             let is_last = self.requests.is_none();
             if let Some((request, _)) = self.held.take_if(|(_, due)| may_send && (is_last || now >= *due)) {
                 match self.send(request) {
@@ -102,9 +109,11 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                     Err(error) => return Some(Err(error)),
                 }
             }
-            let given_up = self.in_flight.front().map(|_| self.heard + ANSWER_TIMEOUT);
+            // No answer is due for a request that has not left.
+            let awaits_answer = self.in_flight.len() > usize::from(self.departure.is_some());
+            let given_up = awaits_answer.then(|| self.heard + ANSWER_TIMEOUT);
             match given_up {
-                None if is_last => return None,
+                None if is_last && self.in_flight.is_empty() => return None,
                 Some(due) if now >= due => {
                     return Some(Err(unreachable(LinkError::TimedOut(ANSWER_TIMEOUT))));
                 }
@@ -114,8 +123,15 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
             self.alarm.set(now, given_up.into_iter().chain(held).min());
             let (requests, oldest) =
                 (self.requests.as_mut().filter(|_| may_send), self.in_flight.front_mut());
+            let departure = self.departure.as_mut();
             tokio::select! {
                 biased;
+                Some(()) = OptionFuture::from(departure) => {
+                    self.departure = None;
+                    if !awaits_answer {
+                        self.heard = self.client.shared.environment.now();
+                    }
+                }
                 Some(request) = async { Some(requests?.next().await) } => match request {
                     None => self.requests = None,
                     Some(request) if request.entries.is_empty() => {
@@ -131,6 +147,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 },
                 Some(answer) = async { Some((&mut oldest?.answer).await) } => {
                     let (sent, reply) = (self.in_flight.pop_front()?, answer.ok()?);
+                    self.bytes_in_flight -= sent.bytes;
                     return Some(reply.map_err(unreachable).and_then(|reply| self.answered(&sent, reply)));
                 }
                 () = self.client.shared.wants_commit(self.client.to), if held.is_some() => {
@@ -160,7 +177,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
             vote: append.vote,
             previous: append.previous,
             last: append.last(),
-            is_large: append.entries.iter().map(|entry| entry.payload.len()).sum::<usize>() > REQUEST_BYTES,
+            bytes: append.entries.iter().map(|entry| entry.payload.len()).sum(),
             at: shared.environment.now(),
             moment: shared.followers.now(),
             answer,
@@ -171,10 +188,12 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
             stream: self.stream,
             request: append.to_wire(),
         };
-        link.append(request, Answer::new(move |result| _ = tell.send(result))).map_err(unreachable)?;
+        self.departure =
+            link.append(request, Answer::new(move |result| _ = tell.send(result))).map_err(unreachable)?;
         if self.in_flight.is_empty() {
             self.heard = sent.at;
         }
+        self.bytes_in_flight += sent.bytes;
         self.in_flight.push_back(sent);
         Ok(())
     }

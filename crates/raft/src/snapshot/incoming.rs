@@ -12,10 +12,10 @@ use kvorum_proto::{
     peer::{self, snapshot_reply::Reply, snapshot_request::Request},
     raft as wire,
 };
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 
 use super::{
-    CHUNK_BYTES_MAX, SnapshotFile, SnapshotStore,
+    CHUNK_BYTES, CHUNK_BYTES_MAX, CHUNKS_IN_FLIGHT, SnapshotFile, SnapshotStore,
     format::{is_wrong, salted_crc},
     store::Partial,
 };
@@ -32,10 +32,15 @@ use crate::{
 /// How long a request to finish waits for the installation. After that, the reply says that the installation is still under way.
 const FINISH_WAIT: Duration = Duration::from_millis(500);
 
+/// How long a chunk that has overtaken others waits for the next of them.
+const REORDER_WAIT: Duration = Duration::from_secs(1);
+
 /// The receiving end of one replica.
 pub(crate) struct Receiver {
     store: Arc<SnapshotStore>,
     state: Mutex<State>,
+    /// Notified when a chunk was written.
+    written: Notify,
 }
 
 #[derive(Default)]
@@ -56,7 +61,7 @@ type Outcome = Result<wire::Vote, Arc<str>>;
 
 impl Receiver {
     pub(super) fn new(store: Arc<SnapshotStore>, partial: Option<Partial>) -> Receiver {
-        Receiver { store, state: Mutex::new(State { partial, ..State::default() }) }
+        Receiver { store, state: Mutex::new(State { partial, ..State::default() }), written: Notify::new() }
     }
 
     /// Removes the received part of a snapshot once the replica has applied the same entries from its log.
@@ -137,7 +142,7 @@ impl Receiver {
         if is_wrong(salted_crc(id, offset, &content) != crc) {
             return Err("the chunk does not have its checksum".to_owned());
         }
-        let mut state = self.state.lock().await;
+        let mut state = self.lock_in_order(id, offset).await;
         let offered = state.vote.is_some();
         let Some(partial) = state.partial.take_if(|partial| offered && partial.id == id) else {
             return Err("this snapshot was not offered".to_owned());
@@ -156,8 +161,27 @@ impl Receiver {
         let held = partial.held;
         state.partial = Some(partial);
         result.map_err(|error| error.to_string())?;
+        self.written.notify_waiters();
         self.store.counters.received_bytes.fetch_add(held - offset, std::sync::atomic::Ordering::Relaxed);
         Ok(Reply::Held(held))
+    }
+
+    /// Locks the state once the chunks before `offset` are written, or are not to be expected.
+    async fn lock_in_order(&self, id: u64, offset: u64) -> MutexGuard<'_, State> {
+        let window = 1..(CHUNKS_IN_FLIGHT * CHUNK_BYTES) as u64;
+        let is_early =
+            |partial: &Partial| partial.id == id && window.contains(&offset.saturating_sub(partial.held));
+        loop {
+            let state = self.state.lock().await;
+            if !state.partial.as_ref().is_some_and(is_early) {
+                return state;
+            }
+            let written = self.written.notified();
+            drop(state);
+            if tokio::time::timeout(REORDER_WAIT, written).await.is_err() {
+                return self.state.lock().await;
+            }
+        }
     }
 
     async fn finish(&self, replica: &Arc<RaftNode>, id: u64) -> Result<Reply, String> {

@@ -93,6 +93,8 @@ impl Default for SnapshotConfig {
 
 /// Largest piece of a snapshot in one message.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
+/// Most chunks of a transfer that wait for their replies.
+const CHUNKS_IN_FLIGHT: usize = 16;
 /// Largest piece that is accepted.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
 /// Bytes after which the system is told to write them, so that few wait for a sync: one of the log would have to wait for them, too.

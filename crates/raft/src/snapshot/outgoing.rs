@@ -1,7 +1,7 @@
 //! The sending end: a leader sends its snapshot to one replica.
 //!
-//! It sends one chunk at a time, and the next one after the reply, so the replica's disk sets the pace. After any error, the
-//! leader starts again, and the replica says how much of the snapshot it has.
+//! Several chunks are in flight. Their number grows while replies are prompt, so the network and the replica's disk set the pace. After
+//! any error, the leader starts again, and the replica says how much of the snapshot it has.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -9,9 +9,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesOrdered};
 use kvorum_proto::peer::{self, snapshot_reply::Reply, snapshot_request::Request};
 
-use super::{CHUNK_BYTES, SnapshotFile, SnapshotStore, format::salted_crc};
+use super::{CHUNK_BYTES, CHUNKS_IN_FLIGHT, SnapshotFile, SnapshotStore, format::salted_crc};
 use crate::{
     env::runtime::blocking,
     transport::{Link, LinkError},
@@ -20,6 +21,9 @@ use crate::{
 
 /// Longest wait for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A slower reply means that chunks queue up. On a slow network they would time out, and so would the connection's keep-alive.
+const PROMPT_REPLY: Duration = Duration::from_millis(250);
 
 /// Pause before the replica is asked again whether the snapshot is installed.
 const FINISH_PAUSE: Duration = Duration::from_millis(50);
@@ -87,15 +91,11 @@ impl Transfer<'_> {
                     return Err(SendError::NoRoom);
                 }
                 Reply::Held(held) if held > self.file.bytes || held < least => {
-                    return Err(SendError::Refused(format!("it has {held} bytes all of a sudden")));
+                    return Err(SendError::Refused(format!("it unexpectedly reports {held} bytes")));
                 }
                 Reply::Held(held) if held < self.file.bytes => {
                     least = held + 1;
-                    let chunk = self.read(held).await?;
-                    let bytes = chunk.content.len() as u64;
-                    let reply = self.ask(Request::Chunk(chunk)).await?;
-                    self.store.counters.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
-                    reply
+                    self.send_chunks(held).await?
                 }
                 Reply::Held(_) => {
                     least = self.file.bytes + 1;
@@ -107,6 +107,40 @@ impl Transfer<'_> {
                 }
             };
         }
+    }
+
+    /// Sends the file from `held` on, until its end or until the replica does not take a chunk. A replica of Kvorum 0.2 takes none that has
+    /// overtaken another. Returns the reply that says how to go on.
+    async fn send_chunks(&self, mut held: u64) -> Result<Reply, SendError> {
+        let environment = self.store.environment();
+        let mut in_flight = FuturesOrdered::new();
+        let mut next = held;
+        let mut window = 1;
+        let mut has_gap = false;
+        loop {
+            while !has_gap && in_flight.len() < window && next < self.file.bytes {
+                let offset = next;
+                let began = environment.now();
+                in_flight.push_back(async move { (offset, began, self.send_chunk(offset).await) });
+                next += CHUNK_BYTES as u64;
+            }
+            let Some((offset, began, reply)) = in_flight.next().await else { return Ok(Reply::Held(held)) };
+            let reply = reply?;
+            let Reply::Held(reported) = reply else { return Ok(reply) };
+            has_gap |= reported <= offset;
+            held = held.max(reported);
+            next = next.max(held);
+            let is_prompt = environment.now() < began + PROMPT_REPLY;
+            window = if is_prompt { window + 1 } else { window - 1 }.clamp(1, CHUNKS_IN_FLIGHT);
+        }
+    }
+
+    async fn send_chunk(&self, offset: u64) -> Result<Reply, SendError> {
+        let chunk = self.read(offset).await?;
+        let bytes = chunk.content.len() as u64;
+        let reply = self.ask(Request::Chunk(chunk)).await?;
+        self.store.counters.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok(reply)
     }
 
     async fn ask(&self, request: Request) -> Result<Reply, SendError> {

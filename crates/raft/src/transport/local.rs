@@ -2,7 +2,8 @@
 //! twice or get lost. Connections break. Servers are frozen, or cut off in one direction or both. Bytes of snapshots
 //! change.
 //!
-//! All randomness comes from one seed. Without a weather, messages arrive at once. Bandwidth is not simulated.
+//! All randomness comes from one seed. Without a weather, messages arrive at once. Bandwidth is unlimited unless a test
+//! [limits](LocalNetwork::limit_bandwidth) it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -25,7 +26,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Answer, Append, Inbound, Link, LinkError, MeetError, Replies, Transport};
+use super::{Answer, Append, Departure, Inbound, Link, LinkError, MeetError, Replies, Transport};
 
 /// Requests that may wait on one connection.
 const QUEUE: usize = 128;
@@ -66,6 +67,8 @@ struct NetworkState {
     /// Ordered pairs (from, to) with a size. An append of at least that many bytes gets stuck, with everything behind
     /// it.
     stuck: Mutex<BTreeMap<(u64, u64), usize>>,
+    /// Ordered pairs (from, to) with their bytes per second, and the time until which earlier messages use them.
+    bandwidths: Mutex<BTreeMap<(u64, u64), (u32, Instant)>>,
     /// Messages to and from these servers are held.
     frozen: Mutex<BTreeSet<u64>>,
     /// Changes with the fields above, so that each connection checks whether it is affected.
@@ -161,6 +164,11 @@ impl LocalNetwork {
         self.shared.changed();
     }
 
+    /// Limits the appends and snapshots from one server to another. Control requests are not affected.
+    pub fn limit_bandwidth(&self, from: u64, to: u64, bytes_per_second: u32) {
+        self.shared.bandwidths.lock().insert((from, to), (bytes_per_second, Instant::now()));
+    }
+
     /// Suspends a server: holds all messages to and from it until [`LocalNetwork::thaw`].
     pub fn freeze(&self, server: u64) {
         self.shared.frozen.lock().insert(server);
@@ -173,10 +181,11 @@ impl LocalNetwork {
         self.shared.changed();
     }
 
-    /// Removes every cut, and lets appends of every size pass.
+    /// Removes every cut and bandwidth limit, and lets appends of every size pass.
     pub fn heal(&self) {
         self.shared.cuts.lock().clear();
         self.shared.stuck.lock().clear();
+        self.shared.bandwidths.lock().clear();
         self.shared.changed();
     }
 
@@ -234,6 +243,18 @@ impl NetworkState {
     /// Whether an append of this many bytes gets stuck.
     fn drops(&self, from: u64, to: u64, bytes: usize) -> bool {
         self.stuck.lock().get(&(from, to)).is_some_and(|least| bytes >= *least)
+    }
+
+    /// Takes bandwidth for a message. Returns the time until its last byte has left.
+    fn transmit(&self, from: u64, to: u64, message: &impl Message) -> Duration {
+        let mut bandwidths = self.bandwidths.lock();
+        let Some((bytes_per_second, busy_until)) = bandwidths.get_mut(&(from, to)) else {
+            return Duration::ZERO;
+        };
+        let now = Instant::now();
+        *busy_until =
+            now.max(*busy_until) + Duration::from_secs(message.encoded_len() as u64) / *bytes_per_second;
+        *busy_until - now
     }
 
     fn holds(&self, from: u64, to: u64) -> bool {
@@ -435,7 +456,7 @@ impl Carrier {
                         request: number,
                         content,
                     };
-                    out.put(delay, frame);
+                    out.put(delay + self.shared.transmit(self.from, self.to, &frame), frame);
                 }
             }
         }
@@ -522,6 +543,10 @@ impl Link for LocalLink {
     ) -> BoxFuture<'static, Result<peer::SnapshotReply, LinkError>> {
         let (shared, from, to, meant) = (self.shared.clone(), self.from, self.to, self.meant);
         let exchange = async move {
+            let transmission = shared.transmit(from, to, &request);
+            if !transmission.is_zero() {
+                tokio::time::sleep(transmission).await;
+            }
             shared.travel(from, to).await?;
             let (inbound, _) = shared.reach(from, to)?;
             shared.check(from, to, meant)?;
@@ -533,11 +558,11 @@ impl Link for LocalLink {
         within(timeout, exchange).boxed()
     }
 
-    fn append(&self, request: Append, answer: Answer) -> Result<(), LinkError> {
+    fn append(&self, request: Append, answer: Answer) -> Result<Option<Departure>, LinkError> {
         let connected = self.shared.check(self.from, self.to, self.meant);
         match connected.and_then(|()| self.shared.connection(self.from, self.to)) {
             Ok(connection) => match connection.requests.try_send((request, answer)) {
-                Ok(()) => Ok(()),
+                Ok(()) => Ok(None),
                 Err(TrySendError::Full((_, answer)) | TrySendError::Closed((_, answer))) => {
                     answer.cancel();
                     Err(LinkError::unreachable("no room"))

@@ -5,8 +5,8 @@
 //!   and have a short deadline.
 //! - *Append* carries entries: in order within a group, frames of all groups interleaved, many requests in flight. It
 //!   is separate from control because a heartbeat that waited behind entries would cost the leader its lease.
-//! - *Snapshot* carries long transfers that are not urgent. Requests are independent of each other, and the sender
-//!   waits for each reply.
+//! - *Snapshot* carries long transfers that are not urgent. Requests are independent of each other, and may
+//!   overtake each other.
 //!
 //! Contract of an implementation: a request is delivered at most once, and only to the server it is meant for. Appends
 //! of one stream arrive in the order in which they were accepted, or not at all. Every accepted request gets an answer,
@@ -75,12 +75,11 @@ pub trait Link: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<peer::ControlReply, LinkError>>;
 
-    /// Sends a request, or queues it if there is room, and returns at once. Requests of one stream are sent in the order of
-    /// these calls.
+    /// Sends a request and returns at once. If the request is larger than a frame or the connection is busy, the result is a [`Departure`].
     ///
     /// # Errors
     /// The request was not accepted, and there will be no answer.
-    fn append(&self, request: Append, answer: Answer) -> Result<(), LinkError>;
+    fn append(&self, request: Append, answer: Answer) -> Result<Option<Departure>, LinkError>;
 
     /// Sends a request about a snapshot: an offer, a piece or the end. Fails after `timeout` at the latest.
     fn snapshot(
@@ -89,6 +88,10 @@ pub trait Link: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<peer::SnapshotReply, LinkError>>;
 }
+
+/// Sends an [`Append`] that could not leave at once. Its stream must send nothing else until this has completed, which keeps the order
+/// and limits the stream to the speed of the connection. Dropping it abandons the request.
+pub type Departure = BoxFuture<'static, ()>;
 
 /// A request to append, with its destination.
 #[derive(Clone, Debug)]

@@ -40,7 +40,8 @@ use tonic::{
 };
 
 use super::{
-    AddressBook, Answer, Append, Connector, FRAME_BYTES, Inbound, Link, LinkError, Replies, Transport,
+    AddressBook, Answer, Append, Connector, Departure, FRAME_BYTES, Inbound, Link, LinkError, Replies,
+    Transport,
     framed::{self, Outbox},
 };
 
@@ -251,6 +252,8 @@ struct StreamSender<A: Answered> {
     /// The requests that wait for an answer, by request number.
     pending: Mutex<BTreeMap<u64, A::Waiting>>,
     next_request: AtomicU64,
+    /// Held while a frame waits for room. The lock is fair, so groups take turns on a busy connection.
+    turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone)]
@@ -306,6 +309,7 @@ impl<A: Answered> StreamSender<A> {
             state: watch::Sender::new(State::Connecting),
             pending: Mutex::default(),
             next_request: AtomicU64::new(1),
+            turn: tokio::sync::Mutex::default(),
         })
     }
 
@@ -447,7 +451,7 @@ impl Link for TcpLink {
             let connection = lane.connected().await?;
             let (sender, reply) = oneshot::channel();
             let number = lane.expect(sender);
-            let _forget = Forget { lane: lane.clone(), number };
+            let _forget = Forget { lane: lane.clone(), number: Some(number) };
             // A control request that does not leave at once would be late.
             if !connection.has_room()
                 || !connection.push(&Question { request: number, control: Some(request) })
@@ -479,15 +483,14 @@ impl Link for TcpLink {
         .boxed()
     }
 
-    fn append(&self, append: Append, answer: Answer) -> Result<(), LinkError> {
+    fn append(&self, append: Append, answer: Answer) -> Result<Option<Departure>, LinkError> {
         let refuse = |answer: Answer, error| {
             answer.cancel();
             Err(error)
         };
         let lane = &self.append[self.target.inbound.threads().place_of(append.group)];
         let connection = match lane.connection() {
-            Ok(connection) if connection.has_room() => connection,
-            Ok(_) => return refuse(answer, LinkError::unreachable("no room")),
+            Ok(connection) => connection,
             Err(error) => return refuse(answer, error),
         };
         let number = lane.expect(answer);
@@ -495,38 +498,58 @@ impl Link for TcpLink {
         connection.carries(group);
         let frame = move |content| Frame { group, to, stream, request: number, content: Some(content) };
         if request.encoded_len() > FRAME_BYTES {
-            // In parts, so that other groups can send between them. The sender sends nothing else before the answer.
-            let lane = lane.clone();
-            tokio::spawn(async move {
-                for part in parts_of(&request) {
-                    if !connection.room().await || !connection.push(&frame(part)) {
-                        drop(lane.forget(number));
-                        return;
-                    }
-                }
-            });
-            return Ok(());
+            // In parts, so that other groups can send between them.
+            return Ok(Some(send_in_turn(lane, connection, number, parts_of(&request).map(frame))));
         }
-        if connection.push(&frame(Content::Append(request))) {
-            return Ok(());
+        let frame = frame(Content::Append(request));
+        if !connection.has_room() || lane.turn.try_lock().is_err() {
+            return Ok(Some(send_in_turn(lane, connection, number, std::iter::once(frame))));
+        }
+        if connection.push(&frame) {
+            return Ok(None);
         }
         match lane.forget(number) {
             Some(answer) => refuse(answer, LinkError::unreachable("connection lost")),
             // The connection has just told the sender.
-            None => Ok(()),
+            None => Ok(None),
         }
     }
 }
 
-/// Removes a control request when its answer is no longer awaited.
-struct Forget {
-    lane: Arc<StreamSender<peer::Answer>>,
+/// Sends the frames of the request with this number, each when the connection has room for it.
+fn send_in_turn(
+    lane: &Arc<StreamSender<peer::Reply>>,
+    connection: Outbox,
     number: u64,
+    frames: impl Iterator<Item = Frame> + Send + 'static,
+) -> Departure {
+    let unsent = Forget { lane: lane.clone(), number: Some(number) };
+    Box::pin(async move {
+        for frame in frames {
+            let _turn = unsent.lane.turn.lock().await;
+            if !connection.room().await || !connection.push(&frame) {
+                return;
+            }
+        }
+        unsent.disarm();
+    })
 }
 
-impl Drop for Forget {
+/// Removes a request when its answer is no longer awaited, or cannot come.
+struct Forget<A: Answered> {
+    lane: Arc<StreamSender<A>>,
+    number: Option<u64>,
+}
+
+impl<A: Answered> Forget<A> {
+    fn disarm(mut self) {
+        self.number = None;
+    }
+}
+
+impl<A: Answered> Drop for Forget<A> {
     fn drop(&mut self) {
-        drop(self.lane.forget(self.number));
+        drop(self.number.and_then(|number| self.lane.forget(number)));
     }
 }
 
@@ -739,6 +762,42 @@ mod tests {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert!(ask().await.is_err(), "it answers again");
         runs.shutdown_background();
+    }
+
+    #[tokio::test]
+    async fn appends_wait_for_a_busy_connection_instead_of_failing() {
+        // The peer runs on this thread, so it reads nothing while the test does not yield.
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let incoming = PeerIncoming::new(listener, Inbound::default()).into_stream();
+        tokio::spawn(futures::StreamExt::count(incoming));
+        let transport = TcpTransport::new(TcpConfig::default());
+        let link = transport.link(0, &address);
+        let send = |group, bytes| {
+            let (tell, answer) = oneshot::channel();
+            let vote = Some(raft::Vote { term: 1, replica: 1, committed: true, election: 1 });
+            let mut request = raft::AppendRequest { vote, ..request(0) };
+            request.entries[0].index = 0;
+            request.entries[0].payload = crate::types::data_payload(vec![7; bytes].into());
+            let append = Append { group, to: 2, stream: 1, request };
+            link.append(append, Answer::new(move |reply| _ = tell.send(reply)))
+                .map(|departure| (departure, answer))
+        };
+        wait::eventually("a connection", || send(1, 1).is_ok()).await;
+
+        let mut filling = (0..1000).map(|_| send(1, FRAME_BYTES / 2).unwrap());
+        let waiting = filling.find(|(departure, _)| departure.is_some()).expect("the connection fills up");
+        let large = send(2, 3 * FRAME_BYTES).unwrap();
+        let (abandoned, mut failure) = send(3, 1).unwrap();
+        drop(abandoned);
+        assert!(failure.try_recv().unwrap().is_err());
+        for (departure, answer) in [waiting, large] {
+            tokio::time::timeout(TIMEOUT, departure.unwrap().then(|()| answer))
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap();
+        }
     }
 
     #[test]

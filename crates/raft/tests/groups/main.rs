@@ -10,6 +10,8 @@ mod history;
 mod membership;
 mod replication;
 mod restart;
+mod slow_network;
+mod snapshot_gaps;
 mod snapshots;
 mod stall;
 mod tcp;

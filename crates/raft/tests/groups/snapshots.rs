@@ -27,7 +27,7 @@ fn files(cluster: &Cluster, server: u64) -> Vec<PathBuf> {
     names.into_iter().map(|name| dir.join(name)).collect()
 }
 
-async fn fill(cluster: &Cluster, server: u64, entries: std::ops::Range<usize>, bytes: usize) {
+pub(crate) async fn fill(cluster: &Cluster, server: u64, entries: std::ops::Range<usize>, bytes: usize) {
     let group = cluster.server(server).group();
     let content = |number: usize| {
         let mut content = text(number).to_vec();
@@ -49,7 +49,7 @@ async fn fill(cluster: &Cluster, server: u64, entries: std::ops::Range<usize>, b
 }
 
 /// A cluster whose server `away` was cut off while the leader got `entries` entries of `bytes`, took a snapshot and purged its log.
-async fn with_one_away(entries: usize, bytes: usize) -> (Cluster, u64, u64) {
+pub(crate) async fn with_one_away(entries: usize, bytes: usize) -> (Cluster, u64, u64) {
     let cluster = Cluster::with_group().await;
     let leader = cluster.leader().await;
     put(cluster.server(leader).group(), text(0)).await;

@@ -27,7 +27,7 @@ use crate::{
 
 /// Most bytes of entries in one request to a follower, unless a single entry is larger. Together with the positions and lengths of its
 /// entries, the request fits into a frame.
-pub(super) const REQUEST_BYTES: usize = FRAME_BYTES - (32 << 10);
+const REQUEST_BYTES: usize = FRAME_BYTES - (32 << 10);
 
 /// The log of one group.
 #[derive(Clone)]
