@@ -2,8 +2,11 @@
 //!
 //! A stream begins with one request. When the follower has accepted it, many may wait for their answers. A request that only reports what is
 //! committed waits for a moment, and is dropped when entries follow that carry the report: under load, a follower gets half as many.
+//!
+//! openraft purges no entry that a stream needs. So a stream fails when it needs entries that the log has to release. openraft then purges
+//! them, and sends a snapshot.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::atomic::Ordering, time::Duration};
 
 use futures::{Stream, StreamExt, future::OptionFuture};
 use kvorum_proto::raft::{self as wire, append_reply::Outcome};
@@ -37,6 +40,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a request that only reports what is committed waits for entries to travel with.
 const COMMIT_HOLD: Duration = Duration::from_millis(5);
+
+/// How often a stream that gets no answers checks whether it pins the log.
+const RELEASE_CHECK: Duration = Duration::from_millis(500);
 
 /// Answers renew the lease at most this often. The heartbeats renew it, too.
 const RENEWAL: Duration = Duration::from_millis(50);
@@ -109,6 +115,9 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                     Err(error) => return Some(Err(error)),
                 }
             }
+            if self.pins_log() {
+                return Some(Err(unreachable("it needs entries that are being purged")));
+            }
             // No answer is due for a request that has not left.
             let awaits_answer = self.in_flight.len() > usize::from(self.departure.is_some());
             let given_up = awaits_answer.then(|| self.heard + ANSWER_TIMEOUT);
@@ -120,7 +129,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 _ => {}
             }
             let held = self.held.as_ref().filter(|_| may_send).map(|(_, due)| *due);
-            self.alarm.set(now, given_up.into_iter().chain(held).min());
+            let check = self.in_flight.front().map(|_| now + RELEASE_CHECK);
+            self.alarm.set(now, given_up.into_iter().chain(held).chain(check).min());
             let (requests, oldest) =
                 (self.requests.as_mut().filter(|_| may_send), self.in_flight.front_mut());
             let departure = self.departure.as_mut();
@@ -158,6 +168,13 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 () = self.alarm.rings() => {}
             }
         }
+    }
+
+    /// Whether the follower has yet to acknowledge an entry that the log has to release.
+    fn pins_log(&self) -> bool {
+        let released = self.client.shared.released.load(Ordering::Relaxed);
+        let oldest = self.in_flight.iter().find(|sent| sent.last != sent.previous);
+        oldest.is_some_and(|sent| sent.previous.map_or(0, |previous| previous.index + 1) < released)
     }
 
     fn send(&mut self, request: AppendEntriesRequest<Types>) -> Result<(), RPCError<Types>> {

@@ -79,6 +79,8 @@ pub(crate) struct ReplicaContext {
     pub(crate) ballots: Ballots,
     /// Appends that are on their way to the disk.
     pub(crate) writing: AtomicU64,
+    /// Entries before this one have to leave the log, even if a follower still needs them.
+    pub(crate) released: AtomicU64,
     /// Notified while this replica leads and has entries that are not committed.
     pub(crate) entries_wait: Notify,
     /// Notified when entries were applied, or acknowledged by a follower.
@@ -241,6 +243,7 @@ impl RaftNode {
             applier: tokio::sync::Mutex::new(applier),
             ballots: Ballots::new(environment.clone()),
             writing: AtomicU64::new(0),
+            released: AtomicU64::new(0),
             entries_wait: Notify::new(),
             progress: Notify::new(),
             visibility: visibility::Visibility::default(),

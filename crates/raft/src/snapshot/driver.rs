@@ -183,6 +183,13 @@ impl Snapshots {
             }
         }
         let figures = self.survey(&groups);
+        // This needs no snapshot, so it does not wait until the group is the most urgent one.
+        let pinned_max = pinned_max(&self.config, &figures);
+        for (managed, figures) in groups.iter().zip(&figures) {
+            if figures.pinned_ratio(pinned_max) > 1.0 {
+                managed.release();
+            }
+        }
         let releasing = self.space.worthwhile_bytes().and_then(|worthwhile| {
             let room = self.space.snapshot_room().unwrap_or(0);
             most_freeing(&figures, room, worthwhile).map(|which| (which, Due::Release))
@@ -201,15 +208,15 @@ impl Snapshots {
                     managed.purge(false);
                 }
             },
+            // The log may still have entries that are in the newest snapshot, because a replica that is catching up needs
+            // them. Then another snapshot would not help, but a purge does.
+            Due::Release if managed.is_purgeable() => managed.release(),
             Due::Release => {
-                // The log may still have entries that are in the newest snapshot, because a replica that is catching up needs
-                // them. Then another snapshot would not help, but a purge does.
-                if !managed.is_purgeable() {
-                    match self.take(managed).await {
-                        Err(SnapshotError::Failed | SnapshotError::Empty) => return Ok(()),
-                        result => drop(result?),
-                    }
+                match self.take(managed).await {
+                    Err(SnapshotError::Failed | SnapshotError::Empty) => return Ok(()),
+                    result => drop(result?),
                 }
+                // Healthy followers may lack the last entries of so new a snapshot. They have until the next turn at least.
                 managed.purge(true);
             }
         }
@@ -257,6 +264,12 @@ impl Figures {
         self.log_bytes + self.work_bytes
     }
 
+    /// The bytes of the shared log that the group holds, over its limit. The limit doubles while a follower catches up.
+    fn pinned_ratio(&self, pinned_max: u64) -> f64 {
+        let allowance = if self.awaited || self.sending { 2.0 } else { 1.0 };
+        self.pinned_bytes as f64 / pinned_max.max(1) as f64 / allowance
+    }
+
     /// Whether the group's snapshot should have begun by now: its log may exceed the limit by a quarter until then.
     fn is_overdue(&self, config: &SnapshotConfig) -> bool {
         self.damaged || self.weight() > self.log_max(config) + self.log_max(config) / 4
@@ -283,19 +296,23 @@ enum Due {
     Release,
 }
 
-/// The group whose log exceeds its limit the most, and the action that it needs; `None` when no group needs one.
-fn most_urgent(config: &SnapshotConfig, groups: &[Figures]) -> Option<(usize, Due)> {
+/// Most bytes of the shared log that one of these groups may hold.
+fn pinned_max(config: &SnapshotConfig, groups: &[Figures]) -> u64 {
     let all_bytes: u64 = groups.iter().map(|figures| figures.snapshot_bytes).sum();
     let passing_bytes: u64 = groups.iter().map(|figures| figures.passing_bytes).sum();
-    let pinned_max = config.pinned_bytes.max(all_bytes / 2) + passing_bytes;
+    config.pinned_bytes.max(all_bytes / 2) + passing_bytes
+}
+
+/// The group whose log exceeds its limit the most, and the action that it needs; `None` when no group needs one.
+fn most_urgent(config: &SnapshotConfig, groups: &[Figures]) -> Option<(usize, Due)> {
+    let pinned_max = pinned_max(config, groups);
     let mut most: Option<(usize, Due, f64)> = None;
     for (at, figures) in groups.iter().enumerate().filter(|(_, figures)| !figures.failed) {
         let log_max = figures.log_max(config);
         // A newer snapshot would replace the one that is being sent, and the transfer would have to start again.
         let timeout = if figures.sending { 2.0 } else { 1.0 };
         let log = figures.weight() as f64 / log_max.max(1) as f64 / timeout;
-        let timeout = if figures.awaited { 2.0 } else { timeout };
-        let pinned = figures.pinned_bytes as f64 / pinned_max.max(1) as f64 / timeout;
+        let pinned = figures.pinned_ratio(pinned_max);
         let (due, urgency) = match () {
             () if figures.damaged => (Due::Snapshot, f64::INFINITY),
             () if log >= 1.0 && log >= pinned => (Due::Snapshot, log),
@@ -425,6 +442,15 @@ impl Managed {
         let frozen = self.replica.shared.applier.lock().await.freeze().ok_or(SnapshotError::Empty)?;
         let store = Arc::new(self.replica.shared.snapshots.elsewhere(dir).map_err(failed)?);
         store.build(store.begin_build(), frozen, None).await.map(drop).map_err(failed)
+    }
+
+    /// Purges all of the log before the newest snapshot, and ends the replication streams that would delay that. Their followers get the
+    /// snapshot.
+    fn release(&self) {
+        let shared = &self.replica.shared;
+        let Some(snapshot) = shared.snapshots.current().map(|file| file.header.last.index) else { return };
+        self.purge(true);
+        shared.released.fetch_max(snapshot + 1, Ordering::Relaxed);
     }
 
     /// Purges the log before the newest snapshot: all of it, or all but a short tail and what followers still need.

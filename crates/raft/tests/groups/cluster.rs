@@ -42,6 +42,8 @@ pub(crate) struct Recorder {
     pub(crate) voted: AtomicU64,
     /// It cannot read its own snapshots.
     pub(crate) misreads: AtomicBool,
+    /// It keeps only the beginning of each entry, so that its snapshots stay small.
+    pub(crate) abridges: AtomicBool,
     /// An entry with this content is refused (`fail`) or makes it panic (`panic`).
     poison: Option<&'static str>,
 }
@@ -73,7 +75,8 @@ impl Machine for Recorder {
         if let Some((last, _)) = entries.last() {
             assert!(entry.index > *last, "entry {} after entry {last}", entry.index);
         }
-        entries.push((entry.index, entry.data.clone()));
+        let most = if self.abridges.load(Ordering::Relaxed) { 16 } else { usize::MAX };
+        entries.push((entry.index, entry.data.slice(..entry.data.len().min(most))));
         if entry.local.is_some() {
             self.locals.fetch_add(1, Ordering::Relaxed);
         }

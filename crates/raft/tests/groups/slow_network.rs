@@ -1,13 +1,13 @@
 //! Long round trips and little bandwidth, in virtual time.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
-use kvorum_raft::NetworkFaults;
+use kvorum_raft::{NetworkFaults, SnapshotConfig};
 use kvorum_testkit::wait::eventually;
 use tokio::time::Instant;
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, GROUP, snapshot_config},
     snapshots::{fill, with_one_away},
 };
 
@@ -78,4 +78,36 @@ async fn snapshot_chunks_do_not_time_out_behind_each_other_on_a_narrow_link() {
     assert_eq!(cluster.server(away).machine().len(), 11);
     let sent = cluster.server(leader).group().snapshot_stats();
     assert_eq!(sent.sent_bytes, sent.bytes, "every chunk was answered, once");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_follower_does_not_pin_the_log_beyond_the_limit() {
+    const ENTRY_BYTES: u64 = 200_000;
+    let config = SnapshotConfig { log_bytes: 2 << 20, pinned_bytes: 8 << 20, ..snapshot_config() };
+    let mut cluster = Cluster::new();
+    for id in 1..=3 {
+        cluster.stop(id).await;
+        cluster.start_with(id, config.clone());
+    }
+    cluster.create(GROUP, 1).await;
+    for server in cluster.servers.values() {
+        server.machine().abridges.store(true, Ordering::Relaxed);
+    }
+    let leader = cluster.leader().await;
+    let slow = cluster.others(leader)[0];
+    // It answers every request in time, and gets a tenth of what is written.
+    cluster.network.limit_bandwidth(leader, slow, 400_000);
+    let log = cluster.server(leader).host.wal().group(GROUP);
+    let mut longest = 0;
+    for number in 0..130 {
+        fill(&cluster, leader, number..number + 1, ENTRY_BYTES as usize).await;
+        tokio::time::sleep(config.interval).await;
+        longest = longest.max(log.range().count() as u64 * ENTRY_BYTES);
+    }
+    assert!(longest > config.pinned_bytes, "the follower got no time to catch up: {longest}");
+    assert!(longest < 2 * config.pinned_bytes + config.log_bytes, "{longest} bytes of log");
+    cluster.network.heal();
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    cluster.agree_on(130).await;
+    assert!(cluster.server(slow).group().snapshot_stats().installed > 0);
 }
