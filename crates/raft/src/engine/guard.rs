@@ -64,7 +64,7 @@ impl RaftLogStorage<Types> for GuardedLog {
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
         let (shared, own) = (&self.shared, from_engine(vote));
-        let _voting = shared.ballots.begin();
+        let _saving = shared.ballots.save();
         shared.lease.vote_saved(own);
         shared.machine.voted(own.term);
         let promised = shared.follower_lease.change(&own);

@@ -68,7 +68,7 @@ fn config(timing: &RaftTiming) -> Config {
     }
 }
 
-/// Longest wait for a vote. A voter has to write it to the disk first, so this is more than a round trip.
+/// Longest wait for an answer that needs no sync.
 fn answer_timeout(timing: &RaftTiming) -> Duration {
     2 * timing.election_max()
 }

@@ -31,8 +31,8 @@ use super::{
     types::{SnapshotData, Types, from_engine, hearsay, log_id, position, to_engine},
 };
 use crate::{
-    replica::{Event, ReplicaContext},
-    snapshot::{SendError, send},
+    replica::{Event, ReplicaContext, ballots::VOTE_TIMEOUT},
+    snapshot::{SendError, SnapshotSender},
     transport::Link,
     types::{Member, from_log_id, is_same_election, to_log_id},
 };
@@ -58,7 +58,13 @@ impl RaftNetworkFactory<Types> for Network {
 
     async fn new_client(&mut self, to: u64, member: &Member) -> Client {
         let link = self.shared.transport.link(member.server, &member.addr);
-        Client { shared: self.shared.clone(), to, link, streams: self.streams.clone() }
+        Client {
+            shared: self.shared.clone(),
+            to,
+            link,
+            streams: self.streams.clone(),
+            snapshots: SnapshotSender::default(),
+        }
     }
 }
 
@@ -68,6 +74,7 @@ pub(super) struct Client {
     pub(super) shared: Arc<ReplicaContext>,
     pub(super) to: u64,
     pub(super) link: Arc<dyn Link>,
+    snapshots: SnapshotSender,
     streams: Arc<AtomicU64>,
 }
 
@@ -77,10 +84,10 @@ pub(super) fn unreachable(reason: impl ToString) -> RPCError<Types> {
 }
 
 impl Client {
-    async fn control(&self, request: Request, option: &RPCOption) -> Result<Reply, RPCError<Types>> {
+    async fn control(&self, request: Request, timeout: Duration) -> Result<Reply, RPCError<Types>> {
         let request =
             peer::ControlRequest { group: self.shared.group.0, to: self.to, request: Some(request) };
-        let reply = self.link.control(request, option.hard_ttl()).await.map_err(unreachable)?;
+        let reply = self.link.control(request, timeout).await.map_err(unreachable)?;
         reply.reply.ok_or_else(|| unreachable("malformed control reply"))
     }
 
@@ -88,15 +95,15 @@ impl Client {
         &self,
         kind: fn(wire::VoteRequest) -> Request,
         request: VoteRequest<Types>,
-        option: &RPCOption,
+        timeout: Duration,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let _asking = self.shared.ballots.begin();
         let question = wire::VoteRequest {
             vote: Some(from_engine(&request.vote)),
             last: request.last_log_id.map(position).map(to_log_id),
             transfer: request.leadership_transfer_from.is_some(),
         };
-        let (Reply::Vote(reply) | Reply::PreVote(reply)) = self.control(kind(question), option).await? else {
+        let (Reply::Vote(reply) | Reply::PreVote(reply)) = self.control(kind(question), timeout).await?
+        else {
             return Err(unreachable("no answer to a request for a vote"));
         };
         // A replica that has never voted sends no vote.
@@ -145,7 +152,14 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask(Request::Vote, request, &option).await
+        let mut answer = std::pin::pin!(self.ask(Request::Vote, request, VOTE_TIMEOUT));
+        let asking = self.shared.ballots.ask();
+        if let Ok(answer) = tokio::time::timeout(option.hard_ttl(), &mut answer).await {
+            return answer;
+        }
+        // The request may be lost, so it no longer delays the next pre-vote. But a vote from a slow disk still counts.
+        drop(asking);
+        answer.await
     }
 
     async fn pre_vote(
@@ -153,7 +167,8 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let answer = self.ask(Request::PreVote, request, &option).await?;
+        let _asking = self.shared.ballots.ask();
+        let answer = self.ask(Request::PreVote, request, option.hard_ttl()).await?;
         if self.shared.follower_lease.closed_for().is_zero() {
             Ok(answer)
         } else {
@@ -179,7 +194,7 @@ impl RaftNetworkV2<Types> for Client {
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            sent = send(&shared.snapshots, &*self.link, to, &own, &file) => sent,
+            sent = self.snapshots.send(&shared.snapshots, &*self.link, to, &own, &file) => sent,
         };
         match sent {
             Ok(theirs) if is_same_election(&theirs, &own) => {
@@ -223,10 +238,10 @@ impl RaftNetworkV2<Types> for Client {
                 progress.await;
             }
         };
-        tokio::time::timeout(shared.timing.leaving(), caught_up).await.map_err(unreachable)?;
+        tokio::time::timeout(shared.transfer_timeout(), caught_up).await.map_err(unreachable)?;
         let request =
             wire::TransferRequest { from: Some(from), to, last: last.map(to_log_id), stalled: false };
-        match self.control(Request::Transfer(request), &option).await {
+        match self.control(Request::Transfer(request), option.hard_ttl()).await {
             Ok(Reply::Transfer(reply)) if reply.refused.is_empty() => {}
             reply => tracing::info!(
                 group = shared.group.0,

@@ -278,7 +278,7 @@ impl Group {
             let taken_over = status.wait_for(|status| {
                 status.failed.is_some() || (status.term > term && status.leader.is_some())
             });
-            let deadline = replica.shared.timing.leaving();
+            let deadline = replica.shared.transfer_timeout();
             match tokio::time::timeout(deadline, taken_over).await {
                 Ok(Ok(status)) if status.failed.is_some() => Err(TransferError::Failed),
                 Ok(Ok(status)) if status.leader == Some(to) => Ok(()),

@@ -9,7 +9,8 @@
 //! A leader whose server has closed all connections is lost when the short promise to it ends. A follower does not wait for the turn of
 //! one that has asked it for a vote with a shorter log.
 //!
-//! Without a leader to wait for, after a start or a failed election, a replica waits a random time.
+//! Without a leader to wait for, after a start or a failed election, a replica waits a random time. On a slow disk it also leaves
+//! time for [the election that is under way](super::ballots).
 //!
 //! Safety does not depend on these times. A replica first asks for pre-votes, which change nothing, and a voter grants no vote
 //! while the lease that it gave lasts. (After Ongaro's dissertation, 9.6, and the suspicion of accrual failure detectors, Hayashibara
@@ -119,41 +120,6 @@ impl LeaderContact {
 /// over, which is at about the same time.
 const NEARLY_OVER: Duration = Duration::from_millis(40);
 
-/// The requests for votes that this replica has sent, and the votes that it is saving. No election starts while one is under way.
-#[derive(Debug)]
-pub(crate) struct Ballots {
-    environment: Environment,
-    /// How many are under way, and when the last one ended.
-    open: Mutex<(usize, Duration)>,
-}
-
-/// Ends when it is dropped.
-pub(crate) struct Ballot<'a>(&'a Ballots);
-
-impl Ballots {
-    pub(super) fn new(environment: Environment) -> Ballots {
-        Ballots { environment, open: Mutex::default() }
-    }
-
-    pub(crate) fn begin(&self) -> Ballot<'_> {
-        self.open.lock().0 += 1;
-        Ballot(self)
-    }
-
-    /// The last moment at which one was under way.
-    fn last(&self) -> Duration {
-        let (open, ended) = *self.open.lock();
-        if open > 0 { self.environment.now() } else { ended }
-    }
-}
-
-impl Drop for Ballot<'_> {
-    fn drop(&mut self) {
-        let mut open = self.0.open.lock();
-        *open = (open.0 - 1, self.0.environment.now());
-    }
-}
-
 impl RaftNode {
     /// Starts elections in time, until the replica has stopped.
     pub(super) async fn campaign(self: Arc<Self>) {
@@ -165,6 +131,9 @@ impl RaftNode {
         let mut random: Option<(u64, Duration)> = None;
         // When this replica last started an election, and how long the other voters get their turn if it fails.
         let mut stood: Option<(Duration, Duration)> = None;
+        // The term for which `patience` was drawn.
+        let mut drawn_in = None;
+        let mut patience = 0;
         loop {
             let status = statuses.borrow_and_update().clone();
             if status.failed.is_some() {
@@ -176,6 +145,9 @@ impl RaftNode {
                     return;
                 }
                 continue;
+            }
+            if drawn_in.replace(status.term) != Some(status.term) {
+                patience = 100 + (shared.environment.draw() % 100) as u32;
             }
             let now = shared.environment.now();
             let due = match self.time_to_stand(&status) {
@@ -198,7 +170,7 @@ impl RaftNode {
                 }
             };
             let rests = stood.map_or(Duration::ZERO, |(at, rest)| at.max(shared.ballots.last()) + rest);
-            let due = due.max(shared.follower_lease.until()).max(rests);
+            let due = due.max(shared.follower_lease.until()).max(rests).max(self.deferred_until(patience));
             if due > now {
                 // Until shortly before an election is due, this task wakes up together with others; then its timer is exact.
                 let far = due - now > FAR;
@@ -243,6 +215,15 @@ impl RaftNode {
             lost + shared.timing.turn()
                 * turn.saturating_sub(shared.leader_contact.heard.lock().skipped_turns),
         )
+    }
+
+    /// Until when this replica leaves the others time to save their votes. It allows `patience` percent of its own sync time for each.
+    fn deferred_until(&self, patience: u32) -> Duration {
+        let shared = &self.shared;
+        if shared.ballots.is_saving() {
+            return shared.environment.now() + shared.timing.turn();
+        }
+        shared.ballots.settled_at(shared.sync_time() * patience / 100)
     }
 
     /// A server has made its first connection to this one, or closed its last.
@@ -305,7 +286,17 @@ impl RaftNode {
         if log_order(request.last.map(from_log_id)) < log_order(self.shared.log.last()) {
             self.shared.leader_contact.skip_turn();
         }
-        self.raft.pre_vote(self.question(&request)?).await.map(reply).map_err(|error| self.failure(error))
+        if self.shared.ballots.is_saving() {
+            // openraft would answer when the vote is saved, and so let the next election overturn this one.
+            return Err("it is saving a vote".to_owned());
+        }
+        let question = self.question(&request)?;
+        let term = question.vote.leader_id.term;
+        let answer = self.raft.pre_vote(question).await.map_err(|error| self.failure(error))?;
+        if answer.vote_granted {
+            self.shared.ballots.pre_vote_granted(term);
+        }
+        Ok(reply(answer))
     }
 
     fn question(&self, request: &wire::VoteRequest) -> Result<VoteRequest<Types>, String> {

@@ -12,7 +12,8 @@
 //! While reads rely on short promises, their groups send more heartbeats between the regular ones.
 //!
 //! A leader that no majority acknowledges would still keep the few followers that hear it from voting for another replica. So it
-//! sends no heartbeats in every second period of [`RaftTiming::quorum_loss_probe_ms`].
+//! sends no heartbeats in every second period of [`RaftTiming::quorum_loss_probe_ms`]. A new leader first gives its followers time to save
+//! its vote.
 //!
 //! A server whose other threads hang must not seem alive: it sends no heartbeats for the groups of a runtime that has not answered for
 //! [`RaftTiming::stall_ms`].
@@ -36,7 +37,7 @@ use crate::{
     lease::nanos,
     replica::{Event, RaftNode, progress, reports::LogReport},
     transport::{Inbound, Link, Transport},
-    types::{Vote, from_log_id, timing::RaftTiming, to_log_id},
+    types::{Vote, admits, from_log_id, timing::RaftTiming, to_log_id},
 };
 
 /// Time between two checks that a runtime of groups still answers.
@@ -109,6 +110,7 @@ impl Heartbeats {
             }
             let Some((vote, since)) = shared.follower_lease.leads(shared.me) else { continue };
             let is_leaving = shared.lease.is_given_up(vote.term);
+            let since = shared.ballots.established_at(since);
             if is_leaving || self.is_silent(now, since, shared.lease.quorum_age()) {
                 continue;
             }
@@ -221,6 +223,9 @@ impl Sent {
         }
         if !answer.follows {
             shared.reports.lost(to);
+            if answer.vote.is_some_and(|theirs| admits(Some(&theirs), &self.vote)) {
+                shared.ballots.member_is_saving();
+            }
             if answer.vote.is_some_and(|theirs| shared.outvoted(&self.vote, theirs).is_ok()) {
                 shared.mailbox.notify(Event::Outvoted);
             }

@@ -145,7 +145,7 @@ impl RaftNode {
             return None;
         }
         let now = shared.environment.now();
-        let due = *resignation.since.get_or_insert(now) + shared.timing.leaving();
+        let due = *resignation.since.get_or_insert(now) + shared.transfer_timeout();
         if now >= due {
             // No replica has taken over. This one may be the only one that can be elected, and a leader does not stand.
             self.step_down(term);

@@ -11,6 +11,7 @@
 //! Contract: the lock of the [`State`] is held for short work in memory, never across an await or a call to the log. The thread of the
 //! heartbeats does not take it, and only leaves events ([`Mailbox::tell`]).
 
+pub(crate) mod ballots;
 mod drive;
 pub(crate) mod election;
 mod follower;
@@ -26,6 +27,7 @@ use std::{
     io,
     ops::Deref,
     sync::{Arc, atomic::AtomicU64},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -49,7 +51,11 @@ use crate::{
     },
     wal::{GroupId, GroupLog},
 };
-use election::{Ballots, LeaderContact};
+use ballots::Ballots;
+use election::LeaderContact;
+
+/// A longer sync was a stall, and says little about the next one.
+const SYNC_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// What a replica works with. Other threads use these parts without its lock.
 pub(crate) struct Parts {
@@ -152,6 +158,17 @@ impl ReplicaContext {
             // An error means that the queue is gone, so there is nothing to wait for.
             let _ = woken.await;
         }
+    }
+
+    /// How long a sync is expected to take. It stands for the other replicas' disks, too: throttled volumes slow down together.
+    pub(crate) fn sync_time(&self) -> Duration {
+        self.log.last_sync_time().min(SYNC_TIME_MAX)
+    }
+
+    /// How long a leadership transfer may take. The successor saves the last entries and its vote, and the voters save theirs. Each of
+    /// these may wait for an earlier sync.
+    pub(crate) fn transfer_timeout(&self) -> Duration {
+        self.timing.leaving() + 6 * self.sync_time()
     }
 
     /// A follower has the log of the leader of `term` up to `index`.

@@ -37,7 +37,7 @@ pub(crate) use driver::{Managed, Snapshots};
 pub use driver::{SnapshotError, SnapshotStats};
 pub(crate) use format::Header;
 pub(crate) use incoming::Receiver;
-pub(crate) use outgoing::{SendError, send};
+pub(crate) use outgoing::{SendError, SnapshotSender};
 pub(crate) use start::start;
 pub(crate) use store::{SnapshotFile, SnapshotStore};
 

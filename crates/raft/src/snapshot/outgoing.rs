@@ -4,7 +4,10 @@
 //! any error, the leader starts again, and the replica says how much of the snapshot it has.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -19,8 +22,11 @@ use crate::{
     types::{Vote, to_log_id},
 };
 
-/// Longest wait for an answer.
+/// Longest wait for an answer, at first.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often that wait is doubled, at most. An answer may need several syncs on the replica.
+const DOUBLINGS_MAX: u32 = 2;
 
 /// A slower reply means that chunks queue up. On a slow network they would time out, and so would the connection's keep-alive.
 const PROMPT_REPLY: Duration = Duration::from_millis(250);
@@ -44,22 +50,36 @@ pub(crate) enum SendError {
     Read(std::io::Error),
 }
 
-/// Sends a snapshot to a replica of its group and waits until it is installed; returns the replica's vote.
-pub(crate) async fn send(
-    store: &Arc<SnapshotStore>,
-    link: &dyn Link,
-    to: u64,
-    vote: &Vote,
-    file: &Arc<SnapshotFile>,
-) -> Result<Vote, SendError> {
-    let transfer = Transfer { store, link, to, file };
-    let result = transfer.run(vote).await;
-    match &result {
-        Ok(_) => store.record_sending(to, None),
-        Err(SendError::Refused(_)) => transfer.check_own().await,
-        Err(_) => {}
+/// Sends snapshots to one replica.
+#[derive(Clone, Default)]
+pub(crate) struct SnapshotSender {
+    /// Attempts in a row that timed out without progress.
+    timeouts: u32,
+}
+
+impl SnapshotSender {
+    /// Sends a snapshot to a replica of its group and waits until it is installed; returns the replica's vote.
+    pub(crate) async fn send(
+        &mut self,
+        store: &Arc<SnapshotStore>,
+        link: &dyn Link,
+        to: u64,
+        vote: &Vote,
+        file: &Arc<SnapshotFile>,
+    ) -> Result<Vote, SendError> {
+        let timeout = ANSWER_TIMEOUT * (1 << self.timeouts);
+        let transfer = Transfer { store, link, to, file, timeout, has_progressed: AtomicBool::new(false) };
+        let result = transfer.run(vote).await;
+        match &result {
+            Ok(_) => store.record_sending(to, None),
+            Err(SendError::Refused(_)) => transfer.check_own().await,
+            Err(_) => {}
+        }
+        let is_stuck = matches!(result, Err(SendError::Link(LinkError::TimedOut(_))))
+            && !transfer.has_progressed.into_inner();
+        self.timeouts = if is_stuck { DOUBLINGS_MAX.min(self.timeouts + 1) } else { 0 };
+        result
     }
-    result
 }
 
 struct Transfer<'a> {
@@ -67,6 +87,9 @@ struct Transfer<'a> {
     link: &'a dyn Link,
     to: u64,
     file: &'a Arc<SnapshotFile>,
+    timeout: Duration,
+    /// A chunk was answered.
+    has_progressed: AtomicBool,
 }
 
 impl Transfer<'_> {
@@ -139,6 +162,7 @@ impl Transfer<'_> {
         let chunk = self.read(offset).await?;
         let bytes = chunk.content.len() as u64;
         let reply = self.ask(Request::Chunk(chunk)).await?;
+        self.has_progressed.store(true, Ordering::Relaxed);
         self.store.counters.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(reply)
     }
@@ -147,7 +171,7 @@ impl Transfer<'_> {
         self.store.record_sending(self.to, Some(self.file.header.last.index));
         let request =
             peer::SnapshotRequest { group: self.store.group(), to: self.to, request: Some(request) };
-        let reply = self.link.snapshot(request, ANSWER_TIMEOUT).await?;
+        let reply = self.link.snapshot(request, self.timeout).await?;
         reply.reply.ok_or_else(|| SendError::Refused("malformed reply".to_owned()))
     }
 

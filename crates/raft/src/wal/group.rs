@@ -14,6 +14,7 @@ use std::{
         Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -73,6 +74,7 @@ pub(super) struct Counters {
     pub(super) syncs: AtomicU64,
     pub(super) sync_us: AtomicU64,
     pub(super) sync_max_us: AtomicU64,
+    pub(super) sync_last_us: AtomicU64,
     pub(super) sync_times: SyncTimes,
     /// The longest sync since `Wal::longest_sync` was called last.
     pub(super) sync_recent_us: AtomicU64,
@@ -478,6 +480,11 @@ impl GroupLog {
     pub fn frames(&self) -> (u64, u64) {
         let counters = &self.shared.counters;
         (counters.written.load(Ordering::Acquire), counters.synced.load(Ordering::Relaxed))
+    }
+
+    /// How long the last sync of the shared log took.
+    pub(crate) fn last_sync_time(&self) -> Duration {
+        Duration::from_micros(self.shared.counters.sync_last_us.load(Ordering::Relaxed))
     }
 
     /// Appends consecutive records. First drops the entries from the first record's index on. The first record must

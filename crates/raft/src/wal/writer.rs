@@ -81,6 +81,8 @@ pub(super) struct Writer {
     looked_at_space: Duration,
     /// A batch that waits for room on the disk, or, in a simulation, for the disk's delay.
     held: Option<Vec<Request>>,
+    /// The disk's delay for the last batch. It stands for the time of a sync, which is zero in a simulation.
+    simulated_delay: Duration,
     /// An error while making room for a batch. The next write fails with it.
     broken: Option<io::Error>,
     /// Until this time only the writer thread writes, because a recent write was slow.
@@ -129,6 +131,7 @@ impl Writer {
             look_at_oldest: true,
             looked_at_space: last_write,
             held: None,
+            simulated_delay: Duration::ZERO,
             broken: None,
             slow_until: Duration::ZERO,
             slow_pause: SLOW_PAUSE,
@@ -156,7 +159,10 @@ impl Writer {
         let (batch, delay) = match self.held.take() {
             Some(batch) => (batch, Duration::ZERO),
             None => match self.shared.queue.next(self.shared.config.batch_bytes, self.deadline()) {
-                Some(Next::Batch(batch)) => (batch, self.shared.disk.delay()),
+                Some(Next::Batch(batch)) => {
+                    self.simulated_delay = self.shared.disk.delay();
+                    (batch, self.simulated_delay)
+                }
                 Some(next) => return self.act(next),
                 None => return Step::Wait(self.deadline()),
             },
@@ -556,6 +562,7 @@ impl Writer {
         counters.sync_us.fetch_add(us, Ordering::Relaxed);
         counters.sync_max_us.fetch_max(us, Ordering::Relaxed);
         counters.sync_recent_us.fetch_max(us, Ordering::Relaxed);
+        counters.sync_last_us.store(micros(took + self.simulated_delay), Ordering::Relaxed);
         counters.sync_times.record(took);
         if took >= SLOW_SYNC {
             tracing::warn!(took_ms = took.as_millis(), "the disk took long to sync the log");

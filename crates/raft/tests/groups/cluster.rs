@@ -292,6 +292,12 @@ impl Cluster {
         self.servers.remove(&id).unwrap().stop().await;
     }
 
+    pub(crate) async fn stop_all(self) {
+        for server in self.servers.into_values() {
+            server.stop().await;
+        }
+    }
+
     /// Creates a group with a replica on each server.
     pub(crate) async fn create(&mut self, group: GroupId, first: u64) {
         for server in self.servers.values_mut() {
