@@ -106,6 +106,11 @@ impl Memory {
         self.bytes() + self.staged() > self.ceiling.load(Relaxed)
     }
 
+    /// Whether the data may grow by this much before eviction catches up, without writes being refused that it would have made room for.
+    pub(crate) fn tolerates_eviction_lag(&self, bytes: u64) -> bool {
+        !self.evicts() || self.bytes().saturating_add(bytes) <= self.left(&self.ceiling)
+    }
+
     /// The part of a limit that the arriving keys leave.
     fn left(&self, limit: &AtomicU64) -> u64 {
         match limit.load(Relaxed) {
@@ -156,5 +161,22 @@ impl Memory {
             can_evict: evicts_at.is_some() && self.evictable.load(Relaxed) * 10 >= keys,
             is_full: bytes > budget.max_memory.min(budget.ceiling),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn eviction_may_lag_only_by_the_room_below_the_ceiling() {
+        let memory = Memory::new();
+        memory.allow(Allowed { ceiling: 1000, room: 1000, cache: 800 });
+        let size = Size { staged: 50, bytes: 750, keys: 1, evictable: 1, order: Some(Order::Lfu) };
+        memory.record(size);
+        assert!(memory.tolerates_eviction_lag(200));
+        assert!(!memory.tolerates_eviction_lag(201));
+        memory.record(Size { order: None, ..size });
+        assert!(memory.tolerates_eviction_lag(201), "nothing is evicted");
     }
 }

@@ -4,6 +4,12 @@ use super::*;
 
 /// Bytes that may be read ahead while an outcome is pending: enough to notice that a client has disconnected.
 pub(super) const READ_AHEAD_BYTES: usize = 256 * 1024;
+/// Bytes of batches that may always be in flight.
+const BYTES_IN_FLIGHT: usize = kvorum_node::CHUNK_BYTES;
+/// The same while clients have plenty of memory left. A pipeline gets at most this much through in a round trip between servers.
+const BULK_BYTES_IN_FLIGHT: usize = BATCHES_IN_FLIGHT * batch::BATCH_BYTES;
+/// The largest read. Together with the rest of the read before, it fills about one batch.
+const BULK_READ_BYTES: usize = batch::BATCH_BYTES - wire::READ_BYTES;
 /// The largest request of a client that has not authenticated.
 pub(super) const STRANGER_REQUEST_BYTES: u64 = 1024 * 1024;
 
@@ -34,7 +40,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         {
             return Ok(false);
         }
-        let Poll::Ready(read) = self.wire.poll_read(cx, &mut self.decoder, &self.shared.port.stats) else {
+        // Each read ends a batch, and only a few batches are in flight. So the reads of a bulk writer have to grow.
+        let room = self.bytes_in_flight.clamp(wire::READ_BYTES, BULK_READ_BYTES);
+        let Poll::Ready(read) =
+            self.wire.poll_read_with_room(cx, room, &mut self.decoder, &self.shared.port.stats)
+        else {
             // There is nothing to read, so the next throttled connection may have this place.
             drop(self.permit.take_place());
             return Ok(false);
@@ -51,6 +61,16 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.client.record_active(now);
         self.permit.heard(now);
         Ok(true)
+    }
+
+    /// Whether the bytes in flight allow another batch.
+    pub(super) fn may_submit_more_bytes(&self) -> bool {
+        // A large write goes through the log in chunks, and later batches would overtake it.
+        let is_chunked = |dispatched: &Dispatched| matches!(dispatched, Dispatched::Running(running) if running.bytes >= kvorum_node::CHUNK_BYTES);
+        self.bytes_in_flight < BYTES_IN_FLIGHT
+            || self.bytes_in_flight < BULK_BYTES_IN_FLIGHT
+                && self.shared.port.allowance.is_mostly_free()
+                && !self.queue.iter().any(is_chunked)
     }
 
     /// Whether there are replies that the client could read.

@@ -85,9 +85,6 @@ const TURN_REQUESTS: usize = 1024;
 const BATCHES_IN_FLIGHT: usize = 16;
 /// Batches in flight and replies behind them, at a time.
 const QUEUE_LENGTH: usize = 64;
-/// Bytes of batches in flight at a time. A larger write goes through the log in chunks. Later batches would overtake
-/// it, so none is submitted meanwhile.
-const BYTES_IN_FLIGHT: usize = kvorum_node::CHUNK_BYTES;
 /// When replies of this size wait for the client, its requests wait, too, unless their replies are small.
 const UNSENT_BYTES: usize = 1024 * 1024;
 /// A reply up to this size takes hardly more memory than its request did.
@@ -548,7 +545,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             && self.deferred.is_empty()
             && self.batches_in_flight < BATCHES_IN_FLIGHT
             && self.queue.len() < QUEUE_LENGTH
-            && self.bytes_in_flight < BYTES_IN_FLIGHT
+            && self.may_submit_more_bytes()
             && self.may_take_replies()
     }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Free space in the buffer for each read.
-const READ_BYTES: usize = 16 * 1024;
+pub(super) const READ_BYTES: usize = 16 * 1024;
 /// How long a client may take to read its last replies before the connection closes.
 pub(super) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -56,7 +56,18 @@ impl<S: Socket> Wire<S> {
         decoder: &mut RequestDecoder,
         stats: &PortStats,
     ) -> Poll<usize> {
-        let read = pin!(self.socket.read_buf(decoder.buffer(READ_BYTES))).poll(cx);
+        self.poll_read_with_room(cx, READ_BYTES, decoder, stats)
+    }
+
+    /// Like [`Wire::poll_read`], with at least `room` bytes of free space in the buffer.
+    pub(super) fn poll_read_with_room(
+        &mut self,
+        cx: &mut Context<'_>,
+        room: usize,
+        decoder: &mut RequestDecoder,
+        stats: &PortStats,
+    ) -> Poll<usize> {
+        let read = pin!(self.socket.read_buf(decoder.buffer(room))).poll(cx);
         decoder.release();
         let read = ready!(read);
         // After a reset, as after an orderly end, there is nothing more to read, and the client takes no replies.

@@ -123,6 +123,11 @@ impl Allowance {
         self.request_bytes.load(Ordering::Relaxed)
     }
 
+    /// Whether large buffers take less than an eighth of the clients' memory.
+    pub(crate) fn is_mostly_free(&self) -> bool {
+        (self.charged_bytes.load(Ordering::Relaxed) as u64) < self.reply_bytes(false) / 8
+    }
+
     /// The most that the replies of one client may take.
     pub(crate) fn reply_bytes(&self, no_evict: bool) -> u64 {
         let spare = self.spare_bytes.load(Ordering::Relaxed);

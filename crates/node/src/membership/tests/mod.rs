@@ -1,5 +1,6 @@
 //! Tests with whole servers in this process, on paused time. Machines lose power, join and leave.
 
+mod bulk;
 mod clocks;
 mod divergence;
 mod follower_reads;

@@ -50,6 +50,12 @@ const QUEUE_BATCHES: usize = 4096;
 /// Entries in flight per shard. More would only lengthen queues, because waiting batches are joined into larger entries anyway.
 const ENTRIES_IN_FLIGHT: usize = 4;
 
+/// The same while the waiting batches fill at least half an entry. Joining gains little then, and the round trip would limit throughput.
+const BULK_ENTRIES_IN_FLIGHT: usize = 16;
+
+/// Memory that the data of these entries may take. Small keys take several times the size of their commands.
+const BULK_GROWTH_BYTES: u64 = (4 * BULK_ENTRIES_IN_FLIGHT * ENTRY_BYTES) as u64;
+
 /// An entry accepts batches up to this size.
 const ENTRY_BYTES: usize = 256 << 10;
 
@@ -295,7 +301,7 @@ impl Proposer {
                 }
                 continue;
             }
-            while !waiting.is_empty() && in_flight.len() < ENTRIES_IN_FLIGHT && !trial_in_flight {
+            while !waiting.is_empty() && self.has_place(in_flight.len(), &waiting) && !trial_in_flight {
                 let level = self.replica.active_level();
                 if !waiting
                     .iter()
@@ -341,6 +347,14 @@ impl Proposer {
         while let Some((pending, outcome)) = in_flight.next().await {
             settle(pending, outcome).into_iter().for_each(Submission::not_leader);
         }
+    }
+
+    /// Whether an entry of the waiting batches may join those in flight.
+    fn has_place(&self, in_flight: usize, waiting: &[Submission]) -> bool {
+        in_flight < ENTRIES_IN_FLIGHT
+            || in_flight < BULK_ENTRIES_IN_FLIGHT
+                && is_bulk(waiting)
+                && self.replica.memory.tolerates_eviction_lag(BULK_GROWTH_BYTES)
     }
 
     /// Moves submissions with a large write to the queue of uploads. Starts the next upload if none is in its way.
@@ -636,6 +650,15 @@ impl Proposer {
         }
         (version > last.version).then_some(Configure { version, settings, ..last })
     }
+}
+
+/// Whether the waiting batches fill at least half an entry.
+fn is_bulk(waiting: &[Submission]) -> bool {
+    let mut bytes = 0;
+    waiting.iter().any(|submission| {
+        bytes += submission.entry_bytes();
+        bytes >= ENTRY_BYTES / 2
+    })
 }
 
 /// Number of waiting batches that fit into one entry; at least one.

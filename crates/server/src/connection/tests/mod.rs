@@ -3,6 +3,7 @@
 //! They run over in-memory streams on a paused clock. Only tests of the listener and of kernel behavior use
 //! TCP and real time.
 
+mod bulk;
 mod flow;
 mod guards;
 mod hold;
