@@ -71,6 +71,14 @@ pub enum Bug {
     ActivatedEarly,
     /// A new leader of a source reports a move as failed although its predecessor has released the slots.
     ReleasedMoveUndone,
+    /// Voters change although no majority of the new ones answers, and living replicas are retired before dead ones.
+    DeadMajorityConfigured,
+    /// The cluster does not store its replica count, so it neither restores nor misses a lost replica.
+    ReplicaCountForgotten,
+    /// A replica that moves is deleted although its successor was lost on the way.
+    FailedMoveNotUndone,
+    /// A learner becomes a voter while it lacks up to 128 entries.
+    LaggingLearnerPromoted,
     /// An error has another text than in the release.
     TextChanged,
     /// A command costs a script one unit of work more than in the release.
@@ -86,7 +94,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 37] = [
+pub const BUGS: [(&str, Bug); 41] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -118,6 +126,10 @@ pub const BUGS: [(&str, Bug); 37] = [
     ("release-unguarded", Bug::ReleaseUnguarded),
     ("activated-early", Bug::ActivatedEarly),
     ("released-move-undone", Bug::ReleasedMoveUndone),
+    ("dead-majority-configured", Bug::DeadMajorityConfigured),
+    ("replica-count-forgotten", Bug::ReplicaCountForgotten),
+    ("failed-move-not-undone", Bug::FailedMoveNotUndone),
+    ("lagging-learner-promoted", Bug::LaggingLearnerPromoted),
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),

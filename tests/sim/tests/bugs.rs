@@ -19,6 +19,14 @@ const CHANGES: [(&str, u16, &str); 6] = [
     ("migration-step-changed", 2, "migration-target"),
 ];
 
+/// Bugs that need operator commands which these runs do not send.
+const OF_MEMBERSHIP: [&str; 4] = [
+    "dead-majority-configured",
+    "replica-count-forgotten",
+    "failed-move-not-undone",
+    "lagging-learner-promoted",
+];
+
 /// Bugs that need moves of slots.
 const OF_MOVES: [&str; 3] = ["release-unguarded", "activated-early", "released-move-undone"];
 
@@ -61,6 +69,7 @@ fn each_bug_is_found_within_two_hundred_seeds() {
     let names = kvorum_bugs::BUGS
         .iter()
         .map(|(name, _)| *name)
+        .filter(|name| !OF_MEMBERSHIP.contains(name))
         .filter(|name| !LEFT_OUT.contains(name) && CHANGES.iter().all(|(change, ..)| change != name));
     let hunts: Vec<_> = names.map(hunt).collect();
     for hunt in &hunts {

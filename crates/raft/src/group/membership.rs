@@ -9,6 +9,9 @@
 //! the new members leads until the change is committed. Then it transfers the leadership and becomes a learner to which no
 //! replica sends anything. The caller decides which replicas are members. The address of a member that stays cannot be changed
 //! here.
+//!
+//! The joint configuration cannot be taken back, and stops the group unless its new half has a majority. So it is
+//! appended only after such a majority, and every new voter, has shown that it has the log and answers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,13 +23,9 @@ use futures::future::BoxFuture;
 
 use crate::{
     group::Group,
-    replica::State,
+    replica::{State, heartbeats},
     types::{Member, Membership, StoredMembership, status::Role},
 };
-
-/// How many entries a learner may lag behind and still become a voter. Under load, a learner always lags by the entries in
-/// flight. The majorities that commit the change do not need the new voter.
-const PROMOTION_LAG: u64 = 128;
 
 /// Why the members are not, or not yet, the requested ones. Completed steps are not undone: another call continues after them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +56,9 @@ pub enum MembershipError {
         /// The new member.
         replica: u64,
     },
+    /// Too few of the requested voters answer and have the log. The change would stop the group.
+    #[error("no majority of the requested voters answers and has the log")]
+    NoMajority,
     /// The step was not committed in time. It may still be committed.
     #[error("no majority confirmed the change in time")]
     TimedOut,
@@ -118,7 +120,7 @@ impl Group {
             let is_voted = voters.first() == Some(wanted);
             if !is_voted {
                 let old = voters.first().cloned().unwrap_or_default();
-                wanted.difference(&old).try_for_each(|replica| self.may_vote(*replica))?;
+                self.probe_voters(&old, wanted, timeout).await?;
                 let joint = Membership { voters: vec![old, wanted.clone()], members: all.clone() };
                 self.change(joint, &current, timeout).await?;
                 current = self.current_members()?;
@@ -130,6 +132,12 @@ impl Group {
             }
             Ok(())
         })
+    }
+
+    /// Whether this replica counts for every majority of its group. A new voter does so only when it knows that
+    /// the end of the joint configuration is committed.
+    pub fn is_committed_voter(&self) -> bool {
+        self.inner().shared.read(State::is_committed_voter)
     }
 
     fn current_members(&self) -> Result<StoredMembership, MembershipError> {
@@ -144,19 +152,68 @@ impl Group {
         self.inner().shared.read(State::settled_members).ok_or(MembershipError::InProgress)
     }
 
-    /// Checks that a learner has the log and answers.
-    fn may_vote(&self, replica: u64) -> Result<(), MembershipError> {
+    /// Checks that the `wanted` voters get all entries that are committed now within `timeout`, and then answer
+    /// a new heartbeat. An earlier answer may be that of a server which has just died.
+    async fn probe_voters(
+        &self,
+        old: &BTreeSet<u64>,
+        wanted: &BTreeSet<u64>,
+        timeout: Duration,
+    ) -> Result<(), MembershipError> {
+        let shared = &self.inner().shared;
+        let lease = shared.timing.lease();
+        let recently = shared.environment.now().saturating_sub(lease);
+        // It is pointless to wait for replicas that are silent or still receive their snapshot.
+        self.check_voters(old, wanted, 1, recently)?;
+        let index = self.status().borrow().committed;
+        #[cfg(feature = "bugs")]
+        let index = match kvorum_bugs::has(kvorum_bugs::Bug::LaggingLearnerPromoted) {
+            true => index.saturating_sub(128),
+            false => index,
+        };
+        let have_log = || self.check_voters(old, wanted, index, recently);
+        shared.lease.wait_for(timeout, || have_log().ok()).await;
+        have_log()?;
+        let asked = shared.environment.now();
+        heartbeats::confirm(&self.shared.replica);
+        let answer = || self.check_voters(old, wanted, index, asked);
+        shared.lease.wait_for(lease, || answer().ok()).await.map_or_else(answer, Ok)
+    }
+
+    /// Checks that each new voter, and a majority of all `wanted` ones, has the log up to `index` and has answered
+    /// a request that was sent at `since` or later.
+    fn check_voters(
+        &self,
+        old: &BTreeSet<u64>,
+        wanted: &BTreeSet<u64>,
+        index: u64,
+        since: Duration,
+    ) -> Result<(), MembershipError> {
         let status = self.status().borrow().clone();
-        let matched = status.matched.get(&replica).copied().filter(|matched| *matched > 0);
-        let behind = status.last.saturating_sub(matched.unwrap_or(0));
-        if matched.is_none() || behind > PROMOTION_LAG {
-            return Err(MembershipError::Lagging { replica, behind });
+        let ages = self.member_ages();
+        let max_age = self.inner().shared.environment.now().saturating_sub(since);
+        let check = |replica: u64| {
+            let matched = status.matched.get(&replica).copied().unwrap_or(0);
+            if matched < index {
+                return Err(MembershipError::Lagging {
+                    replica,
+                    behind: status.last.saturating_sub(matched),
+                });
+            }
+            if ages.get(&replica).is_none_or(|age| *age > max_age) {
+                return Err(MembershipError::Silent { replica });
+            }
+            Ok(())
+        };
+        for replica in wanted.difference(old) {
+            check(*replica)?;
         }
-        let age = self.member_ages().get(&replica).copied();
-        if age.is_none_or(|age| age > self.inner().shared.timing.lease()) {
-            return Err(MembershipError::Silent { replica });
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::DeadMajorityConfigured) {
+            return Ok(());
         }
-        Ok(())
+        let usable = wanted.iter().filter(|voter| **voter == self.replica() || check(**voter).is_ok());
+        if 2 * usable.count() > wanted.len() { Ok(()) } else { Err(MembershipError::NoMajority) }
     }
 
     /// Takes one step: an entry with the next membership, which follows `current`.

@@ -194,6 +194,13 @@ impl State {
         self.membership().is_voter(self.parts.me)
     }
 
+    /// Whether this replica is in every voter set of the committed membership and of all newer ones.
+    pub(crate) fn is_committed_voter(&self) -> bool {
+        let Memberships { committed, newer } = &self.memberships;
+        let mut sets = newer.iter().chain([committed]).flat_map(|stored| &stored.membership.voters);
+        committed.membership.is_voter(self.parts.me) && sets.all(|voters| voters.contains(&self.parts.me))
+    }
+
     pub(super) fn is_sole_voter(&self) -> bool {
         self.membership().voters.iter().flatten().all(|voter| *voter == self.parts.me)
     }

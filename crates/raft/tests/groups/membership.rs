@@ -346,3 +346,45 @@ async fn a_change_survives_the_loss_of_its_leader_at_any_moment() {
         assert_eq!(*cluster.server(leader).status().voters, target.keys().copied().collect::<BTreeSet<_>>());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn voters_without_a_working_majority_are_not_configured() {
+    for is_dead in [true, false] {
+        let mut cluster = Cluster::with_group().await;
+        let leader = cluster.leader().await;
+        let faulty = cluster.others(leader)[0];
+        let group = cluster.server(leader).group().clone();
+        put(&group, text(0)).await;
+        tokio::time::sleep(STEP).await;
+        if is_dead {
+            // It has the whole log, and its last answer is recent.
+            cluster.stop(faulty).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        } else {
+            cluster.network.drop_appends(leader, faulty, 1000);
+            put(&group, vec![0; 2000].into()).await;
+        }
+        let outcome = group.set_members(&members(&[leader, faulty]), STEP).await;
+        assert_eq!(outcome, Err(MembershipError::NoMajority));
+        put(&group, text(1)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_that_lacks_one_committed_entry_is_not_promoted() {
+    let mut cluster = Cluster::with_group().await;
+    let leader = cluster.leader().await;
+    cluster.newcomer(4).await;
+    let group = cluster.server(leader).group();
+    let target = members(&[1, 2, 3, 4]);
+    group.set_voters(&target, &BTreeSet::from([1, 2, 3]), STEP).await.unwrap();
+    eventually("the log on the learner", || cluster.server(leader).status().matched[&4] > 0).await;
+    cluster.network.drop_appends(leader, 4, 1000);
+    put(group, vec![0; 2000].into()).await;
+    let outcome = group.set_members(&target, STEP).await;
+    assert!(matches!(outcome, Err(MembershipError::Lagging { replica: 4, .. })), "{outcome:?}");
+    assert!(!cluster.server(4).group().is_committed_voter());
+    cluster.network.heal();
+    drive(&cluster, &[1, 2, 3], &target).await;
+    eventually("the promotion", || cluster.server(4).group().is_committed_voter()).await;
+}
