@@ -52,6 +52,14 @@ groups:
           summary: The replica of shard {{ $labels.shard }} on {{ $labels.instance }} stopped
           description: The cluster replaces it by itself if it can. `kvorum cluster status` and the log of the server show the reason.
 
+      - alert: KvorumReplicasMissing
+        expr: max by (job, shard) (kvorum_replicas_missing) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: Shard {{ $labels.shard }} lacks {{ $value }} of its replicas
+          description: It tolerates fewer failures than wanted. `kvorum cluster status` names the cause.
+
       - alert: KvorumReplicaBehind
         expr: kvorum_replica_data_age_seconds > 30
         for: 2m

@@ -237,6 +237,6 @@ fn topology(backup: &Backup<'_>, survey: &Survey, shape: &Shape, seed: u64) -> R
     // The groups exist, so no replica may found one.
     layout.shards.iter_mut().for_each(|shard| shard.changed = true);
     let awaits_servers = usize::from(replicas) > shape.servers.len() && durability != Durability::None;
-    let wanted_replicas = if awaits_servers { replicas } else { 0 };
+    let wanted_replicas = if awaits_servers { replicas } else { layout.wanted_replicas };
     Ok(Topology::new(Layout { settings, users: old.users.clone(), wanted_replicas, ..layout })?)
 }

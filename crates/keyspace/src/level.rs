@@ -59,6 +59,10 @@ pub enum Feature {
     ReadLastEntry,
     /// XSETID rejects an ID below that of a deleted entry.
     StrictSetId,
+    /// The creation of a cluster stores its replica count, and a default count grows with the cluster.
+    InitialReplicaCount,
+    /// The removal of a replica can be cancelled.
+    KeepReplica,
 }
 
 impl Feature {
@@ -88,6 +92,7 @@ impl Feature {
             | Feature::ConsumerActivity
             | Feature::ReadLastEntry
             | Feature::StrictSetId => 2,
+            Feature::InitialReplicaCount | Feature::KeepReplica => 3,
         }
     }
 }

@@ -243,7 +243,10 @@ async fn full_newcomer(stage: &mut ScenarioContext) -> Result<()> {
         stage.operate(1, &["cluster", "join", "--new", &new]).await?;
     }
     if removed.is_err() {
-        stage.operate(1, &["cluster", "leave", "--id", "3"]).await?;
+        // The command is rejected until server 4 has announced its free space.
+        let leave = ["cluster", "leave", "--id", "3"];
+        let why = stage.wait(TIMEOUT, async |stage| stage.operate(1, &leave).await.map(drop)).await;
+        ensure!(why.is_none(), "server 3 cannot leave: {why:?}");
     }
     let why = stage
         .wait(TIMEOUT, async |stage| {

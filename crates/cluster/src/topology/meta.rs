@@ -16,7 +16,7 @@ use crate::{
     },
     users,
 };
-use crate::{MoveEnd, MoveRefusal, Moves, REPLICAS_PER_SERVER, Transfer};
+use crate::{DEFAULT_REPLICAS, MoveEnd, MoveRefusal, Moves, REPLICAS_PER_SERVER, Transfer};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -139,6 +139,13 @@ pub enum MetaCommand {
         /// The replica.
         replica: ReplicaId,
     },
+    /// Cancels the removal of a leaving replica.
+    KeepReplica {
+        /// The shard.
+        shard: ShardId,
+        /// The replica.
+        replica: ReplicaId,
+    },
     /// Removes a lost replica, without a replacement.
     DropReplica {
         /// The shard.
@@ -240,7 +247,8 @@ pub struct Create {
     pub databases: u16,
     /// Number of shards, 1 to [`MAX_SHARDS`].
     pub shards: u16,
-    /// Replicas of each shard, from 1 to the number of servers.
+    /// Replicas of each shard, from 1 to the number of servers. With [`Feature::InitialReplicaCount`], 0 stands
+    /// for [`DEFAULT_REPLICAS`], or one per server until there are as many.
     pub replicas: u16,
     /// Secret key of the hash that orders keys.
     #[serde(with = "hex")]
@@ -328,6 +336,7 @@ impl MetaCommand {
             MetaCommand::Create(Create { level, .. }) | MetaCommand::RaiseLevel { level, .. } => *level,
             MetaCommand::SetUsers { .. } => Feature::AclUsers.level(),
             MetaCommand::BackedUp { .. } => Feature::BackupTimes.level(),
+            MetaCommand::KeepReplica { .. } => Feature::KeepReplica.level(),
             MetaCommand::Relocate { .. } => Feature::Zones.level(),
             MetaCommand::AddShard { .. } | MetaCommand::RemoveShard { .. } => Feature::SlotMigration.level(),
             MetaCommand::MoveSlots { .. } | MetaCommand::CancelMoves { .. } | MetaCommand::EndMove { .. } => {
@@ -400,6 +409,11 @@ impl MetaCommand {
                 };
                 layout.servers.insert(id, server);
                 layout.last_server = id.0;
+                let staying = layout.servers.values().filter(|server| !server.tenure.is_parting());
+                if layout.replicas_grow && staying.count() >= usize::from(DEFAULT_REPLICAS) {
+                    layout.wanted_replicas = DEFAULT_REPLICAS;
+                    layout.replicas_grow = false;
+                }
                 Ok(())
             }),
             MetaCommand::SetTenure { server, tenure } => changed(topology, |layout| {
@@ -472,6 +486,19 @@ impl MetaCommand {
                 replicas.push(Replica { stage: Stage::Outgoing, ..old });
                 Ok(())
             }),
+            MetaCommand::KeepReplica { shard, replica } => changed(topology, |layout| {
+                let replicas = &mut shard_in(layout, *shard)?.replicas;
+                let at = place_of(replicas, *shard, *replica)?;
+                if replicas[at].stage != Stage::Outgoing {
+                    return Err(MetaRefusal::NotOutgoing(*shard, *replica));
+                }
+                replicas[at].stage = Stage::Member;
+                // Its successor took its rank, which may be that of the preferred leader.
+                if let Some(successor) = replicas.iter().position(|other| other.stage == Stage::Incoming) {
+                    replicas.swap(at, successor);
+                }
+                Ok(())
+            }),
             MetaCommand::DropReplica { shard, replica } => changed(topology, |layout| {
                 replica_in(layout, *shard, *replica)?;
                 remove_replica(layout, *shard, *replica)
@@ -494,6 +521,7 @@ impl MetaCommand {
             }),
             MetaCommand::WantReplicas { replicas } => changed(topology, |layout| {
                 layout.wanted_replicas = *replicas;
+                layout.replicas_grow = false;
                 Ok(())
             }),
             MetaCommand::Set { settings } => changed(topology, |layout| {
@@ -833,8 +861,14 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
     if servers.is_empty() {
         return Err(TopologyError::NoServer.into());
     }
-    if !(1..=servers.len()).contains(&usize::from(create.replicas)) {
-        return Err(MetaRefusal::Replicas { replicas: create.replicas, servers: servers.len() });
+    let stores_count = create.level.supports(Feature::InitialReplicaCount);
+    let is_default = stores_count && create.replicas == 0;
+    let replicas =
+        if is_default { servers.len().min(DEFAULT_REPLICAS.into()) as u16 } else { create.replicas };
+    #[cfg(feature = "bugs")]
+    let stores_count = stores_count && !kvorum_bugs::has(kvorum_bugs::Bug::ReplicaCountForgotten);
+    if !(1..=servers.len()).contains(&usize::from(replicas)) {
+        return Err(MetaRefusal::Replicas { replicas, servers: servers.len() });
     }
     let zones: Vec<_> = servers.values().map(|server| (server.id, server.zone.as_deref())).collect();
     let layout = Layout {
@@ -844,13 +878,14 @@ fn created(create: Create) -> Result<Topology, MetaRefusal> {
         durability: create.durability,
         databases: create.databases,
         hash_seed: create.hash_seed,
-        shards: place_in_zones(&zones, create.shards, create.replicas, create.id_seed),
+        shards: place_in_zones(&zones, create.shards, replicas, create.id_seed),
         last_replica: 0,
         last_server: 0,
         last_shard: 0,
         last_group: 0,
         freed_ports: BTreeMap::new(),
-        wanted_replicas: 0,
+        wanted_replicas: if stores_count { replicas } else { 0 },
+        replicas_grow: is_default && replicas < DEFAULT_REPLICAS,
         users: BTreeMap::new(),
         backups: Backups::default(),
         moves: Moves::default(),

@@ -6,6 +6,7 @@ pub(crate) mod moves;
 pub(crate) mod place;
 pub(crate) mod ports;
 pub(crate) mod recovered;
+pub(crate) mod redundancy;
 mod shards;
 pub mod spread;
 pub(crate) mod zones;
@@ -76,9 +77,12 @@ pub struct Layout {
     /// The last port offsets that became free on each server, the oldest first. New replicas avoid them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub freed_ports: BTreeMap<ServerId, Vec<u16>>,
-    /// Wanted number of replicas per shard, as far as there are servers; 0 for the number that each shard has.
+    /// Wanted number of replicas per shard, or 0 until one is stored; see [`Topology::replica_target`].
     #[serde(default, skip_serializing_if = "is_zero")]
     pub wanted_replicas: u16,
+    /// Nobody chose `wanted_replicas`, and it rises to [`crate::DEFAULT_REPLICAS`] when there are as many servers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replicas_grow: bool,
     /// Settings of the whole cluster that were changed, by name; see [`crate::SETTINGS`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, i64>,

@@ -64,8 +64,6 @@ impl Topology {
         });
         let mut shards: Vec<Shard> = shards.collect();
         super::ports::assign(&mut shards);
-        let replicas = self.shards.iter().map(|shard| shard.members().count()).max().unwrap_or(1);
-        let replicas = u16::try_from(replicas).unwrap_or(u16::MAX);
         let alone = self.durability == Durability::None;
         Topology::new(Layout {
             version: self.version + 1,
@@ -76,7 +74,7 @@ impl Topology {
             last_server: 0,
             freed_ports: BTreeMap::new(),
             level: FEATURE_LEVEL,
-            wanted_replicas: if alone { 0 } else { self.wanted_replicas.max(replicas) },
+            wanted_replicas: if alone { 0 } else { self.wanted_replicas.max(self.present_replicas()) },
             ..self.layout().clone()
         })
     }

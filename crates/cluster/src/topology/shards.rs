@@ -60,10 +60,7 @@ impl Topology {
 
     /// The wanted number of replicas, or else the most that a shard has, as far as there are servers that stay.
     fn replicas_of_new_shard(&self) -> usize {
-        let usual = match self.wanted_replicas {
-            0 => self.shards.iter().map(|shard| shard.members().count()).max().unwrap_or(1),
-            wanted => usize::from(wanted),
-        };
+        let usual = usize::from(self.replica_target());
         usual.min(self.servers.values().filter(|server| !server.tenure.is_parting()).count()).max(1)
     }
 

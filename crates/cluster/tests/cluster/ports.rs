@@ -92,7 +92,7 @@ fn no_step_puts_a_replica_on_a_full_server() {
         MetaCommand::SetTenure { server, tenure: ServerState::Away },
         MetaCommand::WantReplicas { replicas: 4 },
     ] {
-        assert_eq!(spread::due(&after(&full, &command), 2), []);
+        assert_eq!(spread::due(&after(&full, &command), 2, &|_, _, _| true), []);
     }
 }
 

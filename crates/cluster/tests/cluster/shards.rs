@@ -119,10 +119,10 @@ fn a_shard_is_removed_when_it_leaves_and_has_neither_slots_nor_a_move() {
     let arrived = moving.with_arrived(&BTreeSet::from([1])).unwrap();
     for topology in [&empty, &before, &moving, &cancelled, &arrived] {
         assert_eq!(remove.applied_to(topology), Err(MetaRefusal::NotDrained(source)));
-        assert_eq!(spread::due(topology, 2), []);
+        assert_eq!(spread::due(topology, 2, &|_, _, _| true), []);
     }
     let drained = after(&moving, &MetaCommand::EndMove { id: 1, end: MoveEnd::Finished });
-    assert_eq!(spread::due(&drained, 2), [Step::RemoveShard(source)]);
+    assert_eq!(spread::due(&drained, 2, &|_, _, _| true), [Step::RemoveShard(source)]);
     let removed = after(&drained, &Step::RemoveShard(source).command(0));
     assert!(removed.has_removed(source) && !removed.has_removed(target) && !removed.has_removed(ShardId(2)));
     assert_eq!(remove.applied_to(&removed), Ok(None));

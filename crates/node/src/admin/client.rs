@@ -106,6 +106,7 @@ impl AdminClient {
                 servers: servers.collect(),
                 shards: create.shards.into(),
                 replicas: create.replicas.into(),
+                default_replicas: create.default_replicas,
                 mode: create.mode.to_string(),
                 durability: create.durability.to_string(),
                 databases: create.databases.into(),

@@ -13,7 +13,7 @@ pub use client::{AdminClient, AdminError, BackupParts};
 pub(crate) use service::AdminService;
 pub use status::{ClusterStatus, Description, ReplicaStatus, ServerStatus, ShardStatus};
 
-use kvorum_cluster::{Durability, Mode};
+use kvorum_cluster::{DEFAULT_REPLICAS, Durability, Mode};
 use std::time::Duration;
 
 /// Time-out of a request to another server.
@@ -28,6 +28,8 @@ pub struct CreateCluster {
     pub shards: u16,
     /// Replicas per shard, at most the number of servers.
     pub replicas: u16,
+    /// Nobody chose `replicas`, so the count grows with the cluster.
+    pub default_replicas: bool,
     /// Whether clients see a Redis Cluster or a single Redis.
     pub mode: Mode,
     /// When a write counts as durable.
@@ -47,11 +49,13 @@ impl CreateCluster {
     ) -> CreateCluster {
         // As in Redis: one database in a cluster, sixteen in a single server.
         let (usual_shards, databases) = if mode == Mode::Cluster { (3, 1) } else { (1, 16) };
-        let replicas = replicas.unwrap_or(servers.len().min(3) as u16);
+        let default_replicas = replicas.is_none();
+        let replicas = replicas.unwrap_or(servers.len().min(DEFAULT_REPLICAS.into()) as u16);
         CreateCluster {
             servers,
             shards: shards.unwrap_or(usual_shards),
             replicas,
+            default_replicas,
             mode,
             durability,
             databases,

@@ -109,11 +109,12 @@ impl AdminService {
         if !level.supports(Feature::Zones) {
             servers.iter_mut().for_each(|server| server.zone = None);
         }
+        let is_default = request.default_replicas && level.supports(Feature::InitialReplicaCount);
         let create = MetaCommand::Create(Create {
             cluster_id: cluster_id.clone(),
             servers,
             shards: small(request.shards, "shards")?,
-            replicas: small(request.replicas, "replicas")?,
+            replicas: if is_default { 0 } else { small(request.replicas, "replicas")? },
             mode,
             durability,
             databases: small(request.databases, "databases")?,

@@ -28,7 +28,7 @@ pub(crate) struct Budgets {
     shards: Arc<Shards>,
     /// Bytes for the data of this server; `u64::MAX` for no limit.
     own: AtomicU64,
-    /// The memory for data and the replicas of each other server that has a limit.
+    /// The memory for data and the replicas of each other server that announces them.
     others: Mutex<BTreeMap<ServerId, (u64, Sizes)>>,
 }
 
@@ -69,10 +69,16 @@ impl Budgets {
     }
 
     /// The announcement of this server.
-    pub(crate) fn holdings(&self) -> Option<rpc::Holdings> {
-        let memory = Some(self.own.load(Ordering::Relaxed)).filter(|memory| *memory < u64::MAX)?;
+    pub(crate) fn holdings(&self) -> rpc::Holdings {
         let shards = self.shards.sizes().into_iter().map(|(id, bytes)| (id.0.into(), bytes));
-        Some(rpc::Holdings { memory, shards: shards.collect() })
+        rpc::Holdings { memory: self.own.load(Ordering::Relaxed), shards: shards.collect() }
+    }
+
+    /// The memory for data and the replicas of each server that has announced them, and of this one.
+    pub(super) fn of_servers(&self, me: Option<ServerId>) -> BTreeMap<ServerId, (u64, Sizes)> {
+        let mut servers = self.others.lock().clone();
+        servers.extend(me.map(|me| (me, (self.own.load(Ordering::Relaxed), self.shards.sizes()))));
+        servers
     }
 
     /// Gives each replica here the limits for the entries that it proposes.
@@ -129,6 +135,13 @@ impl Server {
         let memory = self.memory - (self.memory / 2).min(BUSY_BYTES);
         if self.memory == u64::MAX { u64::MAX } else { (memory as f64 / OVERHEAD / (1.0 + copy)) as u64 }
     }
+}
+
+/// The part of a server's limit that replicas of these sizes take. The limit of a cache is where it evicts.
+pub(super) fn utilization(memory: u64, sizes: &[u64], is_cache: bool) -> f64 {
+    let server = Server::of(memory, sizes.iter().copied());
+    let limit = if is_cache { server.for_cache() } else { memory };
+    server.all as f64 / limit.max(1) as f64
 }
 
 /// How far a cache of `used` bytes may grow on a full server, where an even division would give it `even` bytes. It grows in steps, in which

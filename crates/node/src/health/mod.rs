@@ -5,4 +5,6 @@ pub(crate) mod capacity;
 pub(crate) mod divergence;
 pub(crate) mod log;
 pub(crate) mod metrics;
+pub(crate) mod placement;
 pub(crate) mod ready;
+pub(crate) mod redundancy;

@@ -1,46 +1,121 @@
 //! Whether a server is ready, for load balancers, and for rolling restarts that wait before they stop the next server.
 
+use crate::health::placement::Placement;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::local::{LocalServer, REMOVED};
 use crate::shard::Shard;
+use kvorum_cluster::{ServerId, ServerState, Stage, Topology, View, spread};
 use kvorum_raft::wal::Wal;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A replica is not ready while it has more committed entries than this still to apply.
 const LAG_ENTRIES: u64 = 1024;
 
-/// Why this server is not ready; empty when it is ready. A ready server belongs to a cluster. Each of its replicas
-/// whose shard has slots is open, knows its leader and has applied nearly all committed entries.
-pub(crate) fn unready(local: &LocalServer, wal: &Wal, views: &Views, shards: &Shards) -> Vec<String> {
-    if let Some(reason) = wal.failure() {
-        return vec![format!("the log failed: {reason}")];
-    }
-    if local.is_removed() {
-        return vec![REMOVED.to_owned()];
-    }
-    let (Some(me), Some(view)) = (local.identity().server_id, views.current()) else {
-        return vec!["the server belongs to no cluster".to_owned()];
-    };
-    let shards = shards.by_id();
-    let mut reasons = Vec::new();
-    // A new shard elects its first leader on all its servers at once, and no client waits for that.
-    for spec in view.topology.shards.iter().filter(|shard| !shard.slots.is_empty()) {
-        let Some(replica) = spec.replicas.iter().find(|replica| replica.server == me) else { continue };
-        let why = match shards.get(&spec.id).filter(|shard| shard.replica() == replica.id) {
-            Some(shard) => shard.unready().or_else(|| {
-                let is_lost = view.is_leaderless(spec.id);
-                is_lost.then(|| "no majority of its replicas follows a leader".to_owned())
-            }),
-            None => Some("its replica is not open".to_owned()),
+/// Decides whether this server is ready.
+pub(crate) struct Readiness {
+    pub(crate) local: Arc<LocalServer>,
+    pub(crate) wal: Wal,
+    pub(crate) views: Arc<Views>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) placement: Arc<Placement>,
+    /// The topology version that each other server announced, until this one has caught up.
+    pub(crate) versions: Mutex<BTreeMap<ServerId, u64>>,
+    /// Set once, so that neither a change of the topology nor an election makes all servers unready together.
+    pub(crate) caught_up: AtomicBool,
+}
+
+impl Readiness {
+    /// Why this server is not ready; empty when it is ready. Its member of the meta group, and each of its replicas
+    /// whose shard has slots, has caught up and counts for the majority of its group.
+    pub(crate) fn unready(&self) -> Vec<String> {
+        let Readiness { local, wal, views, shards, .. } = self;
+        if let Some(reason) = wal.failure() {
+            return vec![format!("the log failed: {reason}")];
+        }
+        if local.is_removed() {
+            return vec![REMOVED.to_owned()];
+        }
+        let (Some(me), Some(view)) = (local.identity().server_id, views.current()) else {
+            return vec!["the server belongs to no cluster".to_owned()];
         };
-        reasons.extend(why.map(|why| format!("shard {}: {why}", spec.id.0)));
+        let shards = shards.by_id();
+        let mut reasons = Vec::new();
+        // A new shard elects its first leader on all its servers at once, and no client waits for that.
+        for spec in view.topology.shards.iter().filter(|shard| !shard.slots.is_empty()) {
+            let Some(replica) = spec.replicas.iter().find(|replica| replica.server == me) else { continue };
+            let why = match shards.get(&spec.id).filter(|shard| shard.replica() == replica.id) {
+                Some(shard) => shard.unready(replica.stage).or_else(|| {
+                    let is_lost = view.is_leaderless(spec.id);
+                    is_lost.then(|| "no majority of its replicas follows a leader".to_owned())
+                }),
+                None => Some("its replica is not open".to_owned()),
+            };
+            reasons.extend(why.map(|why| format!("shard {}: {why}", spec.id.0)));
+        }
+        reasons.extend(self.unready_as_member(me, &view));
+        reasons
     }
-    reasons
+
+    /// Records the topology version that a server announced.
+    pub(crate) fn learn(&self, server: ServerId, version: u64) {
+        if self.caught_up.load(Ordering::Relaxed) {
+            return;
+        }
+        self.versions.lock().insert(server, version);
+        if let (Some(me), Some(view)) = (self.local.identity().server_id, self.views.current()) {
+            self.check_caught_up(me, &view.topology);
+        }
+    }
+
+    /// Whether this server, since its start, has had the topology of the meta group's leader and was up in it.
+    fn check_caught_up(&self, me: ServerId, topology: &Topology) -> bool {
+        let Some(group) = self.shards.meta_group() else { return false };
+        let status = group.status().borrow().clone();
+        let newest = status.leader.and_then(|leader| self.versions.lock().get(&ServerId(leader)).copied());
+        let is_current = status.ready || newest.is_some_and(|newest| topology.version >= newest);
+        if is_current && status.recovered && topology.is_up(me) {
+            self.caught_up.store(true, Ordering::Relaxed);
+        }
+        self.caught_up.load(Ordering::Relaxed)
+    }
+
+    /// Why this server is no full member of the cluster, if it is not.
+    fn unready_as_member(&self, me: ServerId, view: &View) -> Option<String> {
+        let topology = &view.topology;
+        let (Some(server), Some(group)) = (topology.server(me), self.shards.meta_group()) else {
+            return Some("meta group: the topology does not list this server".to_owned());
+        };
+        let failed = group.status().borrow().failed.clone();
+        if let Some(reason) = failed {
+            return Some(format!("meta group: its member has stopped: {reason}"));
+        }
+        let voters = self.shards.meta_voters();
+        // Shards serve without the meta group, and this server cannot make up for the others.
+        if !voters.is_empty() && 2 * voters.intersection(&view.outage.servers).count() >= voters.len() {
+            return None;
+        }
+        if !self.check_caught_up(me, topology) {
+            return Some("meta group: its member has not caught up yet".to_owned());
+        }
+        if !group.is_committed_voter() && spread::meta_voters(topology, &voters).contains(&me) {
+            return Some("meta group: its member is not a voter yet".to_owned());
+        }
+        if server.tenure != ServerState::Settling {
+            return None;
+        }
+        let awaited = spread::restored_on(topology, me, &self.placement.fits());
+        let shard = awaited.into_iter().find(|shard| !view.is_leaderless(*shard))?;
+        Some(format!("shard {shard}: its replica is not restored yet"))
+    }
 }
 
 impl Shard {
     /// Why this replica is not ready, if it is not.
-    fn unready(&self) -> Option<String> {
+    fn unready(&self, stage: Stage) -> Option<String> {
         let status = self.status();
         if let Some(reason) = self.wrong().or_else(|| status.failed.clone()) {
             return Some(format!("its replica has stopped: {reason}"));
@@ -48,11 +123,11 @@ impl Shard {
         if status.leader.is_none() {
             return Some("no leader is known".to_owned());
         }
-        if !status.voters.contains(&self.replica().0) {
-            return Some("its replica is not a voter yet".to_owned());
-        }
         if !status.recovered || !self.is_configured() {
             return Some("its replica has not applied its log yet".to_owned());
+        }
+        if stage != Stage::Outgoing && !self.group().is_committed_voter() {
+            return Some("its replica is not a voter yet".to_owned());
         }
         let lag = status.committed.saturating_sub(status.applied);
         if lag > LAG_ENTRIES {

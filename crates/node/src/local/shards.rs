@@ -1,10 +1,10 @@
 //! The open replicas on this server: those of shards, and that of the meta group.
 
 use crate::shard::Shard;
-use kvorum_cluster::ShardId;
+use kvorum_cluster::{ServerId, ShardId};
 use kvorum_raft::Group;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
 /// The open replicas on this server.
@@ -59,6 +59,12 @@ impl Shards {
     /// This server's replica of the meta group; `None` until the server belongs to a cluster.
     pub(crate) fn meta_group(&self) -> Option<Group> {
         self.meta.lock().clone()
+    }
+
+    /// The voters of the meta group; during a change, the old and the new ones.
+    pub(crate) fn meta_voters(&self) -> BTreeSet<ServerId> {
+        let Some(group) = self.meta_group() else { return BTreeSet::new() };
+        group.status().borrow().voters.iter().copied().map(ServerId).collect()
     }
 
     pub(crate) fn set_meta_group(&self, group: Group) {

@@ -3,6 +3,7 @@
 
 use super::STEP_TIMEOUT;
 use crate::config::DOWN_AFTER;
+use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
@@ -47,6 +48,7 @@ pub(crate) struct MetaChanges {
     pub(crate) shards: Arc<Shards>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) serving: Arc<Serving>,
+    pub(crate) placement: Arc<Placement>,
     /// Held around a change whose outcome is read from the topology behind it.
     pub(crate) alone: tokio::sync::Mutex<()>,
     /// Shared by all changes while they are proposed. Raising the level takes it exclusively.
@@ -136,6 +138,29 @@ impl MetaChanges {
             }
             Change::Users(changes) => return self.answer_users(&changes).await,
             Change::Reshard(command) => return self.answer_reshard(&command).await,
+            Change::ReadVersion(_) => {
+                let group = self.shards.meta_group().ok_or(NOT_LEADER)?;
+                group.read_index().await.map_err(|error| format!("meta group: {error}"))?;
+                let version = self.view_of(&request.cluster_id)?.topology.version;
+                return Ok(rpc::ChangeReply { version, ..Default::default() });
+            }
+            Change::Want(rpc::WantReplicas { replicas }) => {
+                let replicas =
+                    u16::try_from(replicas).map_err(|_| format!("{replicas} replicas are too many"))?;
+                let count = |now: &Topology| if replicas == 0 { now.present_replicas() } else { replicas };
+                return self.want_replicas(count).await.map(|()| rpc::ChangeReply::default());
+            }
+            Change::Leave(rpc::Leave { server, fewer_replicas }) if topology.is_up(ServerId(server)) => {
+                let voters = self.shards.meta_voters();
+                spread::check_leave(
+                    topology,
+                    ServerId(server),
+                    fewer_replicas,
+                    &voters,
+                    &self.placement.fits(),
+                )
+                .map_err(|error| format!("server {server} cannot leave: {error}"))?;
+            }
             Change::AwaitVersion(version) => {
                 self.await_version(version).await;
                 return Ok(rpc::ChangeReply::default());
@@ -172,6 +197,14 @@ impl MetaChanges {
         });
         let server = added.ok_or("the server was not added: the topology has changed meanwhile")?;
         Ok(rpc::ChangeReply { server, ..Default::default() })
+    }
+
+    /// On the leader of the meta group: stores the replica count that `count` derives from the newest topology.
+    pub(crate) async fn want_replicas(&self, count: impl FnOnce(&Topology) -> u16) -> Result<(), String> {
+        let _alone = self.alone.lock().await;
+        let view = self.views.current().ok_or("there is no cluster")?;
+        let command = MetaCommand::WantReplicas { replicas: count(&view.topology) };
+        self.change_topology(&view.topology, &command).await
     }
 
     /// On the leader of the meta group: changes shards, or moves of slots.
@@ -371,11 +404,6 @@ fn command_for(
             let (shard, replica) = named(shard, replica)?;
             MetaCommand::Prefer { shard, replica }
         }
-        Change::Want(rpc::WantReplicas { replicas }) => {
-            let replicas =
-                u16::try_from(replicas).map_err(|_| format!("{replicas} replicas are too many"))?;
-            MetaCommand::WantReplicas { replicas }
-        }
         Change::Left(rpc::ReplicaLeft { shard, replica }) => {
             let (shard, replica) = named(shard, replica)?;
             MetaCommand::ReplicaLeft { shard, replica }
@@ -398,6 +426,8 @@ fn command_for(
         | Change::Finish(_)
         | Change::Users(_)
         | Change::Reshard(_)
+        | Change::Want(_)
+        | Change::ReadVersion(_)
         | Change::AwaitVersion(_) => {
             return Err("it is no single entry".to_owned());
         }

@@ -11,7 +11,7 @@ use crate::membership::rejoin::report_lost_data;
 use crate::peer::liveness::Peers;
 use crate::peer::rpc::Call;
 use crate::shard::Shard;
-use kvorum_cluster::{ShardId, Stage, Topology};
+use kvorum_cluster::{Feature, FeatureLevel, ShardId, Stage, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::{Member, MembershipError};
 use std::collections::BTreeMap;
@@ -84,12 +84,6 @@ impl GroupMembers {
             }
         }
         let mut target = members(topology, placed);
-        let known = shard.status().members.clone();
-        let highest = known.keys().next_back().copied();
-        // Replica ids only grow. So the topology is old if the group has members that it does not know yet, or if it
-        // lists a replica that the group has already removed.
-        let old = highest > Some(topology.last_replica().0)
-            || target.keys().any(|replica| !known.contains_key(replica) && Some(*replica) < highest);
         // A leader that has to leave stays a voter until another replica leads.
         let leaves =
             placed.replicas.iter().find(|replica| replica.id == me && replica.stage == Stage::Outgoing);
@@ -97,7 +91,7 @@ impl GroupMembers {
             let server = topology.server(leaver.server).ok_or("it is on no server")?;
             target.insert(me.0, Member { server: server.id.0, addr: server.peer_addr() });
         }
-        if old || !target.contains_key(&me.0) {
+        if !target.contains_key(&me.0) || self.is_outdated(topology, placed, shard).await? {
             return Ok(false);
         }
         match shard.group().set_members(&target, STEP_TIMEOUT).await {
@@ -134,6 +128,35 @@ impl GroupMembers {
             is_settled = false;
         }
         Ok(is_settled)
+    }
+
+    /// Whether the topology is too old for changing the members of a group by it.
+    async fn is_outdated(
+        &self,
+        topology: &Topology,
+        placed: &kvorum_cluster::Shard,
+        shard: &Shard,
+    ) -> Result<bool, String> {
+        let known = shard.status().members.clone();
+        let highest = known.keys().next_back().copied();
+        // Replica ids only grow.
+        if highest > Some(topology.last_replica().0) {
+            return Ok(true);
+        }
+        let lists_removed = placed.members().any(|replica| {
+            !known.contains_key(&replica.id.0) && (replica.stage.is_settled() || Some(replica.id.0) < highest)
+        });
+        if !topology.level.supports(Feature::KeepReplica) {
+            return Ok(lists_removed);
+        }
+        // Only the meta group knows whether a removal was cancelled. A replica that the group has removed
+        // meanwhile still has its log and its vote, so it can join again.
+        if !lists_removed && placed.replicas.iter().all(|replica| replica.stage != Stage::Outgoing) {
+            return Ok(false);
+        }
+        let newest =
+            self.changes.change(rpc::change_request::Change::ReadVersion(rpc::ReadVersion {})).await?;
+        Ok(newest.version > topology.version)
     }
 
     /// Transfers the leadership away from a replica that leaves its shard: to the preferred leader, if its server is present.

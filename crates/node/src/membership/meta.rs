@@ -229,6 +229,7 @@ pub(crate) fn name(command: &MetaCommand) -> String {
         MetaCommand::RetireReplica { shard, replica } => {
             format!("replica {replica} of shard {shard} retires")
         }
+        MetaCommand::KeepReplica { shard, replica } => format!("replica {replica} of shard {shard} stays"),
         MetaCommand::DropReplica { shard, replica } => format!("replica {replica} of shard {shard} given up"),
         MetaCommand::ReplicaLeft { shard, replica } => format!("replica {replica} of shard {shard} left"),
         MetaCommand::Prefer { shard, replica } => format!("replica {replica} of shard {shard} preferred"),

@@ -14,6 +14,7 @@
 
 use super::{STEP_TIMEOUT, TURN};
 use crate::config::DOWN_AFTER;
+use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
@@ -37,6 +38,7 @@ pub(crate) struct ServerSteps {
     pub(crate) views: Arc<Views>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) serving: Arc<Serving>,
+    pub(crate) placement: Arc<Placement>,
     pub(crate) changes: Arc<MetaChanges>,
 }
 
@@ -56,9 +58,11 @@ impl ServerSteps {
             };
             let topology = &view.topology;
             let outcome = async {
+                self.store_replica_count(topology).await?;
                 self.record_absences(topology, &mut down_since).await?;
-                self.drive_meta_members(&group, topology, me).await?;
-                self.take_step(&group, topology, me).await
+                // A change of the meta group that has to wait must not hold up the shards.
+                let members = self.drive_meta_members(&group, topology, me).await;
+                self.take_step(&group, topology, me).await.and(members)
             };
             match outcome.await {
                 Ok(()) => told = None,
@@ -69,6 +73,18 @@ impl ServerSteps {
                 }
             }
         }
+    }
+
+    /// Stores the present replica count in a cluster from an earlier version, before any step can lower it.
+    async fn store_replica_count(&self, topology: &Topology) -> Result<(), String> {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::ReplicaCountForgotten) {
+            return Ok(());
+        }
+        if topology.wanted_replicas > 0 {
+            return Ok(());
+        }
+        self.changes.want_replicas(Topology::replica_target).await
     }
 
     /// Marks servers that were down for long as away, and returning servers as settled.
@@ -150,8 +166,14 @@ impl ServerSteps {
 
     /// Takes the first step that is due and safe.
     async fn take_step(&self, group: &Group, topology: &Topology, me: ServerId) -> Result<(), String> {
-        for step in spread::due(topology, AT_A_TIME) {
-            if !self.is_safe(group, step, me).await {
+        let steps = spread::due(topology, AT_A_TIME, &self.placement.fits());
+        for step in steps {
+            if !self.is_safe(group, step, me).await || !self.has_current_facts(topology, step, me) {
+                continue;
+            }
+            let command = step.command(self.local.environment().draw());
+            if let Err(reason) = command.applied_to(topology) {
+                debug!(?step, %reason, "a step is not possible yet");
                 continue;
             }
             // The check took a while, so the step may not be due any more.
@@ -160,12 +182,29 @@ impl ServerSteps {
                 return Ok(());
             }
             info!(?step, "servers or shards come or go: next step");
-            return self
-                .changes
-                .change_topology(topology, &step.command(self.local.environment().draw()))
-                .await;
+            return self.changes.change_topology(topology, &command).await;
         }
         Ok(())
+    }
+
+    /// Whether the facts that led to a step are true now. The topology records only after some seconds that a
+    /// server has died, and a new server is up before it has announced its capacity.
+    fn has_current_facts(&self, topology: &Topology, step: Step, me: ServerId) -> bool {
+        let is_recorded = |server| topology.is_up(server) == (server == me || self.peers.is_present(server));
+        let knows_target = |server| is_recorded(server) && self.placement.knows(server);
+        let knows_replicas = |shard| {
+            topology.shard(shard).is_some_and(|shard| shard.replicas.iter().all(|it| is_recorded(it.server)))
+        };
+        match step {
+            Step::Add { server, .. } | Step::Move { server, .. } => knows_target(server),
+            Step::Replace { shard, server, .. } => knows_target(server) && knows_replicas(shard),
+            Step::Drop { shard, .. } | Step::Retire { shard, .. } => knows_replicas(shard),
+            Step::Keep { .. }
+            | Step::Prefer { .. }
+            | Step::Settle(_)
+            | Step::Remove(_)
+            | Step::RemoveShard(_) => true,
+        }
     }
 
     async fn is_safe(&self, group: &Group, step: Step, me: ServerId) -> bool {

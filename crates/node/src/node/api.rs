@@ -3,7 +3,7 @@
 use super::Node;
 use crate::config::NodeConfig;
 use crate::error::Failure;
-use crate::health::{metrics, ready};
+use crate::health::{metrics, redundancy};
 use crate::leadership::timeline::{Peer, TimelineEvent};
 use crate::leadership::transfer::{LeaderTransferError, TransferReason};
 use crate::local::ServerIdentity;
@@ -19,7 +19,7 @@ use crate::peer::versions::Build;
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use futures::future::BoxFuture;
-use kvorum_cluster::{ReplicaId, ServerId, ShardId, Topology, UserChanges, View};
+use kvorum_cluster::{ReplicaId, ServerId, ShardId, Shortage, Topology, UserChanges, View};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::GroupId;
@@ -296,10 +296,17 @@ impl Node {
         self.0.divergence.has_other_topology(server)
     }
 
-    /// Why this server is not ready; empty when it is ready. A ready server belongs to a cluster. Each of its replicas
-    /// whose shard has slots is open, knows its leader and has applied nearly all committed entries.
+    /// Why this server is not ready; empty when it is ready. Its member of the meta group, and each of its replicas
+    /// whose shard has slots, has caught up and counts for the majority of its group.
     pub fn unready(&self) -> Vec<String> {
-        ready::unready(&self.0.local, &self.0.wal, &self.0.views, &self.0.shards)
+        self.0.readiness.unready()
+    }
+
+    /// The groups that lack voters. The cluster has its wanted redundancy while all servers run, are ready and
+    /// report no shortage.
+    pub fn shortages(&self) -> Vec<Shortage> {
+        self.view()
+            .map_or_else(Vec::new, |view| redundancy::shortages(&view, &self.0.shards, &self.0.placement))
     }
 
     /// Whether another server has said that the cluster has removed this one.
@@ -319,13 +326,15 @@ impl Node {
 
     /// The servers that vote in the meta group.
     pub fn meta_voters(&self) -> Vec<ServerId> {
-        let voters = self.0.shards.meta_group().map(|group| Arc::clone(&group.status().borrow().voters));
-        voters.iter().flat_map(|voters| voters.iter().copied().map(ServerId)).collect()
+        self.0.shards.meta_voters().into_iter().collect()
     }
 
     /// Reports the current values of all metrics. The label `shard` is the shard's number, or `meta` for the meta group.
     pub fn metrics(&self, out: &mut dyn Metrics) {
         metrics::report(&self.0.wal, &self.0.views, &self.0.shards, &self.0.publisher, out);
+        if let Some(view) = self.view().filter(|_| !self.is_removed()) {
+            redundancy::report(&view, &self.shortages(), out);
+        }
     }
 
     /// Asks the leader of the meta group to change the servers of the cluster, or the placement of replicas. Waits for an election.

@@ -93,6 +93,7 @@ impl Node {
         };
         lifecycle.spawn(meta.run(group.clone(), machine, membership));
         let servers = ServerSteps {
+            placement: Arc::clone(&inner.placement),
             local: Arc::clone(&inner.local),
             views: Arc::clone(&inner.views),
             peers: Arc::clone(&inner.peers),

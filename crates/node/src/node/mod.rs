@@ -14,6 +14,8 @@ use crate::data_dir::running::Running;
 use crate::health::budget::Budgets;
 use crate::health::capacity::{Capacity, Resources};
 use crate::health::divergence::Divergence;
+use crate::health::placement::Placement;
+use crate::health::ready::Readiness;
 use crate::leadership::timeline::Failovers;
 use crate::leadership::transfer::LeaderTransfers;
 use crate::local::LocalServer;
@@ -57,6 +59,8 @@ pub(crate) struct Inner {
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) resources: Arc<Resources>,
     pub(crate) budgets: Arc<Budgets>,
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) readiness: Arc<Readiness>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) serving: Arc<Serving>,
     pub(crate) changes: Arc<MetaChanges>,

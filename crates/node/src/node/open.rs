@@ -10,6 +10,8 @@ use crate::error::StartError;
 use crate::health::budget::Budgets;
 use crate::health::capacity::{Capacity, Resources};
 use crate::health::divergence::Divergence;
+use crate::health::placement::Placement;
+use crate::health::ready::Readiness;
 use crate::leadership::timeline::{Failovers, Introductions};
 use crate::leadership::transfer::LeaderTransfers;
 use crate::local::LocalServer;
@@ -83,6 +85,23 @@ impl Node {
         let introductions = Arc::new(Introductions::default());
         let resources = Arc::new(Resources::new(Arc::clone(&local), wal.clone(), Arc::clone(&capacity)));
         let budgets = Arc::new(Budgets::new(Arc::clone(&shards), local.config().data_memory));
+        let placement = Arc::new(Placement {
+            local: Arc::clone(&local),
+            wal: wal.clone(),
+            views: Arc::clone(&views),
+            budgets: Arc::clone(&budgets),
+            resources: Arc::clone(&resources),
+            space: Mutex::default(),
+        });
+        let readiness = Arc::new(Readiness {
+            local: Arc::clone(&local),
+            wal: wal.clone(),
+            views: Arc::clone(&views),
+            shards: Arc::clone(&shards),
+            placement: Arc::clone(&placement),
+            versions: Mutex::default(),
+            caught_up: false.into(),
+        });
         let peers = Arc::new(Peers::new(Arc::clone(&local), Arc::clone(&shards), host.clone()));
         let serving = Arc::new(Serving::new(Arc::clone(&local), Arc::clone(&shards), Arc::clone(&peers)));
         let changes = Arc::new(MetaChanges {
@@ -91,6 +110,7 @@ impl Node {
             shards: Arc::clone(&shards),
             peers: Arc::clone(&peers),
             serving: Arc::clone(&serving),
+            placement: Arc::clone(&placement),
             alone: tokio::sync::Mutex::default(),
             proposing: tokio::sync::RwLock::default(),
         });
@@ -136,6 +156,8 @@ impl Node {
             capacity: Arc::clone(&capacity),
             resources: Arc::clone(&resources),
             budgets: Arc::clone(&budgets),
+            placement: Arc::clone(&placement),
+            readiness: Arc::clone(&readiness),
             peers: Arc::clone(&peers),
             serving: Arc::clone(&serving),
             divergence: Arc::clone(&divergence),
@@ -187,6 +209,8 @@ impl Node {
             capacity,
             resources,
             budgets,
+            placement,
+            readiness,
             peers,
             serving,
             changes,

@@ -6,6 +6,8 @@ use crate::data_dir::running::Running;
 use crate::health::budget::Budgets;
 use crate::health::capacity::{Capacity, Resources, Room};
 use crate::health::divergence::{CHECK_TURNS, Divergence};
+use crate::health::placement::Placement;
+use crate::health::ready::Readiness;
 use crate::leadership::timeline::Introductions;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
@@ -47,6 +49,8 @@ pub(crate) struct Announcements {
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) resources: Arc<Resources>,
     pub(crate) budgets: Arc<Budgets>,
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) readiness: Arc<Readiness>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) serving: Arc<Serving>,
     pub(crate) divergence: Arc<Divergence>,
@@ -158,7 +162,8 @@ impl Announcements {
             memory_short: self.resources.room().memory_short,
             synced_frame: self.wal.stats().synced_frame,
             topology: self.views.note(),
-            holdings: self.budgets.holdings(),
+            holdings: Some(self.budgets.holdings()),
+            disk_free_bytes: self.placement.disk_free_bytes(),
             location: Some(self.addresses.own_claim()),
         }
     }
@@ -217,6 +222,8 @@ impl Announcements {
         let (disk_full, memory_short) = (request.disk_full, request.memory_short);
         self.capacity.learn(from, Room { disk_full, memory_short }, self.local.now());
         self.budgets.learn(from, request.holdings.as_ref());
+        self.placement.learn(request);
+        self.readiness.learn(from, request.topology.map_or(0, |note| note.version));
         self.running.learn_frame(from.0, request.synced_frame);
         Ok(rpc::AnnounceReply {
             leaders: self.leaders(),

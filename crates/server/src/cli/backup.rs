@@ -243,7 +243,7 @@ impl RestoreArgs {
             );
         }
         text.push_str("Start the servers as usual.\n");
-        if topology.wanted_replicas > 0 {
+        if topology.wanted_replicas > topology.present_replicas() {
             let _ = writeln!(
                 text,
                 "Each shard gets {} replicas when further servers join, by `seeds` or `kvorum cluster join`.",

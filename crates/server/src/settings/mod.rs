@@ -236,7 +236,7 @@ settings! {
         bootstrap: Bootstrap = Bootstrap::Off;
         /// Shards of that cluster; 0 for 3, and for 1 in standalone mode [default: 0]
         bootstrap_shards: u16 = 0, 0..=kvorum_cluster::MAX_SHARDS as i128;
-        /// Replicas of each of its shards; 0 for 3, or for one per seed when there are fewer [default: 0]
+        /// Replicas of each of its shards; 0 for 3, or for one per seed until there are three servers [default: 0]
         bootstrap_replicas: u16 = 0;
         /// Its durability, and that of `standalone`: `quorum-fsync`, `quorum-memory`, or `none` for one server [default: quorum-fsync]
         bootstrap_durability: BootstrapDurability = BootstrapDurability(Durability::QuorumFsync);

@@ -96,6 +96,7 @@ impl Scripted {
             settings: Default::default(),
             users: Default::default(),
             wanted_replicas: 0,
+            replicas_grow: false,
         };
         let topology = Arc::new(Topology::new(layout).unwrap());
         let shard = topology.shard(ShardId(0)).unwrap();

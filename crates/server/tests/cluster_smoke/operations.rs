@@ -88,3 +88,23 @@ async fn monitoring_shows_the_data_and_a_dead_server() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test]
+async fn status_and_metrics_report_a_shortage_of_replicas() -> Result<()> {
+    let cluster = start(standalone()).await?;
+    for (count, code) in [(5, 4), (3, 0)] {
+        admin(&cluster, &format!("cluster replicas --count {count}"))?;
+        wait::until("the health follows the wanted count", async || {
+            let status =
+                cluster.kvorum(&["cluster", "status", "--server", &cluster.peer_addr(1)]).output()?;
+            let is_named = String::from_utf8_lossy(&status.stdout).contains("Shard 0 has 3 of 5 replicas");
+            ensure!(status.status.code() == Some(code) && is_named == (count == 5), "{status:?}");
+            let metrics = Exposition::parse(&http::get(&cluster.http_addr(1), "/metrics").await?.body)?;
+            let missing = metrics.try_value("kvorum_replicas_missing", &[("shard", "0")]);
+            ensure!(missing == Some(f64::from(count - 3)), "{missing:?}");
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}

@@ -63,6 +63,7 @@ pub(crate) async fn create(server: &Server, mode: Mode, shards: u16, databases: 
     let peer = format!("127.0.0.1:{}", server.base_port() + 98);
     let mut admin = AdminClient::connect(&peer, None).await.unwrap();
     let create = CreateCluster {
+        default_replicas: false,
         servers: vec![peer],
         shards,
         replicas: 1,

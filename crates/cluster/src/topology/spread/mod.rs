@@ -7,17 +7,26 @@
 //! server. After a server has settled in, no server has two replicas, or two preferred leaders, more than another, as far
 //! as the zones allow: no zone has more than its share of a shard if a move can change that.
 //!
+//! No step leaves a shard without a majority on servers that are up, and a replica goes only where it [fits](Fits).
+//!
 //! Out of scope: whether a step is safe at this moment (for example, whether the shard has a leader other than the lost
-//! replica), and how much data it copies. All replicas count alike.
+//! replica). For an even spread, all replicas count alike.
+
+mod leave;
+
+pub use leave::{LeaveError, check_leave};
 
 use crate::{
-    MetaCommand, REPLICAS_PER_SERVER, Replica, ReplicaId, ServerId, ServerState, Shard, ShardId, Stage,
-    Topology,
+    Feature, FeatureLevel, MetaCommand, REPLICAS_PER_SERVER, Replica, ReplicaId, ServerId, ServerState,
+    Shard, ShardId, ShortageCause, Stage, Topology,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Largest number of voting members in the meta group.
 pub const META_VOTERS_MAX: usize = 5;
+
+/// Whether a server has the memory and disk space for a replica of a shard, in addition to those in the topology.
+pub type Fits<'a> = &'a dyn Fn(&Topology, ServerId, &Shard) -> bool;
 
 /// One change of the topology.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,6 +70,13 @@ pub enum Step {
         /// The replica that leaves.
         replica: ReplicaId,
     },
+    /// A leaving replica stays after all.
+    Keep {
+        /// The shard.
+        shard: ShardId,
+        /// The replica.
+        replica: ReplicaId,
+    },
     /// A replica becomes the preferred leader of its shard.
     Prefer {
         /// The shard.
@@ -87,6 +103,7 @@ impl Step {
             Step::Move { shard, old, server } => MetaCommand::MoveReplica { shard, old, server, id_seed },
             Step::Add { shard, server } => MetaCommand::AddReplica { shard, server, id_seed },
             Step::Retire { shard, replica } => MetaCommand::RetireReplica { shard, replica },
+            Step::Keep { shard, replica } => MetaCommand::KeepReplica { shard, replica },
             Step::Prefer { shard, replica } => MetaCommand::Prefer { shard, replica },
             Step::Settle(server) => MetaCommand::SetTenure { server, tenure: ServerState::Settled },
             Step::Remove(server) => MetaCommand::RemoveServer { server },
@@ -99,9 +116,10 @@ impl Step {
         match self {
             Step::Replace { shard, old, .. } => Some((shard, Some(old))),
             Step::Drop { shard, replica } => Some((shard, Some(replica))),
-            Step::Move { shard, .. } | Step::Add { shard, .. } | Step::Retire { shard, .. } => {
-                Some((shard, None))
-            }
+            Step::Move { shard, .. }
+            | Step::Add { shard, .. }
+            | Step::Retire { shard, .. }
+            | Step::Keep { shard, .. } => Some((shard, None)),
             Step::Prefer { .. } | Step::Settle(_) | Step::Remove(_) | Step::RemoveShard(_) => None,
         }
     }
@@ -110,14 +128,22 @@ impl Step {
 /// The steps that are due, the most urgent first. Each is possible on its own. Steps for lost replicas and for shards that have
 /// given up their slots are always due. The others are due only while fewer than `at_a_time` replicas are moving in the cluster, and
 /// none in the same shard.
-pub fn due(topology: &Topology, at_a_time: usize) -> Vec<Step> {
-    let load = Load::of(topology);
+pub fn due(topology: &Topology, at_a_time: usize, fits: Fits<'_>) -> Vec<Step> {
+    let load = Load::of(topology, fits);
     let drained = topology.shards.iter().filter(|shard| topology.is_drained(shard));
     let mut steps: Vec<Step> = drained.map(|shard| Step::RemoveShard(shard.id)).collect();
     steps.extend(lost(topology, &load));
-    let under_way = topology.all_replicas().filter(|(_, replica)| !replica.stage.is_settled()).count();
+    steps.extend(needed_after_all(topology));
+    let unsettled =
+        |shard: &Shard| shard.replicas.iter().filter(|replica| !replica.stage.is_settled()).count();
+    let under_way: usize = topology.shards.iter().map(unsettled).sum();
+    // A move to a server that is down copies nothing, and must not keep other shards from being restored.
+    let is_stalled = |shard: &&Shard| {
+        shard.replicas.iter().any(|replica| !replica.stage.has_arrived() && !topology.is_up(replica.server))
+    };
+    let stalled: usize = topology.shards.iter().filter(is_stalled).map(unsettled).sum();
     // A moving replica counts twice: the new one and the old one.
-    if under_way < 2 * at_a_time {
+    if under_way - stalled < 2 * at_a_time {
         steps.extend(parting(topology, &load));
         steps.extend(counted(topology, &load));
         steps.extend(crowded(topology, &load));
@@ -135,6 +161,34 @@ pub fn due(topology: &Topology, at_a_time: usize) -> Vec<Step> {
     let empty = gone.filter(|server| topology.replicas_on(server.id).next().is_none());
     steps.extend(empty.map(|server| Step::Remove(server.id)));
     steps
+}
+
+/// The shards that lack a replica and are about to get it on this server.
+pub fn restored_on(topology: &Topology, server: ServerId, fits: Fits<'_>) -> Vec<ShardId> {
+    let load = Load::of(topology, fits);
+    let steps = lost(topology, &load).into_iter().chain(counted(topology, &load));
+    let shards = steps.filter_map(|step| match step {
+        Step::Add { shard, server: to } | Step::Replace { shard, server: to, .. } if to == server => {
+            Some(shard)
+        }
+        _ => None,
+    });
+    shards.collect()
+}
+
+/// Why a shard cannot get another replica now; `None` if it can.
+pub(super) fn obstacle(topology: &Topology, shard: &Shard, fits: Fits<'_>) -> Option<ShortageCause> {
+    let open = topology.servers.values().filter(|server| server.tenure.takes_replicas());
+    let mut candidates = open.filter(|server| shard.replica_on(server.id).is_none()).peekable();
+    if candidates.peek().is_none() {
+        Some(ShortageCause::NoServer)
+    } else if Load::of(topology, fits).place_for(topology, shard, None).is_some() {
+        None
+    } else if candidates.all(|server| server.up) {
+        Some(ShortageCause::NoCapacity)
+    } else {
+        Some(ShortageCause::ServersDown)
+    }
 }
 
 /// Why a server cannot leave: its replicas would have no other place. `None` if it can leave.
@@ -181,32 +235,57 @@ pub fn cannot_leave(topology: &Topology, server: ServerId, with_fewer: bool) -> 
 /// Why a server that is down cannot be removed: the remaining replicas of a shard would be no majority. `None` if it
 /// can be removed.
 pub fn cannot_remove(topology: &Topology, server: ServerId) -> Option<String> {
-    let mut short =
-        topology.shards.iter().filter(|shard| shard.replica_on(server).is_some()).filter(|shard| {
-            let is_up = |replica: &&Replica| topology.server(replica.server).is_some_and(|server| server.up);
-            let voters = shard.replicas.iter().filter(|replica| replica.stage != Stage::Incoming);
-            let (voters, there): (Vec<_>, Vec<_>) = (
-                voters.clone().collect(),
-                voters
-                    .filter(|replica| replica.server != server && replica.stage.has_arrived())
-                    .filter(is_up)
-                    .collect(),
-            );
-            there.len() <= voters.len() / 2
-        });
-    short.next().map(|shard| format!("without it shard {} has no majority of its replicas", shard.id))
+    let (shard, _) =
+        topology.replicas_on(server).find(|(shard, _)| !works_without(topology, shard, server))?;
+    Some(format!("without it shard {} has no majority of its replicas", shard.id))
+}
+
+/// Whether a majority of a shard's present voters is up on other servers than this one.
+fn works_without(topology: &Topology, shard: &Shard, server: ServerId) -> bool {
+    let voters = shard.replicas.iter().filter(|replica| replica.stage != Stage::Incoming);
+    let others = voters.clone().filter(|replica| replica.server != server && replica.stage.has_arrived());
+    2 * others.filter(|replica| topology.is_up(replica.server)).count() > voters.count()
+}
+
+/// Whether most of these servers are up.
+fn has_majority(topology: &Topology, servers: impl Iterator<Item = ServerId>) -> bool {
+    let (up, down): (Vec<_>, Vec<_>) = servers.partition(|server| !is_down(topology, *server));
+    up.len() > down.len()
+}
+
+/// Whether a server is of no use as a voter.
+fn is_down(topology: &Topology, server: ServerId) -> bool {
+    #[cfg(feature = "bugs")]
+    if kvorum_bugs::has(kvorum_bugs::Bug::DeadMajorityConfigured) {
+        return false;
+    }
+    !topology.is_up(server)
 }
 
 /// The servers that should vote in the meta group, given the current voters `now`: an odd number (except for two), at
-/// most [`META_VOTERS_MAX`]. A current voter stays unless it is leaving the cluster, or is away and another server can
-/// replace it, or its zone has more than its share. Three voters in three zones are preferred to five in two.
+/// most [`META_VOTERS_MAX`]. A current voter stays unless it is leaving the cluster, or is away and three others can
+/// vote, or its zone has more than its share. Three voters in three zones are preferred to five in two.
 pub fn meta_voters(topology: &Topology, now: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
     let stays = |id: &ServerId| topology.server(*id).filter(|server| !server.tenure.is_parting());
     let away = |id: &ServerId| stays(id).is_some_and(|server| server.tenure == ServerState::Away);
-    let present = now.iter().copied().filter(|id| stays(id).is_some() && !away(id));
+    let mut candidates: Vec<ServerId> =
+        now.iter().copied().filter(|id| stays(id).is_some() && !away(id)).collect();
+    // When the group shrinks, those that are down go first.
+    candidates.sort_by_key(|id| is_down(topology, *id));
     let others = topology.servers.values().filter(|server| !now.contains(&server.id));
     let others = others.filter(|server| server.up && server.tenure.takes_replicas()).map(|server| server.id);
-    let candidates: Vec<ServerId> = present.chain(others).chain(now.iter().copied().filter(away)).collect();
+    candidates.extend(others);
+    // A leaving server may wait long for a place for its replicas. Until then it is better than no third voter.
+    let waiting = topology.servers.values().filter(|server| {
+        server.tenure == ServerState::Leaving
+            && (server.up || now.contains(&server.id))
+            && topology.replicas_on(server.id).next().is_some()
+    });
+    let mut reserves: Vec<ServerId> =
+        waiting.map(|server| server.id).chain(now.iter().copied().filter(away)).collect();
+    reserves.sort_by_key(|id| is_down(topology, *id));
+    reserves.truncate(3_usize.saturating_sub(candidates.len()));
+    candidates.extend(reserves);
     let count = match candidates.len().min(META_VOTERS_MAX) {
         0 => return now.clone(),
         4 => 3,
@@ -232,26 +311,29 @@ impl Topology {
 }
 
 /// The servers that may get replicas.
-struct Load {
+struct Load<'a> {
     /// Number of replicas on each.
     replicas: BTreeMap<ServerId, usize>,
     free_ports: BTreeMap<ServerId, usize>,
+    fits: Fits<'a>,
 }
 
-impl Load {
-    fn of(topology: &Topology) -> Load {
-        Load { replicas: topology.load(), free_ports: topology.free_ports() }
+impl<'a> Load<'a> {
+    fn of(topology: &Topology, fits: Fits<'a>) -> Load<'a> {
+        Load { replicas: topology.load(), free_ports: topology.free_ports(), fits }
     }
 
-    /// Whether a server has a free port, and no replica of the shard.
-    fn has_room(&self, server: ServerId, shard: &Shard) -> bool {
-        self.free_ports[&server] > 0 && shard.replica_on(server).is_none()
+    /// Whether a server has a free port, no replica of the shard, and the capacity for one.
+    fn has_room(&self, topology: &Topology, server: ServerId, shard: &Shard) -> bool {
+        self.free_ports[&server] > 0
+            && shard.replica_on(server).is_none()
+            && (self.fits)(topology, server, shard)
     }
 
     /// Server for another replica of a shard, perhaps in place of the one on `leaving`: among those that have room for it, the one
     /// whose zone has least of the shard, and then the one with the fewest replicas.
     fn place_for(&self, topology: &Topology, shard: &Shard, leaving: Option<ServerId>) -> Option<ServerId> {
-        let free = self.replicas.iter().filter(|(server, _)| self.has_room(**server, shard));
+        let free = self.replicas.iter().filter(|(server, _)| self.has_room(topology, **server, shard));
         let best = free
             .min_by_key(|&(&server, &count)| (topology.neighbours_in(shard, server, leaving), count, server));
         best.map(|(server, _)| *server)
@@ -267,54 +349,86 @@ fn is_quiet(shard: &Shard) -> bool {
     shard.replicas.iter().all(|replica| replica.stage.is_settled())
 }
 
+/// Whether the cluster no longer waits for a replica's server. If a removed server returns, its replicas may be
+/// part of majorities again, so they leave in order.
+pub(super) fn is_lost(topology: &Topology, replica: &Replica) -> bool {
+    matches!(tenure(topology, replica), ServerState::Away | ServerState::Gone)
+        && !topology.is_up(replica.server)
+}
+
 /// Steps for replicas on lost servers.
 fn lost(topology: &Topology, load: &Load) -> Vec<Step> {
-    let mut steps = Vec::new();
-    for shard in &topology.shards {
-        let on_lost = |replica: &&Replica| match tenure(topology, replica) {
-            ServerState::Away | ServerState::Gone => true,
-            ServerState::Settled
-            | ServerState::Settling
-            | ServerState::Leaving
-            | ServerState::LeavingWithFewer => false,
-        };
-        for replica in shard.replicas.iter().filter(on_lost) {
-            let others_settled =
-                shard.replicas.iter().all(|other| other.id == replica.id || other.stage.is_settled());
-            let (shard_id, old) = (shard.id, replica.id);
-            match (replica.stage, load.place_for(topology, shard, Some(replica.server))) {
-                (Stage::Outgoing, _) => steps.push(Step::Drop { shard: shard_id, replica: old }),
-                (_, Some(server)) if others_settled || !replica.stage.has_arrived() => {
-                    steps.push(Step::Replace { shard: shard_id, old, server });
-                }
-                (_, None)
-                    if tenure(topology, replica) == ServerState::Gone && shard.members().count() > 1 =>
-                {
-                    steps.push(Step::Drop { shard: shard_id, replica: old });
-                }
-                _ => {}
-            }
-        }
+    let lost = topology.all_replicas().filter(|(shard, replica)| {
+        is_lost(topology, replica) && works_without(topology, shard, replica.server)
+    });
+    lost.filter_map(|(shard, replica)| step_for_lost(topology, load, shard, replica)).collect()
+}
+
+fn step_for_lost(topology: &Topology, load: &Load, shard: &Shard, lost: &Replica) -> Option<Step> {
+    let drop = Step::Drop { shard: shard.id, replica: lost.id };
+    let members = shard.members().count();
+    let is_surplus = (1..members).contains(&usize::from(topology.wanted_replicas));
+    if lost.stage == Stage::Outgoing || is_surplus {
+        return Some(drop);
     }
-    steps
+    if let Some(server) = load.place_for(topology, shard, Some(lost.server)) {
+        let others_settled =
+            shard.replicas.iter().all(|other| other.id == lost.id || other.stage.is_settled());
+        let replace = Step::Replace { shard: shard.id, old: lost.id, server };
+        return (others_settled || !lost.stage.has_arrived()).then_some(replace);
+    }
+    // The old replica of a failed move is kept first. Otherwise it would leave as soon as the new one is dropped.
+    if let Some(old) = keepable(topology, shard).filter(|_| lost.stage == Stage::Incoming) {
+        return Some(Step::Keep { shard: shard.id, replica: old.id });
+    }
+    let is_addition = lost.stage == Stage::Incoming && members == shard.replicas.len();
+    ((is_addition || tenure(topology, lost) == ServerState::Gone) && members > 1).then_some(drop)
+}
+
+/// The leaving replica of a shard, if its removal can be cancelled.
+fn keepable<'a>(topology: &Topology, shard: &'a Shard) -> Option<&'a Replica> {
+    #[cfg(feature = "bugs")]
+    if kvorum_bugs::has(kvorum_bugs::Bug::FailedMoveNotUndone) {
+        return None;
+    }
+    let leaving = shard.replicas.iter().find(|replica| replica.stage == Stage::Outgoing)?;
+    (topology.level.supports(Feature::KeepReplica) && !is_lost(topology, leaving)).then_some(leaving)
+}
+
+/// Steps for leaving replicas that their shards have come to need, for the wanted count or for a majority.
+fn needed_after_all(topology: &Topology) -> impl Iterator<Item = Step> {
+    topology.shards.iter().filter_map(|shard| {
+        let leaving = keepable(topology, shard).filter(|leaving| topology.is_up(leaving.server))?;
+        let is_wanted = shard.members().count() < usize::from(topology.wanted_replicas)
+            && tenure(topology, leaving).takes_replicas();
+        let is_blocked = shard.members().all(|replica| replica.stage.is_settled())
+            && !has_majority(topology, shard.members().map(|replica| replica.server));
+        (is_wanted || is_blocked).then_some(Step::Keep { shard: shard.id, replica: leaving.id })
+    })
+}
+
+/// The step that retires a replica, if most of the others are up.
+fn retire(topology: &Topology, shard: &Shard, replica: &Replica) -> Option<Step> {
+    let others = shard.members().filter(|other| other.id != replica.id).map(|other| other.server);
+    has_majority(topology, others).then_some(Step::Retire { shard: shard.id, replica: replica.id })
 }
 
 /// Steps for replicas on leaving servers.
 fn parting(topology: &Topology, load: &Load) -> Vec<Step> {
     let mut steps = Vec::new();
     for shard in topology.shards.iter().filter(|shard| is_quiet(shard)) {
-        let leaving = shard.replicas.iter().find_map(|replica| match tenure(topology, replica) {
+        let leaving = shard.replicas.iter().filter_map(|replica| match tenure(topology, replica) {
             ServerState::Leaving => Some((replica, false)),
             ServerState::LeavingWithFewer => Some((replica, true)),
+            ServerState::Gone if topology.is_up(replica.server) => Some((replica, true)),
             ServerState::Settled | ServerState::Settling | ServerState::Away | ServerState::Gone => None,
         });
-        let Some((replica, with_fewer)) = leaving else { continue };
-        match load.place_for(topology, shard, Some(replica.server)) {
-            Some(server) => steps.push(Step::Move { shard: shard.id, old: replica.id, server }),
-            None if with_fewer && shard.replicas.len() > 1 => {
-                steps.push(Step::Retire { shard: shard.id, replica: replica.id });
+        for (replica, with_fewer) in leaving {
+            match load.place_for(topology, shard, Some(replica.server)) {
+                Some(server) => steps.push(Step::Move { shard: shard.id, old: replica.id, server }),
+                None if with_fewer => steps.extend(retire(topology, shard, replica)),
+                None => {}
             }
-            None => {}
         }
     }
     steps
@@ -330,16 +444,19 @@ fn counted(topology: &Topology, load: &Load) -> Vec<Step> {
             let server = load.place_for(topology, shard, None);
             steps.extend(server.map(|server| Step::Add { shard: shard.id, server }));
         } else if has > wanted {
-            // The preferred leader stays. Of the other replicas, the one in the fullest zone and on the fullest server leaves.
-            let others = shard.replicas.iter().skip(1);
-            let fullest = others.max_by_key(|replica| {
+            // Replicas that are down go first, then those on leaving servers. Otherwise the preferred leader stays,
+            // and the replica in the fullest zone and on the fullest server leaves.
+            let fullest = shard.replicas.iter().max_by_key(|replica| {
                 (
+                    is_down(topology, replica.server),
+                    tenure(topology, replica).is_parting(),
+                    replica.id != shard.replicas[0].id,
                     topology.neighbours_in(shard, replica.server, None),
                     load.replicas.get(&replica.server),
                     replica.id,
                 )
             });
-            steps.extend(fullest.map(|replica| Step::Retire { shard: shard.id, replica: replica.id }));
+            steps.extend(fullest.and_then(|replica| retire(topology, shard, replica)));
         }
     }
     steps
@@ -373,12 +490,12 @@ fn levelling(topology: &Topology, load: &Load) -> Option<Step> {
     for &(from, most) in &full {
         for &(to, least) in empty.iter().filter(|(_, least)| least + 2 <= most) {
             let _ = least;
-            let movable = topology.shards.iter().filter(|shard| is_quiet(shard) && load.has_room(to, shard));
+            let movable = topology.shards.iter().filter(|shard| is_quiet(shard));
             let movable = movable.filter_map(|shard| {
                 let at = shard.replicas.iter().position(|replica| replica.server == from)?;
                 let keeps_zones = topology.neighbours_in(shard, to, Some(from))
                     <= topology.neighbours_in(shard, from, None);
-                keeps_zones.then_some((shard, at))
+                (keeps_zones && load.has_room(topology, to, shard)).then_some((shard, at))
             });
             // The replica is the shard's preferred leader if that evens out the preferred leaders too.
             let wants_lead = lead_count(from) > lead_count(to);

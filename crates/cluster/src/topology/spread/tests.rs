@@ -1,6 +1,12 @@
 use super::*;
-use crate::{Create, Durability, MetaMachine, Mode, NewServer};
+use crate::{Create, Durability, MetaMachine, Mode, NewServer, ObservedGroups};
 use proptest::prelude::*;
+
+const ANYWHERE: Fits<'_> = &|_, _, _| true;
+
+fn due(topology: &Topology, at_a_time: usize) -> Vec<Step> {
+    super::due(topology, at_a_time, ANYWHERE)
+}
 
 fn host(server: u64) -> String {
     format!("10.0.0.{server}")
@@ -20,7 +26,7 @@ fn created_in(zones: &str, shards: u16, replicas: u16) -> Topology {
         zone: (zone != '-').then(|| zone.to_string()),
     });
     let create = MetaCommand::Create(Create {
-        level: 2,
+        level: 3,
         cluster_id: "test".to_owned(),
         mode: Mode::Cluster,
         durability: Durability::QuorumFsync,
@@ -110,7 +116,7 @@ fn spread(counts: impl Iterator<Item = usize> + Clone) -> usize {
 }
 
 fn assert_balanced(topology: &Topology) {
-    let replicas = Load::of(topology).replicas;
+    let replicas = topology.load();
     assert!(spread(replicas.values().copied()) <= 1, "{replicas:?}");
     let leads = leads(topology);
     assert!(spread(leads.values().copied()) <= 1, "{leads:?}");
@@ -298,6 +304,105 @@ fn the_meta_group_has_an_odd_number_of_voters_that_stay() {
     assert_eq!(meta_voters(&with_tenure(&three, 1, ServerState::Away), &ids(&[1, 2, 3])), ids(&[1, 2, 3]));
     // An earlier version could make this many voters.
     assert_eq!(meta_voters(&created(4, 1, 3), &ids(&[1, 2, 3, 4])), ids(&[1, 2, 3]));
+}
+
+fn servers_of(topology: &Topology) -> Vec<u64> {
+    topology.shards[0].replicas.iter().map(|replica| replica.server.0).collect()
+}
+
+fn first(servers: u64) -> BTreeSet<ServerId> {
+    (1..=servers).map(ServerId).collect()
+}
+
+/// The causes of all shortages, when the first `voters` servers vote in the meta group.
+fn causes(topology: &Topology, voters: u64, fits: Fits<'_>) -> Vec<ShortageCause> {
+    let observed =
+        ObservedGroups { unheard: &first(0), meta_voters: &first(voters), voters: &|_| None, fits };
+    topology.shortages(&observed).iter().map(|shortage| shortage.cause).collect()
+}
+
+#[test]
+fn dead_replicas_are_retired_first_even_if_a_living_one_was_chosen() {
+    let fewer = after(&created(5, 1, 5), &MetaCommand::WantReplicas { replicas: 3 });
+    let begun = after(&fewer, &due(&fewer, 2)[0].command(0));
+    for topology in [fewer, begun] {
+        assert_eq!(servers_of(&driven(down(&down(&topology, 1), 2)).0), [3, 4, 5]);
+    }
+}
+
+#[test]
+fn a_move_to_a_lost_server_is_undone() {
+    for (replicas, tenure) in [(3, ServerState::Gone), (3, ServerState::Away), (1, ServerState::Gone)] {
+        let before = joined(&created(replicas.into(), 1, replicas), ServerState::Settled);
+        let step = Step::Move { shard: ShardId(0), old: ReplicaId(1), server: before.last_server() };
+        let newcomer = before.last_server().0;
+        let mut topology = with_tenure(&down(&after(&before, &step.command(9)), newcomer), newcomer, tenure);
+        let old_level = Topology::new(crate::Layout { level: 2, ..topology.layout().clone() }).unwrap();
+        assert!(!due(&old_level, 2).iter().any(|step| matches!(step, Step::Keep { .. })));
+        while let Some(step) = due(&topology, 2).first() {
+            topology = after(&topology, &step.command(10));
+        }
+        assert_eq!(servers_of(&topology), servers_of(&before));
+        assert!(is_quiet(&topology.shards[0]));
+    }
+}
+
+#[test]
+fn a_removed_server_that_returns_is_not_dropped_from_a_majority() {
+    let returned = with_tenure(&created(3, 1, 3), 3, ServerState::Gone);
+    assert_eq!(due(&down(&returned, 2), 2), []);
+    assert_eq!(due(&returned, 2), [Step::Retire { shard: ShardId(0), replica: ReplicaId(3) }]);
+}
+
+#[test]
+fn a_shortage_names_its_cause_until_the_replica_is_restored() {
+    use ShortageCause::{NoCapacity, NoMajority, NoServer, Restoring, ServersDown};
+    assert_eq!(causes(&created(1, 1, 1), 1, ANYWHERE), []);
+    assert_eq!(causes(&created(3, 1, 1), 3, ANYWHERE), []);
+    let degraded = down(&created(3, 1, 3), 3);
+    assert_eq!(causes(&degraded, 3, ANYWHERE), [ServersDown, ServersDown]);
+    assert_eq!(causes(&down(&degraded, 2), 3, ANYWHERE), [ServersDown, NoMajority]);
+    let two = driven(with_tenure(&degraded, 3, ServerState::Gone)).0;
+    assert_eq!(causes(&two, 2, ANYWHERE), [NoServer, NoServer]);
+    assert_eq!(causes(&after(&two, &MetaCommand::WantReplicas { replicas: 2 }), 2, ANYWHERE), []);
+    let three = joined(&two, ServerState::Settled);
+    assert_eq!(causes(&three, 2, &|_, _, _| false), [NoCapacity, Restoring]);
+    assert_eq!(causes(&three, 2, ANYWHERE), [Restoring, Restoring]);
+    assert_eq!(servers_of(&driven(three).0), [1, 2, 4]);
+}
+
+#[test]
+fn only_a_default_replica_count_grows_with_the_cluster() {
+    let chosen_later = after(&created(1, 1, 0), &MetaCommand::WantReplicas { replicas: 1 });
+    for (one, replicas) in [(created(1, 1, 0), 3), (created(1, 1, 1), 1), (chosen_later, 1)] {
+        let two = driven(joined(&one, ServerState::Settling)).0;
+        assert_eq!(two.present_replicas(), 1);
+        assert_eq!(driven(joined(&two, ServerState::Settling)).0.present_replicas(), replicas);
+    }
+}
+
+#[test]
+fn a_leave_needs_living_majorities_and_capacity_for_all_replicas() {
+    let leave = |topology: &Topology, with_fewer, fits: Fits<'_>| {
+        check_leave(topology, ServerId(1), with_fewer, &first(3), fits)
+    };
+    let three = created(3, 2, 3);
+    assert_eq!(leave(&down(&three, 3), true, ANYWHERE), Err(LeaveError::MetaMajority));
+    let four = joined(&three, ServerState::Settled);
+    assert_eq!(leave(&down(&four, 3), false, ANYWHERE), Ok(()));
+    let one_each: Fits<'_> = &|topology, server, _| topology.replicas_on(server).next().is_none();
+    assert_eq!(leave(&four, false, one_each), Err(LeaveError::NoCapacity(ShardId(1))));
+    assert_eq!(leave(&four, true, one_each), Ok(()));
+    assert_eq!(leave(&down(&four, 3), true, one_each), Err(LeaveError::ShardMajority(ShardId(1))));
+}
+
+#[test]
+fn the_meta_group_keeps_three_living_voters() {
+    let away = |topology: &Topology, server| with_tenure(&down(topology, server), server, ServerState::Away);
+    assert_eq!(meta_voters(&away(&away(&created(5, 1, 3), 4), 5), &first(5)), first(3));
+    assert_eq!(meta_voters(&down(&away(&created(5, 1, 3), 5), 1), &first(5)), &first(4) - &first(1));
+    let waiting = away(&with_tenure(&created(4, 1, 3), 1, ServerState::Leaving), 4);
+    assert_eq!(meta_voters(&waiting, &(&first(4) - &first(1))), first(3));
 }
 
 proptest! {

@@ -10,7 +10,7 @@ use std::io;
 
 impl Town {
     /// Adds an unused machine with a new server.
-    async fn add_machine(&mut self, number: u64) {
+    pub(super) async fn add_machine(&mut self, number: u64) {
         self.machines.insert(number, Machine::default());
         self.start(number).await;
     }
@@ -31,7 +31,7 @@ impl Town {
     }
 
     /// Does the same as `kvorum cluster join`. Returns the number that the machine's server gets.
-    async fn join(&self, asked: u64, number: u64, rebalance: bool) -> Result<u64, String> {
+    pub(super) async fn join(&self, asked: u64, number: u64, rebalance: bool) -> Result<u64, String> {
         let adopt = self.add_server(asked, number, rebalance).await?;
         let server_id = adopt.server_id;
         let (node, environment) = self.process(number);
@@ -58,11 +58,11 @@ impl Town {
         Ok(rpc::AdoptRequest { cluster_id: "test".to_owned(), server_id, joins: true, ..Default::default() })
     }
 
-    async fn leave(&self, asked: u64, server: u64, fewer_replicas: bool) -> Result<u64, String> {
+    pub(super) async fn leave(&self, asked: u64, server: u64, fewer_replicas: bool) -> Result<u64, String> {
         self.change(asked, Change::Leave(rpc::Leave { server, fewer_replicas })).await
     }
 
-    async fn remove(&self, asked: u64, server: u64) -> Result<u64, String> {
+    pub(super) async fn remove(&self, asked: u64, server: u64) -> Result<u64, String> {
         self.change(asked, Change::Remove(rpc::Remove { server })).await
     }
 
@@ -214,10 +214,7 @@ async fn a_leader_that_leaves_passes_over_a_server_that_has_just_died() {
     town.leave(leader, leader, false).await.unwrap();
     // The new replica is the preferred leader. It dies while it becomes a voter.
     let shard = town.shard(leader).unwrap();
-    eventually("the log on the new replica", || {
-        shard.status().matched.get(&town.replica(4)?).copied().filter(|matched| *matched > 0)
-    })
-    .await;
+    eventually("the joint configuration", || shard.status().voters.len() == 4).await;
     assert!(shard.serves());
     town.network.reset(4);
     town.kill(4);
@@ -375,7 +372,6 @@ async fn a_wiped_server_is_another_server() {
     let servers: Vec<u64> = (1..=3).filter(|server| *server != wiped).collect();
     town.settled(&servers, 2).await;
     assert_eq!(town.join(other, wiped, true).await, Ok(4));
-    assert!(town.change(other, Change::Want(rpc::WantReplicas { replicas: 3 })).await.is_ok());
     let servers: Vec<u64> = servers.into_iter().chain([4]).collect();
     town.settled(&servers, 3).await;
     town.all_are_there(0..21).await;

@@ -78,7 +78,7 @@ pub(crate) struct CreateArgs {
     /// Number of shards [default: 3, and 1 in standalone mode]
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
-    /// Replicas of each shard, the leader included [default: 3, or one per server when there are fewer]
+    /// Replicas of each shard, the leader included [default: 3, or one per server until there are three]
     #[arg(long, value_name = "N")]
     replicas: Option<u16>,
     /// When a write is acknowledged: when a majority has it on disk (quorum-fsync) or in the kernel's memory
@@ -345,7 +345,10 @@ pub(crate) fn run(command: Command, admin: &Admin) -> Result<()> {
         }
         Command::Remove(args) => {
             runtime.block_on(async { admin.connect(&args.server).await?.remove(ServerId(args.id)).await })?;
-            say(&format!("server {} is given up; its replicas are replaced where there is room\n", args.id))
+            say(&format!(
+                "server {} is given up; its replicas are restored where they fit, and `kvorum cluster status` reports any shortage\n",
+                args.id
+            ))
         }
         Command::AddShard(args) => runtime.block_on(reshard::add(admin, args)),
         Command::RemoveShard(args) => runtime.block_on(reshard::remove(admin, args)),

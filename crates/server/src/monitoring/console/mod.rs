@@ -19,6 +19,7 @@ mod launcher;
 mod overview;
 mod problems;
 mod proofs;
+mod redundancy;
 mod samples;
 mod totals;
 mod watch;
@@ -571,6 +572,8 @@ impl Console {
             .iter()
             .filter_map(|shard| Some((shard.id, *reports.get(&shard.leader?)?.shares.get(&shard.id)?)));
         let uneven = &balance::uneven(&view.topology, &shares.collect(), &self.node.config().peer_addr());
+        let shortages =
+            &redundancy::problems(&self.node.shortages(), &servers, &self.node.config().peer_addr());
         let scene = Observations {
             me,
             servers: &servers,
@@ -580,6 +583,7 @@ impl Console {
             crowded,
             is_importing,
             uneven,
+            shortages,
         };
         let problems = {
             let (seen, over) = &mut *self.seen.lock();

@@ -67,6 +67,8 @@ pub(super) struct Observations<'a> {
     pub(super) is_importing: bool,
     /// See [`uneven`](super::balance::uneven).
     pub(super) uneven: &'a [Found],
+    /// See [`redundancy`](super::redundancy).
+    pub(super) shortages: &'a [Found],
 }
 
 /// The zones whose loss would stop Raft groups, with the names of these groups.
@@ -106,6 +108,7 @@ pub(super) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
         .extend(scene.servers.iter().filter(|server| server.up).filter_map(|server| unproven(scene, server)));
     found.extend(scene.servers.iter().flat_map(location));
     found.extend(scene.crowded.iter().map(|(zone, groups)| crowded(zone, groups)));
+    found.extend_from_slice(scene.shortages);
     found.extend_from_slice(scene.uneven);
     found.sort_by_key(|(problem, _)| problem.level);
     let titles: BTreeSet<String> = found.iter().map(|(problem, _)| problem.title.clone()).collect();
@@ -213,7 +216,7 @@ fn down(scene: &Observations<'_>) -> Vec<Found> {
         let mut remedies = vec![remedy(text, Some(server.start_command.clone()))];
         if is_served && !was_stopped {
             remedies.push(remedy(
-                "Only if its machine is gone for good:",
+                "Only if its machine is gone for good, add a new server and remove this one:",
                 Some(format!("kvorum cluster remove --server {asked} --id {}", server.id)),
             ));
         }
@@ -573,6 +576,7 @@ mod tests {
             crowded: &BTreeMap::new(),
             is_importing: false,
             uneven: &[],
+            shortages: &[],
         };
         problems(&scene, 9_000, &mut FirstSeen::new())
     }
@@ -641,6 +645,7 @@ mod tests {
                 crowded: &BTreeMap::new(),
                 is_importing: false,
                 uneven: &[],
+                shortages: &[],
             };
             problems(&scene, now, &mut seen)
                 .into_iter()
