@@ -5,6 +5,7 @@
 use crate::{ShardId, SlotSet, Topology, Transfer};
 use kvorum_keyspace::{SLOTS, Slot};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 /// Keys may come to any slot, so each counts this part of the mean weight in addition to its own.
 const BASE_PART: u64 = 16;
@@ -14,6 +15,9 @@ const HEAVY_PART: u64 = 16;
 const EVEN_PART: u64 = 50;
 /// A shard that is emptied begins no new range when it has only this part of a share left.
 const REST_PART: u64 = 2 * EVEN_PART;
+/// When shards are added, slot counts may differ from an even split by this part of it. Later keys follow the
+/// slots, so thousands of empty slots must not make up for a few large keys.
+const SKEW_PART: usize = 4;
 
 /// The purpose of a plan.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +35,10 @@ struct Planner<'a> {
     weight: &'a dyn Fn(Slot) -> u64,
     /// The weight of each shard after the moves so far.
     loads: BTreeMap<ShardId, u64>,
+    /// The number of its slots.
+    counts: BTreeMap<ShardId, usize>,
+    /// Weights do not take a count out of this range.
+    bounds: RangeInclusive<usize>,
     receivers: BTreeSet<ShardId>,
     /// The weight that a shard should have.
     share: u64,
@@ -46,9 +54,22 @@ pub fn plan(topology: &Topology, weights: &[u64], goal: Goal<'_>) -> Vec<Transfe
     let staying = topology.shards.iter().filter(|shard| !shard.leaving && Some(shard.id) != emptied);
     let staying: BTreeSet<ShardId> = staying.map(|shard| shard.id).collect();
     let share = share((0..SLOTS).filter_map(Slot::new).map(weight).collect(), staying.len());
+    let counts = topology.shards.iter().map(|shard| (shard.id, shard.slots.len())).collect();
+    let even = usize::from(SLOTS) / staying.len().max(1);
+    let bounds = match goal {
+        Goal::Fill(_) => even - even / SKEW_PART..=even + even / SKEW_PART,
+        Goal::Even | Goal::Empty(_) => 0..=usize::MAX,
+    };
     let receivers = if let Goal::Fill(ids) = goal { ids.iter().copied().collect() } else { staying };
-    let mut planner =
-        Planner { weight: &weight, loads: loads.collect(), receivers, share, moves: BTreeMap::new() };
+    let mut planner = Planner {
+        weight: &weight,
+        loads: loads.collect(),
+        counts,
+        bounds,
+        receivers,
+        share,
+        moves: BTreeMap::new(),
+    };
     let is_even = planner.loads.values().all(|load| load.abs_diff(share) <= share / EVEN_PART);
     if is_even && emptied.is_none() {
         return Vec::new();
@@ -56,7 +77,21 @@ pub fn plan(topology: &Topology, weights: &[u64], goal: Goal<'_>) -> Vec<Transfe
     for donor in topology.shards.iter().filter(|shard| emptied.is_none_or(|id| id == shard.id)) {
         planner.unload(donor.id, &donor.slots, emptied.is_some());
     }
+    let mut donors: Vec<_> = topology.shards.iter().collect();
+    donors.sort_by_key(|donor| std::cmp::Reverse(planner.counts[&donor.id]));
+    for donor in donors {
+        planner.enforce_bounds(donor.id, &donor.slots, even);
+    }
     planner.moves.into_iter().map(|((source, target), slots)| Transfer { slots, source, target }).collect()
+}
+
+/// Adds the same amount to all weights, so that their mean is at least `least`. A few keys or commands say
+/// nothing about later ones, and then a plan divides the slots evenly.
+pub fn pad(weights: &mut [u64], least: u64) {
+    let padding = least.saturating_sub(weights.iter().sum::<u64>() / u64::from(SLOTS));
+    for weight in weights {
+        *weight += padding;
+    }
 }
 
 /// The even share of a shard. A slot that is heavier than that takes a shard for itself.
@@ -72,8 +107,7 @@ fn share(mut weights: Vec<u64>, mut shards: usize) -> u64 {
 impl Planner<'_> {
     /// Takes slots from a shard until it has its share, or none.
     fn unload(&mut self, donor: ShardId, slots: &SlotSet, gives_all: bool) {
-        let (mut heavy, light): (Vec<Slot>, Vec<Slot>) =
-            slots.iter().partition(|slot| (self.weight)(*slot) > self.share / HEAVY_PART);
+        let (mut heavy, light): (Vec<Slot>, Vec<Slot>) = slots.iter().partition(|slot| self.is_heavy(*slot));
         heavy.sort_by_key(|slot| std::cmp::Reverse((self.weight)(*slot)));
         // Light slots are a finer means, so heavy ones move only while they alone are too much.
         let mut heavy_load: u64 = heavy.iter().map(|slot| (self.weight)(*slot)).sum();
@@ -90,26 +124,52 @@ impl Planner<'_> {
         let mut current = None;
         for slot in light.into_iter().rev() {
             let half = (self.weight)(slot) / 2;
-            let has_room = |receiver: &ShardId| self.loads[receiver] + half < self.share;
+            let has_room = |receiver: &ShardId| {
+                self.loads[receiver] + half < self.share && self.counts[receiver] < *self.bounds.end()
+            };
             // The last slots go with their neighbours, because they would only fill the gaps that rounding has left.
             let is_rest = gives_all && self.loads[&donor] <= self.share / REST_PART;
             current = current.filter(|id| is_rest || has_room(id)).or_else(|| self.lightest(donor));
             let Some(receiver) = current else { return };
-            if !gives_all && (self.loads[&donor] <= self.share + half || !has_room(&receiver)) {
+            let is_done =
+                self.loads[&donor] <= self.share + half || self.counts[&donor] <= *self.bounds.start();
+            if !gives_all && (is_done || !has_room(&receiver)) {
                 return;
             }
             self.give(slot, donor, receiver);
         }
     }
 
+    /// Takes light slots from a shard with more than `even`, while it has too many or a receiver too few.
+    fn enforce_bounds(&mut self, donor: ShardId, slots: &SlotSet, even: usize) {
+        let given = self.moves.range((donor, ShardId(0))..=(donor, ShardId(u16::MAX)));
+        let kept = given.fold(slots.clone(), |kept, (_, given)| kept.without(given));
+        let light: Vec<Slot> = kept.iter().filter(|slot| !self.is_heavy(*slot)).collect();
+        for slot in light.into_iter().rev() {
+            let count = self.counts[&donor];
+            let below = |bound: &usize| self.receivers.iter().copied().find(|id| self.counts[id] < *bound);
+            let receiver = below(self.bounds.start())
+                .or_else(|| below(self.bounds.end()).filter(|_| count > *self.bounds.end()));
+            let Some(receiver) = receiver.filter(|_| count > even) else { return };
+            self.give(slot, donor, receiver);
+        }
+    }
+
+    fn is_heavy(&self, slot: Slot) -> bool {
+        (self.weight)(slot) > self.share / HEAVY_PART
+    }
+
     fn lightest(&self, donor: ShardId) -> Option<ShardId> {
-        self.receivers.iter().copied().filter(|id| *id != donor).min_by_key(|id| self.loads[id])
+        let others = self.receivers.iter().copied().filter(|id| *id != donor);
+        others.min_by_key(|id| (self.counts[id] >= *self.bounds.end(), self.loads[id]))
     }
 
     fn give(&mut self, slot: Slot, donor: ShardId, receiver: ShardId) {
         let weight = (self.weight)(slot);
         self.loads.entry(donor).and_modify(|load| *load -= weight);
         self.loads.entry(receiver).and_modify(|load| *load += weight);
+        self.counts.entry(donor).and_modify(|count| *count -= 1);
+        self.counts.entry(receiver).and_modify(|count| *count += 1);
         self.moves.entry((donor, receiver)).or_default().insert(slot..=slot);
     }
 }

@@ -1,7 +1,7 @@
 //! The queue of moves in the topology, and the plans that fill it.
 
 use crate::support::{after, growing, topology, with_next_shard};
-use kvorum_cluster::plan::{Goal, cut, heavy, is_noise, plan};
+use kvorum_cluster::plan::{Goal, cut, heavy, is_noise, pad, plan};
 use kvorum_cluster::{
     IMPORT_MODE, MetaCommand, MetaRefusal, Mode, MoveEnd, MoveRefusal, ShardId, SlotSet, SplitMix64,
     Topology, Transfer,
@@ -173,6 +173,26 @@ fn a_new_shard_gets_its_share_as_one_range_of_each_other_shard() {
     assert_eq!(transfers.iter().map(|it| it.slots.ranges().count()).collect::<Vec<_>>(), [1; 3]);
     let (_, transfers) = planned(&before, &weights(|slot| if slot < 5000 { 100 } else { 1 }), goal);
     assert!(!transfers.is_empty() && transfers.iter().all(|it| it.target == ShardId(3)));
+}
+
+#[test]
+fn invariant_a_few_keys_do_not_decide_how_many_slots_a_new_shard_gets() {
+    for (shards, keys) in [(1, 1), (1, 30), (2, 12), (3, 1), (3, 30), (5, 7)] {
+        for (key_bytes, percent) in [(10_000, 2), (10_000_000, 26)] {
+            let mut random = SplitMix64::new(keys);
+            let mut bytes = weights(|_| 0);
+            for _ in 0..keys {
+                bytes[random.draw() as usize % usize::from(SLOTS)] += key_bytes;
+            }
+            pad(&mut bytes, 1024);
+            let before = with_next_shard(&growing(3, shards));
+            let (filled, _) = planned(&before, &bytes, Goal::Fill(&[ShardId(shards)]));
+            let counts: Vec<usize> = filled.shards.iter().map(|shard| shard.slots.len()).collect();
+            let even = usize::from(SLOTS / (shards + 1));
+            let is_near = |count: &usize| count.abs_diff(even) <= even * percent / 100;
+            assert!(counts.iter().all(is_near), "{keys} keys of {key_bytes} bytes: {counts:?}");
+        }
+    }
 }
 
 #[test]

@@ -17,6 +17,8 @@ use tracing::info;
 
 /// A plan cuts its slots into moves of at most this size, because a move holds its keys twice, and begins again after a failover.
 const MOVE_BYTES: u64 = 256 << 20;
+/// A cluster with less than this is planned as if the rest were spread over all slots.
+const LEAST_LOAD: Load = Load { slots: 0, keys: 0, bytes: 16 << 20, commands: 200 };
 /// Time for which commands are counted.
 const WINDOW: Duration = Duration::from_secs(2);
 /// How long a request waits for the leader of a shard.
@@ -209,13 +211,14 @@ impl Moves {
         let window = if request.by == Weight::Load { WINDOW } else { Duration::ZERO };
         let loads = self.measure(topology, &SlotSet::all(), window).await?;
         let weight = |load: &Load| if request.by == Weight::Load { load.commands * 1000 } else { load.bytes };
-        let weights: Vec<u64> = loads.0.iter().map(weight).collect();
+        let mut weights: Vec<u64> = loads.0.iter().map(weight).collect();
         plan.loads = topology.shards.iter().map(|shard| (shard.id, loads.of(&shard.slots))).collect();
         let counts: Vec<u64> = plan.loads.values().map(|load| load.commands * window.as_secs()).collect();
         if request.by == Weight::Load && matches!(goal, Goal::Even) && plan::is_noise(&counts) {
             return Ok(());
         }
         plan.heavy = plan::heavy(&weights, plan.loads.len() - usize::from(matches!(goal, Goal::Empty(_))));
+        plan::pad(&mut weights, weight(&LEAST_LOAD) / u64::from(SLOTS));
         let free = topology.servers.keys().filter_map(|server| self.free(*server)).min();
         let most = free.map_or(MOVE_BYTES, |free| (free / 4).clamp(1 << 20, MOVE_BYTES));
         let mut runs = Vec::new();
