@@ -63,6 +63,12 @@ pub enum Feature {
     InitialReplicaCount,
     /// The removal of a replica can be cancelled.
     KeepReplica,
+    /// The target of a slot migration accepts several pieces at a time.
+    PipelinedMigration,
+    /// FLUSHALL and FLUSHDB on the target of a slot migration cover the staged keys.
+    StagedFlush,
+    /// The target of a slot migration installs the source's scripts and libraries together with the slots.
+    StagedLibraries,
 }
 
 impl Feature {
@@ -92,7 +98,11 @@ impl Feature {
             | Feature::ConsumerActivity
             | Feature::ReadLastEntry
             | Feature::StrictSetId => 2,
-            Feature::InitialReplicaCount | Feature::KeepReplica => 3,
+            Feature::InitialReplicaCount
+            | Feature::KeepReplica
+            | Feature::PipelinedMigration
+            | Feature::StagedFlush
+            | Feature::StagedLibraries => 3,
         }
     }
 }

@@ -39,7 +39,7 @@ pub use keyspace::{BigKey, Garbage, Keys, Keyspace, Settings, Stats};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel};
 pub use moves::export::Export;
 pub use moves::pieces::Piece;
-pub use moves::staging::{Staging, StagingSnapshot};
+pub use moves::staging::{LIBRARY_CONFLICT, Staging, StagingSnapshot};
 pub use rdb::decoded::{Decoded, Decoder};
 pub use sink::{Called, Clients, NullSink, Readable, Seen, Severity, Sink, Watched};
 pub use slot::{SLOTS, Slot, slot_of};

@@ -193,7 +193,8 @@ impl ShardMachine {
     /// Continues with the same data under the log of another Raft group, which begins where this log ends; see
     /// [`Successor`](crate::Successor). `configuration` is the configuration of the shard, with a new version and
     /// group. A replica that was never configured has no data.
-    pub fn succeeded_by(self, configuration: Configure) -> ShardMachine {
+    pub fn succeeded_by(mut self, configuration: Configure) -> ShardMachine {
+        self.discard_staging();
         let mut keyspace = match &self.configuration {
             Some(old) => {
                 let constant = |is: &Configure| (is.shard, is.mode, is.databases, is.hash_seed);

@@ -11,6 +11,9 @@ use kvorum_keyspace::{Clients, Context, Keyspace, Slot, Staging};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// Why a target rejects a migration after FLUSHALL or FLUSHDB. Persisted and frozen.
+const FLUSHED: &str = "the target shard was flushed";
+
 /// A step of a move, in the log of its source or of its target.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -178,18 +181,25 @@ impl ShardMachine {
                     });
                 }
             }
+            // The source may get the same flush only after its release, so no attempt may succeed any more.
+            (Step::Begin { id, .. }, Phase::Refused(why)) if id == last.id && why == FLUSHED => {}
+            (Step::Begin { id, attempt, .. }, _)
+                if id == last.id && attempt > last.attempt && self.is_flushed() =>
+            {
+                self.enter_move(MoveState { phase: Phase::Refused(FLUSHED.to_owned()), ..last });
+            }
             (Step::Begin { id, attempt, slots, settings }, phase) => {
                 settings::check(&settings)?;
                 let is_again = id == last.id && matches!(phase, Phase::Receiving { .. } | Phase::Refused(_));
                 if (id > last.id || is_again && attempt > last.attempt) && slots.within(own).is_empty() {
-                    let staging = Box::new(Staging::new(&self.keyspace, limits(&settings)));
+                    let limits = limits(&settings);
                     self.enter_move(MoveState {
                         id,
                         attempt,
                         slots,
                         phase: Phase::Receiving { pieces: 0, settings },
                     });
-                    self.staging = Some(staging);
+                    self.staging = Some(Box::new(Staging::new(&mut self.keyspace, limits)));
                 }
             }
             (Step::Stage { id, attempt, piece: number }, Phase::Receiving { pieces, .. })
@@ -216,14 +226,30 @@ impl ShardMachine {
 
     /// Enters a state that has no staged keys and no redo stream yet.
     fn enter_move(&mut self, state: MoveState) {
-        self.staging.take().into_iter().for_each(|staging| staging.discard(&mut self.keyspace));
+        self.discard_staging();
         self.keyspace.end_redo();
         self.last_move = Some(state);
     }
 
+    pub(super) fn discard_staging(&mut self) {
+        if let Some(staging) = self.staging.take() {
+            staging.discard(&mut self.keyspace);
+        }
+    }
+
+    /// Whether this target was flushed since the last piece.
+    fn is_flushed(&self) -> bool {
+        self.staging.as_ref().is_some_and(|staging| !staging.flushed_databases(&self.keyspace).is_empty())
+    }
+
     fn stage(&mut self, last: MoveState, piece: &[u8], context: Context<'_>) {
+        // The source cannot have released the slots, because it waits for this piece to be confirmed.
+        if self.is_flushed() {
+            return self.enter_move(MoveState { phase: Phase::Refused(FLUSHED.to_owned()), ..last });
+        }
+        let has_slots = self.configuration.as_ref().is_some_and(|is| !is.slots.is_empty());
         let staging = self.staging.as_mut().expect("a shard that receives has staged keys");
-        match (staging.stage(&mut self.keyspace, piece, context), &mut self.last_move) {
+        match (staging.stage(&mut self.keyspace, has_slots, piece, context), &mut self.last_move) {
             (Ok(()), Some(MoveState { phase: Phase::Receiving { pieces, .. }, .. })) => *pieces += 1,
             (outcome, _) => self
                 .enter_move(MoveState { phase: Phase::Refused(outcome.err().unwrap_or_default()), ..last }),

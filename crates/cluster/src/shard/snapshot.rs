@@ -114,7 +114,7 @@ impl ShardMachine {
             keyspace: self.keyspace.snapshot(),
             assembly: self.assembly.clone(),
             last_move: self.last_move.clone(),
-            staging: self.staging.as_deref().map(Staging::snapshot),
+            staging: self.staging.as_deref().map(|staging| staging.snapshot(&self.keyspace)),
             stopped: self.stopped,
         }
     }
@@ -352,7 +352,7 @@ fn read_move<R: BufRead>(
     if let Phase::Receiving { settings, .. } = &last.phase {
         settings::check(settings)?;
         let staging =
-            Staging::restore(&machine.keyspace, (limits(settings), machine.clock_ms), is_check, from)?;
+            Staging::restore(&mut machine.keyspace, (limits(settings), machine.clock_ms), is_check, from)?;
         machine.staging = Some(Box::new(staging));
     }
     machine.last_move = Some(last);

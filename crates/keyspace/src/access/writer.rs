@@ -645,9 +645,10 @@ impl<'a> Writer<'a> {
     }
 
     fn flush_database(&mut self, db: u16) {
-        if self.keyspace.len(db) == 0 {
+        if self.keyspace.len(db) == 0 && !self.keyspace.flushes_staged_keys() {
             return;
         }
+        self.keyspace.touch(db);
         let sequence = self.advance();
         let before = self.keyspace.databases[usize::from(db)].flush(sequence);
         let unwanted = match (&mut self.undo, &mut self.keyspace.journal) {
@@ -727,6 +728,11 @@ impl<'a> Writer<'a> {
     ) -> T {
         self.note(&Change { detail, ..Change::of(event, b"") });
         change(&mut self.keyspace.scripts)
+    }
+
+    /// See [`Keyspace::supersede_incoming`].
+    pub(crate) fn supersede_incoming(&mut self, library: Option<&str>) {
+        self.keyspace.supersede_incoming(library);
     }
 
     /// Notes that a script of a log of level 1 runs. Neither reads nor the checksum depend on it.

@@ -29,7 +29,7 @@ use crate::{
         table::{Hash, Table},
         waiters::Waiters,
     },
-    moves::redo::Redo,
+    moves::{libraries::IncomingLibraries, redo::Redo},
     slot_of,
     value::{Content, Encoding, EncodingLimits, Prefetch, Rules, hash, is_same},
 };
@@ -82,6 +82,8 @@ pub struct Keyspace {
     pub(crate) journal: Option<Box<Journal>>,
     /// Set on a leader while it sends slots to another shard.
     pub(crate) redo: Option<Box<Redo>>,
+    /// Set on every replica while the keyspace has a [`Staging`](crate::Staging).
+    pub(crate) incoming: Option<IncomingLibraries>,
 }
 
 /// Counters since the keyspace was created.
@@ -152,6 +154,7 @@ impl Keyspace {
             author: 0,
             journal: None,
             redo: None,
+            incoming: None,
         }
     }
 

@@ -314,10 +314,15 @@ impl Scripts {
                 self.put_library(name.clone(), Some(Arc::clone(library)));
             }
         }
+        self.absorb_loaded(other);
+        Ok(())
+    }
+
+    /// Adds the scripts of another shard that came with SCRIPT LOAD.
+    pub(crate) fn absorb_loaded(&mut self, other: &Scripts) {
         for (sha, script) in other.known.scripts.iter().filter(|(_, script)| script.is_loaded) {
             self.put_script(*sha, Some(KnownScript { used: 0, ..script.clone() }));
         }
-        Ok(())
     }
 
     /// The numbers of scripts, libraries and functions.

@@ -7,6 +7,7 @@
 //! Left out: who owns a slot, and when that changes.
 
 pub(crate) mod export;
+pub(crate) mod libraries;
 pub(crate) mod pieces;
 pub(crate) mod redo;
 pub(crate) mod staging;

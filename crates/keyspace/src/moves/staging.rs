@@ -3,10 +3,13 @@
 //! Contract: it is replicated state. The same pieces give the same keys on every replica, also with a snapshot between any two. A piece takes
 //! time for its own bytes, however large the value that it belongs to. Any bytes give keys or an error.
 
-use super::{COMMAND, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, TOTALS, export::HAS_DEADLINE};
+use super::{
+    COMMAND, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, TOTALS, export::HAS_DEADLINE,
+    libraries::IncomingLibraries,
+};
 use crate::{
-    Context, EncodingLimits, Key, Keyspace, NullSink, Purpose, RestoreError, Run, Settings, Slot, Snapshot,
-    argv,
+    Context, EncodingLimits, Error, Feature, FeatureLevel, Key, Keyspace, NullSink, Purpose, RestoreError,
+    Run, Settings, Slot, Snapshot, argv,
     command::work,
     keyspace::{scripts::Scripts, table::NewRecord},
     lookup, read_number,
@@ -23,6 +26,8 @@ const TEXT_BYTES_MAX: u64 = (1 << 30) + (128 << 20);
 /// Copying a longer text takes long.
 const LONG_BYTES: usize = 1 << 20;
 const MALFORMED: &str = "the stream of the source is malformed";
+/// The start of the reason for which a target rejects the libraries of its source. Persisted and frozen.
+pub const LIBRARY_CONFLICT: &str = "the shards have different functions";
 
 /// The keys that have arrived, and the record that is incomplete.
 #[derive(Debug)]
@@ -56,21 +61,33 @@ struct Head {
 
 /// A [`Staging`] at one moment.
 #[derive(Clone, Debug)]
-pub struct StagingSnapshot(Snapshot, Vec<Arc<[u8]>>);
+pub struct StagingSnapshot(Snapshot, Vec<Arc<[u8]>>, Option<IncomingLibraries>);
 
 /// The shard's own keyspace, and the conditions of the entry with a piece.
 struct Host<'a> {
     live: &'a mut Keyspace,
+    has_slots: bool,
     context: Context<'a>,
+}
+
+impl Keyspace {
+    /// Whether a flush matters even for an empty database, because keys are on their way into it.
+    pub(crate) fn flushes_staged_keys(&self) -> bool {
+        self.incoming.is_some() && self.rules.level.supports(Feature::StagedFlush)
+    }
 }
 
 impl Staging {
     /// No keys yet, for this keyspace. `limits` are those of the source.
-    pub fn new(live: &Keyspace, limits: EncodingLimits) -> Staging {
+    pub fn new(live: &mut Keyspace, limits: EncodingLimits) -> Staging {
         let mut keyspace =
             Keyspace::new(Settings { databases: live.databases(), hash_seed: live.rules.seed });
         keyspace.set_level(live.rules.level);
         keyspace.set_limits(limits);
+        live.incoming = Some(IncomingLibraries::default());
+        if live.flushes_staged_keys() {
+            keyspace.sequence = live.sequence;
+        }
         Staging { keyspace, unfinished: Vec::new(), carry: Vec::new(), value: None }
     }
 
@@ -84,14 +101,28 @@ impl Staging {
         self.keyspace.used_memory() + self.unfinished.iter().map(|bytes| bytes.len() as u64).sum::<u64>()
     }
 
-    /// Runs the next piece. The keys get sequences of `live`, so that no WATCH there takes one for unchanged. Scripts go to `live` at once.
+    /// The databases of `live` that were flushed since the last piece.
+    pub fn flushed_databases(&self, live: &Keyspace) -> Vec<u16> {
+        let is_flushed =
+            |db: &u16| live.flushes_staged_keys() && live.tables(*db).flushed() > self.keyspace.sequence;
+        (0..live.databases()).filter(is_flushed).collect()
+    }
+
+    /// Runs the next piece. The keys get sequences of `live`, so that no WATCH there takes one for unchanged.
+    /// `has_slots` says whether the shard owns any slot.
     ///
     /// # Errors
     /// Why the keys cannot be used. No piece may follow.
-    pub fn stage(&mut self, live: &mut Keyspace, piece: &[u8], context: Context<'_>) -> Result<(), String> {
+    pub fn stage(
+        &mut self,
+        live: &mut Keyspace,
+        has_slots: bool,
+        piece: &[u8],
+        context: Context<'_>,
+    ) -> Result<(), String> {
         self.keyspace.sequence = live.sequence + 1;
         live.checksum.take(piece);
-        let outcome = self.read(piece, &mut Host { live, context });
+        let outcome = self.read(piece, &mut Host { live, has_slots, context });
         live.sequence = self.keyspace.sequence;
         for db in 0..self.keyspace.touched {
             live.touch(db as u16);
@@ -101,7 +132,14 @@ impl Staging {
     }
 
     /// Makes the keys those of `live`, which has none in these slots. The time does not depend on their number.
-    pub fn activate(self, live: &mut Keyspace, slots: &[Slot]) {
+    /// A flush since the last piece came too late to stop the migration, and removes the keys now.
+    pub fn activate(mut self, live: &mut Keyspace, slots: &[Slot]) {
+        for db in self.flushed_databases(live).into_iter().map(usize::from) {
+            live.databases[db].discard(self.keyspace.databases[db].flush(live.sequence));
+        }
+        // A conflict is with a library that a client has loaded since the last piece, and that one wins.
+        let _ = live.incoming.take().unwrap_or_default().install(&self.keyspace.scripts, &mut live.scripts);
+        live.scripts.absorb_loaded(&self.keyspace.scripts);
         live.clear_slots(slots, "moved-in");
         live.checksum.take(&self.keyspace.checksum().to_le_bytes());
         live.databases.iter_mut().zip(self.keyspace.databases).for_each(|(own, staged)| own.absorb(staged));
@@ -109,19 +147,21 @@ impl Staging {
 
     /// Leaves the keys to those who free the garbage of `live`.
     pub fn discard(self, live: &mut Keyspace) {
+        live.incoming = None;
         live.touch(0);
         self.keyspace.databases.into_iter().for_each(|staged| live.databases[0].discard(staged));
         live.databases[0].discard_builder(self.value.and_then(|value| value.builder));
     }
 
     /// The state at this moment; as cheap as a [`Snapshot`].
-    pub fn snapshot(&self) -> StagingSnapshot {
-        StagingSnapshot(self.keyspace.snapshot(), self.unfinished.clone())
+    pub fn snapshot(&self, live: &Keyspace) -> StagingSnapshot {
+        let libraries = live.incoming.clone().filter(|_| live.rules.level.supports(Feature::StagedLibraries));
+        StagingSnapshot(self.keyspace.snapshot(), self.unfinished.clone(), libraries)
     }
 
     /// Reads what [`StagingSnapshot::write`] wrote. `is_check` is as for [`Purpose::Check`].
     pub fn restore<R: BufRead>(
-        live: &Keyspace,
+        live: &mut Keyspace,
         (limits, now_ms): (EncodingLimits, u64),
         is_check: bool,
         from: &mut R,
@@ -134,11 +174,14 @@ impl Staging {
         let mut nothing = Keyspace::new(settings);
         for count in 1..=read_number(from)? {
             let bytes = read_text(from)?;
-            let host = &mut Host { live: &mut nothing, context: Context::default() };
+            let host = &mut Host { live: &mut nothing, has_slots: false, context: Context::default() };
             if !is_check && (staging.read(&bytes, host).is_err() || staging.unfinished.len() as u64 != count)
             {
                 return Err(RestoreError::Malformed("an incomplete record of a move that cannot be"));
             }
+        }
+        if live.rules.level.supports(Feature::StagedLibraries) {
+            live.incoming = Some(IncomingLibraries::restore(from)?);
         }
         Ok(staging)
     }
@@ -204,9 +247,9 @@ impl Staging {
         let (&kind, mut rest) = head.split_first().ok_or(MALFORMED)?;
         if kind == SCRIPTS {
             let scripts = Scripts::restore(self.keyspace.rules.level, &mut rest).map_err(|_| MALFORMED)?;
-            return host.live.scripts.absorb(&scripts).map_err(|error| {
+            return self.scripts(scripts, host).map_err(|error| {
                 let text = String::from_utf8_lossy(error.text());
-                format!("the shards have different functions ({})", text.trim_start_matches("ERR "))
+                format!("{LIBRARY_CONFLICT} ({})", text.trim_start_matches("ERR "))
             });
         }
         if kind == TOTALS {
@@ -250,6 +293,17 @@ impl Staging {
         Ok(())
     }
 
+    /// Takes the present scripts and libraries of the source.
+    fn scripts(&mut self, scripts: Scripts, host: &mut Host<'_>) -> Result<(), Error> {
+        let live = &mut *host.live;
+        if !live.rules.level.supports(Feature::StagedLibraries) {
+            return live.scripts.absorb(&scripts);
+        }
+        let before = std::mem::replace(&mut self.keyspace.scripts, scripts);
+        let incoming = live.incoming.get_or_insert_default();
+        incoming.update([&before, &self.keyspace.scripts], &live.scripts, host.has_slots)
+    }
+
     fn begin_value(&mut self, db: u16, head: &[u8]) -> Option<()> {
         let (&[kind, a, b, c, d], mut rest) = head.split_first_chunk()?;
         let form = Encoding::from_number(kind & !HAS_DEADLINE)?;
@@ -283,12 +337,15 @@ impl Staging {
 }
 
 impl StagingSnapshot {
-    /// Writes the keys, and then the incomplete record.
+    /// Writes the keys, the incomplete record, and the names of the libraries to install.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         self.0.write(out)?;
         let mut out = Chunks::new(out);
         out.number(self.1.len() as u64);
         self.1.iter().all(|bytes| out.text(bytes));
+        if let Some(libraries) = &self.2 {
+            libraries.write(&mut out);
+        }
         out.pass_on(0)
     }
 }

@@ -77,6 +77,7 @@ impl Keyspace {
             author: 0,
             journal: None,
             redo: None,
+            incoming: self.incoming.clone(),
             databases: self.databases.iter().map(Database::frozen).collect(),
             touched: self.touched,
             sequence: self.sequence,

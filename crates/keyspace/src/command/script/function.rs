@@ -135,6 +135,7 @@ fn delete(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
         return Err(Error::new("ERR Library not found"));
     }
     writer.change_scripts("funcdelete", &[args[2]], |scripts| scripts.remove_library(name));
+    writer.supersede_incoming(Some(name));
     out.ok();
     Ok(())
 }
@@ -142,6 +143,7 @@ fn delete(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
 fn flush(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     check_mode(args, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")?;
     writer.change_scripts("funcflush", &[], Scripts::flush_libraries);
+    writer.supersede_incoming(None);
     out.ok();
     Ok(())
 }

@@ -63,6 +63,7 @@ fn script_add(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Ou
 fn library_add(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let library = StoredLibrary::described(args[1], args[2]).ok_or(Error::SYNTAX)?;
     writer.scripts().admit_library(&library, true)?;
+    writer.supersede_incoming(Some(&library.name));
     writer.change_scripts("funcadd", &args[1..], |scripts| scripts.add_library(Arc::new(library)));
     out.ok();
     Ok(())

@@ -1,5 +1,7 @@
 //! Moves of slots in the logs of two shards: the stream, steps that come twice or late, WATCH, and the owners that a recovery finds.
 
+mod keyless;
+
 use crate::determinism::{Generator, pack};
 use crate::support::{self, Rendered, growing, halting};
 use kvorum_cluster::{
@@ -32,6 +34,10 @@ struct Shard {
 impl Shard {
     /// One of two shards.
     fn new(number: usize) -> Shard {
+        Shard::at_level(number, FEATURE_LEVEL)
+    }
+
+    fn at_level(number: usize, feature_level: u16) -> Shard {
         let topology = growing(3, 2);
         let policy = POLICIES.iter().position(|name| *name == "allkeys-random").unwrap();
         let configure = Configure {
@@ -40,7 +46,7 @@ impl Shard {
             ..Configure::of(&topology, &topology.shards[number])
         };
         let header = Header {
-            feature_level: FEATURE_LEVEL,
+            feature_level,
             clock_ms: 1_000_000,
             seed: 1,
             out_of_memory: false,
@@ -317,7 +323,8 @@ fn invariant_moved_keys_equal_those_of_a_shard_that_kept_them() {
     let (mut keys, mut evicted, mut expired, mut restarts) = (0, 0, 0, 0);
     for seed in 0..SEEDS {
         let mut log = Generator::new(seed, 12);
-        let (mut source, mut twin, mut target) = (Shard::new(0), Shard::new(0), Shard::new(1));
+        let level = if seed < SEEDS / 2 { 2 } else { FEATURE_LEVEL };
+        let [mut source, mut twin, mut target] = [0, 0, 1].map(|number| Shard::at_level(number, level));
         if seed % 4 == 0 {
             // Values of more than one piece, by their bytes and by their texts.
             let list = format!("RPUSH {{b}}list0{}", " item".repeat(9000));
@@ -340,8 +347,10 @@ fn invariant_moved_keys_equal_those_of_a_shard_that_kept_them() {
             if log.chance(10) {
                 source.reload_follower();
                 target.reload_follower();
-                // The staged keys are not the target's yet.
-                target.run(&["FLUSHALL"]);
+                // At level 2, a flush does not concern the staged keys.
+                if level == 2 {
+                    target.run(&["FLUSHALL"]);
+                }
             }
             if round == 20 && seed % 3 == 1 {
                 source.machine = source.copy();

@@ -1,0 +1,153 @@
+//! Commands that clients send to every master, during a slot migration: flushes and FUNCTION.
+
+use super::*;
+
+impl Shard {
+    /// Runs a command that needs a trial.
+    fn run_lua(&mut self, words: &[&str]) -> String {
+        let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+        let command = lookup(args[0]).unwrap().resolve(&args).unwrap();
+        let index = self.next_index();
+        let mut replies = Rendered::default();
+        let mut fork = self.machine.fork();
+        let mut trial = fork.trial(self.header, |work| work());
+        trial.script((command, 0, &args), &halting(2000, Halt::Time), &mut replies).unwrap();
+        let parts = trial.finish();
+        self.apply(|entry| _ = entry.guard(index, 0).extend(parts.parts()));
+        replies.0.concat()
+    }
+
+    /// Loads the version of a library that returns this number, or else runs a subcommand of FUNCTION.
+    fn deploy(&mut self, change: &str) {
+        let code = format!("#!lua name=lib\nredis.register_function('f', function() return {change} end)");
+        let reply = match change.parse::<u8>() {
+            Ok(_) => self.run_lua(&["function", "load", "replace", &code]),
+            Err(_) => self.run(&[&format!("FUNCTION {change}")]).concat(),
+        };
+        assert!(!reply.starts_with('-'), "{change}: {reply}");
+    }
+
+    fn call(&mut self) -> String {
+        self.run_lua(&["fcall", "f", "0"])
+    }
+}
+
+/// Changes of version 1 of the library, and the result of a call after each.
+const DEPLOYMENTS: [(&str, &str); 3] = [("2", ":2"), ("DELETE lib", NOT_FOUND), ("FLUSH", NOT_FOUND)];
+const NOT_FOUND: &str = "-ERR Function not found";
+
+/// A target as `add-shard` creates it.
+fn without_slots() -> Shard {
+    let mut shard = Shard::new(1);
+    let configure =
+        Configure { version: 9, slots: SlotSet::EMPTY, ..shard.machine.configured().unwrap().clone() };
+    shard.apply(|entry| _ = entry.configure(&configure));
+    shard
+}
+
+#[test]
+fn a_flush_of_the_target_fails_the_migration_for_all_attempts() {
+    let flushes: [fn(&mut Shard); 3] = [
+        |shard| drop(shard.run(&["FLUSHALL"])),
+        |shard| drop(shard.run(&["FLUSHDB"])),
+        |shard| drop(shard.run_lua(&["eval", "redis.call('flushall')", "0"])),
+    ];
+    let flushed = Phase::Refused("the target shard was flushed".to_owned());
+    for flush in flushes {
+        for source_fails_over in [false, true] {
+            let (mut source, _) = pair();
+            let mut target = Shard::new(1);
+            let mut attempt = Attempt::open(1, &mut source, &mut target);
+            attempt.catch_up(&mut source, &mut target);
+            target.reload_follower();
+            flush(&mut target);
+            target.reload_follower();
+            if !source_fails_over {
+                target.step(Step::Stage { id: 1, attempt: attempt.number, piece: attempt.pieces }, b"");
+                assert_eq!(*target.phase(), flushed);
+            }
+            Attempt::open(1, &mut source, &mut target);
+            assert_eq!((target.phase(), target.machine.staged_bytes()), (&flushed, 0));
+            Attempt::open(2, &mut source, &mut target).finish(&mut source, &mut target);
+            assert_eq!(target.run(&["INCR {b}n"]), [":2"], "the next migration is not affected");
+        }
+    }
+}
+
+#[test]
+fn a_flush_of_the_target_after_the_last_piece_removes_the_arriving_keys() {
+    for (flush, left) in [("FLUSHALL", [0, 0]), ("FLUSHDB", [0, 1])] {
+        let (mut source, mut target) = pair();
+        source.run(&["COPY {b}n {b}n DB 1"]);
+        let mut attempt = Attempt::open(1, &mut source, &mut target);
+        attempt.catch_up(&mut source, &mut target);
+        target.run(&[flush]);
+        source.step(attempt.release(), b"");
+        target.assert_ignores_repetitions();
+        target.step(attempt.activate(&source), b"");
+        target.reload_follower();
+        assert_eq!([0, 1].map(|db| target.machine.keyspace().len(db)), left);
+        assert_eq!(target.run(&["INCR {b}n"]), [":1"]);
+    }
+}
+
+#[test]
+fn a_new_shard_gets_the_last_version_of_a_library_with_its_slots() {
+    for (change, expected) in DEPLOYMENTS {
+        let (mut source, _) = pair();
+        let mut target = without_slots();
+        source.deploy("1");
+        let mut attempt = Attempt::open(1, &mut source, &mut target);
+        attempt.catch_up(&mut source, &mut target);
+        source.deploy(change);
+        attempt.catch_up(&mut source, &mut target);
+        assert_eq!(target.call(), NOT_FOUND, "a cancelled migration would leave nothing behind");
+        target.reload_follower();
+        attempt.finish(&mut source, &mut target);
+        target.reload_follower();
+        assert_eq!(target.call(), expected, "{change}");
+    }
+}
+
+#[test]
+fn invariant_a_deployment_to_both_shards_holds_in_any_order() {
+    for (change, expected) in DEPLOYMENTS {
+        for (on_source, on_target) in (0..3).flat_map(|first| (0..3).map(move |second| (first, second))) {
+            let (mut source, mut target) = pair();
+            source.deploy("1");
+            target.deploy("1");
+            let mut attempt = Attempt::open(1, &mut source, &mut target);
+            for moment in 0..3 {
+                if moment < 2 {
+                    attempt.catch_up(&mut source, &mut target);
+                } else {
+                    attempt.finish(&mut source, &mut target);
+                }
+                if moment == on_source {
+                    source.deploy(change);
+                }
+                if moment == on_target {
+                    target.deploy(change);
+                }
+                target.reload_follower();
+            }
+            assert_eq!(target.call(), expected, "{change} at {on_source} and {on_target}");
+        }
+    }
+}
+
+#[test]
+fn other_code_on_the_target_is_a_conflict_only_if_the_target_has_slots() {
+    let (mut source, mut target) = pair();
+    let mut empty = without_slots();
+    source.deploy("2");
+    target.deploy("1");
+    empty.deploy("1");
+    let mut attempt = Attempt::open(1, &mut source, &mut target);
+    attempt.export(&mut source, 0);
+    target.step(Step::Stage { id: 1, attempt: attempt.number, piece: 0 }, &attempt.unsent[0]);
+    let why = "the shards have different functions (Library 'lib' already exists)";
+    assert_eq!(*target.phase(), Phase::Refused(why.to_owned()));
+    Attempt::open(2, &mut source, &mut empty).finish(&mut source, &mut empty);
+    assert_eq!([target.call(), empty.call()], [":1", ":2"]);
+}
