@@ -25,6 +25,8 @@ pub(crate) struct Redo {
     /// For each slot, whether it was exported.
     exported: Vec<bool>,
     pieces: Pieces,
+    /// Bytes of the pieces that were taken.
+    taken: u64,
     /// The scripts that the stream had last.
     scripts: Option<Arc<Known>>,
     interrupted: Option<&'static str>,
@@ -81,8 +83,14 @@ impl Keyspace {
     /// Begins a redo stream without slots, in place of any other.
     pub fn begin_redo(&mut self) {
         let (exported, pieces) = (vec![false; SLOTS.into()], Pieces::default());
-        self.redo =
-            Some(Box::new(Redo { exported, pieces, scripts: None, interrupted: None, head: Vec::new() }));
+        self.redo = Some(Box::new(Redo {
+            exported,
+            pieces,
+            taken: 0,
+            scripts: None,
+            interrupted: None,
+            head: Vec::new(),
+        }));
     }
 
     /// Ends the redo stream.
@@ -90,9 +98,9 @@ impl Keyspace {
         self.redo = None;
     }
 
-    /// Bytes of the records that [`take_redo`](Self::take_redo) would take.
-    pub fn redo_bytes(&self) -> usize {
-        self.redo.as_ref().map_or(0, |redo| redo.pieces.bytes())
+    /// Bytes of the redo stream since its start, whether they were [taken](Self::take_redo) or not.
+    pub fn redo_offset(&self) -> u64 {
+        self.redo.as_ref().map_or(0, |redo| redo.taken + redo.pieces.bytes() as u64)
     }
 
     /// Copies slots, whose changes are in the redo stream from now on. The copy has its place behind the records so far.
@@ -121,7 +129,9 @@ impl Keyspace {
             redo.record(SCRIPTS, &[], &bytes);
         }
         redo.record(TOTALS, &[totals.keys as u64, totals.expiring as u64, totals.bytes], b"");
-        Ok(redo.pieces.take_all())
+        let pieces = redo.pieces.take_all();
+        redo.taken += pieces.iter().map(|piece| piece.bytes.len() as u64).sum::<u64>();
+        Ok(pieces)
     }
 
     /// Notes a key that has expired or was evicted.

@@ -4,8 +4,12 @@
 //! stands. The leader of the target only answers. [`operator`] turns the requests of operators into moves.
 
 mod operator;
+mod pipeline;
 mod source;
 mod stream;
+mod target;
+mod throttle;
+mod window;
 
 pub use operator::{MovesStatus, PlannedMove, Reshard, ReshardPlan, ReshardRequest, Weight};
 
@@ -18,20 +22,23 @@ use crate::membership::changes::MetaChanges;
 use crate::peer::liveness::Peers;
 use crate::peer::rpc::{Answer, Call};
 use crate::shard::Shard;
-use crate::shard::proposer::steps::StepError;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::{MetaCommand, MoveState, Phase, ShardId, SlotSet, Step, Topology, View};
+use kvorum_keyspace::Keyspace;
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use parking_lot::Mutex;
+use pipeline::StreamPosition;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use target::PieceId;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// How often the job looks whether this server leads a shard that has a move.
@@ -65,6 +72,9 @@ pub struct Progress {
     pub copied: u64,
     /// Those of its slots.
     pub total: u64,
+    /// Bytes of the writes to copied slots that the target lacks. Kvorum 0.2 does not report them.
+    #[serde(default)]
+    pub backlog: u64,
 }
 
 /// The content of a `MoveRequest`.
@@ -101,8 +111,10 @@ pub(crate) struct Moves {
     pub(crate) changes: Arc<MetaChanges>,
     pub(crate) resources: Arc<Resources>,
     pub(crate) budgets: Arc<Budgets>,
-    /// The move that this server has driven last for each shard, and the bytes that it has copied.
-    pub(crate) progress: Mutex<BTreeMap<ShardId, (u64, u64)>>,
+    /// The move that this server has driven last for each shard, and what its target has confirmed.
+    pub(crate) progress: Mutex<BTreeMap<ShardId, (u64, StreamPosition)>>,
+    /// For each target, the piece behind the one that this server has proposed last.
+    pub(crate) next_pieces: watch::Sender<BTreeMap<ShardId, PieceId>>,
 }
 
 /// The work of a leader for a move.
@@ -192,26 +204,17 @@ impl Moves {
         })
     }
 
-    async fn receive(&self, shard: &Shard, steps: Vec<Step>, piece: Bytes) -> Result<Stepped, String> {
-        // A server that does not know the move would send clients back to the source.
-        if let Some(Step::Begin { id, .. }) = steps.first() {
-            let topology = self.topology_with(|topology| topology.moves.last >= *id).await?;
-            topology.moves.queued(*id).ok_or("the topology of the target does not have the move")?;
-        }
-        match shard.take_steps(steps, piece).await {
-            Ok(_) => Ok(Ok(shard.last_move())),
-            Err(error @ StepError::Full) => Ok(Err(error.to_string())),
-            Err(error) => Err(error.to_string()),
-        }
-    }
-
     fn progress_of(&self, shard: &Shard) -> Result<BTreeMap<u64, Progress>, String> {
         let (view, driven) = (self.view()?, self.progress.lock().get(&shard.id()).copied());
         let own = view.topology.moves.queue.iter().filter(|it| it.transfer.source == shard.id());
         let progress = own.map(|it| {
             let total = shard.with_keyspace(|keyspace| keyspace.totals_of(it.transfer.slots.iter()).bytes);
-            let copied = driven.filter(|(id, _)| *id == it.id).map_or(0, |(_, copied)| copied);
-            (it.id, Progress { copied, total: total.max(copied) })
+            let Some((_, StreamPosition { copied, changes, .. })) = driven.filter(|(id, _)| *id == it.id)
+            else {
+                return (it.id, Progress { total, ..Progress::default() });
+            };
+            let backlog = shard.with_keyspace(Keyspace::redo_offset).saturating_sub(changes);
+            (it.id, Progress { copied, total: total.max(copied), backlog })
         });
         Ok(progress.collect())
     }

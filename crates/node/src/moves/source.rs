@@ -6,11 +6,14 @@ use crate::shard::Shard;
 use bytes::Bytes;
 use kvorum_cluster::{MetaCommand, MoveEnd, MoveState, Phase, SlotMove, Step, Topology};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::sleep;
 use tracing::{debug, error, info, warn};
 
 /// A move fails when the stream of one leader was interrupted this many times.
 const ATTEMPTS: usize = 5;
+/// Time for a client to load a library on the other shard, before the next attempt.
+const DEPLOYMENT_PAUSE: Duration = Duration::from_millis(500);
 
 impl Moves {
     /// Returns when the meta group has recorded the end of the move.
@@ -53,14 +56,21 @@ impl Moves {
                         () = self.until(is_cancelled) => Ok(()),
                         sent = Stream::send(self, shard, &wanted) => sent,
                     };
-                    interruptions += usize::from(matches!(sent, Err(Stop::Interrupted(_))));
+                    interruptions +=
+                        usize::from(matches!(sent, Err(Stop::Interrupted(_) | Stop::Conflict(_))));
                     match sent {
                         Ok(()) => Ok(()),
                         Err(Stop::Interrupted(why)) if interruptions < ATTEMPTS => {
                             info!(id, why, "a move of slots begins again");
                             Ok(())
                         }
-                        Err(Stop::Refused(why) | Stop::Interrupted(why)) => undo(MoveEnd::Failed(why)).await,
+                        Err(Stop::Conflict(why)) if interruptions < ATTEMPTS => {
+                            sleep(DEPLOYMENT_PAUSE).await;
+                            Err(why)
+                        }
+                        Err(Stop::Refused(why) | Stop::Conflict(why) | Stop::Interrupted(why)) => {
+                            undo(MoveEnd::Failed(why)).await
+                        }
                         Err(Stop::Displaced(why)) => Err(why),
                     }
                 }

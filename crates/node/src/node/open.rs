@@ -193,6 +193,7 @@ impl Node {
             resources: Arc::clone(&resources),
             budgets: Arc::clone(&budgets),
             progress: Mutex::default(),
+            next_pieces: tokio::sync::watch::Sender::default(),
         });
         announcements.register();
         greetings.register(&host);

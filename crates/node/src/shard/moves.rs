@@ -53,15 +53,21 @@ impl Shard {
         self.0.replica.with_outlet(work)
     }
 
-    /// Takes steps through the log, in one entry. Returns its index.
-    pub(crate) async fn take_steps(&self, steps: Vec<Step>, piece: Bytes) -> Result<u64, StepError> {
+    /// Takes steps through the log, in one entry, in the order of the calls. The future returns its index.
+    pub(crate) fn take_steps(
+        &self,
+        steps: Vec<Step>,
+        piece: Bytes,
+    ) -> impl Future<Output = Result<u64, StepError>> {
         let (applied, outcome) = oneshot::channel();
         let _ = self.0.controls.send(Control::Propose(Steps { steps, piece, applied }));
-        timeout(self.0.write_timeout, outcome)
-            .await
-            .ok()
-            .and_then(Result::ok)
-            .unwrap_or(Err(StepError::NotLeader))
+        let outcome = timeout(self.0.write_timeout, outcome);
+        async { outcome.await.ok().and_then(Result::ok).unwrap_or(Err(StepError::NotLeader)) }
+    }
+
+    /// Holds writes while the redo stream has reached this offset.
+    pub(crate) fn limit_redo(&self, offset: Option<u64>) {
+        let _ = self.0.controls.send(Control::LimitRedo(offset));
     }
 
     /// Runs `work` while no write is in flight or proposed. Writes go on after `limit`, also if the work does.

@@ -6,6 +6,7 @@ mod divergence;
 mod follower_reads;
 mod full_disk;
 mod liveness;
+mod migration;
 mod redundancy;
 mod rejoin;
 mod servers;

@@ -17,7 +17,7 @@ impl Town {
     }
 
     /// Starts a server again with the version of this level, or with the newest one.
-    async fn restart_with(&mut self, server: u64, level: Option<u16>) {
+    pub(super) async fn restart_with(&mut self, server: u64, level: Option<u16>) {
         self.kill(server);
         self.machines.get_mut(&server).unwrap().level = level;
         self.start(server).await;

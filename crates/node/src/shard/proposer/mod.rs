@@ -207,9 +207,9 @@ impl Proposer {
                     }
                 }
                 () = timeout.as_mut(), if linger.is_on() => linger.give_up(),
-                steps = controls.next() => {
+                steps = controls.next(is_draining) => {
                     if let Some(steps) = steps {
-                        in_flight.extend(self.propose_steps(steps).await);
+                        controls.in_flight.extend(self.propose_steps(steps).await);
                     }
                 }
                 received = submissions.recv_many(&mut waiting, QUEUE_BATCHES), if waiting.len() < QUEUE_BATCHES && !uploads.goes_first => {
@@ -315,8 +315,12 @@ impl Proposer {
                         break;
                     }
                 }
+                if self.is_throttled(&controls, in_flight.len()) {
+                    break;
+                }
+                let is_idle = in_flight.is_empty() && controls.in_flight.is_empty();
                 let (length, needs_trial) = trial::next_entry(&waiting, level);
-                is_draining = needs_trial && (!in_flight.is_empty() || self.leads() && !self.is_drained());
+                is_draining = needs_trial && (!is_idle || self.leads() && !self.is_drained());
                 if is_draining || !linger.is_over(waiting.len(), in_flight.len()) {
                     break;
                 }

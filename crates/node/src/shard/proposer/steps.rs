@@ -1,10 +1,14 @@
 //! Proposes the steps of moves of slots, and pauses the writes for them. Steps go through the proposer, so that none comes between a trial and its
-//! entry.
+//! entry. They have their own limit of entries in flight, at the source, and take no place from clients.
 
-use super::{InFlight, OVERHEAD_BYTES, Proposer};
+use super::{ENTRY_BYTES, OVERHEAD_BYTES, Proposer};
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, Step};
 use kvorum_raft::wal::Purpose;
+use std::collections::VecDeque;
 use std::future::pending;
 use tokio::sync::{mpsc, oneshot};
 
@@ -12,6 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 pub(crate) enum Control {
     Propose(Steps),
     Pause(Pause),
+    /// Writes wait while the redo stream has reached this offset.
+    LimitRedo(Option<u64>),
 }
 
 /// Steps for one entry.
@@ -45,29 +51,43 @@ pub(crate) enum StepError {
 pub(super) struct Controls {
     requests: mpsc::UnboundedReceiver<Control>,
     pause: Option<Pause>,
+    redo_limit: Option<u64>,
+    waiting: VecDeque<Steps>,
+    pub(super) in_flight: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
 impl Controls {
     pub(super) fn new(requests: mpsc::UnboundedReceiver<Control>) -> Controls {
-        Controls { requests, pause: None }
+        Controls {
+            requests,
+            pause: None,
+            redo_limit: None,
+            waiting: VecDeque::new(),
+            in_flight: FuturesUnordered::new(),
+        }
     }
 
-    /// The next steps; `None` when a pause has begun or ended.
-    pub(super) async fn next(&mut self) -> Option<Steps> {
+    /// The next steps; `None` after any other event. Steps are held while scripts wait for an idle log.
+    pub(super) async fn next(&mut self, holds_steps: bool) -> Option<Steps> {
+        if !holds_steps && !self.waiting.is_empty() {
+            return self.waiting.pop_front();
+        }
         let resumed = async {
             match &mut self.pause {
                 Some(pause) => _ = (&mut pause.resumed).await,
                 None => pending().await,
             }
         };
-        self.pause = tokio::select! {
+        tokio::select! {
             biased;
-            () = resumed => None,
+            () = resumed => self.pause = None,
+            Some(()) = self.in_flight.next() => {}
             Some(request) = self.requests.recv() => match request {
-                Control::Propose(steps) => return Some(steps),
-                Control::Pause(pause) => Some(pause),
+                Control::Propose(steps) => self.waiting.push_back(steps),
+                Control::Pause(pause) => self.pause = Some(pause),
+                Control::LimitRedo(offset) => self.redo_limit = offset,
             },
-        };
+        }
         None
     }
 
@@ -82,7 +102,19 @@ impl Controls {
 }
 
 impl Proposer {
-    pub(super) async fn propose_steps(&self, Steps { steps, piece, applied }: Steps) -> Option<InFlight> {
+    /// Whether a slot migration admits no further entry. Those in flight are not in the redo stream yet, and
+    /// count as full.
+    pub(super) fn is_throttled(&self, controls: &Controls, entries_in_flight: usize) -> bool {
+        controls.redo_limit.is_some_and(|limit| {
+            let recorded = self.replica.with(|machine| machine.keyspace().redo_offset());
+            recorded + (entries_in_flight * ENTRY_BYTES) as u64 >= limit
+        })
+    }
+
+    pub(super) async fn propose_steps(
+        &self,
+        Steps { steps, piece, applied }: Steps,
+    ) -> Option<BoxFuture<'static, ()>> {
         let header = self.header();
         let is_full =
             || !self.may_grow() || self.is_out_of_memory(&header) || self.replica.memory.is_at_ceiling();
@@ -106,9 +138,7 @@ impl Proposer {
         let proposal = self.group.propose(builder.finish().into(), None).await;
         Some(Box::pin(async move {
             let outcome = async { proposal?.await }.await;
-            let _ = applied
-                .send(outcome.as_ref().map(|position| position.index).map_err(|_| StepError::NotLeader));
-            (None, outcome.map(drop))
+            let _ = applied.send(outcome.map(|position| position.index).map_err(|_| StepError::NotLeader));
         }))
     }
 }

@@ -287,7 +287,12 @@ fn list(status: &MovesStatus) -> String {
             _ if status.moves.running_on(it.transfer.source).is_none_or(|running| running.id != it.id) => {
                 "waits".to_owned()
             }
-            Some(progress) => format!("{} of {} copied", bytes(progress.copied), bytes(progress.total)),
+            Some(progress) => format!(
+                "{} of {} copied{}",
+                bytes(progress.copied),
+                bytes(progress.total),
+                backlog(progress.backlog)
+            ),
             None => "waits for a leader".to_owned(),
         };
         row(it.id, &it.transfer, state)
@@ -382,10 +387,11 @@ impl<'a> Watch<'a> {
                     None => time_left(total - copied, copied.saturating_sub(before), since.elapsed()),
                 };
                 say(&format!(
-                    "{ended} of {} moves, {} of {}, {left}\n",
+                    "{ended} of {} moves, {} of {}{}, {left}\n",
                     self.moves.len(),
                     bytes(copied),
-                    bytes(total)
+                    bytes(total),
+                    backlog(status.progress.values().map(|progress| progress.backlog).sum())
                 ))?;
             }
             // A server that is cut off answers with an old topology.
@@ -424,6 +430,11 @@ impl<'a> Watch<'a> {
     }
 }
 
+/// The part of a progress line about writes that targets lack.
+fn backlog(backlog_bytes: u64) -> String {
+    if backlog_bytes == 0 { String::new() } else { format!(", write backlog {}", bytes(backlog_bytes)) }
+}
+
 /// The time for `left` bytes, when `done` bytes have taken `elapsed`.
 fn time_left(left: u64, done: u64, elapsed: Duration) -> String {
     if done == 0 {
@@ -440,6 +451,11 @@ fn time_left(left: u64, done: u64, elapsed: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backlog_is_shown_if_there_is_one() {
+        assert_eq!([backlog(0), backlog(12_000_000)], ["", ", write backlog 12 MB"]);
+    }
 
     #[test]
     fn the_time_left_follows_the_rate_so_far() {

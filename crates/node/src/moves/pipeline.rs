@@ -1,0 +1,180 @@
+//! Delivers the pieces of one attempt to the target, several at a time.
+//!
+//! Contract: pieces are confirmed in order. After any failure, all unconfirmed ones are sent again; the target
+//! ignores a piece that is not its next one.
+
+use super::stream::Stop;
+use super::throttle::{MAX_HOLD, RedoOffsets, Throttle};
+use super::window::{MAX_PIECES, Window};
+use super::{Moves, Question, RETRY_PAUSE, Stepped};
+use crate::shard::Shard;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
+use kvorum_cluster::{Feature, FeatureLevel, MoveState, Phase, SlotMove, Step};
+use kvorum_keyspace::Keyspace;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::debug;
+
+/// A position in the stream of an attempt.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct StreamPosition {
+    pub(super) pieces: u64,
+    /// Accounted bytes of the copies.
+    pub(super) copied: u64,
+    /// Bytes of the redo stream.
+    pub(super) changes: u64,
+}
+
+/// A piece, and the position behind it.
+#[derive(Clone)]
+pub(super) struct Outgoing {
+    pub(super) bytes: Bytes,
+    pub(super) end: StreamPosition,
+}
+
+/// The source's end of an attempt. It records the shard's changes until it is dropped.
+pub(super) struct Pipeline<'a> {
+    pub(super) moves: &'a Arc<Moves>,
+    pub(super) shard: &'a Shard,
+    pub(super) wanted: &'a SlotMove,
+    pub(super) attempt: u64,
+    /// Goes with the first piece.
+    begin: Step,
+    confirmed: watch::Sender<StreamPosition>,
+    window: Mutex<Window>,
+    throttle: Mutex<Throttle>,
+}
+
+impl Drop for Pipeline<'_> {
+    fn drop(&mut self) {
+        self.shard.limit_redo(None);
+        self.shard.with_outlet(Keyspace::end_redo);
+    }
+}
+
+impl<'a> Pipeline<'a> {
+    pub(super) fn open(moves: &'a Arc<Moves>, shard: &'a Shard, wanted: &'a SlotMove, attempt: u64) -> Self {
+        // A change of the settings from here on interrupts the stream.
+        shard.with_outlet(Keyspace::begin_redo);
+        moves.progress.lock().remove(&shard.id());
+        let slots = wanted.transfer.slots.clone();
+        let max_pieces = if shard.level().supports(Feature::PipelinedMigration) { MAX_PIECES } else { 1 };
+        Pipeline {
+            moves,
+            shard,
+            wanted,
+            attempt,
+            begin: Step::Begin { id: wanted.id, attempt, slots, settings: shard.settings() },
+            confirmed: watch::Sender::default(),
+            window: Mutex::new(Window::new(max_pieces)),
+            throttle: Mutex::default(),
+        }
+    }
+
+    /// Sends pieces until the attempt fails.
+    pub(super) async fn run(&self, mut pieces: mpsc::Receiver<Outgoing>) -> Stop {
+        let mut unconfirmed = VecDeque::<Outgoing>::new();
+        let mut requests = FuturesOrdered::new();
+        let mut stalled_at = None;
+        loop {
+            let window = self.window().pieces;
+            for (ahead, piece) in unconfirmed.iter().cloned().enumerate().take(window).skip(requests.len()) {
+                requests.push_back(async move {
+                    let sent = Instant::now();
+                    (self.deliver(piece).await, ahead, sent.elapsed())
+                });
+            }
+            tokio::select! {
+                biased;
+                () = sleep_until(stalled_at.unwrap_or_else(Instant::now)), if stalled_at.is_some() => {
+                    stalled_at = None;
+                    self.adjust_throttle(Throttle::lift);
+                }
+                Some((delivered, ahead, latency)) = requests.next() => match delivered {
+                    Ok(true) => {
+                        self.window.lock().confirm(ahead, latency);
+                        self.confirm(&unconfirmed.pop_front().expect("each request has its piece"));
+                        stalled_at = Some(Instant::now() + MAX_HOLD);
+                    }
+                    Ok(false) => {
+                        requests = FuturesOrdered::new();
+                        self.window.lock().pieces = 1;
+                        sleep(RETRY_PAUSE).await;
+                    }
+                    Err(stop) => return stop,
+                },
+                piece = pieces.recv(), if unconfirmed.len() < window => {
+                    unconfirmed.push_back(piece.expect("the stream outlives this loop"));
+                }
+            }
+        }
+    }
+
+    /// Waits until the target has so many pieces.
+    pub(super) async fn await_confirmed(&self, pieces: u64) {
+        let _ = self.confirmed.subscribe().wait_for(|position| position.pieces >= pieces).await;
+    }
+
+    pub(super) fn window(&self) -> Window {
+        *self.window.lock()
+    }
+
+    pub(super) fn redo(&self) -> RedoOffsets {
+        let recorded = self.shard.with_keyspace(Keyspace::redo_offset);
+        RedoOffsets { recorded, confirmed: self.confirmed.borrow().changes }
+    }
+
+    /// Changes the throttle, and passes its limit to the proposer.
+    pub(super) fn adjust_throttle(&self, change: impl FnOnce(&mut Throttle)) {
+        let mut throttle = self.throttle.lock();
+        let before = throttle.limit;
+        change(&mut throttle);
+        if throttle.limit != before {
+            self.shard.limit_redo(throttle.limit);
+        }
+    }
+
+    fn confirm(&self, piece: &Outgoing) {
+        self.confirmed.send_replace(piece.end);
+        self.moves.progress.lock().insert(self.shard.id(), (self.wanted.id, piece.end));
+        let redo = self.redo();
+        self.adjust_throttle(|throttle| throttle.confirm(piece.bytes.len() as u64, redo, Instant::now()));
+    }
+
+    /// Sends a piece once. Returns whether the target has it. The result is valid if it has all earlier ones.
+    async fn deliver(&self, Outgoing { bytes, end }: Outgoing) -> Result<bool, Stop> {
+        let id = self.wanted.id;
+        let attempt = self.attempt;
+        let shard = self.wanted.transfer.target;
+        let piece = end.pieces - 1;
+        let mut steps = Vec::from_iter((piece == 0).then(|| self.begin.clone()));
+        steps.push(Step::Stage { id, attempt, piece });
+        let stepped = match self.moves.ask::<Stepped>(shard, &Question::Steps { shard, steps }, bytes).await {
+            Ok(stepped) => stepped,
+            Err(why) => {
+                debug!(id, why, "a piece is sent again");
+                return Ok(false);
+            }
+        };
+        match stepped.map_err(Stop::Refused)? {
+            Some(last) if (last.id, last.attempt) > (id, attempt) => {
+                Err(Stop::Displaced("a later attempt has begun".to_owned()))
+            }
+            Some(MoveState {
+                phase: Phase::Receiving { pieces, .. },
+                id: its_id,
+                attempt: its_attempt,
+                ..
+            }) if (its_id, its_attempt) == (id, attempt) => Ok(pieces > piece),
+            Some(MoveState { phase: Phase::Refused(why), id: its_id, .. }) if its_id == id => {
+                Err(Stop::rejected(why))
+            }
+            last => Err(Stop::Interrupted(format!("the target expects something else: {last:?}"))),
+        }
+    }
+}

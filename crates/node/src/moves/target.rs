@@ -1,0 +1,64 @@
+//! The leader of a target: proposes the steps that the source sends.
+//!
+//! Pieces travel in concurrent requests, so they are put back in order here. Only throughput depends on that:
+//! the state machine ignores a piece that is not the next one.
+
+use super::{Moves, Stepped};
+use crate::shard::Shard;
+use crate::shard::proposer::steps::StepError;
+use bytes::Bytes;
+use kvorum_cluster::{Phase, Step};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a piece waits for the one before it.
+const REORDER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Identifies a piece. Later ones compare greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct PieceId {
+    id: u64,
+    attempt: u64,
+    piece: u64,
+}
+
+impl Moves {
+    pub(super) async fn receive(
+        &self,
+        shard: &Shard,
+        steps: Vec<Step>,
+        data: Bytes,
+    ) -> Result<Stepped, String> {
+        // A server that does not know the move would send clients back to the source.
+        if let Some(Step::Begin { id, .. }) = steps.first() {
+            let topology = self.topology_with(|topology| topology.moves.last >= *id).await?;
+            topology.moves.queued(*id).ok_or("the topology of the target does not have the move")?;
+        }
+        let mut next = None;
+        if let Some(&Step::Stage { id, attempt, piece }) = steps.last() {
+            let turn = self.await_turn(shard, PieceId { id, attempt, piece });
+            timeout(REORDER_TIMEOUT, turn).await.map_err(|_| "an earlier piece is missing")?;
+            next = Some(PieceId { id, attempt, piece: piece.saturating_add(1) });
+        }
+        let applied = shard.take_steps(steps, data);
+        if let Some(next) = next {
+            self.next_pieces.send_modify(|pieces| _ = pieces.insert(shard.id(), next));
+        }
+        match applied.await {
+            Ok(_) => Ok(Ok(shard.last_move())),
+            Err(error @ StepError::Full) => Ok(Err(error.to_string())),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Waits until the piece before this one is applied, or in the proposer's queue.
+    async fn await_turn(&self, shard: &Shard, own: PieceId) {
+        let is_early = shard.last_move().is_some_and(|last| {
+            (last.id, last.attempt) == (own.id, own.attempt)
+                && matches!(last.phase, Phase::Receiving { pieces, .. } if pieces < own.piece)
+        });
+        if is_early {
+            let _ = self.next_pieces.subscribe().wait_for(|next| next.get(&shard.id()) >= Some(&own)).await;
+        }
+    }
+}
