@@ -3,6 +3,8 @@
 //! While the server belongs to no cluster, its base port listens, too. It answers like an empty node of a Redis
 //! Cluster, so that `redis-cli` can connect. If no replica has the base port, it passes clients on to the first shard's leader,
 //! because seed lists and load balancers name it.
+//!
+//! In cluster mode, a port whose replica is gone redirects clients until another replica needs it.
 
 use crate::acl::login;
 use crate::client::pubsub::Channels;
@@ -13,12 +15,13 @@ use crate::monitoring::console::{Console, OpenPorts, Span};
 use crate::monitoring::http;
 use crate::monitoring::metrics::{self, Exposition};
 use crate::port::allowance::{Allowance, Resources};
-use crate::port::backend::{Backend, NodeBackend};
+use crate::port::backend::Backend;
 use crate::port::client_memory;
 use crate::port::forming;
 use crate::port::forwarded;
 use crate::port::memory::AllPorts;
 use crate::port::shutdown::Control;
+use crate::port::vacancy::PortBackend;
 use crate::port::{Port, outbox_limit};
 use crate::sentinel::{self, SentinelPort};
 use crate::settings::{LiveSettings, PEER_PORT_OFFSET, Settings, watch_files};
@@ -29,7 +32,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Mode, ShardId, View};
 use kvorum_node::{ChangeListener, Node, Shard, next_turn, peer_port_files};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -43,8 +46,9 @@ use tracing::{error, info, warn};
 /// The shard that the base port waits for while the server belongs to no cluster.
 const BASE: ShardId = ShardId(0);
 
-/// After a replica has left the server or its shard was removed, its port redirects clients for this long.
-const REDIRECTED_FOR: Duration = Duration::from_secs(30);
+/// After this time, a vacant base port leaves new connections to its stand-in. A server that has left the
+/// cluster closes its ports then, because its topology gets stale.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// How long scripts may go on when their port closes.
 const SCRIPTS_END_AFTER: Duration = Duration::from_secs(1);
@@ -168,6 +172,7 @@ async fn serve_until(
         allowance,
         channels,
         stand_in: None,
+        retired: BTreeSet::new(),
     };
     let mut memory = MemoryLook::default();
     let mut shards = node.shards();
@@ -193,7 +198,7 @@ async fn serve_until(
             } } => never,
             changed = shards.changed() => if changed.is_err() { break Ok(()) },
             changed = views.changed() => if changed.is_err() { break Ok(()) },
-            () = ports.next_closing() => {}
+            () = ports.next_grace_end() => {}
         }
     };
     if served.is_ok() {
@@ -346,7 +351,9 @@ impl http::Subject for Figures {
     fn metrics(&self) -> String {
         let mut out = Exposition::default();
         let (mut open, view) = (self.open.read().clone(), self.node.view());
-        open.retain(|id, _| view.as_ref().is_none_or(|view| !view.topology.has_removed(*id)));
+        open.retain(|id, shared| {
+            !shared.is_vacant() && view.as_ref().is_none_or(|view| !view.topology.has_removed(*id))
+        });
         for (id, shared) in open {
             let keyspace = shared.replica().map(|replica| replica.keyspace()).unwrap_or_default();
             metrics::port(&id.0.to_string(), &shared.port, &keyspace, &mut out);
@@ -371,12 +378,12 @@ impl Drop for AbortOnDrop {
 }
 
 /// Puts the replica of a shard behind a port. Returns false when it is there already.
-pub(crate) fn occupy(port: &PortState<NodeBackend>, node: &Node, shard: &Shard) -> bool {
+pub(crate) fn occupy(port: &PortState<PortBackend>, node: &Node, shard: &Shard) -> bool {
     if port.replica().is_some_and(|replica| replica.id() == shard.replica()) {
         return false;
     }
     shard.set_change_listener(Arc::clone(&port.port) as Arc<dyn ChangeListener>);
-    port.set_replica(NodeBackend::new(node, shard.clone()));
+    port.set_replica(PortBackend::new(node, Some(shard.clone())));
     true
 }
 
@@ -392,42 +399,47 @@ struct Ports {
     channels: Arc<Channels>,
     /// The base port while no replica has it. Dropping the sender closes it.
     stand_in: Option<(watch::Sender<()>, JoinHandle<()>)>,
+    /// The offsets of removed shards that were tried.
+    retired: BTreeSet<u16>,
 }
 
 struct OpenPort {
     /// Its distance from the base port.
     offset: u16,
-    shared: Arc<PortState<NodeBackend>>,
+    shared: Arc<PortState<PortBackend>>,
     /// Dropping it closes the port.
     stop: watch::Sender<()>,
     task: JoinHandle<()>,
-    /// When the port closes, if its replica has left this server. Until then the port redirects clients.
-    closes: Option<Instant>,
+    /// The end of its [`GRACE_PERIOD`].
+    grace_ends: Option<Instant>,
+    /// Otherwise it only serves the connections that it has.
+    is_listening: bool,
 }
 
 impl Ports {
-    /// Opens a port for each new replica, closes the ports of replicas that have left, and keeps the base port open.
+    /// Opens a port for each new replica, retires the ports of replicas that have left, and keeps the base port open.
     async fn follow(&mut self) -> Result<(), ServeError> {
         let shards = self.node.shards().borrow().clone();
         let (server, view) = (self.node.server(), self.node.view());
         view.iter().for_each(|view| self.settings.follow(&view.topology));
         if server.cluster_id.is_none() && !self.open.contains_key(&BASE) {
             let runtime = self.node.runtime_of_first_shard().clone();
-            self.open_port(BASE, 0, &runtime)?;
+            self.open_port(BASE, 0, &runtime, None)?;
         }
         let Some((me, view)) = server.server_id.zip(view) else { return Ok(()) };
         let placed =
             view.topology.replicas_on(me).map(|(shard, replica)| (shard.id, replica.offset(shard.id)));
         let placed: BTreeMap<ShardId, u16> = placed.collect();
         self.record_leader(&view);
-        self.close_unplaced(&view, &placed).await;
+        let is_member = view.topology.server(me).is_some();
+        self.retire_unplaced(&view, &placed, is_member).await;
         for (id, shard) in shards {
             let Some(&offset) = placed.get(&id) else { continue };
             if !self.open.contains_key(&id) {
                 if offset == 0 {
                     self.close_stand_in().await;
                 }
-                self.open_port(id, offset, shard.runtime())?;
+                self.open_port(id, offset, shard.runtime(), None)?;
             }
             let shared = &self.open[&id].shared;
             if occupy(shared, &self.node, &shard) {
@@ -440,7 +452,11 @@ impl Ports {
             }
         }
         self.record_leader(&view);
-        let mut taken = placed.values().chain(self.open.values().map(|port| &port.offset));
+        if is_member {
+            self.open_retired(view.topology.retired_offsets(me), &placed);
+        }
+        let listening = self.open.values().filter(|port| port.is_listening);
+        let mut taken = placed.values().chain(listening.map(|port| &port.offset));
         if self.stand_in.is_none() && !taken.any(|offset| *offset == 0) {
             self.open_stand_in()?;
         }
@@ -456,30 +472,65 @@ impl Ports {
         }
     }
 
-    /// Closes the ports that are not `placed` here, when they have redirected clients long enough. `placed` has the offsets of the replicas.
-    async fn close_unplaced(&mut self, view: &View, placed: &BTreeMap<ShardId, u16>) {
+    /// Vacates or closes the ports that are not `placed` here. `placed` has the offsets of the replicas.
+    async fn retire_unplaced(&mut self, view: &View, placed: &BTreeMap<ShardId, u16>, is_member: bool) {
         let now = Instant::now();
+        let mut closing = Vec::new();
         for (id, port) in &mut self.open {
-            port.shared.port.follow_slots(&view.topology, *id);
+            let shared = &port.shared;
+            shared.port.follow_slots(&view.topology, placed.contains_key(id).then_some(*id));
+            if placed.get(id) == Some(&port.offset) && !shared.is_vacant() && port.is_listening {
+                port.grace_ends = None;
+                continue;
+            }
             let is_in_the_way =
                 placed.contains_key(id) || placed.values().any(|offset| *offset == port.offset);
-            port.closes = match port.closes {
-                _ if placed.get(id) == Some(&port.offset) => None,
-                _ if is_in_the_way => Some(now),
-                // Closes at once when no client was served here yet, or when clients cannot be redirected.
-                None if port.shared.replica().is_none() || view.topology.mode == Mode::Standalone => {
-                    Some(now)
-                }
-                closes => closes.or(Some(now + REDIRECTED_FOR)),
-            };
+            let can_redirect = shared.replica().is_some() && view.topology.mode == Mode::Cluster;
+            let is_temporary = !is_member || port.offset == 0 && port.is_listening;
+            port.grace_ends = is_temporary.then(|| port.grace_ends.unwrap_or(now + GRACE_PERIOD));
+            let is_due = port.grace_ends.take_if(|end| *end <= now).is_some();
+            if is_in_the_way || !can_redirect || is_due && !is_member {
+                closing.push(*id);
+                continue;
+            }
+            if !shared.is_vacant() && self.node.shard(*id).is_none() {
+                shared.vacate(&self.node);
+                info!(
+                    shard = id.0,
+                    port = shared.port.number,
+                    "no replica is here: the port redirects clients"
+                );
+            }
+            if is_due {
+                // Clients that lose several connections at once can subscribe twice, so the connections stay.
+                shared.port.moves.close_listener.notify_one();
+                shared.port.moves.listener_closed.notified().await;
+                port.is_listening = false;
+            }
         }
-        let due = self.open.iter().filter(|(_, port)| port.closes.is_some_and(|closes| closes <= now));
-        let due: Vec<ShardId> = due.map(|(id, _)| *id).collect();
-        for id in due {
+        for id in closing {
             let Some(port) = self.open.remove(&id) else { continue };
             self.shown.write().remove(&id);
             info!(shard = id.0, port = port.shared.port.number, "no replica is here: the port closes");
             port.close().await;
+        }
+    }
+
+    /// Opens the ports of removed shards, which clients may remember from before this server started.
+    fn open_retired(&mut self, offsets: Vec<u16>, placed: &BTreeMap<ShardId, u16>) {
+        let runtime = self.node.runtime_of_first_shard().clone();
+        // The base port has its stand-in.
+        for offset in offsets.into_iter().filter(|offset| *offset > 0) {
+            let id = ShardId(offset);
+            let is_taken = placed.contains_key(&id)
+                || self.open.iter().any(|(own, port)| *own == id || port.offset == offset);
+            if !is_taken
+                && self.retired.insert(offset)
+                && let Err(error) =
+                    self.open_port(id, offset, &runtime, Some(PortBackend::new(&self.node, None)))
+            {
+                warn!(%error, "cannot redirect the clients of a removed shard");
+            }
         }
     }
 
@@ -507,16 +558,22 @@ impl Ports {
         }
     }
 
-    /// Resolves when the next port has to close.
-    async fn next_closing(&self) {
-        match self.open.values().filter_map(|port| port.closes).min() {
-            Some(closes) => tokio::time::sleep_until(closes).await,
+    /// Resolves when the next grace period ends.
+    async fn next_grace_end(&self) {
+        match self.open.values().filter_map(|port| port.grace_ends).min() {
+            Some(end) => tokio::time::sleep_until(end).await,
             None => std::future::pending().await,
         }
     }
 
     /// Opens a port whose connections run on the given runtime.
-    fn open_port(&mut self, id: ShardId, offset: u16, runtime: &Handle) -> Result<(), ServeError> {
+    fn open_port(
+        &mut self,
+        id: ShardId,
+        offset: u16,
+        runtime: &Handle,
+        backend: Option<PortBackend>,
+    ) -> Result<(), ServeError> {
         let _there = runtime.enter();
         let node = self.node.config();
         let number = node.base_port + offset;
@@ -534,12 +591,15 @@ impl Ports {
         port.allowance = Arc::clone(&self.allowance);
         port.channels = Arc::clone(&self.channels);
         let shared = Arc::new(PortState::new(port));
-        let occupant: Weak<PortState<NodeBackend>> = Arc::downgrade(&shared);
+        if let Some(backend) = backend {
+            shared.set_replica(backend);
+        }
+        let occupant: Weak<PortState<PortBackend>> = Arc::downgrade(&shared);
         self.all_ports.add(occupant);
         let (stop, stopped) = watch::channel(());
         self.shown.write().insert(id, Arc::clone(&shared));
         let task = tokio::spawn(listen(listener, Arc::clone(&shared), stopped));
-        self.open.insert(id, OpenPort { offset, shared, stop, task, closes: None });
+        self.open.insert(id, OpenPort { offset, shared, stop, task, grace_ends: None, is_listening: true });
         Ok(())
     }
 

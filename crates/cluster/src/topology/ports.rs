@@ -29,6 +29,17 @@ impl Topology {
         choose(shard, &taken, self.freed_ports.get(&server).map_or(&[], Vec::as_slice))
     }
 
+    /// The free offsets of a server that clients may remember for a removed shard.
+    pub fn retired_offsets(&self, server: ServerId) -> Vec<u16> {
+        let freed = self.freed_ports.get(&server).map_or(&[][..], Vec::as_slice);
+        let is_retired = |offset: &u16| self.has_removed(ShardId(*offset)) || freed.contains(offset);
+        let mut offsets: Vec<u16> = (0..REPLICAS_PER_SERVER).filter(is_retired).collect();
+        for (shard, replica) in self.replicas_on(server) {
+            offsets.retain(|offset| *offset != replica.offset(shard.id));
+        }
+        offsets
+    }
+
     /// Number of replicas that each server can still get. A replica that leaves has its port until it is gone.
     pub(super) fn free_ports(&self) -> BTreeMap<ServerId, usize> {
         let all = usize::from(REPLICAS_PER_SERVER);

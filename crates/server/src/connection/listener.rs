@@ -105,19 +105,24 @@ pub(crate) async fn accept_until<C>(
     C: Future<Output = ()> + Send + 'static,
 {
     let mut connections = JoinSet::new();
+    let mut listener = Some(listener);
     let mut warned = None;
     let mut sample = tokio::time::interval(SAMPLE_INTERVAL);
     sample.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             _ = stopped.changed() => break,
-            accepted = listener.accept() => match accepted {
+            () = port.moves.close_listener.notified() => {
+                listener = None;
+                port.moves.listener_closed.notify_one();
+            }
+            Some(accepted) = async { Some(listener.as_ref()?.accept().await) } => match accepted {
                 Ok(first) => {
                     if connections.is_empty() {
                         sample.reset_at(next_turn(SAMPLE_INTERVAL));
                     }
                     // Accepts the connections queued behind the first one as well, so that a burst needs fewer rounds of this loop.
-                    let others = std::iter::from_fn(|| listener.accept().now_or_never().and_then(Result::ok));
+                    let others = std::iter::from_fn(|| listener.as_ref()?.accept().now_or_never().and_then(Result::ok));
                     for (stream, peer) in std::iter::once(first).chain(others).take(ACCEPT_TURN) {
                         // A client that has already disconnected has no address.
                         let Ok(local) = stream.local_addr() else { continue };

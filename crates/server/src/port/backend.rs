@@ -489,16 +489,20 @@ impl Backend for NodeBackend {
     }
 
     fn leadership_changes(&self) -> BoxFuture<'static, ()> {
-        let mut view = self.view.clone();
-        view.mark_unchanged();
-        async move {
-            // The node has stopped, so there will be no other leader.
-            if view.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
-        .boxed()
+        next_view(self.view.clone())
     }
+}
+
+/// Resolves when the node's view changes.
+pub(super) fn next_view(mut view: watch::Receiver<Option<Arc<View>>>) -> BoxFuture<'static, ()> {
+    view.mark_unchanged();
+    async move {
+        // The node has stopped, so there will be no other leader.
+        if view.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+    .boxed()
 }
 
 /// Submits a batch to the log of a shard.

@@ -10,6 +10,7 @@ use kvorum_node::{Node, Shard};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use tokio::sync::Notify;
 
 /// After this time, a client that waits for the owner of a slot gets a definite error.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,6 +26,10 @@ pub(crate) struct PortMoves {
     owned: Mutex<SlotSet>,
     /// Slots that a tool is about to move, and since when.
     wishes: Mutex<BTreeMap<Slot, Instant>>,
+    /// Asks the port's task to close its listening socket, and to keep serving its connections.
+    pub(crate) close_listener: Notify,
+    /// The answer of that task.
+    pub(crate) listener_closed: Notify,
 }
 
 impl PortMoves {
@@ -43,8 +48,10 @@ impl PortMoves {
 
 impl Port {
     /// Ends the subscriptions to the sharded channels of slots that the shard has lost, as Redis does. Clients then subscribe at the new owner.
-    pub(crate) fn follow_slots(&self, topology: &Topology, shard: ShardId) {
-        let now = topology.shard(shard).map(|shard| shard.slots.clone()).unwrap_or_default();
+    /// A port without a replica has no shard.
+    pub(crate) fn follow_slots(&self, topology: &Topology, shard: Option<ShardId>) {
+        let now =
+            shard.and_then(|id| topology.shard(id)).map(|shard| shard.slots.clone()).unwrap_or_default();
         if std::mem::replace(&mut *self.moves.owned.lock(), now.clone()) == now
             || self.channels.count(Kind::Sharded) == 0
         {

@@ -2,8 +2,8 @@
 
 use crate::client::pubsub::Channels;
 use crate::connection::{self, PortState};
-use crate::port::backend::NodeBackend;
 use crate::port::forwarded::run_forwarded;
+use crate::port::vacancy::PortBackend;
 use crate::serve::occupy;
 use crate::stats::clock;
 use crate::testing::port;
@@ -25,7 +25,7 @@ type PortKey = (ShardId, u16);
 struct Ports {
     node: Node,
     channels: Arc<Channels>,
-    open: Mutex<BTreeMap<PortKey, Arc<PortState<NodeBackend>>>>,
+    open: Mutex<BTreeMap<PortKey, Arc<PortState<PortBackend>>>>,
 }
 
 impl ClientPorts {
@@ -57,7 +57,7 @@ impl ClientPorts {
 }
 
 impl Ports {
-    fn of(&self, number: u16) -> Option<Arc<PortState<NodeBackend>>> {
+    fn of(&self, number: u16) -> Option<Arc<PortState<PortBackend>>> {
         let (offset, view) = (number.checked_sub(self.node.config().base_port)?, self.node.view()?);
         let mut here = view.topology.replicas_on(self.node.server().server_id?);
         let id = here.find(|(shard, replica)| replica.offset(shard.id) == offset)?.0.id;

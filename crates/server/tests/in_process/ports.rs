@@ -1,12 +1,13 @@
 //! The client ports of a server whose shards have numbers that are no ports.
 
-use crate::support::Server;
+use crate::support::{Server, connect, create};
 use kvorum::HttpPort;
 use kvorum_cluster::{
     Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, Mode, NewServer, ServerId, ShardId, SlotSet,
     Topology,
 };
-use kvorum_node::{NewDirectory, WalConfig};
+use kvorum_node::{NewDirectory, Reshard, WalConfig};
+use kvorum_testkit::Connection;
 use kvorum_testkit::client::http;
 use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::wait::{self, eventually};
@@ -54,6 +55,37 @@ async fn ask(port: u16, command: &str) -> Option<String> {
     Some(line.trim_end().to_owned())
 }
 
+async fn await_redirect(from: u16, to: u16) {
+    let redirects = async || ask(from, "GET foo").await == Some(format!("-MOVED 12182 127.0.0.1:{to}"));
+    wait::until("the port redirects", redirects).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_port_of_a_removed_shard_keeps_its_subscribers_and_redirects_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), PortBlock::take().unwrap(), |_| ()).await;
+    let base = server.base_port();
+    create(&server, Mode::Cluster, 2, 1).await;
+    await_redirect(base, base + 1).await;
+    connect(base + 1).await;
+    let mut subscriber = Connection::open(&format!("127.0.0.1:{}", base + 1)).await.unwrap();
+    subscriber.call(&["SUBSCRIBE", "news"]).await.unwrap();
+    let mut tracker = Connection::open(&format!("127.0.0.1:{}", base + 1)).await.unwrap();
+    tracker.call(&["CLIENT", "TRACKING", "ON", "BCAST"]).await.unwrap();
+    server.node.reshard(Reshard::RemoveShard(ShardId(1)).into()).await.unwrap();
+    let is_closed = async || tracker.call(&["PING"]).await.is_err();
+    wait::until("the client that would miss invalidations is disconnected", is_closed).await.unwrap();
+    await_redirect(base + 1, base).await;
+    assert_eq!(ask(base + 1, "PUBLISH news hello").await.unwrap(), ":1");
+    assert!(subscriber.receive().await.unwrap().to_string().contains("hello"));
+
+    let server = Server::start(dir.path(), server.stop().await, |_| ()).await;
+    await_redirect(base + 1, base).await;
+    assert_eq!(ask(base + 1, "CLUSTER SLOTS").await.unwrap(), "*1");
+    assert!(ask(base + 1, "DBSIZE").await.unwrap().starts_with("-MASTERDOWN"));
+    server.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_listen_at_their_offsets_and_a_removed_shard_leaves_no_metrics() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), PortBlock::take().unwrap());
@@ -73,11 +105,12 @@ async fn replicas_listen_at_their_offsets_and_a_removed_shard_leaves_no_metrics(
         ":2",
         "the base port passes clients on to the first shard"
     );
-    // The port is not open if the shard was removed before the server opened its ports.
-    if let Some(reply) = ask(base + 6, "GET foo").await {
-        assert_eq!(reply, format!("-MOVED 12182 127.0.0.1:{}", base + 5));
-    }
+    await_redirect(base + 6, base + 5).await;
     let metrics = http::get(&format!("127.0.0.1:{}", base + 99), "/metrics").await.unwrap().body;
     assert!(metrics.contains(r#"shard="200""#) && !metrics.contains(r#"shard="201""#), "{metrics}");
+
+    server.node.reshard(Reshard::AddShards { count: 2, fills: false }.into()).await.unwrap();
+    let is_reused = async || ask(base + 1, "DBSIZE").await.as_deref() == Some(":0");
+    wait::until("a new replica takes over a port that redirected", is_reused).await.unwrap();
     server.stop().await;
 }

@@ -573,14 +573,27 @@ async fn latencies_include_the_wait_behind_other_clients() {
     assert!(Duration::from_micros(ran.micros) <= without_wait, "{ran:?}: the wait counts as run time");
 }
 
+#[tokio::test]
+async fn connections_outlive_the_listening_socket() {
+    let server = Server::start(None).await;
+    let mut client = server.tcp_client().await;
+    client.send("PING\r\n").await;
+    client.expect("+PONG\r\n").await;
+    server.shared.port.moves.close_listener.notify_one();
+    server.shared.port.moves.listener_closed.notified().await;
+    let _stand_in = super::listener::open(server.address).unwrap();
+    client.send("PING\r\n").await;
+    client.expect("+PONG\r\n").await;
+}
+
 #[test]
 fn an_idle_connection_holds_no_state_of_a_turn() {
-    use crate::port::backend::NodeBackend;
+    use crate::port::vacancy::PortBackend;
     use kvorum_tls::Stream;
 
-    fn task_bytes<F>(_: impl Fn(Arc<PortState<NodeBackend>>, Stream, Arc<super::Client>) -> F) -> usize {
+    fn task_bytes<F>(_: impl Fn(Arc<PortState<PortBackend>>, Stream, Arc<super::Client>) -> F) -> usize {
         size_of::<F>()
     }
-    let beside = task_bytes(super::serve) - size_of::<super::Connection<NodeBackend, Stream>>();
+    let beside = task_bytes(super::serve) - size_of::<super::Connection<PortBackend, Stream>>();
     assert!(beside < 1024, "{beside}");
 }

@@ -25,7 +25,7 @@ mod totals;
 mod watch;
 
 use crate::connection::PortState;
-use crate::port::backend::NodeBackend;
+use crate::port::vacancy::PortBackend;
 use crate::settings::Settings;
 use crate::stats::process;
 use crate::{port::Port, stats::clock::wall_time};
@@ -86,7 +86,7 @@ const LEAKS_MS: u64 = 1_000;
 const SETTLE_MS: u64 = 1_000;
 
 /// The open client ports by shard.
-pub(crate) type OpenPorts = Arc<RwLock<BTreeMap<ShardId, Arc<PortState<NodeBackend>>>>>;
+pub(crate) type OpenPorts = Arc<RwLock<BTreeMap<ShardId, Arc<PortState<PortBackend>>>>>;
 
 /// The console of a server.
 pub(crate) struct Console {
@@ -254,12 +254,22 @@ impl Console {
     }
 
     fn open_ports(&self) -> Vec<(u16, Arc<Port>)> {
-        self.ports.read().iter().map(|(id, shared)| (id.0, Arc::clone(&shared.port))).collect()
+        let ports = self.ports.read();
+        ports
+            .iter()
+            .filter(|(_, shared)| !shared.is_vacant())
+            .map(|(id, shared)| (id.0, Arc::clone(&shared.port)))
+            .collect()
     }
 
     /// The ports of the shards, and the Sentinel port.
     fn all_ports(&self) -> Vec<Arc<Port>> {
-        self.open_ports().into_iter().map(|(_, port)| port).chain(self.sentinel.clone()).collect()
+        self.ports
+            .read()
+            .values()
+            .map(|shared| Arc::clone(&shared.port))
+            .chain(self.sentinel.clone())
+            .collect()
     }
 
     /// Takes samples, writes the journal and exchanges both with the other servers, until it is dropped.

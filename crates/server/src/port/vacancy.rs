@@ -1,0 +1,217 @@
+//! Keeps a client port useful after its replica has left the server or its shard was removed.
+//!
+//! Contract: a vacant port holds no data. It has a replica ID that no topology contains, so routing redirects
+//! every command with keys. CLUSTER SLOTS and pub/sub work; commands on a whole shard get an error.
+
+use crate::acl::change::UserStore;
+use crate::client::outcome::BatchOutcome;
+use crate::connection::PortState;
+use crate::port::backend::{Backend, Failure, KeyspaceFacts, NodeBackend, Saver, Standing, next_view};
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use kvorum_cluster::{ReplicaId, View};
+use kvorum_keyspace::Slot;
+use kvorum_node::{Batch, LeaderTransferError, Node, Publication, ReadError, Shard, SnapshotStats};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Replica IDs start at 1.
+const NO_REPLICA: ReplicaId = ReplicaId(0);
+
+/// What is behind a client port of a cluster member: a replica, or only the server.
+pub(crate) struct PortBackend {
+    node: Node,
+    replica: Option<NodeBackend>,
+}
+
+impl PortBackend {
+    /// The node must have a view of its cluster.
+    pub(crate) fn new(node: &Node, shard: Option<Shard>) -> PortBackend {
+        PortBackend { node: node.clone(), replica: shard.map(|shard| NodeBackend::new(node, shard)) }
+    }
+
+    /// Kills the long scripts and functions that run now.
+    pub(crate) fn kill_scripts(&self) {
+        self.or_default(NodeBackend::kill_scripts);
+    }
+
+    fn or_default<T: Default>(&self, ask: impl FnOnce(&NodeBackend) -> T) -> T {
+        self.replica.as_ref().map(ask).unwrap_or_default()
+    }
+
+    fn or_ready<T: Send + 'static>(
+        &self,
+        vacant: T,
+        ask: impl FnOnce(&NodeBackend) -> BoxFuture<'static, T>,
+    ) -> BoxFuture<'static, T> {
+        self.replica.as_ref().map_or_else(|| ready(vacant).boxed(), ask)
+    }
+}
+
+impl PortState<PortBackend> {
+    pub(crate) fn is_vacant(&self) -> bool {
+        self.replica().is_some_and(|backend| backend.replica.is_none())
+    }
+
+    /// Lets go of the replica. Connections stay open, except those that rely on its invalidations.
+    pub(crate) fn vacate(&self, node: &Node) {
+        self.set_replica(PortBackend::new(node, None));
+        self.port.tracking.lost();
+        for client in self.port.clients.all() {
+            if client.tracked.wishes().is_some_and(|wishes| wishes.broadcast) {
+                client.kill();
+            }
+            // An idle connection holds the replica, with all its data, until its next turn.
+            client.notify();
+        }
+    }
+}
+
+impl Backend for PortBackend {
+    fn shard(&self) -> Option<Shard> {
+        self.or_default(Backend::shard)
+    }
+
+    fn node(&self) -> Option<Node> {
+        Some(self.node.clone())
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.replica.as_ref().map_or_else(|| self.node.view().expect("views stay"), Backend::view)
+    }
+
+    fn id(&self) -> ReplicaId {
+        self.replica.as_ref().map_or(NO_REPLICA, Backend::id)
+    }
+
+    fn standing(&self) -> Standing {
+        let vacant = || Standing { role: "learner", ..Standing::default() };
+        self.replica.as_ref().map_or_else(vacant, Backend::standing)
+    }
+
+    fn count_in_slot(&self, db: u16, slot: Slot) -> usize {
+        self.or_default(|replica| replica.count_in_slot(db, slot))
+    }
+
+    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Vec<Vec<u8>> {
+        self.or_default(|replica| replica.keys_in_slot(db, slot, limit))
+    }
+
+    fn keyspace(&self) -> KeyspaceFacts {
+        self.or_default(Backend::keyspace)
+    }
+
+    fn snapshots(&self) -> SnapshotStats {
+        self.or_default(Backend::snapshots)
+    }
+
+    fn set_active_expire(&self, on: bool) {
+        self.or_default(|replica| replica.set_active_expire(on));
+    }
+
+    async fn read(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
+        self.replica.as_ref().ok_or(ReadError::NotLeader)?.read(batch, out).await
+    }
+
+    async fn read_on_follower(
+        &self,
+        batch: &Batch,
+        arrived: Instant,
+        out: &mut BatchOutcome,
+    ) -> Result<(), ReadError> {
+        self.replica.as_ref().ok_or(ReadError::TooStale)?.read_on_follower(batch, arrived, out).await
+    }
+
+    fn submit(
+        &self,
+        batch: Batch,
+        out: Box<BatchOutcome>,
+    ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static {
+        match &self.replica {
+            Some(replica) => replica.submit(batch, out).left_future(),
+            None => ready(Err(Failure::NotLeader(batch))).right_future(),
+        }
+    }
+
+    fn forward(
+        &self,
+        db: u16,
+        batch: Batch,
+        out: Box<BatchOutcome>,
+    ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static {
+        match &self.replica {
+            Some(replica) => replica.forward(db, batch, out).left_future(),
+            None => ready(Err(Failure::NotLeader(batch))).right_future(),
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.or_default(Backend::is_full)
+    }
+
+    fn busy(&self, client: u64, threshold: Duration) -> Option<&'static str> {
+        self.or_default(|replica| replica.busy(client, threshold))
+    }
+
+    fn served_waiters(&self) -> u64 {
+        self.or_default(Backend::served_waiters)
+    }
+
+    fn stop_waiting(&self, waiter: u64) -> BoxFuture<'static, bool> {
+        self.or_ready(false, |replica| replica.stop_waiting(waiter))
+    }
+
+    fn wait_replicas(&self, replicas: usize, timeout: Option<Duration>) -> BoxFuture<'static, usize> {
+        self.or_ready(0, |replica| replica.wait_replicas(replicas, timeout))
+    }
+
+    fn wait_on_disk(
+        &self,
+        local: bool,
+        replicas: usize,
+        timeout: Option<Duration>,
+    ) -> BoxFuture<'static, (bool, usize)> {
+        self.or_ready((false, 0), |replica| replica.wait_on_disk(local, replicas, timeout))
+    }
+
+    fn saver(&self) -> Saver {
+        match &self.replica {
+            Some(replica) => replica.saver(),
+            None => Box::new(|| ready(Err("this port has no replica".to_owned())).boxed()),
+        }
+    }
+
+    fn transfer_leadership(
+        &self,
+        to: Option<ReplicaId>,
+    ) -> BoxFuture<'static, Result<(), LeaderTransferError>> {
+        self.or_ready(Err(LeaderTransferError::NoSuchShard), |replica| replica.transfer_leadership(to))
+    }
+
+    fn publish(&self, publication: &Publication) {
+        self.node.publish(publication);
+    }
+
+    fn publishing_lags(&self) -> bool {
+        self.node.publishing_lags()
+    }
+
+    fn set_data_memory(&self, bytes: u64) {
+        self.node.set_data_memory(bytes);
+    }
+
+    fn change_settings(&self, settings: BTreeMap<String, i64>) -> BoxFuture<'static, Result<(), String>> {
+        let node = self.node.clone();
+        async move { node.change_settings(settings).await }.boxed()
+    }
+
+    fn user_store(&self) -> UserStore {
+        let node = self.node.clone();
+        Box::new(move |changes| node.change_users(changes))
+    }
+
+    fn leadership_changes(&self) -> BoxFuture<'static, ()> {
+        next_view(self.node.views())
+    }
+}
