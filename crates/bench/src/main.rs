@@ -96,6 +96,8 @@ enum Bench {
     Backup(scenario::backup::Args),
     /// Time and longest stall of a move of 1,000 slots, compared with Valkey 9 (`KVORUM_VALKEY`) in the same run
     Reshard(scenario::reshard::Args),
+    /// SET latency, bulk writes and slot migration with a delay between the servers; fails below 25 MB/s at round trips up to 30 ms
+    Distance(scenario::distance::Args),
     /// Bytes of a sample, TS.ADD beside SET, and a range of a small and of a large time series
     Series(scenario::series::Args),
     /// Time of a start with a million keys, compared with a redis-server in the same run
@@ -169,6 +171,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Sessions(args)) => block_on(scenario::sessions::run(&args)),
         Task::Bench(Bench::Backup(args)) => block_on(scenario::backup::run(&args)),
         Task::Bench(Bench::Reshard(args)) => block_on(scenario::reshard::run(&args)),
+        Task::Bench(Bench::Distance(args)) => block_on(scenario::distance::run(&args)),
         Task::Bench(Bench::Series(args)) => block_on(scenario::series::run(&args)),
         Task::Bench(Bench::Followers(args)) => block_on(scenario::followers::run(&args)),
         Task::Bench(Bench::Tls(args)) => block_on(scenario::tls::run(&args)),

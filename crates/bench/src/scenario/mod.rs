@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod cache;
 pub(crate) mod connections;
 pub(crate) mod console;
+pub(crate) mod distance;
 pub(crate) mod followers;
 pub(crate) mod multiplexed;
 pub(crate) mod reshard;

@@ -134,7 +134,7 @@ async fn fill(addr: &str, tags: &[String], keys: u64) -> Result<()> {
 }
 
 /// The leader of a slot, and that of the other shard.
-async fn leaders(addr: &str, slot: u16) -> Result<(String, String)> {
+pub(super) async fn leaders(addr: &str, slot: u16) -> Result<(String, String)> {
     let ranges = cluster_slots(&mut Connection::open(addr).await?).await?;
     let owner = ranges.iter().find(|range| (range.first..=range.last).contains(&slot)).context("an owner")?;
     let other = ranges.iter().find(|range| range.leader != owner.leader).context("another shard")?;
@@ -142,7 +142,7 @@ async fn leaders(addr: &str, slot: u16) -> Result<(String, String)> {
 }
 
 /// Returns when the source names another owner.
-async fn move_slots(addr: &str, (first, last): (u16, u16)) -> Result<()> {
+pub(super) async fn move_slots(addr: &str, (first, last): (u16, u16)) -> Result<()> {
     let (source, target) = leaders(addr, first).await?;
     migrate_slots(&source, &target, (first, last)).await?;
     let deadline = Instant::now() + LIMIT;

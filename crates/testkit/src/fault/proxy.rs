@@ -24,7 +24,8 @@ use crate::client::addresses::Map;
 use crate::fault::{Fault, pairs};
 
 /// Most bytes that are read at once, and most such pieces that may be in transit in one direction of a connection.
-const PIECE_BYTES: usize = 16 << 10;
+/// Together they are about the largest window of TCP on Linux, so that a delay does not limit throughput more than a real one.
+const PIECE_BYTES: usize = 64 << 10;
 const PIECES: usize = 64;
 
 /// The state of one direction between two servers.
