@@ -26,7 +26,7 @@ use kvorum_cluster::ReplicaId;
 use kvorum_proto::admin as rpc;
 use kvorum_raft::MeetError;
 use kvorum_raft::disk::Disk;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -83,6 +83,8 @@ pub enum RunningError {
 pub(crate) struct Running {
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    /// Held from before a change until it is saved. `state` is free during the sync, because the threads of heartbeats and shards read it.
+    changing: Mutex<()>,
     state: Mutex<State>,
     /// The last frame of the log when the server started.
     first_frame: AtomicU64,
@@ -239,7 +241,14 @@ impl Running {
         }
         state.lives.begin(life);
         let (first_frame, reached) = (AtomicU64::new(0), Mutex::default());
-        let running = Running { disk, path, state: Mutex::new(state), first_frame, reached };
+        let running = Running {
+            disk,
+            path,
+            changing: Mutex::default(),
+            state: Mutex::new(state),
+            first_frame,
+            reached,
+        };
         running.save(&running.state.lock())?;
         if is_new {
             // Save a second time, so that the file and its previous version both exist. Later starts then need no new blocks on the disk.
@@ -295,6 +304,7 @@ impl Running {
     /// The doubt is recorded together with a new start id, and the returned greeting announces that id to other
     /// servers. If the record does not reach this disk, the next start lacks the id, and the other servers notice that.
     pub(crate) fn log_failed(&self, life: u64, why: &str) -> Option<rpc::Greeting> {
+        let _changing = self.begin_change();
         let mut state = self.state.lock();
         if !state.doubt_late_logs(&format!("the log failed while the server ran: {why}")) {
             return None;
@@ -342,6 +352,7 @@ impl Running {
             )));
         }
         let lives = Incarnations { count: greeting.life, ids: greeting.ids };
+        let _changing = self.begin_change();
         let mut state = self.state.lock();
         let known = state.met.get(&server).copied();
         if let Some(known) = known.filter(|known| !lives.include(*known)) {
@@ -355,8 +366,10 @@ impl Running {
         if state.met.len() > MET_KEPT {
             state.met.pop_first();
         }
+        let next = state.clone();
+        drop(state);
         // A full disk on this server must not exclude other servers. Until this server stops, it remembers the start in memory.
-        if let Err(error) = self.save(&state) {
+        if let Err(error) = self.save(&next) {
             warn!(server, %error, "the last start of another server cannot be noted");
         }
         Ok(())
@@ -367,12 +380,17 @@ impl Running {
         self.change(|state| state.clean = true)
     }
 
+    fn begin_change(&self) -> MutexGuard<'_, ()> {
+        self.changing.try_lock().unwrap_or_else(|| kvorum_raft::block_in_place(|| self.changing.lock()))
+    }
+
     fn change<R>(&self, change: impl FnOnce(&mut State) -> R) -> Result<R, RunningError> {
+        let _changing = self.begin_change();
         let mut state = self.state.lock();
         let mut next = state.clone();
         let result = change(&mut next);
         if next != *state {
-            self.save(&next)?;
+            MutexGuard::unlocked(&mut state, || self.save(&next))?;
             *state = next;
         }
         Ok(result)
@@ -425,6 +443,22 @@ mod tests {
         let state = running.state.lock();
         let doubted = state.replicas.iter().filter(|(_, tenant)| tenant.doubt.is_some());
         doubted.map(|(group, _)| *group).collect()
+    }
+
+    #[test]
+    fn the_state_is_readable_while_a_change_waits_for_the_disk() {
+        let disk = MemoryDisk::default();
+        let running = load(&disk, "boot");
+        let is_readable = || running.state.try_lock().is_some_and(|state| state.met.contains_key(&2));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        std::thread::scope(|scope| {
+            // The disk does nothing else during an update.
+            disk.update(&running.path, |_| {
+                scope.spawn(|| running.meet(2, running.greeting()).unwrap());
+                runtime.block_on(kvorum_testkit::wait::eventually("the state is readable", is_readable));
+            });
+        });
+        assert!(load(&disk, "boot").state.lock().met.contains_key(&2));
     }
 
     /// A server with two logs: group 1 is synced late, group 2 is not.
