@@ -5,6 +5,8 @@ use kvorum_keyspace::Error;
 
 /// The reply to a command that waits for EXEC behind more bytes than `client-query-buffer-limit` allows.
 const TOO_LARGE: &str = "ERR the transaction is larger than client-query-buffer-limit";
+/// The same when the server's memory sets the lower limit.
+const TOO_LARGE_FOR_MEMORY: &str = "OOM the transaction is larger than an eighth of the server's memory";
 
 fn watches(command: &Command) -> bool {
     command.flags.has(Flags::WATCHES)
@@ -21,7 +23,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let waiting = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
         let is_data = matches!(command.run, Run::Read(_) | Run::Write(_));
         let refusal = match is_data.then(|| self.decide(command, args, self.options())).flatten() {
-            _ if waiting as u64 > self.request_limit() => Error::new(TOO_LARGE),
+            _ if waiting as u64 > self.request_limit() => {
+                let by_setting = self.request_limit() < self.shared.port.allowance.request_bytes();
+                Error::new(if by_setting { TOO_LARGE } else { TOO_LARGE_FOR_MEMORY })
+            }
             Some(Decision::Refused(text)) => Error::owned(text),
             Some(Decision::Run(Executor::Leads)) if lacks_memory => Error::OVER_MAX_MEMORY,
             _ => {

@@ -77,3 +77,24 @@ async fn names_have_a_limit() {
     client.send(&format!("CLIENT SETNAME {0}\r\nCLIENT SETNAME {0}x\r\n", "x".repeat(16_384))).await;
     client.expect("+OK\r\n-ERR Client names cannot be longer than 16384 bytes.\r\n").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_large_transaction_is_rejected_with_the_limit_that_applies() {
+    for (request_bytes, error) in [
+        (1_000_000, "-OOM the transaction is larger than an eighth of the server's memory\r\n"),
+        (1_100_000, "-ERR the transaction is larger than client-query-buffer-limit\r\n"),
+    ] {
+        let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
+        let shares = Shares { connections: 99, client_bytes: u64::MAX, spare_bytes: 1 << 30, request_bytes };
+        server.shared.port.allowance.set(shares);
+        let mut client = server.client().await;
+        client.send("CONFIG SET client-query-buffer-limit 1mb\r\nMULTI\r\n").await;
+        client.expect("+OK\r\n+OK\r\n").await;
+        for _ in 0..4 {
+            client.send(&format!("*2\r\n$3\r\nGET\r\n$300000\r\n{}\r\n", "x".repeat(300_000))).await;
+            client.expect("+QUEUED\r\n").await;
+        }
+        client.send("GET k\r\n").await;
+        client.expect(error).await;
+    }
+}
