@@ -13,6 +13,7 @@ use crate::port::backend::Backend;
 use crate::port::route::CLUSTER_DOWN;
 use crate::port::tls::{NEEDS_TLS, negotiate};
 use crate::settings::Settings;
+use futures::FutureExt;
 use kvorum_cluster::{Mode, ServerId, View};
 use kvorum_node::{ClientAddresses, Node};
 use kvorum_tls::Stream;
@@ -299,14 +300,38 @@ async fn copy(
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES.0];
     loop {
-        let read = from.read(&mut buffer).await?;
+        let mut read = from.read(&mut buffer).await?;
         if read == 0 {
             return Ok(());
         }
         on_bytes();
+        // The buffer grows before the write, so that a reply and its invalidations stay together.
+        let mut outcome = Ok(());
+        while read == buffer.len() && read < BUFFER_BYTES.1 {
+            buffer.resize(2 * read, 0);
+            if let Some(more) = from.read(&mut buffer[read..]).now_or_never() {
+                outcome = more.map(|more| read += more);
+            }
+        }
         to.write_all(&buffer[..read]).await?;
-        if read == buffer.len() {
-            buffer.resize(BUFFER_BYTES.1.min(2 * read), 0);
+        outcome?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    #[tokio::test]
+    async fn a_relay_does_not_split_bytes_that_arrived_together() {
+        for (bytes, expected_writes) in [(BUFFER_BYTES.0, 1), (5000, 1), (BUFFER_BYTES.1 + 1, 2)] {
+            let sent: Vec<u8> = (0..251).cycle().take(bytes).collect();
+            let mut received = Vec::new();
+            let writes = Cell::new(0);
+            copy(&mut sent.as_slice(), &mut received, || writes.set(writes.get() + 1)).await.unwrap();
+            assert_eq!(writes.get(), expected_writes, "{bytes} bytes");
+            assert_eq!(received, sent);
         }
     }
 }
