@@ -21,6 +21,7 @@ pub mod value;
 
 pub use access::budget::Budget;
 pub use access::context::Context;
+pub use access::misses::{KeyMiss, KeyMisses};
 pub use access::random::SplitMix64;
 pub use access::reader::Reader;
 pub use access::supervisor::{Halt, Supervisor, Surroundings};

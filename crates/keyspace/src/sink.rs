@@ -1,7 +1,7 @@
 //! The destination of replies. Commands stream their reply into a [`Sink`] without building a reply tree. The
 //! server's sink encodes RESP2 or RESP3, followers use [`NullSink`], tests render text.
 
-use crate::{Args, Command, Error, Outcome};
+use crate::{Args, Command, Error, KeyMiss, Outcome};
 pub use kvorum_script::Level as Severity;
 
 /// Tells whether a user may read a key.
@@ -102,6 +102,14 @@ pub trait Sink {
     }
     /// A command of a transaction or a script has run. This is no reply.
     fn called(&mut self, _: Called<'_>) {}
+    /// A script is about to run a command on data. This is no reply.
+    fn script_runs(&mut self, _: &Command, _: Args<'_>) {}
+    /// Whether [`missed`](Sink::missed) should be called.
+    fn wants_misses(&self) -> bool {
+        false
+    }
+    /// The command did not find these keys. This is no reply.
+    fn missed(&mut self, _: Vec<KeyMiss>) {}
     /// A script writes a line to the server's log. This is no reply.
     fn log(&mut self, _: Severity, _: &[u8]) {}
     /// An integer of any size, as digits: a bulk string in RESP2.

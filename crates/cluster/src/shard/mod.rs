@@ -29,8 +29,8 @@ use kvorum_keyspace::command::{
     work,
 };
 use kvorum_keyspace::{
-    ArgVec, Args, Clients, Command, Context, Decoded, Effect, Error, Flags, Garbage, Halt, Key, Keys,
-    Keyspace, Run, Settings, Sink, Slot, Staging, Supervisor, argv, lookup, slot_of,
+    ArgVec, Args, Clients, Command, Context, Decoded, Effect, Error, Flags, Garbage, Halt, Key, KeyMisses,
+    Keys, Keyspace, Run, Settings, Sink, Slot, Staging, Supervisor, argv, lookup, slot_of,
 };
 use moves::MoveState;
 pub use snapshot::{Loading, RestoreError, ShardSnapshot};
@@ -365,6 +365,8 @@ impl ShardMachine {
                 return Err(Refusal::WaitForClock(clock_ms));
             }
         }
+        let misses = KeyMisses::wanted_by(out);
+        let context = Context { misses: misses.as_ref(), ..context };
         let reader = self.keyspace.reader(db, self.clock_ms, now_ms).within(context);
         let reader = if terms.touches { reader } else { reader.untouching() };
         let outcome = run(&reader, args, out);
@@ -373,6 +375,9 @@ impl ShardMachine {
             let waits_for = reader.waits_for().filter(|_| command.transaction || !supervisor.has_stopped());
             let refusal = supervisor.halted().map(Refusal::Halted).or(waits_for.map(Refusal::WaitForClock));
             refusal.map_or(Ok(()), Err)?;
+        }
+        if let Some(misses) = &misses {
+            misses.report(out);
         }
         if let Err(error) = outcome {
             out.error(error.text());
@@ -387,6 +392,10 @@ impl ShardMachine {
         writes: impl Iterator<Item = (u16, &'static Command, ArgVec<'a>)>,
         out: &mut dyn Sink,
     ) -> bool {
+        if out.wants_misses() {
+            // Only a command that runs on the real keyspace reports them.
+            return false;
+        }
         let mut nothing = Keyspace::new(Settings { databases: 1, hash_seed: [0; 16] });
         for (db, command, args) in writes {
             let (mut keys, mut records) = (0, 0);
@@ -782,15 +791,20 @@ impl ShardMachine {
             return None;
         }
         self.keyspace.set_author(sink.author());
+        let misses = KeyMisses::wanted_by(sink);
         let owns = owned_slots(self.configuration.as_ref());
         let context = Context {
             owns: owns.as_ref().map(|owns| owns as _),
             out_of_memory: full.is_some(),
             may_wait: command.flags.has(Flags::BLOCKING),
+            misses: misses.as_ref(),
             ..context
         };
         let mut writer = self.keyspace.writer(db, self.clock_ms, seed).within(context);
         let outcome = context.run(is_long, || writer.run((command, run), args, sink));
+        if let Some(misses) = &misses {
+            misses.report(sink);
+        }
         if let Some(rewritten) = writer.take_wait() {
             let args = rewritten.unwrap_or_else(|| args.iter().map(|arg| arg.to_vec()).collect());
             return Some(self.keyspace.wait(db, command, args));

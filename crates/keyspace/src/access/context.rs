@@ -1,6 +1,6 @@
 //! The conditions under which a command runs.
 
-use crate::{Decoded, Key, Slot, Supervisor, glob};
+use crate::{Decoded, Key, KeyMisses, Slot, Supervisor, glob};
 use std::{fmt, rc::Rc};
 
 /// The conditions under which a command runs. Most of them concern only scripts, because nobody has checked the keys and the flags of the commands
@@ -19,6 +19,8 @@ pub struct Context<'a> {
     pub key: Option<Key<'a>>,
     /// The payload of the command, if it was decoded before.
     pub decoded: Option<&'a Decoded>,
+    /// Collects the keys that reads do not find.
+    pub misses: Option<&'a KeyMisses>,
     /// Runs work that takes long, so that other tasks can run beside it. It calls its argument exactly once.
     pub runner: fn(&mut dyn FnMut()),
 }
@@ -86,6 +88,7 @@ impl Default for Context<'_> {
             supervisor: None,
             key: None,
             decoded: None,
+            misses: None,
             runner: |work| work(),
         }
     }

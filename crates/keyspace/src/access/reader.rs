@@ -123,6 +123,16 @@ impl<'a> Reader<'a> {
     /// The record of a key, counted as a hit or a miss, but not as a use of the key: OBJECT IDLETIME does not
     /// change.
     pub fn look(&self, key: &[u8]) -> Option<Record<'_>> {
+        let record = self.look_silently(key);
+        if let (None, Some(misses)) = (&record, self.context.misses) {
+            misses.record(self.db, key, self.keyspace.effects());
+        }
+        record
+    }
+
+    /// Like [`look`](Self::look), without a `keymiss` notification.
+    #[inline]
+    pub(crate) fn look_silently(&self, key: &[u8]) -> Option<Record<'_>> {
         let record = self.peek(key);
         let reads = &self.keyspace.reads;
         let number =

@@ -288,6 +288,9 @@ impl<'a> Writer<'a> {
         self.expire(key);
         self.count_frequency(key);
         let record = self.look(key);
+        if let (None, Some(misses)) = (&record, self.context.misses) {
+            misses.record(self.db, key.bytes, self.keyspace.effects());
+        }
         let reads = &self.keyspace.reads;
         // The write of a trial is counted when it is applied.
         if self.keyspace.journal.is_none() {

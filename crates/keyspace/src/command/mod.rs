@@ -448,15 +448,6 @@ impl Command {
         self.flags.has(Flags::READONLY) || self.is_scripting()
     }
 
-    /// Like [`for_each_key`](Self::for_each_key), without the keys of those commands of a transaction that do not [show](Self::shows_keys) them.
-    pub fn for_each_shown_key(&self, args: Args<'_>, f: &mut dyn FnMut(&[u8])) {
-        if self.transaction {
-            transaction::for_each_command(args, &mut |command, args| command.for_each_shown_key(args, f));
-        } else if self.shows_keys() {
-            self.for_each_key(args, f);
-        }
-    }
-
     /// Whether the command goes through the log.
     pub fn is_write(&self) -> bool {
         matches!(self.run, Run::Write(_))

@@ -144,7 +144,7 @@ pub fn level(args: Args<'_>) -> Result<u16, Vec<u8>> {
 }
 
 /// Calls `f` with each command on data, and its arguments.
-pub(super) fn for_each_command(args: Args<'_>, f: &mut dyn FnMut(&Command, Args<'_>)) {
+pub fn for_each_command(args: Args<'_>, f: &mut dyn FnMut(&Command, Args<'_>)) {
     for packed in args.iter().skip(2) {
         if let Ok(Part::Data(command, _, argv)) = part(packed) {
             f(command, &argv);

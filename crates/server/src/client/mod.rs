@@ -29,6 +29,8 @@ use tokio::sync::Notify;
 /// All connections of a port.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
+    /// The number of the port.
+    port: u16,
     last_id: AtomicU64,
     live: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
@@ -42,6 +44,8 @@ pub(crate) struct Client {
     pub(crate) peer: SocketAddr,
     /// The address it connected to.
     pub(crate) local: SocketAddr,
+    /// The port that serves it. For a client of a leader port or unix socket, this is not the port of `local`.
+    pub(crate) port: u16,
     /// The file descriptor of its socket, for comparison with the system's tools.
     fd: i32,
     pub(crate) created: Instant,
@@ -177,12 +181,17 @@ impl Meters {
 }
 
 impl Clients {
+    pub(crate) fn of_port(port: u16) -> Clients {
+        Clients { port, ..Clients::default() }
+    }
+
     /// Registers a connection.
     pub(crate) fn enter(&self, peer: SocketAddr, local: SocketAddr, fd: i32) -> Arc<Client> {
         let client = Arc::new(Client {
             id: self.last_id.fetch_add(1, Ordering::Relaxed) + 1,
             peer,
             local,
+            port: self.port,
             fd,
             created: clock::now(),
             db: AtomicU16::new(0),

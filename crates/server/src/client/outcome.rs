@@ -1,6 +1,7 @@
 //! The outcome of a batch of commands: the encoded replies, and the effects that the connection has to carry out.
 
 use crate::acl::{self, Context, Denied, User};
+use crate::client::tracking::ChangeCount;
 use crate::client::{monitor, script_calls};
 use crate::port::backend::own;
 use crate::port::{OpenPort, Port, PortContext, throttle};
@@ -8,7 +9,7 @@ use crate::resp::{Protocol, RespSink};
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{Tally, clock};
 use bytes::Bytes;
-use kvorum_keyspace::{Args, Called, Command, Error, Outcome, Severity, Sink, Slot, Watched};
+use kvorum_keyspace::{Args, Called, Command, Error, KeyMiss, Outcome, Severity, Sink, Slot, Watched};
 use kvorum_node::{ForwardedReplies, Publication, ReplySink, Waiter};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -22,6 +23,8 @@ const WAITING_BYTES: usize = 64;
 const SLOW_COMMANDS: usize = 1024;
 /// Most denials of one batch that reach ACL LOG.
 const DENIALS: usize = 128;
+/// Marks the misses of a script until its writes are applied. Like its messages, they follow its changes.
+const UNPLACED: usize = usize::MAX;
 
 /// The outcome of a batch. It dereferences to the sink of its replies.
 #[derive(Debug, Default)]
@@ -37,6 +40,12 @@ pub(crate) struct BatchOutcome {
     publications: Vec<Publication>,
     /// For the first of them: how many changes of their entry come before each.
     places: Vec<usize>,
+    /// Whether `keymiss` notifications were enabled when the batch was dispatched.
+    wants_misses: bool,
+    /// Misses that are not announced yet.
+    misses: Vec<KeyMiss>,
+    /// The changes that the port had seen when the batch was dispatched.
+    changes_before: ChangeCount,
     /// Whether messages were sent.
     has_published: bool,
     /// The commands that transactions and scripts have run.
@@ -79,7 +88,9 @@ impl BatchOutcome {
     /// Sets the client, and the port that transactions and scripts see.
     pub(crate) fn belongs_to(&mut self, client: u64, port: impl FnOnce() -> Arc<dyn OpenPort>) {
         self.author = client;
-        self.port.get_or_insert_with(port);
+        let port = self.port.get_or_insert_with(port).port();
+        self.wants_misses = port.announces_misses();
+        self.changes_before = port.tracking.changes();
     }
 
     fn port(&self) -> Option<&Port> {
@@ -92,11 +103,16 @@ impl BatchOutcome {
     }
 
     /// Counts the commands of transactions and scripts, and shows the latter to the monitors of the port, which it returns.
+    /// Announces the remaining misses there, too.
     pub(crate) fn report_calls(&mut self, tally: &mut Tally) -> Option<&Port> {
         tally.take_from(&mut self.calls);
         let lines = std::mem::take(&mut self.monitored);
         let denials = std::mem::take(&mut self.denials);
+        let misses = std::mem::take(&mut self.misses);
         self.port().inspect(|port| {
+            for miss in misses {
+                port.announce_miss(miss);
+            }
             for denied in denials {
                 port.record_denial(denied, port.clients.get(self.author).as_deref());
             }
@@ -138,6 +154,7 @@ impl BatchOutcome {
         self.watched.clear();
         self.publications.clear();
         self.places.clear();
+        self.misses.clear();
         self.calls = Tally::default();
         self.monitored.clear();
         self.denials.clear();
@@ -265,6 +282,29 @@ impl Sink for BatchOutcome {
 
     fn place_messages(&mut self, effects: usize) {
         self.places.resize(self.publications.len(), effects);
+        for miss in self.misses.iter_mut().rev().take_while(|miss| miss.effects == UNPLACED) {
+            miss.effects = effects;
+        }
+    }
+
+    fn script_runs(&mut self, command: &Command, args: Args<'_>) {
+        if let Some(port) = self.port().filter(|port| !port.tracking.is_empty()) {
+            port.tracking.script_runs(
+                self.author,
+                command,
+                args,
+                self.changes_before,
+                port.max_tracked_keys(),
+            );
+        }
+    }
+
+    fn wants_misses(&self) -> bool {
+        self.wants_misses
+    }
+
+    fn missed(&mut self, misses: Vec<KeyMiss>) {
+        self.misses.extend(misses);
     }
 
     fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
@@ -389,6 +429,8 @@ impl ReplySink for BatchOutcome {
             port,
             author,
             user: self.user.clone(),
+            wants_misses: self.wants_misses,
+            changes_before: self.changes_before,
             ..BatchOutcome::default()
         })
     }
@@ -399,20 +441,30 @@ impl ReplySink for BatchOutcome {
         self.slow.append(&mut draft.slow);
         self.denials.append(&mut draft.denials);
         self.publications.append(&mut draft.publications);
+        self.misses.extend(draft.misses.drain(..).map(|miss| KeyMiss { effects: UNPLACED, ..miss }));
         self.calls.take_from(&mut draft.calls);
         self.monitored.append(&mut draft.monitored);
     }
 
     fn send_messages(&mut self, notify: &mut dyn FnMut(usize)) {
-        let Some(open) = self.port.as_deref().filter(|_| !self.publications.is_empty()) else { return };
+        let has_messages = !self.publications.is_empty() || !self.misses.is_empty();
+        let Some(open) = self.port.as_deref().filter(|_| has_messages) else { return };
         let replica = open.backend();
         let place = PortContext { port: open.port(), replica: replica.as_deref() };
         let mut places = self.places.drain(..);
-        for publication in self.publications.drain(..) {
-            notify(places.next().unwrap_or(usize::MAX));
+        let mut publications = self.publications.drain(..);
+        let mut misses = self.misses.drain(..).peekable();
+        loop {
+            let effects = places.next().unwrap_or(usize::MAX);
+            while let Some(miss) = misses.next_if(|miss| miss.effects <= effects) {
+                notify(miss.effects);
+                place.port.announce_miss(miss);
+            }
+            let Some(publication) = publications.next() else { return };
+            notify(effects);
             place.publish(&publication);
+            self.has_published = true;
         }
-        self.has_published = true;
     }
 
     fn busy_after(&self) -> Duration {

@@ -130,7 +130,7 @@ impl Channels {
 fn send(clients: &BTreeMap<usize, Arc<Client>>, parts: &[&[u8]], most: usize, port: Option<u16>) -> usize {
     let mut receivers = 0;
     let mut encoded: [Option<Vec<u8>>; 2] = [None, None];
-    for client in clients.values().filter(|client| port.is_none_or(|port| client.local.port() == port)) {
+    for client in clients.values().filter(|client| port.is_none_or(|port| client.port == port)) {
         receivers += 1;
         let protocol = client.protocol();
         let message = encoded[usize::from(protocol == Protocol::Resp3)].get_or_insert_with(|| {

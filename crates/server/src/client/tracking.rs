@@ -4,14 +4,18 @@
 //! of a change never keeps an old one for longer than the message takes. While a read is on its way, its client stays in the table, because the
 //! read may run after a change that was already told.
 //!
+//! The keys that a script reads are known only while it runs, possibly on a copy of the state. They are
+//! remembered then, and invalidated at once if they may have changed since the script was dispatched.
+//!
 //! When the replica behind the port gets another leader, all clients are told to forget everything: changes may have been missed.
 
-use crate::client::{Client, Clients};
+use crate::client::{Client, Clients, Flag};
 use crate::resp::{Protocol, RespSink};
-use kvorum_keyspace::{Args, Command, Effect, Error, Sink};
+use kvorum_keyspace::command::transaction;
+use kvorum_keyspace::{Args, Command, Effect, Error, Flags, Sink, Slot, slot_of};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 /// What a client wants to be told.
@@ -44,8 +48,10 @@ pub(crate) struct Receiver {
 pub(crate) struct Tracked {
     /// `None`: it wants to be told nothing.
     wishes: Mutex<Option<Wishes>>,
-    /// The answer of CLIENT CACHING for the next command.
-    caching: Mutex<Option<bool>>,
+    /// Whether scripts are pending whose reads are tracked.
+    runs_scripts: Flag,
+    /// A copy of the invalidations in its outbox that its own writes have caused.
+    own_invalidations: Mutex<Vec<u8>>,
     /// Whether reads are on their way.
     reads: AtomicUsize,
 }
@@ -56,19 +62,33 @@ impl Tracked {
         self.wishes.lock().clone()
     }
 
-    /// The answer of CLIENT CACHING for the next command, if there is one.
-    pub(crate) fn caching(&self) -> Option<bool> {
-        *self.caching.lock()
-    }
-
-    /// Sets the answer of CLIENT CACHING for the next command.
-    pub(crate) fn set_caching(&self, wanted: bool) {
-        *self.caching.lock() = Some(wanted);
+    /// Takes the copy of the invalidations that its own writes have caused.
+    pub(crate) fn take_own_invalidations(&self) -> Vec<u8> {
+        std::mem::take(&mut self.own_invalidations.lock())
     }
 
     /// All its commands have their replies.
     pub(crate) fn settled(&self) {
         self.reads.store(0, Ordering::Release);
+        self.runs_scripts.set(false);
+    }
+}
+
+/// Counts the entries that changed keys while a client of the port used tracking.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct ChangeCount(u64);
+
+/// Who caused an invalidation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Cause {
+    /// A write of the client that is notified.
+    Own,
+    Other,
+}
+
+impl Cause {
+    fn of(effect: &Effect, client: &Client) -> Cause {
+        if effect.author == client.id { Cause::Own } else { Cause::Other }
     }
 }
 
@@ -76,6 +96,8 @@ impl Tracked {
 #[derive(Debug, Default)]
 pub(crate) struct Tracking {
     count: AtomicUsize,
+    /// The current [`ChangeCount`]. It grows under the lock of the table.
+    changes: AtomicU64,
     table: Mutex<Table>,
 }
 
@@ -90,6 +112,8 @@ struct Table {
     clients: BTreeMap<u64, Arc<Client>>,
     /// Those that want to be told of all keys with some prefixes.
     broadcast: BTreeSet<u64>,
+    /// The last change in each slot. `None` until a client tracks the reads of a script.
+    last_changes: Option<BTreeMap<Slot, ChangeCount>>,
 }
 
 /// Bytes of messages that may wait for a client; the default for subscribers.
@@ -134,10 +158,14 @@ impl Tracking {
     pub(crate) fn start(&self, client: &Arc<Client>, wishes: Wishes) -> Result<(), Error> {
         let mut table = self.table.lock();
         let mut own = client.tracked.wishes.lock();
-        let wishes = match own.as_ref() {
+        let wants_all_keys = wishes.broadcast && wishes.prefixes.is_empty();
+        let mut wishes = match own.as_ref() {
             Some(before) => joined(before, wishes)?,
             None => wishes,
         };
+        if wants_all_keys && !wishes.prefixes.iter().any(Vec::is_empty) {
+            wishes.prefixes.insert(0, Vec::new());
+        }
         if wishes.broadcast {
             table.broadcast.insert(client.id);
         }
@@ -155,41 +183,92 @@ impl Tracking {
         let mut table = self.table.lock();
         table.clients.remove(&client.id);
         table.broadcast.remove(&client.id);
+        client.tracked.take_own_invalidations();
         if table.clients.is_empty() {
-            table.readers.clear();
-            (table.items, table.key_bytes) = (0, 0);
+            *table = Table::default();
         }
         self.count.store(table.clients.len(), Ordering::Release);
     }
 
-    /// A client is about to run a command on data.
-    pub(crate) fn runs(&self, client: &Client, command: &Command, args: Args<'_>, most_keys: usize) {
-        let caching = client.tracked.caching.lock().take();
+    /// A client is about to run a command on data. `after_caching` says that CLIENT CACHING applies to it.
+    pub(crate) fn runs(
+        &self,
+        client: &Client,
+        command: &Command,
+        args: Args<'_>,
+        after_caching: bool,
+        max_keys: usize,
+    ) {
         let Some(wishes) = client.tracked.wishes() else { return };
-        let wants = match caching {
-            Some(wanted) => wanted,
-            None => !wishes.opt_in,
-        };
-        if !(command.transaction || command.shows_keys()) || wishes.broadcast || !wants {
+        let is_exempt = if after_caching { wishes.opt_out } else { wishes.opt_in };
+        if !command.shows_keys() || wishes.broadcast || is_exempt {
             return;
         }
         client.tracked.reads.fetch_add(1, Ordering::AcqRel);
         let mut table = self.table.lock();
-        command.for_each_shown_key(args, &mut |key| {
-            while (table.readers.len() >= most_keys && !table.readers.contains_key(key)
-                || table.key_bytes + READER_BYTES * table.items > MOST_BYTES)
-                && let Some((oldest, readers)) = table.readers.pop_first()
-            {
-                table.forget_entry(&oldest, &readers);
-                table.notify(&readers, Some(&[&oldest]));
-            }
-            let readers = table.readers.entry(key.to_vec()).or_default();
-            let name_bytes = if readers.is_empty() { key.len() } else { 0 };
-            if readers.insert(client.id) {
-                table.key_bytes += name_bytes;
-                table.items += 1;
+        if command.flags.has(Flags::RUNS_SCRIPT) {
+            client.tracked.runs_scripts.set(true);
+            table.last_changes.get_or_insert_default();
+        }
+        command.for_each_key(args, &mut |key| {
+            table.remember(key, client.id, max_keys);
+        });
+    }
+
+    /// The changes so far. A script that is dispatched now sees all of them.
+    pub(crate) fn changes(&self) -> ChangeCount {
+        ChangeCount(self.changes.load(Ordering::Acquire))
+    }
+
+    /// A script of a client is about to run a command, on a state that includes at least the changes `seen`.
+    pub(crate) fn script_runs(
+        &self,
+        client: u64,
+        command: &Command,
+        args: Args<'_>,
+        seen: ChangeCount,
+        max_keys: usize,
+    ) {
+        if !command.shows_keys() {
+            return;
+        }
+        let mut table = self.table.lock();
+        let client = table.clients.get(&client).filter(|client| client.tracked.runs_scripts.is_on());
+        let Some(client) = client.cloned() else { return };
+        command.for_each_key(args, &mut |key| {
+            if table.remember(key, client.id, max_keys) && table.may_have_changed(key, seen) {
+                send(&client, Some(&[key]), Cause::Other);
             }
         });
+    }
+
+    /// A command of a client is about to be forwarded to the leader. This replica applies its changes only
+    /// after the reply, and never learns what a script reads. So the client gets invalidations in advance:
+    /// for the keys that a write names, or for all keys.
+    pub(crate) fn forwards(&self, client: &Arc<Client>, command: &Command, args: Args<'_>) {
+        let Some(wishes) = client.tracked.wishes() else { return };
+        if command.transaction {
+            return transaction::for_each_command(args, &mut |command, args| {
+                self.forwards(client, command, args)
+            });
+        }
+        let reports_writes = command.is_write() && !wishes.no_loop;
+        let affects_any_key = if command.flags.has(Flags::RUNS_SCRIPT) {
+            reports_writes || client.tracked.runs_scripts.is_on()
+        } else {
+            command.is_write() && command.keys.is_empty() && !command.is_scripting()
+        };
+        if affects_any_key {
+            send(client, None, Cause::Own);
+        } else if reports_writes {
+            let table = self.table.lock();
+            command.for_each_key(args, &mut |key| {
+                let was_read = table.readers.get(key).is_some_and(|readers| readers.contains(&client.id));
+                if was_read || wishes.prefixes.iter().any(|prefix| key.starts_with(prefix)) {
+                    send(client, Some(&[key]), Cause::Own);
+                }
+            });
+        }
     }
 
     /// Tells the clients of changes that are visible now.
@@ -198,59 +277,103 @@ impl Tracking {
             return;
         }
         let mut table = self.table.lock();
-        for (n, effects) in effects.split(Effect::is_of_database).enumerate() {
-            if n > 0 {
-                table.forget();
-            }
-            Tracking::keys_changed(&mut table, effects);
+        let count = ChangeCount(self.changes.fetch_add(1, Ordering::AcqRel) + 1);
+        if let Some(last_changes) = &mut table.last_changes {
+            last_changes.extend(effects.iter().map(|effect| (slot_of(&effect.key), count)));
         }
-    }
-
-    fn keys_changed(table: &mut Table, effects: &[Effect]) {
-        // Another event follows each `new`.
-        for Effect { key, author, .. } in effects.iter().filter(|effect| effect.event != "new") {
-            let Some(mut readers) = table.readers.remove(key) else { continue };
-            table.forget_entry(key, &readers);
-            let others = readers.iter().copied().filter(|id| id != author || !table.skips_own(*id)).collect();
-            table.notify(&others, Some(&[key]));
-            // A read that is on its way may return the new value, and the next change concerns it.
-            readers.retain(|id| table.is_reading(*id));
-            if !readers.is_empty() {
-                table.key_bytes += key.len();
-                table.items += readers.len();
-                table.readers.insert(key.clone(), readers);
+        let mut flushes = effects.iter().filter(|effect| effect.is_of_database());
+        for effects in effects.split(Effect::is_of_database) {
+            table.notify_readers(effects);
+            table.broadcast(effects);
+            if let Some(flush) = flushes.next() {
+                table.forget(Some(flush));
             }
-        }
-        for id in &table.broadcast {
-            let Some(client) = table.clients.get(id) else { continue };
-            let Some(wishes) = client.tracked.wishes() else { continue };
-            let others = effects.iter().filter(|effect| !(wishes.no_loop && effect.author == *id));
-            let mut told: BTreeMap<&[u8], BTreeSet<&[u8]>> = BTreeMap::new();
-            for Effect { key, .. } in others {
-                if let Some(prefix) = wishes.prefixes.iter().find(|prefix| key.starts_with(prefix)) {
-                    told.entry(prefix).or_default().insert(key);
-                }
-            }
-            told.into_values().for_each(|keys| table.send(client, Some(&Vec::from_iter(keys))));
         }
     }
 
     /// Tells all clients to forget everything.
     pub(crate) fn lost(&self) {
         if !self.is_empty() {
-            self.table.lock().forget();
+            self.table.lock().forget(None);
         }
     }
 }
 
 impl Table {
+    /// Adds a reader of a key, and returns whether it is new. Evicts other keys if the table is full.
+    fn remember(&mut self, key: &[u8], reader: u64, max_keys: usize) -> bool {
+        while (self.readers.len() >= max_keys && !self.readers.contains_key(key)
+            || self.key_bytes + READER_BYTES * self.items > MOST_BYTES)
+            && let Some((evicted, readers)) = self.readers.pop_first()
+        {
+            self.forget_entry(&evicted, &readers);
+            for client in readers.iter().filter_map(|id| self.clients.get(id)) {
+                send(client, Some(&[&evicted]), Cause::Other);
+            }
+        }
+        let readers = self.readers.entry(key.to_vec()).or_default();
+        if readers.is_empty() {
+            self.key_bytes += key.len();
+        }
+        let is_new = readers.insert(reader);
+        self.items += usize::from(is_new);
+        is_new
+    }
+
+    /// Whether a key in the same slot has changed after the changes `seen`.
+    fn may_have_changed(&self, key: &[u8], seen: ChangeCount) -> bool {
+        let last = self.last_changes.as_ref().and_then(|slots| slots.get(&slot_of(key)));
+        last.is_some_and(|last| *last > seen)
+    }
+
+    fn notify_readers(&mut self, effects: &[Effect]) {
+        // Another event follows each `new`.
+        for effect in effects.iter().filter(|effect| effect.event != "new") {
+            let Some((key, mut readers)) = self.readers.remove_entry(&effect.key) else { continue };
+            self.forget_entry(&key, &readers);
+            for client in readers.iter().filter_map(|id| self.clients.get(id)) {
+                if !is_suppressed(effect, client) {
+                    send(client, Some(&[&key]), Cause::of(effect, client));
+                }
+            }
+            // A read that is on its way may return the new value, and the next change concerns it.
+            readers.retain(|id| self.is_reading(*id));
+            if !readers.is_empty() {
+                self.key_bytes += key.len();
+                self.items += readers.len();
+                self.readers.insert(key, readers);
+            }
+        }
+    }
+
+    /// Sends each client in BCAST mode one message for each of its prefixes with changed keys.
+    fn broadcast(&self, effects: &[Effect]) {
+        for client in self.broadcast.iter().filter_map(|id| self.clients.get(id)) {
+            let Some(wishes) = client.tracked.wishes() else { continue };
+            let mut changed: BTreeMap<&[u8], BTreeSet<&[u8]>> = BTreeMap::new();
+            let mut cause = Cause::Other;
+            for effect in effects.iter().filter(|effect| !is_suppressed(effect, client)) {
+                for prefix in wishes.prefixes.iter().filter(|prefix| effect.key.starts_with(prefix)) {
+                    changed.entry(prefix).or_default().insert(&effect.key);
+                    if effect.author == client.id {
+                        cause = Cause::Own;
+                    }
+                }
+            }
+            for keys in changed.into_values() {
+                send(client, Some(&Vec::from_iter(keys)), cause);
+            }
+        }
+    }
+
     /// Updates the sizes after a key was removed.
     fn forget_entry(&mut self, key: &[u8], readers: &BTreeSet<u64>) {
         self.key_bytes -= key.len();
         self.items -= readers.len();
     }
 
-    fn forget(&mut self) {
+    /// Invalidates all keys, because of a change of a whole database or because changes may have been missed.
+    fn forget(&mut self, flush: Option<&Effect>) {
         let mut readers = std::mem::take(&mut self.readers);
         readers.retain(|_, readers| {
             readers.retain(|id| self.is_reading(*id));
@@ -259,60 +382,62 @@ impl Table {
         self.key_bytes = readers.keys().map(Vec::len).sum();
         self.items = readers.values().map(BTreeSet::len).sum();
         self.readers = readers;
-        self.clients.values().for_each(|client| self.send(client, None));
+        for client in self.clients.values() {
+            send(client, None, flush.map_or(Cause::Other, |flush| Cause::of(flush, client)));
+        }
     }
 
     /// Whether reads of a client are on their way.
     fn is_reading(&self, id: u64) -> bool {
         self.clients.get(&id).is_some_and(|client| client.tracked.reads.load(Ordering::Acquire) > 0)
     }
+}
 
-    /// Whether a client does not want to be told of its own changes.
-    fn skips_own(&self, id: u64) -> bool {
-        let wishes = self.clients.get(&id).and_then(|client| client.tracked.wishes());
-        wishes.is_some_and(|wishes| wishes.no_loop)
-    }
+/// Whether NOLOOP hides a change from a client. An expiration is not the change of the client that triggers it.
+fn is_suppressed(effect: &Effect, client: &Client) -> bool {
+    effect.author == client.id
+        && !matches!(effect.event, "expired" | "hexpired")
+        && client.tracked.wishes.lock().as_ref().is_some_and(|wishes| wishes.no_loop)
+}
 
-    fn notify(&self, readers: &BTreeSet<u64>, keys: Option<&[&[u8]]>) {
-        readers.iter().filter_map(|id| self.clients.get(id)).for_each(|client| self.send(client, keys));
-    }
-
-    /// Sends the names of keys to forget; `None` for all keys.
-    fn send(&self, client: &Arc<Client>, keys: Option<&[&[u8]]>) {
-        let redirect = client.tracked.wishes().and_then(|wishes| wishes.redirect);
-        let is_redirected = redirect.is_some();
-        let receiver = match redirect {
-            None => Arc::clone(client),
-            Some(Receiver { id, client: receiver }) => {
-                match receiver.upgrade().filter(|receiver| !receiver.is_killed()) {
-                    Some(receiver) => receiver,
-                    None => return broken(client, id),
-                }
+/// Sends the names of keys to forget; `None` for all keys.
+fn send(client: &Arc<Client>, keys: Option<&[&[u8]]>, cause: Cause) {
+    let redirect = client.tracked.wishes().and_then(|wishes| wishes.redirect);
+    let is_redirected = redirect.is_some();
+    let receiver = match redirect {
+        None => Arc::clone(client),
+        Some(Receiver { id, client: receiver }) => {
+            match receiver.upgrade().filter(|receiver| !receiver.is_killed()) {
+                Some(receiver) => receiver,
+                None => return broken(client, id),
             }
-        };
-        let mut out = RespSink::new(receiver.protocol());
-        match receiver.protocol() {
-            Protocol::Resp3 => {
-                out.push(2);
-                out.bulk(b"invalidate");
-            }
-            Protocol::Resp2 if is_redirected && receiver.is_subscriber() => {
-                out.push(3);
-                out.bulk(b"message");
-                out.bulk(b"__redis__:invalidate");
-            }
-            // There is no way to tell it.
-            Protocol::Resp2 => return,
         }
-        match keys {
-            Some(keys) => {
-                out.array(keys.len());
-                keys.iter().for_each(|key| out.bulk(key));
-            }
-            None => out.null(),
+    };
+    let mut out = RespSink::new(receiver.protocol());
+    match receiver.protocol() {
+        Protocol::Resp3 => {
+            out.push(2);
+            out.bulk(b"invalidate");
         }
-        push(&receiver, &out);
+        Protocol::Resp2 if is_redirected && receiver.is_subscriber() => {
+            out.push(3);
+            out.bulk(b"message");
+            out.bulk(b"__redis__:invalidate");
+        }
+        // There is no way to tell it.
+        Protocol::Resp2 => return,
     }
+    match keys {
+        Some(keys) => {
+            out.array(keys.len());
+            keys.iter().for_each(|key| out.bulk(key));
+        }
+        None => out.null(),
+    }
+    if cause == Cause::Own && receiver.id == client.id && !client.is_killed() {
+        client.tracked.own_invalidations.lock().extend_from_slice(out.bytes());
+    }
+    push(&receiver, &out);
 }
 
 /// Tells a client that the connection which got its messages has closed.

@@ -1,7 +1,7 @@
 //! CLIENT: settings of the client's own connection, and information about the connections of the port.
 
 use super::{Answer, Call, DONE, Next, at_once, help, in_order, integer, serve};
-use crate::client::session::Replies;
+use crate::client::session::{Caching, Replies};
 use crate::client::tracking::{self, Wishes};
 use crate::client::{Client, Unblock};
 use crate::port::pause::{Held, Holder};
@@ -190,8 +190,8 @@ fn trackinginfo(Call { session, out, .. }: Call<'_>) -> Answer {
         (broadcast, "bcast"),
         (opt_in, "optin"),
         (opt_out, "optout"),
-        (session.client.tracked.caching() == Some(true), "caching-yes"),
-        (session.client.tracked.caching() == Some(false), "caching-no"),
+        (opt_in && session.caching != Caching::Unset, "caching-yes"),
+        (opt_out && session.caching != Caching::Unset, "caching-no"),
         (no_loop, "noloop"),
         (is_broken, "broken_redirect"),
     ];
@@ -233,13 +233,11 @@ fn tracking(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     }
     if !on {
         place.port.tracking.stop(&session.client);
+        session.caching = Caching::Unset;
         out.ok();
         return DONE;
     }
     check_wishes(&wishes)?;
-    if wishes.broadcast && wishes.prefixes.is_empty() && session.client.tracked.wishes().is_none() {
-        wishes.prefixes.push(Vec::new());
-    }
     place.port.tracking.start(&session.client, wishes)?;
     out.ok();
     DONE
@@ -263,11 +261,10 @@ fn check_wishes(wishes: &Wishes) -> Outcome {
 }
 
 fn caching(Call { session, args, out, .. }: Call<'_>) -> Answer {
-    let tracked = &session.client.tracked;
-    let wishes = tracked.wishes().ok_or(NOT_TRACKING)?;
-    let wanted = match args[2].to_ascii_lowercase().as_slice() {
-        b"yes" if wishes.opt_in => true,
-        b"no" if wishes.opt_out => false,
+    let wishes = session.client.tracked.wishes().ok_or(NOT_TRACKING)?;
+    match args[2].to_ascii_lowercase().as_slice() {
+        b"yes" if wishes.opt_in => {}
+        b"no" if wishes.opt_out => {}
         b"yes" => {
             return Err(Error::new(
                 "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
@@ -279,8 +276,8 @@ fn caching(Call { session, args, out, .. }: Call<'_>) -> Answer {
             ));
         }
         _ => return Err(Error::SYNTAX),
-    };
-    tracked.set_caching(wanted);
+    }
+    session.caching = Caching::ThisRequest;
     out.ok();
     DONE
 }

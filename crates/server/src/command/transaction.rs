@@ -81,6 +81,7 @@ fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
         }
         if permitted.is_ok() && uses_data(command) {
             audit(&session.client, command, &args);
+            session.track(command, &args, place.port);
             transaction.push(command, session.client.db(), &args);
             continue;
         }

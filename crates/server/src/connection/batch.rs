@@ -556,6 +556,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Appends replies that are next in order.
     pub(super) fn take_replies(&mut self, mut out: Box<BatchOutcome>) {
+        self.has_new_replies = true;
         self.out.append(&mut out);
         self.recycle(out);
     }

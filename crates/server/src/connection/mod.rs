@@ -31,6 +31,7 @@ mod hold;
 mod interleaved;
 pub(crate) mod leader_port;
 pub(crate) mod listener;
+mod messages;
 mod promotion;
 mod request;
 pub(crate) mod socket;
@@ -194,6 +195,8 @@ struct Connection<R, S> {
     draining: bool,
     /// Replies that are next in order for the client.
     out: BatchOutcome,
+    /// Replies have moved from `queue` to `out` since the client's messages were last taken.
+    has_new_replies: bool,
     /// Bytes of requests that are not handled yet.
     unread: usize,
     arrivals: Arrivals,
@@ -256,6 +259,7 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         finishing: false,
         draining: false,
         out: BatchOutcome::default(),
+        has_new_replies: false,
         unread: 0,
         arrivals: Arrivals::default(),
         arrived: now,
@@ -364,8 +368,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     fn poll_progress(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
         let mut progress = self.poll_running(cx);
         if progress {
-            // They are written at once, before the next turn.
+            // They are written at once, before the next turn, together with the messages that they caused.
             self.take_done();
+            self.take_feed();
         }
         if let Some(retry) = &mut self.retry
             && retry.as_mut().poll(cx).is_ready()
@@ -457,39 +462,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         self.close_batch().await;
         self.decoder = decoder;
-        self.take_feed();
         // Batches that completed at once may have made room for more.
         self.advance();
+        self.take_feed();
         !self.wants_bytes && self.may_handle_request() || self.may_take_up_deferred()
-    }
-
-    /// Takes messages for the client. They stand behind the replies to all requests that were dispatched, because they may concern a value that one
-    /// of these returns. Only a command that waits for a key is passed.
-    fn take_feed(&mut self) {
-        let is_settled = match self.queue.len() {
-            0 => self.deferred.is_empty(),
-            1 => self.awaits_last(),
-            _ => false,
-        };
-        if is_settled && !self.shared.port.tracking.is_empty() {
-            self.client.tracked.settled();
-        }
-        if self.client.feed.len() == 0 || !self.has_room() {
-            return;
-        }
-        let messages = self.client.feed.take();
-        self.client.record_messages(clock::now());
-        if is_settled {
-            return self.out.append_raw(&messages);
-        }
-        // Messages say nothing about the sizes of replies.
-        let reply_bytes = self.reply_bytes;
-        // Requests that were not handled yet come after them: such a one may end the subscription.
-        let handled = self.deferred.iter().rposition(|entry| !matches!(entry, Deferred::Request { .. }));
-        let mut unhandled = self.deferred.split_off(handled.map_or(0, |last| last + 1));
-        self.reply(|_, _, out| out.append_raw(&messages));
-        self.deferred.append(&mut unhandled);
-        self.reply_bytes = reply_bytes;
     }
 
     /// Notes whether this replica leads. In standalone mode, that decides how the client is served.

@@ -71,9 +71,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let options = self.options();
         self.last_command = command.name;
         crate::command::audit(&self.client, command, args);
-        if !self.shared.port.tracking.is_empty() {
-            self.shared.port.track(&self.client, command, args);
-        }
+        self.session.track(command, args, &self.shared.port);
         // Monitors are told here and not in `run_command`, which runs again when a batch is routed again.
         if !self.shared.port.monitors.is_empty()
             && !matches!(self.decide(command, args, options), Some(Decision::Refused(_)))
@@ -104,9 +102,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         if let Some(transaction) = self.serve_command(command, args) {
             let (command, args) = transaction.command();
-            if !self.shared.port.tracking.is_empty() {
-                self.shared.port.track(&self.client, command, &args);
-            }
             self.run_command(command, &args, self.options()).await;
         }
     }
@@ -243,6 +238,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 return self.close_batch().await;
             }
             Decision::Run(executor) => {
+                if executor == Executor::Forward {
+                    self.shared.port.tracking.forwards(&self.client, command, args);
+                }
                 return self.add_to_batch(command, args, BatchOptions { executor, ..options }).await;
             }
             Decision::Hold => None,

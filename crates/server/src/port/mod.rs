@@ -39,7 +39,7 @@ use crate::stats::PortStats;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
 use crate::stats::slowlog::{SlowCommand, SlowLog};
 use kvorum_cluster::{Mode, ShownRole};
-use kvorum_keyspace::{Args, Command, Effect, Flags, slot_of};
+use kvorum_keyspace::{Effect, Flags, slot_of};
 use kvorum_node::{ChangeListener, Publication};
 use std::hash::{BuildHasher, Hasher};
 use std::net::IpAddr;
@@ -112,7 +112,7 @@ impl Port {
             started: Instant::now(),
             settings,
             stats: PortStats::new(),
-            clients: Clients::default(),
+            clients: Clients::of_port(number),
             monitors: Monitors::default(),
             channels: Arc::default(),
             tracking: Tracking::default(),
@@ -172,11 +172,12 @@ impl Port {
         self.channels.publish(publication, outbox_limit(&self.settings), None)
     }
 
-    /// A client that may be told of changed keys is about to run a command on data.
-    pub(crate) fn track(&self, client: &Client, command: &Command, args: Args<'_>) {
-        let most_keys =
-            usize::try_from(self.settings.tracking_table_max_keys.get()).ok().filter(|most| *most > 0);
-        self.tracking.runs(client, command, args, most_keys.unwrap_or(usize::MAX));
+    /// `tracking-table-max-keys`.
+    pub(crate) fn max_tracked_keys(&self) -> usize {
+        match self.settings.tracking_table_max_keys.get() {
+            0 => usize::MAX,
+            keys => usize::try_from(keys).unwrap_or(usize::MAX),
+        }
     }
 
     /// Counts a refused command and enters it into ACL LOG. The client is missing when it is one of another server.

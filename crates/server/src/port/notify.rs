@@ -6,7 +6,7 @@
 use crate::port::Port;
 use crate::settings::event_classes::bit;
 use bytes::Bytes;
-use kvorum_keyspace::Effect;
+use kvorum_keyspace::{Effect, KeyMiss};
 use kvorum_node::Publication;
 
 /// The class of an event, and its name in Redis; `None` when Redis tells nobody.
@@ -15,6 +15,7 @@ fn event(name: &'static str) -> Option<(u8, &'static str)> {
         "flushdb" | "unflushdb" | "swapdb" | "moved-out" | "xreadgroup" | "xack" | "xclaim"
         | "xautoclaim" => return None,
         _ if name.starts_with("script") || name.starts_with("func") => return None,
+        "keymiss" => b'm',
         "new" => b'n',
         "expired" => b'x',
         "evicted" => b'e',
@@ -55,6 +56,17 @@ impl Port {
                 self.report_own(channel("event", &name), key);
             }
         }
+    }
+
+    /// Whether the setting asks for `keymiss` notifications.
+    pub(crate) fn announces_misses(&self) -> bool {
+        let classes = self.settings.notify_keyspace_events.get().0;
+        classes != 0 && bit(b'm').is_some_and(|bit| classes & bit != 0)
+    }
+
+    /// Sends the notifications for a read that did not find its key.
+    pub(crate) fn announce_miss(&self, KeyMiss { db, key, .. }: KeyMiss) {
+        self.announce(&[Effect { db, event: "keymiss", key, author: 0 }]);
     }
 
     fn report_own(&self, channel: Bytes, message: Bytes) {

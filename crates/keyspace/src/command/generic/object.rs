@@ -94,7 +94,7 @@ fn of_key(
     out: &mut dyn Sink,
     reply: impl FnOnce(Record<'_>, &mut dyn Sink) -> Outcome,
 ) -> Outcome {
-    match reader.look(args[2]) {
+    match reader.look_silently(args[2]) {
         Some(record) => reply(record, out),
         None => {
             out.null();

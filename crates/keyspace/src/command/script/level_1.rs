@@ -18,11 +18,12 @@ pub(super) fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Out
     let mut run = |data: Data<'_, '_>| {
         // An old value is not a part of the script's own memory, and may be shared with a new one.
         let most_bytes = 4 * limits.script_memory;
-        let mut host = Metered { access: Access::new(data, call.permissions, call.keys), most_bytes };
+        let mut host =
+            Metered { access: Access::new(data, call.permissions, call.keys), out: &mut *out, most_bytes };
         let script = || (call.script)(budget, &mut host);
         end = catch_unwind(AssertUnwindSafe(script)).map_or(End::OutOfWork, |outcome| outcome.end);
         let is_done = matches!(end, End::Reply(_) | End::Error(_));
-        host.access.finish(is_done, out);
+        host.access.finish(is_done, host.out);
         is_done
     };
     match data {
@@ -33,8 +34,10 @@ pub(super) fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Out
 }
 
 /// Runs the commands of one call of a script.
-struct Metered<'d, 'k> {
+struct Metered<'d, 'k, 'o> {
     access: Access<'d, 'k>,
+    /// The sink of the client. It differs between replicas, so nothing may depend on it.
+    out: &'o mut dyn Sink,
     /// Most bytes of messages, and of old values that are kept in case that the script is stopped.
     most_bytes: u64,
 }
@@ -106,11 +109,12 @@ const OTHERS: &[&str] = &[
     "waitaof",
 ];
 
-impl Metered<'_, '_> {
+impl Metered<'_, '_, '_> {
     fn run(&mut self, args: Args<'_>, protocol: Protocol) -> Result<Answer, Error> {
         let Some(command) = self.access.lookup(args[0]) else { return self.run_other(args) };
         let command = command.resolve(args).map_err(|_| UNKNOWN)?;
         self.access.admit(command, args)?;
+        self.out.script_runs(command, args);
 
         let cost = Cost::of(command);
         let (before, kept) = (self.size(cost, command, args), self.kept_bytes());
@@ -268,7 +272,7 @@ fn scanned(command: &Command, args: Args<'_>) -> u64 {
     option.and_then(|pair| command::integer(pair[1]).ok()?.try_into().ok()).unwrap_or(10)
 }
 
-impl Host for Metered<'_, '_> {
+impl Host for Metered<'_, '_, '_> {
     fn call(&mut self, arguments: &[&[u8]], protocol: Protocol) -> Answer {
         self.run(arguments, protocol)
             .unwrap_or_else(|error| Answer { reply: Reply::Error(error.text().to_vec()), work: CALL })

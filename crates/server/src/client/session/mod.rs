@@ -41,6 +41,7 @@ pub(crate) struct Session {
     refused: bool,
     /// Whether the client wants no reply to the current request.
     pub(crate) muted: bool,
+    pub(crate) caching: Caching,
     /// The commands since MULTI.
     pub(crate) multi: Option<Multi>,
     /// The keys that the next EXEC depends on.
@@ -66,6 +67,15 @@ pub(crate) enum Replies {
     Off,
     /// Off for the next request only.
     SkipNext,
+}
+
+/// How long CLIENT CACHING applies. As in Redis, it covers the next request of any kind, or a whole
+/// transaction. Other subcommands of CLIENT do not count.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Caching {
+    Unset,
+    ThisRequest,
+    NextRequest,
 }
 
 /// How to handle a request.
@@ -103,6 +113,7 @@ impl Session {
             replies: Replies::On,
             refused: false,
             muted: false,
+            caching: Caching::Unset,
             multi: None,
             watches: Watches::default(),
             export: Default::default(),
@@ -123,6 +134,11 @@ impl Session {
     /// Begins a request, and determines whether the client wants its reply.
     pub(crate) fn begin(&mut self) {
         self.replies_are_logged = false;
+        self.caching = match self.caching {
+            Caching::NextRequest => Caching::ThisRequest,
+            Caching::ThisRequest if self.multi.is_some() => Caching::ThisRequest,
+            _ => Caching::Unset,
+        };
         self.muted = match self.replies {
             Replies::On => false,
             Replies::Off => true,
@@ -131,6 +147,25 @@ impl Session {
                 true
             }
         };
+    }
+
+    /// Extends CLIENT CACHING to the next request, if this one does not count.
+    fn extend_caching(&mut self, command: &Command) {
+        if self.caching == Caching::ThisRequest
+            && command.container() == "client"
+            && command.subname() != "setinfo"
+        {
+            self.caching = Caching::NextRequest;
+        }
+    }
+
+    /// Remembers the keys of a command on data that is about to run, if the client tracks them.
+    #[inline]
+    pub(crate) fn track(&self, command: &Command, args: Args<'_>, port: &Port) {
+        if !port.tracking.is_empty() {
+            let after_caching = self.caching != Caching::Unset;
+            port.tracking.runs(&self.client, command, args, after_caching, port.max_tracked_keys());
+        }
     }
 
     /// Continues a request that was held. `muted` is what [`begin`](Session::begin) determined before.
@@ -276,6 +311,9 @@ impl Session {
 
     /// A request was refused. If it came after MULTI, EXEC runs nothing.
     pub(crate) fn record_refusal(&mut self, command: Option<&'static Command>) {
+        if let Some(command) = command {
+            self.extend_caching(command);
+        }
         if command.is_some_and(|command| command.flags.has(Flags::RUNS_TRANSACTION)) {
             self.multi = None;
             self.forget_watched();
@@ -304,7 +342,9 @@ impl Session {
         place: PortContext<'_>,
         out: &mut RespSink,
     ) -> Next {
-        match command::run(Call { session: self, command, args, place, out }) {
+        let answer = command::run(Call { session: self, command, args, place, out });
+        self.extend_caching(command);
+        match answer {
             Ok(next) => next,
             Err(error) => {
                 out.error(error.text());

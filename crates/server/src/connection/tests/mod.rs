@@ -10,6 +10,7 @@ mod hold;
 mod memory;
 mod order;
 mod promotion;
+mod tracking;
 
 use crate::connection::PortState;
 use crate::connection::listener::{check_admission, listen};
