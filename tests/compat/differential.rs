@@ -35,18 +35,33 @@ async fn random_commands_are_answered_as_redis_does() -> Result<()> {
     Ok(())
 }
 
+/// Compares conversations on each endpoint with Redis. Every endpoint gets different ones.
+fn converse_on(endpoints: &[String], default_count: u64) -> Result<()> {
+    let (count, first_seed) = match std::env::var("KVORUM_CONVERSATIONS") {
+        Ok(count) => (count.parse()?, Random::for_run("differential").1),
+        Err(_) => (default_count, 1),
+    };
+    let redis = Redis::up_to_7_4()?;
+    for (seed, endpoint) in (first_seed..).zip(endpoints) {
+        let pair = Pair { ours: endpoint.clone(), redis: redis.addr() };
+        let differences = tokio::task::block_in_place(|| differential::converse(&pair, seed, count))?;
+        ensure!(differences.is_empty(), "{endpoint}, seed {first_seed}\n\n{}", differences.join("\n\n"));
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_conversations_go_as_with_redis() -> Result<()> {
-    let (count, seed) = match std::env::var("KVORUM_CONVERSATIONS") {
-        Ok(count) => (count.parse()?, Random::for_run("differential").1),
-        Err(_) => (25, 1),
-    };
     let cluster = Cluster::start(Shape::standalone(1, "quorum-memory")).await?;
-    let redis = Redis::up_to_7_4()?;
-    let pair = Pair { ours: cluster.leader(0).await?, redis: redis.addr() };
-    let differences = tokio::task::block_in_place(|| differential::converse(&pair, seed, count))?;
-    ensure!(differences.is_empty(), "seed {seed}\n\n{}", differences.join("\n\n"));
-    Ok(())
+    converse_on(&[cluster.leader(0).await?], 25)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_conversations_go_through_leader_ports_and_the_unix_socket() -> Result<()> {
+    let settings = ["leader-balance = false", "election-timeout-max-ms = 3000"].map(str::to_owned).into();
+    let shape = Shape { settings, ..Shape::standalone(3, "quorum-memory") };
+    let cluster = Cluster::start(shape.with_leader_endpoints()).await?;
+    converse_on(&cluster.leader_endpoints().await?, 8)
 }
 
 #[test]

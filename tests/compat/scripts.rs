@@ -6,29 +6,32 @@
 //! | `tests/scripts/connection`, `…/server`, `…/transactions`, `…/blocking`, `…/pubsub` | the same | the same |
 //! | `tests/scripts/cluster` | the leader of the first of two shards | the first of two nodes of a cluster |
 //!
+//! The scripts of standalone mode also run through a local and a relayed leader port and a unix socket, in RESP2.
+//!
 //! In RESP2 both servers must give the replies of the script. In RESP3 Kvorum must give the same replies as Redis, with the same types.
 //! `KVORUM_SCRIPT=part-of-a-name` plays only some scripts. `UPDATE_SCRIPTS=1` writes Redis's replies into the scripts below `tests/scripts`, except
 //! for replies that are marked as different.
 
-use anyhow::Result;
-use kvorum_testkit::golden::play_on_both;
+use anyhow::{Context, Result};
+use kvorum_testkit::golden::{play_on, play_on_both};
 use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Shape};
+
+const STANDALONE: [&str; 6] = [
+    "crates/keyspace/tests/scripts",
+    "tests/scripts/connection",
+    "tests/scripts/server",
+    "tests/scripts/transactions",
+    "tests/scripts/blocking",
+    "tests/scripts/pubsub",
+];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_hold_on_three_servers_that_look_like_one_redis() -> Result<()> {
     // Some scripts read a TTL to the second, which a slow fsync would change.
     let cluster = Cluster::start(Shape::standalone(3, "quorum-memory")).await?;
     let redis = Redis::start(&[])?;
-    let folders = [
-        "crates/keyspace/tests/scripts",
-        "tests/scripts/connection",
-        "tests/scripts/server",
-        "tests/scripts/transactions",
-        "tests/scripts/blocking",
-        "tests/scripts/pubsub",
-    ];
-    play_on_both(&folders, &cluster.leader(0).await?, &redis.addr())
+    play_on_both(&STANDALONE, &cluster.leader(0).await?, &redis.addr())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,4 +39,21 @@ async fn scripts_hold_on_a_cluster() -> Result<()> {
     let cluster = Cluster::start(Shape { shards: 2, ..Shape::default() }).await?;
     let nodes = Redis::cluster()?;
     play_on_both(&["tests/scripts/cluster"], &cluster.leader(0).await?, &nodes[0].addr())
+}
+
+/// The scripts mostly wait, so each endpoint gets its own cluster and all run at the same time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scripts_hold_through_leader_ports_and_the_unix_socket() -> Result<()> {
+    let mut clusters = Vec::new();
+    for _ in 0..3 {
+        let settings = ["leader-balance = false", "election-timeout-max-ms = 3000"].map(str::to_owned).into();
+        let shape = Shape { settings, ..Shape::standalone(3, "quorum-memory") };
+        clusters.push(Cluster::start(shape.with_leader_endpoints()).await?);
+    }
+    let mut runs = tokio::task::JoinSet::new();
+    for (n, cluster) in clusters.iter().enumerate() {
+        let endpoint = cluster.leader_endpoints().await?[n].clone();
+        runs.spawn_blocking(move || play_on(&STANDALONE, &endpoint).context(endpoint));
+    }
+    runs.join_all().await.into_iter().collect()
 }

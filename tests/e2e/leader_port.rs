@@ -5,31 +5,14 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::dev::{Playground, kvorum};
-use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::wait::TIMEOUT;
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 use tokio::net::{TcpSocket, UnixStream};
 
-/// The path of the cluster's own directory may be too long for a socket.
-fn socket(folder: &tempfile::TempDir, server: u16) -> std::path::PathBuf {
-    folder.path().join(server.to_string())
-}
-
-async fn start(shape: Shape) -> Result<(Cluster, tempfile::TempDir)> {
+async fn start(shape: Shape) -> Result<Cluster> {
     let settings = ["leader-balance = false", "failover-hold-ms = 60000"].map(str::to_owned).into();
-    let mut cluster = Cluster::prepare(binary::kvorum(), Shape { settings, leader_ports: true, ..shape })?;
-    let sockets = tempfile::tempdir()?;
-    for server in cluster.numbers() {
-        let file = cluster.server_dir(server).join("kvorum.toml");
-        let more = format!("unixsocket = \"{}\"\n", socket(&sockets, server).display());
-        std::fs::write(&file, std::fs::read_to_string(&file)? + &more)?;
-    }
-    cluster.spawn_founders().await?;
-    succeed(&mut cluster.create())?;
-    cluster.ready().await?;
-    Ok((cluster, sockets))
+    Cluster::start(Shape { settings, ..shape.with_leader_endpoints() }).await
 }
 
 /// The servers of the leader and of a follower.
@@ -44,12 +27,12 @@ async fn is_closed(connection: &mut Connection) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_server_reaches_the_leader_with_all_that_a_connection_can_do() -> Result<()> {
-    let (cluster, sockets) = start(Shape::standalone(3, "quorum-memory")).await?;
+    let cluster = start(Shape::standalone(3, "quorum-memory")).await?;
     let mut direct = Connection::open(&cluster.leader(0).await?).await?;
     let large = "x".repeat(3 << 20);
     for server in cluster.numbers() {
         let tcp = Connection::open(&cluster.leader_port(server)).await?;
-        let unix = Connection::over(UnixStream::connect(socket(&sockets, server)).await?);
+        let unix = Connection::over(UnixStream::connect(cluster.unix_socket(server)).await?);
         for mut client in [tcp, unix] {
             let requests = ["SELECT 1", "DEL n", "WATCH n", "MULTI", "INCR n", "EXEC", "SELECT 0"].map(words);
             assert_eq!(client.pipeline(&requests).await?[5], Value::Array(vec![Value::Integer(1)]));
@@ -74,7 +57,7 @@ async fn every_server_reaches_the_leader_with_all_that_a_connection_can_do() -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_keeps_its_address_for_the_list_and_for_limits() -> Result<()> {
-    let (cluster, _sockets) = start(Shape::standalone(3, "quorum-memory")).await?;
+    let cluster = start(Shape::standalone(3, "quorum-memory")).await?;
     let (leader, follower) = roles(&cluster).await?;
     cluster.connect(leader, 0).await?.call(&words("CONFIG SET maxclients-per-address 1")).await?;
     let port = cluster.leader_port(follower);
@@ -94,7 +77,7 @@ async fn a_client_keeps_its_address_for_the_list_and_for_limits() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_former_leader_closes_connections_between_requests() -> Result<()> {
-    let (cluster, _sockets) = start(Shape::standalone(3, "quorum-memory")).await?;
+    let cluster = start(Shape::standalone(3, "quorum-memory")).await?;
     let mut clients = Vec::new();
     for server in cluster.numbers() {
         for first in ["PING", "SUBSCRIBE room"] {
@@ -118,7 +101,7 @@ async fn a_former_leader_closes_connections_between_requests() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_connections_wait_through_the_election_after_a_leader_hangs_or_dies() -> Result<()> {
-    let (mut cluster, sockets) = start(Shape::standalone(3, "quorum-fsync")).await?;
+    let mut cluster = start(Shape::standalone(3, "quorum-fsync")).await?;
     let mut count = 0;
     for hangs in [true, false] {
         let (leader, follower) = roles(&cluster).await?;
@@ -142,7 +125,7 @@ async fn new_connections_wait_through_the_election_after_a_leader_hangs_or_dies(
             cluster.spawn(leader)?
         }
         cluster.caught_up().await?;
-        let mut unix = Connection::over(UnixStream::connect(socket(&sockets, leader)).await?);
+        let mut unix = Connection::over(UnixStream::connect(cluster.unix_socket(leader)).await?);
         assert_eq!(unix.call(&["GET", "n"]).await?, Value::bulk(count.to_string()));
     }
     let (leader, follower) = roles(&cluster).await?;
@@ -155,7 +138,7 @@ async fn new_connections_wait_through_the_election_after_a_leader_hangs_or_dies(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_cluster_mode_the_port_says_why_it_does_not_work() -> Result<()> {
-    let (cluster, _sockets) = start(Shape { servers: 1, ..Shape::default() }).await?;
+    let cluster = start(Shape { servers: 1, ..Shape::default() }).await?;
     let refusal = Connection::open(&cluster.leader_port(1)).await?.receive().await?;
     ensure!(refusal.error().is_some_and(|error| error.contains("standalone mode")), "{refusal}");
     Ok(())

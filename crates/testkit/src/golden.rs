@@ -130,11 +130,11 @@ pub trait Subject {
         bail!("there are no connections here")
     }
 
-    /// Waits until the server has blocked a connection.
+    /// Waits until the server has blocked the connection with this ID.
     ///
     /// # Errors
     /// When it does not.
-    fn blocked(&mut self, _connection: &str) -> Result<()> {
+    fn blocked(&mut self, _id: i64) -> Result<()> {
         bail!("there are no connections here")
     }
 }
@@ -252,6 +252,13 @@ impl Script {
     pub fn play(&self, subject: &mut impl Subject, oracle: bool) -> Played {
         let mut played = Played::default();
         let mut replies: BTreeMap<usize, String> = BTreeMap::new();
+        // A blocked connection cannot tell its ID, and one to a unix socket has no address of its own.
+        let mut ids = BTreeMap::new();
+        for step in &self.steps {
+            if let Step::Blocked(connection) = step {
+                ids.entry(connection).or_insert_with(|| client_id(connection, subject).ok());
+            }
+        }
         for step in &self.steps {
             let result = match step {
                 Step::Clock(ms) => {
@@ -262,7 +269,8 @@ impl Script {
                     subject.closed(connection).with_context(|| format!("@closed {connection}"))
                 }
                 Step::Blocked(connection) => {
-                    subject.blocked(connection).with_context(|| format!("@blocked {connection}"))
+                    let id = ids[connection].context("CLIENT ID failed");
+                    id.and_then(|id| subject.blocked(id)).with_context(|| format!("@blocked {connection}"))
                 }
                 Step::Silent(connection) => {
                     subject.silent(connection).with_context(|| format!("@silent {connection}"))
@@ -353,8 +361,12 @@ fn with_id(word: &[u8], subject: &mut impl Subject) -> Result<Vec<u8>> {
     let Some(name) = name.filter(|name| !name.is_empty() && name.iter().all(u8::is_ascii_lowercase)) else {
         return Ok(word.to_vec());
     };
-    match subject.call(std::str::from_utf8(name)?, &[b"CLIENT".to_vec(), b"ID".to_vec()])? {
-        Reply::Int(id) => Ok(id.to_string().into_bytes()),
+    Ok(client_id(std::str::from_utf8(name)?, subject)?.to_string().into_bytes())
+}
+
+fn client_id(connection: &str, subject: &mut impl Subject) -> Result<i64> {
+    match subject.call(connection, &[b"CLIENT".to_vec(), b"ID".to_vec()])? {
+        Reply::Int(id) => Ok(id),
         other => bail!("CLIENT ID answers {}", other.render()),
     }
 }
@@ -511,7 +523,7 @@ impl Clients {
     fn connection(&mut self, name: &str) -> Result<&mut Plain> {
         if !self.open.contains_key(name) {
             let mut connection =
-                Plain::open(&self.addr).with_context(|| format!("connecting to {}", self.addr))?;
+                Plain::open_endpoint(&self.addr).with_context(|| format!("connecting to {}", self.addr))?;
             if self.resp3 {
                 let hello = connection.call(&["HELLO", "3"])?;
                 ensure!(matches!(hello, Reply::Map(_)), "HELLO 3 answers {hello:?}");
@@ -556,12 +568,12 @@ impl Subject for Clients {
         }
     }
 
-    fn blocked(&mut self, connection: &str) -> Result<()> {
-        let addr = format!(" addr={} ", self.connection(connection)?.local_addr()?);
-        let mut observer = Plain::open(&self.addr)?;
+    fn blocked(&mut self, id: i64) -> Result<()> {
+        let id = format!("id={id} ");
+        let mut observer = Plain::open_endpoint(&self.addr)?;
         wait::blocking("the connection is blocked", || {
             let list = observer.call(&["CLIENT", "LIST"])?.text().unwrap_or_default();
-            ensure!(list.lines().any(|line| line.contains(&addr) && line.contains(" flags=b")), "{list}");
+            ensure!(list.lines().any(|line| line.starts_with(&id) && line.contains(" flags=b")), "{list}");
             Ok(())
         })
     }
@@ -597,7 +609,7 @@ fn below(folder: &str) -> Result<Vec<(PathBuf, Script)>> {
 
 /// New connections to a server, after removing what an aborted script left there.
 fn clean(addr: &str, resp3: bool) -> Result<Clients> {
-    let mut broom = Plain::open(addr)?;
+    let mut broom = Plain::open_endpoint(addr)?;
     for command in ["AUTH secret", "CLIENT UNPAUSE", "CONFIG SET requirepass \"\"", "FLUSHALL"] {
         broom.call(&words(command)?)?;
     }

@@ -4,8 +4,11 @@
 //! tasks.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
+
+use socket2::Socket;
 
 use crate::client::connection::encode;
 use crate::client::reply::Reply;
@@ -16,7 +19,7 @@ pub const TIMEOUT: Duration = crate::wait::TIMEOUT;
 /// A connection.
 #[derive(Debug)]
 pub struct Plain {
-    stream: TcpStream,
+    stream: Socket,
     received: Vec<u8>,
     /// Number of bytes of `received` that were already returned.
     used: usize,
@@ -30,14 +33,25 @@ impl Plain {
     pub fn open(addr: impl ToSocketAddrs) -> io::Result<Plain> {
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
+        Plain::over(stream.into())
+    }
+
+    /// Connects to `host:port`, or to the unix socket with this absolute path.
+    ///
+    /// # Errors
+    /// An error of the operating system.
+    pub fn open_endpoint(endpoint: &str) -> io::Result<Plain> {
+        if endpoint.starts_with('/') {
+            Plain::over(UnixStream::connect(endpoint)?.into())
+        } else {
+            Plain::open(endpoint)
+        }
+    }
+
+    fn over(stream: Socket) -> io::Result<Plain> {
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(Plain { stream, received: Vec::new(), used: 0 })
-    }
-
-    /// The address of this end of the connection.
-    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.stream.local_addr()
     }
 
     /// Sends bytes as they are.

@@ -63,6 +63,8 @@ pub struct Shape {
     pub disks: Disks,
     /// Whether every server has a leader port.
     pub leader_ports: bool,
+    /// Whether every server has a unix socket.
+    pub unix_sockets: bool,
     /// The bytes of memory to which the kernel limits each server on the loopback interface. Needs root.
     pub memory: Option<u64>,
 }
@@ -105,6 +107,7 @@ impl Default for Shape {
             host: LOOPBACK,
             disks: Disks::Shared,
             leader_ports: false,
+            unix_sockets: false,
             memory: None,
         }
     }
@@ -114,6 +117,12 @@ impl Shape {
     /// `servers` servers that clients use like one plain Redis.
     pub fn standalone(servers: u16, durability: &'static str) -> Shape {
         Shape { servers, shards: 1, mode: "standalone", durability, ..Shape::default() }
+    }
+
+    /// The same with a leader port and a unix socket on every server.
+    #[must_use]
+    pub fn with_leader_endpoints(self) -> Shape {
+        Shape { leader_ports: true, unix_sockets: true, ..self }
     }
 }
 
@@ -131,6 +140,8 @@ pub struct Cluster {
     disks: Vec<(u16, Disk)>,
     keep: bool,
     dir: Option<tempfile::TempDir>,
+    /// Holds the unix sockets. The path of `dir` may be too long for them.
+    socket_dir: Option<tempfile::TempDir>,
 }
 
 /// The network between the servers, when the test controls it.
@@ -205,6 +216,7 @@ impl Cluster {
                 (Wires::Namespaces(namespaces), Map::new(hosts, shape.shards, standalone, base))
             }
         };
+        let socket_dir = shape.unix_sockets.then(tempfile::tempdir).transpose()?;
         let mut cluster = Cluster {
             shape,
             program: program.to_owned(),
@@ -216,6 +228,7 @@ impl Cluster {
             disks: Vec::new(),
             keep: std::env::var_os("KVORUM_KEEP").is_some(),
             dir: Some(dir),
+            socket_dir,
         };
         let data = cluster.dir().to_owned();
         let Shape { servers, spares, shards, mode, durability, .. } = &cluster.shape;
@@ -249,6 +262,9 @@ impl Cluster {
             text = text.replace(&usual, &own);
             if cluster.shape.leader_ports {
                 text.push_str(&format!("leader-port = {}\n", base + LEADER_PORTS + number));
+            }
+            if cluster.shape.unix_sockets {
+                text.push_str(&format!("unixsocket = \"{}\"\n", cluster.unix_socket(number)));
             }
             for line in &cluster.shape.settings {
                 text.push_str(line);
@@ -367,6 +383,26 @@ impl Cluster {
     /// `host:port` of the leader port of a server, if the shape has these ports.
     pub fn leader_port(&self, number: u16) -> String {
         join(self.map.host(number), self.ports.base() + LEADER_PORTS + number)
+    }
+
+    /// The path of the unix socket of a server.
+    ///
+    /// # Panics
+    /// When the shape has no unix sockets.
+    pub fn unix_socket(&self, number: u16) -> String {
+        let dir = self.socket_dir.as_ref().expect("the shape has unix sockets");
+        format!("{}/{number}", dir.path().display())
+    }
+
+    /// The ways to the leader besides its data port: its own leader port, the leader port of the next server,
+    /// which relays, and its unix socket.
+    ///
+    /// # Errors
+    /// When there is no leader.
+    pub async fn leader_endpoints(&self) -> Result<[String; 3]> {
+        let leader = self.server_of(&self.leader(0).await?);
+        let next = leader % self.shape.servers + 1;
+        Ok([self.leader_port(leader), self.leader_port(next), self.unix_socket(leader)])
     }
 
     /// `host:port` of the HTTP port of a server.

@@ -67,6 +67,11 @@ const ON_CONNECTION: &[&str] = &[
     "CLIENT TRACKING ON BCAST PREFIX a",
     "CLIENT TRACKING ON OPTIN",
     "CLIENT CACHING YES; GET key",
+    "CLIENT CACHING YES; PING; GET key",
+    "CLIENT TRACKING ON OPTOUT",
+    "CLIENT CACHING NO",
+    "CLIENT CACHING NO; CLIENT GETNAME; GET key",
+    "CLIENT CACHING NO; PING; GET key",
     "CLIENT TRACKING OFF",
     "CLIENT REPLY SKIP; INCR key",
     "CLIENT REPLY OFF; PUBLISH room quiet; INCR key; CLIENT REPLY ON",
@@ -278,10 +283,10 @@ struct Talkers {
 
 impl Talkers {
     fn meet(addr: &str, conversation: &Conversation) -> Result<Talkers> {
-        let mut operator = Plain::open(addr)?;
+        let mut operator = Plain::open_endpoint(addr)?;
         operator.call(&["FLUSHALL"])?;
         operator.call(&["CONFIG", "SET", "notify-keyspace-events", conversation.events])?;
-        let mut connections = [Plain::open(addr)?, Plain::open(addr)?];
+        let mut connections = [Plain::open_endpoint(addr)?, Plain::open_endpoint(addr)?];
         let mut ids = [String::new(), String::new()];
         for (connection, id) in connections.iter_mut().zip(&mut ids) {
             *id = connection.call(&["CLIENT", "ID"])?.render().replace("(integer) ", "");
