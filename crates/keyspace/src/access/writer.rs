@@ -283,14 +283,26 @@ impl<'a> Writer<'a> {
         Some(record.as_of(Moment::of_entry(self.expiry_ms())))
     }
 
-    /// The record of a key, counted as a hit or a miss: for commands that also reply with the value.
-    pub fn read(&mut self, key: Key<'_>) -> Option<Record<'_>> {
+    /// Like [`get`](Self::get), with a `keymiss` notification if the key does not exist.
+    pub(crate) fn get_or_notify(&mut self, key: Key<'_>) -> Option<Record<'_>> {
         self.expire(key);
         self.count_frequency(key);
+        self.look_or_notify(key)
+    }
+
+    fn look_or_notify(&self, key: Key<'_>) -> Option<Record<'_>> {
         let record = self.look(key);
         if let (None, Some(misses)) = (&record, self.context.misses) {
             misses.record(self.db, key.bytes, self.keyspace.effects());
         }
+        record
+    }
+
+    /// The record of a key, counted as a hit or a miss: for commands that also reply with the value.
+    pub fn read(&mut self, key: Key<'_>) -> Option<Record<'_>> {
+        self.expire(key);
+        self.count_frequency(key);
+        let record = self.look_or_notify(key);
         let reads = &self.keyspace.reads;
         // The write of a trial is counted when it is applied.
         if self.keyspace.journal.is_none() {
@@ -356,6 +368,8 @@ impl<'a> Writer<'a> {
         deadline_ms: Option<u64>,
     ) {
         if deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms()) {
+            // Nothing is restored, so the only event is the removal.
+            self.event.take_if(|_| dump.is_some());
             self.remove(key);
             return;
         }

@@ -117,7 +117,7 @@ fn pfmerge(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
     let (mut registers, mut is_dense) = (Registers::default(), false);
     for name in &args[1..] {
         let key = writer.key(name);
-        if let Some(bytes) = of_record(writer.get(key))? {
+        if let Some(bytes) = of_record(writer.get_or_notify(key))? {
             is_dense |= hyperloglog::is_dense(bytes);
             registers.merge(bytes)?;
         }

@@ -458,7 +458,7 @@ fn move_element(
     if args[1] == args[2] {
         // In one step, because an empty list would lose its deadline.
         let ends = [u8::from(from == End::Head), u8::from(to == End::Head)];
-        return writer.try_change(source, "lmove", &[&ends], |form, data, _| {
+        let is_moved = writer.try_change(source, "lmove", &[&ends], |form, data, _| {
             let Some(elements) = of_data(form, data)? else { return Ok(None) };
             let index = from.first(1, elements.len()).start;
             let mut element = Vec::new();
@@ -466,7 +466,12 @@ fn move_element(
             out.bulk(&element);
             to.add(data, &[&element]);
             Ok(Some(Encoding::List))
-        });
+        })?;
+        if is_moved {
+            writer.notify(to.push_event(), args[1]);
+            writer.notify(from.pop_event(), args[1]);
+        }
+        return Ok(is_moved);
     }
     let Some(elements) = of_record(writer.get(source))? else { return Ok(false) };
     let index = from.first(1, elements.len()).start;

@@ -93,3 +93,43 @@ async fn blocked_clients_and_scripts_that_write_get_invalidations() -> Result<()
     call(&mut writer, "XADD s 2-1 a b").await?;
     expect_next(&mut client, r#"["invalidate", ["s"]]"#).await
 }
+
+/// The expected events were compared with Redis 8.8, because Redis 7.0 lacks some of the commands.
+#[tokio::test]
+async fn commands_send_the_events_of_redis() -> Result<()> {
+    let cluster = start(Shape::standalone(1, "quorum-fsync")).await?;
+    let mut writer = leader(&cluster).await?;
+    let mut subscriber = leader(&cluster).await?;
+    expect(&mut writer, &[("CONFIG SET notify-keyspace-events KAm", "OK")]).await?;
+    call(&mut subscriber, "SUBSCRIBE __keyspace@0__:k").await?;
+    for (command, events) in [
+        ("LMOVE k k LEFT RIGHT", ""),
+        ("RPUSH k a", "rpush"),
+        ("LMOVE k k LEFT RIGHT", "rpush lpop"),
+        ("RPOPLPUSH k k", "lpush rpop"),
+        ("EVAL redis.call('RESTORE','k',1,redis.call('DUMP','k'),'ABSTTL','REPLACE') 0", "del"),
+        ("PFMERGE other k", "keymiss"),
+        ("XACK k g 1", "keymiss"),
+        ("XCLAIM k g c 0 1", "keymiss"),
+        ("XAUTOCLAIM k g c 0 0", "keymiss"),
+        ("XREADGROUP GROUP g c STREAMS k >", "keymiss"),
+        ("XACKDEL k g IDS 1 1", "keymiss"),
+        ("XADD k 1 a b", "xadd"),
+        ("XADD k 2 a b", "xadd"),
+        ("XDELEX k IDS 1 9", ""),
+        ("XDELEX k IDS 1 1", "xdel"),
+        ("XGROUP CREATE k g 0", "xgroup-create"),
+        ("XREADGROUP GROUP g c STREAMS k >", "xgroup-createconsumer"),
+        ("XACKDEL k g IDS 1 2", "xdel"),
+        ("SET k 1 EX 5000", "set expire"),
+        ("MSETEX 1 k 2 KEEPTTL", "set"),
+    ] {
+        call(&mut writer, command).await?;
+        call(&mut writer, "PUBLISH __keyspace@0__:k end").await?;
+        for event in events.split_whitespace().chain(["end"]) {
+            let message = format!(r#"["message", "__keyspace@0__:k", "{event}"]"#);
+            expect_next(&mut subscriber, &message).await.context(command)?;
+        }
+    }
+    Ok(())
+}

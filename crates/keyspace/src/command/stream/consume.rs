@@ -9,7 +9,7 @@ use crate::{
 
 pub(super) fn xack(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let key = writer.key(args[1]);
-    let Some(group) = of_record(writer.get(key))?.and_then(|stream| stream.group(args[2])) else {
+    let Some(group) = of_record(writer.get_or_notify(key))?.and_then(|stream| stream.group(args[2])) else {
         out.int(0);
         return Ok(());
     };
@@ -74,7 +74,7 @@ fn min_idle(text: &[u8], error: &'static str) -> Result<i64, Error> {
 
 pub(super) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let key = writer.key(args[1]);
-    let group = of_record(writer.get(key))?.and_then(|stream| stream.group(args[2]));
+    let group = of_record(writer.get_or_notify(key))?.and_then(|stream| stream.group(args[2]));
     let old_last = group.map(|group| group.last).ok_or_else(|| no_group(args[1], args[2], "'"))?;
     let min_idle_ms = min_idle(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
     let ids: Vec<Id> = args[5..].iter().map_while(|id| exact_id(id, 0).ok()).collect();
@@ -175,7 +175,7 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         };
     }
     let key = writer.key(args[1]);
-    let group = of_record(writer.get(key))?.and_then(|stream| stream.group(args[2]));
+    let group = of_record(writer.get_or_notify(key))?.and_then(|stream| stream.group(args[2]));
     let group = group.ok_or_else(|| no_group(args[1], args[2], "'"))?;
     let has_any = group.pending(start).next().is_some();
     see_consumer(writer, args[1], args[2], args[3]);

@@ -4,6 +4,7 @@ use super::{change, exact_id, of_record};
 use crate::{
     Args, Error, Outcome, Sink, Writer,
     command::number,
+    keyspace::checksum::UNANNOUNCED,
     value::stream::{Id, Stream},
 };
 
@@ -61,6 +62,26 @@ fn remove(stream: &mut Stream, id: Id, needed: Needed) -> i64 {
     if stream.entries.remove(id) { REMOVED } else { UNKNOWN }
 }
 
+/// Changes the stream of a command. As in Redis, the event is `xdel`, and only if an entry was removed.
+fn delete(
+    writer: &mut Writer<'_>,
+    name: &'static str,
+    args: Args<'_>,
+    edit: impl FnOnce(&mut Stream) -> Vec<i64>,
+) -> Vec<i64> {
+    let mut has_shrunk = false;
+    let results = change(writer.named(UNANNOUNCED), args[1], name, &args[2..], |stream| {
+        let before = stream.entries.len();
+        let results = edit(stream);
+        has_shrunk = stream.entries.len() < before;
+        results
+    });
+    if has_shrunk {
+        writer.notify("xdel", args[1]);
+    }
+    results
+}
+
 fn reply(results: &[i64], out: &mut dyn Sink) {
     out.array(results.len());
     results.iter().for_each(|result| out.int(*result));
@@ -75,7 +96,7 @@ pub(super) fn xdelex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
         return Ok(());
     }
     let ids = ids.iter().map(|id| exact_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
-    let results: Vec<i64> = change(writer, args[1], "xdelex", &args[2..], |stream| {
+    let results = delete(writer, "xdelex", args, |stream| {
         ids.into_iter().map(|id| remove(stream, id, needed)).collect()
     });
     reply(&results, out);
@@ -84,14 +105,14 @@ pub(super) fn xdelex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink
 
 pub(super) fn xackdel(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let key = writer.key(args[1]);
-    let exists = of_record(writer.get(key))?.is_some_and(|stream| stream.group(args[2]).is_some());
+    let exists = of_record(writer.get_or_notify(key))?.is_some_and(|stream| stream.group(args[2]).is_some());
     let (needed, ids) = parse(&args[3..])?;
     if !exists {
         reply(&vec![UNKNOWN; ids.len()], out);
         return Ok(());
     }
     let ids = ids.iter().map(|id| exact_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
-    let results: Vec<i64> = change(writer, args[1], "xackdel", &args[2..], |stream| {
+    let results = delete(writer, "xackdel", args, |stream| {
         let one = |id| match stream.edit_group(args[2], |group, _| group.acknowledge(id)) {
             Some(true) if remove(stream, id, needed) == KEPT => KEPT,
             // An entry that had been removed before counts, too.

@@ -171,7 +171,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
             continue;
         }
         let key = writer.key(name);
-        if of_record(writer.get(key))?.and_then(|stream| stream.group(group)).is_none() {
+        if of_record(writer.get_or_notify(key))?.and_then(|stream| stream.group(group)).is_none() {
             return Err(no_group(name, group, "' in XREADGROUP with GROUP option"));
         }
         let after = match until_zero(id) {

@@ -468,12 +468,12 @@ fn msetex(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
     if is_stored {
         for pair in pairs.chunks_exact(2) {
             let key = writer.key(pair[0]);
-            let kept = if options.keep_ttl {
-                writer.get(key).and_then(|record| record.deadline_ms)
+            if options.keep_ttl {
+                let kept = writer.get(key).and_then(|record| record.deadline_ms);
+                writer.named("set").put(key, pair[1], kept);
             } else {
-                deadline
-            };
-            writer.put(key, pair[1], kept);
+                writer.put(key, pair[1], deadline);
+            }
         }
     }
     out.int(i64::from(is_stored));
