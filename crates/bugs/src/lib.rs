@@ -29,6 +29,8 @@ pub enum Bug {
     MembershipWithoutJoint,
     /// A server that comes back without its data directory gets its old place, and votes there.
     WipedServerVotes,
+    /// A server that lost its disk creates a cluster although members of its former one contact it.
+    FoundsWithoutListening,
     /// A leader that transfers its leadership continues to answer reads by its lease.
     TransferKeepsLease,
     /// A leader asks for short promises, and answers reads for a whole lease.
@@ -94,7 +96,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 41] = [
+pub const BUGS: [(&str, Bug); 42] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -105,6 +107,7 @@ pub const BUGS: [(&str, Bug); 41] = [
     ("snapshot-unchecked", Bug::SnapshotUnchecked),
     ("membership-without-joint", Bug::MembershipWithoutJoint),
     ("wiped-server-votes", Bug::WipedServerVotes),
+    ("founds-without-listening", Bug::FoundsWithoutListening),
     ("transfer-keeps-lease", Bug::TransferKeepsLease),
     ("reads-outlast-promise", Bug::ReadsOutlastPromise),
     ("deposed-leader-answers", Bug::DeposedLeaderAnswers),

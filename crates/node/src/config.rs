@@ -68,6 +68,8 @@ pub struct NodeConfig {
     pub peer_addresses: BTreeMap<String, String>,
     /// Peer addresses that are asked when servers do not answer at their known ones.
     pub seeds: Vec<String>,
+    /// Whether the server creates a cluster of its own when it has none. The node only reports this. Default: no.
+    pub standalone: bool,
     /// The current addresses of the other servers, which the node fills.
     pub address_book: AddressBook,
     /// The zone of this server.
@@ -120,6 +122,7 @@ impl NodeConfig {
             peer_host: host.to_owned(),
             peer_addresses: BTreeMap::new(),
             seeds: Vec::new(),
+            standalone: false,
             address_book: AddressBook::default(),
             zone: None,
             peer_tls: None,

@@ -6,8 +6,8 @@ use std::process::Command;
 /// When this many seeds do not show a bug, the test fails.
 const SEEDS: u64 = 200;
 /// Bugs that the simulation cannot show: its clients read nothing between a change and the message about it, and send no script that works too
-/// long. `docs/testing.md` tells how they are found.
-const LEFT_OUT: [&str; 2] = ["changes-told-early", "half-script-kept"];
+/// long. Its servers create no cluster by themselves. `docs/testing.md` tells how they are found.
+const LEFT_OUT: [&str; 3] = ["founds-without-listening", "changes-told-early", "half-script-kept"];
 /// Changes of behaviour that no single version can show. Each comes with the level and the name of the
 /// recording in the corpus that detects it.
 const CHANGES: [(&str, u16, &str); 6] = [

@@ -89,6 +89,13 @@ impl AdminService {
                     server.addr, was.cluster_id
                 ));
             }
+            if let Some(other) = description.claimed_by {
+                return Err(format!(
+                    "cluster {other} has a member at {}; to create a new cluster there, stop that cluster or \
+                     remove the member, then restart this server",
+                    server.addr
+                ));
+            }
             if seen.contains(&description.server_hex) {
                 return Err(format!("server {} is named twice", server.addr));
             }

@@ -39,6 +39,11 @@ pub struct Description {
     pub replicas: Vec<ReplicaStatus>,
     /// Set on a server that does not trust its data directory and waits until its cluster takes it in again.
     pub was: Option<FormerPlace>,
+    /// See [`Node::claimed_by`].
+    pub claimed_by: Option<String>,
+    /// Whether it runs with the setting `standalone`.
+    #[serde(default)]
+    pub standalone: bool,
 }
 
 impl Description {
@@ -71,6 +76,8 @@ impl From<rpc::DescribeReply> for Description {
             host: reply.host,
             base_port: reply.base_port as u16,
             peer: reply.peer,
+            claimed_by: Some(reply.claimed_by).filter(|id| !id.is_empty()),
+            standalone: reply.standalone,
             zone: Some(reply.zone).filter(|zone| !zone.is_empty()),
             build: Build::reported(reply.build),
             replicas: replicas.collect(),
@@ -110,6 +117,8 @@ impl From<Description> for rpc::DescribeReply {
             host: description.host,
             base_port: description.base_port.into(),
             peer: description.peer,
+            claimed_by: description.claimed_by.unwrap_or_default(),
+            standalone: description.standalone,
             zone: description.zone.unwrap_or_default(),
             build: Some((&description.build).into()),
             version: description.build.version,
@@ -205,6 +214,9 @@ pub struct ServerStatus {
     /// Whether its disk is full, so that the server accepts no more data.
     #[serde(default)]
     pub disk_full: bool,
+    /// Whether it runs with the setting `standalone`.
+    #[serde(default)]
+    pub standalone: bool,
     /// The program that it runs, or ran last; `None` when that is not known.
     #[serde(default)]
     pub build: Option<Build>,
@@ -279,6 +291,8 @@ impl Node {
             build: self.config().build.clone(),
             replicas: open.chain(unopened).collect(),
             was: self.0.lifecycle.former_place(),
+            claimed_by: self.claimed_by(),
+            standalone: self.config().standalone,
         }
     }
 }
@@ -290,7 +304,10 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
                 None if node.0.local.cluster_id().is_some() => {
                     "this server knows nothing of its cluster yet: it waits for a majority of the servers".to_owned()
                 }
-                None => "this server belongs to no cluster".to_owned(),
+                None => match node.claimed_by() {
+                    Some(cluster) => format!("this server belongs to no cluster, and waits to rejoin cluster {cluster}"),
+                    None => "this server belongs to no cluster".to_owned(),
+                },
                 Some(FormerPlace { cluster_id, server_id, why }) => format!(
                     "this server was server {server_id} of cluster {cluster_id} and waits to be taken in again: {why}"
                 ),
@@ -309,7 +326,9 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
                 return Some(node.describe());
             }
             let asked = async { AdminClient::connect_by(connector, &addr).await?.describe().await };
-            tokio::time::timeout(Duration::from_secs(1), asked).await.ok()?.ok()
+            let found = tokio::time::timeout(Duration::from_secs(1), asked).await.ok()?.ok()?;
+            // Another cluster uses the same server and replica IDs.
+            found.cluster_id.as_ref().is_none_or(|id| *id == topology.cluster_id).then_some(found)
         }
     }))
     .await;
@@ -333,6 +352,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         up: view.is_server_up(server.id),
         tenure: server.tenure,
         disk_full: node.0.resources.has_full_disk(server.id),
+        standalone: described.iter().flatten().any(|it| it.server_id == server.id.0 && it.standalone),
         build: build_of(server.id),
         zone: server.zone.clone(),
     });

@@ -192,6 +192,30 @@ impl Node {
         self.0.console.ask_console(server, question, timeout).await
     }
 
+    /// Whether this server may create a cluster by itself: it has none, waits for none, and none has a member at
+    /// its address. A server that seems new first listens for its former cluster, for up to two seconds.
+    pub async fn may_found_cluster(&self) -> bool {
+        let is_new = || {
+            self.0.local.cluster_id().is_none()
+                && self.0.lifecycle.former_place().is_none()
+                && self.claimed_by().is_none()
+        };
+        if is_new() {
+            self.0.foreign.listen().await;
+        }
+        is_new()
+    }
+
+    /// The cluster, other than its own, that expects a member at this server's address.
+    pub fn claimed_by(&self) -> Option<String> {
+        self.0.foreign.claimed_by()
+    }
+
+    /// The other cluster that answers at the address of a member of this one.
+    pub fn foreign_cluster_at(&self, server: ServerId) -> Option<String> {
+        self.0.foreign.occupant(server)
+    }
+
     /// The build of a server, if it is this one or has greeted this one.
     pub fn build_of(&self, server: ServerId) -> Option<Build> {
         self.0.greetings.build_of(server)

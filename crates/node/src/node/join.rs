@@ -131,6 +131,13 @@ impl Node {
         lifecycle.spawn(Arc::clone(&inner.announcements).run(me));
         lifecycle.spawn(Arc::clone(&inner.failovers).run(me));
         lifecycle.spawn(Arc::clone(&inner.addresses).run(me));
+        let foreign = Arc::clone(&inner.foreign);
+        lifecycle.spawn(foreign.run(
+            me,
+            Arc::clone(&inner.views),
+            Arc::clone(&inner.peers),
+            inner.host.clone(),
+        ));
         lifecycle.spawn(Arc::clone(&inner.moves).run());
         Ok(())
     }

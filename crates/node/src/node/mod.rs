@@ -30,6 +30,7 @@ use crate::node::runtimes::Runtimes;
 use crate::peer::addresses::Addresses;
 use crate::peer::announce::Announcements;
 use crate::peer::console::Console;
+use crate::peer::foreign::ForeignClusters;
 use crate::peer::forward::Forwarder;
 use crate::peer::handshake::Greetings;
 use crate::peer::liveness::Peers;
@@ -70,6 +71,7 @@ pub(crate) struct Inner {
     pub(crate) failovers: Arc<Failovers>,
     pub(crate) addresses: Arc<Addresses>,
     pub(crate) announcements: Arc<Announcements>,
+    pub(crate) foreign: Arc<ForeignClusters>,
     pub(crate) greetings: Arc<Greetings>,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) forwarder: Arc<Forwarder>,

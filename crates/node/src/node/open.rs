@@ -25,6 +25,7 @@ use crate::moves::Moves;
 use crate::peer::addresses::Addresses;
 use crate::peer::announce::Announcements;
 use crate::peer::console::Console;
+use crate::peer::foreign::ForeignClusters;
 use crate::peer::forward::Forwarder;
 use crate::peer::handshake::Greetings;
 use crate::peer::liveness::Peers;
@@ -164,11 +165,13 @@ impl Node {
             introductions: Arc::clone(&introductions),
             addresses: Arc::clone(&addresses),
         });
+        let foreign = Arc::new(ForeignClusters::new(Arc::clone(&local)));
         let greetings = Arc::new(Greetings::new(
             Arc::clone(&local),
             Arc::clone(&lifecycle),
             Arc::clone(&running),
             Arc::clone(&views),
+            Arc::clone(&foreign),
         ));
         let publisher = Arc::new(Publisher::new(
             Arc::clone(&local),
@@ -221,6 +224,7 @@ impl Node {
             failovers,
             addresses,
             announcements,
+            foreign,
             greetings,
             publisher,
             forwarder,

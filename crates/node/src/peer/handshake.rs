@@ -6,6 +6,7 @@ use crate::data_dir::running::Running;
 use crate::local::LocalServer;
 use crate::local::lifecycle::Lifecycle;
 use crate::local::views::Views;
+use crate::peer::foreign::ForeignClusters;
 use crate::peer::versions::{Build, Builds, level_from, upgrade_notice};
 use bytes::Bytes;
 use kvorum_cluster::{BASE_LEVEL, ServerId};
@@ -21,6 +22,7 @@ pub(crate) struct Greetings {
     lifecycle: Arc<Lifecycle>,
     running: Arc<Running>,
     views: Arc<Views>,
+    foreign: Arc<ForeignClusters>,
     builds: Builds,
 }
 
@@ -30,8 +32,9 @@ impl Greetings {
         lifecycle: Arc<Lifecycle>,
         running: Arc<Running>,
         views: Arc<Views>,
+        foreign: Arc<ForeignClusters>,
     ) -> Greetings {
-        Greetings { local, lifecycle, running, views, builds: Builds::default() }
+        Greetings { local, lifecycle, running, views, foreign, builds: Builds::default() }
     }
 
     /// The build of a server, if it is this one or has greeted this one.
@@ -100,6 +103,12 @@ impl Handshake for WeakGreetings {
         let greeting = greeting.transpose().map_err(|error| MeetError::Failed(error.to_string()))?;
         greetings.check_version(ServerId(server), greeting.as_ref()).map_err(MeetError::Incompatible)?;
         greetings.running.meet(server, greeting.unwrap_or_default())
+    }
+
+    fn contacted_by(&self, cluster: &str) {
+        if let Some(greetings) = self.0.upgrade() {
+            greetings.foreign.record_contact(cluster);
+        }
     }
 
     fn told(&self, forgot: &str) {

@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 pub(crate) mod announce;
 pub(crate) mod console;
 pub(crate) mod endpoint;
+pub(crate) mod foreign;
 pub(crate) mod forward;
 pub(crate) mod handshake;
 pub(crate) mod liveness;

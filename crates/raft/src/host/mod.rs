@@ -196,6 +196,11 @@ impl Host {
         self.shared.inbound.connections_changed().await;
     }
 
+    /// See [`Transport::release_links`].
+    pub fn release_links(&self, has_left: &dyn Fn(u64) -> bool) {
+        self.shared.transport.release_links(has_left);
+    }
+
     /// Sets the object that greets other servers and checks their greetings. Only the first call has an effect.
     pub fn set_handshake(&self, handshake: Arc<dyn Handshake>) {
         self.shared.inbound.set_handshake(handshake);

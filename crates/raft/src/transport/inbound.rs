@@ -117,6 +117,10 @@ pub trait Handshake: Send + Sync + 'static {
 
     /// Another server has found out that this one lost data it had acknowledged.
     fn told(&self, forgot: &str);
+
+    /// A server of `cluster` has connected, and expects a member of that cluster at this address. This server
+    /// belongs to another cluster, or to none.
+    fn contacted_by(&self, cluster: &str);
 }
 
 /// Passes requests of peers to the replicas of this server. Clones share everything.
@@ -212,8 +216,17 @@ impl Inbound {
         }
     }
 
+    /// Reports a connection from a cluster that is not this server's; see [`Handshake::contacted_by`].
+    pub(crate) fn record_contact(&self, cluster: &str) {
+        let is_foreign = !cluster.is_empty() && *cluster != *self.identity.get().1;
+        if is_foreign && let Some(handshake) = self.handshake.get() {
+            handshake.contacted_by(cluster);
+        }
+    }
+
     /// The answer to a server that connects.
     pub(crate) fn evaluate(&self, open: &peer::Open) -> peer::Opened {
+        self.record_contact(&open.cluster);
         if let Err(refused) = self.identity.check(open.to, &open.cluster) {
             return peer::Opened { refused, ..Default::default() };
         }

@@ -273,7 +273,9 @@ impl NetworkState {
     /// The beginning of a connection: both servers judge each other.
     fn introduce(&self, from: u64, (there, start): (&Inbound, u64)) -> Result<(), LinkError> {
         let Some((here, from_start)) = self.hosts.lock().get(&from).cloned() else { return Ok(()) };
-        let from = here.identity().get().0;
+        let (from, cluster) = here.identity().get();
+        there.record_contact(&cluster);
+        there.identity().check(0, &cluster).map_err(LinkError::unreachable)?;
         if there.has_disconnected(from) {
             there.connection_opened(from);
         }

@@ -62,6 +62,9 @@ pub trait Transport: Send + Sync + 'static {
     /// The link to a server at a peer address. The same server and address give the same link.
     fn link(&self, server: u64, addr: &str) -> Arc<dyn Link>;
 
+    /// Stops reconnecting to the servers that have left, unless their links are still in use.
+    fn release_links(&self, _has_left: &dyn Fn(u64) -> bool) {}
+
     /// Ends all links; requests in flight fail.
     fn stop(&self);
 }

@@ -141,6 +141,16 @@ impl Transport for TcpTransport {
         link
     }
 
+    fn release_links(&self, has_left: &dyn Fn(u64) -> bool) {
+        self.links.lock().retain(|(server, addr), link| {
+            let is_needed = !has_left(*server) || Arc::strong_count(link) > 1;
+            if !is_needed {
+                tracing::info!(server, addr, "closing the link to a former member");
+            }
+            is_needed
+        });
+    }
+
     fn stop(&self) {
         for link in self.links.lock().drain() {
             link.1.close();

@@ -144,6 +144,8 @@ mod tests {
             build: kvorum_node::Build::own("test"),
             replicas: if cluster { vec![replica(0), replica(2)] } else { Vec::new() },
             was: None,
+            claimed_by: None,
+            standalone: false,
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Contract: a cluster is created only when all seeds answer and none of them has or had one, and only by the seed with the lowest identity. A
 //! server at an address that the cluster knows is left to the cluster, which takes it in for the server that lost its data.
+//! Before it creates a cluster, a server listens for one that knows its address ([`Node::may_found_cluster`]).
 
 use crate::settings::{Bootstrap, Config};
 use futures::future::join_all;
@@ -47,10 +48,16 @@ pub(crate) async fn stand_alone(node: &Node, config: &Config) -> Result<(), Stri
     if !config.standalone {
         return Ok(());
     }
-    if is_new(node) {
+    let mut created = Ok(());
+    if node.may_found_cluster().await {
         let own = config.local_peer();
-        create(node, config, &own, vec![own.clone()]).await?;
+        created = create(node, config, &own, vec![own.clone()]).await;
     }
+    // The claim may have arrived during the creation, which it then prevented.
+    if is_new(node) && node.claimed_by().is_some() {
+        return Ok(());
+    }
+    created?;
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     while !node.unready().is_empty() && Instant::now() < deadline {
         sleep(Duration::from_millis(10)).await;
@@ -61,7 +68,7 @@ pub(crate) async fn stand_alone(node: &Node, config: &Config) -> Result<(), Stri
 /// Asks the seeds until this server has a cluster.
 pub(crate) async fn follow_seeds(node: Node, config: Config) {
     let (seeds, began, mut told) = (config.seeds(), Instant::now(), String::new());
-    if seeds.is_empty() && is_new(&node) {
+    if seeds.is_empty() && is_new(&node) && node.claimed_by().is_none() {
         info!(
             "this server belongs to no cluster yet; `kvorum cluster create` makes one, and `--standalone` serves without others"
         );
@@ -79,8 +86,9 @@ pub(crate) async fn follow_seeds(node: Node, config: Config) {
         let done = match decide(&answers, &node.server().server_hex, config.bootstrap, began.elapsed()) {
             Step::Join(seed) => join(&node, seed).await,
             Step::Create(own) => match check_names(&answers).await {
-                Ok(()) => create(&node, &config, own, seeds.clone()).await,
-                wrong => wrong,
+                // All seeds listen meanwhile. The creation fails if a cluster has contacted any of them.
+                Ok(()) if node.may_found_cluster().await => create(&node, &config, own, seeds.clone()).await,
+                checked => checked,
             },
             Step::Wait(reason) => Err(reason),
         };
@@ -112,6 +120,9 @@ fn decide<'a>(answers: &[Answer<'a>], own: &str, bootstrap: Bootstrap, waited: D
     }
     if let Some((seed, _)) = described().find(|(_, it)| it.was.is_some()) {
         return Step::Wait(format!("{seed} waits for its former cluster"));
+    }
+    if let Some((seed, cluster)) = described().find_map(|(seed, it)| Some((seed, it.claimed_by.as_ref()?))) {
+        return Step::Wait(format!("cluster {cluster} has a member at {seed}"));
     }
     match described().min_by_key(|(_, it)| &it.server_hex).filter(|_| bootstrap != Bootstrap::Off) {
         None => Step::Wait("no seed has a cluster; set bootstrap, or run `kvorum cluster create`".to_owned()),
@@ -216,6 +227,9 @@ mod tests {
         let was = serde_json::json!({"cluster_id": "x", "server_id": 2, "why": "a test"});
         waiting.1.as_mut().unwrap().was = serde_json::from_value(was).unwrap();
         assert_eq!(step(&[seed("a", None), waiting], "a"), None);
+        let mut claimed = seed("b", None);
+        claimed.1.as_mut().unwrap().claimed_by = Some("x".to_owned());
+        assert_eq!(step(&[seed("a", None), claimed], "a"), None);
         assert_eq!(step(&[seed("a", None)], "a"), None);
         assert_eq!(decide(&[seed("a", None)], "a", Bootstrap::Cluster, ONLY_SEED_WAITS), Step::Create("a"));
     }

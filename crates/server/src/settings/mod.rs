@@ -537,6 +537,7 @@ impl Config {
         let tail_bytes = WalConfig::default().tail_bytes.min(affordable.max(1 << 20));
         NodeConfig {
             bind: self.peer().ip().to_string(),
+            standalone: self.standalone,
             timing: Timing {
                 heartbeat_ms: self.heartbeat_ms,
                 election_min_ms: self.election_timeout_min_ms,

@@ -4,6 +4,7 @@
 mod data;
 mod failover;
 mod followers;
+mod founding;
 mod notifications;
 mod operations;
 mod security;

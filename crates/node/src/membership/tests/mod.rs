@@ -4,6 +4,7 @@ mod bulk;
 mod clocks;
 mod divergence;
 mod follower_reads;
+mod foreign;
 mod full_disk;
 mod liveness;
 mod migration;

@@ -327,6 +327,7 @@ pub(crate) fn run(command: Command, admin: &Admin) -> Result<()> {
             let server = runtime.block_on(async {
                 admin.connect(&args.server).await?.join(&args.new, !args.no_rebalance).await
             })?;
+            runtime.block_on(warn_of_standalone(admin, &args.server));
             let share = if args.no_rebalance { "" } else { "; replicas move to it now" };
             say(&format!(
                 "{} is server {server} of the cluster{share}; see `kvorum cluster status --server {}`\n",
@@ -627,6 +628,19 @@ fn without(late: &[String]) -> String {
     }
 }
 
+/// Warns of members that could create a second cluster. The join has succeeded, so errors are ignored.
+async fn warn_of_standalone(admin: &Admin, peer: &str) {
+    let Ok(mut client) = admin.connect(peer).await else { return };
+    let Ok(status) = client.status().await else { return };
+    for server in status.servers.iter().filter(|server| server.standalone) {
+        eprintln!(
+            "kvorum: warning: server {} runs with `standalone`, and creates a second cluster if it loses its \
+             disk while the others cannot reach it; set `standalone = false` there",
+            server.id
+        );
+    }
+}
+
 /// Creates a cluster.
 pub(crate) async fn create(admin: &Admin, shape: &CreateCluster) -> Result<Created> {
     check(shape)?;
@@ -765,6 +779,7 @@ mod tests {
             up,
             tenure: ServerState::Settled,
             disk_full: false,
+            standalone: false,
             zone: None,
             build: up.then(|| Build { version: "0.2.0".to_owned(), commit: "0a1b2c3".to_owned(), level: 2 }),
         };

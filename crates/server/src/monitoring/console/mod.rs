@@ -11,6 +11,7 @@
 mod balance;
 mod cache;
 mod details;
+mod foreign;
 mod history;
 mod incidents;
 mod journal;
@@ -532,6 +533,8 @@ impl Console {
             settings: Some(offered.values.0.clone()),
             password_mark: Some(offered.password.mark()),
             exposures: self.settings.exposures(self.node.config()),
+            claimed_by: self.node.claimed_by(),
+            standalone: self.settings.start.standalone,
             start_command: Some(self.start_command.clone()),
             unready: self.node.unready(),
             backup_failure: self.settings.backup_failure.borrow().clone(),
@@ -566,6 +569,7 @@ impl Console {
             let build = self.node.build_of(ServerId(server.id)).filter(|_| server.version.is_some());
             server.commit = build.map(|build| build.commit);
             server.has_other_topology = self.node.has_other_topology(ServerId(server.id));
+            server.foreign_cluster = self.node.foreign_cluster_at(ServerId(server.id));
             let others = self.others.lock();
             let other = others.get(&server.id);
             let command = other.and_then(|other| other.start_command.clone());

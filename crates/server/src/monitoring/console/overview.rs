@@ -47,6 +47,10 @@ pub(super) struct Report {
     pub(super) password_mark: Option<String>,
     /// The ways in which other machines get in without a password or a secret.
     pub(super) exposures: Vec<String>,
+    /// Another cluster that expects a member at its address.
+    pub(super) claimed_by: Option<String>,
+    /// Whether it runs with the setting `standalone`.
+    pub(super) standalone: bool,
     /// The command that starts it again; `None` from version 0.1.
     pub(super) start_command: Option<String>,
     /// Why `/readyz` says that it is not ready.
@@ -185,6 +189,15 @@ pub(super) struct ServerRow {
     /// See [`Report::password_mark`].
     #[serde(skip)]
     pub(super) password_mark: Option<String>,
+    /// Another cluster that answers at its address.
+    #[serde(skip)]
+    pub(super) foreign_cluster: Option<String>,
+    /// See [`Report::claimed_by`].
+    #[serde(skip)]
+    pub(super) claimed_by: Option<String>,
+    /// See [`Report::standalone`].
+    #[serde(skip)]
+    pub(super) standalone: bool,
     /// See [`Report::exposures`].
     #[serde(skip)]
     pub(super) exposures: Vec<String>,
@@ -309,6 +322,9 @@ pub(super) fn join(
                 sentinel_leak: sentinel.is_some_and(|port| port.leak),
                 settings: report.and_then(|report| report.settings.clone()),
                 password_mark: report.and_then(|report| report.password_mark.clone()),
+                foreign_cluster: None,
+                claimed_by: report.and_then(|report| report.claimed_by.clone()),
+                standalone: report.is_some_and(|report| report.standalone),
                 exposures: report.map(|report| report.exposures.clone()).unwrap_or_default(),
                 slow: slow.map(|(shard, port)| (port_of(shard, port), port.slow)),
                 zone: server.zone.clone(),

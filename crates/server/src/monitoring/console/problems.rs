@@ -95,7 +95,8 @@ pub(super) type FirstSeen = BTreeMap<String, u64>;
 
 /// All problems, the worst first.
 pub(super) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSeen) -> Vec<Problem> {
-    let mut found = leaderless(scene);
+    let mut found = super::foreign::problems(scene.servers);
+    found.extend(leaderless(scene));
     found.extend(down(scene));
     found.extend(servers(scene));
     found.extend(scene.servers.iter().filter_map(connections));
@@ -188,7 +189,7 @@ fn leaderless(scene: &Observations<'_>) -> Vec<Found> {
 }
 
 fn down(scene: &Observations<'_>) -> Vec<Found> {
-    let down = scene.servers.iter().filter(|server| !server.up);
+    let down = scene.servers.iter().filter(|server| !server.up && server.foreign_cluster.is_none());
     let is_up = |id: u64| scene.servers.iter().any(|server| server.id == id && server.up);
     // Whether a shard that is led now stops when one more of its replicas is lost.
     let is_on_edge = scene.shards.iter().any(|shard| {
