@@ -164,6 +164,7 @@ impl<'a> Restoration<'a> {
         for (server, config) in &self.targets {
             let mut directory =
                 NewDirectory::begin(&config.dir, hex(40, || environment.draw()), config.wal.clone())?;
+            directory.require_configured_secret()?;
             runtime.block_on(directory.add_topology(topology, *server, &voters))?;
             directories.push((*server, directory));
         }

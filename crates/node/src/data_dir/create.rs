@@ -7,6 +7,7 @@
 use crate::data_dir::atomic_file::write_durably;
 use crate::data_dir::identity::{Identity, Membership};
 use crate::data_dir::running::Running;
+use crate::data_dir::secured;
 use crate::data_dir::topology::TopologyFile;
 use crate::membership::members;
 use crate::membership::meta::{self, META_GROUP};
@@ -125,6 +126,11 @@ impl NewDirectory {
             };
             self.begin_group(replica.id.0, beginning, Box::new(state::Frozen(data.snapshot()))).await
         })
+    }
+
+    /// Makes the server require the cluster secret that it has at its first start, as in any new cluster.
+    pub fn require_configured_secret(&self) -> Result<(), WriteError> {
+        secured::mark_at_first_start(&self.dir).map_err(WriteError::at(&self.dir))
     }
 
     /// Writes the identity. From now on a server starts in the directory.

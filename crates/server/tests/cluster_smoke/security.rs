@@ -4,18 +4,18 @@ use anyhow::Result;
 use kvorum_testkit::cluster::{succeed, tls};
 use kvorum_testkit::{Cluster, Connection, Shape, wait};
 
-use crate::support::{call, expect, kill_leader, leader, prepare, standalone};
+use crate::support::{admin, call, expect, kill_leader, leader, prepare, standalone};
 
-fn prepare_with_tls() -> Result<Cluster> {
+fn prepare_with_tls(servers: u16) -> Result<Cluster> {
     let settings = tls::SETTINGS.into_iter().chain(["tls = \"optional\""]).map(str::to_owned).collect();
-    let cluster = prepare(Shape { settings, ..standalone() })?;
+    let cluster = prepare(Shape { servers, settings, ..standalone() })?;
     cluster.make_tls_files()?;
     Ok(cluster)
 }
 
 #[tokio::test]
 async fn tls_and_permissions_apply_after_a_failover() -> Result<()> {
-    let mut cluster = prepare_with_tls()?;
+    let mut cluster = prepare_with_tls(3)?;
     cluster.bring_up().await?;
     expect(&mut leader(&cluster).await?, &[("ACL SETUSER app on >pw ~app:* +@all", "OK")]).await?;
     kill_leader(&mut cluster).await?;
@@ -31,7 +31,7 @@ async fn tls_and_permissions_apply_after_a_failover() -> Result<()> {
 /// An operator waits for this log line before the next step of a rotation.
 #[tokio::test]
 async fn a_secret_rotated_right_after_the_start_is_logged() -> Result<()> {
-    let mut cluster = prepare_with_tls()?;
+    let mut cluster = prepare_with_tls(3)?;
     cluster.spawn(1)?;
     cluster.listens(1).await?;
     // The server has read the secret, and has not yet checked it for changes.
@@ -40,4 +40,32 @@ async fn a_secret_rotated_right_after_the_start_is_logged() -> Result<()> {
     cluster.thaw(1)?;
     let reloads = || cluster.log(1).matches("count for new connections").count();
     wait::until("the server logs the new secret", async || reloads() == 1).await
+}
+
+#[tokio::test]
+async fn restored_and_recovered_clusters_require_their_secret() -> Result<()> {
+    let mut cluster = prepare_with_tls(1)?;
+    cluster.bring_up().await?;
+    admin(&cluster, "backup --to backups")?;
+    let dir = cluster.server_dir(1);
+    let config = dir.join("kvorum.toml");
+    for (old, line) in
+        [("lost", "restore --from backups"), ("old", "cluster recover --data old --accept-data-loss")]
+    {
+        cluster.stop(1).await?;
+        let old = cluster.dir().join(old);
+        std::fs::rename(&dir, &old)?;
+        std::fs::create_dir(&dir)?;
+        std::fs::copy(old.join("kvorum.toml"), &config)?;
+        succeed(
+            cluster.kvorum(&[]).args(line.split(' ')).arg("--config").arg(&config).current_dir(cluster.dir()),
+        )?;
+        cluster.spawn(1)?;
+        cluster.ready().await?;
+        let mut status = cluster.kvorum(&["cluster", "status", "--json", "--server", &cluster.peer_addr(1)]);
+        succeed(&mut status)?;
+        assert!(succeed(status.env_remove("KVORUM_CLUSTER_SECRET_FILE")).is_err(), "{line}");
+        assert!(dir.join("secured.json").exists(), "{line}");
+    }
+    Ok(())
 }

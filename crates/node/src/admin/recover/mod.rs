@@ -323,6 +323,7 @@ impl NewCluster {
         let topology = topology.map_err(WriteError::at(dir))?;
         let server = topology.last_server();
         let mut directory = NewDirectory::begin(dir, server_hex, config.wal.clone())?;
+        directory.require_configured_secret()?;
         directory.add_topology(&topology, server, &BTreeSet::from([server])).await?;
         Ok(NewCluster { topology, server, directory })
     }
