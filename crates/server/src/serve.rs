@@ -220,6 +220,7 @@ fn guard(node: &Node, settings: &Arc<Settings>) -> [AbortOnDrop; 2] {
     if node.server().cluster_id.is_some() {
         settings.users.await_cluster();
     }
+    settings.users.set_admin_needs_password(node.config().peer_tls.is_some());
     let offering = tokio::spawn(settings.offers(node.clone()));
     let watching = tokio::spawn(watch_files(Arc::clone(settings), node.config().peer_tls.clone()));
     [offering, watching].map(AbortOnDrop)
@@ -427,6 +428,10 @@ impl Ports {
             self.open_port(BASE, 0, &runtime, None)?;
         }
         let Some((me, view)) = server.server_id.zip(view) else { return Ok(()) };
+        // A server that joins replays earlier topologies, which may lack the users.
+        if view.topology.server(me).is_some() {
+            self.settings.users.set_admin_needs_password(false);
+        }
         let placed =
             view.topology.replicas_on(me).map(|(shard, replica)| (shard.id, replica.offset(shard.id)));
         let placed: BTreeMap<ShardId, u16> = placed.collect();

@@ -8,10 +8,12 @@ use crate::client::Client;
 use crate::client::pubsub::Kind;
 use crate::settings::Settings;
 use crate::stats::clock::{self, wall_time};
+use kvorum_keyspace::{Command, Flags};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tracing::warn;
 
@@ -100,6 +102,24 @@ pub(crate) fn begin(settings: &Settings, client: &Client) -> bool {
         client.set_login(Login { user: state.current().get(DEFAULT).cloned(), proof: None });
         false
     }
+}
+
+/// Whether a client without a password tries to administer a server that has a secret and no cluster. Such a
+/// server may have lost its disk, and with it the users that protected it. `top` is the command's container.
+#[inline]
+pub(crate) fn is_anonymous_admin(
+    settings: &Settings,
+    client: &Client,
+    top: &Command,
+    command: &Command,
+) -> bool {
+    let is_admin = top.flags.has(Flags::ADMIN) || command.flags.has(Flags::ADMIN);
+    if !is_admin || !settings.users.admin_needs_password.load(Ordering::Acquire) {
+        return false;
+    }
+    // Applications ask each Sentinel for the master.
+    let is_discovery = top.name == "sentinel" && !command.flags.has(Flags::AUDITED);
+    !is_discovery && settings.user(client.login().name()).is_none_or(|user| user.takes_any_password())
 }
 
 /// Gives a client the current rights of its user. Disconnects it when the user is gone, or may not have its subscriptions.

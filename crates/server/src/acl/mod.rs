@@ -38,6 +38,8 @@ pub(crate) struct Users {
     state: RwLock<State>,
     /// The server belongs to a cluster whose users it does not know yet, so no client gets in.
     are_unknown: AtomicBool,
+    /// The server has a cluster secret, and is not a member of a cluster yet.
+    admin_needs_password: AtomicBool,
     pub(crate) denials: denial::DenialLog,
     pub(crate) failures: login::Failures,
     /// Held while this server changes users.
@@ -63,6 +65,11 @@ impl Users {
     /// Admits no client until the next [`follow`](Self::follow).
     pub(crate) fn await_cluster(&self) {
         self.are_unknown.store(true, Ordering::Release);
+    }
+
+    /// Sets whether clients without a password are denied administrative commands, whatever their user may do.
+    pub(crate) fn set_admin_needs_password(&self, is_needed: bool) {
+        self.admin_needs_password.store(is_needed, Ordering::Release);
     }
 
     pub(crate) fn are_unknown(&self) -> bool {

@@ -69,3 +69,21 @@ async fn restored_and_recovered_clusters_require_their_secret() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_server_with_a_secret_and_no_cluster_rejects_anonymous_administration() -> Result<()> {
+    let mut cluster = prepare_with_tls(2)?;
+    cluster.configure(2, &["requirepass = \"pw\""])?;
+    cluster.spawn_founders().await?;
+    let connect =
+        async |server| wait::until("the port is open", async || cluster.connect(server, 0).await).await;
+    let mut anonymous = connect(1).await?;
+    expect(&mut anonymous, &[("PING", "PONG"), ("AUTH default anything", "OK")]).await?;
+    let mut sentinel = Connection::open(&cluster.sentinel_addr(1)).await?;
+    expect(&mut sentinel, &[("SENTINEL MASTERS", "[]")]).await?;
+    assert!(call(&mut sentinel, "SHUTDOWN").await?.contains("NOPERM"));
+    for line in ["CONFIG SET maxclients 77", "CONFIG REWRITE", "DEBUG SLEEP 0", "MONITOR", "SHUTDOWN"] {
+        assert!(call(&mut anonymous, line).await?.contains("NOPERM"), "{line}");
+    }
+    expect(&mut connect(2).await?, &[("AUTH pw", "OK"), ("CONFIG SET maxclients 77", "OK")]).await
+}

@@ -24,6 +24,8 @@ use std::time::Duration;
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
 const WRONG_PASSWORD: Error = Error::new("WRONGPASS invalid username-password pair or user is disabled.");
 const USERS_UNKNOWN: Error = Error::new("LOADING This server does not know the users of its cluster yet");
+const ANONYMOUS_ADMIN: Error =
+    Error::new("NOPERM Administrative commands need a password until this server has joined a cluster");
 /// Redis treats monitors as a kind of replica.
 const MONITOR_ON_KEYSPACE: Error = Error::new("ERR Replica can't interact with the keyspace");
 
@@ -204,6 +206,9 @@ impl Session {
             Err(error) => error,
             Ok(()) if self.lacks_password(port) && !command.flags.has(Flags::NO_AUTH) => {
                 if port.settings.users.are_unknown() { USERS_UNKNOWN } else { NO_AUTH }
+            }
+            Ok(()) if login::is_anonymous_admin(&port.settings, &self.client, top, command) => {
+                ANONYMOUS_ADMIN
             }
             Ok(())
                 if top.flags.has(Flags::PROTECTED)
