@@ -32,6 +32,7 @@ struct State {
     /// The topology with these owners, if there are any.
     routed: Option<Arc<Topology>>,
     note: Option<TopologyNote>,
+    users_note: Option<TopologyNote>,
     leaders: Leaders,
     /// Clients are not redirected to a silent leader. They are held until it is heard again or another replica leads.
     liveness: Liveness,
@@ -85,6 +86,16 @@ impl Views {
         self.state.lock().note
     }
 
+    /// Version of the topology, and checksum of its users.
+    pub(crate) fn users_note(&self) -> Option<TopologyNote> {
+        self.state.lock().users_note
+    }
+
+    /// Whether the server with this [`users_note`](Self::users_note) lacks a change of users that this one has.
+    pub(crate) fn has_newer_users(&self, theirs: TopologyNote) -> bool {
+        self.users_note().is_some_and(|own| own.version > theirs.version && own.checksum != theirs.checksum)
+    }
+
     /// Calls `take` with the current topology, and with each later one before any view has it. It must not use the views.
     pub(crate) fn on_topology(&self, take: TakesTopology) {
         let mut state = self.state.lock();
@@ -99,6 +110,9 @@ impl Views {
         if newer {
             let text = serde_json::to_vec(&*topology).expect("a topology is plain data");
             state.note = Some(TopologyNote { version: topology.version, checksum: crc32c::crc32c(&text) });
+            let users = serde_json::to_vec(&topology.users).expect("users are plain data");
+            state.users_note =
+                Some(TopologyNote { version: topology.version, checksum: crc32c::crc32c(&users) });
             self.level.store(topology.level, Ordering::Relaxed);
             let policy = Policy::numbered(topology.setting(MAX_MEMORY_POLICY) as usize);
             self.evicts.store(policy.order.is_some(), Ordering::Relaxed);

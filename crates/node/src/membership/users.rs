@@ -17,6 +17,9 @@ use tokio::time::{Instant, sleep, timeout};
 /// Longest wait until a server has a change.
 const SPREAD_TIMEOUT: Duration = DOWN_AFTER;
 
+/// How long a server keeps asking for the current users, for example during an election.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Pause before the meta group is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -64,10 +67,34 @@ impl MetaChanges {
         }
     }
 
+    /// Waits until this server has every change of users that was acknowledged before this call.
+    pub(crate) async fn refresh_users(&self) -> Result<(), UsersError> {
+        if !self.views.level().supports(Feature::AclUsers) {
+            return Ok(());
+        }
+        let deadline = Instant::now() + REFRESH_TIMEOUT;
+        while Instant::now() < deadline {
+            // An empty change returns the leader's topology version, also in 0.2.0, and writes no entry.
+            if let Ok(reply) = self.change(Change::Users("{}".into())).await {
+                self.await_version(reply.version).await;
+                if self.views.current().is_some_and(|view| view.topology.version >= reply.version) {
+                    return Ok(());
+                }
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Err(UsersError::NoLeader)
+    }
+
     /// On the leader of the meta group: changes users.
     pub(super) async fn answer_users(&self, changes: &[u8]) -> Result<rpc::ChangeReply, String> {
-        let changes =
+        let changes: UserChanges =
             serde_json::from_slice(changes).map_err(|error| format!("no changes of users: {error}"))?;
+        if changes.is_empty() {
+            // A leader that was paused may have a successor.
+            let group = self.shards.meta_group().ok_or("there is no cluster")?;
+            group.read_index().await.map_err(|error| error.to_string())?;
+        }
         let command = MetaCommand::SetUsers { changes };
         // One at a time, so that the topology after an entry shows the outcome of that entry.
         let _alone = self.alone.lock().await;

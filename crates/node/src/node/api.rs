@@ -385,6 +385,14 @@ impl Node {
         Box::pin(self.0.moves.cancel(source))
     }
 
+    /// Waits until this server has every change of users that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// [`UsersError::NoLeader`] when the meta group does not answer in time.
+    pub fn refresh_users(&self) -> BoxFuture<'_, Result<(), UsersError>> {
+        Box::pin(self.0.changes.refresh_users())
+    }
+
     /// Changes users: all of them, or none. Returns when all servers that are up have the change.
     ///
     /// # Errors

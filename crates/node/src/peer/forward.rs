@@ -81,6 +81,7 @@ impl Forwarder {
             database: database.into(),
             protocol,
             user,
+            users: self.views.users_note(),
             untouching: !batch.touches(),
             commands: Bytes::copy_from_slice(batch.packed()),
         };
@@ -130,6 +131,11 @@ impl Forwarder {
             return Err("no such database".to_owned());
         }
         let mut batch = Batch::unpack(&request.commands, database).map_err(|error| error.to_string())?;
+        let may_write = batch.writes() > 0 || batch.runs_lua();
+        if may_write && request.users.is_some_and(|theirs| self.views.has_newer_users(theirs)) {
+            // The sender holds the batch while it catches up, and drops it if its user was deleted.
+            return Ok(not_leader());
+        }
         if batch.may_wait() {
             // The reply would come too late for this call.
             return Ok(rpc::ForwardReply { outcome: None });

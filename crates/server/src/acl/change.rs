@@ -1,6 +1,6 @@
 //! Changes the users of the cluster. This server works out the new users, and the meta group stores them if the old ones are still there.
 
-use super::{DEFAULT, User, UserMap, to_text};
+use super::{Author, DEFAULT, User, UserMap, to_text};
 use crate::port::route::{CLUSTER_DOWN, UNKNOWN};
 use crate::settings::Settings;
 use crate::stats::clock::{self, wall_time};
@@ -17,9 +17,11 @@ pub(crate) type UserStore =
     Box<dyn Fn(UserChanges) -> BoxFuture<'static, Result<(), UsersError>> + Send + Sync>;
 
 /// Lets `edit` change all users, at the given time in milliseconds since the Unix epoch. It runs again when another change came first.
+/// The change is stored only while the user of `author` may make it. The server's own configuration has no author.
 pub(crate) async fn change<T>(
     settings: &Settings,
     store: &UserStore,
+    author: Option<&Author>,
     edit: impl Fn(&mut UserMap, u64) -> Result<T, Error>,
 ) -> Result<T, Error> {
     let (_alone, began) = (settings.users.changing.lock().await, clock::now());
@@ -32,19 +34,28 @@ pub(crate) async fn change<T>(
                 state.of_cluster.is_empty() && !state.of_file.is_empty(),
             )
         };
+        let mut changes = UserChanges::new();
+        if let Some(author) = author {
+            let name = author.name();
+            author.check_login()?;
+            author.check_user(before.get(&name))?;
+            // Changes nothing, but makes the meta group reject the entry if it has another version of the author.
+            let seen = stored.get(&to_text(&name)).cloned();
+            changes.insert(to_text(&name), UserChange { from: seen.clone(), to: seen });
+        }
         let mut after = before.clone();
         let outcome = edit(&mut after, wall_time().as_millis() as u64)?;
         let names: BTreeSet<&Vec<u8>> = before.keys().chain(after.keys()).collect();
         let is_edited = |name: &&Vec<u8>| {
             is_of_file || before.get(*name).map(Arc::as_ptr) != after.get(*name).map(Arc::as_ptr)
         };
-        let changes = names.into_iter().filter(is_edited).map(|name| {
+        changes.extend(names.into_iter().filter(is_edited).map(|name| {
             let (text, to) = (to_text(name), after.get(name).map(|user| user.stored()));
             let from = stored.get(&text).cloned();
             (text, UserChange { from, to })
-        });
+        }));
         // Also a change that seems to have no effect goes to the meta group, because this server may have old users.
-        return match store(changes.collect()).await {
+        return match store(changes).await {
             Ok(()) => Ok(outcome),
             Err(UsersError::Outdated)
                 if clock::since(began) < Duration::from_millis(settings.start.write_timeout_ms) =>

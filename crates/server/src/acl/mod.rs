@@ -5,6 +5,7 @@
 //! Contract: every request passes [`Session::admit`](crate::client::session::Session::admit), which checks it. EXEC checks its commands again.
 //! The commands of a script are checked where the script runs, before any entry has its writes. So no replica looks at a user when it applies.
 
+mod author;
 mod catalog;
 pub(crate) mod change;
 mod denial;
@@ -16,6 +17,7 @@ mod selector;
 mod tests;
 mod user;
 
+pub(crate) use author::Author;
 pub(crate) use catalog::named;
 pub(crate) use denial::{Context, Denied, Reason};
 pub use offer::offer_password_in;

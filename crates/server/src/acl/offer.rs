@@ -110,7 +110,7 @@ pub(crate) fn offer(
             return;
         }
         while (file.is_some() || !password.is_empty())
-            && let Err(error) = change(&settings, &store, &edit).await
+            && let Err(error) = change(&settings, &store, None, &edit).await
         {
             info!(error = %String::from_utf8_lossy(error.text()), "the cluster has not taken this server's password and users yet");
             tokio::time::sleep(RETRY_PAUSE).await;

@@ -139,3 +139,24 @@ async fn failed_logins_of_an_address_get_slower_and_are_forgotten() {
     tokio::time::advance(Duration::from_secs(60)).await;
     assert_eq!(fail(1), 0);
 }
+
+#[tokio::test]
+async fn a_change_ends_when_the_deletion_of_its_author_came_first() {
+    let port = port();
+    let ann = user("on nopass +@all").stored();
+    port.settings.users.follow(&[("ann".to_owned(), ann.clone())].into());
+    let address = "127.0.0.1:1".parse().unwrap();
+    let client = port.clients.enter(address, address, 0);
+    assert!(login::log_in(&port.settings, &client, b"ann", None));
+    let settings = Arc::clone(&port.settings);
+    let store: change::UserStore = Box::new(move |changes| {
+        assert_eq!(changes["ann"].from.as_ref(), Some(&ann), "the entry depends on its author");
+        settings.users.follow(&StoredUsers::new());
+        Box::pin(async { Err(kvorum_node::UsersError::Outdated) })
+    });
+    let args = split("ACL SETUSER bob");
+    let author = Author::new(&client, catalog::find(b"acl|setuser").unwrap(), &args);
+    let edit = |users: &mut UserMap, _| Ok(users.insert(b"bob".to_vec(), Arc::new(User::new(b"bob"))));
+    let error = change::change(&port.settings, &store, Some(&author), edit).await.unwrap_err();
+    assert!(error.text().starts_with(b"NOPERM"));
+}

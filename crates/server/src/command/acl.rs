@@ -3,7 +3,7 @@
 use super::{Answer, Call, DONE, Later, at_once, help, in_order, integer, lookup, reply, serve, table};
 use crate::acl::change::{self, UserStore};
 use crate::acl::file::AclFile;
-use crate::acl::{self, DEFAULT, Reason, User, UserMap, offer};
+use crate::acl::{self, Author, DEFAULT, Reason, User, UserMap, offer};
 use crate::client::Client;
 use crate::port::PortContext;
 use crate::port::route::CLUSTER_DOWN;
@@ -126,7 +126,7 @@ fn changing<F>(
     client: &Arc<Client>,
     place: PortContext<'_>,
     work: impl FnOnce(Arc<Settings>, UserStore) -> F,
-) -> Answer
+) -> Result<Later, Error>
 where
     F: Future<Output = Result<Option<usize>, Error>> + Send + 'static,
 {
@@ -144,10 +144,10 @@ where
             }
         })
     };
-    Later::of_change(changed).answer()
+    Ok(Later::of_change(changed))
 }
 
-fn setuser(Call { session, args, place, .. }: Call<'_>) -> Answer {
+fn setuser(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
     let (name, rules): (_, Vec<Vec<u8>>) =
         (args[2].to_vec(), args[3..].iter().map(|rule| rule.to_vec()).collect());
     let edit = move |users: &mut UserMap, now_ms| {
@@ -156,17 +156,25 @@ fn setuser(Call { session, args, place, .. }: Call<'_>) -> Answer {
         users.insert(name.clone(), Arc::new(old.with_rules(&rules, now_ms)?));
         Ok(None)
     };
-    changing(&session.client, place, async |settings, store| change::change(&settings, &store, edit).await)
+    let author = Author::new(&session.client, command, args);
+    let work = async move |settings: Arc<Settings>, store| {
+        change::change(&settings, &store, Some(&author), edit).await
+    };
+    changing(&session.client, place, work)?.answer()
 }
 
-fn deluser(Call { session, args, place, .. }: Call<'_>) -> Answer {
+fn deluser(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
     if args[2..].contains(&DEFAULT) {
         return Err(Error::new("ERR The 'default' user cannot be removed"));
     }
     let names: Vec<Vec<u8>> = args[2..].iter().map(|name| name.to_vec()).collect();
     let edit =
         move |users: &mut UserMap, _| Ok(Some(names.iter().filter_map(|name| users.remove(name)).count()));
-    changing(&session.client, place, async |settings, store| change::change(&settings, &store, edit).await)
+    let author = Author::new(&session.client, command, args);
+    let work = async move |settings: Arc<Settings>, store| {
+        change::change(&settings, &store, Some(&author), edit).await
+    };
+    changing(&session.client, place, work)?.answer()
 }
 
 /// Runs work with `aclfile` on another thread.
@@ -179,11 +187,12 @@ async fn with_file<T: Send + 'static>(
     done.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| Error::one_line(format!("ERR {why}")))
 }
 
-fn load(Call { session, place, .. }: Call<'_>) -> Answer {
+fn load(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
     if place.port.settings.start.aclfile.is_empty() {
         return Err(NO_FILE);
     }
-    changing(&session.client, place, async |settings, store| {
+    let author = Author::new(&session.client, command, args);
+    changing(&session.client, place, async move |settings, store| {
         let file = with_file(&settings, |_, path| {
             AclFile::read(path).map_err(|why| format!("{why}. No user was changed"))
         })
@@ -192,13 +201,14 @@ fn load(Call { session, place, .. }: Call<'_>) -> Answer {
             change::replace(users, &file.users, now_ms);
             Ok(())
         };
-        change::change(&settings, &store, edit).await?;
+        change::change(&settings, &store, Some(&author), edit).await?;
         with_file(&settings, move |settings, _| {
             offer::record_file(settings, &file);
             Ok(None)
         })
         .await
-    })
+    })?
+    .answer()
 }
 
 fn save(Call { session, place, .. }: Call<'_>) -> Answer {
@@ -212,7 +222,10 @@ fn save(Call { session, place, .. }: Call<'_>) -> Answer {
         offer::record_file(settings, &file);
         Ok(None)
     };
-    changing(&session.client, place, async move |settings, _| with_file(&settings, write).await)
+    let saving =
+        changing(&session.client, place, async move |settings, _| with_file(&settings, write).await)?;
+    // The file is local, so this needs no majority.
+    Later { confirms_author: false, ..saving }.answer()
 }
 
 fn cat(Call { args, out, .. }: Call<'_>) -> Answer {

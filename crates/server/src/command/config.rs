@@ -1,8 +1,8 @@
 //! CONFIG: the settings of the server.
 
 use super::{Answer, Call, DONE, Later, help, in_order, observing, reply, serve};
-use crate::acl::UserMap;
 use crate::acl::change::{change, set_password};
+use crate::acl::{Author, UserMap};
 use crate::port::backend::KeyspaceCounts;
 use crate::settings::{self, ClusterChanges, EventClasses, Extent};
 use kvorum_cluster::NOTIFY_EVENTS;
@@ -44,7 +44,7 @@ fn get(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn set(Call { args, place, out, .. }: Call<'_>) -> Answer {
+fn set(Call { session, command, args, place, out, .. }: Call<'_>) -> Answer {
     let ClusterChanges { values, password } = settings::set(place, &args[2..])?;
     place
         .replica
@@ -57,6 +57,7 @@ fn set(Call { args, place, out, .. }: Call<'_>) -> Answer {
     let events = values.get(NOTIFY_EVENTS).copied().map(EventClasses::of);
     let changing = (!values.is_empty()).then(|| replica.change_settings(values));
     let (own, store) = (Arc::clone(&place.port.settings), replica.user_store());
+    let author = Author::new(&session.client, command, args);
     let changed = async move {
         if let Some(changing) = changing {
             changing.await.map_err(|why| Error::owned(format!("ERR CONFIG SET failed: {why}")))?;
@@ -68,7 +69,7 @@ fn set(Call { args, place, out, .. }: Call<'_>) -> Answer {
                 set_password(users, password.reveal(), now_ms);
                 Ok(())
             };
-            change(&own, &store, edit).await?;
+            change(&own, &store, Some(&author), edit).await?;
             own.requirepass.set(password);
         }
         Ok(())

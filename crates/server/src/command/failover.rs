@@ -6,6 +6,8 @@
 
 use super::replication::others;
 use super::{Answer, Call, Later, in_order, integer, reply, serve};
+use crate::acl::Author;
+use crate::client::Client;
 use crate::port::backend::Backend;
 use kvorum_cluster::{Mode, ReplicaId};
 use kvorum_keyspace::{Command, Error, Sink};
@@ -49,7 +51,7 @@ const NOT_ON_A_REPLICA: &str = "FAILOVER is not valid when server is a replica."
 const NO_REPLICAS: &str = "FAILOVER requires connected replicas.";
 const MASTER_DOWN: &str = "Master is down or failed, its replicas elect another one by themselves";
 
-fn failover(Call { args, place, .. }: Call<'_>) -> Answer {
+fn failover(Call { session, args, place, .. }: Call<'_>) -> Answer {
     if place.mode() == Mode::Cluster {
         return Err(Error::new(
             "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
@@ -110,11 +112,11 @@ fn failover(Call { args, place, .. }: Call<'_>) -> Answer {
             Some(found.ok_or(Error::new("ERR FAILOVER target HOST and PORT is not a replica."))?.id)
         }
     };
-    transfer_leadership(replica, to, Asked::ByFailover { named: to.is_some() })
+    transfer_leadership(&session.client, replica, to, Asked::ByFailover { named: to.is_some() })
 }
 
 /// CLUSTER FAILOVER, sent to the replica that is to lead.
-pub(super) fn cluster_failover(Call { args, place, .. }: Call<'_>) -> Answer {
+pub(super) fn cluster_failover(Call { session, args, place, .. }: Call<'_>) -> Answer {
     match args {
         [_, _] => {}
         [_, _, how] if how.eq_ignore_ascii_case(b"force") || how.eq_ignore_ascii_case(b"takeover") => {}
@@ -125,11 +127,16 @@ pub(super) fn cluster_failover(Call { args, place, .. }: Call<'_>) -> Answer {
         return Err(Error::new("ERR You should send CLUSTER FAILOVER to a replica"));
     }
     let replica = place.replica.ok_or(Error::new("ERR I'm a replica but my master is unknown to me"))?;
-    transfer_leadership(replica, Some(replica.id()), Asked::ByClusterFailover)
+    transfer_leadership(&session.client, replica, Some(replica.id()), Asked::ByClusterFailover)
 }
 
 /// Replies `OK` when the other replica leads, or the reason why it does not.
-fn transfer_leadership(replica: &dyn Backend, to: Option<ReplicaId>, asked: Asked) -> Answer {
+fn transfer_leadership(
+    client: &Client,
+    replica: &dyn Backend,
+    to: Option<ReplicaId>,
+    asked: Asked,
+) -> Answer {
     let handover = replica.transfer_leadership(to);
     let outcome = async move {
         let outcome = handover.await.map_err(|why| asked.refusal(&why));
@@ -138,7 +145,7 @@ fn transfer_leadership(replica: &dyn Backend, to: Option<ReplicaId>, asked: Aske
             Err(why) => out.error(why.as_bytes()),
         })
     };
-    Later::new(outcome).answer()
+    Later { confirms_author: Author::confirms_failovers(client), ..Later::new(outcome) }.answer()
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Replies that come later: a command that takes time is one function, which returns the future reply.
 
 use super::{Answer, Next};
+use crate::acl::Author;
 use crate::resp::RespSink;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use kvorum_node::Node;
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 
@@ -30,6 +32,8 @@ pub(crate) struct Later {
     pub(crate) is_busy: bool,
     /// The command changes the cluster once it is polled, and its reply says whether it has.
     pub(super) changes_cluster: bool,
+    /// The command starts only after [`Author::confirm`].
+    pub(super) confirms_author: bool,
 }
 
 impl Later {
@@ -43,6 +47,7 @@ impl Later {
             is_idle: false,
             is_busy: false,
             changes_cluster: false,
+            confirms_author: false,
         }
     }
 
@@ -57,7 +62,19 @@ impl Later {
 
     /// The reply to a change of the cluster's settings or users. Nothing behind it runs before.
     pub(crate) fn of_change(reply: impl Future<Output = Reply> + Send + 'static) -> Later {
-        Later { changes_cluster: true, ..Later::new(reply).before_next() }
+        Later { changes_cluster: true, confirms_author: true, ..Later::new(reply).before_next() }
+    }
+
+    /// Runs the command only if the cluster's current users still allow it.
+    pub(super) fn after_confirming(self, author: Author, node: Node) -> Later {
+        let work = self.reply;
+        let confirmed = async move {
+            match author.confirm(&node).await {
+                Ok(()) => work.await,
+                Err(error) => reply(move |out| kvorum_keyspace::Sink::error(out, error.text())),
+            }
+        };
+        Later { reply: confirmed.boxed(), ..self }
     }
 
     /// The next request waits for this reply.

@@ -39,6 +39,7 @@ pub(crate) use secrets::is_secret_setting;
 pub(crate) use sync::Export;
 pub(crate) use transaction::{NOT_INSIDE_MULTI, refused_in_multi};
 
+use crate::acl::Author;
 use crate::client::session::Session;
 use crate::port::PortContext;
 use crate::resp::RespSink;
@@ -182,9 +183,20 @@ pub(crate) fn run(call: Call<'_>) -> Answer {
         Some(service) if service.in_cluster && call.place.mode() == Mode::Standalone => {
             Err(cluster::DISABLED)
         }
-        Some(service) => (service.run)(call),
+        Some(service) => run_service(service, call),
         None if call.command.flags.has(Flags::SEARCHES) => search::in_all_shards(call),
         None => Err(Error::SYNTAX),
+    }
+}
+
+fn run_service(service: &Service, Call { session, command, args, place, out }: Call<'_>) -> Answer {
+    match (service.run)(Call { session, command, args, place, out })? {
+        Next::Later(later) if later.confirms_author => match place.replica.and_then(|replica| replica.node())
+        {
+            Some(node) => later.after_confirming(Author::new(&session.client, command, args), node).answer(),
+            None => Ok(Next::Later(later)),
+        },
+        next => Ok(next),
     }
 }
 

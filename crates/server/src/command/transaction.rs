@@ -101,7 +101,8 @@ fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
         return Ok(Next::Run(Box::new(transaction)));
     }
     if replies.iter().any(|(_, change)| change.is_some()) {
-        return Later::of_change(await_changes(replies)).answer();
+        // Each change confirms its author itself.
+        return Later { confirms_author: false, ..Later::of_change(await_changes(replies)) }.answer();
     }
     out.array(replies.len());
     replies.iter().for_each(|(sink, _)| out.encoded(sink.bytes()));

@@ -61,7 +61,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Routes the entries of `deferred` when all earlier requests are answered and the hold is over.
     pub(super) async fn take_up_deferred(&mut self) {
-        if !self.may_take_up_deferred() {
+        // The user of a killed client may have been deleted since its commands were admitted.
+        if !self.may_take_up_deferred() || self.client.is_killed() {
             return;
         }
         if !self.draining && self.has_timed_out() {

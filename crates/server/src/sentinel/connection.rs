@@ -4,6 +4,7 @@
 
 use super::scene::{SentinelView, Tunables};
 use super::session::{Session, Step, Surroundings};
+use crate::acl::{self, Author};
 use crate::client::Client;
 use crate::connection::listener::Registration;
 use crate::connection::socket::Socket;
@@ -12,7 +13,8 @@ use crate::port::Port;
 use crate::resp::RespSink;
 use crate::stats::{clock, count_error};
 use futures::future::BoxFuture;
-use kvorum_cluster::ReplicaId;
+use kvorum_cluster::{ReplicaId, ShardId};
+use kvorum_keyspace::{Args, Error};
 use kvorum_node::{LeaderTransferError, Node, TimelineEvent};
 use std::future::{pending, poll_fn};
 use std::io;
@@ -54,6 +56,8 @@ type Work = BoxFuture<'static, Outcome>;
 enum Outcome {
     /// SENTINEL FAILOVER.
     Handover(Result<ReplicaId, LeaderTransferError>),
+    /// SENTINEL FAILOVER by a user that the cluster has not confirmed.
+    Denied(Error),
     /// A client cancelled the shutdown that this client had asked for.
     Withdrawn,
 }
@@ -113,32 +117,33 @@ impl<S: Socket> Connection<S> {
                 }
             };
             tokio::select! {
-                () = client.told() => {}
-                read = poll_fn(exchange) => match read {
-                    Some(0) => return Ok(()),
-                    Some(_) if !self.on_bytes() => return Ok(()),
-                    _ => {}
-                },
-                event = next_event(&mut self.feed) => match event {
-                    Ok(event) => self.session.on_event(&event, &mut self.out),
-                    Err(RecvError::Lagged(missed)) => {
-                        stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
-                        warn!(client = %client.describe(clock::now()), missed, "a client did not take its events and is disconnected");
-                        return Ok(());
-                    }
-                    // The node has stopped.
-                    Err(RecvError::Closed) => self.feed = None,
-                },
-                outcome = work(&mut self.work) => {
-                    self.work = None;
-                    match outcome {
-                        Outcome::Handover(handover) => self.session.failed_over(handover, &mut self.out),
-                        Outcome::Withdrawn => self.session.shutdown_withdrawn(&mut self.out),
-                    }
-                    self.count_errors();
-                    self.step = Step::Again;
-                }
-            }
+                            () = client.told() => {}
+                            read = poll_fn(exchange) => match read {
+                                Some(0) => return Ok(()),
+                                Some(_) if !self.on_bytes() => return Ok(()),
+                                _ => {}
+                            },
+                            event = next_event(&mut self.feed) => match event {
+                                Ok(event) => self.session.on_event(&event, &mut self.out),
+                                Err(RecvError::Lagged(missed)) => {
+                                    stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
+                                    warn!(client = %client.describe(clock::now()), missed, "a client did not take its events and is disconnected");
+                                    return Ok(());
+                                }
+                                // The node has stopped.
+                                Err(RecvError::Closed) => self.feed = None,
+                            },
+                            outcome = work(&mut self.work) => {
+                                self.work = None;
+                                match outcome {
+                                    Outcome::Handover(handover) => self.session.failed_over(handover, &mut self.out),
+            Outcome::Denied(error) => self.session.denied(&error, &mut self.out),
+                                    Outcome::Withdrawn => self.session.shutdown_withdrawn(&mut self.out),
+                                }
+                                self.count_errors();
+                                self.step = Step::Again;
+                            }
+                        }
         }
     }
 
@@ -178,9 +183,7 @@ impl<S: Socket> Connection<S> {
         }
         match self.step {
             Step::Failover(shard) => {
-                let node = shared.node.clone();
-                let handover = async move { Outcome::Handover(node.transfer(shard, None).await) };
-                self.work = Some(Box::pin(handover));
+                self.work = Some(Box::pin(fail_over(shared.node.clone(), Arc::clone(&self.client), shard)));
             }
             Step::Shutdown => {
                 let control = shared.port.control.clone();
@@ -210,6 +213,18 @@ impl<S: Socket> Connection<S> {
         }
         over
     }
+}
+
+async fn fail_over(node: Node, client: Arc<Client>, shard: ShardId) -> Outcome {
+    const REQUEST: Args<'static> = &[b"sentinel", b"failover"];
+    let container = super::table().lookup(REQUEST[0]).expect("the Sentinel port has this command");
+    let author = Author::new(&client, acl::named(container, REQUEST), REQUEST);
+    if Author::confirms_failovers(&client)
+        && let Err(error) = author.confirm(&node).await
+    {
+        return Outcome::Denied(error);
+    }
+    Outcome::Handover(node.transfer(shard, None).await)
 }
 
 async fn next_event(

@@ -324,6 +324,13 @@ impl Session {
         out.error(b"ERR Errors trying to SHUTDOWN. Check logs.");
     }
 
+    /// Writes the reply to a SENTINEL FAILOVER that was not started.
+    pub(super) fn denied(&self, error: &Error, out: &mut RespSink) {
+        if !self.inner.is_muted() {
+            out.error(error.text());
+        }
+    }
+
     /// Writes the reply to SENTINEL FAILOVER.
     pub(super) fn failed_over<R>(&self, outcome: Result<R, LeaderTransferError>, out: &mut RespSink) {
         out.set_protocol(self.client.protocol());

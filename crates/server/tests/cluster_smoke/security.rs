@@ -1,10 +1,11 @@
 //! TLS and ACL users.
 
 use anyhow::Result;
+use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::{succeed, tls};
 use kvorum_testkit::{Cluster, Connection, Shape, wait};
 
-use crate::support::{admin, call, expect, kill_leader, leader, prepare, standalone};
+use crate::support::{admin, call, expect, kill_leader, leader, prepare, standalone, start};
 
 fn prepare_with_tls(servers: u16) -> Result<Cluster> {
     let settings = tls::SETTINGS.into_iter().chain(["tls = \"optional\""]).map(str::to_owned).collect();
@@ -86,4 +87,47 @@ async fn a_server_with_a_secret_and_no_cluster_rejects_anonymous_administration(
         assert!(call(&mut anonymous, line).await?.contains("NOPERM"), "{line}");
     }
     expect(&mut connect(2).await?, &[("AUTH pw", "OK"), ("CONFIG SET maxclients 77", "OK")]).await
+}
+
+#[tokio::test]
+async fn a_deleted_user_changes_nothing_through_a_server_that_was_paused() -> Result<()> {
+    let mut cluster = start(standalone()).await?;
+    let leader_addr = cluster.leader(0).await?;
+    let paused = if cluster.server_of(&leader_addr) == 3 { 2 } else { 3 };
+    let mut operator = leader(&cluster).await?;
+    expect(&mut operator, &[("ACL SETUSER ann on >pw ~* +@all", "OK"), ("ACL SETUSER bob", "OK")]).await?;
+    let mut attempts = Vec::new();
+    for (addr, line) in [
+        (cluster.addr(paused, 0), "ACL SETUSER ann on >pw +@all"),
+        (cluster.addr(paused, 0), "ACL DELUSER ann bob"),
+        (cluster.addr(paused, 0), "CONFIG SET maxmemory 1gb"),
+        (cluster.sentinel_addr(paused), "SENTINEL FAILOVER mymaster"),
+    ] {
+        let mut connection = Connection::open(&addr).await?;
+        expect(&mut connection, &[("AUTH ann pw", "OK")]).await?;
+        attempts.push((connection, line));
+    }
+    cluster.freeze(paused)?;
+    // Otherwise the deletion would already wait in the paused server's socket.
+    wait::until("the paused server is down", async || {
+        anyhow::ensure!(cluster.status_of(1)?["servers"][usize::from(paused) - 1]["up"] == false);
+        Ok(())
+    })
+    .await?;
+    expect(&mut operator, &[("ACL DELUSER ann", "(integer) 1")]).await?;
+    for (connection, line) in &mut attempts {
+        connection.send(&words(line)).await?;
+    }
+    cluster.thaw(paused)?;
+    for (connection, line) in &mut attempts {
+        // The connection may close before the error is sent.
+        while let Ok(reply) = connection.receive_within(wait::TIMEOUT).await {
+            let reply = reply.expect("the client is disconnected");
+            assert!(reply.to_string().starts_with("(error)"), "{line}: {reply}");
+        }
+    }
+    assert_eq!(cluster.leader(0).await?, leader_addr);
+    let unchanged =
+        [("ACL USERS", r#"["bob", "default"]"#), ("CONFIG GET maxmemory", r#"["maxmemory", "0"]"#)];
+    expect(&mut operator, &unchanged).await
 }

@@ -13,6 +13,7 @@ mod rejoin;
 mod servers;
 mod shards;
 mod upgrade;
+mod users;
 
 use crate::shard::testing::{Text, batch};
 use crate::{

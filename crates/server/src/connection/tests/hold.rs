@@ -28,6 +28,20 @@ async fn requests_during_an_election_wait_and_then_run_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_held_writes_of_a_deleted_user_do_not_run() {
+    let replica = Scripted::leading(Mode::Cluster);
+    replica.depose(0, 2);
+    let server = Server::start(Some(&replica)).await;
+    let mut client = server.client().await;
+    client.send("SET bar 1\r\n").await;
+    client.expect_silence().await;
+    server.shared.port.clients.all()[0].dismiss();
+    replica.elect(0, 2, 1);
+    client.expect_end().await;
+    assert!(replica.log().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_held_client_is_sent_to_the_new_leader() {
     let replica = Scripted::leading(Mode::Cluster);
     replica.depose(0, 2);
