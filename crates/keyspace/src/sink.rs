@@ -74,8 +74,8 @@ pub trait Sink {
     fn permits(&mut self, _: Args<'_>, _is_attempt: bool) -> Outcome {
         Ok(())
     }
-    /// The keys that the client's user may read, for commands that find their keys themselves; `None` for all.
-    fn readable(&self) -> Option<Readable> {
+    /// The keys that the client's user may read with this request, which finds its keys itself; `None` for all.
+    fn readable(&self, _: Args<'_>) -> Option<Readable> {
         None
     }
     /// Whether the client speaks RESP3, for replies that have another shape there.

@@ -160,3 +160,10 @@ async fn a_change_ends_when_the_deletion_of_its_author_came_first() {
     let error = change::change(&port.settings, &store, Some(&author), edit).await.unwrap_err();
     assert!(error.text().starts_with(b"NOPERM"));
 }
+
+#[test]
+fn a_label_query_reads_only_the_keys_of_selectors_that_allow_it() {
+    let ann = Arc::new(user("+ts.mget ~shop:* (+get ~hr:*) (+ts.mget ~web:*)"));
+    let readable = ann.readable_keys(&split("TS.MGET FILTER a=b"));
+    assert_eq!(["shop:1", "hr:1", "web:1"].map(|key| readable(key.as_bytes())), [true, false, true]);
+}

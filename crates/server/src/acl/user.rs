@@ -2,8 +2,10 @@
 
 use super::selector::{Denial, SYNTAX, Selector, UNKNOWN_NAME, has_blank};
 use kvorum_cluster::StoredUser;
-use kvorum_keyspace::{Args, Command, Error, Sink};
+use kvorum_keyspace::{Args, Command, Error, Readable, Sink};
 use std::hint::black_box;
+use std::rc::Rc;
+use std::sync::Arc;
 
 /// The user of every new connection.
 pub(crate) const DEFAULT: &[u8] = b"default";
@@ -219,8 +221,13 @@ impl User {
         self.selectors.iter().any(Selector::reads_all_keys)
     }
 
-    pub(crate) fn may_read(&self, key: &[u8]) -> bool {
-        self.selectors.iter().any(|selector| selector.may_read(key))
+    /// The keys that a request may find by itself: those of the selectors that allow its command.
+    pub(crate) fn readable_keys(self: Arc<Self>, args: Args<'_>) -> Readable {
+        let command = args.first().and_then(|name| crate::command::lookup(name));
+        let allows =
+            |index: &usize| command.is_some_and(|row| self.selectors[*index].check(row, args).is_ok());
+        let allowing: Vec<usize> = (0..self.selectors.len()).filter(allows).collect();
+        Rc::new(move |key| allowing.iter().any(|index| self.selectors[*index].may_read(key)))
     }
 
     /// Its name and its rules, for a server that runs commands of its client.

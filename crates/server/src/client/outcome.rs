@@ -325,9 +325,8 @@ impl Sink for BatchOutcome {
         Err(denial.error(command, Context::Script))
     }
 
-    fn readable(&self) -> Option<kvorum_keyspace::Readable> {
-        let user = self.user.clone()?;
-        Some(std::rc::Rc::new(move |key| user.may_read(key)))
+    fn readable(&self, args: Args<'_>) -> Option<kvorum_keyspace::Readable> {
+        Some(self.user.clone()?.readable_keys(args))
     }
 
     fn is_resp3(&self) -> bool {

@@ -94,7 +94,7 @@ impl Supervised<'_, '_, '_> {
     fn run_on_data(&mut self, command: &Command, args: Args<'_>, reply: &mut Collector) -> Outcome {
         self.out.script_runs(command, args);
         if command.flags.has(Flags::SEARCHES) {
-            reply.readable = self.out.readable();
+            reply.readable = self.out.readable(args);
         }
         let Access { data, context, db, .. } = &mut self.access;
         let mut is_long = |reader: &Reader<'_>| {

@@ -12,7 +12,7 @@ use crate::command::work::SHORT;
 use crate::value::series::aggregate::{Aggregator, Edges, Summary};
 use crate::value::series::query::Rows;
 use crate::value::series::{MAX_LABELS, Sample, Series};
-use crate::{Args, Command, Error, Outcome, Reader, SLOTS, Sink, Slot};
+use crate::{Args, Command, Error, Outcome, Readable, Reader, SLOTS, Sink, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A part begins with a bit for each slot.
@@ -64,7 +64,7 @@ pub(super) fn run(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Ou
         return Err(IN_ONE_SHARD);
     }
     let search = Search::parse(args)?;
-    search.write(search.find(reader, Room::of(reader), out)?, out);
+    search.write(search.find(reader, Room::of(reader), out.readable(args))?, out);
     Ok(())
 }
 
@@ -80,7 +80,10 @@ pub(super) fn part(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
     for slot in (0..SLOTS).filter_map(Slot::new).filter(|slot| owns.is_none_or(|owns| owns(*slot))) {
         bytes[slot.index() / 8] |= 1 << (slot.index() % 8);
     }
-    Search::parse(&args[2..])?.find(reader, room, out)?.into_iter().for_each(|found| found.pack(&mut bytes));
+    let request = &args[2..];
+    for found in Search::parse(request)?.find(reader, room, out.readable(request))? {
+        found.pack(&mut bytes);
+    }
     out.bulk(&bytes);
     Ok(())
 }
@@ -233,9 +236,10 @@ impl<'a> Search<'a> {
         &self,
         reader: &'a Reader<'_>,
         mut room: Room,
-        client: &dyn Sink,
+        readable: Option<Readable>,
     ) -> Result<Vec<Found<'a>>, Error> {
-        let (mut all, mut texts, readable) = (Vec::new(), BTreeSet::new(), client.readable());
+        let mut all = Vec::new();
+        let mut texts = BTreeSet::new();
         for (name, series) in self.filter().candidates(reader) {
             if !self.filter().matches(series)
                 || readable.as_ref().is_some_and(|is_readable| !is_readable(name))
