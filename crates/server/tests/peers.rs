@@ -97,6 +97,10 @@ async fn command_info_equals_that_of_redis() {
         let facts = |reply: Reply| {
             let mut facts = array(array(reply).remove(0));
             facts.truncate(9);
+            // WAIT has the categories of Redis 7.4, which added this one.
+            if let ("wait", Reply::Array(categories)) = (name.as_str(), &mut facts[6]) {
+                categories.retain(|category| category.text().as_deref() != Some("@blocking"));
+            }
             let specs = array(facts.remove(8)).into_iter().map(|spec| {
                 let parts = ["flags", "begin_search", "find_keys"];
                 Reply::Array(parts.iter().filter_map(|part| field(&spec, part).cloned()).collect())

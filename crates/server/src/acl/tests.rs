@@ -167,3 +167,28 @@ fn a_label_query_reads_only_the_keys_of_selectors_that_allow_it() {
     let readable = ann.readable_keys(&split("TS.MGET FILTER a=b"));
     assert_eq!(["shop:1", "hr:1", "web:1"].map(|key| readable(key.as_bytes())), [true, false, true]);
 }
+
+#[test]
+fn wait_and_waitaof_have_the_categories_of_redis_7_4() {
+    for name in ["wait", "waitaof"] {
+        let categories: Vec<_> = catalog::find(name.as_bytes()).unwrap().acl_categories().collect();
+        assert_eq!(categories, ["slow", "blocking", "connection"], "{name}");
+    }
+}
+
+#[test]
+fn the_example_user_of_the_manual_can_follow_failovers() {
+    let manual = include_str!("../../../../docs/security.md");
+    let (_, rules) = manual.lines().find_map(|line| line.split_once("shop on '>a long password' ")).unwrap();
+    let shop = user(&rules.replace('\'', ""));
+    for (line, is_allowed) in [
+        ("SUBSCRIBE +switch-master +sdown -sdown", true),
+        ("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", true),
+        ("SUBSCRIBE hr:news", false),
+        ("SENTINEL FAILOVER mymaster", false),
+    ] {
+        let args = split(line);
+        let command = named(crate::sentinel::table().lookup(args[0]).unwrap(), &args);
+        assert_eq!(shop.check(command, &args).is_ok(), is_allowed, "{line}");
+    }
+}

@@ -22,12 +22,13 @@ pub(super) static COMMANDS: &[Command] = &[
         .about("server", "1.0.0", "Refused, except NO ONE on a master: replicas elect their master"),
     serve("wait", 3, &in_order(wait))
         .flags("noscript")
-        .categories("connection")
+        .categories("blocking connection")
         .tips("request_policy:all_shards response_policy:agg_min")
         .usage("numreplicas timeout")
         .about("generic", "3.0.0", "Waits until replicas have the connection's writes"),
     serve("waitaof", 4, &in_order(waitaof))
         .flags("blocking")
+        .categories("connection")
         .tips("request_policy:all_shards response_policy:agg_min")
         .usage("numlocal numreplicas timeout")
         .about("generic", "7.2.0", "Waits until disks have the connection's writes"),

@@ -19,7 +19,7 @@ const CHANNELS: &str = "&a &a* &news &news.* &? allchannels resetchannels";
 const ODD: &str = "allcommands nocommands +select|0 +select|1 +get|a +debug|sleep -select|0 +client|nope +nope -@nope +config|get|a %~a %X~a \
     (~a,+get) (+@write,~b*) (+@all) (&news,+@pubsub) (%R~*,+sort) clearselectors (on) +get)";
 /// Commands whose verdict in Redis 7.0 is not that of 7.4, which Kvorum follows, or that act at once after MULTI.
-const LEFT_OUT: [&str; 7] = ["multi", "exec", "discard", "watch", "quit", "reset", "pfselftest"];
+const LEFT_OUT: [&str; 8] = ["wait", "multi", "exec", "discard", "watch", "quit", "reset", "pfselftest"];
 const SCRIPT: &str = "local reply = redis.pcall(unpack(ARGV)) return {type(reply) == 'table' and reply.err or '', tostring(redis.acl_check_cmd(unpack(ARGV)))}";
 
 struct Row {
