@@ -1,5 +1,6 @@
 //! Process lifetime, signals and open files.
 
+use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -61,6 +62,19 @@ pub fn terminate_with_parent() -> io::Result<()> {
 /// When the system does not know the path.
 pub fn executable() -> io::Result<PathBuf> {
     features().executable()
+}
+
+/// Replaces the arguments that `ps` and [`std::env::args_os`] show by others of the same lengths. Call it before
+/// other threads start.
+///
+/// # Errors
+/// When the lengths differ, or the system does not support it. Only Linux does.
+pub fn overwrite_arguments(args: &[OsString]) -> io::Result<()> {
+    if !std::env::args_os().map(|arg| arg.len()).eq(args.iter().map(|arg| arg.len())) {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let terminated = args.iter().flat_map(|arg| arg.as_encoded_bytes().iter().copied().chain([0]));
+    features().overwrite_arguments(&terminated.collect::<Vec<u8>>())
 }
 
 /// How long ago this process started; zero if unknown.

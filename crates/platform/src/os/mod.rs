@@ -74,6 +74,10 @@ pub(crate) trait Features {
         std::env::current_exe()
     }
 
+    fn overwrite_arguments(&self, _terminated: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     fn open_files(&self) -> u64 {
         posix::count_descriptors("/dev/fd")
     }

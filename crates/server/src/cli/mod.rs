@@ -22,6 +22,7 @@ mod top;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use kvorum::Source;
@@ -134,9 +135,17 @@ pub(crate) fn run() -> ExitCode {
     }
 }
 
+/// The original arguments of the process. [`parse`] overwrites the passwords in the system's copy.
+static ARGUMENTS: LazyLock<Vec<OsString>> = LazyLock::new(|| std::env::args_os().collect());
+
 /// Parses the arguments of the process, with the flags of redis-server and the defaults of this machine's server. Exits when they are wrong.
 fn parse() -> Cli {
-    let mut args: Vec<OsString> = std::env::args_os().collect();
+    let mut args = ARGUMENTS.clone();
+    let redacted = Source::redact(&args);
+    if redacted != args {
+        // Where this fails, the passwords stay visible, as the manual says.
+        let _ = kvorum_platform::process::overwrite_arguments(&redacted);
+    }
     if args.get(1).is_some_and(|command| command == "server" || command == "config") {
         args = Source::normalize(args);
     }

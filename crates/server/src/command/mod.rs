@@ -35,7 +35,7 @@ pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use kvorum_keyspace::command::integer;
 pub(crate) use later::{Later, Reply, UNBLOCKED, reply};
 pub(crate) use pubsub::not_for_subscribers;
-pub(crate) use secrets::is_secret_setting;
+pub(crate) use secrets::{is_secret_setting, of_sentinel_set};
 pub(crate) use sync::Export;
 pub(crate) use transaction::{NOT_INSIDE_MULTI, refused_in_multi};
 

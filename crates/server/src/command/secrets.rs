@@ -8,6 +8,11 @@ pub(super) fn of_config_set(args: Args<'_>, n: usize) -> bool {
     n >= 3 && n % 2 == 1 && is_secret_setting(args[n - 1])
 }
 
+/// SENTINEL SET name option value …, also with misplaced options.
+pub(crate) fn of_sentinel_set(args: Args<'_>, n: usize) -> bool {
+    n >= 3 && [b"auth-pass", b"auth-user"].iter().any(|option| args[n - 1].eq_ignore_ascii_case(*option))
+}
+
 /// Whether the value of this setting is a password, or the user name beside one.
 pub(crate) fn is_secret_setting(name: &[u8]) -> bool {
     SETTINGS.iter().any(|secret| name.eq_ignore_ascii_case(secret))

@@ -95,6 +95,7 @@ static OWN: &[Command] = &[
                 .usage("name"),
             of_sentinel("sentinel|set", -5, "2.8.4", "Changes settings of a master")
                 .flags("audited")
+                .secret(crate::command::of_sentinel_set)
                 .usage("name option value [option value ...]"),
             of_sentinel("sentinel|simulate-failure", -3, "3.2.0", "Crashes on purpose, for tests"),
             of_sentinel("sentinel|slaves", 3, "2.8.0", "Lists the replicas of a master").usage("name"),

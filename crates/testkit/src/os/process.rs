@@ -63,6 +63,12 @@ fn fields(stat: &str, first: usize) -> Option<u64> {
     Some(numbers.next()?.parse::<u64>().ok()? + numbers.next()?.parse::<u64>().ok()?)
 }
 
+/// The arguments of a process as `ps` shows them, separated by spaces; `None` on other systems than Linux.
+pub fn command_line(pid: u32) -> Option<String> {
+    let read = || std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    cfg!(target_os = "linux").then(|| read().replace('\0', " "))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ const BTRFS_MAGIC: u32 = 0x9123_683e;
 /// Positions in the result of [`stat`].
 const STAT_THREADS: usize = 17;
 const STAT_START_TICKS: usize = 19;
+const STAT_ARGUMENTS_START: usize = 45;
+const STAT_ARGUMENTS_END: usize = 46;
 
 impl Features for Native {
     fn preallocate(&self, file: &File, bytes: u64) -> io::Result<()> {
@@ -94,6 +97,17 @@ impl Features for Native {
         // A package manager may have replaced the file. The kernel still has the running binary.
         let path = std::env::current_exe().ok().filter(|path| path.exists());
         Ok(path.unwrap_or_else(|| "/proc/self/exe".into()))
+    }
+
+    fn overwrite_arguments(&self, terminated: &[u8]) -> io::Result<()> {
+        let stat = stat("/proc/self/stat");
+        match (number(&stat, STAT_ARGUMENTS_START), number(&stat, STAT_ARGUMENTS_END)) {
+            (Some(start), Some(end)) if end.checked_sub(start) == Some(terminated.len() as u64) => {
+                File::options().write(true).open("/proc/self/mem")?.write_all_at(terminated, start)
+            }
+            // A loader or an emulator has arguments of its own there.
+            _ => Err(io::ErrorKind::Unsupported.into()),
+        }
     }
 
     fn open_files(&self) -> u64 {

@@ -81,7 +81,7 @@ enum Ended {
 fn start_again() -> Result<()> {
     let program = process::executable().context("finding the path of this binary")?;
     info!("starting again");
-    let mut args = std::env::args_os();
+    let mut args = super::ARGUMENTS.iter().cloned();
     let error = std::process::Command::new(&program).arg0(args.next().unwrap_or_default()).args(args).exec();
     Err(error).with_context(|| format!("starting {} again", program.display()))
 }

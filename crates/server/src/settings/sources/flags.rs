@@ -31,6 +31,26 @@ impl Source {
         self
     }
 
+    /// The arguments with an asterisk for each byte of a password.
+    pub fn redact(args: &[OsString]) -> Vec<OsString> {
+        let mut redacted = Vec::new();
+        let mut is_password = false;
+        for arg in args {
+            let (name, attached) = split(arg.as_bytes().strip_prefix(b"--").unwrap_or_default());
+            let is_secret = name == "pass" || crate::command::is_secret_setting(name.as_bytes());
+            let hidden = match attached {
+                _ if is_password => arg.len(),
+                Some(value) if is_secret => value.len(),
+                _ => 0,
+            };
+            is_password = is_secret && attached.is_none();
+            let mut bytes = arg.as_bytes().to_vec();
+            bytes[arg.len() - hidden..].fill(b'*');
+            redacted.push(OsString::from_vec(bytes));
+        }
+        redacted
+    }
+
     /// Makes one argument `--name=value` of each setting among the arguments. All others stay as they are.
     pub fn normalize(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
         let (mut args, mut normalized) = (args.into_iter().peekable(), Vec::new());
