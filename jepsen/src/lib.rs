@@ -8,6 +8,7 @@
 #![allow(clippy::print_stdout, reason = "a program that talks to the person who runs it")]
 
 pub mod fault;
+pub mod lifecycle;
 mod promise;
 mod report;
 mod reshard;

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Parser, Subcommand};
-use kvorum_jepsen::{Plan, Scenario, ScenarioOptions, Target, Verdict, all, fault, play, workload};
+use kvorum_jepsen::{
+    Plan, Scenario, ScenarioOptions, Target, Verdict, all, fault, lifecycle, play, workload,
+};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{cluster::image, os::binary};
 use tokio::signal::unix::{SignalKind, signal};
@@ -27,6 +29,18 @@ enum Command {
     /// Load a cluster, cause random faults, and judge the history of all operations. The exit code is 0 when every promise was kept, 1
     /// when one was broken, 2 when there is no verdict
     Test(TestArgs),
+    /// Send random operator commands while servers are dead, slow or wiped. The exit codes are those of `test`
+    Lifecycle {
+        /// Duration of the test
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1440))]
+        minutes: u64,
+        /// The seed of all random choices
+        #[arg(long)]
+        seed: Option<u64>,
+        /// Test this binary instead of building one
+        #[arg(long, value_name = "FILE")]
+        bin: Option<PathBuf>,
+    },
     /// List the workloads and faults of `test`, and the scenarios: the fault, the tested promise and the required tools of each
     List,
     /// Run scenarios. The exit code is 0 when every promise was kept, 1 when one was broken, 2 when there is no verdict
@@ -110,6 +124,18 @@ fn main() -> Result<ExitCode> {
             let plans = args.plans()?;
             let runtime = tokio::runtime::Runtime::new().context("starting tokio")?;
             runtime.block_on(run_tests(&plans))
+        }
+        Command::Lifecycle { minutes, seed, bin } => {
+            if let Some(program) = bin {
+                binary::choose(&program)?;
+            }
+            let length = lifecycle::Length::Time(Duration::from_secs(60 * minutes));
+            let testing =
+                lifecycle::on_processes(binary::kvorum(), seed.unwrap_or_else(Random::new_seed), length);
+            let runtime = tokio::runtime::Runtime::new().context("starting tokio")?;
+            let verdict = runtime.block_on(until_signal(testing))?;
+            println!("{} {}", verdict.word(), verdict.evidence().join("\n"));
+            Ok(verdict.exit_code().into())
         }
         Command::List => {
             // The reader of the output may close it early, as `head` does.
@@ -199,16 +225,21 @@ impl TestArgs {
     }
 }
 
+/// Runs a test until it ends or a signal arrives. Dropping a test stops everything that it started.
+async fn until_signal<T>(test: impl Future<Output = T>) -> Result<T> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        outcome = test => Ok(outcome),
+        _ = interrupt.recv() => bail!("interrupted; everything that was started is gone"),
+        _ = terminate.recv() => bail!("ended; everything that was started is gone"),
+    }
+}
+
 async fn run_tests(plans: &[Plan]) -> Result<ExitCode> {
     let mut verdicts = Vec::new();
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     for plan in plans {
-        // Dropping a test stops everything that it started.
-        let verdict = tokio::select! {
-            verdict = kvorum_jepsen::test(plan) => verdict?,
-            _ = interrupt.recv() => bail!("interrupted; everything that was started is gone"),
-            _ = terminate.recv() => bail!("ended; everything that was started is gone"),
-        };
+        let verdict = until_signal(kvorum_jepsen::test(plan)).await??;
         verdicts.push((plan.workload.name, verdict));
     }
     summarise("workload", &verdicts);
@@ -265,14 +296,8 @@ fn choose(names: &[String], everything: bool) -> Result<Vec<&'static Scenario>> 
 
 async fn play_all(scenarios: &[&'static Scenario], keep: bool) -> Result<ExitCode> {
     let mut verdicts = Vec::new();
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     for scenario in scenarios {
-        // Dropping a scenario stops everything that it started.
-        let verdict = tokio::select! {
-            verdict = play(scenario, ScenarioOptions { keep, checks_latency: true }) => verdict,
-            _ = interrupt.recv() => bail!("interrupted; everything that was started is gone"),
-            _ = terminate.recv() => bail!("ended; everything that was started is gone"),
-        };
+        let verdict = until_signal(play(scenario, ScenarioOptions { keep, checks_latency: true })).await?;
         verdicts.push((scenario.name, verdict));
     }
     summarise("scenario", &verdicts);

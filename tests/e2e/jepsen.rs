@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kvorum_jepsen::{Plan, ScenarioOptions, Target, Verdict, all, fault, play, test, workload};
+use kvorum_jepsen::{Plan, ScenarioOptions, Target, Verdict, all, fault, lifecycle, play, test, workload};
 use kvorum_testkit::os::binary;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::repetitions;
@@ -72,4 +72,11 @@ async fn random_faults_cause_no_anomaly() {
         let verdict = test(&plan).await.expect("the report can be written");
         assert_eq!(verdict, Verdict::Held, "{}", plan.report.display());
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operator_commands_under_faults_keep_the_life_cycle_invariants() {
+    let length = lifecycle::Length::Episodes(repetitions(3, 20));
+    let verdict = lifecycle::on_processes(binary::kvorum(), Random::for_run("lifecycle").1, length).await;
+    assert_eq!(verdict, Verdict::Held);
 }

@@ -80,7 +80,13 @@ impl Loads {
 }
 
 pub(crate) fn client(town: &Town) -> Client {
-    let seeds = (1..=town.servers).map(|machine| format!("{}:{}", host(machine), base_port()));
+    client_of_ports(town, 1)
+}
+
+/// A client that knows this many ports of each machine.
+pub(crate) fn client_of_ports(town: &Town, ports: u16) -> Client {
+    let addrs = |port| (1..=town.servers).map(move |machine| format!("{}:{port}", host(machine)));
+    let seeds = (base_port()..base_port() + ports).flat_map(addrs);
     Client::new(seeds).with_timeouts(TIMEOUT).with_network(Arc::new(Pipes(town.clone())))
 }
 

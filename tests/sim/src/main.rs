@@ -14,6 +14,7 @@ mod clock;
 mod detour;
 mod entropy;
 mod judge;
+mod lifecycle;
 mod lines;
 mod loads;
 mod moves;
@@ -109,6 +110,9 @@ struct Variant {
     /// Let promises last a whole lease, as at level 1; otherwise they do with every third seed
     #[arg(long)]
     long_promises: bool,
+    /// Run the life-cycle test instead: operator commands while servers are dead, slow or wiped
+    #[arg(long, conflicts_with_all = ["moves", "long_promises"])]
+    lifecycle: bool,
 }
 
 #[expect(clippy::print_stdout, reason = "a program for people and for the test that runs it")]
@@ -123,8 +127,11 @@ fn main() -> Result<ExitCode> {
     match Arguments::parse() {
         Arguments::Run { seed, trace, variant } => {
             choose(variant.bug.as_deref())?;
-            let report =
-                run::run(seed, trace, variant.moves, variant.long_promises || seed.is_multiple_of(3));
+            let report = if variant.lifecycle {
+                lifecycle::run(seed, trace)
+            } else {
+                run::run(seed, trace, variant.moves, variant.long_promises || seed.is_multiple_of(3))
+            };
             print!("{}", report.trace);
             println!(
                 "seed {seed}: {}; trace {} lines, {:016x}",
@@ -199,6 +206,7 @@ fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
     }
     command.args(variant.moves.then_some("--moves"));
     command.args(variant.long_promises.then_some("--long-promises"));
+    command.args(variant.lifecycle.then_some("--lifecycle"));
     if let Some(bug) = &variant.bug {
         command.args(["--bug", bug]);
     }

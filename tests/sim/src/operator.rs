@@ -1,6 +1,6 @@
 //! Operators: they add and remove servers during faults, and retry until they succeed.
 
-use crate::server::Directory;
+use crate::server::{Directory, Process};
 use crate::trace::{Trace, say};
 use kvorum_cluster::{ServerId, Topology};
 use kvorum_node::{Call, Node, Reshard};
@@ -75,23 +75,11 @@ impl Operator {
         while !self.closing.load(Ordering::Relaxed) {
             tokio::time::sleep(PAUSE).await;
             let Some(process) = self.directory.get(machine) else { continue };
-            let described = process.node.describe();
-            if described.cluster_id.is_some() {
+            if process.node.server().cluster_id.is_some() {
                 return true;
             }
-            let add = rpc::AddServer {
-                server_hex: described.server_hex,
-                host: described.host,
-                base_port: described.base_port.into(),
-                peer: String::new(),
-                rebalance: true,
-            };
-            let Ok(server_id) = self.ask(Change::Add(add)).await else { continue };
-            let cluster_id = "simulated".to_owned();
-            let adopt = rpc::AdoptRequest { cluster_id, server_id, joins: true, ..Default::default() };
-            let node = process.node.clone();
-            let adopting = process.environment.spawn(async move { node.answer(Call::Adopt(adopt)).await });
-            if let Ok(Ok(Ok(_))) = tokio::time::timeout(TIMEOUT, adopting).await {
+            let Ok(server_id) = self.ask(addition(&process)).await else { continue };
+            if let Ok(Ok(())) = tokio::time::timeout(TIMEOUT, adopt(process, server_id)).await {
                 say!(self.trace, "operator: machine {machine} is server {server_id}");
                 return true;
             }
@@ -138,6 +126,27 @@ impl Operator {
         let outcome = self.ask(Change::Rebalance(rpc::Rebalance {})).await;
         say!(self.trace, "operator: rebalance: {outcome:?}");
     }
+}
+
+/// The first step of a join: the change that adds this server.
+pub(crate) fn addition(new: &Process) -> Change {
+    let described = new.node.describe();
+    Change::Add(rpc::AddServer {
+        server_hex: described.server_hex,
+        host: described.host,
+        base_port: described.base_port.into(),
+        peer: String::new(),
+        rebalance: true,
+    })
+}
+
+/// The second step: tells the server its place.
+pub(crate) async fn adopt(new: Process, server_id: u64) -> Result<(), String> {
+    let cluster_id = "simulated".to_owned();
+    let request = rpc::AdoptRequest { cluster_id, server_id, joins: true, ..Default::default() };
+    let Process { node, environment, .. } = new;
+    let adopting = environment.spawn(async move { node.answer(Call::Adopt(request)).await });
+    adopting.await.map_err(|error| error.to_string())?.map(drop)
 }
 
 /// The newest topology that any server knows.

@@ -88,54 +88,14 @@ pub(crate) struct World {
 impl World {
     /// Starts the servers, makes them a cluster, and starts the clients.
     pub(crate) async fn begin(seed: u64, shape: Shape, trace: &Trace, random: &mut Random) -> World {
-        let Shape { servers, shards, durability, restless, read_mode, long_promises, weather } = shape;
-        let judge = Arc::new(Checker::new(durability));
-        let spares = if restless == Restless::Not { 0 } else { 2 };
-        let machines = servers + spares;
-        // Longer than a restart, and much shorter than a long absence.
-        let replace_after = Duration::from_secs(if restless == Restless::Away { 2 } else { 0 });
-        let settings = Settings { replace_after, read_mode, long_promises };
-        let network = LocalNetwork::new();
-        for machine in 1..=machines {
-            network.name(&format!("{}:7098", host(machine)), machine);
-        }
-        network.set_faults(weather, random.next());
-        let all = (1..=machines)
-            .map(|id| {
-                let booted = Duration::from_secs(100 + random.below(1_000_000));
-                let drift_ppm = random.below(100_000).cast_signed() - 50_000;
-                let machine = Machine {
-                    id,
-                    disk: MemoryDisk::default(),
-                    clock: Arc::new(MachineClock::new(trace.origin(), booted, drift_ppm)),
-                    process: None,
-                    starts: 0,
-                    started: Instant::now(),
-                    boots: 1,
-                    suspended: false,
-                    forgot: false,
-                    settings,
-                };
-                (id, machine)
-            })
-            .collect();
-        let mut nemesis =
-            Nemesis::new(seed, all, network, Arc::clone(&judge), trace.clone(), (restless, servers));
-        let town = Town {
-            directory: nemesis.directory.clone(),
-            servers: machines,
-            suspended: nemesis.suspended.subscribe(),
-            clocks_wrong_until_us: Arc::clone(&nemesis.clocks_wrong_until_us),
-            trace: trace.clone(),
-            events: Arc::default(),
-            books: Arc::default(),
-            closing: Arc::default(),
-        };
+        let machines = shape.servers + if shape.restless == Restless::Not { 0 } else { 2 };
+        let (mut nemesis, town) = assemble(seed, &shape, machines, trace, random);
+        let judge = Arc::clone(&nemesis.judge);
         for server in 1..=machines {
             nemesis.set_delays(server, 0, 3);
             nemesis.start(server).await;
         }
-        judge.hold(found(&nemesis, servers, shards, durability, random).await);
+        judge.hold(found(&nemesis, &shape, 3, random).await);
         let sampler =
             tokio::spawn(sample(nemesis.directory.clone(), machines, Arc::clone(&judge), trace.clone()));
         let clients = (0..CLIENTS)
@@ -143,6 +103,57 @@ impl World {
             .collect();
         World { nemesis, judge, town, clients, sampler }
     }
+}
+
+/// Builds the machines and their network. No server runs yet.
+pub(crate) fn assemble(
+    seed: u64,
+    shape: &Shape,
+    machines: u64,
+    trace: &Trace,
+    random: &mut Random,
+) -> (Nemesis, Town) {
+    let Shape { servers, durability, restless, read_mode, long_promises, weather, .. } = *shape;
+    let judge = Arc::new(Checker::new(durability));
+    // Longer than a restart, and much shorter than a long absence.
+    let replace_after = Duration::from_secs(if restless == Restless::Away { 2 } else { 0 });
+    let settings = Settings { replace_after, read_mode, long_promises };
+    let network = LocalNetwork::new();
+    for machine in 1..=machines {
+        network.name(&format!("{}:7098", host(machine)), machine);
+    }
+    network.set_faults(weather, random.next());
+    let all = (1..=machines)
+        .map(|id| {
+            let booted = Duration::from_secs(100 + random.below(1_000_000));
+            let drift_ppm = random.below(100_000).cast_signed() - 50_000;
+            let machine = Machine {
+                id,
+                disk: MemoryDisk::default(),
+                clock: Arc::new(MachineClock::new(trace.origin(), booted, drift_ppm)),
+                process: None,
+                starts: 0,
+                started: Instant::now(),
+                boots: 1,
+                suspended: false,
+                forgot: false,
+                settings,
+            };
+            (id, machine)
+        })
+        .collect();
+    let nemesis = Nemesis::new(seed, all, network, judge, trace.clone(), (restless, servers));
+    let town = Town {
+        directory: nemesis.directory.clone(),
+        servers: machines,
+        suspended: nemesis.suspended.subscribe(),
+        clocks_wrong_until_us: Arc::clone(&nemesis.clocks_wrong_until_us),
+        trace: trace.clone(),
+        events: Arc::default(),
+        books: Arc::default(),
+        closing: Arc::default(),
+    };
+    (nemesis, town)
 }
 
 async fn simulate(seed: u64, keep_trace: bool, moves: bool, long_promises: bool) -> Report {
@@ -225,54 +236,67 @@ async fn simulate(seed: u64, keep_trace: bool, moves: bool, long_promises: bool)
 }
 
 /// Creates a cluster from the new servers.
-async fn found(
+pub(crate) async fn found(
     nemesis: &Nemesis,
-    servers: u64,
-    shards: u16,
-    durability: Durability,
+    shape: &Shape,
+    replicas: u16,
     random: &mut Random,
 ) -> Result<(), String> {
+    let founders: Vec<u64> = (1..=shape.servers).collect();
+    for request in founding_requests("simulated", &founders, shape, replicas, random) {
+        let process = nemesis.directory.get(request.server_id).ok_or("a server did not start")?;
+        let node = process.node.clone();
+        let adopting = process.environment.spawn(async move { node.answer(Call::Adopt(request)).await });
+        adopting.await.map_err(|error| error.to_string())??;
+    }
+    Ok(())
+}
+
+/// The requests that make the servers on these machines a cluster, one for each.
+pub(crate) fn founding_requests(
+    cluster_id: &str,
+    machines: &[u64],
+    shape: &Shape,
+    replicas: u16,
+    random: &mut Random,
+) -> Vec<rpc::AdoptRequest> {
+    let Shape { shards, durability, .. } = *shape;
+    let founders = || (1..).zip(machines.iter().copied());
     let create = MetaCommand::Create(Create {
-        cluster_id: "simulated".to_owned(),
+        cluster_id: cluster_id.to_owned(),
         mode: Mode::Cluster,
         durability,
         databases: 1,
         shards,
-        replicas: 3,
+        replicas,
         hash_seed: [7; 16],
         id_seed: random.next(),
         level: kvorum_cluster::FEATURE_LEVEL,
-        servers: (1..=servers)
-            .map(|id| NewServer {
+        servers: founders()
+            .map(|(id, machine)| NewServer {
                 id: ServerId(id),
-                host: host(id),
+                host: host(machine),
                 base_port: base_port(),
                 peer: None,
                 zone: None,
             })
             .collect(),
     });
-    let create = serde_json::to_vec(&create).map_err(|error| error.to_string())?;
-    let members: Vec<_> = (1..=servers)
-        .map(|id| {
-            let addr = format!("{}:7098", host(id));
+    let create = serde_json::to_vec(&create).expect("a command has a JSON form");
+    let members: Vec<_> = founders()
+        .map(|(id, machine)| {
+            let addr = format!("{}:7098", host(machine));
             rpc::MetaMember { replica: id, server: id, addr, ..Default::default() }
         })
         .collect();
-    for server in 1..=servers {
-        let request = rpc::AdoptRequest {
-            cluster_id: "simulated".to_owned(),
-            server_id: server,
-            meta_members: members.clone(),
-            create: create.clone().into(),
-            ..Default::default()
-        };
-        let process = nemesis.directory.get(server).ok_or("a server did not start")?;
-        let node = process.node.clone();
-        let adopting = process.environment.spawn(async move { node.answer(Call::Adopt(request)).await });
-        adopting.await.map_err(|error| error.to_string())??;
-    }
-    Ok(())
+    let request = |(server_id, _)| rpc::AdoptRequest {
+        cluster_id: cluster_id.to_owned(),
+        server_id,
+        meta_members: members.clone(),
+        create: create.clone().into(),
+        ..Default::default()
+    };
+    founders().map(request).collect()
 }
 
 /// Samples every process at regular intervals.

@@ -30,6 +30,12 @@ fn leaders_stay_and_are_replaced_at_once() {
 }
 
 #[test]
+fn operator_commands_under_faults_keep_the_life_cycle_invariants() {
+    let seeds = repetitions("30", "200");
+    assert_passes(&simulator(&["check", "--lifecycle", "--first", &first_seed(), "--seeds", seeds]));
+}
+
+#[test]
 fn caches_evict_under_faults_and_stay_equal() {
     assert_passes(&simulator(&["cache", "--first", &first_seed(), "--seeds", "14"]));
 }

@@ -1,0 +1,134 @@
+//! The life-cycle test on real servers, which it operates through the command line.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use kvorum_testkit::fault::Fault;
+use kvorum_testkit::random::Random;
+use kvorum_testkit::{Client, Cluster, Nemesis, Network, Shape};
+use serde_json::Value;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::{ClusterMember, ClusterStatus, Deployment, Length, MACHINES, OperatorCommand, Violation, run};
+use crate::Verdict;
+
+const STANDALONE: &str = "standalone = true\n";
+
+/// Runs the life-cycle test on servers of this binary, and prints its steps.
+pub async fn on_processes(program: &Path, seed: u64, length: Length) -> Verdict {
+    println!("\nlife cycle, seed {seed}\n");
+    let testing = async {
+        let shape = Shape { spares: MACHINES - 3, shards: 2, network: Network::Proxied, ..Shape::default() };
+        let mut processes =
+            Processes { cluster: Cluster::start_program(program, shape).await?, origin: Instant::now() };
+        let outcome = run(&mut processes, Random::new(seed), length).await;
+        outcome.inspect_err(|_| processes.cluster.keep())
+    };
+    match testing.await {
+        Ok(summary) => {
+            println!("\n{summary}");
+            Verdict::Held
+        }
+        Err(error) if error.is::<Violation>() => Verdict::Broken(vec![error.to_string()]),
+        Err(error) => Verdict::None(format!("{error:#}")),
+    }
+}
+
+struct Processes {
+    cluster: Cluster,
+    origin: Instant,
+}
+
+impl Processes {
+    fn parse(&self, status: &Value) -> Option<ClusterStatus> {
+        let mut is_settled = status["to_do"].as_array()?.is_empty();
+        let mut members = BTreeMap::new();
+        for server in status["servers"].as_array()? {
+            let tenure = server["tenure"].as_str()?;
+            is_settled &= tenure == "settled";
+            let is_leaving = tenure == "gone" || tenure.starts_with("leaving");
+            let member = ClusterMember { id: server["id"].as_u64()?, is_leaving };
+            members.insert(self.cluster.server_of(server["peer"].as_str()?), member);
+        }
+        let replica =
+            |row: &Value| Some((self.cluster.server_of(row["addr"].as_str()?), row["id"].as_u64()?));
+        let mut shards = BTreeMap::new();
+        for shard in status["shards"].as_array()? {
+            let replicas = shard["replicas"].as_array()?.iter().map(replica).collect::<Option<_>>()?;
+            shards.insert(u16::try_from(shard["id"].as_u64()?).ok()?, replicas);
+        }
+        Some(ClusterStatus {
+            cluster_id: status["cluster_id"].as_str()?.to_owned(),
+            version: status["topology_version"].as_u64()?,
+            is_healthy: status["health"] == "well",
+            is_settled,
+            members,
+            shards,
+        })
+    }
+}
+
+impl Deployment for Processes {
+    async fn start(&mut self, machine: u16, may_found: bool) -> Result<()> {
+        let file = self.cluster.server_dir(machine).join("kvorum.toml");
+        let rest = std::fs::read_to_string(&file)?.replace(STANDALONE, "");
+        std::fs::write(&file, if may_found { format!("{STANDALONE}{rest}") } else { rest })?;
+        self.cluster.spawn(machine)?;
+        self.cluster.listens(machine).await
+    }
+
+    fn kill(&mut self, machine: u16) -> Result<()> {
+        self.cluster.kill(machine)
+    }
+
+    fn wipe(&mut self, machine: u16) -> Result<()> {
+        self.cluster.wipe(machine)
+    }
+
+    fn set_paused(&mut self, machine: u16, is_paused: bool) -> Result<()> {
+        if is_paused { self.cluster.freeze(machine) } else { self.cluster.thaw(machine) }
+    }
+
+    fn set_round_trip(&mut self, time: Duration) -> Result<()> {
+        self.cluster.inflict(&Fault::Delay(time / 2))
+    }
+
+    fn submit(&mut self, machine: u16, command: OperatorCommand) -> JoinHandle<Result<(), String>> {
+        let line = match command {
+            OperatorCommand::Join { machine } => format!("join --new {}", self.cluster.peer_addr(machine)),
+            OperatorCommand::Leave { id, fewer_replicas: false } => format!("leave --id {id}"),
+            OperatorCommand::Leave { id, fewer_replicas: true } => {
+                format!("leave --id {id} --fewer-replicas")
+            }
+            OperatorCommand::Remove { id } => format!("remove --id {id}"),
+            OperatorCommand::Replicas { count } => format!("replicas --count {count}"),
+            OperatorCommand::AddShard => "add-shard --no-wait".to_owned(),
+            OperatorCommand::RemoveShard { shard } => format!("remove-shard --no-wait --shard {shard}"),
+        };
+        let mut cli = tokio::process::Command::from(self.cluster.kvorum(&["cluster"]));
+        cli.args(line.split(' ')).args(["--server", &self.cluster.peer_addr(machine)]).kill_on_drop(true);
+        tokio::spawn(async move {
+            let output = cli.output().await.map_err(|error| error.to_string())?;
+            if output.status.success() {
+                Ok(())
+            } else {
+                Err(String::from_utf8_lossy(&output.stderr).into_owned())
+            }
+        })
+    }
+
+    fn status(&self, machine: u16) -> Option<ClusterStatus> {
+        self.parse(&self.cluster.status_of(machine).ok()?)
+    }
+
+    fn client(&self) -> Client {
+        Client::new((1..=MACHINES).map(|machine| self.cluster.addr(machine, 0)))
+    }
+
+    fn log(&self, step: &str) {
+        println!("{:7.1} s  {step}", self.origin.elapsed().as_secs_f64());
+    }
+}
