@@ -6,8 +6,8 @@ use std::process::Command;
 /// When this many seeds do not show a bug, the test fails.
 const SEEDS: u64 = 200;
 /// Bugs that the simulation cannot show: its clients read nothing between a change and the message about it, and send no script that works too
-/// long. Its servers create no cluster by themselves. `docs/testing.md` tells how they are found.
-const LEFT_OUT: [&str; 3] = ["founds-without-listening", "changes-told-early", "half-script-kept"];
+/// long. Its entries are too small for a learner to lag. `docs/testing.md` tells how they are found.
+const LEFT_OUT: [&str; 3] = ["lagging-learner-promoted", "changes-told-early", "half-script-kept"];
 /// Changes of behaviour that no single version can show. Each comes with the level and the name of the
 /// recording in the corpus that detects it.
 const CHANGES: [(&str, u16, &str); 6] = [
@@ -19,12 +19,12 @@ const CHANGES: [(&str, u16, &str); 6] = [
     ("migration-step-changed", 2, "migration-target"),
 ];
 
-/// Bugs that need operator commands which these runs do not send.
-const OF_MEMBERSHIP: [&str; 4] = [
+/// Bugs that the life-cycle test finds.
+const OF_LIFECYCLE: [&str; 4] = [
     "dead-majority-configured",
     "replica-count-forgotten",
     "failed-move-not-undone",
-    "lagging-learner-promoted",
+    "founds-without-listening",
 ];
 
 /// Bugs that need moves of slots.
@@ -51,8 +51,9 @@ fn hunt_from(bug: &str, first: u64, seeds: u64) -> Result<String, String> {
     let output = Command::new(env!("CARGO_BIN_EXE_kvorum-sim"))
         .args(["check", "--hunt", "--first", &first.to_string(), "--seeds", &seeds.to_string(), "--bug", bug])
         .args(OF_MOVES.contains(&bug).then_some("--moves"))
+        .args(OF_LIFECYCLE.contains(&bug).then_some("--lifecycle"))
         // A short promise leaves a wrong lease little time to show.
-        .args((bug != "reads-outlast-promise").then_some("--long-promises"))
+        .args((bug != "reads-outlast-promise" && !OF_LIFECYCLE.contains(&bug)).then_some("--long-promises"))
         .output()
         .map_err(|error| error.to_string())?;
     let out = String::from_utf8_lossy(&output.stdout);
@@ -69,7 +70,6 @@ fn each_bug_is_found_within_two_hundred_seeds() {
     let names = kvorum_bugs::BUGS
         .iter()
         .map(|(name, _)| *name)
-        .filter(|name| !OF_MEMBERSHIP.contains(name))
         .filter(|name| !LEFT_OUT.contains(name) && CHANGES.iter().all(|(change, ..)| change != name));
     let hunts: Vec<_> = names.map(hunt).collect();
     for hunt in &hunts {
