@@ -4,6 +4,7 @@ use crate::client::{Town, awake};
 use crate::server::{base_port, host, machine_at};
 use crate::trace::say;
 use kvorum_jepsen::workload::{self, Kind, Start, Underway};
+use kvorum_node::Node;
 use kvorum_testkit::Connection;
 use kvorum_testkit::client::{Client, Connecting, Network, Timeouts};
 use kvorum_testkit::random::Random;
@@ -112,7 +113,15 @@ impl Network for Pipes {
             }
             let (client, near) = tokio::io::duplex(PIPE_BYTES);
             let (far, server) = tokio::io::duplex(PIPE_BYTES);
-            process.environment.spawn(process.ports.clone().serve(port, server));
+            let serving = process.ports.clone().serve(port, server);
+            let replaced = replica_replaced(process.node.clone(), port);
+            process.environment.spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = serving => {}
+                    () = replaced => {}
+                }
+            });
             let ((from_client, to_client), (from_server, to_server)) =
                 (tokio::io::split(near), tokio::io::split(far));
             tokio::spawn(carry(from_client, to_server, self.0.clone(), machine));
@@ -120,6 +129,18 @@ impl Network for Pipes {
             Ok(Connection::over(client))
         })
     }
+}
+
+/// Resolves when another replica has the port. Unlike a real port, a simulated one does not hand it the open
+/// connections, which would be redirected to their own address for ever.
+async fn replica_replaced(node: Node, port: u16) {
+    let occupant = || {
+        let mut replicas = node.describe().replicas.into_iter();
+        replicas.find(|replica| replica.port(base_port()) == port).map(|replica| replica.replica)
+    };
+    let mut shards = node.shards();
+    let first = occupant();
+    while shards.changed().await.is_ok() && occupant().is_none_or(|replica| Some(replica) == first) {}
 }
 
 /// Carries data in one direction, but not while the server is suspended.
