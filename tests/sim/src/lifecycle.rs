@@ -165,6 +165,7 @@ impl Deployment for Machines {
             cluster_id: topology.cluster_id.clone(),
             version: topology.version,
             is_healthy: node.shortages().is_empty()
+                && topology.shards.iter().all(|shard| view.leader(shard).is_some())
                 && servers().all(|server| server.up && self.answers_as(server)),
             is_settled: servers().all(|server| server.tenure == ServerState::Settled)
                 && topology

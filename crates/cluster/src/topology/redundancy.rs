@@ -4,7 +4,7 @@
 //! leaves every shard and the meta group a majority. A wanted count of one or two is no shortage.
 
 use crate::spread::{self, Fits};
-use crate::{ServerId, Shard, ShardId, Topology};
+use crate::{ServerId, Shard, ShardId, Stage, Topology};
 use std::collections::BTreeSet;
 
 /// Replicas of each shard, unless an operator chooses another number.
@@ -43,10 +43,10 @@ pub enum ShortageCause {
 pub struct ObservedGroups<'a> {
     /// Servers that it does not hear. A meta group without a majority cannot record them as down.
     pub unheard: &'a BTreeSet<ServerId>,
-    /// The voters of the meta group.
-    pub meta_voters: &'a BTreeSet<ServerId>,
+    /// The server ids that vote in the meta group: several sets, until a change of voters is committed.
+    pub meta_voters: &'a [BTreeSet<u64>],
     /// The replica ids that vote in a shard, if the server knows them. They follow the topology with a delay.
-    pub voters: &'a dyn Fn(ShardId) -> Option<BTreeSet<u64>>,
+    pub voters: &'a dyn Fn(ShardId) -> Option<Vec<BTreeSet<u64>>>,
     /// Where replicas fit.
     pub fits: Fits<'a>,
 }
@@ -83,13 +83,14 @@ impl Topology {
         observed: &ObservedGroups<'_>,
     ) -> Option<Shortage> {
         let is_alive = |server| self.is_up(server) && !observed.unheard.contains(&server);
-        let voters = (observed.voters)(shard.id).unwrap_or_else(|| {
-            let arrived = shard.replicas.iter().filter(|replica| replica.stage.has_arrived());
-            arrived.map(|replica| replica.id.0).collect()
+        let sets = (observed.voters)(shard.id).unwrap_or_else(|| {
+            // A joining replica stands for the lost one that it replaces, which still counts.
+            let voting = shard.replicas.iter().filter(|replica| replica.stage != Stage::Incoming);
+            vec![voting.map(|replica| replica.id.0).collect()]
         });
-        let living = shard.replicas.iter().filter(|replica| is_alive(replica.server));
-        let available = living.filter(|replica| voters.contains(&replica.id.0)).count();
-        let wanted = target.max(voters.len());
+        let usable =
+            shard.replicas.iter().filter(|replica| is_alive(replica.server) && replica.stage.has_arrived());
+        let (available, wanted) = weakest(&sets, &usable.map(|replica| replica.id.0).collect(), target);
         if available >= wanted {
             return None;
         }
@@ -105,23 +106,44 @@ impl Topology {
     }
 
     fn meta_shortage(&self, target: usize, observed: &ObservedGroups<'_>) -> Option<Shortage> {
-        let voters = observed.meta_voters;
+        let voters = &observed.meta_voters.iter().flatten().copied().map(ServerId).collect();
         let is_alive = |server: &ServerId| self.is_up(*server) && !observed.unheard.contains(server);
-        let available = voters.iter().filter(|voter| is_alive(voter)).count();
-        let wanted = target.max(voters.len());
+        let living = self.servers.keys().filter(|server| is_alive(server)).map(|server| server.0).collect();
+        let (available, wanted) = weakest(observed.meta_voters, &living, target);
         if available >= wanted {
             return None;
         }
         let planned = spread::meta_voters(self, voters);
-        let cause = if 2 * available <= voters.len() {
-            ShortageCause::NoMajority
-        } else if planned.len() < target {
-            ShortageCause::NoServer
-        } else if planned.iter().all(is_alive) {
-            ShortageCause::Restoring
-        } else {
-            ShortageCause::ServersDown
-        };
+        let cause =
+            if observed.meta_voters.iter().any(|set| 2 * set.intersection(&living).count() <= set.len()) {
+                ShortageCause::NoMajority
+            } else if planned.len() < target {
+                ShortageCause::NoServer
+            } else if planned.iter().all(is_alive) {
+                ShortageCause::Restoring
+            } else {
+                ShortageCause::ServersDown
+            };
         Some(Shortage { shard: None, available, wanted, cause })
+    }
+}
+
+/// The available and the wanted voters of the set that lacks most. A group needs a majority of each set.
+fn weakest(sets: &[BTreeSet<u64>], usable: &BTreeSet<u64>, target: usize) -> (usize, usize) {
+    let counts = sets.iter().map(|set| (set.intersection(usable).count(), target.max(set.len())));
+    counts.max_by_key(|(available, wanted)| wanted - available).unwrap_or((0, target))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_joint_configuration_is_as_redundant_as_its_weaker_half() {
+        let usable = BTreeSet::from([1, 2, 3, 4]);
+        let with_old = |old: &[u64]| weakest(&[old.iter().copied().collect(), [1, 2, 3].into()], &usable, 3);
+        assert_eq!(with_old(&[1, 2]), (2, 3));
+        assert_eq!(with_old(&[1, 2, 3, 9]), (3, 4));
+        assert_eq!(with_old(&[1, 2, 4]), (3, 3));
     }
 }

@@ -10,11 +10,11 @@ pub(crate) fn shortages(view: &View, shards: &Shards, placement: &Placement) -> 
     // A replica that is joining or has left knows only past voters.
     let voters = |shard: ShardId| {
         let here = shards.get(shard).filter(|here| here.group().is_committed_voter())?;
-        Some((*here.status().voters).clone())
+        Some(here.group().voter_sets())
     };
     view.topology.shortages(&ObservedGroups {
         unheard: &view.outage.servers,
-        meta_voters: &shards.meta_voters(),
+        meta_voters: &shards.meta_group().map(|group| group.voter_sets()).unwrap_or_default(),
         voters: &voters,
         fits: &placement.fits(),
     })

@@ -140,6 +140,11 @@ impl Group {
         self.inner().shared.read(State::is_committed_voter)
     }
 
+    /// The sets of voters whose majorities the group may need. They differ until a change is committed.
+    pub fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
+        self.inner().shared.read(State::voter_sets)
+    }
+
     fn current_members(&self) -> Result<StoredMembership, MembershipError> {
         let status = self.status().borrow().clone();
         if status.failed.is_some() {

@@ -201,6 +201,12 @@ impl State {
         committed.membership.is_voter(self.parts.me) && sets.all(|voters| voters.contains(&self.parts.me))
     }
 
+    /// The sets of voters that may decide: the committed ones, and those of later entries.
+    pub(crate) fn voter_sets(&self) -> Vec<std::collections::BTreeSet<u64>> {
+        let Memberships { committed, newer } = &self.memberships;
+        newer.iter().chain([committed]).flat_map(|stored| stored.membership.voters.clone()).collect()
+    }
+
     pub(super) fn is_sole_voter(&self) -> bool {
         self.membership().voters.iter().flatten().all(|voter| *voter == self.parts.me)
     }

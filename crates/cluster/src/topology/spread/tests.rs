@@ -316,8 +316,12 @@ fn first(servers: u64) -> BTreeSet<ServerId> {
 
 /// The causes of all shortages, when the first `voters` servers vote in the meta group.
 fn causes(topology: &Topology, voters: u64, fits: Fits<'_>) -> Vec<ShortageCause> {
-    let observed =
-        ObservedGroups { unheard: &first(0), meta_voters: &first(voters), voters: &|_| None, fits };
+    let observed = ObservedGroups {
+        unheard: &first(0),
+        meta_voters: &[(1..=voters).collect()],
+        voters: &|_| None,
+        fits,
+    };
     topology.shortages(&observed).iter().map(|shortage| shortage.cause).collect()
 }
 
