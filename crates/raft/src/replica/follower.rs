@@ -117,7 +117,7 @@ impl RaftNode {
         })
     }
 
-    async fn answer(&self, request: Append) -> Result<wire::AppendReply, String> {
+    pub(super) async fn answer(&self, request: Append) -> Result<wire::AppendReply, String> {
         let (last, Append { vote, previous, entries, committed }) = (request.last(), request);
         let entries =
             entries.into_iter().map(entry).collect::<Result<_, _>>().map_err(|error| error.to_string())?;

@@ -16,10 +16,10 @@ use crate::{
     engine::types::{Data, NOBODY, Types, log_id, membership, to_engine},
     group::{InitializeError, membership::MembershipError},
     types::{
-        Member, Membership, Vote,
+        Append, Member, Membership, Vote, members_payload,
         status::{self, ProposeError},
     },
-    wal::Position,
+    wal::{Position, Record},
 };
 
 /// The outcome of a proposal, as openraft reports it.
@@ -53,11 +53,31 @@ pub(super) struct Resignation {
 impl RaftNode {
     /// Writes the first entry of a new group and starts an election, unless the group has begun already.
     pub(crate) async fn initialize(&self, members: BTreeMap<u64, Member>) -> Result<(), InitializeError> {
+        let vote = self.shared.read(|state| state.last_vote().filter(|_| !state.is_initialized()));
+        if let Some(vote) = vote.filter(|vote| vote.term > 0 && vote.replica != self.shared.me) {
+            return self.initialize_after_vote(vote, members).await;
+        }
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(_)) => Err(InitializeError::NotMember),
             Err(RaftError::Fatal(fatal)) => Err(InitializeError::Failed(self.failure(fatal))),
         }
+    }
+
+    /// The founder got this replica's vote, and may have died before it sent the first entry. Without that entry
+    /// the replica cannot stand for election, and openraft initialises none that has voted. The entry is the same
+    /// on all members, so it is appended as if the founder had sent it.
+    async fn initialize_after_vote(
+        &self,
+        vote: Vote,
+        members: BTreeMap<u64, Member>,
+    ) -> Result<(), InitializeError> {
+        let first = Membership { voters: vec![members.keys().copied().collect()], members: members.into() };
+        let entries =
+            vec![Record { index: 0, term: 0, leader: 0, payload: members_payload(&first), local: None }];
+        let append =
+            Append { vote: Vote { committed: true, ..vote }, previous: None, entries, committed: None };
+        self.answer(append).await.map(drop).map_err(InitializeError::Failed)
     }
 
     /// Proposes an entry.

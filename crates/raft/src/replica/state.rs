@@ -178,7 +178,7 @@ impl State {
 
     /// Whether the group was started, as far as this replica knows.
     pub(crate) fn is_initialized(&self) -> bool {
-        self.failed.is_none() && (self.next > 0 || self.vote.is_some())
+        self.failed.is_none() && self.next > 0
     }
 
     fn membership(&self) -> &Arc<Membership> {

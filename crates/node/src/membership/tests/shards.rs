@@ -218,3 +218,24 @@ async fn an_older_topology_neither_opens_a_removed_shard_nor_deletes_a_newer_one
             && town.node(3).0.wal.group(GroupId(GROUP + 1)).last().is_some()
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_shard_outlives_a_founder_that_dies_right_after_its_election() {
+    let mut town = Town::growing().await;
+    let delay = Duration::from_millis(10);
+    town.network
+        .set_faults(kvorum_raft::NetworkFaults { shortest: delay, longest: delay, ..Default::default() }, 1);
+    town.add_shard().await;
+    let founder = town.topology().shard(NEW).unwrap().replicas[0].server.0;
+    let others: Vec<u64> = (1..=3).filter(|server| *server != founder).collect();
+    let has_voted = |server: &u64| town.node(*server).shard(NEW).is_some_and(|shard| shard.status().term > 0);
+    eventually("the new replicas", || others.iter().all(|server| town.node(*server).shard(NEW).is_some()))
+        .await;
+    for other in &others {
+        town.network.drop_appends(founder, *other, 0);
+    }
+    eventually("their votes", || others.iter().all(has_voted)).await;
+    town.kill(founder);
+    assert!(others.iter().all(|server| town.node(*server).shard(NEW).unwrap().status().voters.is_empty()));
+    town.founded(NEW, &others).await;
+}
