@@ -125,7 +125,7 @@ impl State {
             applied_term: begin.applied.map(|applied| applied.term),
             installed: applied,
             stood: None,
-            recovery: if next > 0 { Recovery::Unknown { end: next } } else { Recovery::Done },
+            recovery: if next > applied { Recovery::Unknown { end: next } } else { Recovery::Done },
             matched: BTreeMap::new(),
             forgetful: BTreeMap::new(),
             failed: None,
