@@ -31,13 +31,19 @@ const OF_LIFECYCLE: [&str; 4] = [
 const OF_MOVES: [&str; 3] = ["release-unguarded", "activated-early", "released-move-undone"];
 
 /// Seeds that have shown rare bugs. A hunt begins there and wraps around, so an outdated one only costs time.
-const FIRST_SEEDS: [(&str, u64); 8] = [
-    ("lease-without-restart-rule", 30),
+const FIRST_SEEDS: [(&str, u64); 14] = [
+    ("lease-without-restart-rule", 56),
+    ("no-read-barrier", 17),
+    ("membership-without-joint", 60),
+    ("transfer-keeps-lease", 10),
+    ("reads-outlast-promise", 10),
+    ("missed-changes-untold", 6),
+    ("released-move-undone", 4),
     ("old-data-trusted", 17),
     ("stuck-leader-stays", 32),
     ("age-unchecked", 25),
-    ("old-waiters-served", 52),
-    ("wake-up-missed", 17),
+    ("old-waiters-served", 78),
+    ("wake-up-missed", 30),
     ("functions-lost", 12),
     ("guard-ignored", 96),
 ];
