@@ -76,7 +76,8 @@ impl ReadIndexRounds {
         let waiting = async {
             loop {
                 let finished = self.finished.notified();
-                if let Some(round) = self.state.lock().last.filter(|round| round.number > too_early) {
+                let last = self.state.lock().last;
+                if let Some(round) = last.filter(|round| round.number > too_early) {
                     return round.clock_ms;
                 }
                 finished.await;
