@@ -6,5 +6,6 @@ pub(crate) mod divergence;
 pub(crate) mod log;
 pub(crate) mod metrics;
 pub(crate) mod placement;
+pub(crate) mod pool;
 pub(crate) mod ready;
 pub(crate) mod redundancy;

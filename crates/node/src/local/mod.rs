@@ -8,6 +8,7 @@ pub(crate) mod views;
 use crate::config::NodeConfig;
 use crate::data_dir::identity::{Identity, IdentityError, Membership};
 use crate::data_dir::topology::TopologyFile;
+use crate::health::pool::MemoryPool;
 use crate::platform::Platform;
 use kvorum_cluster::ServerId;
 use kvorum_raft::Environment;
@@ -37,11 +38,18 @@ pub(crate) struct LocalServer {
     platform: Platform,
     identity: Mutex<Identity>,
     is_removed: AtomicBool,
+    memory_pool: MemoryPool,
 }
 
 impl LocalServer {
     pub(crate) fn new(config: NodeConfig, platform: Platform, identity: Identity) -> LocalServer {
-        LocalServer { config, platform, identity: Mutex::new(identity), is_removed: AtomicBool::new(false) }
+        LocalServer {
+            config,
+            platform,
+            identity: Mutex::new(identity),
+            is_removed: AtomicBool::new(false),
+            memory_pool: MemoryPool::default(),
+        }
     }
 
     /// Records that another server no longer counts this one as a member. Returns whether that is new.
@@ -55,6 +63,10 @@ impl LocalServer {
 
     pub(crate) fn config(&self) -> &NodeConfig {
         &self.config
+    }
+
+    pub(crate) fn memory_pool(&self) -> &MemoryPool {
+        &self.memory_pool
     }
 
     pub(crate) fn platform(&self) -> &Platform {

@@ -204,6 +204,7 @@ impl LocalReplicas {
             Arc::clone(&self.views),
             self.applying.clone(),
             self.local.platform(),
+            self.local.memory_pool().clone(),
         );
         let group = self.host.open(GroupId(shard.group), me.0, Arc::clone(&replica) as _).await?;
         // Only replicas that the shard was created with may found its group. If a replica was added or removed since, the group exists.

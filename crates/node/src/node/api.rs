@@ -3,6 +3,7 @@
 use super::Node;
 use crate::config::NodeConfig;
 use crate::error::Failure;
+use crate::health::pool::MemoryPool;
 use crate::health::{metrics, redundancy};
 use crate::leadership::timeline::{Peer, TimelineEvent};
 use crate::leadership::transfer::{LeaderTransferError, TransferReason};
@@ -308,6 +309,11 @@ impl Node {
     /// Whether hardly any memory is left for this process, as it was told last.
     pub fn is_memory_short(&self) -> bool {
         self.0.resources.is_memory_short()
+    }
+
+    /// The memory of this server beside its data.
+    pub fn memory_pool(&self) -> &MemoryPool {
+        self.0.local.memory_pool()
     }
 
     /// Sets the bytes for the data of this server; `u64::MAX` for no limit.

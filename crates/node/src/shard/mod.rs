@@ -17,6 +17,7 @@ mod stopwatch;
 pub(crate) mod testing;
 
 use crate::config::{FollowerReads, NodeConfig, ReadMode};
+use crate::health::pool::MemoryPool;
 use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::memory::{Allowed, Occupancy};
 use crate::shard::proposer::cancellation::Cancellation;
@@ -272,6 +273,11 @@ impl Shard {
     /// Sets what `server-memory` allows the shard.
     pub(crate) fn limit_memory(&self, allowed: Allowed) {
         self.0.replica.memory.allow(allowed);
+    }
+
+    /// The memory of this server beside its data.
+    pub fn memory_pool(&self) -> &MemoryPool {
+        &self.0.replica.pool
     }
 
     /// The data beside their limit.

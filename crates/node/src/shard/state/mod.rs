@@ -10,6 +10,7 @@ pub(crate) use read::Waiting;
 pub(crate) use trial::{Draft, Tried};
 
 use crate::data_dir::applying::Applying;
+use crate::health::pool::MemoryPool;
 use crate::local::views::Views;
 use crate::platform::{Observer, Platform};
 use crate::shard::blocked::BlockedClients;
@@ -55,6 +56,8 @@ pub(crate) struct ShardState {
     /// Copy of the machine's feature level.
     level: AtomicU16,
     pub(crate) memory: Memory,
+    /// The memory of the server beside its data.
+    pub(crate) pool: MemoryPool,
     /// Copy of the machine's term.
     term: AtomicU64,
     /// Bytes of a large write of which some chunks have arrived.
@@ -93,6 +96,7 @@ impl ShardState {
         views: Arc<Views>,
         applying: Applying,
         platform: &Platform,
+        pool: MemoryPool,
     ) -> Arc<ShardState> {
         let clock = Arc::new(clock);
         Arc::new(ShardState {
@@ -108,6 +112,7 @@ impl ShardState {
             next_deadline_ms: AtomicU64::new(u64::MAX),
             level: AtomicU16::new(BASE_LEVEL),
             memory: Memory::new(),
+            pool,
             term: AtomicU64::new(0),
             assembling_bytes: AtomicU64::new(0),
             arrived: AtomicU64::new(0),

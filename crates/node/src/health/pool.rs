@@ -1,0 +1,218 @@
+//! The memory of one server beside its data. Every consumer holds a [`Reservation`] for what it has allocated.
+//!
+//! Frozen copies and the log have limits of their own. All other consumers share one limit, which includes the
+//! memory that the data does not use yet. That limit falls as the data grows, so a consumer that holds memory for
+//! long must ask again, and shrink when it is over its limit.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// What memory is reserved for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MemoryUse {
+    /// Old data that snapshots, backups and long reads retain.
+    Copies,
+    /// Requests, queued transactions, replies and messages.
+    Clients,
+    /// The keys that CLIENT TRACKING remembers.
+    Tracking,
+    /// Running scripts.
+    Scripts,
+    /// Backlogs of slot migrations.
+    Migration,
+    /// Log entries in memory.
+    Log,
+}
+
+impl MemoryUse {
+    /// Every use.
+    pub const ALL: [MemoryUse; 6] = [
+        MemoryUse::Copies,
+        MemoryUse::Clients,
+        MemoryUse::Tracking,
+        MemoryUse::Scripts,
+        MemoryUse::Migration,
+        MemoryUse::Log,
+    ];
+
+    /// Its name in INFO and in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            MemoryUse::Copies => "copies",
+            MemoryUse::Clients => "clients",
+            MemoryUse::Tracking => "tracking",
+            MemoryUse::Scripts => "scripts",
+            MemoryUse::Migration => "migration",
+            MemoryUse::Log => "log",
+        }
+    }
+
+    fn is_shared(self) -> bool {
+        !matches!(self, MemoryUse::Copies | MemoryUse::Log)
+    }
+}
+
+/// The limits of a [`MemoryPool`] in bytes; `u64::MAX` for no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PoolLimits {
+    /// For [`MemoryUse::Copies`].
+    pub copies: u64,
+    /// For [`MemoryUse::Log`].
+    pub log: u64,
+    /// For all other uses together.
+    pub shared: u64,
+}
+
+impl PoolLimits {
+    /// No limits.
+    pub const NONE: PoolLimits = PoolLimits { copies: u64::MAX, log: u64::MAX, shared: u64::MAX };
+}
+
+/// The reservations of one server. Clones refer to the same pool. The default has no limits.
+#[derive(Clone, Debug)]
+pub struct MemoryPool(Arc<Counters>);
+
+#[derive(Debug, Default)]
+struct Counters {
+    used: [AtomicU64; MemoryUse::ALL.len()],
+    copies_limit: AtomicU64,
+    log_limit: AtomicU64,
+    shared_limit: AtomicU64,
+}
+
+impl Default for MemoryPool {
+    fn default() -> MemoryPool {
+        MemoryPool::new(PoolLimits::NONE)
+    }
+}
+
+impl MemoryPool {
+    /// An empty pool.
+    pub fn new(limits: PoolLimits) -> MemoryPool {
+        let pool = MemoryPool(Arc::default());
+        pool.set_limits(limits);
+        pool
+    }
+
+    /// Changes the limits. Existing reservations stay.
+    pub fn set_limits(&self, limits: PoolLimits) {
+        self.0.copies_limit.store(limits.copies, Relaxed);
+        self.0.log_limit.store(limits.log, Relaxed);
+        self.0.shared_limit.store(limits.shared, Relaxed);
+    }
+
+    /// A reservation of zero bytes.
+    pub fn reservation(&self, purpose: MemoryUse) -> Reservation {
+        Reservation { pool: self.clone(), purpose, bytes: 0 }
+    }
+
+    /// Bytes of all reservations for this use.
+    pub fn used(&self, purpose: MemoryUse) -> u64 {
+        self.counter(purpose).load(Relaxed)
+    }
+
+    /// Bytes that all reservations for this use may take now; `u64::MAX` for no limit.
+    pub fn limit(&self, purpose: MemoryUse) -> u64 {
+        let shared = self.0.shared_limit.load(Relaxed);
+        // Tracking and migrations hold memory for long, so they must leave some for requests and replies.
+        let most = match purpose {
+            MemoryUse::Copies => return self.0.copies_limit.load(Relaxed),
+            MemoryUse::Log => return self.0.log_limit.load(Relaxed),
+            _ if shared == u64::MAX => return shared,
+            MemoryUse::Clients => shared,
+            MemoryUse::Scripts => shared - shared / 4,
+            MemoryUse::Migration => shared / 2,
+            MemoryUse::Tracking => shared / 4,
+        };
+        let others = MemoryUse::ALL.into_iter().filter(|other| other.is_shared() && *other != purpose);
+        most.min(others.fold(shared, |left, other| left.saturating_sub(self.used(other))))
+    }
+
+    fn counter(&self, purpose: MemoryUse) -> &AtomicU64 {
+        &self.0.used[purpose as usize]
+    }
+}
+
+/// Bytes that one consumer holds. Dropping it returns them to the pool.
+#[derive(Debug)]
+pub struct Reservation {
+    pool: MemoryPool,
+    purpose: MemoryUse,
+    bytes: u64,
+}
+
+impl Reservation {
+    /// The reserved bytes.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Changes the size, unless it would grow beyond the limit. Shrinking always succeeds.
+    #[must_use]
+    pub fn try_resize(&mut self, bytes: u64) -> bool {
+        if bytes <= self.bytes {
+            self.set(bytes);
+            return true;
+        }
+        let limit = self.pool.limit(self.purpose);
+        let grown = |used: u64| used.checked_add(bytes - self.bytes).filter(|used| *used <= limit);
+        let fits = self.pool.counter(self.purpose).fetch_update(Relaxed, Relaxed, grown).is_ok();
+        if fits {
+            self.bytes = bytes;
+        }
+        fits
+    }
+
+    /// Records memory that is allocated already, even beyond the limit.
+    #[inline]
+    pub fn set(&mut self, bytes: u64) {
+        if bytes != self.bytes {
+            self.pool.counter(self.purpose).fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
+            self.bytes = bytes;
+        }
+    }
+
+    /// Bytes by which all reservations for its use exceed their limit.
+    pub fn excess(&self) -> u64 {
+        self.pool.used(self.purpose).saturating_sub(self.pool.limit(self.purpose))
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: PoolLimits = PoolLimits { copies: 100, log: 50, shared: 1000 };
+
+    #[test]
+    fn consumers_share_one_limit_and_copies_keep_their_own() {
+        let pool = MemoryPool::new(LIMITS);
+        let mut scripts = pool.reservation(MemoryUse::Scripts);
+        let mut clients = pool.reservation(MemoryUse::Clients);
+        assert!(scripts.try_resize(700));
+        assert!(!clients.try_resize(301));
+        assert!(clients.try_resize(300));
+        assert!(!pool.reservation(MemoryUse::Tracking).try_resize(1));
+        assert!(pool.reservation(MemoryUse::Copies).try_resize(100));
+        drop(scripts);
+        assert!(clients.try_resize(1000));
+    }
+
+    #[test]
+    fn a_reservation_above_a_lowered_limit_can_only_shrink() {
+        let pool = MemoryPool::new(LIMITS);
+        let mut tracking = pool.reservation(MemoryUse::Tracking);
+        assert!(tracking.try_resize(250));
+        pool.set_limits(PoolLimits { shared: 400, ..LIMITS });
+        assert_eq!(tracking.excess(), 150);
+        assert!(tracking.try_resize(200));
+        assert!(!tracking.try_resize(201));
+        assert_eq!(pool.used(MemoryUse::Tracking), 200);
+    }
+}
