@@ -5,13 +5,24 @@
 
 #![allow(unsafe_code, reason = "an allocator has to implement GlobalAlloc")]
 
+mod live;
+mod pages;
+
+pub use live::live_bytes;
+pub use pages::{configure, page_utilization, release};
+
 use libmimalloc_sys::{
     mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
+use live::block_bytes;
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_void;
 
 /// Every block is aligned to this at least.
 const ALIGNMENT: usize = 8;
+
+/// Larger blocks have a page of their own.
+const LARGEST_CLASS_BYTES: usize = 512 << 10;
 
 /// The allocator, for `#[global_allocator]`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,7 +37,7 @@ unsafe impl GlobalAlloc for Allocator {
             ..=ALIGNMENT => unsafe { mi_malloc(layout.size()) },
             alignment => unsafe { mi_malloc_aligned(layout.size(), alignment) },
         };
-        block.cast()
+        counted(block, block_bytes(layout.size()))
     }
 
     #[inline]
@@ -36,34 +47,47 @@ unsafe impl GlobalAlloc for Allocator {
             ..=ALIGNMENT => unsafe { mi_zalloc(layout.size()) },
             alignment => unsafe { mi_zalloc_aligned(layout.size(), alignment) },
         };
-        block.cast()
+        counted(block, block_bytes(layout.size()))
     }
 
     #[inline]
-    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        live::record(-block_bytes(layout.size()));
         // SAFETY: the block came from one of the other functions here.
         unsafe { mi_free(block.cast()) }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        let growth = block_bytes(size) - block_bytes(layout.size());
+        // mimalloc keeps a block that stays half full, so shrinking a buffer would free nothing.
+        if growth < 0 && size <= LARGEST_CLASS_BYTES {
+            // SAFETY: the caller guarantees a valid layout, and both blocks have at least `size` bytes.
+            unsafe {
+                let smaller = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                if !smaller.is_null() {
+                    smaller.copy_from_nonoverlapping(block, size);
+                    self.dealloc(block, layout);
+                }
+                return smaller;
+            }
+        }
         // SAFETY: as in `alloc` and `dealloc`.
         let block = match layout.align() {
             ..=ALIGNMENT => unsafe { mi_realloc(block.cast(), size) },
             alignment => unsafe { mi_realloc_aligned(block.cast(), size, alignment) },
         };
-        block.cast()
+        counted(block, growth)
     }
 }
 
-/// Returns free memory to the system now. That can take tens of milliseconds. Otherwise any thread that allocates does it, a second after
-/// the memory was freed.
-pub fn release() {
-    // The library declares this function only together with many others.
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
+/// Records `bytes` unless the allocation has failed.
+#[inline]
+fn counted(block: *mut c_void, bytes: isize) -> *mut u8 {
+    if !block.is_null() {
+        live::record(bytes);
     }
-    mi_collect(true);
+    block.cast()
 }
 
 #[cfg(test)]
@@ -87,6 +111,22 @@ mod tests {
         };
         release();
         assert!(resident_bytes() < before + (full - before) / 2);
+    }
+
+    #[test]
+    fn counted_sizes_are_those_of_the_blocks_also_after_shrinking() {
+        unsafe extern "C" {
+            fn mi_usable_size(block: *const u8) -> isize;
+        }
+        for size in (1..5_000).chain((5_000..=LARGEST_CLASS_BYTES).step_by(4_999)) {
+            let larger = Layout::array::<u8>(size + size / 2).unwrap();
+            // SAFETY: the sizes are not 0, and the block is freed once.
+            unsafe {
+                let block = Allocator.realloc(Allocator.alloc_zeroed(larger), larger, size);
+                assert_eq!(mi_usable_size(block), block_bytes(size), "{size}");
+                Allocator.dealloc(block, Layout::array::<u8>(size).unwrap());
+            }
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 static ALLOCATOR: kvorum_allocator::Allocator = kvorum_allocator::Allocator;
 
 fn main() -> ExitCode {
+    kvorum_allocator::configure();
     if cfg!(target_feature = "crt-static") {
         kvorum_platform::net::use_built_in_resolver();
     }

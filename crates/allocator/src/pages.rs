@@ -1,0 +1,62 @@
+//! The pages of mimalloc: how full they are, and when their memory returns to the system.
+//!
+//! A page holds blocks of one size class, and stays resident while one of them is allocated. A thread owns the pages
+//! from which it allocates, and abandons full ones. Any thread can reuse an abandoned page once an eighth of it is free.
+//!
+//! This file depends on internals of the pinned mimalloc version, which `tests/heap.rs` checks. The public
+//! `mi_unsafe_heap_page_is_under_utilized` reads the same counters, but ignores abandoned pages, which hold nearly all data.
+
+use std::ffi::{c_int, c_long, c_void};
+
+/// The first fields of `mi_page_t`.
+#[repr(C)]
+struct PageHeader {
+    owner: usize,
+    free_list: *const c_void,
+    /// Allocated blocks, including those that other threads have freed since the owner last collected them.
+    used: u16,
+    /// Blocks that have been initialised.
+    capacity: u16,
+}
+
+/// `mi_option_page_max_reclaim`.
+const PAGE_MAX_RECLAIM: c_int = 41;
+
+/// A thread that frees a block takes its page back only while it owns at most this many pages of the size class.
+const OWNED_PAGES: c_long = 4;
+
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+    safe fn mi_option_set(option: c_int, value: c_long);
+    fn _mi_safe_ptr_page(address: *const c_void) -> *const PageHeader;
+}
+
+/// Limits the pages that one thread owns. Otherwise a thread that deletes many keys owns all their pages, and no
+/// other thread can reuse or release them. Call this before threads start.
+pub fn configure() {
+    mi_option_set(PAGE_MAX_RECLAIM, OWNED_PAGES);
+}
+
+/// The percentage of allocated blocks in the page that holds `value`; `None` if mimalloc did not allocate it.
+/// Other threads may change the page at any time, so this is only a hint.
+pub fn page_utilization<T: ?Sized>(value: &T) -> Option<u32> {
+    if size_of_val(value) == 0 {
+        return None;
+    }
+    // SAFETY: the function accepts any address.
+    let page = unsafe { _mi_safe_ptr_page(std::ptr::from_ref(value).cast()) };
+    if page.is_null() {
+        return None;
+    }
+    // SAFETY: the borrowed value keeps its page alive. C code on another thread may store to these aligned
+    // counters meanwhile. Each is loaded once, and no memory access depends on the result.
+    let used = unsafe { (&raw const (*page).used).read_volatile() };
+    let capacity = unsafe { (&raw const (*page).capacity).read_volatile() };
+    (100 * u32::from(used)).checked_div(u32::from(capacity))
+}
+
+/// Returns empty pages to the system now, except those that other threads own. That can take tens of milliseconds.
+/// Otherwise any thread that allocates does it, a second after the memory was freed.
+pub fn release() {
+    mi_collect(true);
+}
