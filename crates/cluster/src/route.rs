@@ -44,7 +44,7 @@ pub enum Route {
     CrossSlot,
     /// Not known yet, because the shard is electing a leader. The caller holds the client and routes again later.
     Hold,
-    /// Nowhere: the slot has no shard.
+    /// Nowhere: the slot has no shard, or a write without keys arrived at a port without a replica.
     NotServed,
     /// Nowhere: a write on a follower, in a mode without redirections.
     ReadOnly,
@@ -98,6 +98,11 @@ fn route_here(view: &View, me: ReplicaId, intent: Intent, expected_role: Expecte
         (None, _) if expected_role == ExpectedRole::Leader => Route::Hold,
         (_, Intent::Read) => Route::Stale,
         (Some(_), Intent::Write) => Route::ReadOnly,
+        (None, Intent::Write)
+            if view.topology.mode == Mode::Cluster && view.topology.replica(me).is_none() =>
+        {
+            Route::NotServed
+        }
         (None, Intent::Write) => Route::Hold,
     }
 }

@@ -54,6 +54,7 @@ pub use peer::publish::Publication;
 pub use peer::relay::ClientAddresses;
 pub use peer::rpc::{Answer, Call, CallError, PeerRpc};
 pub use peer::versions::Build;
+pub use peer::wait::{ReplicaCount, WaitKind};
 pub use platform::{Observer, Platform, boot_id};
 pub use shard::batch::{Batch, ReplySink};
 pub use shard::blocked::{Served, Waiter};

@@ -55,7 +55,7 @@ fn every_row_of_cluster_mode() {
     assert_eq!(row(&known, leader, &[]), all(Local));
     assert_eq!(row(&known, follower, &[]), [Stale, Stale, ReadOnly, ReadOnly]);
     assert_eq!(row(&unknown, follower, &[]), [Stale, Stale, Hold, Hold]);
-    assert_eq!(row(&unknown, gone, &[]), [Stale, Stale, Hold, Hold]);
+    assert_eq!(row(&unknown, gone, &[]), [Stale, Stale, Route::NotServed, Route::NotServed]);
 }
 
 #[test]
@@ -181,7 +181,7 @@ proptest! {
                 prop_assert!(standalone && expected_role == ExpectedRole::Leader);
                 prop_assert!(!leads(ShardId(0)));
             }
-            Route::NotServed => prop_assert!(false, "every slot has a shard here"),
+            Route::NotServed => prop_assert!(write && slots.is_empty() && view.topology.replica(me).is_none()),
         }
     }
 }

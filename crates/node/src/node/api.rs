@@ -157,6 +157,18 @@ impl Node {
         self.0.forwarder.forward(shard, database, client, batch).await
     }
 
+    /// Has the leader of a shard wait until its committed writes have the `wanted` copies. Returns those that it
+    /// counted; none if the timeout is zero, or if no leader answers.
+    pub async fn wait_at_leader(
+        &self,
+        shard: ShardId,
+        kind: crate::WaitKind,
+        wanted: crate::ReplicaCount,
+        timeout: Option<Duration>,
+    ) -> crate::ReplicaCount {
+        self.0.forwarder.wait_at_leader(shard, kind, wanted, timeout).await
+    }
+
     /// Opens a connection that carries the bytes of a client to the data port of a server.
     ///
     /// # Errors

@@ -26,14 +26,14 @@ use std::time::Duration;
 const FORWARD_BYTES: usize = 2 << 20;
 
 /// Added to the write time-out for the way to the leader and back.
-const TRAVEL: Duration = Duration::from_secs(1);
+pub(super) const TRAVEL: Duration = Duration::from_secs(1);
 
 /// Sends batches of clients to the leader, and runs those that other servers send.
 pub(crate) struct Forwarder {
-    local: Arc<LocalServer>,
-    views: Arc<Views>,
-    shards: Arc<Shards>,
-    peers: Arc<Peers>,
+    pub(super) local: Arc<LocalServer>,
+    pub(super) views: Arc<Views>,
+    pub(super) shards: Arc<Shards>,
+    pub(super) peers: Arc<Peers>,
     /// Runs the commands that other servers forward.
     handler: OnceLock<Arc<dyn RunsForwarded>>,
 }
@@ -84,6 +84,7 @@ impl Forwarder {
             users: self.views.users_note(),
             untouching: !batch.touches(),
             commands: Bytes::copy_from_slice(batch.packed()),
+            wait: None,
         };
         // A script, and applying its writes.
         let script = if batch.runs_lua() { 2 * view.topology.script_time() } else { Duration::ZERO };
@@ -102,7 +103,9 @@ impl Forwarder {
                 Some(Outcome::NotLeader(_)) => Err(ForwardError::NotLeader(batch)),
                 Some(Outcome::Refused(text)) => Err(ForwardError::Refused(text)),
                 None => Err(ForwardError::NotTaken(batch)),
-                Some(Outcome::Unknown(_) | Outcome::Replies(_)) => Err(ForwardError::Unknown),
+                Some(Outcome::Unknown(_) | Outcome::Replies(_) | Outcome::Count(_)) => {
+                    Err(ForwardError::Unknown)
+                }
             },
             // The request was not sent, so no command ran. The client is held until the server answers or another one leads.
             Err(CallError::NotSent(_)) => Err(ForwardError::NotLeader(batch)),
@@ -122,6 +125,10 @@ impl Forwarder {
             return Ok(not_leader());
         }
         let shard = u16::try_from(request.shard).ok().and_then(|id| self.shards.get(ShardId(id)));
+        if let (Some(shard), Some(wait)) = (&shard, request.wait) {
+            let count = self.answer_wait(shard, wait).await;
+            return Ok(rpc::ForwardReply { outcome: count.map(Outcome::Count) });
+        }
         let shard = shard.filter(|shard| shard.replica() == ReplicaId(request.replica));
         let (Some(shard), Some(host)) = (shard, self.handler.get()) else {
             return Ok(not_leader());

@@ -12,3 +12,4 @@ pub(crate) mod publish;
 pub(crate) mod relay;
 pub(crate) mod rpc;
 pub(crate) mod versions;
+pub(crate) mod wait;

@@ -378,7 +378,7 @@ impl Shard {
         self.0.group.status().borrow().term
     }
 
-    async fn confirm_leadership(&self) -> Result<(), ReadError> {
+    pub(crate) async fn confirm_leadership(&self) -> Result<(), ReadError> {
         if self.0.read_mode == ReadMode::Lease {
             match self.0.group.read_lease() {
                 Ok(()) => return Ok(()),

@@ -2,8 +2,12 @@
 
 use super::later::Reply;
 use super::{Answer, Call, DONE, Later, at_once, in_order, integer, observing, reply, serve};
-use kvorum_cluster::{Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShownRole, View};
+use crate::client::session::Session;
+use crate::port::PortContext;
+use crate::port::backend::Backend;
+use kvorum_cluster::{Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShardId, ShownRole, View};
 use kvorum_keyspace::{Command, Error, Sink};
+use kvorum_node::{Node, ReplicaCount, WaitKind};
 use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[
@@ -37,7 +41,11 @@ pub(super) static COMMANDS: &[Command] = &[
 /// ROLE: the role of the replica, and the addresses of the others.
 fn role(Call { place, out, .. }: Call<'_>) -> Answer {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    let Some(replica) = place.replica else {
+    // A port without a replica looks like an empty node of a Redis Cluster.
+    let is_vacant = |replica: &&dyn Backend| {
+        place.mode() == Mode::Cluster && replica.view().topology.replica(replica.id()).is_none()
+    };
+    let Some(replica) = place.replica.filter(|replica| !is_vacant(replica)) else {
         out.array(3);
         out.bulk(b"master");
         out.int(0);
@@ -90,8 +98,9 @@ pub(super) fn others<'a>(
         .collect()
 }
 
-fn wait(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    if !place.is_master() {
+fn wait(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+    let forwarded = forwarded_to(session, place);
+    if forwarded.is_none() && !place.is_master() {
         return Err(Error::new(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured \
              to be writable (which is not the default) writes to replicas are just local and are not propagated.",
@@ -100,6 +109,10 @@ fn wait(Call { args, place, out, .. }: Call<'_>) -> Answer {
     let replicas = integer(args[1])?;
     let replicas = usize::try_from(replicas).unwrap_or(0);
     let timeout = parse_timeout(args[2])?;
+    if let Some(leader) = forwarded {
+        let wanted = ReplicaCount { followers: replicas, leader_disk: false };
+        return until(timeout, |timeout| wait_at_leader(leader.clone(), WaitKind::Applied, wanted, timeout));
+    }
     let Some(replica) = place.replica else {
         out.int(0);
         return DONE;
@@ -114,7 +127,7 @@ fn wait(Call { args, place, out, .. }: Call<'_>) -> Answer {
     until(timeout, count)
 }
 
-fn waitaof(Call { args, place, out, .. }: Call<'_>) -> Answer {
+fn waitaof(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     let local = match integer(args[1])? {
         local @ (0 | 1) => local == 1,
         _ => return Err(Error::new("ERR value is out of range, value must between 0 and 1")),
@@ -122,6 +135,10 @@ fn waitaof(Call { args, place, out, .. }: Call<'_>) -> Answer {
     let replicas = integer(args[2]).ok().and_then(|replicas| usize::try_from(replicas).ok());
     let replicas = replicas.ok_or(Error::new("ERR value is out of range, must be positive"))?;
     let timeout = parse_timeout(args[3])?;
+    if let Some(leader) = forwarded_to(session, place) {
+        let wanted = ReplicaCount { followers: replicas, leader_disk: local };
+        return until(timeout, |timeout| wait_at_leader(leader.clone(), WaitKind::OnDisk, wanted, timeout));
+    }
     if !place.is_master() {
         return Err(Error::new(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and \
@@ -146,6 +163,28 @@ fn waitaof(Call { args, place, out, .. }: Call<'_>) -> Answer {
         }
     };
     until(timeout, count)
+}
+
+/// The node and the shard, if a former leader forwards this client's writes.
+fn forwarded_to(session: &Session, place: PortContext<'_>) -> Option<(Node, ShardId)> {
+    let replica = place.replica.filter(|_| session.is_forwarded)?;
+    Some((replica.node()?, replica.shard()?.id()))
+}
+
+async fn wait_at_leader(
+    (node, shard): (Node, ShardId),
+    kind: WaitKind,
+    wanted: ReplicaCount,
+    timeout: Option<Duration>,
+) -> Reply {
+    let count = node.wait_at_leader(shard, kind, wanted, timeout).await;
+    reply(move |out| {
+        if kind == WaitKind::OnDisk {
+            out.array(2);
+            out.int(count.leader_disk.into());
+        }
+        out.count(count.followers);
+    })
 }
 
 /// Replies with the count when it is high enough, after the time-out, or after CLIENT UNBLOCK.

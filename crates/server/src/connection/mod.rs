@@ -480,6 +480,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             || self.shared.last_led.ended().is_some_and(|ended| self.client.created < ended + LED_LATELY);
         self.led = leads || self.led || led_lately();
         self.guest = self.led && !leads;
+        self.session.is_forwarded = self.guest;
     }
 
     /// After a turn: frees the queue of an idle client, and starts the timer after which an idle forwarded client is disconnected.

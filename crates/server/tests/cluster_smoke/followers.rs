@@ -1,6 +1,7 @@
 //! Reads and scripts on the port of a follower.
 
 use anyhow::Result;
+use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::{Cluster, Connection, Value};
 
 use crate::support::{expect, leader, standalone, start};
@@ -49,4 +50,24 @@ async fn scripts_are_current_also_on_a_follower_with_local_reads() -> Result<()>
     assert_eq!(leader.call(&["FUNCTION", "LOAD", library]).await?, Value::bulk("l"));
     expect(&mut leader, &[("WAIT 2 0", "(integer) 2")]).await?;
     expect(&mut follower, &[("FCALL reads 0", "(integer) 1"), ("FCALL may_write 0", READ_ONLY)]).await
+}
+
+#[tokio::test]
+async fn wait_counts_replicas_on_a_former_leader() -> Result<()> {
+    let (cluster, mut former, mut follower) = connect("local").await?;
+    let rejected = follower.call(&["WAIT", "1", "0"]).await?;
+    assert!(rejected.error().is_some_and(|text| text.contains("replica instances")), "{rejected}");
+    let mut handover =
+        cluster.kvorum(&["cluster", "handover", "--shard", "0", "--server", &cluster.peer_addr(1)]);
+    let handover = tokio::task::spawn_blocking(move || succeed(&mut handover));
+    // A former leader closes idle connections.
+    while !handover.is_finished() {
+        expect(&mut former, &[("GET k", "(nil)")]).await?;
+    }
+    handover.await??;
+    let exchanges =
+        [("SET k v", "OK"), ("WAIT 2 0", "(integer) 2"), ("WAITAOF 1 2 0", "[(integer) 1, (integer) 2]")];
+    expect(&mut former, &exchanges).await?;
+    assert!(former.call(&["WAIT", "3", "50"]).await?.integer().is_some_and(|count| count < 3));
+    Ok(())
 }

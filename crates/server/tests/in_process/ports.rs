@@ -83,6 +83,8 @@ async fn the_port_of_a_removed_shard_keeps_its_subscribers_and_redirects_after_a
     await_redirect(base + 1, base).await;
     assert_eq!(ask(base + 1, "CLUSTER SLOTS").await.unwrap(), "*1");
     assert!(ask(base + 1, "DBSIZE").await.unwrap().starts_with("-MASTERDOWN"));
+    assert_eq!(ask(base + 1, "FLUSHALL").await.unwrap(), "-CLUSTERDOWN Hash slot not served");
+    assert_eq!(ask(base + 1, "ROLE").await.unwrap(), "*3");
     server.stop().await;
 }
 

@@ -38,6 +38,8 @@ pub(crate) struct Session {
     pub(crate) penalty: Duration,
     /// The current request is a transaction that writes. The replies to its other commands become part of its entry.
     pub(crate) replies_are_logged: bool,
+    /// Its replica is a former leader, which forwards its commands.
+    pub(crate) is_forwarded: bool,
     pub(crate) replies: Replies,
     /// Whether the client has to be disconnected, because too many others have the name that it chose.
     refused: bool,
@@ -112,6 +114,7 @@ impl Session {
             authenticated: login::begin(&port.settings, &client),
             penalty: Duration::ZERO,
             replies_are_logged: false,
+            is_forwarded: false,
             replies: Replies::On,
             refused: false,
             muted: false,

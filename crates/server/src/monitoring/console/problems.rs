@@ -172,11 +172,11 @@ fn leaderless(scene: &Observations<'_>) -> Vec<Found> {
                 format!("If these servers run, server {} is cut off from them: look at this page on another server.", scene.me),
                 None,
             ));
-            remedies.push(remedy(
-                "Only if their machines and disks are gone for good, make a new cluster of what is left:",
-                Some("kvorum cluster recover --help".to_owned()),
-            ));
         }
+        remedies.push(remedy(
+            "A server that restarted with an empty disk counts as down. Only if the missing data is gone for good, recover the cluster from what is left:",
+            Some("kvorum cluster recover --help".to_owned()),
+        ));
     }
     let means = format!(
         "Commands on its keys wait for up to {} s and then get an error. No acknowledged write is lost.",
@@ -610,6 +610,15 @@ mod tests {
         assert_eq!((found[0].level, found[0].since_ms), (Level::Bad, 5_500));
         assert!(found[0].remedies[0].text.contains("Start servers 2 and 3 again"), "{found:?}");
         assert_eq!(found[1].remedies.len(), 1, "no server is removed without a majority");
+    }
+
+    #[test]
+    fn a_shard_that_lost_one_of_two_replicas_can_be_recovered() {
+        let mut cluster = cluster([true, false, true]);
+        cluster.1[0].replicas.pop();
+        cluster.1[0].leaderless_since_ms = Some(5_500);
+        let last = found_in(&cluster, &[]).remove(0).remedies.pop().unwrap();
+        assert_eq!(last.command.unwrap(), "kvorum cluster recover --help");
     }
 
     #[test]
