@@ -34,6 +34,9 @@ enum Command {
         /// Duration of the test
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1440))]
         minutes: u64,
+        /// Run each server nearly full in a cgroup of this many MiB; needs root
+        #[arg(long, value_parser = clap::value_parser!(u64).range(128..=65_536))]
+        memory_mb: Option<u64>,
         /// The seed of all random choices
         #[arg(long)]
         seed: Option<u64>,
@@ -125,13 +128,17 @@ fn main() -> Result<ExitCode> {
             let runtime = tokio::runtime::Runtime::new().context("starting tokio")?;
             runtime.block_on(run_tests(&plans))
         }
-        Command::Lifecycle { minutes, seed, bin } => {
+        Command::Lifecycle { minutes, memory_mb, seed, bin } => {
             if let Some(program) = bin {
                 binary::choose(&program)?;
             }
             let length = lifecycle::Length::Time(Duration::from_secs(60 * minutes));
-            let testing =
-                lifecycle::on_processes(binary::kvorum(), seed.unwrap_or_else(Random::new_seed), length);
+            let testing = lifecycle::on_processes(
+                binary::kvorum(),
+                seed.unwrap_or_else(Random::new_seed),
+                length,
+                memory_mb.map(|mb| mb << 20),
+            );
             let runtime = tokio::runtime::Runtime::new().context("starting tokio")?;
             let verdict = runtime.block_on(until_signal(testing))?;
             println!("{} {}", verdict.word(), verdict.evidence().join("\n"));

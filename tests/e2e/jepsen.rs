@@ -77,6 +77,7 @@ async fn random_faults_cause_no_anomaly() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operator_commands_under_faults_keep_the_life_cycle_invariants() {
     let length = lifecycle::Length::Episodes(repetitions(3, 20));
-    let verdict = lifecycle::on_processes(binary::kvorum(), Random::for_run("lifecycle").1, length).await;
+    let verdict =
+        lifecycle::on_processes(binary::kvorum(), Random::for_run("lifecycle").1, length, None).await;
     assert_eq!(verdict, Verdict::Held);
 }

@@ -6,6 +6,7 @@ mod backup;
 mod browser;
 mod burst;
 mod cache;
+mod capacity;
 mod catch_up;
 #[path = "../compat/client_failover.rs"]
 mod client_failover;

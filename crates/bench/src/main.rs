@@ -76,6 +76,8 @@ enum Bench {
     Latency(throughput::latency::Args),
     /// Resident bytes per key with a million small keys, compared with a redis-server in the same run
     Memory(footprint::memory::Args),
+    /// Keys that fit into a cgroup under churn, compared with Redis and Valkey (`KVORUM_VALKEY`); fails on an OOM error or kill; needs root
+    Capacity(footprint::capacity::Args),
     /// Memory for each element of collections
     Elements(footprint::elements::Args),
     /// Processor time of commands of each kind and on collections of each size, and the delays that long commands cause
@@ -165,6 +167,7 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Server(args)) => block_on(throughput::server::run(&args)),
         Task::Bench(Bench::Latency(args)) => block_on(throughput::latency::run(&args)),
         Task::Bench(Bench::Memory(args)) => block_on(footprint::memory::run(&args)),
+        Task::Bench(Bench::Capacity(args)) => block_on(footprint::capacity::run(&args)),
         Task::Bench(Bench::Elements(args)) => block_on(footprint::elements::run(&args)),
         Task::Bench(Bench::Commands(args)) => block_on(throughput::commands::run(&args)),
         Task::Bench(Bench::Waiting(args)) => block_on(scenario::waiting::run(&args)),

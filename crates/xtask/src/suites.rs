@@ -93,6 +93,7 @@ const SUITES: &[Suite] = &[
     suite("readme_tour", Concurrent, &[Redis, Python]),
     suite("interfaces", Concurrent, &[]),
     suite("cache", Exclusive, &[]),
+    suite("capacity", Exclusive, &[Root]),
     suite("catch_up", Exclusive, &[]),
     suite("collections", Exclusive, &[]),
     suite("burst", Exclusive, &[]),

@@ -6,12 +6,14 @@
 //! - only one cluster acknowledges writes, and none of them is lost;
 //! - an accepted command never stops a serving group, and never deletes a replica that is needed;
 //! - when the status is healthy with three or more wanted replicas, any one server can be killed;
-//! - redundancy returns when the faults end.
+//! - redundancy returns when the faults end;
+//! - on real servers: none exits or is OOM-killed, and no write is rejected below the memory limit.
 
 mod driver;
 mod episodes;
 mod probes;
 mod processes;
+mod sessions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

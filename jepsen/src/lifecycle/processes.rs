@@ -12,19 +12,26 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{ClusterMember, ClusterStatus, Deployment, Length, MACHINES, OperatorCommand, Violation, run};
+use super::sessions::SessionLoad;
+use super::{
+    ClusterMember, ClusterStatus, Deployment, Length, MACHINES, OperatorCommand, Summary, Violation, run,
+};
 use crate::Verdict;
 
 const STANDALONE: &str = "standalone = true\n";
 
-/// Runs the life-cycle test on servers of this binary, and prints its steps.
-pub async fn on_processes(program: &Path, seed: u64, length: Length) -> Verdict {
+/// Runs the life-cycle test on servers of this binary, and prints its steps. With `memory`, each server is nearly
+/// full in a cgroup of that many bytes, which needs root.
+pub async fn on_processes(program: &Path, seed: u64, length: Length, memory: Option<u64>) -> Verdict {
     println!("\nlife cycle, seed {seed}\n");
     let testing = async {
-        let shape = Shape { spares: MACHINES - 3, shards: 2, network: Network::Proxied, ..Shape::default() };
-        let mut processes =
-            Processes { cluster: Cluster::start_program(program, shape).await?, origin: Instant::now() };
-        let outcome = run(&mut processes, Random::new(seed), length).await;
+        let shape =
+            Shape { spares: MACHINES - 3, shards: 2, network: Network::Proxied, memory, ..Shape::default() };
+        let cluster = Cluster::start_program(program, shape).await?;
+        let mut processes = Processes { cluster, origin: Instant::now(), sessions: None };
+        let outcome = processes.test(seed, length).await;
+        // A dead server explains other failures.
+        let outcome = processes.check().and(outcome);
         outcome.inspect_err(|_| processes.cluster.keep())
     };
     match testing.await {
@@ -40,9 +47,30 @@ pub async fn on_processes(program: &Path, seed: u64, length: Length) -> Verdict 
 struct Processes {
     cluster: Cluster,
     origin: Instant,
+    sessions: Option<SessionLoad>,
 }
 
 impl Processes {
+    async fn test(&mut self, seed: u64, length: Length) -> Result<Summary> {
+        if self.cluster.shape().memory.is_some() {
+            self.sessions =
+                Some(SessionLoad::start(&self.cluster, || self.client(), Random::new(seed)).await?);
+        }
+        let summary = run(self, Random::new(seed), length).await?;
+        if let Some(sessions) = self.sessions.take() {
+            sessions.finish(self.client()).await?;
+        }
+        Ok(summary)
+    }
+
+    fn check(&mut self) -> Result<()> {
+        if let Some((machine, status)) = self.cluster.ended_by_themselves().first() {
+            let evidence = format!("machine {machine} ended with {status}");
+            return Err(Violation { invariant: "no server exits or is OOM-killed", evidence }.into());
+        }
+        self.sessions.as_mut().map_or(Ok(()), SessionLoad::check)
+    }
+
     fn parse(&self, status: &Value) -> Option<ClusterStatus> {
         let mut is_settled = status["to_do"].as_array()?.is_empty();
         let mut members = BTreeMap::new();
@@ -81,6 +109,7 @@ impl Deployment for Processes {
     }
 
     fn kill(&mut self, machine: u16) -> Result<()> {
+        self.check()?;
         self.cluster.kill(machine)
     }
 

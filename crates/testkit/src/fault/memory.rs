@@ -31,6 +31,11 @@ impl MemoryGroup {
         Ok(group)
     }
 
+    /// Moves a running process into this group. Memory that it has touched already stays charged to its old group.
+    pub(crate) fn add(&self, pid: u32) -> Result<()> {
+        std::fs::write(self.0.join("cgroup.procs"), pid.to_string()).context("joining a control group")
+    }
+
     /// A command that runs a program in this group.
     pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("sh");

@@ -1,5 +1,7 @@
 //! Concurrent clients that record their results: writers for the [`Ledger`], register clients for the history.
 
+pub mod capacity;
+pub mod dataset;
 pub mod flood;
 pub mod mixed;
 pub mod storm;
