@@ -27,6 +27,7 @@ const CHANGES: &[(u16, &str)] = &[
     (2, "HELP of OBJECT, SCRIPT, FUNCTION, XGROUP and XINFO has Kvorum's own texts, also in scripts."),
     (2, "Scripts run once, on the leader, and can be killed. Their default limits rise to 30 s and 1 GiB."),
     (3, "Servers of Kvorum 0.2 are rejected, and that version cannot restore new backups."),
+    (3, "Memory limits and MEMORY USAGE count allocated memory, so the same data usually counts as more."),
     (3, "A replica stays where it is when the server that it was moving to is lost."),
     (3, "Slot migrations are pipelined, follow FUNCTION commands, and fail if their target is flushed."),
 ];

@@ -69,6 +69,8 @@ pub enum Feature {
     StagedFlush,
     /// The target of a slot migration installs the source's scripts and libraries together with the slots.
     StagedLibraries,
+    /// Accounted sizes model the allocator's blocks, and transactions and scripts have narrower memory margins.
+    AllocatedSizes,
 }
 
 impl Feature {
@@ -99,6 +101,7 @@ impl Feature {
             | Feature::ReadLastEntry
             | Feature::StrictSetId => 2,
             Feature::InitialReplicaCount
+            | Feature::AllocatedSizes
             | Feature::KeepReplica
             | Feature::PipelinedMigration
             | Feature::StagedFlush

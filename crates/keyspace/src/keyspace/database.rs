@@ -13,6 +13,7 @@ use crate::{
         labels::{LabelIndex, labels_of, take_change},
         table::{Hash, KeyTimes, NewRecord, Record, Sample, Table, ValueMut},
         tombstones::{Displaced, Tombstones},
+        totals::Tally,
     },
     slot_of,
     value::{Big, Builder, Content, Data, Encoding, MAX_PACKED, Moment, NewValue, series::Labels},
@@ -56,23 +57,12 @@ pub(crate) struct Database {
 pub(crate) struct Tables {
     pages: Vec<Option<Arc<Page>>>,
     hash: Hash,
-    totals: Totals,
+    totals: Tally,
     /// Change sequence of the last FLUSHDB or SWAPDB. Each key of the database, present or absent, changed then or
     /// later.
     flushed: u64,
     /// `None` at level 1.
     tombstones: Option<Arc<Tombstones>>,
-}
-
-/// Counts over slots or a database.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Totals {
-    /// Keys, including expired ones that are not removed yet.
-    pub keys: usize,
-    /// Keys with a deadline.
-    pub expiring: usize,
-    /// Accounted bytes.
-    pub bytes: u64,
 }
 
 const PAGE_SLOTS: usize = 256;
@@ -88,7 +78,8 @@ pub(crate) struct Page {
 #[derive(Clone, Default, Debug)]
 struct SlotTable {
     table: Table,
-    totals: Totals,
+    /// Of the keys, without the slot's own memory.
+    totals: Tally,
     labels: LabelIndex,
     /// Change sequence of the last deletion in this slot. An absent key has no change sequence of its own and uses
     /// this one.
@@ -109,32 +100,6 @@ pub(crate) enum Remains {
 /// A removed collection with more elements than this is freed elsewhere.
 const FREED_AT_ONCE: usize = 1_000;
 
-/// Bytes that each key adds to the accounted memory, beside key and value.
-const KEY_CHARGE: u64 = 24;
-/// Bytes that a deadline adds: eight in the record, the rest in the index.
-const DEADLINE_CHARGE: u64 = 40;
-
-impl Totals {
-    fn of(key: &[u8], record: &Record<'_>) -> Totals {
-        Totals::of_parts(key, record.content.size(), record.deadline_ms)
-    }
-
-    fn of_parts(key: &[u8], value_len: usize, deadline_ms: Option<u64>) -> Totals {
-        let expiring = deadline_ms.is_some();
-        let deadline = if expiring { DEADLINE_CHARGE } else { 0 };
-        #[cfg(feature = "bugs")]
-        let deadline = deadline + u64::from(expiring && kvorum_bugs::has(kvorum_bugs::Bug::SizeChanged));
-        let bytes = KEY_CHARGE + (key.len() + value_len) as u64 + deadline;
-        Totals { keys: 1, expiring: usize::from(expiring), bytes }
-    }
-
-    pub(crate) fn change(&mut self, old: Totals, new: Totals) {
-        self.keys = self.keys + new.keys - old.keys;
-        self.expiring = self.expiring + new.expiring - old.expiring;
-        self.bytes = self.bytes + new.bytes - old.bytes;
-    }
-}
-
 #[inline]
 fn earliest(deadline_ms: Option<u64>, content: Content<'_>) -> Option<u64> {
     content.next_deadline().map(|of_part| deadline_ms.map_or(of_part, |own| own.min(of_part))).or(deadline_ms)
@@ -148,7 +113,7 @@ fn counts(deadline_ms: Option<u64>, content: Content<'_>) -> Counts {
 
 /// The share of a key in the totals of its database.
 struct Removal {
-    old: Totals,
+    old: Tally,
     old_due: Option<u64>,
     old_counts: Counts,
     labels: Option<Labels>,
@@ -158,7 +123,7 @@ impl Removal {
     #[inline]
     fn of(key: &[u8], record: &Record<'_>) -> Removal {
         Removal {
-            old: Totals::of(key, record),
+            old: Tally::of(key, record),
             old_due: record.next_due(),
             old_counts: counts(record.deadline_ms, record.content),
             labels: labels_of(record.content),
@@ -187,21 +152,16 @@ impl<'a> Record<'a> {
         Record { value: self.value.as_of(at), ..self }
     }
 
-    /// Bytes that the key with this record adds to the accounted memory.
-    pub fn used_memory(&self, key: &[u8]) -> u64 {
-        Totals::of(key, self).bytes
+    /// Accounted bytes of the key with this record, at a feature level.
+    pub fn used_memory(&self, key: &[u8], level: u16) -> u64 {
+        Tally::of(key, self).bytes_at(level)
     }
 }
 
 impl Database {
     pub(crate) fn new(hash: Hash) -> Database {
-        let tables = Tables {
-            pages: vec![None; PAGES],
-            hash,
-            totals: Totals::default(),
-            flushed: 0,
-            tombstones: None,
-        };
+        let tables =
+            Tables { pages: vec![None; PAGES], hash, totals: Tally::default(), flushed: 0, tombstones: None };
         Database {
             tables,
             deadlines: Deadlines::default(),
@@ -258,7 +218,7 @@ impl Database {
     /// Stores a key, whether it exists or not. Returns the deadline that it had.
     pub(crate) fn put(&mut self, key: &[u8], at: Locator, record: NewRecord<'_>) -> Option<u64> {
         let deadline_ms = record.deadline_ms;
-        let new = Totals::of_parts(key, record.value.content().size(), deadline_ms);
+        let new = Tally::of_parts(key, record.value.content(), deadline_ms);
         let new_due = earliest(deadline_ms, record.value.content());
         let hash = self.tables.hash;
         let slot = self.tables.slot_mut(at.slot);
@@ -270,16 +230,16 @@ impl Database {
                     garbage.extend(remains(&before));
                     old_labels = labels_of(before.content);
                     (
-                        Totals::of(key, &before),
+                        Tally::of(key, &before),
                         before.deadline_ms,
                         before.next_due(),
                         counts(before.deadline_ms, before.content),
                     )
                 }
-                None => (Totals::default(), None, None, Counts::default()),
+                None => (Tally::default(), None, None, Counts::default()),
             });
         self.account(at.slot, old, new);
-        self.resized(key, old.bytes, new.bytes);
+        self.resized(key, old.nominal, new.nominal);
         self.deadlines.count(at.slot, old_counts, new_counts);
         self.move_due(at, old_due, new_due);
         self.tables.relabel(at, old_labels, labels);
@@ -297,8 +257,8 @@ impl Database {
         let Some(before) = self.tables.get(key, at) else { return false };
         let (old_deadline, old_due) = (before.deadline_ms, before.next_due());
         let new_due = earliest(deadline_ms, before.content);
-        let old = Totals::of(key, &before);
-        let new = Totals::of(key, &Record { deadline_ms, ..before });
+        let old = Tally::of(key, &before);
+        let new = Tally::of(key, &Record { deadline_ms, ..before });
         let hash = self.tables.hash;
         let timing = KeyTimes { sequence, deadline_ms };
         self.tables.slot_mut(at.slot).table.retime(&hash, key, at.hash, timing);
@@ -310,7 +270,7 @@ impl Database {
 
     /// Changes a value, in place when it is a big one. Counts as a use of the key. The deadline stays. An absent key begins with no bytes.
     /// `edit` gets the form of the value, `None` for an absent key, and returns the form that it has from now on; or `None` when it has left
-    /// the elements as they were. Returns the new form and the accounted bytes. A small collection that has become empty is not stored, because
+    /// the elements as they were. Returns the new form and the nominal size. A small collection that has become empty is not stored, because
     /// the caller removes it.
     pub(crate) fn edit(
         &mut self,
@@ -333,21 +293,23 @@ impl Database {
             return Some((form, size));
         };
         let (form_before, deadline_ms, value) = entry.open(now_ms);
-        let state = |content: Content<'_>| (content.size(), earliest(deadline_ms, content));
+        let state = |content: Content<'_>| {
+            (content.size(), Tally::of_parts(key, content, deadline_ms), earliest(deadline_ms, content))
+        };
         let content = match &value {
             ValueMut::Packed(bytes) => Content::Flat(bytes),
             ValueMut::Big(big) => big.content(),
         };
-        let (old_size, old_due) = state(content);
+        let (old_size, old, old_due) = state(content);
         let old_counts = counts(None, content);
         let mut relabelled = None;
-        let (form, size, new_due, new_counts);
+        let (form, size, new, new_due, new_counts);
         if matches!(content, Content::Flat(_)) && old_size <= MAX_PACKED {
             // With room, so that most changes need no second allocation.
             let mut data = Data::Flat(Vec::with_capacity(MAX_PACKED));
             data.flat_mut().extend_from_slice(content.flat());
             form = edit(Some(form_before), &mut data)?;
-            (size, new_due) = state(data.content());
+            (size, new, new_due) = state(data.content());
             if form.is_collection() && data.is_empty() {
                 return Some((form, size));
             }
@@ -360,16 +322,25 @@ impl Database {
                 relabelled = take_change(data);
                 form
             })?;
-            (size, new_due) = state(big.content());
+            (size, new, new_due) = state(big.content());
             new_counts = counts(None, big.content());
-            entry.stamp(form, sequence);
+            // A value that has shrunk returns into its record.
+            match big.content().packed().map(<[u8]>::to_vec) {
+                Some(bytes) => entry.replace(NewRecord {
+                    value: NewValue::Bytes(&bytes),
+                    form,
+                    sequence,
+                    deadline_ms,
+                    now_ms,
+                }),
+                None => entry.stamp(form, sequence),
+            }
         }
-        if size != old_size {
+        if new != old {
             // The page counts keys only, and their number stays.
-            let [old, new] = [old_size, size].map(|size| Totals::of_parts(key, size, deadline_ms));
             totals.change(old, new);
             self.tables.totals.change(old, new);
-            self.resized(key, old.bytes, new.bytes);
+            self.resized(key, old.nominal, new.nominal);
         }
         self.deadlines.count(at.slot, old_counts, new_counts);
         if let Some([old, new]) = relabelled {
@@ -465,8 +436,8 @@ impl Database {
         let slot = self.tables.slot_mut(at.slot);
         slot.table.remove(&hash, key, at.hash);
         slot.deleted = sequence;
-        self.account(at.slot, old, Totals::default());
-        self.resized(key, old.bytes, 0);
+        self.account(at.slot, old, Tally::default());
+        self.resized(key, old.nominal, 0);
         self.deadlines.count(at.slot, old_counts, Counts::default());
         self.move_due(at, old_due, None);
     }
@@ -497,7 +468,7 @@ impl Database {
         self.garbage.push(Remains::Deadlines(other.deadlines));
     }
 
-    fn account(&mut self, slot: Slot, old: Totals, new: Totals) {
+    fn account(&mut self, slot: Slot, old: Tally, new: Tally) {
         self.tables.account(slot, old, new);
     }
 
@@ -510,7 +481,7 @@ impl Database {
             let SlotTable { table, totals, labels, .. } = std::mem::take(other.tables.slot_mut(slot));
             let own = self.tables.slot_mut(slot);
             (own.table, own.labels) = (table, labels);
-            self.account(slot, Totals::default(), totals);
+            self.account(slot, Tally::default(), totals);
             other.deadlines.take(slot).into_iter().for_each(|due| self.deadlines.put(slot, due));
         }
         largest.iter().for_each(|(bytes, key)| self.resized(key, 0, *bytes));
@@ -522,7 +493,7 @@ impl Database {
         for &slot in slots {
             let empty = SlotTable { deleted: sequence, ..SlotTable::default() };
             let totals = self.tables.totals_of(slot);
-            self.account(slot, totals, Totals::default());
+            self.account(slot, totals, Tally::default());
             let SlotTable { table, labels, .. } = mem::replace(self.tables.slot_mut(slot), empty);
             self.garbage.push(Remains::Slot(table, labels, self.deadlines.take(slot)));
         }
@@ -541,7 +512,7 @@ impl Database {
         self.garbage.append(&mut other.garbage);
     }
 
-    /// The largest keys that are known, with their accounted bytes, the largest first.
+    /// The largest keys that are known, with their nominal sizes, the largest first.
     pub(crate) fn largest(&self) -> Vec<(u64, &[u8])> {
         self.big_keys.largest(|key| self.tables.size_of(key))
     }
@@ -592,15 +563,10 @@ impl Loader {
         self.database.tables.slot_mut(slot).deleted = deleted;
     }
 
-    /// The accounted bytes of a key.
-    pub(crate) fn bytes_of(key: &[u8], data: &Data, deadline_ms: Option<u64>) -> u64 {
-        Totals::of_parts(key, data.content().size(), deadline_ms).bytes
-    }
-
     /// Adds a key.
     pub(crate) fn add(&mut self, key: &[u8], at: Locator, record: NewRecord<'_>) {
         let deadline_ms = record.deadline_ms;
-        let totals = Totals::of_parts(key, record.value.content().size(), deadline_ms);
+        let totals = Tally::of_parts(key, record.value.content(), deadline_ms);
         let due = earliest(deadline_ms, record.value.content());
         self.database.deadlines.count(
             at.slot,
@@ -611,8 +577,8 @@ impl Loader {
         let hash = self.database.tables.hash;
         let slot = self.database.tables.slot_mut(at.slot);
         slot.table.put(&hash, key, at.hash, record, |_| ());
-        self.database.tables.account(at.slot, Totals::default(), totals);
-        self.database.resized(key, 0, totals.bytes);
+        self.database.tables.account(at.slot, Tally::default(), totals);
+        self.database.resized(key, 0, totals.nominal);
         if let Some(due) = due {
             self.deadlines.push((due, at));
         }
@@ -640,14 +606,14 @@ impl Tables {
         self.totals.expiring
     }
 
-    pub(crate) fn used_memory(&self) -> u64 {
-        self.totals.bytes
+    pub(crate) fn tally(&self) -> Tally {
+        self.totals
     }
 
-    /// Accounted bytes of a key; 0 when it is absent.
+    /// Nominal size of a key; 0 when it is absent.
     fn size_of(&self, key: &[u8]) -> u64 {
         let at = Locator { slot: slot_of(key), hash: self.hash.of(key) };
-        self.get(key, at).map_or(0, |record| record.used_memory(key))
+        self.get(key, at).map_or(0, |record| Tally::of(key, &record).nominal)
     }
 
     pub(crate) fn flushed(&self) -> u64 {
@@ -674,8 +640,16 @@ impl Tables {
         self.slot(slot).map_or(0, |slot| slot.totals.keys)
     }
 
-    pub(crate) fn totals_of(&self, slot: Slot) -> Totals {
-        self.slot(slot).map_or(Totals::default(), |slot| slot.totals)
+    /// The accounted bytes that the removal of a key frees. The last key of a slot frees the slot's own memory too.
+    pub(crate) fn freed_by(&self, slot: Slot, key: &[u8], record: &Record<'_>, level: u16) -> u64 {
+        let before = self.totals_of(slot);
+        let mut after = before;
+        after.change(Tally::of(key, record), Tally::default());
+        before.with_slot().bytes_at(level) - after.with_slot().bytes_at(level)
+    }
+
+    pub(crate) fn totals_of(&self, slot: Slot) -> Tally {
+        self.slot(slot).map_or(Tally::default(), |slot| slot.totals)
     }
 
     /// The table of a key's slot, if there is one, and the hash of the key.
@@ -822,12 +796,18 @@ impl Tables {
         Some(&self.pages[slot.index() / PAGE_SLOTS].as_deref()?.slots[slot.index() % PAGE_SLOTS])
     }
 
-    fn account(&mut self, slot: Slot, old: Totals, new: Totals) {
+    fn account(&mut self, slot: Slot, old: Tally, new: Tally) {
+        if old == new {
+            return;
+        }
         let page = self.page_mut(slot);
         page.keys += new.keys;
         page.keys -= old.keys;
-        page.slots[slot.index() % PAGE_SLOTS].totals.change(old, new);
-        self.totals.change(old, new);
+        let totals = &mut page.slots[slot.index() % PAGE_SLOTS].totals;
+        let before = totals.with_slot();
+        totals.change(old, new);
+        let after = totals.with_slot();
+        self.totals.change(before, after);
     }
 
     /// Like [`slot_mut`](Self::slot_mut), for a slot that has or had a key. `None` for some others.

@@ -1,10 +1,13 @@
 //! The index of a database's deadlines. It is kept for each slot, so that a slot leaves or arrives without work for each of its keys.
 
-use crate::{SLOTS, Slot, keyspace::database::Locator};
+use crate::{
+    SLOTS, Slot,
+    keyspace::database::Locator,
+    value::tree::{At, Edit, Tree},
+};
 use std::{
     cmp::Reverse,
     collections::{BTreeSet, BinaryHeap},
-    ops::Bound,
 };
 
 const PAGE_SLOTS: usize = 256;
@@ -22,13 +25,14 @@ pub(crate) struct Deadlines {
 /// The part of one slot.
 #[derive(Default, Debug)]
 pub(crate) struct SlotDeadlines {
-    /// Deadline and hash.
-    due: BTreeSet<(u64, u64)>,
+    /// The hashes under their deadlines, the highest byte first.
+    due: Tree<8>,
     counts: Counts,
 }
 
 /// Sums over a slot or a database.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+#[repr(Rust, packed(8))]
 pub(crate) struct Counts {
     /// Of the deadlines of the keys.
     pub(crate) sum_ms: u128,
@@ -51,7 +55,12 @@ impl Counts {
 
 impl SlotDeadlines {
     fn first(&self, slot: Slot) -> Option<(u64, Locator)> {
-        self.due.first().map(|&(deadline_ms, hash)| (deadline_ms, Locator { slot, hash }))
+        self.at(slot, 0)
+    }
+
+    fn at(&self, slot: Slot, rank: usize) -> Option<(u64, Locator)> {
+        let (deadline_ms, hash) = self.due.get(At::Index(rank))?;
+        Some((deadline_ms, Locator { slot, hash: u64::from_be_bytes(*hash.first_chunk()?) }))
     }
 }
 
@@ -73,15 +82,15 @@ impl Deadlines {
     /// All of them, the earliest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, Locator)> {
         let mut firsts = self.firsts.iter().copied().peekable();
-        // The next one of each slot whose first has been returned.
+        // The next one of each slot whose first has been returned, and its rank there.
         let mut later = BinaryHeap::new();
         std::iter::from_fn(move || {
-            let is_first = |first: &(u64, Locator)| later.peek().is_none_or(|Reverse(other)| first < other);
-            let (deadline_ms, at) =
-                firsts.next_if(is_first).or_else(|| later.pop().map(|Reverse(next)| next))?;
-            let behind = (Bound::Excluded((deadline_ms, at.hash)), Bound::Unbounded);
-            let next = self.slot(at.slot).and_then(|slot| slot.due.range(behind).next());
-            later.extend(next.map(|&(deadline_ms, hash)| Reverse((deadline_ms, Locator { hash, ..at }))));
+            let is_first =
+                |first: &(u64, Locator)| later.peek().is_none_or(|Reverse((other, _))| first < other);
+            let first = firsts.next_if(is_first).map(|first| (first, 0));
+            let ((deadline_ms, at), rank) = first.or_else(|| later.pop().map(|Reverse(next)| next))?;
+            let next = self.slot(at.slot).and_then(|slot| slot.at(at.slot, rank + 1));
+            later.extend(next.map(|next| Reverse((next, rank + 1))));
             Some((deadline_ms, at))
         })
     }
@@ -89,7 +98,8 @@ impl Deadlines {
     pub(crate) fn insert(&mut self, deadline_ms: u64, at: Locator) {
         let slot = self.slot_mut(at.slot);
         let first = slot.first(at.slot);
-        slot.due.insert((deadline_ms, at.hash));
+        let hash = at.hash.to_be_bytes();
+        slot.due.edit(At::Key(deadline_ms, &hash), Edit::Put(&hash), |_| ());
         if first.is_none_or(|first| (deadline_ms, at) < first) {
             first.inspect(|first| _ = self.firsts.remove(first));
             self.firsts.insert((deadline_ms, at));
@@ -98,14 +108,10 @@ impl Deadlines {
 
     pub(crate) fn remove(&mut self, deadline_ms: u64, at: Locator) {
         let slot = self.slot_mut(at.slot);
-        if slot.first(at.slot) != Some((deadline_ms, at)) {
-            slot.due.remove(&(deadline_ms, at.hash));
+        let first = slot.first(at.slot);
+        slot.due.edit(At::Key(deadline_ms, &at.hash.to_be_bytes()), Edit::Remove, |_| ());
+        if first != Some((deadline_ms, at)) {
             return;
-        }
-        slot.due.pop_first();
-        if slot.due.is_empty() {
-            // An empty tree keeps its node.
-            slot.due = BTreeSet::new();
         }
         let next = slot.first(at.slot);
         self.firsts.remove(&(deadline_ms, at));
@@ -142,7 +148,10 @@ impl Deadlines {
     /// Gives a slot without deadlines these, each with its hash. That is cheaper than adding them one by one, and leaves full nodes.
     pub(crate) fn load(&mut self, slot: Slot, due: impl Iterator<Item = (u64, u64)>) {
         let own = self.slot_mut(slot);
-        own.due = due.collect();
+        let mut due: Vec<_> = due.map(|(deadline_ms, hash)| (deadline_ms, hash.to_be_bytes())).collect();
+        due.sort_unstable();
+        due.dedup();
+        own.due = due.iter().map(|(deadline_ms, hash)| (*deadline_ms, &hash[..])).collect();
         let first = own.first(slot);
         self.firsts.extend(first);
     }

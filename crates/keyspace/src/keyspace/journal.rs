@@ -240,7 +240,6 @@ impl Journal {
                     |_, data| {
                         let string = data.flat_mut();
                         string.truncate(len);
-                        string.shrink_to(2 * len);
                         string[offset..][..bytes.len()].copy_from_slice(&self.texts[bytes]);
                         Some(form)
                     },

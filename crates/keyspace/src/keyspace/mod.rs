@@ -16,6 +16,7 @@ pub(crate) mod libraries;
 pub(crate) mod scripts;
 pub(crate) mod table;
 pub(crate) mod tombstones;
+pub(crate) mod totals;
 pub(crate) mod waiters;
 
 use crate::{
@@ -370,10 +371,15 @@ impl Keyspace {
         self.sequence
     }
 
-    /// Accounted memory in bytes: scripts, keys, values and a fixed charge per key. It does not depend on the allocator, so it is equal on all
-    /// replicas.
+    /// Accounted memory in bytes: scripts, keys and values. It follows from their content, so it is equal on all replicas.
     pub fn used_memory(&self) -> u64 {
-        let data: u64 = self.touched().iter().map(|database| database.tables().used_memory()).sum();
+        self.used_memory_at(self.rules.level)
+    }
+
+    /// The accounted memory that the data would have at a feature level. It visits no key, and is as cheap as
+    /// [`used_memory`](Self::used_memory).
+    pub fn used_memory_at(&self, level: u16) -> u64 {
+        let data: u64 = self.touched().iter().map(|database| database.tables().tally().bytes_at(level)).sum();
         data + self.scripts.used_memory()
     }
 
@@ -393,9 +399,10 @@ impl Keyspace {
     pub fn big_keys(&self, count: usize) -> Vec<BigKey> {
         let mut found: Vec<BigKey> = Vec::new();
         for (db, database) in (0..).zip(&self.databases) {
-            for (bytes, key) in database.largest().into_iter().take(count) {
+            for (_, key) in database.largest() {
                 let record = database.tables().get(key, self.locate(key));
                 let kind = record.map_or("none", |record| record.value.type_name());
+                let bytes = record.map_or(0, |record| record.used_memory(key, self.rules.level));
                 found.push(BigKey { db, key: key.to_vec(), kind, bytes });
             }
         }
@@ -445,7 +452,7 @@ impl Keyspace {
         database.is_some_and(|database| database.tables().get(key, self.locate(key)).is_some())
     }
 
-    /// Accounted bytes of a value; 0 for an absent key.
+    /// Nominal size of a value; 0 for an absent key.
     pub fn size_of(&self, db: u16, key: &[u8]) -> usize {
         let record =
             self.databases.get(usize::from(db)).and_then(|db| db.tables().get(key, self.locate(key)));

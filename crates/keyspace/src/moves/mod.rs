@@ -12,7 +12,10 @@ pub(crate) mod pieces;
 pub(crate) mod redo;
 pub(crate) mod staging;
 
-use crate::{Clients, Keyspace, Slot, Totals, keyspace::checksum::Change};
+use crate::{
+    Clients, Keyspace, Slot, Totals,
+    keyspace::{checksum::Change, totals::Tally},
+};
 
 /// The kinds of records. Each begins with one text, the head, whose first byte is its kind.
 const KEY: u8 = 1;
@@ -25,10 +28,15 @@ const TOTALS: u8 = 6;
 impl Keyspace {
     /// The counts over some slots, in all databases.
     pub fn totals_of(&self, slots: impl Iterator<Item = Slot>) -> Totals {
-        let mut totals = Totals::default();
+        let tally = self.tally_of(slots);
+        Totals { keys: tally.keys, expiring: tally.expiring, bytes: tally.bytes_at(self.rules.level) }
+    }
+
+    fn tally_of(&self, slots: impl Iterator<Item = Slot>) -> Tally {
+        let mut totals = Tally::default();
         for slot in slots {
             for database in &self.databases[..self.touched] {
-                totals.change(Totals::default(), database.tables().totals_of(slot));
+                totals.change(Tally::default(), database.tables().totals_of(slot).with_slot());
             }
         }
         totals

@@ -117,7 +117,7 @@ impl Keyspace {
     /// Why the stream has a gap.
     pub fn take_redo(&mut self) -> Result<VecDeque<Piece>, &'static str> {
         let exported = &self.redo.as_ref().ok_or("the replica has loaded a snapshot")?.exported;
-        let totals = self.totals_of((0..SLOTS).filter_map(Slot::new).filter(|slot| exported[slot.index()]));
+        let totals = self.tally_of((0..SLOTS).filter_map(Slot::new).filter(|slot| exported[slot.index()]));
         let (known, level) = (self.scripts.known(), self.rules.level);
         let redo = self.redo.as_mut().expect("it was there");
         redo.interrupted.map_or(Ok(()), Err)?;
@@ -128,7 +128,7 @@ impl Keyspace {
             out.pass_on(0).expect("a vector takes everything");
             redo.record(SCRIPTS, &[], &bytes);
         }
-        redo.record(TOTALS, &[totals.keys as u64, totals.expiring as u64, totals.bytes], b"");
+        redo.record(TOTALS, &[totals.keys as u64, totals.expiring as u64, totals.nominal], b"");
         let pieces = redo.pieces.take_all();
         redo.taken += pieces.iter().map(|piece| piece.bytes.len() as u64).sum::<u64>();
         Ok(pieces)

@@ -259,7 +259,7 @@ impl Staging {
                 [
                     keys + tables.len() as u64,
                     expiring + tables.expiring() as u64,
-                    bytes + tables.used_memory(),
+                    bytes + tables.tally().nominal,
                 ]
             });
             let differs =

@@ -17,6 +17,7 @@ use crate::{
         scripts::{Known, Scripts},
         table::{NewRecord, Record},
         tombstones::Tombstones,
+        totals::Tally,
         waiters::{Waiters, Waiting},
     },
     snapshot::chunks::{CHUNK_BYTES, Chunks, byte, read_number, skip_text, text},
@@ -264,9 +265,11 @@ fn read_database<R: BufRead>(
                 return Err(RestoreError::Malformed("a key that is not in order"));
             }
             let is_kept = match (&data, &mut *purpose) {
-                (Some(data), Purpose::Select(keeps)) => {
-                    keeps(db, slot, Loader::bytes_of(&key, data, deadline_ms))
-                }
+                (Some(data), Purpose::Select(keeps)) => keeps(
+                    db,
+                    slot,
+                    Tally::of_parts(&key, data.content(), deadline_ms).bytes_at(keyspace.rules.level),
+                ),
                 _ => !is_check,
             };
             match (data, &mut *purpose) {

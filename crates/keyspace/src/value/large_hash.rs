@@ -44,8 +44,16 @@ impl<'a> Moment<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct LargeHash {
     fields: Map,
+    /// `None` while no field has a deadline.
+    index: Option<Box<Index>>,
+}
+
+#[derive(Clone, Default, Debug)]
+struct Index {
     /// The fields that have a deadline, under it.
     due: Tree<8>,
+    /// Bytes of their names.
+    bytes: usize,
 }
 
 /// The value of a field and its deadline, in milliseconds since the epoch.
@@ -86,7 +94,7 @@ fn state_of(packed: Option<&[u8]>, at: Moment<'_>) -> (bool, Option<u64>) {
 
 impl LargeHash {
     pub(crate) fn new(seed: [u8; 16]) -> LargeHash {
-        LargeHash { fields: Map::new(seed), due: Tree::default() }
+        LargeHash { fields: Map::new(seed), index: None }
     }
 
     /// A hash of about `len` fields: names, values and deadlines. Of those with equal names, the first one counts.
@@ -107,7 +115,23 @@ impl LargeHash {
             );
             due.sort_unstable();
         }
-        LargeHash { due: due.into_iter().collect(), fields }
+        let bytes = due.iter().map(|(_, name)| name.len()).sum();
+        let index = (!due.is_empty()).then(|| Box::new(Index { due: due.into_iter().collect(), bytes }));
+        LargeHash { fields, index }
+    }
+
+    fn due(&self) -> &Tree<8> {
+        static NONE: Tree<8> = Tree::EMPTY;
+        self.index.as_ref().map_or(&NONE, |index| &index.due)
+    }
+
+    pub(super) fn allocated(&self) -> usize {
+        const INDEX_BYTES: usize = 48;
+        const DEADLINE_BYTES: usize = 4;
+        let len = self.expiring();
+        let of_index =
+            |index: &Index| INDEX_BYTES + Tree::<8>::allocated(len, index.bytes + len * DEADLINE_BYTES);
+        self.fields.allocated() + self.index.as_deref().map_or(0, of_index)
     }
 
     pub(crate) fn names(&self) -> &Map {
@@ -121,22 +145,22 @@ impl LargeHash {
 
     /// Number of fields whose deadline has passed.
     pub(crate) fn passed(&self, at: Moment<'_>) -> usize {
-        let passed = self.due.rank(at.now_ms.saturating_add(1), &[]);
-        let latest = passed.checked_sub(1).and_then(|last| self.due.get(At::Index(last)));
+        let passed = self.due().rank(at.now_ms.saturating_add(1), &[]);
+        let latest = passed.checked_sub(1).and_then(|last| self.due().get(At::Index(last)));
         latest.inspect(|(deadline, _)| _ = at.is_after(*deadline));
         passed
     }
 
     /// Whether the deadlines of all fields have passed.
     pub(crate) fn is_gone(&self, at: Moment<'_>) -> bool {
-        self.due.len() == self.len()
+        self.due().len() == self.len()
             && self.passed(Moment { log: None, ..at }) == self.len()
             && self.passed(at) > 0
     }
 
     /// Number of fields that have a deadline.
     pub(crate) fn expiring(&self) -> usize {
-        self.due.len()
+        self.due().len()
     }
 
     /// Bytes of all names and values, with the deadlines.
@@ -146,7 +170,7 @@ impl LargeHash {
 
     /// The earliest deadline of a field.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.due.get(At::Index(0)).map(|(deadline, _)| deadline)
+        self.due().get(At::Index(0)).map(|(deadline, _)| deadline)
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<Field<'_>> {
@@ -173,7 +197,7 @@ impl LargeHash {
     ) -> impl Fn(usize) -> Option<(&'a [u8], Field<'a>)> + use<'a> {
         // For each field whose deadline has passed: the number of other fields before it.
         let mut gaps: Vec<usize> =
-            self.due.iter(0).take(self.passed(at)).map(|(_, name)| self.fields.rank(name)).collect();
+            self.due().iter(0).take(self.passed(at)).map(|(_, name)| self.fields.rank(name)).collect();
         gaps.sort_unstable();
         gaps.iter_mut().enumerate().for_each(|(earlier, rank)| *rank -= earlier);
         move |rank| {
@@ -207,19 +231,25 @@ impl LargeHash {
 
     fn record_deadline(&mut self, name: &[u8], field: Field<'_>) {
         if let Some(deadline) = field.deadline_ms {
-            self.due.edit(At::Key(deadline, name), Edit::Insert(name), |_| ());
+            let index = self.index.get_or_insert_default();
+            index.bytes += name.len();
+            index.due.edit(At::Key(deadline, name), Edit::Insert(name), |_| ());
         }
     }
 
     fn forget_deadline(&mut self, name: &[u8], deadline_ms: Option<u64>) {
-        if let Some(deadline) = deadline_ms {
-            self.due.edit(At::Key(deadline, name), Edit::Remove, |_| ());
+        if let Some(deadline) = deadline_ms
+            && let Some(index) = &mut self.index
+        {
+            index.bytes -=
+                index.due.edit(At::Key(deadline, name), Edit::Remove, |old| old.map_or(0, <[u8]>::len));
+            self.index.take_if(|index| index.due.len() == 0);
         }
     }
 
     /// Removes fields whose deadline has passed, the earliest first, at most `limit` of them. Returns their names.
     pub(crate) fn remove_due(&mut self, now_ms: u64, limit: usize) -> Vec<Vec<u8>> {
-        let due = self.due.iter(0).take(self.passed(Moment::of_entry(now_ms)).min(limit));
+        let due = self.due().iter(0).take(self.passed(Moment::of_entry(now_ms)).min(limit));
         let names: Vec<Vec<u8>> = due.map(|(_, name)| name.to_vec()).collect();
         names.iter().for_each(|name| _ = self.remove(name, Moment::default()));
         names

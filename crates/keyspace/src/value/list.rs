@@ -149,6 +149,10 @@ impl Row {
         self.bytes + self.len()
     }
 
+    pub(super) fn allocated(&self) -> usize {
+        Tree::<0>::allocated(self.len(), self.bytes)
+    }
+
     /// Whether the elements fit into a small list.
     #[inline]
     fn is_small(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Values: the data that a key can hold. The data structures do not know commands, arguments or replies.
 
+pub(crate) mod allocation;
 pub(crate) mod bits;
 pub(crate) mod double;
 mod flat;
@@ -19,6 +20,8 @@ mod texts;
 pub(crate) mod tree;
 
 use crate::{BASE_LEVEL, Error};
+pub(crate) use allocation::reserve;
+use allocation::{block, fit};
 pub(crate) use flat::is_same;
 pub use hash::Fields;
 use large_hash::LargeHash;
@@ -168,7 +171,7 @@ pub(crate) enum Large {
     Series(Box<Series>),
 }
 
-/// Accounted bytes of an element of a large collection, beside its content.
+/// Nominal bytes of an element of a large collection, beside its content.
 const ELEMENT_CHARGE: usize = 12;
 
 /// About the accounted bytes of a collection of this form whose elements have these lengths; never less.
@@ -184,15 +187,11 @@ pub(crate) fn extend_to(string: &mut Vec<u8>, end: usize) {
     string.resize(string.len().max(end), 0);
 }
 
-/// Makes room for `end` bytes. A large string gets an eighth more than it needs, not twice as much.
-pub(crate) fn reserve(string: &mut Vec<u8>, end: usize) {
-    const LARGE: usize = 1 << 20;
-    if end > LARGE && end > string.capacity() {
-        string.reserve_exact(end.max(string.len() + string.len() / 8) - string.len());
-    }
-}
+/// Allocated bytes of the shared part of a [`Big`].
+const FLAT_BYTES: usize = 32;
+const LARGE_BYTES: usize = 80;
 
-/// Accounted bytes of a field's deadline.
+/// Nominal bytes of a field's deadline.
 const DEADLINE_CHARGE: usize = 24;
 
 impl Large {
@@ -218,7 +217,20 @@ impl Large {
         }
     }
 
-    /// Accounted bytes. They depend on the elements only.
+    /// Allocated bytes. They depend on the elements only.
+    fn allocated(&self) -> usize {
+        LARGE_BYTES
+            + match self {
+                Large::Set(map) => map.allocated(),
+                Large::Hash(hash) => hash.allocated(),
+                Large::SortedSet(ranking) => ranking.allocated(),
+                Large::List(row) => row.allocated(),
+                Large::Stream(stream) => stream.allocated(),
+                Large::Series(series) => series.allocated(),
+            }
+    }
+
+    /// Nominal bytes. They depend on the elements only.
     fn size(&self) -> usize {
         match self {
             Large::Set(map) => map.bytes() + map.len() * ELEMENT_CHARGE,
@@ -252,6 +264,17 @@ impl Data {
         match self {
             Data::Flat(bytes) => Content::Flat(bytes),
             Data::Large(large) => Content::Large(large),
+        }
+    }
+
+    /// Frees the spare capacity that a change has left. Trees do that themselves.
+    #[inline]
+    fn fit(&mut self) {
+        match self {
+            Data::Flat(bytes) => fit(bytes),
+            Data::Large(Large::Stream(stream)) => stream.fit(),
+            Data::Large(Large::Series(series)) => fit(&mut series.rules),
+            Data::Large(_) => {}
         }
     }
 
@@ -302,7 +325,31 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// Accounted bytes.
+    /// Whether a part of the value has a TTL.
+    #[inline]
+    pub(crate) fn has_expiring_part(self) -> bool {
+        matches!(self, Content::Large(Large::Hash(hash)) if hash.expiring() > 0)
+    }
+
+    /// The bytes of a value that fits into the record of its key.
+    #[inline]
+    pub(crate) fn packed(self) -> Option<&'a [u8]> {
+        match self {
+            Content::Flat(bytes) if bytes.len() <= MAX_PACKED => Some(bytes),
+            _ => None,
+        }
+    }
+
+    /// Allocated bytes of the value as a [`Big`].
+    #[inline]
+    pub(crate) fn allocated(self) -> usize {
+        match self {
+            Content::Flat(bytes) => FLAT_BYTES + block(bytes.len()),
+            Content::Large(large) => large.allocated(),
+        }
+    }
+
+    /// Nominal bytes.
     pub(crate) fn size(self) -> usize {
         match self {
             Content::Flat(bytes) => bytes.len(),
@@ -334,6 +381,7 @@ impl Big {
             Big::Flat(bytes) => {
                 let mut data = Data::Flat(std::mem::take(Arc::make_mut(bytes)));
                 let result = edit(&mut data);
+                data.fit();
                 match data {
                     Data::Flat(changed) => *Arc::make_mut(bytes) = changed,
                     large @ Data::Large(_) => *self = Big::from(large),
@@ -343,6 +391,7 @@ impl Big {
             Big::Large(place) => {
                 let data = Arc::make_mut(place);
                 let result = edit(data);
+                data.fit();
                 if let Data::Flat(_) = data {
                     *self = Big::from(std::mem::take(data));
                 }
@@ -360,7 +409,8 @@ pub(crate) fn prefetch<T>(value: &T) {
 }
 
 impl From<Data> for Big {
-    fn from(data: Data) -> Big {
+    fn from(mut data: Data) -> Big {
+        data.fit();
         match data {
             Data::Flat(bytes) => Big::Flat(Arc::new(bytes)),
             Data::Large(_) => Big::Large(Arc::new(data)),
@@ -448,7 +498,8 @@ impl Encoding {
         !matches!(self, Encoding::Whole | Encoding::Edited | Encoding::Text | Encoding::Copied)
     }
 
-    pub(crate) fn from_number(number: u8) -> Option<Encoding> {
+    /// The encoding with this number.
+    pub fn from_number(number: u8) -> Option<Encoding> {
         const ALL: [Encoding; 14] = [
             Encoding::Whole,
             Encoding::Edited,

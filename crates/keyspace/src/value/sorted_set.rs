@@ -14,8 +14,8 @@ use std::{cmp::Ordering, ops::Range};
 pub(crate) struct Ranking {
     /// The score of each member, as [`pack`] writes it.
     scores: Map,
-    /// The members under their [`ordered`] scores.
-    order: Tree<8>,
+    /// The members under their [`ordered`] scores. Boxed, because all large values have the size of the largest kind.
+    order: Box<Tree<8>>,
     /// Whether a member has or had the score -0, which the order does not tell from 0.
     has_signed_zero: bool,
 }
@@ -203,7 +203,7 @@ impl<'a> Scored<'a> {
 
 impl Ranking {
     fn new(rules: &Rules) -> Ranking {
-        Ranking { scores: Map::new(rules.seed), order: Tree::default(), has_signed_zero: false }
+        Ranking { scores: Map::new(rules.seed), order: Box::default(), has_signed_zero: false }
     }
 
     /// Of equal members, the first one counts.
@@ -220,11 +220,17 @@ impl Ranking {
         entries.sort_unstable_by(|a, b| compare(*a, *b));
         let has_signed_zero = entries.iter().any(|(_, score)| is_signed_zero(*score));
         let order = entries.into_iter().map(|(member, score)| (ordered(score), member)).collect();
-        Ranking { scores, order, has_signed_zero }
+        Ranking { scores, order: Box::new(order), has_signed_zero }
     }
 
     pub(crate) fn names(&self) -> &Map {
         &self.scores
+    }
+
+    pub(super) fn allocated(&self) -> usize {
+        const ORDER_BYTES: usize = 32;
+        // A score takes about as many bytes in the order as it does packed.
+        ORDER_BYTES + self.scores.allocated() + Tree::<8>::allocated(self.scores.len(), self.scores.bytes())
     }
 
     /// Bytes of the members and scores.

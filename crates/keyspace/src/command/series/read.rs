@@ -193,7 +193,7 @@ pub(super) fn info(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
     out.map(if is_debug { 16 } else { 14 });
     let figures = [
         ("totalSamples", series.len() as u64),
-        ("memoryUsage", series.size() as u64),
+        ("memoryUsage", series.size_at(reader.keyspace().rules.level) as u64),
         ("firstTimestamp", series.samples.range(series.floor(), MAX_TIME).next().unwrap_or_default().time),
         ("lastTimestamp", series.samples.newest().unwrap_or_default().time),
         ("retentionTime", series.retention_ms),

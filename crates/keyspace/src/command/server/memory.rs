@@ -25,7 +25,9 @@ fn usage(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
         options = rest;
     }
     match reader.peek(args[2]) {
-        Some(record) => out.int(i64::try_from(record.used_memory(args[2])).unwrap_or(i64::MAX)),
+        Some(record) => out.int(
+            i64::try_from(record.used_memory(args[2], reader.keyspace().rules.level)).unwrap_or(i64::MAX),
+        ),
         None => out.null(),
     }
     Ok(())

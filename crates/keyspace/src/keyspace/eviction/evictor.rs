@@ -114,7 +114,8 @@ impl Evictor {
             {
                 Mark { db, at, number: record.sequence }.write(&mut victims);
                 hashes.push(at.hash);
-                (bytes, fruitless) = (bytes + record.used_memory(key), 0);
+                bytes += keyspace.tables(db).freed_by(at.slot, key, &record, keyspace.rules.level);
+                fruitless = 0;
             }
         }
         let (is_short, has_more) = (bytes < excess, self.chosen.len() < evictable);

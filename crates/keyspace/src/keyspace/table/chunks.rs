@@ -1,103 +1,98 @@
-//! The bytes of a segment's records, in chunks.
+//! The bytes of a segment's records, in chunks without holes.
 //!
-//! A record keeps its place until all records of the segment are copied to a new layout. Adding a record moves nothing but
-//! the last chunk, which doubles from [`LEAST`] bytes to its limit. So nearly all allocations of all segments have one
-//! size, and another segment can use a freed one. (A single buffer per segment would grow through all size classes of the
-//! allocator and leave behind pages that a few live blocks keep in use.)
-//!
-//! A record lies in one chunk. The limit of a chunk is [`USUAL`] bytes. It is higher for long records, because the unused
-//! ends of chunks would waste too much.
+//! A chunk is `[bytes in use: 2][records]`, in the smallest block that holds them. New records go into the last chunk. When a record leaves or
+//! shrinks, its chunk closes the gap and takes records from the last one. So memory follows the records, not their history, and a change moves
+//! about one chunk.
 
+use super::segment::Cell;
+use crate::value::allocation::block;
 use smallvec::SmallVec;
 
 /// The place of a record: number of the chunk, and offset in it.
-#[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Place(pub(super) [u8; 3]);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Place(pub(super) u32);
 
-/// Number of bits of a place that hold the offset.
-const OFFSET_BITS: u32 = 11;
 /// Longest chunk, bytes.
-const MOST: usize = 1 << OFFSET_BITS;
-/// Limit of chunks with short records, bytes.
-const USUAL: usize = 512;
-/// Shortest chunk, bytes.
-const LEAST: usize = 64;
+const MOST: usize = 1024;
+/// Bytes before the first record.
+const HEAD: usize = 2;
 /// Number of chunks that a segment can list without another allocation.
-const INLINE: usize = 6;
-/// Holes with fewer bytes in all are not worth a new layout.
-const WORTHWHILE: usize = 256;
+const INLINE: usize = 4;
 
 impl Place {
     fn new(chunk: usize, offset: usize) -> Place {
-        let place = (chunk << OFFSET_BITS | offset) as u32;
-        let [a, b, c, 0] = place.to_le_bytes() else {
-            panic!("a segment has 256 records, but for those of equal hashes");
-        };
-        Place([a, b, c])
+        Place((chunk * MOST + offset) as u32)
     }
 
     fn parts(self) -> (usize, usize) {
-        let [a, b, c] = self.0;
-        let place = u32::from_le_bytes([a, b, c, 0]) as usize;
-        (place >> OFFSET_BITS, place & (MOST - 1))
+        (self.0 as usize / MOST, self.0 as usize % MOST)
     }
+}
+
+/// Allocated bytes of a record among others of its size: its share of a full chunk, and of the pointer to that.
+#[inline]
+pub(super) fn allocated(size: usize) -> usize {
+    static SHARES: [u16; MOST] = {
+        let mut shares = [0; MOST];
+        let mut size = 1;
+        while size <= MOST - HEAD {
+            let records = (MOST - HEAD) / size;
+            shares[size] = ((block(HEAD + records * size) + 16) / records) as u16;
+            size += 1;
+        }
+        shares
+    };
+    SHARES[size].into()
 }
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Chunks {
     chunks: SmallVec<[Box<[u8]>; INLINE]>,
-    /// Used bytes of the last chunk.
-    end: u16,
-    /// Bytes that belonged to removed records. A new layout is due long before they reach the end of this type.
-    holes: u16,
-    /// The last hole of a short record and its size; 0 for none. In a cache, the next record often has that size.
-    spare: (Place, u8),
 }
 
 impl Chunks {
-    /// Reserves `size` bytes for a record; their content is arbitrary. `coming` is the number of bytes known to be needed
-    /// in all, including these.
-    pub(super) fn allocate(&mut self, size: usize, coming: usize) -> Place {
-        if size == usize::from(self.spare.1) {
-            self.holes -= size as u16;
-            return std::mem::take(&mut self.spare).0;
+    /// Reserves `size` bytes for a record; their content is arbitrary.
+    pub(super) fn allocate(&mut self, size: usize) -> Place {
+        if let Some(last) = self.chunks.len().checked_sub(1).filter(|last| self.end(*last) + size <= MOST) {
+            return self.append(last, size);
         }
-        let limit = (4 * size).next_power_of_two().clamp(USUAL, MOST);
-        let end = usize::from(self.end);
-        let wanted = |end: usize| (end + coming.max(size)).next_power_of_two().clamp(LEAST, limit);
-        match self.chunks.last_mut() {
-            Some(last) if end + size <= last.len() => {}
-            Some(last) if end + size <= limit => resize(last, wanted(end)),
+        if self.chunks.len() == self.chunks.capacity() {
+            self.chunks.reserve_exact(2);
+        }
+        let chunk = self.chunks.len();
+        self.chunks.push(vec![0; block(HEAD + size)].into_boxed_slice());
+        self.set_end(chunk, HEAD + size);
+        Place::new(chunk, HEAD)
+    }
+
+    /// Removes a record. `cells` are those of all others, which may move.
+    pub(super) fn release(&mut self, place: Place, size: usize, cells: &mut [Cell]) {
+        match self.last_record(cells) {
+            // Records of one size are common, and need no shift.
+            Some((cell, last_size)) if last_size == size && cell.place() > place => {
+                self.move_last(cell, size, place);
+            }
             _ => {
-                // Grows by 4 instead of doubling: a segment has few chunks, and their number soon stays the same.
-                if self.chunks.len() >= INLINE && self.chunks.len() == self.chunks.capacity() {
-                    self.chunks.reserve_exact(4);
-                }
-                self.chunks.push(vec![0; wanted(0)].into_boxed_slice());
-                self.end = 0;
+                self.shift(place, size, 0, cells);
+                self.refill(place.parts().0, cells);
             }
         }
-        let at = usize::from(self.end);
-        self.end = (at + size) as u16;
-        Place::new(self.chunks.len() - 1, at)
+        self.trim_last();
     }
 
-    /// Gives back the bytes of a record.
-    pub(super) fn release(&mut self, place: Place, size: usize) {
-        let (chunk, offset) = place.parts();
-        if chunk + 1 == self.chunks.len() && offset + size == usize::from(self.end) {
-            self.end = offset as u16;
-        } else {
-            self.holes = self.holes.saturating_add(size as u16);
-            self.spare = u8::try_from(size).map_or(self.spare, |size| (place, size));
+    /// Changes the size of a cell's record; its content is then arbitrary. Any record may move.
+    pub(super) fn resize(&mut self, cell: usize, old: usize, new: usize, cells: &mut [Cell]) {
+        let place = cells[cell].place();
+        let chunk = place.parts().0;
+        if self.end(chunk) + new - old > MOST {
+            cells[cell].set_place(self.allocate(new));
+            return self.release(place, old, cells);
         }
-    }
-
-    /// Whether the holes are at least a fifth of all bytes. With this limit a new layout moves each byte a bounded number
-    /// of times.
-    pub(super) fn is_wasteful(&self) -> bool {
-        let holes = self.holes as usize;
-        holes >= WORTHWHILE && holes * 5 >= self.bytes()
+        self.shift(place, old, new, cells);
+        if new < old {
+            self.refill(chunk, cells);
+            self.trim_last();
+        }
     }
 
     /// The bytes from the start of a record on.
@@ -120,34 +115,115 @@ impl Chunks {
         std::hint::black_box(bytes.fold(0, |all, byte| all ^ byte));
     }
 
-    /// Checks that each byte up to the last chunk's end belongs to exactly one of these records or is counted as a hole.
-    /// Ends of chunks that were too short for the next record are exempt.
+    /// Checks that these records fill the chunks without a gap or an overlap, and that no chunk is larger than it has to be.
     #[cfg(test)]
     pub(super) fn invariant_every_byte_is_used_once(&self, records: impl Iterator<Item = (Place, usize)>) {
-        let mut taken: Vec<Vec<bool>> = self.chunks.iter().map(|chunk| vec![false; chunk.len()]).collect();
+        let mut records: Vec<_> = records.collect();
+        records.sort_unstable();
+        let mut ends = vec![HEAD; self.chunks.len()];
         for (place, size) in records {
             let (chunk, offset) = place.parts();
-            for byte in &mut taken[chunk][offset..offset + size] {
-                assert!(!std::mem::replace(byte, true), "two records overlap in chunk {chunk}");
-            }
+            assert_eq!(offset, ends[chunk]);
+            ends[chunk] += size;
         }
-        let end = usize::from(self.end);
-        let free = taken.iter().flatten().filter(|taken| !**taken).count();
-        let behind = taken.last().map_or(0, |last| last.len() - end);
-        assert!(free >= self.holes as usize + behind, "{free} free, {} holes", self.holes);
-        assert!(taken.last().is_none_or(|last| !last[end..].contains(&true)), "a record behind the end");
-        assert!(!self.is_wasteful(), "due to be laid out anew");
+        for (chunk, end) in ends.into_iter().enumerate() {
+            assert!((HEAD + 1..=MOST).contains(&end));
+            assert_eq!((self.end(chunk), self.chunks[chunk].len()), (end, block(end)));
+        }
     }
 
-    /// Approximate number of bytes in records and holes.
-    fn bytes(&self) -> usize {
-        self.chunks.iter().map(|chunk| chunk.len()).sum()
+    /// Moves the records behind one whose size changes.
+    fn shift(&mut self, place: Place, old: usize, new: usize, cells: &mut [Cell]) {
+        let (chunk, offset) = place.parts();
+        let end = self.end(chunk);
+        self.set_end(chunk, end + new - old);
+        if offset + old == end {
+            return;
+        }
+        self.chunks[chunk].copy_within(offset + old..end, offset + new);
+        let behind = Place::new(chunk, offset + old)..Place::new(chunk, end);
+        for cell in cells.iter_mut().filter(|cell| behind.contains(&cell.place())) {
+            cell.set_place(Place(cell.place().0 + new as u32 - old as u32));
+        }
     }
-}
 
-fn resize(chunk: &mut Box<[u8]>, len: usize) {
-    let mut bytes = std::mem::take(chunk).into_vec();
-    bytes.reserve_exact(len - bytes.len());
-    bytes.resize(len, 0);
-    *chunk = bytes.into_boxed_slice();
+    /// Fills a chunk that has shrunk with records from the end.
+    fn refill(&mut self, chunk: usize, cells: &mut [Cell]) {
+        while chunk + 1 < self.chunks.len()
+            && let Some((cell, size)) = self.last_record(cells)
+        {
+            if self.end(chunk) + size > MOST {
+                return self.trim(chunk);
+            }
+            let to = self.append(chunk, size);
+            self.move_last(cell, size, to);
+        }
+    }
+
+    /// The cell with the highest place, and the bytes from there to the end of its chunk.
+    fn last_record<'a>(&self, cells: &'a mut [Cell]) -> Option<(&'a mut Cell, usize)> {
+        let cell = cells.iter_mut().max_by_key(|cell| cell.place())?;
+        let (chunk, offset) = cell.place().parts();
+        Some((cell, self.end(chunk) - offset))
+    }
+
+    /// Moves the last record of the last chunk to free bytes before it.
+    fn move_last(&mut self, cell: &mut Cell, size: usize, to: Place) {
+        let (last, from) = cell.place().parts();
+        let (chunk, offset) = to.parts();
+        match self.chunks.get_disjoint_mut([last, chunk]) {
+            Ok([source, target]) => target[offset..][..size].copy_from_slice(&source[from..][..size]),
+            Err(_) => self.chunks[last].copy_within(from..from + size, offset),
+        }
+        cell.set_place(to);
+        self.set_end(last, from);
+        self.drop_empty();
+    }
+
+    fn append(&mut self, chunk: usize, size: usize) -> Place {
+        let end = self.end(chunk);
+        self.set_end(chunk, end + size);
+        Place::new(chunk, end)
+    }
+
+    fn end(&self, chunk: usize) -> usize {
+        u16::from_le_bytes([self.chunks[chunk][0], self.chunks[chunk][1]]).into()
+    }
+
+    /// The block grows as needed, but only [`trim`](Self::trim) shrinks it.
+    fn set_end(&mut self, chunk: usize, end: usize) {
+        let bytes = &mut self.chunks[chunk];
+        if end > bytes.len() {
+            let mut larger = Vec::with_capacity(block(end));
+            larger.extend_from_slice(bytes);
+            larger.resize(block(end), 0);
+            *bytes = larger.into_boxed_slice();
+        }
+        bytes[..HEAD].copy_from_slice(&(end as u16).to_le_bytes());
+    }
+
+    fn trim(&mut self, chunk: usize) {
+        let len = block(self.end(chunk));
+        if len < self.chunks[chunk].len() {
+            self.chunks[chunk] = self.chunks[chunk][..len].into();
+        }
+    }
+
+    fn trim_last(&mut self) {
+        self.drop_empty();
+        if let Some(last) = self.chunks.len().checked_sub(1) {
+            self.trim(last);
+        }
+        if self.chunks.spilled() && self.chunks.capacity() > self.chunks.len() + 2 {
+            let mut shorter = SmallVec::with_capacity(self.chunks.len());
+            shorter.append(&mut self.chunks);
+            self.chunks = shorter;
+        }
+    }
+
+    fn drop_empty(&mut self) {
+        if self.chunks.len().checked_sub(1).is_some_and(|last| self.end(last) == HEAD) {
+            self.chunks.pop();
+        }
+    }
 }

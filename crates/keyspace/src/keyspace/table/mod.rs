@@ -15,7 +15,7 @@ mod segment;
 use crate::value::{Big, Encoding};
 pub use access::AccessClock;
 pub use segment::Record;
-pub(crate) use segment::{KeyTimes, NewRecord, ValueMut};
+pub(crate) use segment::{KeyTimes, NewRecord, ValueMut, allocated};
 use segment::{MAX_RECORDS, Segment};
 use siphasher::sip::SipHasher13;
 use triomphe::Arc;

@@ -1,20 +1,24 @@
 //! A segment: up to about 256 records, packed.
 //!
 //! A record consists of `head` (form of the value and flags, 1 byte), the change sequence (6), the length of the key (1) and of
-//! the value (1), the key, the value, the deadline (8, only when set) and the number of its outside part (4, only when it has
+//! the value (1), the key, the value, the deadline (8, only when set) and the number of its outside part (2, only when it has
 //! one). A key or value of more than 255 bytes lies outside, behind a reference count, so copying a segment never copies a big
 //! value. Records lie in [chunks](super::chunks). For each record the segment also has one byte of its hash, its place (3) and
 //! the time of its last use (3). A look-up scans the hash bytes and compares the keys that match, one or two.
 //!
-//! Memory: 9 + 7 bytes per record beside key and value, 192 bytes per segment, and spare capacity of about 5 bytes per record in
-//! a segment of 60. There is no allocation per key. Records have no particular order; a caller that needs hash order sorts them.
+//! Memory: 9 + 7 bytes per record beside key and value, and 160 bytes per segment.
+//! There is no allocation per key. Records have no particular order; a caller that needs hash order sorts them.
 
 use super::{
     Hash,
     access::AccessClock,
-    chunks::{Chunks, Place},
+    chunks::{self, Chunks, Place},
 };
-use crate::value::{Big, Content, Encoding, MAX_PACKED as MAX_INLINE, NewValue, ValueRef, prefetch};
+use crate::value::{
+    Big, Content, Encoding, MAX_PACKED as MAX_INLINE, NewValue, ValueRef,
+    allocation::{block, fit, reserve},
+    prefetch,
+};
 use prefetch_index::prefetch_index;
 use triomphe::Arc;
 
@@ -25,7 +29,7 @@ const KEY_LEN_AT: usize = 7;
 const VALUE_LEN_AT: usize = 8;
 const KEY_AT: usize = 9;
 const DEADLINE_BYTES: usize = 8;
-const OUTSIDE_BYTES: usize = 4;
+const OUTSIDE_BYTES: usize = 2;
 
 const FORM: u8 = 0x0f;
 const HAS_DEADLINE: u8 = 0x10;
@@ -103,7 +107,7 @@ pub(super) struct Segment {
 
 /// The data about a record beside its bytes.
 #[derive(Clone, Debug)]
-struct Cell {
+pub(super) struct Cell {
     /// The first bytes of its place. The rest is in the spare bits of the clock.
     place: [u8; 2],
     used: AccessClock,
@@ -117,11 +121,12 @@ impl Cell {
     }
 
     #[inline]
-    fn place(&self) -> Place {
-        Place([self.place[0], self.place[1], self.used.spare()])
+    pub(super) fn place(&self) -> Place {
+        Place(u32::from_le_bytes([self.place[0], self.place[1], self.used.spare(), 0]))
     }
 
-    fn set_place(&mut self, Place([a, b, c]): Place) {
+    pub(super) fn set_place(&mut self, place: Place) {
+        let [a, b, c, _] = place.0.to_le_bytes();
         self.place = [a, b];
         self.used.set_spare(c);
     }
@@ -135,10 +140,46 @@ pub(crate) struct KeyTimes {
 }
 
 /// The parts of a record that are too long for a chunk.
-#[derive(Clone, Default, Debug)]
-struct Outside {
-    key: Option<Arc<Vec<u8>>>,
-    value: Option<Big>,
+#[derive(Clone, Debug)]
+enum Outside {
+    Value(Option<Big>),
+    /// Long keys are rare, so they pay for the indirection.
+    Keyed(Box<(Arc<Vec<u8>>, Option<Big>)>),
+}
+
+impl Outside {
+    fn key(&self) -> Option<&Vec<u8>> {
+        if let Outside::Keyed(parts) = self { Some(&parts.0) } else { None }
+    }
+
+    #[inline]
+    fn value(&self) -> Option<&Big> {
+        match self {
+            Outside::Value(value) => value.as_ref(),
+            Outside::Keyed(parts) => parts.1.as_ref(),
+        }
+    }
+
+    #[inline]
+    fn value_mut(&mut self) -> &mut Option<Big> {
+        match self {
+            Outside::Value(value) => value,
+            Outside::Keyed(parts) => &mut parts.1,
+        }
+    }
+}
+
+/// Allocated bytes of a key and its value in a table.
+#[inline]
+pub(crate) fn allocated(key_len: usize, content: Content<'_>, has_deadline: bool) -> usize {
+    /// The hash byte and the cell, with their spare capacity.
+    const CELL: usize = 8;
+    const OUTSIDE_PART: usize = 17;
+    const LONG_KEY: usize = 64;
+    let (key, long_key) = if key_len <= MAX_INLINE { (key_len, 0) } else { (0, LONG_KEY + block(key_len)) };
+    let (value, big) = content.packed().map_or_else(|| (0, content.allocated()), |bytes| (bytes.len(), 0));
+    let outside = if long_key + big > 0 { OUTSIDE_PART + long_key + big } else { 0 };
+    CELL + chunks::allocated(size(key, value, has_deadline, outside > 0)) + outside
 }
 
 /// The parts of a record that lie in a chunk.
@@ -152,6 +193,13 @@ struct Parts<'a> {
     timing: KeyTimes,
     /// Number of the outside part.
     outside: Option<usize>,
+}
+
+impl Parts<'_> {
+    fn size(&self) -> usize {
+        let [key, value] = [self.key, self.value].map(|part| part.map_or(0, <[u8]>::len));
+        size(key, value, self.timing.deadline_ms.is_some(), self.outside.is_some())
+    }
 }
 
 impl Segment {
@@ -177,10 +225,7 @@ impl Segment {
     pub(super) fn key(&self, cell: usize) -> &[u8] {
         let bytes = self.bytes(cell);
         if bytes[0] & KEY_OUTSIDE != 0 {
-            return self
-                .outside_of(cell)
-                .and_then(|outside| outside.key.as_deref())
-                .expect("flagged outside");
+            return self.outside_of(cell).and_then(Outside::key).expect("flagged outside");
         }
         &bytes[KEY_AT..KEY_AT + usize::from(bytes[KEY_LEN_AT])]
     }
@@ -190,9 +235,8 @@ impl Segment {
         let mut sequence = [0; 8];
         sequence[..6].copy_from_slice(&bytes[1..KEY_LEN_AT]);
         let (form, deadline_ms, value, outside) = read(bytes);
-        let big = outside.map(|number| {
-            self.outside[number].as_ref().and_then(|outside| outside.value.as_ref()).expect("flagged outside")
-        });
+        let big = outside
+            .map(|number| self.outside[number].as_ref().and_then(Outside::value).expect("flagged outside"));
         let content = big.map_or(Content::Flat(value), Big::content);
         Record {
             value: ValueRef::of(form, content),
@@ -213,11 +257,15 @@ impl Segment {
     pub(super) fn insert(&mut self, key: &[u8], hash: u64, record: NewRecord<'_>) {
         let (value, value_outside) = place(record.value);
         let inline = key.len() <= MAX_INLINE;
-        let outside = Outside { key: (!inline).then(|| Arc::new(key.to_vec())), value: value_outside };
-        let outside = (outside.key.is_some() || outside.value.is_some()).then(|| self.add_outside(outside));
+        let outside = match inline {
+            true => value_outside.map(|big| Outside::Value(Some(big))),
+            false => Some(Outside::Keyed(Box::new((Arc::new(key.to_vec()), value_outside)))),
+        };
+        let outside = outside.map(|outside| self.add_outside(outside));
         let timing = KeyTimes { sequence: record.sequence, deadline_ms: record.deadline_ms };
         let parts = Parts { key: inline.then_some(key), value, form: record.form, timing, outside };
-        let place = self.add_record(&parts);
+        let place = self.chunks.allocate(parts.size());
+        self.write_record(place, &parts);
         self.add_cell(tag_of(hash), Cell::new(place, AccessClock::at(record.now_ms)));
     }
 
@@ -243,19 +291,17 @@ impl Segment {
         let old_size = size_of_record(bytes);
         let old_number = number_in(bytes);
         let outside = if key_outside || value_outside.is_some() {
-            let number = old_number.unwrap_or_else(|| self.add_outside(Outside::default()));
-            self.outside[number].get_or_insert_default().value = value_outside;
+            let number = old_number.unwrap_or_else(|| self.add_outside(Outside::Value(None)));
+            *self.outside[number].as_mut().expect("in use").value_mut() = value_outside;
             Some(number)
         } else {
-            if let Some(old) = old_number {
-                self.outside[old] = None;
-            }
             None
         };
         let new_size =
             size(key_len, value.map_or(0, <[u8]>::len), record.deadline_ms.is_some(), outside.is_some());
         let bytes = self.chunks.at_mut(place);
-        if new_size == old_size {
+        let unused = old_number.filter(|_| outside.is_none());
+        if new_size == old_size && unused.is_none() {
             write_head(bytes, key_outside, value.map(<[u8]>::len), record.form, timing);
             let value = value.unwrap_or(&[]);
             let (value_to, tail) = bytes[KEY_AT + key_len..].split_at_mut(value.len());
@@ -266,22 +312,22 @@ impl Segment {
         let mut key = [0; MAX_INLINE];
         let key = &mut key[..key_len];
         key.copy_from_slice(&bytes[KEY_AT..KEY_AT + key_len]);
-        self.chunks.release(place, old_size);
         let key = (!key_outside).then_some(&*key);
         let parts = Parts { key, value, form: record.form, timing, outside };
-        let place = self.add_record(&parts);
-        self.cells[cell].set_place(place);
-        self.compact_when_due();
+        self.rewrite(cell, old_size, &parts);
+        if let Some(number) = unused {
+            self.remove_outside(number);
+        }
     }
 
     /// Takes the outside value of a key and writes these bytes over it, if they fill its memory and no copy of the data shares that.
     #[inline]
     fn overwritten(&mut self, cell: usize, bytes: &[u8]) -> Option<Big> {
         let number = (bytes.len() > MAX_INLINE).then(|| self.outside_number(cell))??;
-        let value = &mut self.outside[number].as_mut()?.value;
+        let value = self.outside[number].as_mut()?.value_mut();
         let Big::Flat(old) = value.as_mut()? else { return None };
-        let old = Arc::get_mut(old)
-            .filter(|old| (bytes.len()..=bytes.len() + bytes.len() / 16).contains(&old.capacity()))?;
+        let old =
+            Arc::get_mut(old).filter(|old| (bytes.len()..=block(bytes.len())).contains(&old.capacity()))?;
         bytes.clone_into(old);
         value.take()
     }
@@ -310,7 +356,6 @@ impl Segment {
         let copy = &mut copy[..key_len + value_len];
         copy.copy_from_slice(&bytes[KEY_AT..KEY_AT + key_len + value_len]);
         let (key, value) = copy.split_at(key_len);
-        self.chunks.release(place, old_size);
         let parts = Parts {
             key: (!key_outside).then_some(key),
             value: (!value_outside).then_some(value),
@@ -318,9 +363,7 @@ impl Segment {
             timing,
             outside,
         };
-        let place = self.add_record(&parts);
-        self.cells[cell].set_place(place);
-        self.compact_when_due();
+        self.rewrite(cell, old_size, &parts);
     }
 
     /// Prefetches all records.
@@ -357,7 +400,7 @@ impl Segment {
 
     /// The value of a key when it lies outside.
     pub(super) fn big_value(&self, cell: usize) -> Option<&Big> {
-        self.outside_of(cell)?.value.as_ref()
+        self.outside_of(cell)?.value()
     }
 
     /// The form, the deadline and the value of a key that is about to change. Counts as a use of the key.
@@ -366,7 +409,7 @@ impl Segment {
         let place = self.cells[cell].place();
         self.cells[cell].used.touch(now_ms);
         let (form, deadline_ms, packed, outside) = read(self.chunks.at(place));
-        let big = outside.and_then(|number| self.outside[number].as_mut()?.value.as_mut());
+        let big = outside.and_then(|number| self.outside[number].as_mut()?.value_mut().as_mut());
         (form, deadline_ms, big.map_or(ValueMut::Packed(packed), ValueMut::Big))
     }
 
@@ -379,14 +422,18 @@ impl Segment {
     }
 
     pub(super) fn remove(&mut self, cell: usize) {
-        if let Some(number) = self.outside_number(cell) {
-            self.outside[number] = None;
-        }
+        let outside = self.outside_number(cell);
         let size = size_of_record(self.bytes(cell));
         self.tags.swap_remove(cell);
         let place = self.cells.swap_remove(cell).place();
-        self.chunks.release(place, size);
-        self.compact_when_due();
+        self.chunks.release(place, size, &mut self.cells);
+        if self.cells.capacity() > self.len() + self.len() / 4 + 2 {
+            fit(&mut self.tags);
+            fit(&mut self.cells);
+        }
+        if let Some(number) = outside {
+            self.remove_outside(number);
+        }
     }
 
     /// Splits the records into two segments by one bit of the hash; bit 0 is the most significant.
@@ -410,12 +457,10 @@ impl Segment {
     fn copy(&mut self, from: &Segment, cells: &[usize]) {
         self.tags.reserve_exact(cells.len());
         self.cells.reserve_exact(cells.len());
-        let mut coming: usize = cells.iter().map(|&cell| size_of_record(from.bytes(cell))).sum();
         for &cell in cells {
             let bytes = from.bytes(cell);
             let size = size_of_record(bytes);
-            let place = self.chunks.allocate(size, coming);
-            coming -= size;
+            let place = self.chunks.allocate(size);
             let outside = from.outside_of(cell).map(|outside| self.add_outside(outside.clone()));
             let to = self.chunks.at_mut(place);
             to[..size].copy_from_slice(&bytes[..size]);
@@ -424,11 +469,15 @@ impl Segment {
         }
     }
 
-    fn add_record(&mut self, parts: &Parts<'_>) -> Place {
+    /// Replaces a record by one of another size.
+    fn rewrite(&mut self, cell: usize, old_size: usize, parts: &Parts<'_>) {
+        self.chunks.resize(cell, old_size, parts.size(), &mut self.cells);
+        self.write_record(self.cells[cell].place(), parts);
+    }
+
+    fn write_record(&mut self, place: Place, parts: &Parts<'_>) {
         let deadline_ms = parts.timing.deadline_ms;
         let (key, value) = (parts.key.unwrap_or(&[]), parts.value.unwrap_or(&[]));
-        let size = size(key.len(), value.len(), deadline_ms.is_some(), parts.outside.is_some());
-        let place = self.chunks.allocate(size, size);
         let bytes = self.chunks.at_mut(place);
         bytes[KEY_LEN_AT] = key.len() as u8;
         write_head(bytes, parts.key.is_none(), parts.value.map(<[u8]>::len), parts.form, parts.timing);
@@ -437,7 +486,6 @@ impl Segment {
         let (value_to, rest) = rest.split_at_mut(value.len());
         value_to.copy_from_slice(value);
         write_tail(rest, deadline_ms, parts.outside);
-        place
     }
 
     fn bytes(&self, cell: usize) -> &[u8] {
@@ -466,12 +514,23 @@ impl Segment {
         }
     }
 
-    fn compact_when_due(&mut self) {
-        if self.chunks.is_wasteful() {
-            let mut fresh = Segment::default();
-            fresh.absorb(self);
-            *self = fresh;
+    /// Drops an outside part that no record names any more. Closing the gaps reads all records, so a large segment collects some.
+    fn remove_outside(&mut self, number: usize) {
+        self.outside[number] = None;
+        let used = self.outside.iter().flatten().count();
+        if (self.outside.len() - used) * 16 < self.len() {
+            return;
         }
+        for cell in 0..self.len() {
+            if let Some(number) = self.outside_number(cell).filter(|number| *number >= used) {
+                let number = self.outside[number].take().map(|outside| self.add_outside(outside));
+                let bytes = self.chunks.at_mut(self.cells[cell].place());
+                let size = size_of_record(bytes);
+                write_outside(&mut bytes[..size], number);
+            }
+        }
+        self.outside.truncate(used);
+        fit(&mut self.outside);
     }
 }
 
@@ -486,7 +545,7 @@ fn read(bytes: &[u8]) -> (Encoding, Option<u64>, &[u8], Option<usize>) {
         u64::from_le_bytes(array(deadline))
     });
     let outside =
-        (head & VALUE_OUTSIDE != 0).then(|| u32::from_le_bytes(array(&tail[..OUTSIDE_BYTES])) as usize);
+        (head & VALUE_OUTSIDE != 0).then(|| u16::from_le_bytes(array(&tail[..OUTSIDE_BYTES])) as usize);
     (Encoding::from_number(head & FORM).expect("written by this code"), deadline_ms, value, outside)
 }
 
@@ -546,7 +605,7 @@ fn write_tail(bytes: &mut [u8], deadline_ms: Option<u64>, outside: Option<usize>
 /// Writes the number of the outside part, if there is one, at the end.
 fn write_outside(bytes: &mut [u8], outside: Option<usize>) {
     if let Some(number) = outside {
-        let number = u32::try_from(number).expect("a segment has few records");
+        let number = u16::try_from(number).expect("a segment has few records");
         let at = bytes.len() - OUTSIDE_BYTES;
         bytes[at..].copy_from_slice(&number.to_le_bytes());
     }
@@ -558,7 +617,7 @@ fn number_in(bytes: &[u8]) -> Option<usize> {
         return None;
     }
     let end = size_of_record(bytes);
-    Some(u32::from_le_bytes(array(&bytes[end - OUTSIDE_BYTES..end])) as usize)
+    Some(u16::from_le_bytes(array(&bytes[end - OUTSIDE_BYTES..end])) as usize)
 }
 
 /// Size of the record that begins here.
@@ -576,12 +635,9 @@ const fn size(key: usize, value: usize, deadline: bool, outside: bool) -> usize 
     KEY_AT + key + value + if deadline { DEADLINE_BYTES } else { 0 } + if outside { OUTSIDE_BYTES } else { 0 }
 }
 
-/// Makes room for one more element in fixed steps: doubling would waste a quarter of the memory on average.
+/// Makes room for one more element.
 fn grow<T>(vec: &mut Vec<T>) {
-    const STEP: usize = 16;
-    if vec.len() == vec.capacity() {
-        vec.reserve_exact(vec.len().clamp(4, STEP));
-    }
+    reserve(vec, vec.len() + 1);
 }
 
 fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
@@ -719,8 +775,8 @@ mod tests {
 
     #[test]
     fn a_segment_takes_the_allocators_block() {
-        // 192 bytes with the reference count: the allocator's next sizes are 160 and 224.
-        assert!(size_of::<Segment>() + size_of::<usize>() <= 192, "{}", size_of::<Segment>());
+        // 160 bytes with the reference count: the allocator's next sizes are 128 and 192.
+        assert!(size_of::<Segment>() + size_of::<usize>() <= 160, "{}", size_of::<Segment>());
         assert_eq!(size_of::<Cell>(), 6);
     }
 }

@@ -102,6 +102,10 @@ impl Map {
         self.bytes
     }
 
+    pub(super) fn allocated(&self) -> usize {
+        Tree::<4>::allocated(self.len(), self.bytes + self.len())
+    }
+
     pub(crate) fn get(&self, name: &[u8]) -> Option<&[u8]> {
         // Nearly always the first element with the hash is the only one.
         let hash = self.hash(name);

@@ -4,6 +4,7 @@
 //! their XOR has more bits. Contract: any bytes decode without a panic, to at most [`SAMPLES`] samples.
 
 use super::{MAX_TIME, Sample};
+use crate::value::reserve;
 
 /// Most samples of a chunk. A sample that is out of order rewrites its chunk, and a range decodes its first chunk from the start.
 pub(super) const SAMPLES: usize = 512;
@@ -101,6 +102,8 @@ impl Encoder {
     fn bits(&mut self, mut bits: u64, mut count: u32) {
         while count > 0 {
             if self.free == 0 {
+                let len = self.bytes.len() + 1;
+                reserve(&mut self.bytes, len);
                 self.bytes.push(0);
                 self.free = 8;
             }

@@ -9,7 +9,8 @@ pub(crate) mod query;
 mod samples;
 mod texts;
 
-use super::{Content, Data, Large};
+use super::{Content, Data, Large, allocation::block};
+use crate::{Feature, FeatureLevel};
 use aggregate::{Aggregator, Grid};
 pub(crate) use chunk::integer;
 use samples::{Packing, Samples};
@@ -25,9 +26,9 @@ pub(crate) const MAX_LABEL_BYTES: usize = 4096;
 /// Most rules of a series.
 pub(crate) const MAX_RULES: usize = 32;
 
-/// Accounted bytes of an empty series.
+/// Nominal bytes of an empty series.
 const SERIES_CHARGE: usize = 256;
-/// Accounted bytes of a label with its element of the index, and of a rule, beside their texts.
+/// Nominal bytes of a label with its element of the index, and of a rule, beside their texts.
 const PART_CHARGE: usize = 64;
 
 /// A value at a time in milliseconds.
@@ -48,8 +49,9 @@ pub struct Series {
     /// A new sample is dropped if its time and its value differ by at most this from those of the newest.
     pub(crate) ignore: (u64, f64),
     labels: Labels,
-    /// Their accounted bytes, so that a new sample need not look at them.
+    /// Their nominal and allocated bytes, so that a new sample need not look at them.
     label_bytes: usize,
+    labels_allocated: usize,
     /// The labels before a change, until the database has updated its index.
     pub(crate) former_labels: Option<Labels>,
     /// A rule counts only while its destination names this series as its source.
@@ -116,6 +118,7 @@ impl Default for Series {
             ignore: (0, 0.0),
             labels: Labels::default(),
             label_bytes: 0,
+            labels_allocated: 0,
             former_labels: None,
             rules: Vec::new(),
             source: None,
@@ -147,13 +150,26 @@ impl Series {
         self.samples.prefetch();
     }
 
-    /// Accounted bytes.
+    /// Nominal bytes.
     pub(crate) fn size(&self) -> usize {
         let links = self.rules.iter().map(|rule| &rule.destination).chain(&self.source).map(Vec::len);
         SERIES_CHARGE
             + self.samples.size()
             + self.label_bytes
             + links.map(|len| len + PART_CHARGE).sum::<usize>()
+    }
+
+    pub(super) fn allocated(&self) -> usize {
+        const SERIES_BYTES: usize = 320;
+        const RULE_BYTES: usize = 56;
+        let links = self.rules.iter().map(|rule| &rule.destination).chain(&self.source);
+        let rules = block(self.rules.len() * RULE_BYTES) + links.map(|key| block(key.len())).sum::<usize>();
+        SERIES_BYTES + self.samples.allocated() + self.labels_allocated + rules
+    }
+
+    /// Accounted bytes at a feature level.
+    pub(crate) fn size_at(&self, level: u16) -> usize {
+        if level.supports(Feature::AllocatedSizes) { self.allocated() } else { self.size() }
     }
 
     pub(crate) fn labels(&self) -> &Labels {
@@ -163,6 +179,7 @@ impl Series {
     /// Returns the labels before.
     pub(crate) fn set_labels(&mut self, labels: Labels) -> Labels {
         self.label_bytes = labels.iter().map(|[name, value]| name.len() + value.len() + PART_CHARGE).sum();
+        self.labels_allocated = labels_allocated(&labels);
         std::mem::replace(&mut self.labels, labels)
     }
 
@@ -213,6 +230,18 @@ impl Series {
         self.trim_exactly();
         self.samples.remove(first.time, to, self.packing)
     }
+}
+
+/// Allocated bytes of labels, with their elements in the index.
+fn labels_allocated(labels: &Labels) -> usize {
+    const HEAD_BYTES: usize = 16;
+    const PAIR_BYTES: usize = 32;
+    const INDEXED_BYTES: usize = 22;
+    if labels.is_empty() {
+        return 0;
+    }
+    let texts: usize = labels.iter().flatten().map(|text| block(text.len())).sum();
+    block(HEAD_BYTES + labels.len() * PAIR_BYTES) + texts + (labels.len() + 1) * INDEXED_BYTES
 }
 
 /// The labels with these names and values; `None` if one cannot be named in a filter, stands twice, or exceeds a limit.

@@ -4,9 +4,10 @@
 
 use super::Sample;
 use super::chunk::{self, Encoder};
+use crate::value::allocation::block;
 use crate::value::tree::{At, Edit, Tree};
 
-/// Accounted bytes of a closed chunk, beside its content.
+/// Nominal bytes of a closed chunk, beside its content.
 const CHUNK_CHARGE: usize = 16;
 
 /// How new chunks are written.
@@ -34,9 +35,15 @@ impl Samples {
         self.closed_len + chunk::len(self.open.bytes()) + usize::from(self.newest.is_some())
     }
 
-    /// Accounted bytes.
+    /// Nominal bytes.
     pub(super) fn size(&self) -> usize {
         self.closed_bytes + self.closed.len() * CHUNK_CHARGE + self.open.bytes().len()
+    }
+
+    pub(super) fn allocated(&self) -> usize {
+        const TIME_BYTES: usize = 4;
+        let closed = self.closed.len();
+        Tree::<8>::allocated(closed, self.closed_bytes + closed * TIME_BYTES) + block(self.open.bytes().len())
     }
 
     pub(super) fn prefetch(&self) {

@@ -3,6 +3,7 @@
 use super::Id;
 use super::block::Block;
 use crate::rdb::listpack;
+use crate::value::allocation;
 use crate::value::tree::{At, Edit, Tree};
 
 /// The last block stands alone, because nearly every change is at its end.
@@ -34,6 +35,18 @@ impl Blocks {
     /// Bytes of all blocks and their ids.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(super) fn allocated(&self) -> usize {
+        let Some((_, last)) = &self.last else { return 0 };
+        allocation::block(last.len())
+            + Tree::<8>::allocated(self.before.len(), self.bytes - ID_BYTES - last.len())
+    }
+
+    pub(super) fn fit(&mut self) {
+        if let Some((_, last)) = &mut self.last {
+            allocation::fit(last);
+        }
     }
 
     pub(super) fn get(&self, index: usize) -> Option<Block<'_>> {

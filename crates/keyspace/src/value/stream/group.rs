@@ -1,8 +1,9 @@
 //! Consumer groups: the entries that were delivered to consumers and not acknowledged yet.
 
 use super::Id;
+use crate::value::allocation::block;
 use crate::value::tree::{At, Edit, Tree};
-use rpds::{RedBlackTreeMapSync, VectorSync};
+use rpds::RedBlackTreeMapSync;
 use triomphe::Arc;
 
 /// A consumer group of a stream.
@@ -19,9 +20,10 @@ pub(crate) struct Group {
     /// Clones share these, so that a change of a clone does not copy all consumers.
     numbers: RedBlackTreeMapSync<Arc<[u8]>, u32>,
     /// The consumers by number. A number is free after its consumer was removed. Numbers differ between replicas and are never shown.
-    consumers: VectorSync<Option<Consumer>>,
+    consumers: RedBlackTreeMapSync<u32, Consumer>,
     /// Bytes of all names.
     names: usize,
+    names_allocated: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -71,18 +73,35 @@ impl Pending {
     }
 }
 
-/// Accounted bytes of a consumer and of a pending entry, beside names.
+/// Nominal bytes of a consumer and of a pending entry, beside names.
 const CONSUMER_CHARGE: usize = 64;
 pub(crate) const PENDING_CHARGE: usize = 64;
+
+/// Allocated bytes of a name with its reference count.
+fn name_block(name: &[u8]) -> usize {
+    block(8 + name.len())
+}
 
 impl Group {
     pub(crate) fn new(last: Id, read: Option<u64>) -> Group {
         Group { last, read, ..Group::default() }
     }
 
-    /// Accounted bytes.
+    /// Nominal bytes.
     pub(super) fn size(&self) -> usize {
         self.names + self.numbers.size() * CONSUMER_CHARGE + self.pending.len() * PENDING_CHARGE
+    }
+
+    /// Allocated bytes of the group under this name.
+    pub(super) fn allocated(&self, name: &[u8]) -> usize {
+        const GROUP_BYTES: usize = 288;
+        const CONSUMER_BYTES: usize = 208;
+        const TIME_BYTES: usize = 3;
+        const ID_BYTES: usize = 16;
+        let len = self.len();
+        let pending = Tree::<8>::allocated(len, len * (PACKED_BYTES + TIME_BYTES))
+            + Tree::<4>::allocated(len, len * ID_BYTES);
+        GROUP_BYTES + name_block(name) + self.numbers.size() * CONSUMER_BYTES + self.names_allocated + pending
     }
 
     /// The number of a consumer.
@@ -96,7 +115,7 @@ impl Group {
     }
 
     fn slot(&self, number: u32) -> Option<&Consumer> {
-        self.consumers.get(number as usize)?.as_ref()
+        self.consumers.get(&number)
     }
 
     pub(crate) fn name(&self, consumer: u32) -> &[u8] {
@@ -114,7 +133,7 @@ impl Group {
     }
 
     pub(crate) fn set_active_ms(&mut self, consumer: u32, active_ms: i64) {
-        if let Some(Some(consumer)) = self.consumers.get_mut(consumer as usize) {
+        if let Some(consumer) = self.consumers.get_mut(&consumer) {
             consumer.active_ms = active_ms;
         }
     }
@@ -130,22 +149,19 @@ impl Group {
     /// Creates a consumer if there is none with this name. Either way it was seen and active now. Returns its number.
     pub(crate) fn see(&mut self, name: &[u8], now_ms: i64) -> u32 {
         if let Some(number) = self.consumer(name) {
-            if let Some(Some(consumer)) = self.consumers.get_mut(number as usize) {
+            if let Some(consumer) = self.consumers.get_mut(&number) {
                 (consumer.seen_ms, consumer.active_ms) = (now_ms, now_ms);
             }
             return number;
         }
-        let has_free = self.numbers.size() < self.consumers.len();
-        let free = has_free.then(|| self.consumers.iter().position(Option::is_none)).flatten();
-        let index = free.unwrap_or_else(|| {
-            self.consumers.push_back_mut(None);
-            self.consumers.len() - 1
-        });
-        let number = u32::try_from(index).expect("the names of so many consumers do not fit into memory");
+        let next = self.consumers.last().and_then(|(last, _)| last.checked_add(1));
+        let free = next.or_else(|| (0..u32::MAX).find(|number| !self.consumers.contains_key(number)));
+        let number = free.expect("the names of so many consumers do not fit into memory");
+        self.names_allocated += name_block(name);
         let name: Arc<[u8]> = Arc::from(name);
         self.names += name.len();
         self.numbers.insert_mut(name.clone(), number);
-        self.consumers[index] = Some(Consumer { name, seen_ms: now_ms, active_ms: now_ms });
+        self.consumers.insert_mut(number, Consumer { name, seen_ms: now_ms, active_ms: now_ms });
         number
     }
 
@@ -153,10 +169,11 @@ impl Group {
     pub(crate) fn remove_consumer(&mut self, name: &[u8]) -> usize {
         let Some(number) = self.consumer(name) else { return 0 };
         self.numbers.remove_mut(name);
+        self.names_allocated -= name_block(name);
         self.names -= name.len();
         let ids: Vec<Id> = self.owned(number, Id::MIN).collect();
         ids.iter().for_each(|id| _ = self.acknowledge(*id));
-        self.consumers[number as usize] = None;
+        self.consumers.remove_mut(&number);
         ids.len()
     }
 

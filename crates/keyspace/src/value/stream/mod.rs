@@ -25,8 +25,9 @@ use triomphe::Arc;
 pub struct Stream {
     pub(crate) entries: Entries,
     groups: RedBlackTreeMapSync<Arc<[u8]>, Arc<Group>>,
-    /// Accounted bytes of all groups.
+    /// Nominal bytes of all groups.
     groups_size: usize,
+    groups_allocated: usize,
 }
 
 /// The entries of a stream.
@@ -52,7 +53,7 @@ pub(crate) enum Kept {
     From(Id),
 }
 
-/// Accounted bytes of a group, beside its name and its parts.
+/// Nominal bytes of a group, beside its name and its parts.
 const GROUP_CHARGE: usize = 96;
 
 impl Entries {
@@ -278,9 +279,18 @@ impl Stream {
         }
     }
 
-    /// Accounted bytes.
+    /// Nominal bytes.
     pub(super) fn size(&self) -> usize {
         self.entries.blocks.bytes() + self.groups_size
+    }
+
+    pub(super) fn allocated(&self) -> usize {
+        const STREAM_BYTES: usize = 192;
+        STREAM_BYTES + self.entries.blocks.allocated() + self.groups_allocated
+    }
+
+    pub(super) fn fit(&mut self) {
+        self.entries.blocks.fit();
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> Option<&Group> {
@@ -298,6 +308,7 @@ impl Stream {
             return false;
         }
         self.groups_size += GROUP_CHARGE + name.len() + group.size();
+        self.groups_allocated += group.allocated(name);
         self.groups.insert_mut(Arc::from(name), Arc::new(group));
         true
     }
@@ -308,6 +319,7 @@ impl Stream {
         self.groups.remove_mut(name);
         if let Some(group) = &removed {
             self.groups_size -= GROUP_CHARGE + name.len() + group.size();
+            self.groups_allocated -= group.allocated(name);
         }
         removed.is_some()
     }
@@ -334,8 +346,10 @@ impl Stream {
     ) -> Option<T> {
         let group = Arc::make_mut(self.groups.get_mut(name)?);
         self.groups_size -= group.size();
+        self.groups_allocated -= group.allocated(name);
         let result = edit(group, &self.entries);
         self.groups_size += group.size();
+        self.groups_allocated += group.allocated(name);
         Some(result)
     }
 }

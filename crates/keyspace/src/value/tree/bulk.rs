@@ -1,6 +1,6 @@
 //! Changes of many elements at once. They work on whole leaves, which is several times faster than a change for each element.
 
-use super::{At, Child, Edit, LEAF, Node, Pack, Tree, fan, join, pack::Draft, separator};
+use super::{At, Child, Edit, LEAF, Node, Pack, Tree, fan, fit, join, pack::Draft, separator};
 use std::ops::Range;
 use triomphe::Arc;
 
@@ -116,6 +116,7 @@ impl<const W: usize> Node<W> {
         });
         // At most two children have lost a part of their elements.
         (before.saturating_sub(1)..before + 2).rev().for_each(|place| join(children, place));
+        fit(children);
         bytes
     }
 

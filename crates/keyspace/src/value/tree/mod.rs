@@ -11,6 +11,7 @@ mod bulk;
 mod pack;
 mod prefetch;
 
+use super::allocation::{block, fit, reserve};
 pub(crate) use bulk::Loader;
 pub(crate) use pack::CACHE_LINE;
 use pack::{Pack, SPARE, seek};
@@ -80,9 +81,32 @@ struct Spread {
 }
 
 impl<const W: usize> Tree<W> {
+    pub(crate) const EMPTY: Tree<W> = Tree { root: None, len: 0 };
+
     /// Number of elements.
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// Allocated bytes of a tree of `len` elements with so many bytes in all. Keys of eight bytes are compressed, so the caller adds an
+    /// estimate for them.
+    ///
+    /// The result is exact for one leaf. The cut into several leaves differs between replicas, so they are charged their average cost.
+    #[inline]
+    pub(crate) fn allocated(len: usize, element_bytes: usize) -> usize {
+        /// The head of a leaf, and its place in a branch.
+        const LEAF_BYTES: usize = 80;
+        let (size, load) = Pack::<W>::estimate(len, element_bytes);
+        if len == 0 {
+            return 0;
+        }
+        if len == 1 || load <= LEAF {
+            return block(size + SPARE);
+        }
+        let leaves = len.min(1 + load / (LEAF / 2));
+        // Size classes add up to a quarter. Only leaves with a few long elements can all be near that.
+        let rounding = size / 16 + size.saturating_sub(256 * len) / 12;
+        size + rounding + leaves * LEAF_BYTES
     }
 
     /// The key and the bytes of an element. For a place without an element: those of the next one.
@@ -183,14 +207,18 @@ impl<const W: usize> Tree<W> {
                 }
             }
         };
+        let bytes_before = pack.element_bytes();
         let (seen, right) = pack.edit(inside, edit, spread, see);
         let len = pack.len() + right.as_ref().map_or(0, |right| right.len);
-        let is_sparse = len < spread.len && pack.load() < LEAF / 4;
+        let has_shrunk = len < spread.len || pack.element_bytes() < bytes_before;
+        let is_sparse = has_shrunk && pack.load() < LEAF / 4;
         for count in lens[..depth].iter_mut().flatten().chain([&mut &mut self.len]) {
             **count = **count + len - spread.len;
         }
         if right.is_some() || is_sparse {
             self.balance(&places[..depth], right);
+        } else if has_shrunk {
+            self.lower_root();
         }
         seen
     }
@@ -206,13 +234,20 @@ impl<const W: usize> Tree<W> {
         self.lower_root();
     }
 
-    /// Removes roots with one child, and the root of an empty tree.
+    /// Removes roots with one child, and the root of an empty tree. Joins a few leaves that fit into one.
     #[inline]
     fn lower_root(&mut self) {
         while let Some(Node::Branch(children)) = &self.root
             && let [only] = &children[..]
         {
             self.root = Some(only.node.clone());
+        }
+        if let Some(Node::Branch(children)) = &self.root
+            && children.len() <= 4
+            && children.iter().all(|child| matches!(child.node, Node::Leaf(_)))
+            && children.iter().map(|child| child.node.fill()).sum::<f64>() <= 0.9
+        {
+            self.root = Some(Node::Leaf(Pack::of(&self.iter(0).collect::<Vec<_>>())));
         }
         if self.len == 0 {
             self.root = None;
@@ -225,6 +260,7 @@ impl<const W: usize> Child<W> {
     fn branch(mut children: Vec<Child<W>>) -> Child<W> {
         let (key, tail) = (children[0].key, std::mem::take(&mut children[0].tail));
         let len = children.iter().map(|child| child.len).sum();
+        fit(&mut children);
         Child { key, tail, len, node: Node::Branch(Arc::new(children)) }
     }
 }
@@ -250,10 +286,7 @@ impl<const W: usize> Node<W> {
         let child = &mut children[place];
         if let Some(right) = child.node.balance(below, right) {
             child.len -= right.len;
-            if children.len() == children.capacity() {
-                // Doubling would waste a quarter on average.
-                children.reserve_exact(16);
-            }
+            reserve(children, children.len() + 1);
             children.insert(place + 1, right);
             level(children, place);
         } else if child.len == 0 {
@@ -261,11 +294,12 @@ impl<const W: usize> Node<W> {
         } else if is_smaller && child.node.fill() < 0.25 {
             join(children, if place + 1 < children.len() { place } else { place.saturating_sub(1) });
         }
+        fit(children);
         let len = children.len();
         (len > fan(W)).then(|| {
             // A tree that grows at its end leaves full branches behind.
             let right = children.split_off(if place + 2 == len { len - 1 } else { len / 2 });
-            children.shrink_to_fit();
+            fit(children);
             Child::branch(right)
         })
     }
@@ -314,7 +348,7 @@ impl<const W: usize> Pack<W> {
                 self.get_mut(index).copy_from_slice(element)
             }
             (Edit::Put(element), Some(old))
-                if element.len() < old.len() || self.has_room(key, element.len()) =>
+                if element.len() < old.len() || self.has_room(key, element.len() - old.len()) =>
             {
                 self.replace(index, element)
             }
@@ -494,6 +528,7 @@ fn join<const W: usize>(children: &mut Vec<Child<W>>, place: usize) {
         (Node::Branch(left), Node::Branch(below)) => {
             let (left, mut below) = (Arc::make_mut(left), Arc::unwrap_or_clone(below));
             (below[0].key, below[0].tail) = (right.key, right.tail);
+            reserve(left, left.len() + below.len());
             left.append(&mut below);
         }
         _ => unreachable!("all leaves have the same depth"),

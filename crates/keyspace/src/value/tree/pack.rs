@@ -8,6 +8,7 @@
 //! A look-up waits for memory about twice: places are computed from constants and from the caller's guess, not from bytes that were just
 //! read.
 
+use crate::value::allocation::block;
 use prefetch_index::prefetch_index;
 use std::ops::Range;
 use triomphe::{Arc, UniqueArc};
@@ -212,6 +213,12 @@ impl<const W: usize> Pack<W> {
         Self::size_of(frame, len, element_bytes).max(if W == 4 { len * CACHE_LINE } else { 0 })
     }
 
+    /// The size and the load of one pack with these elements, if their bytes include those of framed keys.
+    #[inline]
+    pub(crate) fn estimate(len: usize, element_bytes: usize) -> (usize, usize) {
+        (Self::size_of(Frame::of(0), len, element_bytes), Self::load_of(Frame::of(0), len, element_bytes))
+    }
+
     /// The load after another element of so many bytes was added.
     pub(crate) fn load_with(&self, key: u64, bytes: usize) -> usize {
         Self::load_of(self.frame_with(key), self.len() + 1, self.element_bytes() + bytes)
@@ -412,8 +419,7 @@ impl<const W: usize> Pack<W> {
     /// A pack with room for so many bytes, which `fill` writes.
     fn allocate(size: usize, fill: impl FnOnce(&mut [u8])) -> Pack<W> {
         // The allocator's next size, because doubling would waste a quarter on average.
-        let step = ((size + SPARE).next_power_of_two() / 8).max(16);
-        let capacity = (size + SPARE).next_multiple_of(step) - SPARE;
+        let capacity = block(size + SPARE) - SPARE;
         let mut bytes: UniqueArc<[u8]> = std::iter::repeat_n(0, capacity).collect();
         fill(&mut bytes);
         Pack(bytes.shareable())
@@ -435,11 +441,11 @@ impl<const W: usize> Pack<W> {
         bytes[4..6].copy_from_slice(&(len as u16).to_le_bytes());
     }
 
-    /// Gives memory back when much of it has become free.
+    /// Gives memory back when a smaller block is enough.
     #[inline]
     fn trim(&mut self) {
         let size = self.size();
-        if size + size / 2 + 64 < self.0.len() {
+        if block(size + SPARE) < self.0.len() + SPARE {
             self.resize(size);
         }
     }
