@@ -6,7 +6,7 @@
 mod support;
 
 use kvorum_allocator::Allocator;
-use kvorum_keyspace::{Encoding, SplitMix64, slot_of};
+use kvorum_keyspace::{Budget, Encoding, SplitMix64, slot_of};
 use std::{
     alloc::{GlobalAlloc, Layout},
     cell::Cell,
@@ -309,4 +309,17 @@ fn sizes_switch_with_the_level_and_the_checksum_does_not() {
     assert_eq!(raised.line(&usage), new.line(&usage));
     assert_eq!(raised.keyspace.used_memory(), new.keyspace.used_memory());
     assert_eq!(raised.keyspace.checksum(), new.keyspace.checksum());
+}
+
+#[test]
+fn replaced_values_do_not_pile_up_within_an_entry() {
+    let mut load = Load::new();
+    load.run("2000 SADD source #~100", &keys(1));
+    let most = 4 * load.bare.keyspace.used_memory();
+    load.bare.keyspace.set_budget(Budget { ceiling: most, room: most, ..Budget::NONE });
+    let before = LIVE.get();
+    for _ in 0..20 {
+        assert_eq!(load.bare.run(&[b"SUNIONSTORE", b"copy", b"source"]), Reply::Int(2000));
+        assert!(LIVE.get() - before < most as isize);
+    }
 }

@@ -91,3 +91,56 @@ fn a_replica_that_has_loaded_a_snapshot_refuses_the_same_commands() {
     assert_eq!(steady, loaded);
     assert_eq!(steady.iter().filter(|reply| *reply == ":1").count(), 8, "{steady:?}");
 }
+
+fn numbered(pattern: &str, count: usize) -> Vec<String> {
+    (0..count).map(|n| pattern.replace('#', &n.to_string())).collect()
+}
+
+fn exec(shard: &mut Standalone, commands: &[String]) -> Vec<String> {
+    shard.exec(Transaction::default(), &commands.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+#[test]
+fn no_command_takes_a_transaction_far_beyond_the_ceiling() {
+    for (pattern, count) in [
+        ("XADD s# * a 1".to_owned(), 2000),
+        ("HEXPIRE h# 100 FIELDS 1 f".to_owned(), 2000),
+        ("EXPIRE h# 100".to_owned(), 2000),
+        (format!("RENAME h# #{}", "x".repeat(300)), 2000),
+        (format!("SET s# {}", "x".repeat(100_000)), 2),
+    ] {
+        let mut shard = Standalone::new();
+        shard.run(&numbered("HSET h# f v", 2000));
+        leave(&mut shard, 1000);
+        let mut commands = numbered(&pattern, count);
+        commands.push("DEL h1999".into());
+        let replies = exec(&mut shard, &commands);
+        assert_eq!(replies[count..], [SERVER_MEMORY, ":1"], "{pattern:.20}");
+        assert!(used(&shard) < shard.budget.ceiling * 102 / 100, "{pattern:.20}");
+    }
+}
+
+#[test]
+fn a_transaction_sets_ttls_far_above_the_ceiling() {
+    let mut shard = Standalone::new();
+    shard.run(&numbered("SET k# v", 2000));
+    shard.budget.ceiling = used(&shard) / 2;
+    assert_eq!(exec(&mut shard, &numbered("EXPIRE k# 100", 2)), ["*2", ":1", ":1"]);
+}
+
+#[test]
+fn the_journal_of_a_script_counts_together_with_its_data() {
+    let mut shard = Standalone::new();
+    leave(&mut shard, 40 << 20);
+    let replies = shard.script(&["EVAL", "for i = 1, 1e9 do redis.call('xadd', i, '*', 'a', 1) end", "0"]);
+    assert!(replies[0].contains("has changed nothing: its writes"), "{replies:?}");
+    assert!(shard.machine.keyspace().is_empty());
+}
+
+#[test]
+fn a_stored_sorted_set_needs_room_for_its_members_twice() {
+    let mut shard = Standalone::new();
+    shard.run(&numbered(&format!("ZADD zset # #{}", "x".repeat(500)), 200));
+    leave(&mut shard, 150_000);
+    assert_eq!(shard.run(&["ZUNIONSTORE new 1 zset"]), [SERVER_MEMORY]);
+}

@@ -3,7 +3,7 @@
 //! Contract: all sizes are accounted bytes, which are equal on all replicas. A command asks before it allocates, and one that is refused has
 //! changed nothing.
 
-use crate::{Error, Keyspace, Outcome};
+use crate::{Args, Command, Error, Feature, FeatureLevel, Flags, Keyspace, Outcome};
 
 /// The leader's limits for the data of a shard, in accounted bytes; `u64::MAX` stands for none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,8 +34,19 @@ const SMALL_BYTES: usize = 4 << 10;
 /// Memory that any command may use while it runs.
 const SCRATCH_BYTES: u64 = 16 << 20;
 
-/// Beyond the ceiling, this part of it is for scratch memory, and for small changes within transactions and scripts.
-const MARGIN: u64 = 8;
+/// Beyond the ceiling, this part of it is for small changes within transactions and scripts.
+const GROWTH_PART: u64 = 64;
+/// The same for scratch memory.
+const SCRATCH_PART: u64 = 32;
+/// Both of them without [`Feature::AllocatedSizes`].
+const NOMINAL_PART: u64 = 8;
+
+/// About the bytes that a stored argument takes beside its content.
+const ARGUMENT_BYTES: usize = 16;
+
+/// Commands that can grow the data, but run when memory is full, as in Redis.
+const GROWING_ANYWAY: &str = "expire pexpire expireat pexpireat getex hexpire hpexpire hexpireat hpexpireat hgetex \
+    rename renamenx move smove xclaim xautoclaim xreadgroup";
 
 impl Error {
     /// The data take more than `maxmemory`.
@@ -68,16 +79,61 @@ impl Keyspace {
 
     /// Checks that the data may grow by this many bytes.
     pub(crate) fn admit_growth(&self, bytes: usize) -> Outcome {
-        let Budget { ceiling, room, .. } = self.budget;
-        let most = if bytes <= SMALL_BYTES { ceiling.saturating_add(ceiling / MARGIN) } else { room };
+        self.admit_up_to(if bytes <= SMALL_BYTES { self.hard_limit() } else { self.budget.room }, bytes)
+    }
+
+    /// Checks a command of a transaction or a script, which was admitted as a whole when the data took `start` bytes.
+    pub(crate) fn admit_part(&self, command: &Command, args: Args<'_>, start: u64) -> Outcome {
+        let grows = command.flags.has(Flags::DENYOOM);
+        if !self.rules.level.supports(Feature::AllocatedSizes) {
+            return if grows { self.admit_growth(0) } else { Ok(()) };
+        }
+        let has_grown =
+            || self.used_memory() > start.max(self.budget.ceiling).saturating_add(self.margin(GROWTH_PART));
+        if grows || has_grown() && GROWING_ANYWAY.split(' ').any(|name| name == command.name) {
+            let bytes = args.iter().map(|arg| arg.len() + ARGUMENT_BYTES).sum();
+            return self.admit_up_to(self.hard_limit(), if bytes > SMALL_BYTES { bytes } else { 0 });
+        }
+        Ok(())
+    }
+
+    /// The allocated bytes that the data and the journal may take together in a trial that begins now. Only the leader checks this, so it
+    /// holds at every level.
+    pub(crate) fn trial_limit(&self) -> u64 {
+        let free = self.budget.ceiling.saturating_sub(self.used_memory());
+        (self.allocated_memory() + self.least_scratch_bytes()).saturating_add(free)
+    }
+
+    /// Frees removed values now if their memory is needed. Otherwise one entry could replace a large value again and again, and hold all
+    /// versions until it ends.
+    pub(crate) fn limit_garbage(&mut self) {
+        let garbage = self.garbage_bytes();
+        if garbage > self.margin(GROWTH_PART) && self.used_memory() + garbage > self.budget.room {
+            drop(self.take_garbage());
+        }
+    }
+
+    fn margin(&self, part: u64) -> u64 {
+        self.budget.ceiling
+            / if self.rules.level.supports(Feature::AllocatedSizes) { part } else { NOMINAL_PART }
+    }
+
+    fn hard_limit(&self) -> u64 {
+        self.budget.ceiling.saturating_add(self.margin(GROWTH_PART))
+    }
+
+    fn least_scratch_bytes(&self) -> u64 {
+        self.margin(SCRATCH_PART).max(SCRATCH_BYTES)
+    }
+
+    fn admit_up_to(&self, most: u64, bytes: usize) -> Outcome {
         let fits = self.used_memory().saturating_add(bytes as u64) <= most;
         if fits { Ok(()) } else { Err(Error::OVER_SERVER_MEMORY) }
     }
 
     /// Bytes that a command may use while it runs.
     pub(crate) fn scratch_bytes(&self) -> u64 {
-        let Budget { ceiling, room, .. } = self.budget;
-        room.saturating_sub(self.used_memory()).max(ceiling / MARGIN).max(SCRATCH_BYTES)
+        self.budget.room.saturating_sub(self.used_memory()).max(self.least_scratch_bytes())
     }
 
     /// Checks that a command may hold `count` items of `bytes` each while it runs.

@@ -11,7 +11,7 @@ use crate::{
         table::{NewRecord, Record},
     },
     moves::redo::Ran,
-    value::{Content, Data, Encoding, Moment, NewValue, Rules, ValueRef},
+    value::{Content, Data, Encoding, Moment, NewValue, Rules, ValueRef, built_size},
 };
 use std::{ops::Range, sync::atomic::Ordering};
 
@@ -38,6 +38,8 @@ pub struct Writer<'a> {
     wait: Option<Option<Vec<Vec<u8>>>>,
     /// The hash of the key whose use was counted last. A command often looks at its key several times.
     counted: Option<u64>,
+    /// The accounted memory before the first write of a transaction or a script.
+    start_bytes: Option<u64>,
 }
 
 impl Keyspace {
@@ -63,6 +65,7 @@ impl<'a> Writer<'a> {
             event: None,
             wait: None,
             counted: None,
+            start_bytes: None,
         }
     }
 
@@ -325,6 +328,9 @@ impl<'a> Writer<'a> {
     /// Like [`put`](Self::put), for a value of any form. A big one is not copied.
     pub(crate) fn put_as(&mut self, key: Key<'_>, form: Encoding, mut data: Data, deadline_ms: Option<u64>) {
         self.store(key, NewValue::of(&mut data), form, deadline_ms);
+        if form.is_collection() {
+            self.keyspace.limit_garbage();
+        }
     }
 
     /// Like [`put_as`](Self::put_as), for the value of a dump. The checksum takes the dump, which is much faster than taking each element.
@@ -336,6 +342,7 @@ impl<'a> Writer<'a> {
         deadline_ms: Option<u64>,
     ) {
         self.store_from(key, (NewValue::of(&mut data), form), Some(dump), deadline_ms);
+        self.keyspace.limit_garbage();
     }
 
     /// Stores a collection that was made from others, without a deadline. An empty one removes the key.
@@ -506,13 +513,27 @@ impl<'a> Writer<'a> {
     }
 
     /// Checks that a command may run within a transaction or a script, which were admitted as a whole.
-    pub(crate) fn admit_part(&self, command: &Command) -> Outcome {
-        if command.flags.has(Flags::DENYOOM) { self.keyspace.admit_growth(0) } else { Ok(()) }
+    pub(crate) fn admit_part(&mut self, command: &Command, args: Args<'_>) -> Outcome {
+        if command.flags.has(Flags::DENYOOM) {
+            self.keyspace.limit_garbage();
+        }
+        let start = *self.start_bytes.get_or_insert_with(|| self.keyspace.used_memory());
+        self.keyspace.admit_part(command, args, start)
     }
 
     /// Checks that a value of this size may be built and stored under a key.
     pub(crate) fn admit_result(&self, key: &[u8], bytes: usize) -> Outcome {
         self.keyspace.admit_value(self.size_of(self.db, key), bytes)
+    }
+
+    /// Like [`admit_result`](Self::admit_result), for a collection whose elements have these lengths.
+    pub(crate) fn admit_collection(
+        &self,
+        key: &[u8],
+        form: Encoding,
+        lens: impl Iterator<Item = usize>,
+    ) -> Outcome {
+        self.admit_result(key, built_size(form, lens, self.rules().level))
     }
 
     /// How collections are stored.
@@ -728,7 +749,8 @@ impl<'a> Writer<'a> {
 
     /// Accounted bytes of a value; 0 for an absent key.
     pub(crate) fn size_of(&self, db: u16, key: &[u8]) -> usize {
-        self.keyspace.size_of(db, key)
+        let record = self.keyspace.tables(db).get(key, self.keyspace.locate(key));
+        record.map_or(0, |record| record.content.size_at(self.rules().level))
     }
 
     /// The scripts and libraries of the shard.

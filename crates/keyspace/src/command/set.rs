@@ -313,10 +313,7 @@ fn store(writer: &mut Writer<'_>, args: Args<'_>, operation: Operation, out: &mu
     let (len, form, data): (usize, Encoding, Data) = {
         let reader = writer.reader();
         let members = combine(&reader, &args[2..], operation, usize::MAX)?;
-        writer.admit_result(
-            args[1],
-            crate::value::built_size(Encoding::Set, members.iter().map(|member| member.len())),
-        )?;
+        writer.admit_collection(args[1], Encoding::Set, members.iter().map(|member| member.len()))?;
         let (form, data) = set::build(members.len(), members.iter(), writer.rules());
         (members.len(), form, data)
     };

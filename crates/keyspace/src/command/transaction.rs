@@ -123,10 +123,18 @@ fn part(packed: &[u8]) -> Result<Part<'_>, Malformed> {
     }
 }
 
-fn parts<'a>(args: Args<'a>, databases: u16) -> Result<Vec<Part<'a>>, Error> {
-    let valid = |part: &Part<'_>| !matches!(part, Part::Data(_, db, _) if *db >= databases);
-    let part = |packed: &&'a [u8]| part(packed).ok().filter(valid);
-    args[2..].iter().map(part).collect::<Option<_>>().ok_or(Error::SYNTAX)
+/// The parts, if all are valid.
+fn parts<'a>(args: Args<'a>, databases: u16) -> Result<impl Iterator<Item = Part<'a>>, Error> {
+    /// Later parts are unpacked twice, because an unpacked part takes several times its bytes.
+    const KEPT: usize = 1024;
+    let valid = move |part: &Part<'_>| !matches!(part, Part::Data(_, db, _) if *db >= databases);
+    let part = move |packed: &&'a [u8]| part(packed).ok().filter(valid);
+    let (first, later) = args[2..].split_at(KEPT.min(args.len() - 2));
+    let first: Vec<_> = first.iter().map(part).collect::<Option<_>>().ok_or(Error::SYNTAX)?;
+    if later.iter().any(|packed| part(packed).is_none()) {
+        return Err(Error::SYNTAX);
+    }
+    Ok(first.into_iter().chain(later.iter().filter_map(part)))
 }
 
 /// The highest feature level of a transaction's commands, or the name of one that this version does not know.
@@ -234,7 +242,7 @@ fn run_reads(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome
         out.null_array();
         return Ok(());
     }
-    out.array(parts.len());
+    out.array(args.len() - 2);
     for part in parts {
         match part {
             Part::Encoded(reply) => out.encoded(reply),
@@ -259,7 +267,7 @@ fn run(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
         out.null_array();
         return Ok(());
     }
-    out.array(parts.len());
+    out.array(args.len() - 2);
     for part in parts {
         match part {
             Part::Encoded(reply) => out.encoded(reply),
@@ -296,8 +304,11 @@ fn call(
 fn write(writer: &mut Writer<'_>, command: &Command, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let Run::Write(run) = command.run else { return read(&writer.reader(), command, args, out) };
     writer.begin_command();
-    writer.admit_part(command)?;
+    writer.admit_part(command, args)?;
     if writer.context().logs_effects() && !command.runs_lua(args) {
+        if !writer.keyspace().trial_fits() {
+            return Err(Error::OVER_SERVER_MEMORY);
+        }
         writer.run_recorded(run, args, out)
     } else {
         writer.run((command, run), args, out)

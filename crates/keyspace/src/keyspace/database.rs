@@ -49,6 +49,8 @@ pub(crate) struct Database {
     tables: Tables,
     deadlines: Deadlines,
     garbage: Vec<Remains>,
+    /// Allocated bytes of the values and flushed keys in it.
+    garbage_bytes: u64,
     big_keys: BigKeys,
 }
 
@@ -131,11 +133,14 @@ impl Removal {
     }
 }
 
-/// The value of a record that is about to be removed, if it takes long to free.
-fn remains(record: &Record<'_>) -> Option<Remains> {
+/// The value of a record that is about to be removed, if it takes long to free. Then its size is added to `bytes`.
+fn remains(record: &Record<'_>, bytes: &mut u64) -> Option<Remains> {
     let big = record.big?;
     let is_long = matches!(big.content(), Content::Large(large) if large.len() > FREED_AT_ONCE);
-    is_long.then(|| Remains::Value(big.clone()))
+    is_long.then(|| {
+        *bytes += record.content.allocated() as u64;
+        Remains::Value(big.clone())
+    })
 }
 
 impl<'a> Record<'a> {
@@ -166,6 +171,7 @@ impl Database {
             tables,
             deadlines: Deadlines::default(),
             garbage: Vec::new(),
+            garbage_bytes: 0,
             big_keys: BigKeys::default(),
         }
     }
@@ -181,6 +187,7 @@ impl Database {
             tables: self.tables.clone(),
             deadlines: self.deadlines.only(self.deadlines.first()),
             garbage: Vec::new(),
+            garbage_bytes: 0,
             big_keys: BigKeys::default(),
         }
     }
@@ -227,7 +234,7 @@ impl Database {
         let (old, old_deadline, old_due, old_counts) =
             slot.table.put(&hash, key, at.hash, record, |before| match before {
                 Some(before) => {
-                    garbage.extend(remains(&before));
+                    garbage.extend(remains(&before, &mut self.garbage_bytes));
                     old_labels = labels_of(before.content);
                     (
                         Tally::of(key, &before),
@@ -387,7 +394,7 @@ impl Database {
         key.clear();
         key.extend_from_slice(name);
         let removal = Removal::of(key, &record);
-        self.garbage.extend(remains(&record));
+        self.garbage.extend(remains(&record, &mut self.garbage_bytes));
         self.unlink(key, at, sequence, removal);
         self.bury(at, changed);
         true
@@ -422,7 +429,7 @@ impl Database {
     fn take(&mut self, key: &[u8], at: Locator, sequence: u64) -> Option<u64> {
         let before = self.tables.get(key, at)?;
         let (removal, changed) = (Removal::of(key, &before), before.sequence);
-        self.garbage.extend(remains(&before));
+        self.garbage.extend(remains(&before, &mut self.garbage_bytes));
         self.unlink(key, at, sequence, removal);
         Some(changed)
     }
@@ -447,8 +454,13 @@ impl Database {
         self.garbage.len()
     }
 
+    pub(crate) fn garbage_bytes(&self) -> u64 {
+        self.garbage_bytes
+    }
+
     /// Takes the removed data that take long to free.
     pub(crate) fn take_garbage(&mut self) -> Vec<Remains> {
+        self.garbage_bytes = 0;
         mem::take(&mut self.garbage)
     }
 
@@ -457,13 +469,14 @@ impl Database {
         let mut empty = Database::new(self.tables.hash);
         empty.tables.flushed = sequence;
         empty.tables.tombstones = self.tables.tombstones.as_ref().map(|_| Arc::default());
-        empty.garbage = mem::take(&mut self.garbage);
+        empty.adopt_garbage(self);
         mem::replace(self, empty)
     }
 
     /// Leaves the data of a database that nobody needs any more to those who free it.
     pub(crate) fn discard(&mut self, mut other: Database) {
-        self.garbage.append(&mut other.garbage);
+        self.adopt_garbage(&mut other);
+        self.garbage_bytes += other.tables.totals.allocated;
         self.garbage.extend(other.tables.pages.into_iter().flatten().map(Remains::Page));
         self.garbage.push(Remains::Deadlines(other.deadlines));
     }
@@ -485,6 +498,7 @@ impl Database {
             other.deadlines.take(slot).into_iter().for_each(|due| self.deadlines.put(slot, due));
         }
         largest.iter().for_each(|(bytes, key)| self.resized(key, 0, *bytes));
+        other.tables.totals = Tally::default();
         self.discard(other);
     }
 
@@ -510,6 +524,7 @@ impl Database {
     /// Takes over the removed data of another database.
     pub(crate) fn adopt_garbage(&mut self, other: &mut Database) {
         self.garbage.append(&mut other.garbage);
+        self.garbage_bytes += mem::take(&mut other.garbage_bytes);
     }
 
     /// The largest keys that are known, with their nominal sizes, the largest first.

@@ -33,6 +33,8 @@ pub(crate) struct Journal {
     start: Savepoint,
     latest: Savepoint,
     since_latest: Saved,
+    /// See [`Keyspace::trial_limit`].
+    limit_bytes: u64,
     /// The clock of the trial.
     now_ms: u64,
     /// Whether the bytes that the next change overwrites are saved already.
@@ -219,7 +221,10 @@ impl Journal {
 
     /// Bytes that the steps take, beside large values.
     pub(crate) fn saved_bytes(&self) -> u64 {
-        (self.texts.len() + self.steps.len() * size_of::<Step>()) as u64
+        const INDEXED_BYTES: usize = 56;
+        (self.texts.len()
+            + self.steps.len() * size_of::<Step>()
+            + self.since_latest.keys.len() * INDEXED_BYTES) as u64
     }
 
     fn undo(&self, step: Step, databases: &mut [Database]) {
@@ -268,6 +273,7 @@ impl Keyspace {
             steps: Vec::new(),
             texts: Vec::new(),
             records: Vec::new(),
+            limit_bytes: self.trial_limit(),
             cleared_bytes: 0,
             start,
             latest: start,
@@ -275,6 +281,15 @@ impl Keyspace {
             now_ms,
             is_patched: false,
         }));
+    }
+
+    /// Whether the data and the journal of a trial fit into memory together.
+    pub(crate) fn trial_fits(&self) -> bool {
+        self.journal.as_ref().is_none_or(|journal| {
+            // A vector exists twice while it grows. Records are copied into an entry, and into its chunks.
+            self.allocated_memory() + 2 * journal.saved_bytes() + 3 * journal.recorded_bytes()
+                <= journal.limit_bytes
+        })
     }
 
     /// Ends the trial, and takes back all its changes.

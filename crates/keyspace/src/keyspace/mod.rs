@@ -381,6 +381,12 @@ impl Keyspace {
     pub fn used_memory_at(&self, level: u16) -> u64 {
         let data: u64 = self.touched().iter().map(|database| database.tables().tally().bytes_at(level)).sum();
         data + self.scripts.used_memory()
+            + if level.supports(Feature::AllocatedSizes) { self.scripts.overhead() } else { 0 }
+    }
+
+    /// Allocated bytes, whatever the level.
+    pub(crate) fn allocated_memory(&self) -> u64 {
+        self.used_memory_at(Feature::AllocatedSizes.level())
     }
 
     /// Counters.
@@ -444,6 +450,11 @@ impl Keyspace {
     /// Number of pieces that [`take_garbage`](Self::take_garbage) would take.
     pub fn garbage(&self) -> usize {
         self.touched().iter().map(Database::garbage).sum()
+    }
+
+    /// Their allocated bytes.
+    pub(crate) fn garbage_bytes(&self) -> u64 {
+        self.touched().iter().map(Database::garbage_bytes).sum()
     }
 
     /// Whether there is a record of a key. The key may have expired.

@@ -335,6 +335,12 @@ impl Scripts {
         self.known.bytes
     }
 
+    /// About the allocated bytes beside the sources.
+    pub(crate) fn overhead(&self) -> u64 {
+        const ITEM_BYTES: u64 = 160;
+        self.counts().iter().sum::<usize>() as u64 * ITEM_BYTES
+    }
+
     /// The replicated part, for a snapshot.
     pub(crate) fn known(&self) -> Arc<Known> {
         Arc::clone(&self.known)

@@ -19,7 +19,7 @@ pub(crate) mod stream;
 mod texts;
 pub(crate) mod tree;
 
-use crate::{BASE_LEVEL, Error};
+use crate::{BASE_LEVEL, Error, Feature, FeatureLevel};
 pub(crate) use allocation::reserve;
 use allocation::{block, fit};
 pub(crate) use flat::is_same;
@@ -36,6 +36,7 @@ use std::time::Duration;
 pub use stream::Stream;
 pub(crate) use texts::Builder;
 pub(crate) use tree::Prefetch;
+use tree::Tree;
 use triomphe::Arc;
 
 /// Parses a signed 64-bit integer in its canonical form: no blanks, no plus, no leading zero, no `-0`.
@@ -174,8 +175,19 @@ pub(crate) enum Large {
 /// Nominal bytes of an element of a large collection, beside its content.
 const ELEMENT_CHARGE: usize = 12;
 
-/// About the accounted bytes of a collection of this form whose elements have these lengths; never less.
-pub(crate) fn built_size(form: Encoding, lens: impl Iterator<Item = usize>) -> usize {
+/// About the accounted bytes of a collection of this form whose elements have these lengths.
+pub(crate) fn built_size(form: Encoding, lens: impl Iterator<Item = usize>, level: u16) -> usize {
+    if level.supports(Feature::AllocatedSizes) {
+        let (len, bytes) = lens.fold((0, 0), |(count, bytes), len| (count + 1, bytes + len));
+        let scored = bytes + len * size_of::<f64>();
+        return match form {
+            Encoding::List => Tree::<0>::allocated(len, bytes),
+            Encoding::SortedSet => {
+                Tree::<4>::allocated(len, scored + len) + Tree::<8>::allocated(len, scored)
+            }
+            _ => Tree::<4>::allocated(len, bytes + len),
+        };
+    }
     let charge =
         if form == Encoding::SortedSet { 2 * ELEMENT_CHARGE + size_of::<f64>() } else { ELEMENT_CHARGE };
     lens.fold(0, |bytes, len| bytes.saturating_add(len + charge))
@@ -347,6 +359,11 @@ impl<'a> Content<'a> {
             Content::Flat(bytes) => FLAT_BYTES + block(bytes.len()),
             Content::Large(large) => large.allocated(),
         }
+    }
+
+    /// Accounted bytes at a feature level.
+    pub(crate) fn size_at(self, level: u16) -> usize {
+        if level.supports(Feature::AllocatedSizes) { self.allocated() } else { self.size() }
     }
 
     /// Nominal bytes.

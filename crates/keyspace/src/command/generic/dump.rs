@@ -31,7 +31,7 @@ pub(super) fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
             DumpError::Value => Error::new("ERR Bad data format"),
             DumpError::TooLarge => Error::OVER_SERVER_MEMORY,
         })?;
-    writer.admit_result(args[1], value.content().size())?;
+    writer.admit_result(args[1], value.content().size_at(writer.rules().level))?;
     let deadline = match ttl {
         0 => None,
         ttl if options.absolute => Some(ttl),

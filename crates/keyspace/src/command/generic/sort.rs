@@ -6,7 +6,7 @@ use crate::{
     command::{Command, work::SHORT},
     error::until_zero,
     slot::{hash_tag, slot_of},
-    value::{Encoding, Member, ValueRef, big_endian, built_size, double, list, sorted_set::ordered},
+    value::{Encoding, Member, ValueRef, big_endian, double, list, sorted_set::ordered},
 };
 use std::ops::Range;
 
@@ -265,7 +265,7 @@ pub(super) fn sort(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) 
         let reader = writer.reader();
         let found = sorted(&reader, args[1], &options)?;
         let texts = || found.iter().map(|value| value.as_deref().unwrap_or_default());
-        writer.admit_result(destination, built_size(Encoding::List, texts().map(<[u8]>::len)))?;
+        writer.admit_collection(destination, Encoding::List, texts().map(<[u8]>::len))?;
         (found.len(), list::build(texts()))
     };
     let key = writer.key(destination);

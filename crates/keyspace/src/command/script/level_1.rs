@@ -135,7 +135,7 @@ impl Metered<'_, '_, '_> {
             }
             (Run::Write(run), Data::Writes(writer)) => writer.with_db(db, |writer| {
                 writer.begin_command();
-                writer.admit_part(command)?;
+                writer.admit_part(command, args)?;
                 run(writer, args, &mut collector)
             }),
             _ => Err(NOT_ALLOWED),

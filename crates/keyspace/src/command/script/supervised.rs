@@ -112,11 +112,14 @@ impl Supervised<'_, '_, '_> {
             }),
             (Run::Write(run), Data::Writes(writer)) => writer.with_db(*db, |writer| {
                 self.supervisor.record_write();
-                writer.admit_part(command)?;
+                writer.admit_part(command, args)?;
                 let is_long = is_long(&writer.reader());
                 let outcome = context.run(is_long, || writer.run_recorded(run, args, reply));
                 match writer.keyspace().journal.as_deref() {
-                    Some(journal) if journal.recorded_bytes() > self.effect_bytes => {
+                    Some(journal)
+                        if journal.recorded_bytes() > self.effect_bytes
+                            || !writer.keyspace().trial_fits() =>
+                    {
                         self.supervisor.halt(Halt::Effects)
                     }
                     Some(journal) if journal.saved_bytes() > self.memory => {

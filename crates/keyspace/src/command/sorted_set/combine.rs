@@ -4,7 +4,7 @@ use super::reply;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
-    value::{Encoding, Member, Members, Rules, Scored, ValueRef, built_size, double, set, sorted_set},
+    value::{Encoding, Member, Members, Rules, Scored, ValueRef, double, set, sorted_set},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -252,9 +252,10 @@ fn store(
         let reader = writer.reader();
         let combination = Combination::parse(&reader, &args[2..], (name, operation, Use::Store))?;
         let members = combination.sorted(operation);
-        writer.admit_result(
+        writer.admit_collection(
             args[1],
-            built_size(Encoding::SortedSet, members.iter().map(|(member, _)| member.len())),
+            Encoding::SortedSet,
+            members.iter().map(|(member, _)| member.len()),
         )?;
         let entries = members.iter().map(|(member, score)| (&**member, *score));
         (members.len(), sorted_set::build(entries, writer.rules()))

@@ -472,8 +472,7 @@ fn store(writer: &mut Writer<'_>, args: Args<'_>, form: Form, out: &mut dyn Sink
             return Ok(());
         };
         let lens = found.iter().map(|one| one.member.len());
-        writer
-            .admit_result(destination, crate::value::built_size(crate::value::Encoding::SortedSet, lens))?;
+        writer.admit_collection(destination, crate::value::Encoding::SortedSet, lens)?;
         let score = |one: &Found<'_>| if has_distances { one.distance / search.unit } else { one.score };
         let entries = found.iter().map(|one| (one.member, score(one)));
         (destination, found.len(), sorted_set::build(entries, writer.rules()))
