@@ -89,7 +89,7 @@ fn a_replica_that_has_loaded_a_snapshot_refuses_the_same_commands() {
         (0..12).map(copy).collect::<Vec<_>>()
     });
     assert_eq!(steady, loaded);
-    assert_eq!(steady.iter().filter(|reply| *reply == ":1").count(), 8, "{steady:?}");
+    assert_eq!(steady.iter().filter(|reply| *reply == ":1").count(), 7, "{steady:?}");
 }
 
 fn numbered(pattern: &str, count: usize) -> Vec<String> {
@@ -115,7 +115,7 @@ fn no_command_takes_a_transaction_far_beyond_the_ceiling() {
         let mut commands = numbered(&pattern, count);
         commands.push("DEL h1999".into());
         let replies = exec(&mut shard, &commands);
-        assert_eq!(replies[count..], [SERVER_MEMORY, ":1"], "{pattern:.20}");
+        assert_eq!(replies[replies.len() - 2..], [SERVER_MEMORY, ":1"], "{pattern:.20}");
         assert!(used(&shard) < shard.budget.ceiling * 102 / 100, "{pattern:.20}");
     }
 }

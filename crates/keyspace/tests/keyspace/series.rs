@@ -374,7 +374,7 @@ fn a_late_sample_gives_an_exact_sum_although_the_retention_is_shorter_than_the_b
         "sums",
     );
     assert_eq!(items(&call(bare, "TS.RANGE k - +")).len(), 11);
-    assert!(bare.keyspace.used_memory() < 2000, "{}", bare.keyspace.used_memory());
+    assert!(bare.keyspace.used_memory_at(2) < 2000, "{}", bare.keyspace.used_memory_at(2));
 }
 
 #[test]

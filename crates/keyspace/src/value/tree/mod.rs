@@ -243,7 +243,7 @@ impl<const W: usize> Tree<W> {
             self.root = Some(only.node.clone());
         }
         if let Some(Node::Branch(children)) = &self.root
-            && children.len() <= 4
+            && (2..=4).contains(&children.len())
             && children.iter().all(|child| matches!(child.node, Node::Leaf(_)))
             && children.iter().map(|child| child.node.fill()).sum::<f64>() <= 0.9
         {
