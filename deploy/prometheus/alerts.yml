@@ -33,8 +33,15 @@ groups:
         for: 15s
         labels: {severity: page}
         annotations:
-          summary: Shard {{ $labels.shard }} refuses writes for want of memory
-          description: Reads and deletions work. Delete keys, raise maxmemory or server-memory, or set maxmemory-policy if the data are a cache.
+          summary: Shard {{ $labels.shard }} rejects commands with OOM
+          description: Reads and deletions work. `kvorum cluster status` names the limit that was reached, and how to raise it.
+
+      - alert: KvorumCommandsRejected
+        expr: sum by (job, shard, cause) (increase(kvorum_memory_rejections_total[5m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: Shard {{ $labels.shard }} rejected commands with OOM (cause {{ $labels.cause }})
+          description: For ten minutes, `kvorum cluster status` names the limit and a remedy. The server's log has the sizes.
 
       - alert: KvorumMemoryRunsOut
         expr: max by (job, shard) (kvorum_memory_used_bytes / kvorum_memory_limit_bytes unless kvorum_memory_can_evict == 1) > 0.9

@@ -176,8 +176,8 @@ async fn the_shard_that_was_filled_first_makes_room_for_the_others() -> Result<(
     let mut round = 0;
     let is_full = async |_: &mut Cluster| {
         round += 1;
-        each(&mut first, 0..100, &format!("SET {{b}}{round}:# {value}")).await?;
-        ensure!(figure(&mut first, "used_memory_dataset").await? > 6_000_000);
+        each(&mut first, 0..500, &format!("SET {{b}}{round}:# {value}")).await?;
+        ensure!(figure(&mut first, "used_memory_dataset").await? > 48_000_000);
         Ok(())
     };
     cluster.wait("one shard has all the memory", is_full).await?;
@@ -191,10 +191,10 @@ async fn the_shard_that_was_filled_first_makes_room_for_the_others() -> Result<(
 
 /// One server is away for a third of the time, and catches up by a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_times_the_limit_is_written_under_a_limit_of_the_kernel() -> Result<()> {
+async fn three_times_the_limit_is_written_under_a_limit_of_the_kernel() -> Result<()> {
     let number = |name: &str, usual: u64| std::env::var(name).map_or(Ok(usual), |number| number.parse());
     let (memory, value) =
-        (number("KVORUM_MEMORY_MB", 256)? << 20, "x".repeat(number("KVORUM_VALUE_BYTES", 200)? as usize));
+        (number("KVORUM_MEMORY_MB", 256)? << 20, "x".repeat(number("KVORUM_VALUE_BYTES", 1000)? as usize));
     let settings = [
         "maxmemory-policy = \"allkeys-lru\"",
         "snapshot-log-bytes = \"16mb\"",
@@ -216,7 +216,8 @@ async fn ten_times_the_limit_is_written_under_a_limit_of_the_kernel() -> Result<
     wait::until("the leader knows the limit", async || {
         each(&mut client, 0..1, "SET first v").await.context(Fatal)?;
         ensure!(
-            figure(&mut client, "used_memory_dataset").await? > 0 && limit(&cluster).await? <= memory / 2
+            figure(&mut client, "used_memory_dataset").await? > 0
+                && limit(&cluster).await? == memory / 4 * 3 - (32 << 20)
         );
         Ok(())
     })
@@ -228,8 +229,7 @@ async fn ten_times_the_limit_is_written_under_a_limit_of_the_kernel() -> Result<
             2 => cluster.spawn(follower)?,
             _ => {}
         }
-        while figure(&mut client, "evicted_keys").await? < [3, 6, 9][third] * stored_keys(&mut client).await?
-        {
+        while figure(&mut client, "evicted_keys").await? <= third * stored_keys(&mut client).await? {
             for _ in 0..10 {
                 each(&mut client, keys..keys + 1_000, &line).await?;
                 keys += 1_000;
@@ -248,7 +248,24 @@ async fn ten_times_the_limit_is_written_under_a_limit_of_the_kernel() -> Result<
     eprintln!(
         "cache: {keys} keys written, {data} bytes kept, {snapshots} snapshots; peaks {peaks:?} of {memory}"
     );
-    ensure!(snapshots >= 3.0 && data > memory / 16);
+    ensure!(snapshots >= 3.0 && data > memory / 2);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_changed_cgroup_limit_is_noticed() -> Result<()> {
+    let cluster = Cluster::start(Shape { memory: Some(256 << 20), ..Shape::standalone(1, "none") }).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    for (mib, data_mib) in [(1024, 736), (256, 160)] {
+        cluster.resize_memory(1, mib << 20)?;
+        wait::until("the data limit follows", async || {
+            ensure!(figure(&mut client, "server_memory_data_limit").await? == data_mib << 20);
+            let metrics = Exposition::parse(&page(&cluster, 1, "/metrics").await?)?;
+            ensure!(metrics.value("kvorum_memory_limit_bytes", &[]) as u64 == data_mib << 20);
+            Ok(())
+        })
+        .await?;
+    }
     Ok(())
 }
 

@@ -131,10 +131,10 @@ impl<'a> Restoration<'a> {
             let here = self.topology.shards.iter().filter(|shard| shard.replica_on(*server).is_some());
             let bytes: u64 = here.map(|shard| bytes_in(survey, &shard.slots)).sum();
             ensure!(
-                bytes <= config.data_memory,
+                bytes <= config.data_memory.at(self.topology.level),
                 "server {server} would have {bytes} bytes of data, and its server-memory leaves {} for data: raise it, or restore to more \
                  servers or with fewer replicas",
-                config.data_memory
+                config.data_memory.at(self.topology.level)
             );
             let dir = std::path::absolute(&config.dir)?;
             let existing = dir.ancestors().find(|folder| folder.exists()).unwrap_or(&dir);

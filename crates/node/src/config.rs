@@ -1,5 +1,7 @@
 //! Settings of one server, as the node needs them. The caller reads them from files and flags.
 
+use crate::health::budget::DataLimit;
+use crate::health::pool::PoolLimits;
 use crate::peer::versions::Build;
 use kvorum_cluster::{Address, Location, Server};
 use kvorum_raft::{AddressBook, Connector, SnapshotConfig, wal::WalConfig};
@@ -94,8 +96,10 @@ pub struct NodeConfig {
     pub stale_bound: Duration,
     /// Writes whose packed form is larger go through the log in chunks of this many bytes: [`CHUNK_BYTES`].
     pub chunk_bytes: usize,
-    /// Accounted bytes that the data of all replicas may take together; `u64::MAX` for no limit.
-    pub data_memory: u64,
+    /// Accounted bytes that the data of all replicas may take together. Default: no limit.
+    pub data_memory: DataLimit,
+    /// The first limits of the [memory pool](crate::Node::memory_pool). Default: none.
+    pub pool_limits: PoolLimits,
     /// Sizes and intervals of the log.
     pub wal: WalConfig,
     /// When snapshots are taken, and how much log is kept behind them. The directory is always `snapshots/` in `dir`;
@@ -135,7 +139,8 @@ impl NodeConfig {
             follower_reads: FollowerReads::Fresh,
             stale_bound: Duration::from_secs(10),
             chunk_bytes: CHUNK_BYTES,
-            data_memory: u64::MAX,
+            data_memory: u64::MAX.into(),
+            pool_limits: PoolLimits::NONE,
             wal: WalConfig::default(),
             snapshots: SnapshotConfig::default(),
             server_replace_after: Duration::from_secs(600),

@@ -37,6 +37,7 @@ pub use data_dir::old_formats::OldData;
 pub use data_dir::running::RunningError;
 pub use data_dir::set_aside::FormerPlace;
 pub use error::{Failure, StartError};
+pub use health::budget::{DataLimit, MeasuredMemory};
 pub use health::pool::{MemoryPool, MemoryUse, PoolLimits, Reservation};
 pub use kvorum_raft::metrics::{Buckets, Metrics};
 pub use kvorum_raft::wal::WalConfig;

@@ -79,6 +79,11 @@ pub enum Demand {
 pub trait Watchdog {
     /// Whether the script continues. Called after about each `work` units, also in the middle of a library function.
     fn demand(&self, work: u64) -> Demand;
+
+    /// Whether the script may hold this many bytes in all. Called as often as [`demand`](Self::demand), and before large allocations.
+    fn grants_memory(&self, _bytes: u64) -> bool {
+        true
+    }
 }
 
 /// The database behind a script. Without a [watchdog](Host::watchdog), equal answers give equal calls and an equal end.

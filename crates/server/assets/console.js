@@ -94,12 +94,17 @@ function showShards() {
     if (replica.lag_entries > LEVEL_ENTRIES) return h("td.risk", null, `▲ ${count(replica.lag_entries)} entries behind`)
     return h("td", null, replica.age_ms > 1000 ? `${few(replica.age_ms / 1000)} s behind` : "in sync")
   }
+  const memoryUses = memory => [
+    `data ${bytes(memory.data)}${memory.data_limit ? ` of ${bytes(memory.data_limit)}` : ""}`,
+    ...["copies", "clients", "tracking", "scripts", "migration", "log", "other", "overhead"]
+      .filter(use => memory[use] >= 1e6).map(use => `${use} ${bytes(memory[use])}`)].join(" · ")
   const head = server => h("th", { scope: "col" },
     h("b", null, server.console ? h("a", { href: `${location.protocol}//${server.console}/` }, `Server ${server.id}`) : `Server ${server.id}`), " ",
     server.up ? h("span.well", null, "✓ up") : h("span.bad", null, "✕ down"),
     h("div.wide", null, server.address, server.zone && ` · zone ${server.zone}`, server.version && ` · ${server.version}`, server.commit && ` (${server.commit})`),
     h("div.wide", null, server.memory_bytes === null ? "does not answer"
-      : `${bytes(server.memory_bytes)} · ${few(server.cpu_cores * 100)} % CPU · ${count(server.connections)} ${server.connections === 1 ? "client" : "clients"}`))
+      : `${bytes(server.memory_bytes)} · ${few(server.cpu_cores * 100)} % CPU · ${count(server.connections)} ${server.connections === 1 ? "client" : "clients"}`),
+    server.memory && h("div.wide.soft.uses", null, memoryUses(server.memory)))
   const line = shard => h("tr", null,
     h("th", { scope: "row" }, h("b", null, `Shard ${shard.id}`), shard.leaderless_since_ms !== null && h("span.bad", null, " ✕ no leader"),
       h("div.wide.soft", null, `${count(shard.commands_per_second)} commands/s${shard.data ? ` · ${bytes(shard.data.bytes)}${shard.data.limit ? ` of ${bytes(shard.data.limit)}` : ""}` : ""} · slots ${shard.slots.replaceAll("-", "–").replaceAll(",", ", ") || "none"}`)),

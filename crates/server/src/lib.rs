@@ -10,6 +10,7 @@ mod acl;
 mod client;
 mod command;
 mod connection;
+mod memory;
 mod monitoring;
 mod port;
 mod resp;

@@ -8,9 +8,12 @@
 
 use crate::acl::login;
 use crate::client::pubsub::Channels;
+use crate::client::tracking::Tracking;
 use crate::connection::PortState;
 use crate::connection::leader_port::{self, LeaderPort};
 use crate::connection::listener::{self, listen};
+use crate::memory::monitor::MemoryMonitor;
+use crate::memory::report::rejection_metrics;
 use crate::monitoring::console::{Console, OpenPorts, Span};
 use crate::monitoring::http;
 use crate::monitoring::metrics::{self, Exposition};
@@ -27,7 +30,7 @@ use crate::sentinel::{self, SentinelPort};
 use crate::settings::{LiveSettings, PEER_PORT_OFFSET, Settings, watch_files};
 use crate::stats::SAMPLE_INTERVAL;
 use crate::stats::latency::WAL_SYNC;
-use crate::stats::process::{self, MemoryLook};
+use crate::stats::process;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Mode, ShardId, View};
@@ -104,8 +107,8 @@ async fn serve_until(
     let open: OpenPorts = Arc::default();
     let announced_http = Some(settings.start.http_announce_port).filter(|port| *port > 0);
     let http_port = settings.start.http().map_or(0, |http| announced_http.unwrap_or(http.port()));
-    let allowance: Arc<Allowance> = Arc::default();
-    let shares = resources(&node, &settings).shares();
+    let allowance = Arc::new(Allowance::new(node.memory_pool().clone()));
+    let shares = resources(&node, &settings, node.config().pool_limits.shared).shares();
     allowance.set(shares);
     if shares.connections < settings.maxclients.get() {
         warn!(
@@ -125,14 +128,16 @@ async fn serve_until(
     let sentinel_port = sentinel.as_ref().map(|sentinel| Arc::clone(&sentinel.shared().port));
     settings.exposures(node.config()).iter().for_each(|exposure| warn!("{exposure}"));
     follow_users(&node, &settings, &open, sentinel_port.clone());
+    let all_ports = Arc::new(AllPorts::with_sentinel(sentinel_port));
     let console =
-        Console::new(&node, (Arc::clone(&open), sentinel_port.clone()), Arc::clone(&settings), http_port);
+        Console::new(&node, (Arc::clone(&open), Arc::clone(&all_ports)), Arc::clone(&settings), http_port);
     let http = match settings.start.http() {
         Some(address) => {
             let subject = Figures {
                 node: node.clone(),
                 open: Arc::clone(&open),
                 sentinel: sentinel.as_ref().map(SentinelPort::shared),
+                all_ports: Arc::clone(&all_ports),
                 console: Arc::clone(&console),
                 settings: Arc::clone(&settings),
                 hosts: settings.start.http_hosts().collect(),
@@ -155,7 +160,6 @@ async fn serve_until(
     };
     let leader_port = open_leader_port(leader_port, closed)?;
     let watching = AbortOnDrop(tokio::spawn(Arc::clone(&console).run()));
-    let all_ports = Arc::new(AllPorts::with_sentinel(sentinel_port));
     forwarded::run_forwarded(&node, &allowance, &all_ports);
     let channels: Arc<Channels> = Arc::default();
     let (subscribers, limits) = (Arc::clone(&channels), Arc::clone(&settings));
@@ -174,7 +178,8 @@ async fn serve_until(
         stand_in: None,
         retired: BTreeSet::new(),
     };
-    let mut memory = MemoryLook::default();
+    let mut memory = MemoryMonitor::new(&node);
+    ports.look_at_memory(&mut memory);
     let mut shards = node.shards();
     let mut views = node.views();
     let mut look = tokio::time::interval(SAMPLE_INTERVAL);
@@ -193,8 +198,7 @@ async fn serve_until(
                 look.tick().await;
                 look.reset_at(next_turn(SAMPLE_INTERVAL));
                 ports.record_sync(node.longest_sync());
-                node.set_memory_short(memory.is_short());
-                ports.look_at_memory();
+                ports.look_at_memory(&mut memory);
             } } => never,
             changed = shards.changed() => if changed.is_err() { break Ok(()) },
             changed = views.changed() => if changed.is_err() { break Ok(()) },
@@ -244,7 +248,7 @@ fn follow_users(node: &Node, settings: &Arc<Settings>, open: &OpenPorts, sentine
 }
 
 /// What the server has, and what it needs for itself.
-fn resources(node: &Node, settings: &Settings) -> Resources {
+fn resources(node: &Node, settings: &Settings, shared_bytes: u64) -> Resources {
     let shards = node.shards_here();
     let peers = node.view().map_or(0, |view| view.topology.servers.len().saturating_sub(1));
     // In each direction: a connection for each thread, one for control, and two for gRPC.
@@ -254,7 +258,7 @@ fn resources(node: &Node, settings: &Settings) -> Resources {
         peer_files,
         replicas: shards.len() as u64,
         memory: process::usable_memory_bytes(),
-        data_bytes: shards.iter().map(Shard::used_bytes).sum(),
+        shared_bytes,
         client_bytes: settings.maxmemory_clients.get().bytes(process::usable_memory_bytes),
     }
 }
@@ -315,6 +319,7 @@ struct Figures {
     node: Node,
     open: OpenPorts,
     sentinel: Option<Arc<sentinel::SentinelState>>,
+    all_ports: Arc<AllPorts>,
     console: Arc<Console>,
     settings: Arc<Settings>,
     hosts: Vec<String>,
@@ -358,6 +363,7 @@ impl http::Subject for Figures {
         for (id, shared) in open {
             let keyspace = shared.replica().map(|replica| replica.keyspace()).unwrap_or_default();
             metrics::port(&id.0.to_string(), &shared.port, &keyspace, &mut out);
+            rejection_metrics(&id.0.to_string(), self.node.shard(id), &shared.port.stats.oom, &mut out);
         }
         if let Some(sentinel) = &self.sentinel {
             metrics::sentinel(&sentinel.port, self.node.events_told(), &mut out);
@@ -365,6 +371,7 @@ impl http::Subject for Figures {
         self.node.metrics(&mut out);
         metrics::access(&self.settings, &mut out);
         metrics::backups(&self.node, &self.settings, &mut out);
+        self.all_ports.memory.lock().metrics(&mut out);
         metrics::process(&mut out);
         out.text()
     }
@@ -594,6 +601,7 @@ impl Ports {
         );
         port.all_ports = Arc::clone(&self.all_ports);
         port.allowance = Arc::clone(&self.allowance);
+        port.tracking = Tracking::new(self.node.memory_pool());
         port.channels = Arc::clone(&self.channels);
         let shared = Arc::new(PortState::new(port));
         if let Some(backend) = backend {
@@ -608,20 +616,26 @@ impl Ports {
         Ok(())
     }
 
-    /// Sets what clients may take, disconnects those that hold too much memory, and turns on huge pages when the data are large.
-    fn look_at_memory(&self) {
+    /// Measures the memory, shrinks tracking tables and disconnects clients that exceed it, and turns on huge pages when the data are large.
+    fn look_at_memory(&self, monitor: &mut MemoryMonitor) {
         process::look_at_data(|| self.all_ports.used_bytes(), || self.node.unready().is_empty());
-        for OpenPort { shared, .. } in self.open.values() {
+        let ports = self.open.values().map(|port| &*port.shared.port);
+        let client_bytes = ports.clone().map(|port| port.clients.memory_bytes()).sum();
+        let report = monitor.measure(self.settings.server_memory.get(), client_bytes);
+        *self.all_ports.memory.lock() = report;
+        for (id, OpenPort { shared, .. }) in &self.open {
+            monitor.log_rejections(*id, &shared.port);
+            shared.port.tracking.shrink();
             shared
                 .port
                 .stats
                 .record_fullness(shared.replica().is_some_and(|replica| replica.is_full()), SAMPLE_INTERVAL);
         }
-        let ports = self.open.values().map(|port| &*port.shared.port);
-        let shares = resources(&self.node, &self.settings).shares();
+        let shares = resources(&self.node, &self.settings, report.shared_limit).shares();
         self.allowance.set(shares);
-        client_memory::end_largest(ports, shares.client_bytes);
-        self.node.set_data_memory(self.settings.server_memory.get().for_data());
+        if client_bytes > shares.client_bytes {
+            client_memory::end_largest(ports, shares.client_bytes);
+        }
     }
 
     /// Notes the longest recent sync of the log for LATENCY.

@@ -103,7 +103,8 @@ const SUITES: &[Suite] = &[
 /// Tests that need more than the rest of their suite, by the beginning of their names.
 const DEMANDING_TESTS: &[(&str, &[Tool])] = &[
     ("browser::the_page_names_each_fault", &[Root]),
-    ("cache::ten_times_the_limit", &[Root]),
+    ("cache::three_times_the_limit", &[Root]),
+    ("cache::a_changed_cgroup_limit", &[Root]),
     ("jepsen::scenarios_that_need_root", &[Root, Firewall]),
     ("programs::a_plain_url", &[Haproxy]),
     ("programs::the_cache_of_rails", &[Rails]),

@@ -40,7 +40,7 @@ persistence:
   # The default is the cluster's default class.
   storageClass: ""
 
-# A server uses 75 % of the memory limit. A CPU limit would delay heartbeats, and so cause elections.
+# 2Gi hold 1504 MiB of data; see docs/production.md#memory. A CPU limit would delay heartbeats, and so cause elections.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 2Gi}

@@ -49,6 +49,22 @@ pub trait Surroundings {
 
     /// Whether the data may lack acknowledged writes.
     fn is_stale(&self) -> bool;
+
+    /// Whether the script may hold this many bytes in all, beside the other scripts of the server.
+    fn reserve(&self, _bytes: u64) -> bool {
+        true
+    }
+}
+
+/// What a script holds memory for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ScriptMemory {
+    /// Its Lua values.
+    Heap,
+    /// The reply of the command that it calls.
+    Reply,
+    /// Its writes, and the steps that undo them.
+    Journal,
 }
 
 /// The supervisor of one command. The scripts of a transaction share it.
@@ -59,6 +75,9 @@ pub struct Supervisor {
     in_script: Cell<bool>,
     has_written: Cell<bool>,
     has_stopped: Cell<bool>,
+    /// Bytes by [`ScriptMemory`].
+    held: [Cell<u64>; 3],
+    lacks_memory: Cell<bool>,
 }
 
 impl Supervisor {
@@ -70,6 +89,8 @@ impl Supervisor {
             in_script: Cell::new(false),
             has_written: Cell::new(false),
             has_stopped: Cell::new(false),
+            held: Default::default(),
+            lacks_memory: Cell::new(false),
         })
     }
 
@@ -92,6 +113,25 @@ impl Supervisor {
         self.has_written.set(true);
     }
 
+    /// Whether the server has this many bytes for a part of the script.
+    pub(crate) fn hold(&self, part: ScriptMemory, bytes: u64) -> bool {
+        self.held[part as usize].set(bytes);
+        let is_granted =
+            self.surroundings.reserve(self.held.iter().map(Cell::get).fold(0, u64::saturating_add));
+        self.lacks_memory.set(!is_granted);
+        is_granted
+    }
+
+    /// The script no longer holds this part.
+    pub(crate) fn release(&self, part: ScriptMemory) {
+        self.held[part as usize].set(0);
+    }
+
+    /// Whether the server denied the last request for memory.
+    pub(crate) fn lacks_memory(&self) -> bool {
+        self.lacks_memory.get()
+    }
+
     /// Ends the script. The first reason counts.
     pub(crate) fn halt(&self, halt: Halt) {
         self.halt.set(self.halt.get().or(Some(halt)));
@@ -110,6 +150,7 @@ impl Supervisor {
         self.in_script.set(true);
         let result = script();
         self.in_script.set(false);
+        self.release(ScriptMemory::Heap);
         let halt = self.halt.get();
         self.halt.set(halt.filter(|halt| halt.runs_again()));
         self.has_stopped.set(self.has_stopped.get() || halt.is_some_and(|halt| !halt.runs_again()));
@@ -118,6 +159,10 @@ impl Supervisor {
 }
 
 impl Watchdog for Supervisor {
+    fn grants_memory(&self, bytes: u64) -> bool {
+        self.hold(ScriptMemory::Heap, bytes)
+    }
+
     fn demand(&self, work: u64) -> Demand {
         match self.allows(work) {
             true => Demand::Continue,

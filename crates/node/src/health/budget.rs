@@ -1,17 +1,19 @@
 //! Divides `server-memory` among the shards. Each server announces its memory for data and the sizes of its replicas. A shard may grow as far
 //! as the smallest of its voters allows, also while that one is down, because it has to hold the data again.
 //!
-//! A cache stays at its limit and changes all the time, so it evicts earlier. It leaves room for what the allocator and the tables take beside the
-//! accounted bytes, and for a second copy of the largest shard, which a snapshot keeps while the data change.
+//! With [`Feature::AllocatedSizes`], a cache has the same limit as other data, and may exceed it briefly while eviction catches up. Below that
+//! level, accounted sizes are too low and servers may keep a full copy of a shard during a snapshot, so a cache evicts much earlier.
 
+use crate::health::capacity::Capacity;
 use crate::local::shards::Shards;
+use crate::local::views::Views;
+use crate::shard::Shard;
 use crate::shard::memory::Allowed;
-use kvorum_cluster::{ServerId, ShardId, Topology};
+use kvorum_cluster::{Feature, FeatureLevel, ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Resident bytes for each accounted one, while keys come and go. A server does not measure this, because resident memory does not fall when keys
 /// are evicted, and would make more of them go.
@@ -20,92 +22,222 @@ const OVERHEAD: f64 = 2.0;
 /// every slot, in both copies.
 const BUSY_BYTES: u64 = 64 << 20;
 
+/// A cache may exceed its limit by this part of it, and at least by this many bytes, while eviction catches up.
+const LAG_PART: u64 = 16;
+const MIN_LAG_BYTES: u64 = 4 << 20;
+
 /// Accounted bytes of each shard.
 type Sizes = BTreeMap<ShardId, u64>;
+
+/// The accounted bytes that all replicas of a server may take together; `u64::MAX` for no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DataLimit {
+    /// With [`Feature::AllocatedSizes`].
+    pub allocated: u64,
+    /// Below that level.
+    pub legacy: u64,
+}
+
+impl DataLimit {
+    /// The limit at a feature level.
+    pub fn at(self, level: u16) -> u64 {
+        if level.supports(Feature::AllocatedSizes) { self.allocated } else { self.legacy }
+    }
+}
+
+/// The same limit at every level.
+impl From<u64> for DataLimit {
+    fn from(bytes: u64) -> DataLimit {
+        DataLimit { allocated: bytes, legacy: bytes }
+    }
+}
+
+/// A measurement of a server's process, in accounted bytes. A cache evicts keys to stay within it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MeasuredMemory {
+    /// The data of all replicas at that time.
+    pub data: u64,
+    /// How much data the process could hold.
+    pub capacity: u64,
+}
+
+impl MeasuredMemory {
+    /// The capacity for replicas that take `all` bytes by now. A server that is loading a snapshot has allocated data
+    /// that it does not count yet, so data that is missing from the measurement never causes evictions.
+    fn capacity_for(self, all: u64) -> u64 {
+        self.capacity.saturating_add(all.saturating_sub(self.data))
+    }
+}
+
+/// What a server announces about its memory.
+#[derive(Clone, Copy, Debug)]
+struct Announced {
+    limit: DataLimit,
+    measured: Option<MeasuredMemory>,
+}
 
 /// The memory of this server and of the others.
 pub(crate) struct Budgets {
     shards: Arc<Shards>,
-    /// Bytes for the data of this server; `u64::MAX` for no limit.
-    own: AtomicU64,
-    /// The memory for data and the replicas of each other server that announces them.
-    others: Mutex<BTreeMap<ServerId, (u64, Sizes)>>,
+    views: Arc<Views>,
+    capacity: Arc<Capacity>,
+    own: Mutex<Announced>,
+    /// The memory and the replicas of each other server that announces them.
+    others: Mutex<BTreeMap<ServerId, (Announced, Sizes)>>,
 }
 
 impl Budgets {
-    pub(crate) fn new(shards: Arc<Shards>, own: u64) -> Budgets {
-        Budgets { shards, own: AtomicU64::new(own), others: Mutex::default() }
+    pub(crate) fn new(
+        shards: Arc<Shards>,
+        views: Arc<Views>,
+        capacity: Arc<Capacity>,
+        limit: DataLimit,
+    ) -> Budgets {
+        let own = Mutex::new(Announced { limit, measured: None });
+        Budgets { shards, views, capacity, own, others: Mutex::default() }
     }
 
     /// Records what a server announced.
     pub(crate) fn learn(&self, server: ServerId, holdings: Option<&rpc::Holdings>) {
         let mut others = self.others.lock();
-        let Some(rpc::Holdings { memory, shards }) = holdings else { return drop(others.remove(&server)) };
-        let sizes = shards.iter().filter_map(|(id, bytes)| Some((ShardId(u16::try_from(*id).ok()?), *bytes)));
-        others.insert(server, (*memory, sizes.collect()));
+        let Some(holdings) = holdings else { return drop(others.remove(&server)) };
+        let sizes = holdings
+            .shards
+            .iter()
+            .filter_map(|(id, bytes)| Some((ShardId(u16::try_from(*id).ok()?), *bytes)));
+        let limit = DataLimit {
+            allocated: holdings.allocated_memory.unwrap_or(holdings.memory),
+            legacy: holdings.memory,
+        };
+        let measured =
+            holdings.measured.map(|rpc::MeasuredMemory { data, capacity }| MeasuredMemory { data, capacity });
+        others.insert(server, (Announced { limit, measured }, sizes.collect()));
     }
 
-    /// Forgets the sizes of removed shards. A server that is down would count with them until it is back.
+    /// Forgets the sizes of removed shards, and the measurements of servers that are down.
     pub(crate) fn follow(&self, topology: &Topology) {
-        for (_, sizes) in self.others.lock().values_mut() {
+        for (server, (announced, sizes)) in &mut *self.others.lock() {
             sizes.retain(|shard, _| !topology.has_removed(*shard));
+            announced.measured.take_if(|_| !topology.is_up(*server));
         }
     }
 
-    /// Sets the bytes for the data of this server; `u64::MAX` for no limit.
-    pub(crate) fn set_data_memory(&self, bytes: u64) {
-        if self.own.swap(bytes, Ordering::Relaxed) != bytes {
+    /// Sets the limit for the data of this server.
+    pub(crate) fn set_data_memory(&self, limit: DataLimit) {
+        let before = std::mem::replace(&mut self.own.lock().limit, limit);
+        if before != limit {
             self.divide_memory();
         }
     }
 
+    /// Records a measurement of this server.
+    pub(crate) fn set_measured(&self, measured: MeasuredMemory) {
+        self.own.lock().measured = Some(measured);
+        self.divide_memory();
+    }
+
+    /// The cluster's feature level, which a shard may know before this server does.
+    fn level(&self) -> u16 {
+        self.shards.all().iter().map(Shard::level).fold(self.views.level(), u16::max)
+    }
+
     /// The accounted bytes that another server, or this one, can still take; `None` for no limit.
     pub(crate) fn free(&self, other: Option<ServerId>) -> Option<u64> {
-        let (memory, sizes) = match other {
+        let (announced, sizes) = match other {
             Some(server) => self.others.lock().get(&server).cloned()?,
-            None => (self.own.load(Ordering::Relaxed), self.shards.sizes()),
+            None => self.here(),
         };
+        let memory = announced.limit.at(self.level());
         (memory < u64::MAX).then(|| memory.saturating_sub(sizes.values().sum()))
+    }
+
+    fn here(&self) -> (Announced, Sizes) {
+        let own = *self.own.lock();
+        (own, self.shards.sizes())
     }
 
     /// The announcement of this server.
     pub(crate) fn holdings(&self) -> rpc::Holdings {
-        let shards = self.shards.sizes().into_iter().map(|(id, bytes)| (id.0.into(), bytes));
-        rpc::Holdings { memory: self.own.load(Ordering::Relaxed), shards: shards.collect() }
+        let (Announced { limit, measured }, sizes) = self.here();
+        rpc::Holdings {
+            memory: limit.legacy,
+            shards: sizes.into_iter().map(|(id, bytes)| (id.0.into(), bytes)).collect(),
+            allocated_memory: Some(limit.allocated),
+            measured: measured
+                .map(|MeasuredMemory { data, capacity }| rpc::MeasuredMemory { data, capacity }),
+        }
     }
 
     /// The memory for data and the replicas of each server that has announced them, and of this one.
     pub(super) fn of_servers(&self, me: Option<ServerId>) -> BTreeMap<ServerId, (u64, Sizes)> {
+        self.of_servers_at(me, self.level())
+    }
+
+    /// The same with the limits of a feature level.
+    pub(crate) fn of_servers_at(&self, me: Option<ServerId>, level: u16) -> BTreeMap<ServerId, (u64, Sizes)> {
         let mut servers = self.others.lock().clone();
-        servers.extend(me.map(|me| (me, (self.own.load(Ordering::Relaxed), self.shards.sizes()))));
-        servers
+        servers.extend(me.map(|me| (me, self.here())));
+        servers.into_iter().map(|(id, (announced, sizes))| (id, (announced.limit.at(level), sizes))).collect()
     }
 
     /// Gives each replica here the limits for the entries that it proposes.
     pub(crate) fn divide_memory(&self) {
-        let (own, sizes) = (self.own.load(Ordering::Relaxed), self.shards.sizes());
-        let here = Server::of(own, sizes.values().copied());
+        // The levels are read before the sizes, which change with them.
+        let shards: Vec<(u16, Shard)> =
+            self.shards.all().into_iter().map(|shard| (shard.level(), shard)).collect();
+        let level = self.level();
+        let (own, sizes) = self.here();
         // The sizes here are newer than those of a server that lags or is down.
-        let known = |(server, (memory, there)): (&ServerId, &(u64, Sizes))| {
-            (server.0, Server::of(*memory, there.iter().map(|(id, bytes)| *sizes.get(id).unwrap_or(bytes))))
+        let known = |announced: &Announced, there: &Sizes| {
+            let sizes = there.iter().map(|(id, bytes)| *sizes.get(id).unwrap_or(bytes));
+            Server { measured: announced.measured, ..Server::of(announced.limit.at(level), sizes) }
         };
-        let others: BTreeMap<u64, Server> = self.others.lock().iter().map(known).collect();
-        for shard in self.shards.all() {
-            let (status, used) = (shard.status(), sizes.get(&shard.id()).copied().unwrap_or(0));
+        let here = known(&own, &sizes);
+        let others: BTreeMap<u64, Server> = self
+            .others
+            .lock()
+            .iter()
+            .map(|(id, (announced, there))| (id.0, known(announced, there)))
+            .collect();
+        for (sized_at, shard) in shards {
+            let status = shard.status();
+            let used = sizes.get(&shard.id()).copied().unwrap_or(0);
             let voters =
                 status.voters.iter().filter_map(|voter| others.get(&status.members.get(voter)?.server));
-            let servers = voters.chain([&here]);
-            let least = |memory: &dyn Fn(&Server) -> u64| {
-                let ceilings =
-                    servers.clone().map(|server| ceiling(memory(server), server.all.max(used), used));
-                ceilings.fold(u64::MAX, u64::min)
-            };
-            let (ceiling, cache) = (least(&|server| server.memory), least(&Server::for_cache));
-            let [room, cache] = [ceiling, cache].map(|most| room(most, used, here.all, here.replicas));
-            let even = servers.map(|server| server.for_cache() / server.replicas).fold(u64::MAX, u64::min);
-            shard.limit_memory(Allowed { ceiling, room, cache: cache.max(claim(even, used)) });
+            let is_short = self.capacity.is_memory_short(|| Arc::clone(&status));
+            shard.limit_memory(Allowed { is_short, sized_at, ..allowed(used, &here, voters, level) });
         }
     }
+}
+
+/// The limits of a shard of `used` bytes, whose voters are on this server and on the others.
+fn allowed<'a>(
+    used: u64,
+    here: &'a Server,
+    others: impl Iterator<Item = &'a Server> + Clone,
+    level: u16,
+) -> Allowed {
+    let servers = others.chain([here]);
+    let least = |bytes: &dyn Fn(&Server) -> u64| servers.clone().map(bytes).fold(u64::MAX, u64::min);
+    let is_allocated = level.supports(Feature::AllocatedSizes);
+    let for_cache = |server: &Server| {
+        let limit = if is_allocated { server.memory } else { server.for_cache() };
+        let measured = server.measured.filter(|_| limit < u64::MAX);
+        measured.map_or(limit, |measured| limit.min(measured.capacity_for(server.all.max(used))))
+    };
+    let cache = least(&|server| ceiling(for_cache(server), server.all.max(used), used));
+    let ceiling = least(&|server| ceiling(server.memory, server.all.max(used), used));
+    let [room, cache] = [ceiling, cache].map(|most| room(most, used, here.all, here.replicas));
+    // On a full server, a small cache grows towards an even share in steps, in which the larger shards shrink.
+    // Otherwise the shard that was filled first would keep the memory.
+    let even = least(&|server| for_cache(server) / server.replicas);
+    let lag = if is_allocated && ceiling < u64::MAX {
+        least(&|server| (server.memory / LAG_PART).max(MIN_LAG_BYTES) / server.replicas)
+    } else {
+        0
+    };
+    let step = if is_allocated { lag } else { even / 4 };
+    Allowed { ceiling, room, cache: cache.max(even.min(used + step)), lag, ..Allowed::UNLIMITED }
 }
 
 /// The memory of a server, and the accounted bytes of its replicas.
@@ -116,6 +248,7 @@ struct Server {
     largest: u64,
     /// At least one.
     replicas: u64,
+    measured: Option<MeasuredMemory>,
 }
 
 impl Server {
@@ -124,12 +257,13 @@ impl Server {
         Server {
             memory,
             replicas,
+            measured: None,
             all: sizes.clone().fold(0, u64::saturating_add),
             largest: sizes.max().unwrap_or(0),
         }
     }
 
-    /// The accounted bytes that its replicas may take together while keys are evicted.
+    /// The accounted bytes that its replicas may take together while keys are evicted, without [`Feature::AllocatedSizes`].
     fn for_cache(&self) -> u64 {
         let copy = self.largest.max(1) as f64 / self.all.max(1) as f64;
         let memory = self.memory - (self.memory / 2).min(BUSY_BYTES);
@@ -142,12 +276,6 @@ pub(super) fn utilization(memory: u64, sizes: &[u64], is_cache: bool) -> f64 {
     let server = Server::of(memory, sizes.iter().copied());
     let limit = if is_cache { server.for_cache() } else { memory };
     server.all as f64 / limit.max(1) as f64
-}
-
-/// How far a cache of `used` bytes may grow on a full server, where an even division would give it `even` bytes. It grows in steps, in which
-/// the larger shards shrink. Otherwise the shard that was filled first would keep the memory.
-fn claim(even: u64, used: u64) -> u64 {
-    even.min(used + even / 4)
 }
 
 /// How large a shard of `used` bytes may be on a server with this much memory, whose replicas take `all` bytes together. When they take too
@@ -180,8 +308,29 @@ mod tests {
         assert_eq!(ceiling(u64::MAX, 700, 100), u64::MAX);
     }
 
+    const MB: u64 = 1 << 20;
+
     #[test]
-    fn a_cache_leaves_room_for_a_copy_of_its_largest_shard() {
+    fn a_cache_has_the_limit_of_other_data_from_level_3_on() {
+        let here = Server::of(320 * MB, [10 * MB].into_iter());
+        let at = |level| allowed(10 * MB, &here, [].iter(), level);
+        assert_eq!((at(3).ceiling, at(3).cache, at(3).lag), (320 * MB, 320 * MB, 20 * MB));
+        assert_eq!((at(2).ceiling, at(2).cache, at(2).lag), (320 * MB, 64 * MB, 0));
+    }
+
+    #[test]
+    fn a_cache_shrinks_for_a_short_follower_but_not_for_one_that_loads_a_snapshot() {
+        let here = Server::of(320 * MB, [300 * MB].into_iter());
+        let cache = |data, capacity| {
+            let follower = Server { measured: Some(MeasuredMemory { data, capacity }), ..here };
+            allowed(300 * MB, &here, [follower].iter(), 3).cache
+        };
+        assert_eq!(cache(300 * MB, 250 * MB), 250 * MB);
+        assert_eq!(cache(0, 0), 300 * MB);
+    }
+
+    #[test]
+    fn a_legacy_cache_leaves_room_for_a_copy_of_its_largest_shard() {
         let for_cache = |sizes: &[u64]| Server::of(2400, sizes.iter().copied()).for_cache();
         assert_eq!([for_cache(&[]), for_cache(&[300]), for_cache(&[50, 50, 50, 50])], [300, 300, 480]);
         assert_eq!(Server::of(u64::MAX, [5].into_iter()).for_cache(), u64::MAX);

@@ -44,12 +44,6 @@ pub(crate) fn report(
         );
         let occupancy = shard.occupancy();
         out.gauge(
-            "kvorum_memory_full",
-            "1 while the replica serves its shard, and refuses writes for maxmemory or server-memory.",
-            &labels,
-            serves * f64::from(u8::from(occupancy.is_full)),
-        );
-        out.gauge(
             "kvorum_memory_can_evict",
             "1 while maxmemory-policy may evict at least a tenth of the keys.",
             &labels,

@@ -7,7 +7,7 @@ use crate::health::budget::{Budgets, utilization};
 use crate::health::capacity::Resources;
 use crate::local::LocalServer;
 use crate::local::views::Views;
-use kvorum_cluster::{ServerId, Shard, ShardId, Topology};
+use kvorum_cluster::{Feature, FeatureLevel, ServerId, Shard, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::wal::Wal;
 use parking_lot::Mutex;
@@ -61,7 +61,8 @@ impl Placement {
         let is_exhausted = self.resources.is_disk_full() || self.resources.is_memory_short();
         let mut all = self.space.lock().clone();
         all.extend(me.map(|me| (me, space(self.disk_free_bytes(), is_exhausted))));
-        Usage { memory: self.budgets.of_servers(me), space: all, evicts: self.views.evicts() }
+        let evicts = self.views.evicts() && !self.views.level().supports(Feature::AllocatedSizes);
+        Usage { memory: self.budgets.of_servers(me), space: all, evicts }
     }
 }
 

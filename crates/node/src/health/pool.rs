@@ -125,7 +125,10 @@ impl MemoryPool {
             MemoryUse::Tracking => shared / 4,
         };
         let others = MemoryUse::ALL.into_iter().filter(|other| other.is_shared() && *other != purpose);
-        most.min(others.fold(shared, |left, other| left.saturating_sub(self.used(other))))
+        let left = others.fold(shared, |left, other| left.saturating_sub(self.used(other)));
+        // The other uses give way to clients.
+        let least = if purpose == MemoryUse::Clients { shared / 4 } else { 0 };
+        left.clamp(least, most)
     }
 
     fn counter(&self, purpose: MemoryUse) -> &AtomicU64 {

@@ -43,12 +43,13 @@ pub(crate) struct LocalServer {
 
 impl LocalServer {
     pub(crate) fn new(config: NodeConfig, platform: Platform, identity: Identity) -> LocalServer {
+        let memory_pool = MemoryPool::new(config.pool_limits);
         LocalServer {
             config,
             platform,
             identity: Mutex::new(identity),
             is_removed: AtomicBool::new(false),
-            memory_pool: MemoryPool::default(),
+            memory_pool,
         }
     }
 

@@ -3,6 +3,7 @@
 use super::Node;
 use crate::config::NodeConfig;
 use crate::error::Failure;
+use crate::health::budget::{DataLimit, MeasuredMemory};
 use crate::health::pool::MemoryPool;
 use crate::health::{metrics, redundancy};
 use crate::leadership::timeline::{Peer, TimelineEvent};
@@ -328,9 +329,19 @@ impl Node {
         self.0.local.memory_pool()
     }
 
-    /// Sets the bytes for the data of this server; `u64::MAX` for no limit.
-    pub fn set_data_memory(&self, bytes: u64) {
-        self.0.budgets.set_data_memory(bytes)
+    /// Sets the limit for the data of this server.
+    pub fn set_data_memory(&self, limit: impl Into<DataLimit>) {
+        self.0.budgets.set_data_memory(limit.into())
+    }
+
+    /// Tells the node how much data the process can really hold.
+    pub fn set_measured_memory(&self, measured: MeasuredMemory) {
+        self.0.budgets.set_measured(measured)
+    }
+
+    /// Bytes that the log holds in memory.
+    pub fn log_memory_bytes(&self) -> u64 {
+        self.0.wal.memory_bytes()
     }
 
     /// Whether a server has another topology than this one under the same version.

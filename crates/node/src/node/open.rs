@@ -85,7 +85,12 @@ impl Node {
         let capacity = Arc::new(Capacity::default());
         let introductions = Arc::new(Introductions::default());
         let resources = Arc::new(Resources::new(Arc::clone(&local), wal.clone(), Arc::clone(&capacity)));
-        let budgets = Arc::new(Budgets::new(Arc::clone(&shards), local.config().data_memory));
+        let budgets = Arc::new(Budgets::new(
+            Arc::clone(&shards),
+            Arc::clone(&views),
+            Arc::clone(&capacity),
+            local.config().data_memory,
+        ));
         let placement = Arc::new(Placement {
             local: Arc::clone(&local),
             wal: wal.clone(),

@@ -4,7 +4,7 @@
 
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{Budget, Order};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering::Relaxed};
 
 /// The limits that `server-memory` sets for a shard, in accounted bytes; `u64::MAX` stands for no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -13,8 +13,19 @@ pub(crate) struct Allowed {
     pub(crate) ceiling: u64,
     /// See [`Budget::room`].
     pub(crate) room: u64,
-    /// The size at which keys are evicted. It is below the others.
+    /// The size at which keys are evicted.
     pub(crate) cache: u64,
+    /// How far a cache may exceed its limits while eviction catches up. 0 where `cache` is far below them instead.
+    pub(crate) lag: u64,
+    /// Whether half of the shard's servers are almost out of memory.
+    pub(crate) is_short: bool,
+    /// The feature level of the sizes that these limits were computed from.
+    pub(crate) sized_at: u16,
+}
+
+impl Allowed {
+    pub(crate) const UNLIMITED: Allowed =
+        Allowed { ceiling: u64::MAX, room: u64::MAX, cache: u64::MAX, lag: 0, is_short: false, sized_at: 0 };
 }
 
 /// The data of a shard beside their limit.
@@ -30,8 +41,11 @@ pub struct Occupancy {
     pub share: Option<u64>,
     /// Whether the policy may evict at least a tenth of the keys.
     pub can_evict: bool,
-    /// Whether a limit makes it refuse commands that may grow the data.
+    /// Whether it rejects commands that may grow the data, for a limit or because its servers are out of memory.
     pub is_full: bool,
+    /// Whether `limit` is `maxmemory`.
+    #[serde(default)]
+    pub limited_by_maxmemory: bool,
 }
 
 /// The size of the state machine's data, and its policy of eviction.
@@ -42,6 +56,7 @@ pub(crate) struct Size {
     keys: u64,
     evictable: u64,
     order: Option<Order>,
+    level: u16,
 }
 
 impl Size {
@@ -49,7 +64,14 @@ impl Size {
         let (keyspace, staged) = (machine.keyspace(), machine.staged_bytes());
         let (keys, evictable) = keyspace.evictable();
         let order = keyspace.limits().eviction.order;
-        Size { staged, bytes: keyspace.used_memory(), keys: keys as u64, evictable: evictable as u64, order }
+        Size {
+            staged,
+            bytes: keyspace.used_memory(),
+            keys: keys as u64,
+            evictable: evictable as u64,
+            order,
+            level: machine.level(),
+        }
     }
 }
 
@@ -68,17 +90,22 @@ pub(crate) struct Memory {
     ceiling: AtomicU64,
     room: AtomicU64,
     cache: AtomicU64,
+    lag: AtomicU64,
+    is_short: AtomicBool,
+    level: AtomicU16,
+    sized_at: AtomicU16,
 }
 
 impl Memory {
     /// No data, and no limits.
     pub(crate) fn new() -> Memory {
         let memory = Memory::default();
-        memory.allow(Allowed { ceiling: u64::MAX, room: u64::MAX, cache: u64::MAX });
+        memory.allow(Allowed::UNLIMITED);
         memory
     }
 
     pub(crate) fn record(&self, size: Size) {
+        self.level.store(size.level, Relaxed);
         self.bytes.store(size.bytes, Relaxed);
         self.staged.store(size.staged, Relaxed);
         self.keys.store(size.keys, Relaxed);
@@ -91,6 +118,9 @@ impl Memory {
         self.ceiling.store(allowed.ceiling, Relaxed);
         self.room.store(allowed.room, Relaxed);
         self.cache.store(allowed.cache, Relaxed);
+        self.lag.store(allowed.lag, Relaxed);
+        self.is_short.store(allowed.is_short, Relaxed);
+        self.sized_at.store(allowed.sized_at, Relaxed);
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -103,12 +133,35 @@ impl Memory {
 
     /// Whether `server-memory` allows no more.
     pub(crate) fn is_at_ceiling(&self) -> bool {
-        self.bytes() + self.staged() > self.ceiling.load(Relaxed)
+        self.bytes() + self.staged() > self.ceiling.load(Relaxed).saturating_add(self.lag())
+    }
+
+    /// How far the data may exceed its limits now, because eviction will bring it back.
+    fn lag(&self) -> u64 {
+        if self.evicts() && !self.is_exhausted.load(Relaxed) { self.lag.load(Relaxed) } else { 0 }
+    }
+
+    /// Whether the shard answers a shortage of memory by eviction, so that it need not reject writes.
+    pub(crate) fn evicts_when_short(&self) -> bool {
+        self.lag() > 0
+    }
+
+    /// Whether the data is so far above the limit of a cache that writes have to wait for eviction.
+    pub(crate) fn is_eviction_behind(&self) -> bool {
+        let lag = self.lag();
+        lag > 0 && self.bytes() > self.cache().saturating_add(lag / 4)
+    }
+
+    /// The size at which `server-memory` evicts keys. A new level changes all sizes, so none is evicted until the limit follows.
+    fn cache(&self) -> u64 {
+        let limit = self.left(&self.cache);
+        if self.level.load(Relaxed) == self.sized_at.load(Relaxed) { limit } else { limit.max(self.bytes()) }
     }
 
     /// Whether the data may grow by this much before eviction catches up, without writes being refused that it would have made room for.
     pub(crate) fn tolerates_eviction_lag(&self, bytes: u64) -> bool {
-        !self.evicts() || self.bytes().saturating_add(bytes) <= self.left(&self.ceiling)
+        !self.evicts()
+            || self.bytes().saturating_add(bytes) <= self.left(&self.ceiling).saturating_add(self.lag())
     }
 
     /// The part of a limit that the arriving keys leave.
@@ -134,16 +187,23 @@ impl Memory {
 
     /// The size above which keys are evicted; `None` with `noeviction`.
     pub(crate) fn eviction_limit(&self, max_memory: u64) -> Option<u64> {
-        self.evicts().then(|| max_memory.min(self.left(&self.cache)))
+        self.evicts().then(|| max_memory.min(self.cache()))
     }
 
     /// The budget of the next entry.
     pub(crate) fn budget(&self, max_memory: u64) -> Budget {
         let budget = Budget { max_memory, ceiling: self.left(&self.ceiling), room: self.left(&self.room) };
+        let lag = self.lag.load(Relaxed);
+        // Writes wait while eviction is behind, so the data cannot creep upwards with these limits.
+        let lagging = |limit: u64| limit.max(self.bytes()).saturating_add(lag);
         match (self.evicts(), self.is_exhausted.load(Relaxed)) {
             (false, _) => budget,
+            (true, true) if lag > 0 => budget,
+            (true, false) if lag > 0 => {
+                Budget { max_memory: u64::MAX, ceiling: lagging(budget.ceiling), room: lagging(budget.room) }
+            }
             (true, false) => Budget { max_memory: u64::MAX, ..budget },
-            (true, true) => Budget { ceiling: budget.ceiling.min(self.left(&self.cache)), ..budget },
+            (true, true) => Budget { ceiling: budget.ceiling.min(self.cache()), ..budget },
         }
     }
 
@@ -159,7 +219,9 @@ impl Memory {
             limit: limit(budget.ceiling),
             share: limit(budget.room),
             can_evict: evicts_at.is_some() && self.evictable.load(Relaxed) * 10 >= keys,
-            is_full: bytes > budget.max_memory.min(budget.ceiling),
+            is_full: bytes > budget.max_memory.min(budget.ceiling)
+                || self.is_short.load(Relaxed) && !self.evicts_when_short(),
+            limited_by_maxmemory: limit(budget.ceiling) == Some(max_memory),
         }
     }
 }
@@ -168,11 +230,44 @@ impl Memory {
 mod tests {
     use super::*;
 
+    const FULL: Allowed =
+        Allowed { ceiling: 1000, room: 1000, cache: 1000, lag: 100, is_short: false, sized_at: 3 };
+    const CACHE: Size =
+        Size { staged: 0, bytes: 1500, keys: 1, evictable: 1, order: Some(Order::Lru), level: 3 };
+
+    #[test]
+    fn a_cache_rejects_writes_only_when_it_has_no_victims() {
+        let memory = Memory::new();
+        memory.allow(Allowed { is_short: true, ..FULL });
+        memory.record(CACHE);
+        assert!(memory.is_eviction_behind() && !memory.occupancy(u64::MAX).is_full);
+        memory.set_exhausted(true);
+        assert!(!memory.is_eviction_behind() && memory.occupancy(u64::MAX).is_full);
+    }
+
+    #[test]
+    fn a_shortage_below_the_limit_counts_as_full() {
+        let memory = Memory::new();
+        memory.record(Size { bytes: 10, order: None, ..CACHE });
+        for is_short in [true, false] {
+            memory.allow(Allowed { is_short, ..FULL });
+            assert_eq!(memory.occupancy(u64::MAX).is_full, is_short);
+        }
+    }
+
+    #[test]
+    fn the_limit_of_the_level_before_evicts_nothing() {
+        let memory = Memory::new();
+        memory.allow(Allowed { sized_at: 2, ..FULL });
+        memory.record(CACHE);
+        assert_eq!(memory.eviction_limit(u64::MAX), Some(CACHE.bytes));
+    }
+
     #[test]
     fn eviction_may_lag_only_by_the_room_below_the_ceiling() {
         let memory = Memory::new();
-        memory.allow(Allowed { ceiling: 1000, room: 1000, cache: 800 });
-        let size = Size { staged: 50, bytes: 750, keys: 1, evictable: 1, order: Some(Order::Lfu) };
+        memory.allow(Allowed { ceiling: 1000, room: 1000, cache: 800, ..Allowed::UNLIMITED });
+        let size = Size { staged: 50, bytes: 750, keys: 1, evictable: 1, order: Some(Order::Lfu), level: 0 };
         memory.record(size);
         assert!(memory.tolerates_eviction_lag(200));
         assert!(!memory.tolerates_eviction_lag(201));

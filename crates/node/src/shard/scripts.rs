@@ -3,6 +3,7 @@
 //! A script begins under the shard's lock. After a few milliseconds it is halted, and begins again as a long script on a copy of the state.
 //! Only long scripts can be killed or reach their limit of time.
 
+use crate::health::pool::{MemoryPool, MemoryUse, Reservation};
 use crate::shard::batch::Batch;
 use crate::shard::clock::LogClock;
 use crate::shard::proposer::submission::Submission;
@@ -11,7 +12,7 @@ use kvorum_keyspace::{Command, Flags, Halt, Supervisor, Surroundings, argv};
 use kvorum_platform::cpu::thread_time;
 use kvorum_raft::Environment;
 use parking_lot::Mutex;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::hash::{DefaultHasher, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,6 +24,9 @@ const SHORT: Duration = Duration::from_millis(5);
 
 /// How often a long trial looks whether its replica still leads.
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A script may always hold this much memory.
+const UNRESERVED_BYTES: u64 = 512 << 10;
 
 /// Number of scripts of which a replica remembers that they write.
 const WRITERS: usize = 256;
@@ -36,6 +40,7 @@ const BUSY_FUNCTION: &str =
 pub(crate) struct Scripts {
     environment: Environment,
     clock: Arc<LogClock>,
+    pool: MemoryPool,
     /// The last reply to TIME.
     time_us: AtomicU64,
     long: Mutex<Vec<Arc<LongScript>>>,
@@ -112,10 +117,11 @@ fn busy(is_function: bool) -> &'static str {
 }
 
 impl Scripts {
-    pub(crate) fn new(environment: Environment, clock: Arc<LogClock>) -> Arc<Scripts> {
+    pub(crate) fn new(environment: Environment, clock: Arc<LogClock>, pool: MemoryPool) -> Arc<Scripts> {
         Arc::new(Scripts {
             environment,
             clock,
+            pool,
             time_us: AtomicU64::new(0),
             long: Mutex::default(),
             stall: Mutex::default(),
@@ -140,6 +146,7 @@ impl Scripts {
             began,
             work: Cell::new(0),
             looked: Cell::default(),
+            memory: RefCell::default(),
         })
     }
 
@@ -242,6 +249,7 @@ struct Watch {
     work: Cell<u64>,
     /// The time of the script at the last look at the leadership.
     looked: Cell<Duration>,
+    memory: RefCell<Option<Reservation>>,
 }
 
 impl Surroundings for Watch {
@@ -283,6 +291,17 @@ impl Surroundings for Watch {
         let (Ok(last) | Err(last)) =
             self.scripts.time_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
         next(last)
+    }
+
+    fn reserve(&self, bytes: u64) -> bool {
+        let mut memory = self.memory.borrow_mut();
+        if bytes <= UNRESERVED_BYTES {
+            *memory = None;
+            return true;
+        }
+        let memory = memory.get_or_insert_with(|| self.scripts.pool.reservation(MemoryUse::Scripts));
+        // The interpreter counts neither size classes nor the old buffer of a growing table.
+        memory.try_resize(bytes.saturating_add(bytes / 2)) && memory.excess() == 0
     }
 
     fn holds_lock(&self) -> bool {

@@ -123,6 +123,14 @@ impl WalState {
         (all / self.groups.lock().len().max(1)).max(all.min(TAIL_BYTES_LEAST))
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        let of_group = |group: &Arc<Group>| {
+            let inner = group.inner.lock();
+            inner.tail_bytes + inner.slots.capacity() * size_of::<Slot>()
+        };
+        self.live_groups().iter().map(of_group).sum()
+    }
+
     /// The groups that have any state, ordered by id.
     pub(super) fn live_groups(&self) -> Vec<Arc<Group>> {
         let mut groups: Vec<_> = self.groups.lock().values().cloned().collect();

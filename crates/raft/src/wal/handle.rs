@@ -162,6 +162,11 @@ impl Wal {
         self.shared.stats()
     }
 
+    /// Bytes in memory: the last entries of all groups, including queued ones, and the index of all entries.
+    pub fn memory_bytes(&self) -> u64 {
+        self.shared.memory_bytes() as u64
+    }
+
     /// Writes and syncs all queued requests and ends the writer. Later calls fail. Dropping the last [`Wal`] does the
     /// same.
     pub fn close(&self) {

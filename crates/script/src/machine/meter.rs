@@ -29,6 +29,9 @@ const LONG_WORK: i64 = 500_000;
 /// With a watchdog, the collector runs when the used memory has doubled, and has grown by at least this much.
 const GARBAGE_BYTES: i64 = 32 << 20;
 
+/// The watchdog is asked before an allocation of this size.
+const LARGE_BYTES: usize = 1 << 20;
+
 /// Counts work and memory down. Small costs are only subtracted; loops and large allocations also check.
 pub(crate) struct Meter {
     work: Cell<i64>,
@@ -42,6 +45,8 @@ pub(crate) struct Meter {
     watchdog: Option<Rc<dyn Watchdog>>,
     /// The watchdog is asked when less work than this is left; 0 without one.
     watch_below: Cell<i64>,
+    /// Whether the watchdog denied the used memory when it was last asked.
+    was_denied: Cell<bool>,
     budget: i64,
     limit: i64,
     /// Native under a watchdog.
@@ -63,6 +68,7 @@ impl Meter {
             was_long: Cell::new(false),
             watchdog: None,
             watch_below: Cell::new(0),
+            was_denied: Cell::new(false),
             budget,
             limit,
             powers: Powers::default(),
@@ -96,9 +102,27 @@ impl Meter {
             _ if self.work.get() < 0 => Err(Fault::Work),
             _ => {
                 self.watch_below.set((self.work.get() - LONG_WORK).max(0));
-                Ok(())
+                self.report_memory()
             }
         }
+    }
+
+    /// Fails when the watchdog denies the used memory twice in a row. In between, the collector gets a chance.
+    fn report_memory(&self) -> Result<(), Fault> {
+        let is_denied = !self.is_granted(0);
+        if self.was_denied.replace(is_denied) && is_denied {
+            return Err(Fault::Memory);
+        }
+        if is_denied {
+            self.demand_collection();
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn is_granted(&self, more: usize) -> bool {
+        let bytes = self.memory_used().saturating_add(more as u64);
+        self.watchdog.as_ref().is_none_or(|watchdog| watchdog.grants_memory(bytes))
     }
 
     /// Subtracts work without a check.
@@ -129,7 +153,7 @@ impl Meter {
     /// Fails when this much memory is not left, or the work of filling it. Comes before a large allocation.
     #[inline]
     pub(crate) fn afford(&self, bytes: usize) -> Result<(), Fault> {
-        if bytes as i64 > self.memory.get() {
+        if bytes as i64 > self.memory.get() || bytes >= LARGE_BYTES && !self.is_granted(bytes) {
             return Err(Fault::Memory);
         }
         if (bytes / 8) as i64 > self.work.get() {

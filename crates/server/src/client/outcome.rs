@@ -197,6 +197,10 @@ impl Sink for BatchOutcome {
     }
 
     fn error(&mut self, text: &[u8]) {
+        // The connection counts whole replies, which leaves out the commands of a transaction.
+        if let Some(port) = self.port().filter(|_| self.sink.is_inside_reply()) {
+            port.stats.oom.record_reply(text);
+        }
         self.sink.error(text);
     }
 

@@ -13,6 +13,7 @@ use crate::client::{Client, Clients, Flag};
 use crate::resp::{Protocol, RespSink};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Command, Effect, Error, Flags, Sink, Slot, slot_of};
+use kvorum_node::{MemoryPool, MemoryUse, Reservation};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -109,6 +110,8 @@ struct Table {
     items: usize,
     /// Bytes of the keys.
     key_bytes: usize,
+    /// Covers [`Table::bytes`]; `None` for no limit.
+    memory: Option<Reservation>,
     clients: BTreeMap<u64, Arc<Client>>,
     /// Those that want to be told of all keys with some prefixes.
     broadcast: BTreeSet<u64>,
@@ -118,13 +121,17 @@ struct Table {
 
 /// Bytes of messages that may wait for a client; the default for subscribers.
 const OUTBOX_BYTES: usize = 32 << 20;
-/// Most memory of the remembered keys and their readers.
-const MOST_BYTES: usize = 256 << 20;
+/// A table reserves memory in steps of this size, and may always have one step.
+const STEP_BYTES: u64 = 64 << 10;
+/// Most keys that one call of [`Tracking::shrink`] invalidates.
+const SHRINK_KEYS: usize = 10_000;
 /// Most prefixes of a client, and most bytes of them together.
 const PREFIXES: usize = 10_000;
 const PREFIX_BYTES: usize = 1 << 20;
 /// Memory of a reader of a key.
-const READER_BYTES: usize = 16;
+const READER_BYTES: usize = 24;
+/// Memory of a key beside its name and its readers: its part of a half-full tree node, and the first node of its set.
+const KEY_BYTES: usize = 208;
 
 /// Checks that a client may have these prefixes.
 pub(crate) fn check_prefixes<'a>(prefixes: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Error> {
@@ -136,6 +143,25 @@ pub(crate) fn check_prefixes<'a>(prefixes: impl Iterator<Item = &'a Vec<u8>>) ->
 }
 
 impl Tracking {
+    /// A table that takes its memory from a pool.
+    pub(crate) fn new(pool: &MemoryPool) -> Tracking {
+        let table = Table { memory: Some(pool.reservation(MemoryUse::Tracking)), ..Table::default() };
+        Tracking { table: Mutex::new(table), ..Tracking::default() }
+    }
+
+    /// Returns unused memory to the pool, and invalidates keys while tracking exceeds its limit. Must be called regularly.
+    pub(crate) fn shrink(&self) {
+        let mut table = self.table.lock();
+        for _ in 0..SHRINK_KEYS {
+            let bytes = table.bytes();
+            let Some(memory) = &mut table.memory else { return };
+            memory.set(bytes);
+            if bytes <= STEP_BYTES || memory.excess() == 0 || !table.evict() {
+                return;
+            }
+        }
+    }
+
     /// Whether no client wants to be told anything.
     pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
@@ -185,7 +211,7 @@ impl Tracking {
         table.broadcast.remove(&client.id);
         client.tracked.take_own_invalidations();
         if table.clients.is_empty() {
-            *table = Table::default();
+            *table = Table { memory: table.memory.take(), ..Table::default() };
         }
         self.count.store(table.clients.len(), Ordering::Release);
     }
@@ -300,15 +326,34 @@ impl Tracking {
 }
 
 impl Table {
+    /// The memory of the remembered keys, in whole steps.
+    fn bytes(&self) -> u64 {
+        let names = self.key_bytes + self.key_bytes / 4;
+        ((names + KEY_BYTES * self.readers.len() + READER_BYTES * self.items) as u64)
+            .next_multiple_of(STEP_BYTES)
+    }
+
+    /// Whether the pool has room for the remembered keys.
+    fn reserve(&mut self) -> bool {
+        let bytes = self.bytes();
+        self.memory.as_mut().is_none_or(|memory| memory.try_resize(bytes)) || bytes <= STEP_BYTES
+    }
+
+    /// Invalidates one key. Returns false if there is none.
+    fn evict(&mut self) -> bool {
+        let Some((evicted, readers)) = self.readers.pop_first() else { return false };
+        self.forget_entry(&evicted, &readers);
+        for client in readers.iter().filter_map(|id| self.clients.get(id)) {
+            send(client, Some(&[&evicted]), Cause::Other);
+        }
+        true
+    }
+
     /// Adds a reader of a key, and returns whether it is new. Evicts other keys if the table is full.
     fn remember(&mut self, key: &[u8], reader: u64, max_keys: usize) -> bool {
-        while (self.readers.len() >= max_keys && !self.readers.contains_key(key)
-            || self.key_bytes + READER_BYTES * self.items > MOST_BYTES)
-            && let Some((evicted, readers)) = self.readers.pop_first()
-        {
-            self.forget_entry(&evicted, &readers);
-            for client in readers.iter().filter_map(|id| self.clients.get(id)) {
-                send(client, Some(&[&evicted]), Cause::Other);
+        while self.readers.len() >= max_keys && !self.readers.contains_key(key) || !self.reserve() {
+            if !self.evict() {
+                break;
             }
         }
         let readers = self.readers.entry(key.to_vec()).or_default();

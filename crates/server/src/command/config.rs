@@ -48,7 +48,7 @@ fn set(Call { session, command, args, place, out, .. }: Call<'_>) -> Answer {
     let ClusterChanges { values, password } = settings::set(place, &args[2..])?;
     place
         .replica
-        .inspect(|replica| replica.set_data_memory(place.port.settings.server_memory.get().for_data()));
+        .inspect(|replica| replica.set_data_memory(place.port.settings.server_memory.get().budget().data));
     if values.is_empty() && password.is_none() {
         out.ok();
         return DONE;

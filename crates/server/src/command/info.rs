@@ -218,7 +218,7 @@ fn memory(facts: &Facts<'_>) -> String {
     let percent = |part, whole| format!("{:.2}%", 100.0 * ratio(part, whole));
     let beyond = resident.cast_signed() - memory.accounted.cast_signed();
     let fragmentation = format!("{:.2}", ratio(resident, memory.accounted));
-    section(
+    let mut text = section(
         "Memory",
         &[
             ("used_memory", &used),
@@ -280,7 +280,11 @@ fn memory(facts: &Facts<'_>) -> String {
             ("lazyfree_pending_objects", &0),
             ("lazyfreed_objects", &0),
         ],
-    )
+    );
+    for (name, bytes) in facts.place.port.all_ports.memory.lock().fields() {
+        write!(text, "server_memory_{name}:{bytes}\r\n").expect("a String takes everything");
+    }
+    text
 }
 
 fn persistence(facts: &Facts<'_>) -> String {

@@ -113,7 +113,8 @@ fn stats(Call { place, out, .. }: Call<'_>) -> Answer {
         ("lua.caches", 0),
         ("functions.caches", 0),
     ];
-    out.map(fields.len() + filled.len() + 16);
+    let server = *place.port.all_ports.memory.lock();
+    out.map(fields.len() + filled.len() + 16 + server.fields().count());
     for (name, value) in fields {
         out.bulk(name.as_bytes());
         out.int(value.cast_signed());
@@ -161,6 +162,10 @@ fn stats(Call { place, out, .. }: Call<'_>) -> Answer {
     out.int(memory.resident.cast_signed() - memory.accounted.cast_signed());
     out.bulk(b"process.resident");
     out.int(memory.resident.cast_signed());
+    for (name, bytes) in server.fields() {
+        out.bulk(format!("server.{}", name.replace('_', "-")).as_bytes());
+        out.int(bytes.cast_signed());
+    }
     DONE
 }
 

@@ -13,6 +13,9 @@ const BULK_READ_BYTES: usize = batch::BATCH_BYTES - wire::READ_BYTES;
 /// The largest request of a client that has not authenticated.
 pub(super) const STRANGER_REQUEST_BYTES: u64 = 1024 * 1024;
 
+/// The error when all client buffers together have reached their limit.
+pub(super) const CLIENTS_FULL: &str = "OOM the clients of this server take all memory that its data leave";
+
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Writes as many replies as the client takes, and returns whether there were any.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> bool {
@@ -31,7 +34,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         let allowed = if self.has_unsent() { self.unread_allowed() } else { READ_AHEAD_BYTES };
         let ahead = !self.may_handle_request() && self.unread < allowed;
-        if self.read_closed || self.finishing || !(self.wants_bytes || ahead) {
+        if self.read_closed || self.finishing || !(self.wants_bytes || ahead) || self.waits_for_memory() {
             return Ok(false);
         }
         let now = clock::now();
@@ -61,6 +64,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.client.record_active(now);
         self.permit.heard(now);
         Ok(true)
+    }
+
+    /// While memory for clients is scarce, a pipeline stays in its socket until the batches in flight are done.
+    fn waits_for_memory(&self) -> bool {
+        self.bytes_in_flight >= wire::READ_BYTES / 2
+            && self.shared.port.allowance.exceeds_quarters(2)
+            && !self.has_unsent()
     }
 
     /// Whether the bytes in flight allow another batch.
@@ -102,8 +112,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let error: Option<&[u8]> = match is_too_large {
             true if limit < self.shared.port.allowance.request_bytes() => None,
             true => Some(b"OOM the request is larger than an eighth of the server's memory"),
-            false => Some(b"OOM the clients of this server take all memory that its data leave"),
+            false => Some(CLIENTS_FULL.as_bytes()),
         };
+        error.inspect(|error| count_error(&self.shared.port.stats, error));
         if let Some(error) = error.filter(|_| self.queue.is_empty() && self.deferred.is_empty()) {
             self.out.error(error);
             self.poll_write(cx);

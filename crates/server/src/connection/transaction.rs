@@ -8,6 +8,9 @@ const TOO_LARGE: &str = "ERR the transaction is larger than client-query-buffer-
 /// The same when the server's memory sets the lower limit.
 const TOO_LARGE_FOR_MEMORY: &str = "OOM the transaction is larger than an eighth of the server's memory";
 
+/// A larger transaction fails when memory for clients is scarce, before connections have to be closed.
+const LARGE_BYTES: usize = 1 << 20;
+
 fn watches(command: &Command) -> bool {
     command.flags.has(Flags::WATCHES)
 }
@@ -26,6 +29,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             _ if waiting as u64 > self.request_limit() => {
                 let by_setting = self.request_limit() < self.shared.port.allowance.request_bytes();
                 Error::new(if by_setting { TOO_LARGE } else { TOO_LARGE_FOR_MEMORY })
+            }
+            _ if waiting > LARGE_BYTES && self.shared.port.allowance.exceeds_quarters(3) => {
+                Error::new(flow::CLIENTS_FULL)
             }
             Some(Decision::Refused(text)) => Error::owned(text),
             Some(Decision::Run(Executor::Leads)) if lacks_memory => Error::OVER_MAX_MEMORY,

@@ -4,8 +4,9 @@
 //! The limits are [set](Allowance::set) anew several times a second. Until then there are none.
 
 use crate::resp::BufferMeter;
+use kvorum_node::{MemoryPool, MemoryUse, Reservation};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Files for the log, the HTTP port, the runtimes and the small files of the data directory.
 const OWN_FILES: u64 = 192;
@@ -41,8 +42,8 @@ pub(crate) struct Resources {
     pub(crate) replicas: u64,
     /// Memory that the process may use.
     pub(crate) memory: u64,
-    /// Accounted bytes of the data.
-    pub(crate) data_bytes: u64,
+    /// The shared limit of the memory pool.
+    pub(crate) shared_bytes: u64,
     /// `maxmemory-clients`, if it sets a limit.
     pub(crate) client_bytes: Option<u64>,
 }
@@ -50,8 +51,7 @@ pub(crate) struct Resources {
 impl Resources {
     pub(crate) fn shares(self) -> Shares {
         let reserve = OWN_FILES + self.peer_files + REPLICA_FILES * self.replicas;
-        let spare_bytes =
-            (self.memory - self.memory / 4).saturating_sub(self.data_bytes).max(self.memory / 8);
+        let spare_bytes = self.shared_bytes;
         Shares {
             connections: self.files.saturating_sub(reserve).max(self.files / 8),
             client_bytes: self.client_bytes.map_or(u64::MAX, |bytes| bytes.min(spare_bytes)),
@@ -70,12 +70,17 @@ pub(crate) struct Allowance {
     spare_bytes: AtomicU64,
     request_bytes: AtomicU64,
     connections: AtomicU64,
-    /// Bytes of all large buffers.
-    charged_bytes: AtomicUsize,
+    pool: MemoryPool,
 }
 
 impl Default for Allowance {
     fn default() -> Allowance {
+        Allowance::new(MemoryPool::default())
+    }
+}
+
+impl Allowance {
+    pub(crate) fn new(pool: MemoryPool) -> Allowance {
         let none = || AtomicU64::new(u64::MAX);
         Allowance {
             most_connections: none(),
@@ -83,12 +88,10 @@ impl Default for Allowance {
             spare_bytes: none(),
             request_bytes: none(),
             connections: AtomicU64::new(0),
-            charged_bytes: AtomicUsize::new(0),
+            pool,
         }
     }
-}
 
-impl Allowance {
     pub(crate) fn set(&self, shares: Shares) {
         self.most_connections.store(shares.connections, Ordering::Relaxed);
         self.client_bytes.store(shares.client_bytes, Ordering::Relaxed);
@@ -123,9 +126,19 @@ impl Allowance {
         self.request_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether large buffers take less than an eighth of the clients' memory.
+    /// Whether buffers take less than an eighth of the clients' memory.
     pub(crate) fn is_mostly_free(&self) -> bool {
-        (self.charged_bytes.load(Ordering::Relaxed) as u64) < self.reply_bytes(false) / 8
+        self.pool.used(MemoryUse::Clients) < self.reply_bytes(false) / 8
+    }
+
+    /// Whether buffers take more than this many quarters of what the pool leaves them.
+    pub(crate) fn exceeds_quarters(&self, quarters: u64) -> bool {
+        self.pool.used(MemoryUse::Clients) > self.buffer_bytes() / 4 * quarters
+    }
+
+    /// The limit of all buffers, beside the other uses of the pool.
+    fn buffer_bytes(&self) -> u64 {
+        self.reply_bytes(true).min(self.pool.limit(MemoryUse::Clients))
     }
 
     /// The most that the replies of one client may take.
@@ -139,7 +152,7 @@ impl Allowance {
 #[derive(Debug, Default)]
 pub(crate) struct Charge {
     allowance: Option<Arc<Allowance>>,
-    bytes: usize,
+    reserved: Option<Reservation>,
 }
 
 impl Charge {
@@ -151,11 +164,11 @@ impl Charge {
     /// The buffer is to grow to this size. Returns whether it may.
     pub(crate) fn raise(&mut self, bytes: usize) -> bool {
         let Some(allowance) = self.allowance.as_ref().filter(|_| bytes > SMALL_BYTES) else { return true };
-        let more = bytes.saturating_sub(self.bytes);
-        self.bytes += more;
-        let all = allowance.charged_bytes.fetch_add(more, Ordering::Relaxed) + more;
-        let spare = allowance.reply_bytes(true);
-        all as u64 <= spare.saturating_add(if bytes <= MODEST_BYTES { spare / 8 } else { 0 })
+        let reserved = self.reserved.get_or_insert_with(|| allowance.pool.reservation(MemoryUse::Clients));
+        reserved.set(reserved.bytes().max(bytes as u64));
+        let spare = allowance.buffer_bytes();
+        allowance.pool.used(MemoryUse::Clients)
+            <= spare.saturating_add(if bytes <= MODEST_BYTES { spare / 8 } else { 0 })
     }
 
     /// The buffer has this size now. Returns whether it may.
@@ -167,16 +180,14 @@ impl Charge {
 
     /// The buffer was freed.
     pub(crate) fn release(&mut self) {
-        if let Some(allowance) = self.allowance.as_ref().filter(|_| self.bytes > 0) {
-            allowance.charged_bytes.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
-        }
+        self.reserved = None;
     }
 }
 
 impl Allowance {
     /// A meter that counts a buffer of replies against this allowance.
     pub(crate) fn meter(self: &Arc<Self>) -> Box<dyn BufferMeter> {
-        Box::new(Charge { allowance: Some(Arc::clone(self)), bytes: 0 })
+        Box::new(Charge { allowance: Some(Arc::clone(self)), reserved: None })
     }
 }
 
@@ -190,12 +201,6 @@ impl BufferMeter for Charge {
     }
 }
 
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.release();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -206,7 +211,7 @@ mod tests {
         peer_files: 144,
         replicas: 3,
         memory: 800 * MB,
-        data_bytes: 0,
+        shared_bytes: 600 * MB,
         client_bytes: Some(400 * MB),
     };
 
@@ -217,8 +222,7 @@ mod tests {
             (shares.connections, shares.client_bytes, shares.request_bytes),
             (676, 400 * MB, 100 * MB)
         );
-        assert_eq!(Resources { data_bytes: 450 * MB, ..SMALL }.shares().client_bytes, 150 * MB);
-        assert_eq!(Resources { data_bytes: 600 * MB, ..SMALL }.shares().client_bytes, 100 * MB);
+        assert_eq!(Resources { shared_bytes: 150 * MB, ..SMALL }.shares().client_bytes, 150 * MB);
         assert_eq!(Resources { files: 256, ..SMALL }.shares().connections, 32);
     }
 

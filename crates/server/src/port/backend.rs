@@ -242,7 +242,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
     fn is_full(&self) -> bool;
 
     /// Sets the bytes for the data of this server.
-    fn set_data_memory(&self, bytes: u64);
+    fn set_data_memory(&self, limit: kvorum_node::DataLimit);
 
     /// The error for a client, if another's script has kept the shard's writes waiting for at least this long.
     fn busy(&self, client: u64, threshold: Duration) -> Option<&'static str>;
@@ -424,8 +424,8 @@ impl Backend for NodeBackend {
         self.shard.is_full()
     }
 
-    fn set_data_memory(&self, bytes: u64) {
-        self.node.set_data_memory(bytes);
+    fn set_data_memory(&self, limit: kvorum_node::DataLimit) {
+        self.node.set_data_memory(limit);
     }
 
     fn busy(&self, client: u64, threshold: Duration) -> Option<&'static str> {

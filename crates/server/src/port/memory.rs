@@ -1,5 +1,6 @@
 //! Memory that all ports of a server take together: the data, and the buffers of clients.
 
+use crate::memory::report::MemoryReport;
 use crate::port::{OpenPort, Port};
 use kvorum_cluster::ReplicaId;
 use parking_lot::Mutex;
@@ -17,6 +18,8 @@ pub(crate) trait Occupant: OpenPort {
 pub(crate) struct AllPorts {
     of_shards: Mutex<Vec<Weak<dyn Occupant>>>,
     pub(crate) sentinel: Option<Arc<Port>>,
+    /// The last measurement of the server.
+    pub(crate) memory: Mutex<MemoryReport>,
 }
 
 impl fmt::Debug for AllPorts {

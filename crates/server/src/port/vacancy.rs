@@ -197,8 +197,8 @@ impl Backend for PortBackend {
         self.node.publishing_lags()
     }
 
-    fn set_data_memory(&self, bytes: u64) {
-        self.node.set_data_memory(bytes);
+    fn set_data_memory(&self, limit: kvorum_node::DataLimit) {
+        self.node.set_data_memory(limit);
     }
 
     fn change_settings(&self, settings: BTreeMap<String, i64>) -> BoxFuture<'static, Result<(), String>> {

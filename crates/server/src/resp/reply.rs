@@ -138,6 +138,11 @@ impl RespSink {
         self.errors.iter().map(|&(reply, at)| (reply, line_at(&self.bytes, at.saturating_add(1))))
     }
 
+    /// Whether the next value is a part of an array or map.
+    pub(crate) fn is_inside_reply(&self) -> bool {
+        self.missing > 0
+    }
+
     /// Resets the counts of replies and errors.
     pub(crate) fn reset_counts(&mut self) {
         self.replies = 0;

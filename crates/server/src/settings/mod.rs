@@ -408,8 +408,8 @@ settings! {
         /// How much memory all clients may use together: bytes, or a percentage of the server's memory; 0 for no limit. It is never more than the
         /// data leave. Above the limit, the clients that hold most are disconnected, except those that sent CLIENT NO-EVICT [default: 50%]
         maxmemory_clients: MemoryLimit = MemoryLimit::Percent(50);
-        /// How much memory the server may use for all its replicas: bytes, or a percentage of the machine, the control group or `ulimit -v`,
-        /// whichever is least; 0 for no limit. Above it, commands that may grow the data get `OOM` [default: 75%]
+        /// Sets the data limit of the server, and the size of its buffers: `auto` to follow the container or machine, bytes, or a percentage of
+        /// the machine, the cgroup or `ulimit -v`, whichever is least; 0 for no data limit [default: auto]
         server_memory: ServerMemory = ServerMemory::default();
         /// Whether a replica that begins to lead closes the connections that know it as a follower, so that their clients look at its role again
         /// [default: true]
@@ -532,9 +532,7 @@ impl Config {
 
     /// The configuration of the node, the part of the server that stores and replicates data.
     pub fn node(&self) -> NodeConfig {
-        // For a follower that is behind, a leader keeps eight times as much of the log in memory. A small server has no room for that.
-        let affordable = self.server_memory.bytes().map_or(usize::MAX, |bytes| (bytes / 128) as usize);
-        let tail_bytes = WalConfig::default().tail_bytes.min(affordable.max(1 << 20));
+        let budget = self.server_memory.budget();
         NodeConfig {
             bind: self.peer().ip().to_string(),
             standalone: self.standalone,
@@ -562,7 +560,8 @@ impl Config {
                 threads => threads.into(),
             },
             build: Build::own(crate::COMMIT),
-            data_memory: self.server_memory.for_data(),
+            data_memory: budget.data,
+            pool_limits: budget.pool(0),
             announced_port: self.announced_port(),
             peer_host: self.peer_host().to_owned(),
             master_name: self.sentinel_master_name.clone(),
@@ -573,7 +572,7 @@ impl Config {
                 bytes_per_second: self.snapshot_bytes_per_second.0,
                 ..SnapshotConfig::default()
             },
-            wal: WalConfig { reserve_bytes: self.disk_reserve_bytes.0, tail_bytes, ..WalConfig::default() },
+            wal: WalConfig { reserve_bytes: self.disk_reserve_bytes.0, ..budget.wal() },
             peer_addresses: self.peer_addresses.announced_to_used(),
             ..NodeConfig::new(self.dir.clone(), &self.announce_host, self.base_port)
         }

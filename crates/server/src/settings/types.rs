@@ -1,8 +1,9 @@
 //! Types of settings that only the configuration has.
 
 use super::{HTTP_PORT_OFFSET, Value};
+use crate::memory::budget::{MemoryBudget, less_margin};
 use crate::settings::limits::MemoryLimit;
-use crate::stats::process::usable_memory_bytes;
+use crate::stats::process::{kernel_limits, usable_memory_bytes};
 use clap::ValueEnum;
 use kvorum_cluster::{Address, ParseAddressError};
 use std::collections::BTreeMap;
@@ -76,41 +77,47 @@ impl FromStr for OwnBind {
     }
 }
 
-/// `server-memory`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct ServerMemory(pub MemoryLimit);
+/// `server-memory`; `None` for `auto`.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub struct ServerMemory(pub Option<MemoryLimit>);
 
 impl ServerMemory {
-    /// The default, in per cent of the memory that the process may use.
-    pub const USUAL_PERCENT: u8 = 75;
+    /// The value in bytes with which this many servers fit into the memory that one takes by default.
+    pub fn share_bytes(servers: u64) -> u64 {
+        kernel_limits().for_server() / 4 * 3 / servers.max(1)
+    }
 
     /// The limit in bytes; `None` when there is none.
     pub fn bytes(self) -> Option<u64> {
-        self.0.bytes(usable_memory_bytes)
+        match self.0 {
+            Some(limit) => limit.bytes(usable_memory_bytes),
+            None => Some(less_margin(kernel_limits().for_server())),
+        }
     }
 
-    /// The accounted bytes that the data may take; `u64::MAX` for no limit. The rest is for the program and the end of the log.
-    pub(crate) fn for_data(self) -> u64 {
-        self.bytes().map_or(u64::MAX, |bytes| bytes - (bytes / 4).min(64 << 20))
-    }
-}
-
-impl Default for ServerMemory {
-    fn default() -> ServerMemory {
-        ServerMemory(MemoryLimit::Percent(ServerMemory::USUAL_PERCENT))
+    /// How the memory is divided under the kernel's present limits.
+    pub(crate) fn budget(self) -> MemoryBudget {
+        MemoryBudget::new(self.0, kernel_limits())
     }
 }
 
 impl fmt::Debug for ServerMemory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
+        match self.0 {
+            Some(limit) => write!(f, "{limit}"),
+            None => f.write_str("auto"),
+        }
     }
 }
 
 impl FromStr for ServerMemory {
     type Err = String;
     fn from_str(text: &str) -> Result<ServerMemory, String> {
-        text.parse().map(ServerMemory)
+        if text.eq_ignore_ascii_case("auto") {
+            Ok(ServerMemory(None))
+        } else {
+            text.parse().map(Some).map(ServerMemory)
+        }
     }
 }
 
@@ -120,7 +127,7 @@ impl Value for ServerMemory {
     }
 
     fn written(&self) -> Vec<u8> {
-        self.0.shown()
+        format!("{self:?}").into_bytes()
     }
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod process;
 pub(crate) mod slowlog;
 
 use crate::command::table;
+use crate::memory::rejections::OomRejections;
 use crate::port::backend::KeyspaceCounts;
 use crate::stats::histogram::{Distribution, Histogram};
 use kvorum_keyspace::Command;
@@ -35,6 +36,8 @@ static INDEX: LazyLock<HashMap<&'static str, usize>> =
 pub(crate) struct PortStats {
     commands: Vec<CommandCounters>,
     errors: Mutex<BTreeMap<String, u64>>,
+    /// Commands rejected for lack of memory. CONFIG RESETSTAT keeps them, because health depends on them.
+    pub(crate) oom: OomRejections,
     /// Connections accepted.
     pub(crate) connections_received: AtomicU64,
     /// Connections that ended.
@@ -112,6 +115,7 @@ impl PortStats {
         PortStats {
             commands: ROWS.iter().map(|_| CommandCounters::default()).collect(),
             errors: Mutex::default(),
+            oom: OomRejections::default(),
             connections_received: AtomicU64::new(0),
             connections_closed: AtomicU64::new(0),
             connections_rejected: AtomicU64::new(0),
@@ -368,6 +372,7 @@ impl Tally {
 /// Counts an error reply by its code: `ERR`, `MOVED`, …
 pub(crate) fn count_error(stats: &PortStats, text: &[u8]) {
     stats.error_replies.fetch_add(1, Ordering::Relaxed);
+    stats.oom.record_reply(text);
     let code = text.split(|&byte| byte == b' ').next().unwrap_or(text);
     stats.count_error(&String::from_utf8_lossy(&code[..code.len().min(32)]));
 }

@@ -285,7 +285,7 @@ impl Backend for Scripted {
         false
     }
 
-    fn set_data_memory(&self, _: u64) {}
+    fn set_data_memory(&self, _: kvorum_node::DataLimit) {}
 
     fn served_waiters(&self) -> u64 {
         0

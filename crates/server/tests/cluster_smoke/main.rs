@@ -5,6 +5,7 @@ mod data;
 mod failover;
 mod followers;
 mod founding;
+mod memory_budget;
 mod notifications;
 mod operations;
 mod security;

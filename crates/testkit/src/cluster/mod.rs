@@ -685,6 +685,14 @@ impl Cluster {
         self.told_by("status", number)
     }
 
+    /// Changes the cgroup limit of a server, which may be running.
+    ///
+    /// # Errors
+    /// When the shape has no memory limit, or the kernel rejects the new one.
+    pub fn resize_memory(&self, number: u16, bytes: u64) -> Result<()> {
+        self.server(number).group.as_ref().context("the server has no cgroup")?.set_limit(bytes)
+    }
+
     /// The failover timeline of a server, from `kvorum cluster events`.
     ///
     /// # Errors

@@ -7,7 +7,10 @@ use anyhow::{Context, Result};
 
 /// A control group with a memory limit. Dropping this removes it, if its processes have ended.
 #[derive(Debug)]
-pub(crate) struct MemoryGroup(PathBuf);
+pub(crate) struct MemoryGroup {
+    dir: PathBuf,
+    limit_file: &'static str,
+}
 
 impl MemoryGroup {
     /// Makes a group below that of this process. In version 2 it stands beside it, because only groups without processes have such children.
@@ -25,27 +28,34 @@ impl MemoryGroup {
         };
         let dir = parent.join(name);
         std::fs::create_dir(&dir).with_context(|| format!("making the control group {}", dir.display()))?;
-        let group = MemoryGroup(dir);
-        std::fs::write(group.0.join(limit), bytes.to_string())
-            .context("limiting the memory of a control group")?;
+        let group = MemoryGroup { dir, limit_file: limit };
+        group.set_limit(bytes)?;
         Ok(group)
+    }
+
+    pub(crate) fn set_limit(&self, bytes: u64) -> Result<()> {
+        std::fs::write(self.dir.join(self.limit_file), bytes.to_string())
+            .context("limiting the memory of a control group")
     }
 
     /// Moves a running process into this group. Memory that it has touched already stays charged to its old group.
     pub(crate) fn add(&self, pid: u32) -> Result<()> {
-        std::fs::write(self.0.join("cgroup.procs"), pid.to_string()).context("joining a control group")
+        std::fs::write(self.dir.join("cgroup.procs"), pid.to_string()).context("joining a control group")
     }
 
     /// A command that runs a program in this group.
     pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("sh");
-        command.args(["-ec", "echo $$ > \"$0\"; exec \"$@\""]).arg(self.0.join("cgroup.procs")).arg(program);
+        command
+            .args(["-ec", "echo $$ > \"$0\"; exec \"$@\""])
+            .arg(self.dir.join("cgroup.procs"))
+            .arg(program);
         command
     }
 }
 
 impl Drop for MemoryGroup {
     fn drop(&mut self) {
-        let _ = std::fs::remove_dir(&self.0);
+        let _ = std::fs::remove_dir(&self.dir);
     }
 }

@@ -1,7 +1,12 @@
 //! Replies as values: from a command to the script that called it, and from a script to its client.
 
-use crate::{Sink, format_double};
+use crate::access::supervisor::ScriptMemory;
+use crate::{Sink, Supervisor, format_double};
 use kvorum_script::{Protocol, Reply};
+use std::rc::Rc;
+
+/// A reply asks the server for memory in steps of this size.
+const RESERVE_STEP_BYTES: u64 = 1 << 20;
 
 /// Collects the one reply of a command for a script.
 pub(super) struct Collector {
@@ -12,6 +17,9 @@ pub(super) struct Collector {
     reply: Option<Reply>,
     /// Bytes that the reply may still take; `None` when it has exceeded its limit.
     room: Option<u64>,
+    bytes: u64,
+    /// Grants the memory of a large reply.
+    pub(super) supervisor: Option<Rc<Supervisor>>,
 }
 
 #[derive(Debug)]
@@ -55,7 +63,15 @@ impl Collector {
 
     /// A collector that keeps nothing more once the reply takes this many bytes.
     pub(super) fn limited(protocol: Protocol, bytes: u64) -> Collector {
-        Collector { readable: None, protocol, open: Vec::new(), reply: None, room: Some(bytes) }
+        Collector {
+            readable: None,
+            protocol,
+            open: Vec::new(),
+            reply: None,
+            room: Some(bytes),
+            bytes: 0,
+            supervisor: None,
+        }
     }
 
     /// Whether the reply has exceeded the limit.
@@ -65,6 +81,13 @@ impl Collector {
 
     fn admits(&mut self, bytes: usize) -> bool {
         self.room = self.room.and_then(|room| room.checked_sub(bytes as u64));
+        let step = self.bytes / RESERVE_STEP_BYTES;
+        self.bytes = self.bytes.saturating_add(bytes as u64);
+        if self.bytes / RESERVE_STEP_BYTES > step
+            && let Some(supervisor) = &self.supervisor
+        {
+            self.room = self.room.filter(|_| supervisor.hold(ScriptMemory::Reply, self.bytes));
+        }
         self.room.is_some()
     }
 

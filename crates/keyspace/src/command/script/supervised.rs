@@ -5,6 +5,7 @@
 use super::host::{ARITY, Access, CALL, Data, NOT_ALLOWED, TOO_MUCH, UNKNOWN};
 use super::reply::Collector;
 use super::{Call, answer};
+use crate::access::supervisor::ScriptMemory;
 use crate::{
     Args, Called, Error, Halt, Outcome, Reader, Run, Sink, Supervisor,
     command::{Command, Flags, work},
@@ -48,7 +49,11 @@ pub(super) fn run(
     match (halt, end) {
         (_, Err(_)) => Err(FAULT),
         (Some(Halt::Effects), _) => Err(TOO_MANY_WRITES),
-        (Some(Halt::Memory), _) | (None, Ok(End::OutOfMemory)) if memory < setting => Err(NO_MEMORY_LEFT),
+        (Some(Halt::Memory), _) | (None, Ok(End::OutOfMemory))
+            if memory < setting || supervisor.lacks_memory() =>
+        {
+            Err(NO_MEMORY_LEFT)
+        }
         (Some(Halt::Memory), _) => answer(End::OutOfMemory, out),
         (Some(Halt::Killed), Ok(end @ End::Error(_))) | (None, Ok(end)) => answer(end, out),
         // After the other halts no client gets this reply.
@@ -122,7 +127,13 @@ impl Supervised<'_, '_, '_> {
                     {
                         self.supervisor.halt(Halt::Effects)
                     }
-                    Some(journal) if journal.saved_bytes() > self.memory => {
+                    Some(journal)
+                        if journal.saved_bytes() > self.memory
+                            || !self.supervisor.hold(
+                                ScriptMemory::Journal,
+                                journal.saved_bytes() + journal.recorded_bytes(),
+                            ) =>
+                    {
                         self.supervisor.halt(Halt::Memory)
                     }
                     _ => {}
@@ -184,7 +195,9 @@ impl Supervised<'_, '_, '_> {
 impl Host for Supervised<'_, '_, '_> {
     fn call(&mut self, arguments: &[&[u8]], protocol: Protocol) -> Answer {
         let mut reply = Collector::limited(protocol, self.memory);
+        reply.supervisor = Some(Rc::clone(self.supervisor));
         let outcome = self.run(arguments, &mut reply);
+        self.supervisor.release(ScriptMemory::Reply);
         if reply.is_cut() {
             self.supervisor.halt(Halt::Memory);
         }

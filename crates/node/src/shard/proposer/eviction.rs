@@ -28,7 +28,39 @@ impl Eviction {
     }
 }
 
+/// The size of the data when the last entry with writes was proposed.
+#[derive(Default)]
+pub(super) struct EvictionPace(Option<u64>);
+
+/// What the proposer does next with waiting writes.
+pub(super) enum Turn {
+    Write,
+    /// Wait for the entries in flight.
+    Wait,
+    /// Propose only these victims.
+    Evict(Eviction),
+}
+
 impl Proposer {
+    /// While eviction is behind, each entry with writes waits until the growth of the one before is evicted. So
+    /// writes slow down instead of failing, and continue while the data shrinks to a lowered limit.
+    pub(super) fn pace_writes(&self, pace: &mut EvictionPace, is_alone: bool) -> Turn {
+        let bytes = self.replica.memory.bytes();
+        if self.replica.memory.is_eviction_behind() && self.leads() {
+            if !is_alone {
+                return Turn::Wait;
+            }
+            if pace.0.is_some_and(|before| bytes > before) {
+                let eviction = self.eviction(true, false);
+                if eviction.len_bytes() > 0 {
+                    return Turn::Evict(eviction);
+                }
+            }
+        }
+        pace.0 = Some(bytes);
+        Turn::Write
+    }
+
     /// The parts for the next entry, whose budget depends on them. `is_alone` says that no other entry is in flight.
     pub(super) fn eviction(&self, is_alone: bool, with_uses: bool) -> Eviction {
         let (replica, mut eviction) = (&self.replica, Eviction::default());

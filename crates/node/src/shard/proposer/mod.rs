@@ -182,6 +182,7 @@ impl Proposer {
         // Whether scripts wait until all entries are applied, and whether the entry of a trial is in flight.
         let (mut is_draining, mut trial_in_flight) = (false, false);
         let mut checked = self.environment.now();
+        let mut pace = eviction::EvictionPace::default();
         let mut linger = Linger::default();
         let mut timeout = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
@@ -323,6 +324,15 @@ impl Proposer {
                 is_draining = needs_trial && (!is_idle || self.leads() && !self.is_drained());
                 if is_draining || !linger.is_over(waiting.len(), in_flight.len()) {
                     break;
+                }
+                match self.pace_writes(&mut pace, in_flight.is_empty()) {
+                    eviction::Turn::Write => {}
+                    eviction::Turn::Wait => break,
+                    eviction::Turn::Evict(eviction) => {
+                        tick_in_flight = true;
+                        self.propose_own(&mut in_flight, |builder| eviction.add_to(builder)).await;
+                        break;
+                    }
                 }
                 if needs_trial {
                     if let Some((batches, proposal)) =
@@ -570,6 +580,7 @@ impl Proposer {
         let most = header.budget.max_memory.min(header.budget.ceiling);
         !header.feature_level.supports(Feature::MemoryBudget) && self.replica.used_bytes() > most
             || self.capacity.is_memory_short(|| self.group.status().borrow().clone())
+                && !self.replica.memory.evicts_when_short()
     }
 
     /// Whether there is memory for the large write of a batch. Each replica holds it twice: as a command, and as data.

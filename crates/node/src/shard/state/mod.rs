@@ -103,7 +103,7 @@ impl ShardState {
             id,
             views,
             observer: platform.observer.clone(),
-            scripts: Scripts::new(platform.environment.clone(), Arc::clone(&clock)),
+            scripts: Scripts::new(platform.environment.clone(), Arc::clone(&clock), pool.clone()),
             machine: StateLock::default(),
             long_read: tokio::sync::Mutex::default(),
             long_scripts: tokio::sync::Semaphore::new(read::LONG_SCRIPTS),

@@ -156,10 +156,8 @@ fn command(program: &Path, server: &PlannedServer, count: usize, log: File) -> R
     }
     // The servers share the machine, so each gets its part of the default.
     let config = Config::load(Some(&server.config), &|name| std::env::var(name).ok(), Source::default());
-    if config.is_ok_and(|config| config.server_memory == ServerMemory::default())
-        && let Some(bytes) = ServerMemory::default().bytes()
-    {
-        command.env("KVORUM_SERVER_MEMORY", (bytes / count as u64).to_string());
+    if config.is_ok_and(|config| config.server_memory == ServerMemory::default()) && count > 1 {
+        command.env("KVORUM_SERVER_MEMORY", ServerMemory::share_bytes(count as u64).to_string());
     }
     let errors = log.try_clone().context("opening the log twice")?;
     command.stdin(Stdio::null()).stdout(log).stderr(errors).kill_on_drop(true);

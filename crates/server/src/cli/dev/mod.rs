@@ -85,7 +85,7 @@ pub(crate) struct Args {
     /// Write the configurations and print the commands that start the servers, but start nothing
     #[arg(long)]
     prepare: bool,
-    /// Memory of each server: bytes such as 512mb, or a percentage of the machine [default: 75%]
+    /// Memory of each server: bytes such as 512mb, or a percentage of the machine [default: an equal share]
     #[arg(long, value_name = "BYTES|PERCENT")]
     server_memory: Option<kvorum::ServerMemory>,
     #[command(flatten)]

@@ -17,6 +17,7 @@ mod incidents;
 mod journal;
 mod keys;
 mod launcher;
+mod memory;
 mod overview;
 mod problems;
 mod proofs;
@@ -26,6 +27,8 @@ mod totals;
 mod watch;
 
 use crate::connection::PortState;
+use crate::memory::rejections::OomCause;
+use crate::port::memory::AllPorts;
 use crate::port::vacancy::PortBackend;
 use crate::settings::Settings;
 use crate::stats::process;
@@ -93,7 +96,7 @@ pub(crate) type OpenPorts = Arc<RwLock<BTreeMap<ShardId, Arc<PortState<PortBacke
 pub(crate) struct Console {
     node: Node,
     ports: OpenPorts,
-    sentinel: Option<Arc<Port>>,
+    all_ports: Arc<AllPorts>,
     settings: Arc<Settings>,
     /// Port of the page; 0 when there is none.
     port: u16,
@@ -223,7 +226,7 @@ impl Console {
     /// The console of a node whose ports are these. It answers other servers from now on.
     pub(crate) fn new(
         node: &Node,
-        (ports, sentinel): (OpenPorts, Option<Arc<Port>>),
+        (ports, all_ports): (OpenPorts, Arc<AllPorts>),
         settings: Arc<Settings>,
         port: u16,
     ) -> Arc<Console> {
@@ -235,7 +238,7 @@ impl Console {
                 settings.file.as_deref(),
             ),
             ports,
-            sentinel,
+            all_ports,
             settings,
             port,
             own: Mutex::default(),
@@ -269,7 +272,7 @@ impl Console {
             .read()
             .values()
             .map(|shared| Arc::clone(&shared.port))
-            .chain(self.sentinel.clone())
+            .chain(self.all_ports.sentinel.clone())
             .collect()
     }
 
@@ -518,6 +521,10 @@ impl Console {
             }
         });
         let heard = self.node.peers().into_iter().filter_map(|(id, peer)| Some((id.0, millis(peer.heard?))));
+        let rejected = OomCause::ALL.into_iter().filter_map(|cause| {
+            let ages = self.open_ports().into_iter().filter_map(|(_, port)| port.stats.oom.age(cause));
+            Some((cause, millis(ages.min()?)))
+        });
         let offered = self.settings.offered.borrow();
         Report {
             server: self.me(),
@@ -526,10 +533,12 @@ impl Console {
             console_port: self.port,
             memory_bytes: kvorum_platform::memory::usage().resident_bytes,
             memory_short: self.node.is_memory_short(),
+            memory: Some(*self.all_ports.memory.lock()),
+            rejected_ms: rejected.collect(),
             disk_full: self.node.is_disk_full(),
             cpu_cores: last.map_or(0.0, |last| last.cpu_ms as f64 / last.step_ms.max(1) as f64),
             ports: ports.collect(),
-            sentinel: self.sentinel.as_deref().map(|port| of_port(port, 0.0)),
+            sentinel: self.all_ports.sentinel.as_deref().map(|port| of_port(port, 0.0)),
             settings: Some(offered.values.0.clone()),
             password_mark: Some(offered.password.mark()),
             exposures: self.settings.exposures(self.node.config()),

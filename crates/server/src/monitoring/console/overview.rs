@@ -6,6 +6,8 @@
 use super::incidents::Incident;
 use super::problems::Problem;
 use super::samples::Row;
+use crate::memory::rejections::OomCause;
+use crate::memory::report::MemoryReport;
 use kvorum_cluster::{ServerId, View};
 use kvorum_node::{Occupancy, ReplicaStatus};
 use serde::{Deserialize, Serialize};
@@ -33,6 +35,10 @@ pub(super) struct Report {
     pub(super) memory_bytes: u64,
     /// Whether hardly any memory is left for it.
     pub(super) memory_short: bool,
+    /// Where its memory goes; `None` before version 0.3.
+    pub(super) memory: Option<MemoryReport>,
+    /// How long ago it last rejected a command for each cause, in milliseconds.
+    pub(super) rejected_ms: BTreeMap<OomCause, u64>,
     /// Whether its disk is full.
     pub(super) disk_full: bool,
     /// CPU time per second of the last step, in cores.
@@ -174,6 +180,10 @@ pub(super) struct ServerRow {
     pub(super) has_other_topology: bool,
     pub(super) memory_bytes: Option<u64>,
     pub(super) memory_short: bool,
+    pub(super) memory: Option<MemoryReport>,
+    /// See [`Report::rejected_ms`].
+    #[serde(skip)]
+    pub(super) rejected_ms: BTreeMap<OomCause, u64>,
     pub(super) disk_full: bool,
     pub(super) cpu_cores: Option<f64>,
     pub(super) connections: Option<u64>,
@@ -314,6 +324,8 @@ pub(super) fn join(
                 has_other_topology: false,
                 memory_bytes: report.map(|report| report.memory_bytes),
                 memory_short: report.is_some_and(|report| report.memory_short),
+                memory: report.and_then(|report| report.memory),
+                rejected_ms: report.map(|report| report.rejected_ms.clone()).unwrap_or_default(),
                 disk_full: report.is_some_and(|report| report.disk_full),
                 cpu_cores: report.map(|report| report.cpu_cores),
                 connections: report.map(|_| ports().map(|(_, port)| port.connections).sum()),

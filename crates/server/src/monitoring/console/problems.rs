@@ -7,7 +7,6 @@ use super::incidents::several;
 use super::overview::{ServerRow, ShardRow};
 use crate::settings::cluster::show;
 use kvorum_cluster::{SETTINGS, ServerId, Topology};
-use kvorum_node::Occupancy;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +99,7 @@ pub(super) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     found.extend(down(scene));
     found.extend(servers(scene));
     found.extend(scene.servers.iter().filter_map(connections));
-    found.extend(memory(scene));
+    found.extend(super::memory::problems(scene.servers, scene.shards));
     found.extend(settings(scene));
     found.extend(access(scene));
     found.extend(transfers(scene));
@@ -251,18 +250,6 @@ fn servers(scene: &Observations<'_>) -> Vec<Found> {
                 vec![remedy("Compare the status on each server. Empty the data directory of the one that differs from most:", Some(format!("kvorum cluster status --server {}", server.peer)))],
             ));
         }
-        if server.memory_short {
-            all.push(found(
-                Level::Risk,
-                format!("Server {} has hardly any memory left", server.id),
-                None,
-                "The kernel may end it at any time.",
-                vec![remedy(
-                    "Stop other programs on its machine, delete data, or limit the data of each server:",
-                    Some(format!("redis-cli -p {} config set maxmemory 4gb", port_of(&server.address))),
-                )],
-            ));
-        }
         if let Some((port, count)) = server.slow.as_ref().filter(|(_, count)| *count >= MANY_SLOW) {
             all.push(found(
                 Level::Advice,
@@ -305,40 +292,6 @@ fn connections(server: &ServerRow) -> Option<Found> {
     let command = format!("kvorum clients --connect {}", server.leak.as_ref().unwrap_or(&server.address));
     let means = format!("Its fullest port has {connections} of {most} connections. {effect}");
     Some(found(level, title, None, means, vec![remedy(remedy_text, Some(command))]))
-}
-
-/// Shards that refuse writes for their limit, or soon will.
-fn memory(scene: &Observations<'_>) -> Vec<Found> {
-    let level_of = |data: Occupancy| {
-        let is_near = !data.can_evict && data.limit.is_some_and(|limit| data.bytes >= limit - limit / 10);
-        if data.is_full { Some(Level::Bad) } else { is_near.then_some(Level::Risk) }
-    };
-    let kinds = [
-        (
-            Level::Bad,
-            "No memory is left for",
-            "Writes that may grow the data get OOM. Reads and deletions work.",
-        ),
-        (
-            Level::Risk,
-            "Little memory is left for",
-            "Nine tenths of the limit are taken, and few keys or none may be evicted. At the limit, writes get OOM.",
-        ),
-    ];
-    let problems = kinds.into_iter().filter_map(|(level, title, means)| {
-        let shards = scene.shards.iter().filter(|shard| shard.data.and_then(level_of) == Some(level));
-        let ids: BTreeSet<u64> = shards.map(|shard| shard.id.into()).collect();
-        let remedies = vec![
-            remedy("Delete keys, or raise maxmemory, or server-memory on each server.", None),
-            remedy(
-                "Only if all data are a cache that may lose keys:",
-                Some("redis-cli CONFIG SET maxmemory-policy allkeys-lfu".to_owned()),
-            ),
-        ];
-        (!ids.is_empty())
-            .then(|| found(level, format!("{title} {}", several("shard", &ids)), None, means, remedies))
-    });
-    problems.collect()
 }
 
 /// Settings of the whole cluster to which the servers' own sources give different values.

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-pub(crate) use usable::{MemoryLook, usable_memory_bytes};
+pub(crate) use usable::{KernelMemory, kernel_limits, usable_memory_bytes};
 
 /// Size of the data from which the process uses huge pages. Pipelines over 100,000 keys are already slower without them.
 const HUGE_PAGES_FROM_BYTES: u64 = 1 << 20;

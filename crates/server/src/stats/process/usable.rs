@@ -1,76 +1,81 @@
-//! How much memory the process may use, and whether that is running out.
+//! How much memory the process may use, and how much the kernel has left for it.
 
+use crate::memory::budget::KernelLimits;
 use kvorum_platform::memory::{self, Cgroup};
+use parking_lot::Mutex;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 /// Bytes that all processes together write into new memory in a microsecond, at most.
 const FILLED_PER_MICROSECOND: u64 = 4_000;
 
-/// About the address space that the process takes beside its resident memory.
-const UNUSED_ADDRESS_BYTES: u64 = 128 << 20;
+/// How often the limits are read again. A container can be resized while it runs.
+const LIMITS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The limits of the kernel, read once.
-struct KernelLimits {
-    machine: u64,
-    /// Only if it is tighter than the machine.
-    cgroup: Option<Cgroup>,
-    /// `ulimit -v`.
-    address_space: Option<u64>,
-}
+static LIMITS: LazyLock<Mutex<KernelLimits>> = LazyLock::new(|| Mutex::new(read_limits().0));
 
-static LIMITS: LazyLock<KernelLimits> = LazyLock::new(|| {
+/// The limits, and the cgroup if it is tighter than the machine.
+fn read_limits() -> (KernelLimits, Option<Cgroup>) {
     // An unknown size is no limit.
     let machine = memory::total_bytes().unwrap_or(1 << 60);
-    KernelLimits {
-        machine,
-        cgroup: memory::cgroup().filter(|group| group.limit < machine),
-        address_space: memory::address_space_limit(),
-    }
-});
+    let group = memory::cgroup().filter(|group| group.limit < machine);
+    let cgroup = group.as_ref().map_or(u64::MAX, |group| group.limit);
+    (
+        KernelLimits { machine, cgroup, address_space: memory::address_space_limit().unwrap_or(u64::MAX) },
+        group,
+    )
+}
+
+/// The limits as they were last read.
+pub(crate) fn kernel_limits() -> KernelLimits {
+    *LIMITS.lock()
+}
 
 /// Memory that the process may use, in bytes: that of the machine, of its control group or of `ulimit -v`, whichever is least.
 pub(crate) fn usable_memory_bytes() -> u64 {
-    LIMITS.cgroup.iter().map(|group| group.limit).chain(LIMITS.address_space).fold(LIMITS.machine, u64::min)
+    kernel_limits().lowest()
 }
 
-/// Looks from time to time whether hardly any memory is left that this process could take.
+/// The kernel's view of this process, in bytes.
 #[derive(Default)]
-pub(crate) struct MemoryLook {
-    is_short: bool,
-    due: Option<Instant>,
+pub(crate) struct KernelMemory {
+    pub(crate) resident: u64,
+    /// Memory that the process could still take.
+    pub(crate) spare: u64,
+    cgroup: Option<Cgroup>,
+    usage_due: Option<Instant>,
+    limits_due: Option<Instant>,
 }
 
-impl MemoryLook {
-    /// Whether memory was short at the last look. Looks again when it may have become short since then.
-    pub(crate) fn is_short(&mut self) -> bool {
+impl KernelMemory {
+    /// Reads again what may have changed enough to matter.
+    pub(crate) fn refresh(&mut self) {
         let now = Instant::now();
-        if self.due.is_none_or(|due| now >= due) {
-            let (spare, least) = (spare_memory_bytes(), least_spare(usable_memory_bytes()));
-            self.is_short = spare < least;
-            self.due = Some(now + pause(spare.saturating_sub(least)));
+        if self.usage_due.is_some_and(|due| now < due) {
+            return;
         }
-        self.is_short
+        let resident = memory::usage().resident_bytes;
+        // Without a free file descriptor nothing can be read, which would look like no limit.
+        if resident == 0 && self.usage_due.is_some() {
+            return;
+        }
+        if self.limits_due.is_none_or(|due| now >= due) {
+            let (limits, cgroup) = read_limits();
+            *LIMITS.lock() = limits;
+            self.cgroup = cgroup;
+            self.limits_due = Some(now + LIMITS_INTERVAL);
+        }
+        let fatal = kernel_limits().fatal();
+        let spare = self.cgroup.iter().map(Cgroup::spare_bytes).chain(memory::available_bytes());
+        self.spare = spare.fold(fatal.saturating_sub(resident), u64::min);
+        self.resident = resident;
+        self.usage_due = Some(now + pause(self.spare.saturating_sub(fatal / 8)));
     }
-}
-
-/// Memory is short below this: a thirty-second of all, and in a small container enough for the writes between two looks.
-fn least_spare(usable: u64) -> u64 {
-    (usable / 32).max((usable / 8).min(64 << 20))
 }
 
 /// The time in which other processes and this one cannot fill this many bytes; at most a second.
 fn pause(bytes: u64) -> Duration {
     Duration::from_micros(bytes / FILLED_PER_MICROSECOND).min(Duration::from_secs(1))
-}
-
-/// Memory that this process could still take, in bytes.
-fn spare_memory_bytes() -> u64 {
-    let of_machine = memory::available_bytes().unwrap_or(u64::MAX);
-    let of_addresses = LIMITS
-        .address_space
-        .map(|limit| limit.saturating_sub(memory::usage().resident_bytes + UNUSED_ADDRESS_BYTES));
-    LIMITS.cgroup.iter().map(Cgroup::spare_bytes).chain(of_addresses).fold(of_machine, u64::min)
 }
 
 #[cfg(test)]

@@ -1,0 +1,142 @@
+//! Decides what gives way when the process has less memory than its budget assumes. Pure.
+//!
+//! In order: the shared pool shrinks, frozen copies get less, a cache evicts, and only then writes are rejected.
+//! The last two depend on allocated bytes, so the allocator's free blocks never cause them.
+
+use super::budget::{MIB, MemoryBudget, less_margin};
+use kvorum_node::{MeasuredMemory, PoolLimits};
+
+/// Resident pages of the binary, which the kernel also counts as reclaimable.
+const BINARY_BYTES: u64 = 16 * MIB;
+
+/// The process at one moment, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Measurement {
+    /// Accounted size of all replicas.
+    pub(super) data: u64,
+    /// All allocations.
+    pub(super) allocated: u64,
+    pub(super) copies: u64,
+    /// Reservations of the shared uses.
+    pub(super) shared: u64,
+    pub(super) resident: u64,
+    /// What the kernel could still give the process. Other processes and socket buffers lower it.
+    pub(super) spare: u64,
+}
+
+/// The consequences of a measurement.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Verdict {
+    pub(super) pool: PoolLimits,
+    pub(super) cache: MeasuredMemory,
+    /// Whether the data must not grow.
+    pub(super) is_short: bool,
+}
+
+/// The state between measurements.
+#[derive(Default)]
+pub(super) struct MemoryGuard {
+    /// The size of the data when the present shortage began.
+    data_before_shortage: Option<u64>,
+}
+
+impl MemoryGuard {
+    pub(super) fn judge(&mut self, budget: MemoryBudget, now: Measurement) -> Verdict {
+        let reachable = now.resident.saturating_add(now.spare).saturating_sub(BINARY_BYTES);
+        let most = less_margin(budget.fatal).min(reachable);
+        // Memory that no consumer gives back on request.
+        let fixed = now.allocated.saturating_sub(now.copies + now.shared).max(now.data);
+        // For the smallest limits of the pool, and for the writes until the leader knows of a shortage.
+        let reserve = (most / 18).max((budget.fatal / 8).min(64 * MIB));
+        let short_above = most.saturating_sub(reserve);
+
+        let usual = budget.pool(now.data);
+        let free_blocks = most / 32;
+        let left = (most - free_blocks).saturating_sub(fixed);
+        let copies = left.clamp(usual.copies / 4, usual.copies);
+        let guaranteed = budget.guaranteed_shared();
+        // Large buffers do not fit into the allocator's free blocks.
+        let unfragmented = now.shared.saturating_add(now.spare).saturating_sub(reserve).max(guaranteed);
+        let shared = usual.shared.min(unfragmented).min(left.saturating_sub(copies).max(guaranteed / 2));
+
+        let capacity = self.capacity(now.data, fixed, short_above.saturating_sub(reserve / 4));
+        Verdict {
+            pool: PoolLimits { copies, shared, ..usual },
+            cache: MeasuredMemory { data: now.data, capacity },
+            is_short: fixed > short_above,
+        }
+    }
+
+    /// The size of the data at which `fixed` would be `target`. One shortage costs a cache at most half of its data,
+    /// because the data may not be its cause.
+    fn capacity(&mut self, data: u64, fixed: u64, target: u64) -> u64 {
+        if let Some(free) = target.checked_sub(fixed) {
+            self.data_before_shortage = None;
+            return data + free;
+        }
+        let before = *self.data_before_shortage.get_or_insert(data);
+        ((u128::from(data) * u128::from(target) / u128::from(fixed)) as u64).max(before / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::budget::tests::container;
+
+    /// A process that is alone in a container of 512 MiB.
+    fn process(data: u64, allocated: u64, resident: u64) -> Measurement {
+        let [data, allocated, resident, spare] =
+            [data, allocated, resident, 512 - resident].map(|mib| mib * MIB);
+        Measurement { data, allocated, copies: 0, shared: 0, resident, spare }
+    }
+
+    fn budget() -> MemoryBudget {
+        MemoryBudget::new(None, container(512))
+    }
+
+    fn judge(now: Measurement) -> Verdict {
+        MemoryGuard::default().judge(budget(), now)
+    }
+
+    #[test]
+    fn free_blocks_copies_and_buffers_cost_no_data() {
+        let busy = Measurement { copies: 44 * MIB, shared: 40 * MIB, ..process(352, 470, 500) };
+        for verdict in [judge(process(352, 380, 505)), judge(busy)] {
+            assert!(!verdict.is_short && verdict.cache.capacity > 352 * MIB, "{verdict:?}");
+            assert!(verdict.pool.copies == 44 * MIB && verdict.pool.shared >= 32 * MIB, "{verdict:?}");
+        }
+    }
+
+    #[test]
+    fn the_pool_borrows_what_the_data_leaves_and_everything_fits() {
+        assert!(judge(process(0, 10, 30)).pool.shared > 352 * MIB);
+        for data in 0..=390 {
+            let pool = judge(process(data, data + 30, data + 50)).pool;
+            assert!((data + 30) * MIB + pool.copies + pool.shared <= less_margin(512 * MIB), "{data}");
+        }
+    }
+
+    #[test]
+    fn the_pool_shrinks_first_then_a_cache_and_writes_are_rejected_last() {
+        let first = |has_happened: fn(Verdict) -> bool| {
+            (100..500).find(|allocated| has_happened(judge(process(100, *allocated, *allocated)))).unwrap()
+        };
+        let sheds = first(|verdict| verdict.pool.shared < 32 * MIB);
+        let evicts = first(|verdict| verdict.cache.capacity < 100 * MIB);
+        assert!(sheds < evicts && evicts < first(|verdict| verdict.is_short));
+    }
+
+    #[test]
+    fn another_process_causes_a_shortage_that_does_not_empty_a_cache() {
+        let mut guard = MemoryGuard::default();
+        let mut data = 200;
+        for _ in 0..20 {
+            let verdict =
+                guard.judge(budget(), Measurement { spare: MIB, ..process(data, data + 20, data + 40) });
+            assert!(verdict.is_short);
+            data = verdict.cache.capacity / MIB;
+        }
+        assert_eq!(data, 100);
+    }
+}

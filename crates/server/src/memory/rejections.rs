@@ -1,0 +1,112 @@
+//! Counts the commands that a port rejects for lack of memory.
+//!
+//! They are recognized by their replies, which is the one place that all causes and all servers pass.
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// For this long after a rejection, a server counts as rejecting commands.
+pub(crate) const RECENT: Duration = Duration::from_secs(10);
+
+/// The limit that a command has met.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum OomCause {
+    /// The shard is full, or has too little room for the command.
+    Data,
+    Script,
+    /// One request or transaction is too large.
+    Request,
+    /// All client buffers together are too large.
+    Clients,
+}
+
+impl OomCause {
+    pub(crate) const ALL: [OomCause; 4] =
+        [OomCause::Data, OomCause::Script, OomCause::Request, OomCause::Clients];
+
+    /// The cause of an error reply, if it is lack of memory.
+    fn of(error: &[u8]) -> Option<OomCause> {
+        const PREFIXES: [(&str, OomCause); 7] = [
+            ("OOM The script", OomCause::Script),
+            ("ERR The script was stopped and has changed nothing: its writes", OomCause::Script),
+            ("OOM the request", OomCause::Request),
+            ("OOM the transaction", OomCause::Request),
+            ("OOM the clients", OomCause::Clients),
+            ("OOM the reply", OomCause::Clients),
+            ("OOM ", OomCause::Data),
+        ];
+        let error = error.strip_prefix(b"EXECABORT Transaction discarded because of: ").unwrap_or(error);
+        PREFIXES.iter().find(|(prefix, _)| error.starts_with(prefix.as_bytes())).map(|(_, cause)| *cause)
+    }
+
+    /// Its label in metrics and in the log.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            OomCause::Data => "data",
+            OomCause::Script => "script",
+            OomCause::Request => "request",
+            OomCause::Clients => "clients",
+        }
+    }
+
+    /// What helps, other than more memory.
+    pub(crate) fn remedy(self) -> &'static str {
+        match self {
+            OomCause::Data => "Delete keys, or write smaller values.",
+            OomCause::Script => "Run fewer scripts at a time, or let each handle less data.",
+            OomCause::Request => "Split the request or transaction.",
+            OomCause::Clients => {
+                "Send smaller requests and transactions, or fewer at a time. CLIENT LIST shows the buffers (tot-mem)."
+            }
+        }
+    }
+}
+
+/// For each cause: the rejections since the port opened, and the time of the last one.
+#[derive(Debug, Default)]
+pub(crate) struct OomRejections(Mutex<[(u64, Option<Instant>); OomCause::ALL.len()]>);
+
+impl OomRejections {
+    /// Counts an error reply, if its cause is lack of memory.
+    pub(crate) fn record_reply(&self, error: &[u8]) {
+        if let Some(cause) = OomCause::of(error) {
+            let (count, last) = &mut self.0.lock()[cause as usize];
+            *count += 1;
+            *last = Some(Instant::now());
+        }
+    }
+
+    pub(crate) fn count(&self, cause: OomCause) -> u64 {
+        self.0.lock()[cause as usize].0
+    }
+
+    /// The time since the last rejection.
+    pub(crate) fn age(&self, cause: OomCause) -> Option<Duration> {
+        self.0.lock()[cause as usize].1.map(|last| last.elapsed())
+    }
+
+    pub(crate) fn is_recent(&self, cause: OomCause) -> bool {
+        self.age(cause).is_some_and(|age| age < RECENT)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_keyspace::Error;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_lack_of_memory_counts_and_stays_recent_for_a_while() {
+        let rejections = OomRejections::default();
+        rejections.record_reply(b"ERR syntax error");
+        rejections.record_reply(Error::OVER_MAX_MEMORY.text());
+        rejections.record_reply(b"EXECABORT Transaction discarded because of: OOM command not allowed");
+        assert!(rejections.is_recent(OomCause::Data));
+        tokio::time::advance(RECENT).await;
+        assert!(!rejections.is_recent(OomCause::Data));
+        assert_eq!(OomCause::ALL.map(|cause| rejections.count(cause)), [2, 0, 0, 0]);
+    }
+}
