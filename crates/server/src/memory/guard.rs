@@ -36,8 +36,8 @@ pub(super) struct Verdict {
 /// The state between measurements.
 #[derive(Default)]
 pub(super) struct MemoryGuard {
-    /// The size of the data when the present shortage began.
-    data_before_shortage: Option<u64>,
+    /// While a cache has to shrink: the size of the data when that began, and the lowest capacity since.
+    shrinking: Option<MeasuredMemory>,
 }
 
 impl MemoryGuard {
@@ -59,23 +59,31 @@ impl MemoryGuard {
         let unfragmented = now.shared.saturating_add(now.spare).saturating_sub(reserve).max(guaranteed);
         let shared = usual.shared.min(unfragmented).min(left.saturating_sub(copies).max(guaranteed / 2));
 
-        let capacity = self.capacity(now.data, fixed, short_above.saturating_sub(reserve / 4));
+        let is_short = fixed > short_above;
+        // Evicting a key that a frozen copy retains frees nothing.
+        let evicts_again = is_short && now.copies == 0;
+        let capacity = self.capacity(now.data, fixed, short_above.saturating_sub(reserve / 4), evicts_again);
         Verdict {
             pool: PoolLimits { copies, shared, ..usual },
             cache: MeasuredMemory { data: now.data, capacity },
-            is_short: fixed > short_above,
+            is_short,
         }
     }
 
-    /// The size of the data at which `fixed` would be `target`. One shortage costs a cache at most half of its data,
-    /// because the data may not be its cause.
-    fn capacity(&mut self, data: u64, fixed: u64, target: u64) -> u64 {
+    /// The size of the data at which `fixed` would be `target`. The data may not be the cause of an excess, so a cache
+    /// pays for it only once, unless `evicts_again`, and never with more than half of its data.
+    fn capacity(&mut self, data: u64, fixed: u64, target: u64, evicts_again: bool) -> u64 {
         if let Some(free) = target.checked_sub(fixed) {
-            self.data_before_shortage = None;
+            self.shrinking = None;
             return data + free;
         }
-        let before = *self.data_before_shortage.get_or_insert(data);
-        ((u128::from(data) * u128::from(target) / u128::from(fixed)) as u64).max(before / 2)
+        // A loaded snapshot or a migration makes the first size meaningless.
+        self.shrinking.take_if(|first| data > first.data + first.data / 8);
+        let first = self.shrinking.get_or_insert(MeasuredMemory { data, capacity: data });
+        let base = if evicts_again { data } else { first.data };
+        let fitting = (u128::from(base) * u128::from(target) / u128::from(fixed)) as u64;
+        first.capacity = first.capacity.min(fitting).max(first.data / 2);
+        first.capacity
     }
 }
 
@@ -125,6 +133,14 @@ mod tests {
         let sheds = first(|verdict| verdict.pool.shared < 32 * MIB);
         let evicts = first(|verdict| verdict.cache.capacity < 100 * MIB);
         assert!(sheds < evicts && evicts < first(|verdict| verdict.is_short));
+    }
+
+    #[test]
+    fn eviction_that_frees_nothing_is_not_repeated() {
+        let mut guard = MemoryGuard::default();
+        let first = guard.judge(budget(), process(352, 420, 450)).cache.capacity;
+        assert!(first < 352 * MIB);
+        assert_eq!(guard.judge(budget(), process(first / MIB, 420, 450)).cache.capacity, first);
     }
 
     #[test]
