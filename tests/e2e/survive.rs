@@ -138,3 +138,41 @@ async fn a_new_leader_closes_old_connections_and_keeps_the_guards_of_the_former_
     assert_eq!(replies[2], Value::Null);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_stay_within_their_limit_while_all_keys_change() -> Result<()> {
+    const KEYS: usize = 60_000;
+    // At this speed, the snapshot would take five minutes.
+    let settings =
+        ["server-memory = \"48mb\"", "snapshot-bytes-per-second = 50000"].map(str::to_owned).into();
+    let cluster = Cluster::start(Shape { settings, ..Shape::standalone(1, "quorum-fsync") }).await?;
+    let mut client = leader(&cluster).await?;
+    let mut stalled = leader(&cluster).await?;
+    let mut peak = 0;
+    for letter in ["a", "b"] {
+        for first in (0..KEYS).step_by(1000) {
+            let set = |n| words(&format!("SET {n} {}", letter.repeat(220)));
+            let replies =
+                client.pipeline_within(TIMEOUT, &(first..first + 1000).map(set).collect::<Vec<_>>()).await?;
+            ensure!(replies.iter().all(|reply| *reply == Value::ok()), "{replies:?}");
+            peak = info_fields(&client.call(&["INFO", "memory"]).await?)["server_memory_copies"]
+                .parse::<u64>()?
+                .max(peak);
+        }
+        if letter == "a" {
+            client.call(&["BGSAVE"]).await?;
+            stalled.send(&["SYNC"]).await?;
+        }
+    }
+    assert!(peak <= 5 << 20, "{peak}");
+
+    // A copy for this script would duplicate nearly all segments, so it runs under the lock. INFO is impossible there.
+    let script = "for n = 1, 30000 do redis.call('expire', n, 1000) end";
+    let reply = client.call_within(TIMEOUT, &["EVAL", &format!("{script} redis.call('info')"), "0"]).await?;
+    assert!(reply.error().is_some_and(|text| text.contains("old versions")), "{reply:?}");
+    assert_eq!(client.call(&["TTL", "1"]).await?, Value::Integer(-1));
+    let reply = client.call_within(TIMEOUT, &["EVAL", &format!("{script} return 1"), "0"]).await?;
+    assert_eq!(reply, Value::Integer(1));
+    assert!(client.call(&["TTL", "30000"]).await?.integer() > Some(0));
+    Ok(())
+}

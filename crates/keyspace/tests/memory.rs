@@ -85,9 +85,51 @@ fn dump_of(fill: impl FnOnce(&mut Bare)) -> Vec<u8> {
     bare.keyspace.dump()
 }
 
+/// Compares the meter of a copy with the memory that its end frees.
+fn copies_count_what_they_retain() {
+    use kvorum_keyspace::CopyHost;
+    let loads = [
+        ("SET {slot}# $ EX 100", "EXPIRE {slot}# 200"),
+        ("SET {slot}# $", "DEL {slot}#"),
+        ("SET {slot}# $$$$$", "SET {slot}# $$$$"),
+        ("SET {slot}# $$$$$", "APPEND {slot}# x"),
+        ("HSET {slot}# a $$$$$ b 1", "HSET {slot}# b 2"),
+        ("HSET large # $", "HDEL large #"),
+        ("ZADD large # #$", "ZINCRBY large 999 #$"),
+        ("RPUSH large $", "LTRIM large 5 -1"),
+        ("XADD large * a $", "XTRIM large MAXLEN 100"),
+        ("SET {slot}# $", "FLUSHALL"),
+    ];
+    let run = |bare: &mut Bare, pattern: &str, step: usize| {
+        for n in (0..4000).step_by(step) {
+            let line = pattern.replace('#', &n.to_string());
+            bare.line(&line.replace('$', &"v".repeat(200)));
+        }
+    };
+    for ((fill, change), is_stream) in loads.into_iter().flat_map(|load| [(load, true), (load, false)]) {
+        let mut bare = Bare::new();
+        run(&mut bare, fill, 1);
+        let host = support::copies::Interleaved::new(bare, |_, _| {});
+        let stream = is_stream.then(|| host.snapshot());
+        let mut bare = host.bare.lock().unwrap();
+        let frozen = (!is_stream).then(|| (bare.keyspace.frozen(), bare.keyspace.meter_frozen(host.clone())));
+        run(&mut bare, change, 8);
+        drop(bare.keyspace.take_garbage());
+        let counted = host.meter().bytes() as usize;
+        let before = IN_BLOCKS.load(SeqCst);
+        drop((stream, frozen));
+        let retained = before - IN_BLOCKS.load(SeqCst);
+        // A stream also holds one batch of segments.
+        let uncounted = if is_stream { 350 << 10 } else { 150 << 10 };
+        let what = format!("{change}, stream {is_stream}: {counted} counted, {retained} retained");
+        assert!(retained <= counted + counted / 8 + uncounted && counted <= 2 * retained, "{what}");
+    }
+}
+
 // All checks are one test, because the allocations of another thread would count.
 #[test]
 fn memory_is_bounded() {
+    copies_count_what_they_retain();
     a_key_takes_little_more_than_its_bytes();
     memory_follows_what_was_read();
     values_that_move_are_not_copied();

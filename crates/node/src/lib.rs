@@ -12,6 +12,7 @@
 
 mod admin;
 mod config;
+mod copies;
 mod data_dir;
 mod error;
 mod health;
@@ -30,6 +31,7 @@ pub use admin::{
     ReplicaStatus, ServerStatus, ShardCut, ShardStatus,
 };
 pub use config::{CHUNK_BYTES, FollowerReads, LEADER_CALM, NodeConfig, ReadMode, Timing};
+pub use copies::CopyStream;
 pub use data_dir::applying::Interrupted;
 pub use data_dir::create::{NewDirectory, WriteError};
 pub use data_dir::identity::IdentityError;
@@ -60,7 +62,7 @@ pub use platform::{Observer, Platform, boot_id};
 pub use shard::batch::{Batch, ReplySink};
 pub use shard::blocked::{Served, Waiter};
 pub use shard::clock::{SystemTimeSource, TimeSource};
-pub use shard::copy::{CopyError, ShardCopy};
+pub use shard::copy::CopyError;
 pub use shard::follower_reads::MASTER_DOWN;
 pub use shard::memory::Occupancy;
 pub use shard::proposer::submission::SubmitError;

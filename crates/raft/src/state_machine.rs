@@ -57,6 +57,11 @@ pub trait Machine: Send + Sync + 'static {
     /// not the data.
     fn snapshot(&self) -> Box<dyn Image>;
 
+    /// Whether the snapshot that is being written must not pause, because it retains too much memory. Called for each block.
+    fn snapshot_must_hurry(&self) -> bool {
+        false
+    }
+
     /// Replaces the state with the content of a snapshot, which is all of `content`. After an error the replica stops, and the machine
     /// must not serve a part of the content. May take long; no entry is applied meanwhile.
     fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal>;

@@ -13,11 +13,12 @@ use crate::{
     CHUNKED_BYTES_MAX, Configure, Feature, FeatureLevel, MoveState, NewerLevel, Phase, UnknownSetting,
     VERSION,
 };
-use kvorum_keyspace::{Keyspace, Purpose, Settings, Snapshot, Staging, StagingSnapshot, argv};
+use kvorum_keyspace::{CopyHost, Keyspace, Purpose, Settings, Snapshot, Staging, StagingSnapshot, argv};
 use serde::de::DeserializeOwned;
 use std::{
     collections::VecDeque,
     io::{self, BufRead, BufReader, Read, Write},
+    sync::Arc,
 };
 
 const MAGIC: &[u8; 3] = b"KvS";
@@ -34,7 +35,7 @@ fn format_of(level: u16) -> u8 {
 }
 
 /// The state of a replica at one moment. Taking it copies only a few pointers. While it exists, the replica copies the
-/// data that it changes, about 256 keys at a time.
+/// data that it changes, about 256 keys at a time, unless the snapshot is [streamed](Self::streamed).
 ///
 /// Dropping the last clone frees all data that was changed since, up to the whole data set, on the thread that drops
 /// it. So drop it on a thread that no client waits for, and never under the replica's lock. The same holds for a
@@ -119,6 +120,14 @@ impl ShardMachine {
         }
     }
 
+    /// See [`Keyspace::feed_copies`].
+    pub fn feed_copies(&self) {
+        self.keyspace.feed_copies();
+        if let Some(staging) = &self.staging {
+            staging.feed_copies();
+        }
+    }
+
     /// Restores a replica from its snapshot. `content` must contain the snapshot and nothing else.
     pub fn restore(content: &mut dyn Read) -> Result<ShardMachine, RestoreError> {
         Loading::begin(content)?.finish(Purpose::Load)
@@ -177,6 +186,16 @@ impl<'a> Loading<'a> {
 }
 
 impl ShardSnapshot {
+    /// Reads the keys from the replica, which must not have changed since the snapshot: see [`Snapshot::stream_from`].
+    #[must_use]
+    pub fn streamed(mut self, machine: &ShardMachine, host: Arc<dyn CopyHost>) -> ShardSnapshot {
+        if let (Some(snapshot), Some(staging)) = (&mut self.staging, &machine.staging) {
+            snapshot.stream_from(staging, Arc::clone(&host));
+        }
+        self.keyspace.stream_from(&machine.keyspace, host);
+        self
+    }
+
     /// Index of the last entry in it; `None` before the first.
     pub fn applied(&self) -> Option<u64> {
         self.applied

@@ -24,6 +24,8 @@ pub enum Halt {
     Memory,
     /// Its writes are too large for the log.
     Effects,
+    /// Its copy of the data retains too much memory.
+    Copies,
 }
 
 impl Halt {
@@ -43,6 +45,11 @@ pub trait Surroundings {
 
     /// Whether the script holds the shard's lock.
     fn holds_lock(&self) -> bool;
+
+    /// Why a script ends that holds the lock and calls a command which needs it.
+    fn lock_conflict(&self) -> Halt {
+        Halt::Long
+    }
 
     /// Whether this replica can put the source of a new script into the log.
     fn leads(&self) -> bool;

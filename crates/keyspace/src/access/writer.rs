@@ -4,6 +4,7 @@ use crate::{
     Args, Command, Context, Error, Flags, Key, Keyspace, Outcome, Reader, Sink,
     access::{random::SplitMix64, undo::Undo},
     command::WriteFn,
+    copies::Mutation,
     keyspace::{
         checksum::Change,
         database::Database,
@@ -176,6 +177,10 @@ impl<'a> Writer<'a> {
         args: Args<'_>,
         out: &mut dyn Sink,
     ) -> Outcome {
+        if self.keyspace.captures.is_active() && !command.transaction {
+            let work = command.estimate(args, || self.keyspace.reader(self.db, self.now_ms, self.now_ms));
+            self.keyspace.captures.command_work = work.max(args.len());
+        }
         // The commands of a transaction come here one by one, and a trial is taken back.
         if self.keyspace.redo.is_none() || command.transaction || self.keyspace.journal.is_some() {
             return run(self, args, out);
@@ -411,7 +416,7 @@ impl<'a> Writer<'a> {
     }
 
     fn store_noted(&mut self, key: Key<'_>, value: NewValue<'_>, form: Encoding, deadline_ms: Option<u64>) {
-        self.save(key);
+        self.save(key, Mutation::Replace);
         let record = NewRecord { value, form, sequence: self.advance(), deadline_ms, now_ms: self.now_ms };
         let old_deadline = self.database().put(key.bytes, key.at, record);
         self.notify_waiters(key, Some(form));
@@ -448,13 +453,11 @@ impl<'a> Writer<'a> {
     ) -> Result<bool, Error> {
         self.expire(key);
         self.count_frequency(key);
-        self.save(key);
+        self.save(key, Mutation::Edit);
         let sequence = self.sequence.unwrap_or(self.keyspace.sequence + 1);
         let at = (sequence, self.now_ms);
-        let Keyspace { databases, rules, .. } = &mut *self.keyspace;
-        let database = &mut databases[usize::from(self.db)];
         let (mut is_new, mut is_empty, mut outcome) = (false, false, Ok(false));
-        let after = database.edit(key.bytes, key.at, at, |before, data| {
+        let after = self.keyspace.edit(self.db, key, at, |before, data, rules| {
             is_new = before.is_none();
             let form = edit(before, data, rules).unwrap_or_else(|error| {
                 outcome = Err(error);
@@ -490,9 +493,9 @@ impl<'a> Writer<'a> {
         edit: impl FnOnce(&mut Data),
     ) {
         let Some(unchanged) = self.look(key).map(|record| record.sequence) else { return };
-        self.save(key);
+        self.save(key, Mutation::Edit);
         let at = (unchanged, self.now_ms);
-        self.database().edit(key.bytes, key.at, at, |form, data| {
+        self.keyspace.edit(self.db, key, at, |form, data, _| {
             edit(data);
             form
         });
@@ -569,7 +572,7 @@ impl<'a> Writer<'a> {
         {
             self.with_db(to_db, |writer| writer.set_frequency(to, counter));
         }
-        self.save(key);
+        self.save(key, Mutation::Replace);
         let sequence = self.advance();
         self.delete(key, sequence);
         self.notify_waiters(key, None);
@@ -645,7 +648,7 @@ impl<'a> Writer<'a> {
         if deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms()) {
             return self.remove(key);
         }
-        self.save(key);
+        self.save(key, Mutation::Retime);
         let sequence = self.advance();
         if deadline_ms.is_none() {
             self.event = Some("persist");
@@ -658,7 +661,7 @@ impl<'a> Writer<'a> {
     pub fn remove(&mut self, key: Key<'_>) -> bool {
         let Some(record) = self.keyspace.tables(self.db).get(key.bytes, key.at) else { return false };
         let due = record.deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms());
-        self.save(key);
+        self.save(key, Mutation::Replace);
         let sequence = self.advance();
         self.delete(key, sequence);
         self.keyspace.expired_keys += u64::from(due);
@@ -688,6 +691,7 @@ impl<'a> Writer<'a> {
         }
         self.keyspace.touch(db);
         let sequence = self.advance();
+        self.keyspace.before_clear(db, None);
         let before = self.keyspace.databases[usize::from(db)].flush(sequence);
         let unwanted = match (&mut self.undo, &mut self.keyspace.journal) {
             (Some(undo), _) => {
@@ -721,8 +725,12 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Keeps the value of a key that is about to change, if changes may have to be taken back.
-    fn save(&mut self, key: Key<'_>) {
+    /// Keeps the value of a key that is about to change, for copies, and if changes may have to be taken back.
+    fn save(&mut self, key: Key<'_>, mutation: Mutation) {
+        if self.keyspace.captures.is_active() {
+            let is_patch = self.keyspace.journal.as_ref().is_some_and(|journal| journal.is_patched());
+            self.keyspace.before_change(self.db, key, if is_patch { Mutation::Patch } else { mutation });
+        }
         if let Some(undo) = &mut self.undo {
             undo.save(&self.keyspace.databases[usize::from(self.db)], self.db, key);
         }
@@ -789,6 +797,7 @@ impl<'a> Writer<'a> {
         let Some(record) = self.keyspace.tables(self.db).get(key.bytes, key.at) else { return };
         let is_due = record.deadline_ms.is_some_and(|deadline| deadline <= self.expiry_ms());
         if is_due || record.value.as_of(Moment::of_entry(self.expiry_ms())).is_gone() {
+            self.keyspace.before_change(self.db, key, Mutation::Replace);
             let sequence = self.advance();
             self.delete(key, sequence);
             self.keyspace.expired_keys += 1;

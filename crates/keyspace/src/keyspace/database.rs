@@ -11,7 +11,7 @@ use crate::{
         big_keys::BigKeys,
         deadlines::{Counts, Deadlines, SlotDeadlines},
         labels::{LabelIndex, labels_of, take_change},
-        table::{Hash, KeyTimes, NewRecord, Record, Sample, Table, ValueMut},
+        table::{Hash, KeyTimes, NewRecord, Part, Record, Sample, Table, ValueMut},
         tombstones::{Displaced, Tombstones},
         totals::Tally,
     },
@@ -52,6 +52,7 @@ pub(crate) struct Database {
     /// Allocated bytes of the values and flushed keys in it.
     garbage_bytes: u64,
     big_keys: BigKeys,
+    identity: u16,
 }
 
 /// The keys of a database.
@@ -173,7 +174,18 @@ impl Database {
             garbage: Vec::new(),
             garbage_bytes: 0,
             big_keys: BigKeys::default(),
+            identity: 0,
         }
+    }
+
+    #[must_use]
+    pub(crate) fn with_identity(self, identity: u16) -> Database {
+        Database { identity, ..self }
+    }
+
+    /// Distinguishes the databases of a keyspace for its copies. Unlike the number, it follows the keys through SWAPDB.
+    pub(crate) fn identity(&self) -> u16 {
+        self.identity
     }
 
     /// Remembers removed keys from now on.
@@ -189,6 +201,7 @@ impl Database {
             garbage: Vec::new(),
             garbage_bytes: 0,
             big_keys: BigKeys::default(),
+            identity: self.identity,
         }
     }
 
@@ -466,7 +479,7 @@ impl Database {
 
     /// Removes all keys, and returns them.
     pub(crate) fn flush(&mut self, sequence: u64) -> Database {
-        let mut empty = Database::new(self.tables.hash);
+        let mut empty = Database::new(self.tables.hash).with_identity(self.identity);
         empty.tables.flushed = sequence;
         empty.tables.tombstones = self.tables.tombstones.as_ref().map(|_| Arc::default());
         empty.adopt_garbage(self);
@@ -670,6 +683,16 @@ impl Tables {
     /// The table of a key's slot, if there is one, and the hash of the key.
     pub(crate) fn table(&self, at: Locator) -> Option<(&Table, u64)> {
         Some((&self.slot(at.slot)?.table, at.hash))
+    }
+
+    /// The keys from this position to the end of its segment.
+    pub(crate) fn part(&self, at: Locator) -> Part {
+        self.slot(at.slot).map_or(&Table::default(), |slot| &slot.table).part(at.hash)
+    }
+
+    /// A clone with the counts and tombstones only.
+    pub(crate) fn without_keys(&self) -> Tables {
+        Tables { pages: vec![None; PAGES], tombstones: self.tombstones.clone(), ..*self }
     }
 
     pub(crate) fn get(&self, key: &[u8], at: Locator) -> Option<Record<'_>> {

@@ -137,6 +137,11 @@ impl Journal {
         saved.has_database(db) || name.is_some_and(|name| self.texts[name.clone()] == *key.bytes)
     }
 
+    /// Whether the next change touches only [saved parts](Self::save_parts) of a string.
+    pub(crate) fn is_patched(&self) -> bool {
+        self.is_patched
+    }
+
     /// A key is about to change.
     pub(crate) fn save(&mut self, database: &Database, db: u16, key: Key<'_>) {
         if std::mem::take(&mut self.is_patched) || self.has_key(db, key) {

@@ -21,6 +21,7 @@ pub(crate) mod waiters;
 
 use crate::{
     Budget, Context, Error, Feature, FeatureLevel, Key, Slot,
+    copies::{Captures, Mutation},
     keyspace::{
         checksum::{Change, Checksum, Effect},
         database::{Database, Locator, Remains, Tables},
@@ -59,6 +60,8 @@ pub struct Settings {
 /// Databases of keys and values, with their deadlines and change sequences.
 #[derive(Debug)]
 pub struct Keyspace {
+    /// Dropped first, so that streams end before the data is freed.
+    pub(crate) captures: Captures,
     pub(crate) databases: Vec<Database>,
     /// No command has written to the databases from this number on. Usually there is one before it, and what is done for each entry of the log
     /// need not look at all.
@@ -139,7 +142,8 @@ impl Keyspace {
         assert!(settings.databases > 0, "a keyspace has at least one database");
         let hash = Hash::new(&settings.hash_seed);
         Keyspace {
-            databases: (0..settings.databases).map(|_| Database::new(hash)).collect(),
+            captures: Captures::default(),
+            databases: (0..settings.databases).map(|db| Database::new(hash).with_identity(db)).collect(),
             touched: 0,
             sequence: 0,
             expired_keys: 0,
@@ -220,7 +224,7 @@ impl Keyspace {
         let sequence = self.sequence + 1;
         while removed < limit {
             let Some((deadline_ms, db, at)) = self.next_due().filter(|due| due.0 <= now_ms) else { break };
-            let database = &mut self.databases[usize::from(db)];
+            let database = self.database(db);
             let key = database.tables().key_due(at, deadline_ms).map(<[u8]>::to_vec);
             let key = key.expect("the index of deadlines holds no key that is gone");
             let record = database.tables().get(&key, at);
@@ -229,7 +233,8 @@ impl Keyspace {
                     self.expire_fields(db, Key { bytes: &key, at }, (sequence, now_ms), limit - removed);
                 continue;
             }
-            database.remove(&key, at, sequence);
+            self.before_change(db, Key { bytes: &key, at }, Mutation::Replace);
+            self.databases[usize::from(db)].remove(&key, at, sequence);
             self.waiters.changed(db, &key, None);
             self.note(db, sequence, &Change::of("expired", &key));
             self.record_removal(db, Key { bytes: &key, at });
@@ -250,14 +255,16 @@ impl Keyspace {
         (sequence, now_ms): (u64, u64),
         limit: usize,
     ) -> usize {
-        let (database, mut names, mut is_empty) = (&mut self.databases[usize::from(db)], Vec::new(), false);
-        let after = database.edit(key.bytes, key.at, (sequence, now_ms), |_, data| {
+        let mut names = Vec::new();
+        let mut is_empty = false;
+        self.before_change(db, key, Mutation::Edit);
+        let after = self.edit(db, key, (sequence, now_ms), |_, data, _| {
             names = hash::remove_due(data, now_ms, limit);
             is_empty = data.is_empty();
             Some(Encoding::Hash)
         });
         if is_empty {
-            database.remove(key.bytes, key.at, sequence);
+            self.databases[usize::from(db)].remove(key.bytes, key.at, sequence);
         }
         let detail: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
         self.note(db, sequence, &Change { detail: &detail, after, ..Change::of("hexpired", key.bytes) });

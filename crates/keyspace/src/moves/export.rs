@@ -4,51 +4,56 @@ use super::{
     KEY,
     pieces::{Piece, Pieces},
 };
-use crate::{
-    Keyspace, Record, Slot, argv,
-    keyspace::{
-        database::Locator,
-        table::{Hash, Table},
-    },
-};
+use crate::{CopyHost, Keyspace, Record, Slot, argv, copies::KeySource};
+use std::{io, sync::Arc};
 
 /// Added to the number of a value's form.
 pub(super) const HAS_DEADLINE: u8 = 0x80;
 
-/// Slots as they were. It shares its memory with the keyspace, which copies the parts that it changes meanwhile.
+/// Slots as they were. Unless it is [streamed](Self::stream_from), it shares all tables, and should be written at once.
 #[derive(Debug)]
 pub struct Export {
-    hash: Hash,
-    tables: Vec<(u16, Table)>,
+    databases: u16,
+    slots: Vec<Slot>,
+    keys: KeySource,
 }
 
 impl Export {
     pub(super) fn of(keyspace: &Keyspace, slots: &[Slot]) -> Export {
-        let places = (0..keyspace.databases()).flat_map(|db| slots.iter().map(move |slot| (db, *slot)));
-        let table = |(db, slot)| Some((db, keyspace.tables(db).table(Locator { slot, hash: 0 })?.0.clone()));
-        Export { hash: keyspace.hash, tables: places.filter_map(table).collect() }
+        Export {
+            databases: keyspace.databases(),
+            slots: slots.to_vec(),
+            keys: KeySource::of(keyspace, Some(slots), None),
+        }
     }
 
-    /// Passes the pieces to `take`, until it returns false.
-    pub fn write(self, take: &mut dyn FnMut(Piece) -> bool) {
-        let (mut pieces, mut head, mut goes_on) = (Pieces::default(), Vec::new(), true);
-        for (db, table) in self.tables {
-            table.visit(&self.hash, 0, &mut |_, key, record: Record<'_>| {
-                write_head(&mut head, db, &record);
+    /// See [`Snapshot::stream_from`](crate::Snapshot::stream_from). The slots must ascend.
+    pub fn stream_from(&mut self, keyspace: &Keyspace, host: Arc<dyn CopyHost>) {
+        self.keys = KeySource::of(keyspace, Some(&self.slots), Some(host));
+    }
+
+    /// Passes the pieces to `take`.
+    ///
+    /// # Errors
+    /// Those of `take`, or the keyspace of a streamed export was dropped.
+    pub fn write(self, take: &mut dyn FnMut(Piece) -> io::Result<()>) -> io::Result<()> {
+        let mut pieces = Pieces::default();
+        let mut head = Vec::new();
+        let mut walk = self.keys.walk();
+        for slot in (0..self.databases).flat_map(|db| self.keys.slots(db)) {
+            walk.visit(&slot, &mut |key, record| {
+                write_head(&mut head, slot.db, &record);
                 pieces.text(&[&head, key], 1);
+                let mut outcome = Ok(());
                 record.value.visit(&mut |text| {
-                    if goes_on {
-                        pieces.text(&[text], 1);
-                        goes_on = std::iter::from_fn(|| pieces.take_full()).all(&mut *take);
+                    if outcome.is_ok() {
+                        outcome = pieces.stream_text(text, take);
                     }
                 });
-                goes_on
-            });
-            if !goes_on {
-                return;
-            }
+                outcome
+            })?;
         }
-        pieces.take_all().into_iter().all(take);
+        pieces.take_all().into_iter().try_for_each(take)
     }
 }
 

@@ -52,6 +52,9 @@ impl Keyspace {
     fn clear_slots(&mut self, slots: &[Slot], event: &'static str) {
         self.sequence += 1;
         self.touch(self.databases() - 1);
+        for db in 0..self.databases() {
+            self.before_clear(db, Some(slots));
+        }
         self.databases.iter_mut().for_each(|database| database.clear_slots(slots, self.sequence));
         let numbers: Vec<u8> = slots.iter().flat_map(|slot| slot.number().to_le_bytes()).collect();
         self.checksum.note(0, self.sequence, &Change { detail: &[&numbers], ..Change::of(event, b"") });

@@ -1,7 +1,7 @@
 //! Cuts a stream of texts into pieces that a replica applies in a few milliseconds.
 
 use crate::argv;
-use std::collections::VecDeque;
+use std::{collections::VecDeque, io};
 
 /// Most bytes of a piece.
 const PIECE_BYTES: usize = 128 << 10;
@@ -17,6 +17,18 @@ pub struct Piece {
 }
 
 impl Piece {
+    /// The piece as bytes, for a temporary file.
+    pub fn into_frame(mut self) -> Vec<u8> {
+        self.bytes.extend_from_slice(&self.texts.to_le_bytes());
+        self.bytes
+    }
+
+    /// The inverse of [`into_frame`](Self::into_frame).
+    pub fn from_frame(frame: &[u8]) -> Option<Piece> {
+        let (bytes, texts) = frame.split_last_chunk()?;
+        Some(Piece { bytes: bytes.to_vec(), texts: usize::from_le_bytes(*texts) })
+    }
+
     /// Appends the piece that follows, unless both together are too large. Returns whether it did.
     pub fn join(&mut self, next: &Piece) -> bool {
         let fits =
@@ -41,29 +53,49 @@ pub(super) struct Pieces {
 impl Pieces {
     /// Adds a text that consists of these parts, and takes as long as `cost` short ones.
     pub(super) fn text(&mut self, parts: &[&[u8]], cost: usize) {
+        self.begin_text(parts.iter().map(|part| part.len() as u64).sum(), cost);
+        for part in parts {
+            self.append(part);
+        }
+    }
+
+    /// Adds a text, and passes each full piece to `take` at once, so that a long text is never in memory twice.
+    pub(super) fn stream_text(
+        &mut self,
+        text: &[u8],
+        take: &mut dyn FnMut(Piece) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.begin_text(text.len() as u64, 1);
+        for part in text.chunks(PIECE_BYTES).chain(text.is_empty().then_some(text)) {
+            self.append(part);
+            while let Some(piece) = self.full.pop_front() {
+                take(piece)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_text(&mut self, len: u64, cost: usize) {
         if self.open.texts + cost > PIECE_TEXTS {
             self.close();
         }
         self.open.texts += cost;
-        argv::put_varint(&mut self.open.bytes, parts.iter().map(|part| part.len() as u64).sum());
-        for mut part in parts.iter().copied() {
-            self.bytes += part.len();
-            while self.open.bytes.len() + part.len() > PIECE_BYTES {
-                let (now, later) = part.split_at(PIECE_BYTES.saturating_sub(self.open.bytes.len()));
-                self.open.bytes.extend_from_slice(now);
-                self.close();
-                part = later;
-            }
-            self.open.bytes.extend_from_slice(part);
+        argv::put_varint(&mut self.open.bytes, len);
+    }
+
+    fn append(&mut self, mut part: &[u8]) {
+        self.bytes += part.len();
+        while self.open.bytes.len() + part.len() > PIECE_BYTES {
+            let (now, later) = part.split_at(PIECE_BYTES.saturating_sub(self.open.bytes.len()));
+            self.open.bytes.extend_from_slice(now);
+            self.close();
+            part = later;
         }
+        self.open.bytes.extend_from_slice(part);
     }
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    pub(super) fn take_full(&mut self) -> Option<Piece> {
-        self.full.pop_front()
     }
 
     pub(super) fn take_all(&mut self) -> VecDeque<Piece> {

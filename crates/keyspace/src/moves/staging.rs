@@ -8,9 +8,10 @@ use super::{
     libraries::IncomingLibraries,
 };
 use crate::{
-    Context, EncodingLimits, Error, Feature, FeatureLevel, Key, Keyspace, NullSink, Purpose, RestoreError,
-    Run, Settings, Slot, Snapshot, argv,
+    Context, CopyHost, EncodingLimits, Error, Feature, FeatureLevel, Key, Keyspace, NullSink, Purpose,
+    RestoreError, Run, Settings, Slot, Snapshot, argv,
     command::work,
+    copies::Mutation,
     keyspace::{scripts::Scripts, table::NewRecord},
     lookup, read_number,
     snapshot::chunks::{Chunks, read_text},
@@ -84,6 +85,7 @@ impl Staging {
             Keyspace::new(Settings { databases: live.databases(), hash_seed: live.rules.seed });
         keyspace.set_level(live.rules.level);
         keyspace.set_limits(limits);
+        keyspace.captures.never_waits = true;
         live.incoming = Some(IncomingLibraries::default());
         if live.flushes_staged_keys() {
             keyspace.sequence = live.sequence;
@@ -135,6 +137,7 @@ impl Staging {
     /// A flush since the last piece came too late to stop the migration, and removes the keys now.
     pub fn activate(mut self, live: &mut Keyspace, slots: &[Slot]) {
         for db in self.flushed_databases(live).into_iter().map(usize::from) {
+            self.keyspace.before_clear(db as u16, None);
             live.databases[db].discard(self.keyspace.databases[db].flush(live.sequence));
         }
         // A conflict is with a library that a client has loaded since the last piece, and that one wins.
@@ -143,10 +146,15 @@ impl Staging {
         live.clear_slots(slots, "moved-in");
         live.checksum.take(&self.keyspace.checksum().to_le_bytes());
         live.databases.iter_mut().zip(self.keyspace.databases).for_each(|(own, staged)| own.absorb(staged));
+        live.adopt_captures(&mut self.keyspace.captures);
     }
 
     /// Leaves the keys to those who free the garbage of `live`.
-    pub fn discard(self, live: &mut Keyspace) {
+    pub fn discard(mut self, live: &mut Keyspace) {
+        for db in 0..self.keyspace.databases() {
+            self.keyspace.before_clear(db, None);
+        }
+        live.adopt_captures(&mut self.keyspace.captures);
         live.incoming = None;
         live.touch(0);
         self.keyspace.databases.into_iter().for_each(|staged| live.databases[0].discard(staged));
@@ -157,6 +165,11 @@ impl Staging {
     pub fn snapshot(&self, live: &Keyspace) -> StagingSnapshot {
         let libraries = live.incoming.clone().filter(|_| live.rules.level.supports(Feature::StagedLibraries));
         StagingSnapshot(self.keyspace.snapshot(), self.unfinished.clone(), libraries)
+    }
+
+    /// See [`Keyspace::feed_copies`].
+    pub fn feed_copies(&self) {
+        self.keyspace.feed_copies();
     }
 
     /// Reads what [`StagingSnapshot::write`] wrote. `is_check` is as for [`Purpose::Check`].
@@ -171,6 +184,7 @@ impl Staging {
         let mut staging = Staging::new(live, limits);
         staging.keyspace = Keyspace::restore(settings.clone(), live.rules.level, now_ms, purpose, from)?;
         staging.keyspace.set_limits(limits);
+        staging.keyspace.captures.never_waits = true;
         let mut nothing = Keyspace::new(settings);
         for count in 1..=read_number(from)? {
             let bytes = read_text(from)?;
@@ -238,6 +252,7 @@ impl Staging {
 
     fn put(&mut self, Head { db, form, used, deadline_ms, .. }: Head, key: &[u8], value: NewValue<'_>) {
         let (at, sequence) = (self.keyspace.locate(key), self.keyspace.sequence);
+        self.keyspace.before_change(db, Key { bytes: key, at }, Mutation::Replace);
         let database = &mut self.keyspace.databases[usize::from(db)];
         database.put(key, at, NewRecord { value, form, sequence, deadline_ms, now_ms: 0 });
         database.tables().get(key, at).inspect(|record| record.used.set_bytes(used));
@@ -274,6 +289,7 @@ impl Staging {
             COMMAND => self.command(db, rest, host.context).ok_or(MALFORMED)?,
             REMOVAL => {
                 let at = self.keyspace.locate(rest);
+                self.keyspace.before_change(db, Key { bytes: rest, at }, Mutation::Replace);
                 self.keyspace.databases[usize::from(db)].remove(rest, at, sequence);
             }
             EXPIRED_FIELDS => {
@@ -337,6 +353,11 @@ impl Staging {
 }
 
 impl StagingSnapshot {
+    /// See [`Snapshot::stream_from`].
+    pub fn stream_from(&mut self, staging: &Staging, host: std::sync::Arc<dyn CopyHost>) {
+        self.0.stream_from(&staging.keyspace, host);
+    }
+
     /// Writes the keys, the incomplete record, and the names of the libraries to install.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         self.0.write(out)?;

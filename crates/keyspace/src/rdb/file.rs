@@ -1,13 +1,15 @@
 //! A whole keyspace as an RDB file, for SYNC.
 //!
-//! Contract: Redis 7.0 loads the file, unless fields of hashes have deadlines; then it has the format of Redis 7.4. Writing holds one value
+//! Contract: Redis 7.0 loads the file, unless fields of hashes have deadlines; then it has the format of Redis 7.4. Writing holds one element
 //! at a time. Left out: keys that have expired, scripts of EVAL, and the times and counters of uses. Redis cannot load a time series, so a
 //! property, which Redis skips, names its key.
 
-use super::{HASH_DEADLINES_REDIS, LIBRARY, VERSION, crc64, encode, write, write_len};
-use crate::value::{EncodingLimits, ValueRef};
-use crate::{Keyspace, Record};
+use super::{HASH_DEADLINES_REDIS, LIBRARY, VERSION, crc64, encode_into, kind_of, write, write_len};
+use crate::copies::KeySource;
+use crate::value::{EncodingLimits, Moment, ValueRef};
+use crate::{CopyHost, Keyspace, Record};
 use std::io::{self, Write};
+use std::sync::Arc;
 
 /// The RDB version of Redis 7.4, the first one with deadlines of fields.
 const VERSION_FIELD_DEADLINES: u16 = 12;
@@ -21,62 +23,108 @@ const END: u8 = 255;
 /// Bytes that are collected before they are written.
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// A longer string is written as it is, because compression would duplicate it in memory.
+const COMPRESSED_BYTES: usize = 1 << 20;
+
+/// The RDB file of one moment. Its keys are [streamed](crate::Snapshot::stream_from) from the keyspace.
+#[derive(Debug)]
+pub struct RdbFile {
+    /// The version and the functions.
+    head: Vec<u8>,
+    /// Each database with keys: its number, its keys, and those with a TTL.
+    databases: Vec<(u16, usize, usize)>,
+    keys: KeySource,
+    limits: EncodingLimits,
+    expiry_ms: u64,
+}
+
 impl Keyspace {
-    /// Writes the functions and, if `with_keys`, the keys that have not expired at `now_ms`. Equal arguments give equal bytes.
+    /// The functions and, if `with_keys`, the keys that have not expired at `now_ms`. Equal arguments give equal bytes.
+    pub fn rdb_file(&self, now_ms: u64, with_keys: bool, host: Arc<dyn CopyHost>) -> RdbFile {
+        let databases = (0..self.databases()).filter(|db| with_keys && self.len(*db) > 0);
+        let has_field_deadlines = databases.clone().any(|db| self.with_expiring_fields(db) > 0);
+        let version = if has_field_deadlines { VERSION_FIELD_DEADLINES } else { VERSION };
+        let mut head = format!("REDIS{version:04}").into_bytes();
+        for library in self.scripts.libraries().values() {
+            head.push(LIBRARY);
+            write(&library.source, &mut head);
+        }
+        RdbFile {
+            head,
+            databases: databases.map(|db| (db, self.len(db), self.expiring(db))).collect(),
+            keys: KeySource::of(self, if with_keys { None } else { Some(&[]) }, Some(host)),
+            limits: *self.limits(),
+            expiry_ms: self.rules.expiry_ms(now_ms),
+        }
+    }
+}
+
+impl RdbFile {
+    /// Writes the file.
     ///
     /// # Errors
-    /// Those of `out`.
-    pub fn write_rdb(&self, now_ms: u64, with_keys: bool, out: &mut dyn Write) -> io::Result<()> {
-        let databases: Vec<u16> = (0..self.databases()).filter(|db| with_keys && self.len(*db) > 0).collect();
-        let has_field_deadlines = databases.iter().any(|db| self.with_expiring_fields(*db) > 0);
-        let version = if has_field_deadlines { VERSION_FIELD_DEADLINES } else { VERSION };
-        let mut file = File { bytes: format!("REDIS{version:04}").into_bytes(), crc: 0, out };
-        for library in self.scripts.libraries().values() {
-            file.bytes.push(LIBRARY);
-            write(&library.source, &mut file.bytes);
-        }
-        for db in databases {
-            file.bytes.push(DATABASE);
-            write_len(db.into(), &mut file.bytes);
-            file.bytes.push(SIZES);
-            write_len(self.len(db), &mut file.bytes);
-            write_len(self.expiring(db), &mut file.bytes);
-            let (reader, mut written) = (self.reader(db, now_ms, now_ms), Ok(()));
-            for slot in self.tables(db).slots() {
-                reader.visit_slot(slot, 0, &mut |_, key, record| {
-                    write_key(key, record, self.limits(), &mut file.bytes);
-                    written = file.pass_on(CHUNK_BYTES);
-                    written.is_ok()
-                });
-                std::mem::replace(&mut written, Ok(()))?;
+    /// Those of `out`, or the keyspace was dropped.
+    pub fn write(self, out: &mut dyn Write) -> io::Result<()> {
+        let mut bytes = self.head;
+        let mut file = File { crc: 0, out, outcome: Ok(()) };
+        let mut walk = self.keys.walk();
+        for (db, keys, expiring) in self.databases {
+            bytes.push(DATABASE);
+            write_len(db.into(), &mut bytes);
+            bytes.push(SIZES);
+            write_len(keys, &mut bytes);
+            write_len(expiring, &mut bytes);
+            for slot in self.keys.slots(db) {
+                walk.visit(&slot, &mut |key, record| {
+                    let record = record.as_of(Moment::of_entry(self.expiry_ms));
+                    if !record.value.is_gone()
+                        && record.deadline_ms.is_none_or(|deadline| deadline > self.expiry_ms)
+                    {
+                        write_key(key, record, &self.limits, &mut bytes, &mut file);
+                    }
+                    file.drain(&mut bytes);
+                    std::mem::replace(&mut file.outcome, Ok(()))
+                })?;
             }
         }
-        file.bytes.push(END);
-        file.pass_on(0)?;
+        bytes.push(END);
+        file.append(&bytes);
+        file.outcome?;
         file.out.write_all(&file.crc.to_le_bytes())
     }
 }
 
-/// The bytes that are not written yet, and the checksum of the others.
+/// The output with its checksum. After an error it writes nothing more.
 struct File<'a> {
-    bytes: Vec<u8>,
     crc: u64,
     out: &'a mut dyn Write,
+    outcome: io::Result<()>,
 }
 
 impl File<'_> {
-    /// Writes the collected bytes if there are at least this many.
-    fn pass_on(&mut self, least: usize) -> io::Result<()> {
-        if self.bytes.len() >= least {
-            self.crc = crc64(self.crc, &self.bytes);
-            self.out.write_all(&self.bytes)?;
-            self.bytes.clear();
+    fn append(&mut self, bytes: &[u8]) {
+        if self.outcome.is_ok() {
+            self.crc = crc64(self.crc, bytes);
+            self.outcome = self.out.write_all(bytes);
         }
-        Ok(())
+    }
+
+    /// Writes and clears the collected bytes if there are enough of them.
+    fn drain(&mut self, bytes: &mut Vec<u8>) {
+        if bytes.len() >= CHUNK_BYTES {
+            self.append(bytes);
+            bytes.clear();
+        }
     }
 }
 
-fn write_key(key: &[u8], record: Record<'_>, limits: &EncodingLimits, out: &mut Vec<u8>) {
+fn write_key(
+    key: &[u8],
+    record: Record<'_>,
+    limits: &EncodingLimits,
+    out: &mut Vec<u8>,
+    file: &mut File<'_>,
+) {
     if let ValueRef::Series(_) = record.value {
         out.push(PROPERTY);
         write(b"kvorum-series", out);
@@ -86,23 +134,39 @@ fn write_key(key: &[u8], record: Record<'_>, limits: &EncodingLimits, out: &mut 
         out.push(DEADLINE_MS);
         out.extend_from_slice(&deadline_ms.to_le_bytes());
     }
-    let (kind, value) =
-        with_field_deadlines(record.value).unwrap_or_else(|| encode(record.value, record.form, limits));
-    out.push(kind);
+    if write_with_field_deadlines(key, record.value, out, file).is_some() {
+        return;
+    }
+    out.push(kind_of(record.value, record.form));
     write(key, out);
-    out.extend_from_slice(&value);
+    match record.value {
+        ValueRef::String(text) if text.len() > COMPRESSED_BYTES => {
+            write_len(text.len(), out);
+            file.append(&std::mem::take(out));
+            file.append(text);
+        }
+        value => encode_into(value, record.form, limits, out, &mut |out| file.drain(out)),
+    }
 }
 
-/// A hash whose fields have deadlines, in the form of Redis 7.4. DUMP has that of Valkey.
-fn with_field_deadlines(value: ValueRef<'_>) -> Option<(u8, Vec<u8>)> {
+/// Writes a hash whose fields have deadlines, in the form of Redis 7.4. DUMP has that of Valkey. `None` for any other value.
+fn write_with_field_deadlines(
+    key: &[u8],
+    value: ValueRef<'_>,
+    out: &mut Vec<u8>,
+    file: &mut File<'_>,
+) -> Option<()> {
     let ValueRef::Hash(fields) = value else { return None };
     let first = fields.with_deadlines()?.filter_map(|(_, field)| field.deadline_ms).min()?;
-    let mut out = first.to_le_bytes().to_vec();
-    write_len(fields.len(), &mut out);
+    out.push(HASH_DEADLINES_REDIS);
+    write(key, out);
+    out.extend_from_slice(&first.to_le_bytes());
+    write_len(fields.len(), out);
     for (name, field) in fields.with_deadlines()? {
-        write_len(field.deadline_ms.map_or(0, |deadline| (deadline - first + 1) as usize), &mut out);
-        write(name, &mut out);
-        write(field.value, &mut out);
+        write_len(field.deadline_ms.map_or(0, |deadline| (deadline - first + 1) as usize), out);
+        write(name, out);
+        write(field.value, out);
+        file.drain(out);
     }
-    Some((HASH_DEADLINES_REDIS, out))
+    Some(())
 }

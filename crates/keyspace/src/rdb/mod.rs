@@ -5,7 +5,7 @@
 //! is proportional to the data that the bytes can give.
 
 pub(crate) mod decoded;
-mod file;
+pub(crate) mod file;
 mod input;
 pub(crate) mod listpack;
 mod lzf;
@@ -135,93 +135,119 @@ pub(crate) fn dumped_len(value: ValueRef<'_>, form: Encoding, limits: &EncodingL
 /// The type and the bytes of a value.
 fn encode(value: ValueRef<'_>, form: Encoding, limits: &EncodingLimits) -> (u8, Vec<u8>) {
     let mut out = Vec::new();
-    let kind = match value {
+    encode_into(value, form, limits, &mut out, &mut |_| {});
+    (kind_of(value, form), out)
+}
+
+/// The RDB type of a value.
+fn kind_of(value: ValueRef<'_>, form: Encoding) -> u8 {
+    match value {
+        ValueRef::String(_) => STRING,
+        ValueRef::Hash(_) if form == Encoding::SmallHash => HASH_LISTPACK,
+        ValueRef::Hash(fields) if fields.with_deadlines().is_some() => HASH_DEADLINES,
+        ValueRef::Hash(_) => HASH,
+        ValueRef::List(_) => LIST_LISTPACKS,
+        ValueRef::Set(_) if form == Encoding::IntegerSet => SET_INTEGERS,
+        ValueRef::Set(_) => SET,
+        ValueRef::SortedSet(_) if form == Encoding::SmallSortedSet => SORTED_SET_LISTPACK,
+        ValueRef::SortedSet(_) => SORTED_SET,
+        ValueRef::Series(_) => series::KIND,
+        ValueRef::Stream(_) => stream::KIND,
+    }
+}
+
+/// Appends the bytes of a value. `drain` is called between the elements of a large one, and may empty `out`.
+fn encode_into(
+    value: ValueRef<'_>,
+    form: Encoding,
+    limits: &EncodingLimits,
+    out: &mut Vec<u8>,
+    drain: &mut dyn FnMut(&mut Vec<u8>),
+) {
+    match value {
         ValueRef::String(text) => {
-            write(text, &mut out);
-            STRING
+            write(text, out);
         }
         ValueRef::Hash(fields) if form == Encoding::SmallHash => {
             let texts = fields.iter().flat_map(|(field, value)| [field, value]);
-            write(&listpack::encode(texts), &mut out);
-            HASH_LISTPACK
+            write(&listpack::encode(texts), out);
         }
         ValueRef::Hash(fields) if let Some(with_deadlines) = fields.with_deadlines() => {
-            write_len(fields.len(), &mut out);
+            write_len(fields.len(), out);
             for (name, field) in with_deadlines {
-                write(name, &mut out);
-                write(field.value, &mut out);
+                write(name, out);
+                write(field.value, out);
                 let deadline = field.deadline_ms.map_or(-1, u64::cast_signed);
                 out.extend_from_slice(&deadline.to_le_bytes());
             }
-            HASH_DEADLINES
         }
         ValueRef::Hash(fields) => {
-            write_len(fields.len(), &mut out);
-            fields.iter().flat_map(|(field, value)| [field, value]).for_each(|text| write(text, &mut out));
-            HASH
+            write_len(fields.len(), out);
+            for (field, value) in fields.iter() {
+                write(field, out);
+                write(value, out);
+                drain(out);
+            }
         }
         ValueRef::List(elements) => {
-            let nodes = list_nodes(elements, limits.list_node);
-            write_len(nodes.len(), &mut out);
-            for node in nodes {
-                write_len(PACKED_NODE as usize, &mut out);
-                write(&node, &mut out);
-            }
-            LIST_LISTPACKS
+            let mut nodes = 0;
+            list_nodes(elements, limits.list_node, |_| nodes += 1);
+            write_len(nodes, out);
+            list_nodes(elements, limits.list_node, |node| {
+                write_len(PACKED_NODE as usize, out);
+                write(node, out);
+                drain(out);
+            });
         }
         ValueRef::Set(members) if form == Encoding::IntegerSet => {
-            write(&set::integers::dump(members), &mut out);
-            SET_INTEGERS
+            write(&set::integers::dump(members), out);
         }
         ValueRef::Set(members) => {
-            write_len(members.len(), &mut out);
-            members.iter().for_each(|member| write(&member, &mut out));
-            SET
+            write_len(members.len(), out);
+            for member in members.iter() {
+                write(&member, out);
+                drain(out);
+            }
         }
         ValueRef::SortedSet(scored) if form == Encoding::SmallSortedSet => {
             let texts: Vec<Vec<u8>> =
                 scored.iter(0).flat_map(|(member, score)| [member.to_vec(), double::packed(score)]).collect();
-            write(&listpack::encode(texts.iter().map(Vec::as_slice)), &mut out);
-            SORTED_SET_LISTPACK
+            write(&listpack::encode(texts.iter().map(Vec::as_slice)), out);
         }
         ValueRef::SortedSet(scored) => {
-            write_len(scored.len(), &mut out);
+            write_len(scored.len(), out);
             for (member, score) in scored.iter_back(scored.len()) {
-                write(member, &mut out);
+                write(member, out);
                 out.extend_from_slice(&score.to_le_bytes());
+                drain(out);
             }
-            SORTED_SET
         }
         ValueRef::Series(value) => {
-            series::encode(value, &mut out);
-            series::KIND
+            series::encode(value, out);
         }
         ValueRef::Stream(value) => {
-            stream::encode(value, &mut out);
-            stream::KIND
+            stream::encode(value, out, drain);
         }
-    };
-    (kind, out)
+    }
 }
 
-/// The listpacks in which Redis would have a list that was appended to. `setting` is [`EncodingLimits::list_node`].
-fn list_nodes(elements: Elements<'_>, setting: i64) -> Vec<Vec<u8>> {
+/// Visits the listpacks in which Redis would have a list that was appended to. `setting` is [`EncodingLimits::list_node`].
+fn list_nodes(elements: Elements<'_>, setting: i64, mut visit: impl FnMut(&[u8])) {
     let (most_bytes, most_elements) = match setting {
         ..0 => (2048 << setting.unsigned_abs().min(5), i64::MAX),
         _ => (NODE_BYTES, setting),
     };
     let empty = || (listpack::encode(std::iter::empty()), 0);
-    let (mut nodes, (mut node, mut len)) = (Vec::new(), empty());
+    let (mut node, mut len) = empty();
     for element in elements.iter(0) {
         if len > 0 && (len >= most_elements || node.len() + element.len() + ELEMENT_BYTES > most_bytes) {
-            nodes.push(node);
+            visit(&node);
             (node, len) = empty();
         }
         listpack::append(&mut node, |end| end.text(&element));
         len += 1;
     }
-    nodes.push(node);
-    nodes
+    visit(&node);
 }
 
 fn write(text: &[u8], out: &mut Vec<u8>) {

@@ -17,12 +17,13 @@ pub(super) const NEWEST: u8 = 21;
 /// A group's counter that is not known.
 const UNKNOWN: u64 = u64::MAX;
 
-pub(super) fn encode(stream: &Stream, out: &mut Vec<u8>) {
+pub(super) fn encode(stream: &Stream, out: &mut Vec<u8>, drain: &mut dyn FnMut(&mut Vec<u8>)) {
     let entries = &stream.entries;
     write_len(entries.blocks(), out);
     for (id, block) in entries.iter_blocks() {
         write(&id.bytes(), out);
         write(&block, out);
+        drain(out);
     }
     write_len(entries.len(), out);
     [entries.last, entries.first(), entries.deleted].into_iter().for_each(|id| write_id(id, out));
@@ -37,6 +38,7 @@ pub(super) fn encode(stream: &Stream, out: &mut Vec<u8>) {
             out.extend_from_slice(&pending.id.bytes());
             out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
             write_len(pending.deliveries as usize, out);
+            drain(out);
         }
         write_len(group.consumers().len(), out);
         for (name, consumer) in group.consumers() {

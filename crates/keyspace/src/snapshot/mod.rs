@@ -10,7 +10,8 @@
 pub(crate) mod chunks;
 
 use crate::{
-    Feature, FeatureLevel, Keyspace, RestoreError, SLOTS, Settings, Slot,
+    CopyHost, Feature, FeatureLevel, Keyspace, RestoreError, SLOTS, Settings, Slot,
+    copies::{Captures, KeySource, SlotHead, Walk},
     keyspace::{
         checksum::Checksum,
         database::{Database, Loader, Tables},
@@ -29,13 +30,15 @@ use std::{
 };
 
 /// The data of a keyspace at one moment. Taking a snapshot copies a few pointers for each database; while the snapshot exists, the keyspace
-/// copies the parts that it changes.
+/// copies the segments that it changes. A server therefore [streams](Self::stream_from) its snapshots.
 ///
 /// Dropping the last clone frees all data that changed since, up to the whole data set, in the thread that drops it. Drop it in a thread that
 /// no client waits for.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
+    /// Without their keys.
     databases: Vec<Tables>,
+    keys: KeySource,
     sequence: u64,
     expired_keys: u64,
     checksum: Checksum,
@@ -74,6 +77,7 @@ impl Keyspace {
     /// A copy for long reads, while this keyspace keeps changing. It costs as much as a [`Snapshot`], and dropping it needs the same care.
     pub fn frozen(&self) -> Keyspace {
         Keyspace {
+            captures: Captures::default(),
             effects: None,
             author: 0,
             journal: None,
@@ -103,7 +107,8 @@ impl Keyspace {
     /// The data at this moment.
     pub fn snapshot(&self) -> Snapshot {
         Snapshot {
-            databases: self.databases.iter().map(|database| database.tables().clone()).collect(),
+            databases: self.databases.iter().map(|database| database.tables().without_keys()).collect(),
+            keys: KeySource::of(self, None, None),
             sequence: self.sequence,
             expired_keys: self.expired_keys,
             checksum: self.checksum,
@@ -141,7 +146,7 @@ impl Keyspace {
         }
         for db in 0..keyspace.databases() {
             let database = read_database(&keyspace, (db, now_ms), &mut purpose, from)?;
-            keyspace.databases[usize::from(db)] = database.finish();
+            keyspace.databases[usize::from(db)] = database.finish().with_identity(db);
         }
         let last = keyspace.databases.iter().rposition(|database| database.tables().len() > 0);
         keyspace.touched = last.map_or(0, |last| last + 1);
@@ -150,6 +155,13 @@ impl Keyspace {
 }
 
 impl Snapshot {
+    /// Lets go of the shared tables, and reads the keys from the keyspace instead, which must not have changed since the snapshot.
+    /// The snapshot then retains only changed records that it has not written yet, and can be written once.
+    pub fn stream_from(&mut self, keyspace: &Keyspace, host: Arc<dyn CopyHost>) {
+        assert_eq!(self.sequence, keyspace.sequence, "the snapshot is of another moment");
+        self.keys = KeySource::of(keyspace, None, Some(host));
+    }
+
     /// Writes the data slot by slot, in pieces of about 64 KiB; a longer value is one piece.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut out = Chunks::new(out);
@@ -159,13 +171,14 @@ impl Snapshot {
         self.scripts.write(self.level, &mut out);
         self.waiting.write(&mut out);
         out.number(self.databases.len() as u64);
-        for tables in &self.databases {
+        let mut walk = self.keys.walk();
+        for (db, tables) in (0..).zip(&self.databases) {
             out.number(tables.flushed());
             if let Some(tombstones) = tables.tombstones() {
                 tombstones.write(&mut out);
             }
-            for slot in tables.slots() {
-                write_slot(tables, slot, &mut out);
+            for head in self.keys.slots(db) {
+                write_slot(&mut walk, &head, &mut out)?;
                 out.pass_on(CHUNK_BYTES)?;
             }
             out.bytes.extend_from_slice(&END.to_le_bytes());
@@ -183,31 +196,23 @@ impl Snapshot {
     }
 }
 
-fn write_slot(tables: &Tables, slot: Slot, out: &mut Chunks<'_>) {
-    let deleted = tables.slot_deleted(slot);
-    let count = tables.count_in_slot(slot);
-    if deleted == 0 && count == 0 {
-        return;
-    }
-    out.bytes.extend_from_slice(&slot.number().to_le_bytes());
-    out.number(deleted);
-    out.number(count as u64);
-    tables.visit_slot(slot, 0, &mut |_, key, record: Record<'_>| {
+fn write_slot(walk: &mut Walk<'_>, head: &SlotHead, out: &mut Chunks<'_>) -> io::Result<()> {
+    out.bytes.extend_from_slice(&head.slot.number().to_le_bytes());
+    out.number(head.deleted);
+    out.number(head.keys as u64);
+    walk.visit(head, &mut |key, record: Record<'_>| {
         out.bytes.push(record.form as u8 | if record.deadline_ms.is_some() { HAS_DEADLINE } else { 0 });
         out.number(record.sequence);
         if let Some(deadline_ms) = record.deadline_ms {
             out.number(deadline_ms);
         }
-        if !out.text(key) {
-            return false;
-        }
+        let mut is_fine = out.text(key);
         if record.form.is_collection() {
             out.number(record.value.texts() as u64);
         }
-        let mut is_fine = true;
         record.value.visit(&mut |text| is_fine = is_fine && out.text(text));
-        is_fine
-    });
+        out.pass_on(CHUNK_BYTES)
+    })
 }
 
 fn read_database<R: BufRead>(

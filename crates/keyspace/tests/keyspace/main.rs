@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
+mod copies;
 mod dumps;
 mod eviction;
 mod properties;

@@ -2,6 +2,7 @@
 
 #![allow(dead_code, unreachable_pub, reason = "each test binary takes a part of it")]
 
+pub mod copies;
 pub mod dumps;
 pub mod generated;
 pub mod hostile;

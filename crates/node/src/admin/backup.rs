@@ -12,6 +12,7 @@ use super::client::AdminClient;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
+use crate::shard::copy::ShardCopy;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, StreamExt};
@@ -31,7 +32,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time-out of each piece of a leader's data.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A receiver that takes nothing for this long is given up, because the copies cost memory.
+/// A receiver that takes nothing for this long is given up, because the copies cost memory and disk space.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The cluster at the cut of a backup.
@@ -226,16 +227,13 @@ pub(super) fn copy(here: Here, mut requests: BoxStream<'static, rpc::CopyRequest
 
         requests.next().await.ok_or_else(given_up)?;
         let (copy, held) = hold.release().await.map_err(unavailable)?;
-        let (index, keyspace) = (copy.machine().applied().unwrap_or(0), copy.machine().keyspace());
-        let slots = copy.machine().configured().map(|is| is.slots.clone()).unwrap_or_default();
-        let keys = (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum();
+        let ShardCopy { index, slots, keys, mut content, .. } = copy;
         send(&parts, json(&ShardCut { slots, index, keys, held })).await?;
 
         requests.next().await.ok_or_else(given_up)?;
-        let mut pieces = copy.stream(|machine, out| machine.snapshot().write(out));
-        while let Some(piece) = pieces.recv().await {
-            send(&parts, piece.map_err(unavailable)?).await?;
+        while let Some(piece) = content.next_piece().await.map_err(unavailable)? {
+            send(&parts, piece).await?;
         }
-        Ok(())
+        send(&parts, Bytes::new()).await
     })
 }

@@ -55,6 +55,8 @@ impl MemoryUse {
 /// The limits of a [`MemoryPool`] in bytes; `u64::MAX` for no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PoolLimits {
+    /// For the data of all replicas. Copies of large values and of flushed keys may use what is left of it.
+    pub data: u64,
     /// For [`MemoryUse::Copies`].
     pub copies: u64,
     /// For [`MemoryUse::Log`].
@@ -65,7 +67,8 @@ pub struct PoolLimits {
 
 impl PoolLimits {
     /// No limits.
-    pub const NONE: PoolLimits = PoolLimits { copies: u64::MAX, log: u64::MAX, shared: u64::MAX };
+    pub const NONE: PoolLimits =
+        PoolLimits { data: u64::MAX, copies: u64::MAX, log: u64::MAX, shared: u64::MAX };
 }
 
 /// The reservations of one server. Clones refer to the same pool. The default has no limits.
@@ -75,6 +78,7 @@ pub struct MemoryPool(Arc<Counters>);
 #[derive(Debug, Default)]
 struct Counters {
     used: [AtomicU64; MemoryUse::ALL.len()],
+    data_limit: AtomicU64,
     copies_limit: AtomicU64,
     log_limit: AtomicU64,
     shared_limit: AtomicU64,
@@ -96,9 +100,15 @@ impl MemoryPool {
 
     /// Changes the limits. Existing reservations stay.
     pub fn set_limits(&self, limits: PoolLimits) {
+        self.0.data_limit.store(limits.data, Relaxed);
         self.0.copies_limit.store(limits.copies, Relaxed);
         self.0.log_limit.store(limits.log, Relaxed);
         self.0.shared_limit.store(limits.shared, Relaxed);
+    }
+
+    /// See [`PoolLimits::data`].
+    pub(crate) fn data_limit(&self) -> u64 {
+        self.0.data_limit.load(Relaxed)
     }
 
     /// A reservation of zero bytes.
@@ -124,6 +134,10 @@ impl MemoryPool {
             MemoryUse::Migration => shared / 2,
             MemoryUse::Tracking => shared / 4,
         };
+        // Copies beyond their own limit take memory that is free for data, which the shared limit includes.
+        let copies = self.limit(MemoryUse::Copies);
+        let borrowed = self.used(MemoryUse::Copies).saturating_sub(copies);
+        let shared = shared - borrowed.min(shared.saturating_sub(copies));
         let others = MemoryUse::ALL.into_iter().filter(|other| other.is_shared() && *other != purpose);
         let left = others.fold(shared, |left, other| left.saturating_sub(self.used(other)));
         // The other uses give way to clients.
@@ -191,7 +205,7 @@ impl Drop for Reservation {
 mod tests {
     use super::*;
 
-    const LIMITS: PoolLimits = PoolLimits { copies: 100, log: 50, shared: 1000 };
+    const LIMITS: PoolLimits = PoolLimits { data: 0, copies: 100, log: 50, shared: 1000 };
 
     #[test]
     fn consumers_share_one_limit_and_copies_keep_their_own() {

@@ -6,6 +6,7 @@ pub(crate) mod shards;
 pub(crate) mod views;
 
 use crate::config::NodeConfig;
+use crate::copies::{CopyLedger, SpillDirectory};
 use crate::data_dir::identity::{Identity, IdentityError, Membership};
 use crate::data_dir::topology::TopologyFile;
 use crate::health::pool::MemoryPool;
@@ -39,16 +40,19 @@ pub(crate) struct LocalServer {
     identity: Mutex<Identity>,
     is_removed: AtomicBool,
     memory_pool: MemoryPool,
+    copy_ledger: Arc<CopyLedger>,
 }
 
 impl LocalServer {
     pub(crate) fn new(config: NodeConfig, platform: Platform, identity: Identity) -> LocalServer {
         let memory_pool = MemoryPool::new(config.pool_limits);
+        let spill_directory = SpillDirectory::new(Arc::clone(&platform.disk), config.dir.clone());
         LocalServer {
             config,
             platform,
             identity: Mutex::new(identity),
             is_removed: AtomicBool::new(false),
+            copy_ledger: CopyLedger::new(memory_pool.clone(), spill_directory),
             memory_pool,
         }
     }
@@ -68,6 +72,10 @@ impl LocalServer {
 
     pub(crate) fn memory_pool(&self) -> &MemoryPool {
         &self.memory_pool
+    }
+
+    pub(crate) fn copy_ledger(&self) -> &Arc<CopyLedger> {
+        &self.copy_ledger
     }
 
     pub(crate) fn platform(&self) -> &Platform {

@@ -205,6 +205,7 @@ impl LocalReplicas {
             self.applying.clone(),
             self.local.platform(),
             self.local.memory_pool().clone(),
+            Arc::clone(self.local.copy_ledger()),
         );
         let group = self.host.open(GroupId(shard.group), me.0, Arc::clone(&replica) as _).await?;
         // Only replicas that the shard was created with may found its group. If a replica was added or removed since, the group exists.

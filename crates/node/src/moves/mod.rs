@@ -3,6 +3,7 @@
 //! The topology has the queue. Whichever replica leads the [`source`] of a running move drives it, and begins again where the log says that it
 //! stands. The leader of the target only answers. [`operator`] turns the requests of operators into moves.
 
+mod export;
 mod operator;
 mod pipeline;
 mod source;

@@ -4,11 +4,13 @@
 //! throttled while the target falls behind, and pause only for the last pieces.
 
 use super::Moves;
+use super::export::ExportPieces;
 use super::pipeline::{Outgoing, Pipeline, StreamPosition};
+use crate::copies::CopyKind;
 use crate::shard::Shard;
 use bytes::Bytes;
 use kvorum_cluster::{Phase, SlotMove, Step};
-use kvorum_keyspace::{Export, Keyspace, LIBRARY_CONFLICT, Piece, Slot};
+use kvorum_keyspace::{Keyspace, LIBRARY_CONFLICT, Piece, Slot};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,16 +88,23 @@ impl Stream<'_> {
         let mut rest = slots.as_slice();
         let mut due = Instant::now();
         while !rest.is_empty() {
-            let (changes, export, bytes) = pipeline.shard.with_outlet(|keyspace| {
+            let (changes, export, lease, bytes) = pipeline.shard.with_outlet(|keyspace| {
                 let (group, bytes) = take_group(keyspace, &mut rest);
-                (keyspace.take_redo(), keyspace.export(group), bytes)
+                let changes = keyspace.take_redo();
+                let mut export = keyspace.export(group);
+                let is_small = bytes <= SMALL_COPY_BYTES || pipeline.moves.local.environment().is_simulated();
+                let lease = (!is_small).then(|| pipeline.shard.copies().lease(CopyKind::Stream { bytes }));
+                if let Some(lease) = &lease {
+                    export.stream_from(keyspace, lease.clone());
+                }
+                (changes, export, lease, bytes)
             });
+            let failed = |error: std::io::Error| Stop::Interrupted(error.to_string());
+            let mut pieces = ExportPieces::start(export, lease).map_err(failed)?;
             self.add_changes(changes).await?;
             pipeline.adjust_throttle(|throttle| throttle.group_bytes = bytes);
-            let is_small = bytes <= SMALL_COPY_BYTES || pipeline.moves.local.environment().is_simulated();
-            let mut pieces = encode(export, is_small);
             let end = self.position.copied + bytes;
-            while let Some(piece) = pieces.recv().await {
+            while let Some(piece) = pieces.next().await.map_err(failed)? {
                 let len = piece.bytes.len();
                 due = due.max(Instant::now()) + self.time_of(len);
                 self.add(piece).await;
@@ -222,15 +231,4 @@ fn take_group<'s>(keyspace: &Keyspace, rest: &mut &'s [Slot]) -> (&'s [Slot], u6
         count += 1;
     }
     (rest.split_off(..count).unwrap_or_default(), bytes)
-}
-
-/// The pieces of a copy. A large one is encoded as fast as they are taken.
-fn encode(export: Export, is_small: bool) -> mpsc::Receiver<Piece> {
-    let (pieces, received) = mpsc::channel(if is_small { 1 << 16 } else { 2 });
-    if is_small {
-        export.write(&mut |piece| pieces.try_send(piece).is_ok());
-    } else {
-        tokio::task::spawn_blocking(move || export.write(&mut |piece| pieces.blocking_send(piece).is_ok()));
-    }
-    received
 }

@@ -1,16 +1,16 @@
 //! Copies of a replica's data, for backups and SYNC.
 //!
-//! A copy shares its memory with the replica, which duplicates the parts that it changes meanwhile. So a shard has few copies at a time.
+//! Each copy takes a thread and may need a spill file, so a shard has few at a time.
 
 use super::Shard;
-use super::state::drop_and_release;
-use bytes::Bytes;
-use kvorum_cluster::ShardMachine;
-use std::io::{self, BufWriter, Write};
+use crate::copies::{CopyKind, CopyStream, ReplicaCopies};
+use kvorum_cluster::{ShardMachine, SlotSet};
+use kvorum_keyspace::CopyHost;
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::task::JoinHandle;
 
 /// Copies of one shard at a time: one for a backup, and one for an export.
@@ -18,9 +18,6 @@ pub(super) const COPIES: usize = 2;
 
 /// A hold ends by itself after this time. The rest of 100 ms is for the scheduler.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(80);
-
-/// Most bytes of a piece of a copy.
-const PIECE_BYTES: usize = 256 << 10;
 
 /// Why there is no copy. Another attempt may succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -39,8 +36,16 @@ pub enum CopyError {
     HoldOver,
 }
 
-/// The data of a replica at one moment.
-pub struct ShardCopy(Option<(ShardMachine, OwnedSemaphorePermit)>);
+/// The data of a leader at one moment, for a backup.
+pub(crate) struct ShardCopy {
+    /// The last entry in it.
+    pub(crate) index: u64,
+    term: u64,
+    pub(crate) slots: SlotSet,
+    pub(crate) keys: u64,
+    /// A snapshot without waiting clients, slot migrations and incomplete writes.
+    pub(crate) content: CopyStream,
+}
 
 /// A leader that applies no entry, and so acknowledges no write, since it was copied. Dropping this releases it.
 pub(crate) struct Hold {
@@ -53,15 +58,28 @@ pub(crate) struct Hold {
 
 impl Shard {
     /// Copies the data. A leader's copy has every acknowledged write; a follower's is as current as its reads.
+    /// `prepare` runs under the lock, and its result writes the bytes on another thread.
     ///
     /// # Errors
     /// See [`CopyError`].
-    pub async fn copy(&self) -> Result<ShardCopy, CopyError> {
+    pub async fn copy<W>(
+        &self,
+        prepare: impl FnOnce(&ShardMachine, Arc<dyn CopyHost>) -> W,
+    ) -> Result<CopyStream, CopyError>
+    where
+        W: FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    {
         let permit = self.copy_permit()?;
         if self.confirm_leadership().await.is_err() || !self.is_configured() {
             self.confirm_follower_data().await.map_err(|_| CopyError::TooStale)?;
         }
-        Ok(ShardCopy(Some((self.0.replica.with(ShardMachine::frozen), permit))))
+        let lease = self.copies().lease(CopyKind::Stream { bytes: self.0.replica.used_bytes() });
+        let write = self.0.replica.with(|machine| prepare(machine, lease.clone()));
+        Ok(CopyStream::spawn(lease, Some(permit), |sink| sink.buffered(write)))
+    }
+
+    pub(crate) fn copies(&self) -> &Arc<ReplicaCopies> {
+        &self.0.replica.copies
     }
 
     /// Copies the data of a leader, and keeps them as they are for a moment.
@@ -73,7 +91,7 @@ impl Shard {
         let held = tokio::task::spawn_blocking(move || {
             replica.with(|machine| {
                 let began = Instant::now();
-                let _ = copied.send(ShardCopy(Some((machine.frozen(), permit))));
+                let _ = copied.send(ShardCopy::of(machine, &replica.copies, permit));
                 let left = HOLD_TIMEOUT.saturating_sub(began.elapsed());
                 (released.recv_timeout(left) != Err(RecvTimeoutError::Timeout)).then(|| began.elapsed())
             })
@@ -95,59 +113,23 @@ impl Hold {
         let held = held.await.ok().flatten().ok_or(CopyError::HoldOver)?;
         // A replica that still leads in the term of the copy's last entry had no successor meanwhile, and had all entries of its predecessors.
         let leads = shard.confirm_leadership().await.is_ok() && shard.is_configured();
-        if leads && shard.status().term == copy.machine().term() {
-            Ok((copy, held))
-        } else {
-            Err(CopyError::NotLeader)
-        }
+        if leads && shard.status().term == copy.term { Ok((copy, held)) } else { Err(CopyError::NotLeader) }
     }
 }
 
 impl ShardCopy {
-    /// The copied state.
-    pub fn machine(&self) -> &ShardMachine {
-        &self.0.as_ref().expect("only the drop takes it").0
-    }
-
-    /// Runs `write` on another thread, as fast as the caller takes its bytes. An empty piece follows the last one.
-    pub fn stream(
-        self,
-        write: impl FnOnce(&ShardMachine, &mut dyn Write) -> io::Result<()> + Send + 'static,
-    ) -> mpsc::Receiver<io::Result<Bytes>> {
-        let (pieces, received) = mpsc::channel(2);
-        tokio::task::spawn_blocking(move || {
-            let mut out = BufWriter::with_capacity(PIECE_BYTES, Pieces(&pieces));
-            let written = write(self.machine(), &mut out).and_then(|()| out.flush());
-            drop((out, self));
-            let _ = pieces.blocking_send(written.map(|()| Bytes::new()));
-        });
-        received
-    }
-}
-
-impl Drop for ShardCopy {
-    /// Freeing the data that have changed since may take seconds, so another thread does it.
-    fn drop(&mut self) {
-        let (machine, runtime) =
-            (self.0.take().map(|(machine, _)| machine), tokio::runtime::Handle::try_current());
-        if let (Some(machine), Ok(runtime)) = (machine, runtime) {
-            runtime.spawn_blocking(move || drop_and_release(machine));
+    fn of(machine: &ShardMachine, copies: &Arc<ReplicaCopies>, permit: OwnedSemaphorePermit) -> ShardCopy {
+        let keyspace = machine.keyspace();
+        let lease = copies.lease(CopyKind::Stream { bytes: keyspace.used_memory() });
+        let snapshot = machine.frozen().snapshot().streamed(machine, lease.clone());
+        ShardCopy {
+            index: machine.applied().unwrap_or(0),
+            term: machine.term(),
+            slots: machine.configured().map(|is| is.slots.clone()).unwrap_or_default(),
+            keys: (0..keyspace.databases()).map(|db| keyspace.len(db) as u64).sum(),
+            content: CopyStream::spawn(lease, Some(permit), move |sink| {
+                sink.buffered(|out| snapshot.write(out))
+            }),
         }
-    }
-}
-
-struct Pieces<'a>(&'a mpsc::Sender<io::Result<Bytes>>);
-
-impl Write for Pieces<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
-        if !piece.is_empty() {
-            self.0.blocking_send(Ok(Bytes::copy_from_slice(piece))).map_err(|_| io::ErrorKind::BrokenPipe)?;
-        }
-        Ok(piece.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }

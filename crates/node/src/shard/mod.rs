@@ -5,7 +5,7 @@ pub(crate) mod blocked;
 pub(crate) mod clock;
 pub(crate) mod copy;
 pub(crate) mod follower_reads;
-mod lock;
+pub(crate) mod lock;
 pub(crate) mod memory;
 mod moves;
 pub(crate) mod proposer;

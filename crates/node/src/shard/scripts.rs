@@ -3,6 +3,7 @@
 //! A script begins under the shard's lock. After a few milliseconds it is halted, and begins again as a long script on a copy of the state.
 //! Only long scripts can be killed or reach their limit of time.
 
+use crate::copies::{CopyKind, CopyLease};
 use crate::health::pool::{MemoryPool, MemoryUse, Reservation};
 use crate::shard::batch::Batch;
 use crate::shard::clock::LogClock;
@@ -103,8 +104,8 @@ pub(crate) enum ReadSite {
 pub(crate) enum Place {
     /// On the state itself, at most until this time.
     Locked(Duration),
-    /// On a copy, as long as the function returns true.
-    Copy(Rc<dyn Fn() -> bool>),
+    /// With a copy, as long as the function returns true and the copy fits.
+    Copy(Rc<dyn Fn() -> bool>, Arc<CopyLease>),
 }
 
 /// Whether a command ends running functions (`Some(true)`) or scripts (`Some(false)`).
@@ -132,7 +133,7 @@ impl Scripts {
 
     /// The supervisor of a command that begins now. A long script can be killed until its supervisor is dropped.
     pub(crate) fn supervise(self: &Arc<Self>, command: &Command, terms: Terms) -> Rc<Supervisor> {
-        let long = matches!(terms.place, Place::Copy(_)).then(|| {
+        let long = matches!(terms.place, Place::Copy(..)).then(|| {
             let is_function = (!command.transaction).then(|| command.flags.has(Flags::CALLS_FUNCTION));
             let script = Arc::new(LongScript { is_function, is_killed: AtomicBool::new(false) });
             self.long.lock().push(Arc::clone(&script));
@@ -266,10 +267,14 @@ impl Surroundings for Watch {
             {
                 Err(Halt::Long)
             }
-            (Place::Copy(_), Some((script, _))) if script.is_killed.load(Ordering::Relaxed) => {
+            (Place::Copy(..), Some((script, _))) if script.is_killed.load(Ordering::Relaxed) => {
                 Err(Halt::Killed)
             }
-            (Place::Copy(goes_on), Some((_, before))) => {
+            // A fork duplicates whole segments. The trial needs less memory on the state itself.
+            (Place::Copy(_, lease), _) if lease.must_stop() => {
+                Err(if lease.kind() == CopyKind::Fork { Halt::Long } else { Halt::Copies })
+            }
+            (Place::Copy(goes_on, _), Some((_, before))) => {
                 // Reading the processor time is a system call, and it is never more than the time that has passed.
                 let is_over = |time: Duration| time > self.terms.limit;
                 if is_over(spent) && (is_simulated || is_over(thread_time().saturating_sub(*before))) {
@@ -305,7 +310,14 @@ impl Surroundings for Watch {
     }
 
     fn holds_lock(&self) -> bool {
-        self.long.is_none()
+        match &self.terms.place {
+            Place::Locked(_) => true,
+            Place::Copy(_, lease) => lease.kind() == CopyKind::Journal,
+        }
+    }
+
+    fn lock_conflict(&self) -> Halt {
+        if self.long.is_none() { Halt::Long } else { Halt::Copies }
     }
 
     fn leads(&self) -> bool {

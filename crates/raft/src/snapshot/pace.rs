@@ -10,7 +10,7 @@ use std::time::Duration;
 const CALM_BYTES_PER_SECOND: u64 = 4 << 20;
 /// The same while other groups need a snapshot, too.
 const BRISK_BYTES_PER_SECOND: u64 = 16 << 20;
-/// A larger snapshot is written faster, so that it takes about this many seconds. Until its end it keeps the data that are removed meanwhile.
+/// A larger snapshot is written faster, so that it takes about this many seconds.
 const LONGEST_SECONDS: u64 = 600;
 
 /// How much time a snapshot has.
@@ -55,6 +55,11 @@ pub(super) struct Pace {
 impl Pace {
     pub(super) fn new(bytes_per_second: u64) -> Pace {
         Pace { most: bytes_per_second, written: 0, due: Duration::ZERO }
+    }
+
+    /// The bytes up to `written` need no pause, now or later.
+    pub(super) fn skip_to(&mut self, written: u64) {
+        self.written = written;
     }
 
     /// The pause that is due after `written` bytes, `now` since the beginning. The log has grown by `log_bytes` since then. A delay is not

@@ -520,7 +520,7 @@ impl SnapshotStore {
         } else {
             let store = self.clone();
             let build = move || {
-                let (file, bytes) = store.write(&header, image)?;
+                let (file, bytes) = store.write(&header, image, reader.as_deref())?;
                 store.publish(header, (file, bytes), reader)
             };
             let caught = move || {
@@ -555,7 +555,12 @@ impl SnapshotStore {
     }
 
     /// Writes the whole content, on a thread that may block, and slowly enough to leave other work its share of the disk.
-    fn write(&self, header: &Header, image: Box<dyn Image>) -> io::Result<(Arc<dyn DiskFile>, u64)> {
+    fn write(
+        &self,
+        header: &Header,
+        image: Box<dyn Image>,
+        machine: Option<&dyn Machine>,
+    ) -> io::Result<(Arc<dyn DiskFile>, u64)> {
         let mut building = self.create_build()?;
         let file = building.file.clone();
         let weight = || self.applied_bytes.load(Ordering::Relaxed) + self.work_bytes.load(Ordering::Relaxed);
@@ -565,6 +570,10 @@ impl SnapshotStore {
         let mut gate = |offset: u64| {
             building.make_room(offset)?;
             flow.reaches(&*file, offset)?;
+            if machine.is_some_and(Machine::snapshot_must_hurry) {
+                pace.skip_to(offset);
+                return Ok(());
+            }
             let log_bytes = weight() - applied;
             let urgency = *self.urgency.lock();
             std::thread::sleep(pace.pause(

@@ -2,12 +2,9 @@
 //! follows, so a replica of Redis is refused.
 
 use super::{Answer, Call, DONE, Next, at_once, in_order, integer, serve};
-use bytes::Bytes;
-use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{Command, Error, Sink};
-use kvorum_node::{CopyError, Shard};
+use kvorum_node::{CopyError, CopyStream, Shard};
 use std::io::{self, Write};
-use tokio::sync::mpsc;
 
 pub(super) static COMMANDS: &[Command] = &[
     serve("sync", 1, &in_order(sync)).flags("admin noscript no_async_loading no_multi audited").about(
@@ -76,23 +73,27 @@ fn sync(Call { session, place, .. }: Call<'_>) -> Answer {
 }
 
 impl Export {
-    /// The reply to SYNC, in pieces. An empty one follows the last.
-    pub(crate) async fn reply(self, shard: &Shard) -> Result<mpsc::Receiver<io::Result<Bytes>>, CopyError> {
+    /// The reply to SYNC.
+    pub(crate) async fn reply(self, shard: &Shard) -> Result<CopyStream, CopyError> {
         let mark = crate::port::random_hex();
-        Ok(shard.copy().await?.stream(move |machine: &ShardMachine, out| {
-            let write = |out: &mut dyn Write| {
-                machine.keyspace().write_rdb(machine.clock_ms(), !self.only_functions, out)
-            };
-            if self.has_mark {
-                write!(out, "$EOF:{mark}\r\n")?;
-                write(out)?;
-                return out.write_all(mark.as_bytes());
+        let copy = shard.copy(|machine, host| {
+            let start =
+                || machine.keyspace().rdb_file(machine.clock_ms(), !self.only_functions, host.clone());
+            let file = start();
+            let measured = (!self.has_mark).then(start);
+            move |out: &mut dyn Write| {
+                let Some(measured) = measured else {
+                    write!(out, "$EOF:{mark}\r\n")?;
+                    file.write(out)?;
+                    return out.write_all(mark.as_bytes());
+                };
+                let mut length = Length(0);
+                measured.write(&mut length)?;
+                write!(out, "${}\r\n", length.0)?;
+                file.write(out)
             }
-            let mut length = Length(0);
-            write(&mut length)?;
-            write!(out, "${}\r\n", length.0)?;
-            write(out)
-        }))
+        });
+        copy.await
     }
 }
 

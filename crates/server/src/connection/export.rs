@@ -15,8 +15,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 return Ok(());
             }
         };
-        while let Some(piece) = pieces.recv().await {
-            self.out.append_raw(&piece?);
+        while let Some(piece) = pieces.next_piece().await? {
+            self.out.append_raw(&piece);
             if self.out.is_cut() || self.client.is_killed() || self.shared.draining.load(Ordering::Acquire) {
                 return Err(io::ErrorKind::ConnectionAborted.into());
             }

@@ -75,7 +75,7 @@ impl MemoryBudget {
     pub(crate) fn pool(self, data_bytes: u64) -> PoolLimits {
         let data_limit = data_in(self.memory);
         let shared = (self.memory / 8).max(self.guaranteed_shared()) + data_limit.saturating_sub(data_bytes);
-        PoolLimits { copies: data_limit / 8, log: self.memory / 16, shared }
+        PoolLimits { data: data_limit, copies: data_limit / 8, log: self.memory / 16, shared }
     }
 
     /// The part of the shared limit that does not depend on fragmentation.

@@ -63,8 +63,9 @@ impl MemoryGuard {
         // Evicting a key that a frozen copy retains frees nothing.
         let evicts_again = is_short && now.copies == 0;
         let capacity = self.capacity(now.data, fixed, short_above.saturating_sub(reserve / 4), evicts_again);
+        let data = usual.data.min(now.data.saturating_add(left.saturating_sub(copies)));
         Verdict {
-            pool: PoolLimits { copies, shared, ..usual },
+            pool: PoolLimits { data, copies, shared, ..usual },
             cache: MeasuredMemory { data: now.data, capacity },
             is_short,
         }

@@ -306,7 +306,7 @@ settings! {
         /// 67108864]
         snapshot_log_bytes: Bytes = Bytes(64 << 20), 1 << 20..=1 << 40;
         /// How fast a snapshot is written at most, so that it does not slow down other writes; 0 for no limit. A snapshot that nobody waits for is
-        /// written as slowly as the growth of the log allows, down to 4 MiB a second [default: 67108864]
+        /// written as slowly as the growth of the log allows, down to 4 MiB a second. One that retains too much memory ignores the limit [default: 67108864]
         snapshot_bytes_per_second: Bytes = Bytes(64 << 20);
         /// How much disk space is allocated at the first start, for the operations that continue when the disk is full; at least 128 MiB [default:
         /// 268435456]

@@ -1,6 +1,7 @@
 //! Moves of slots in the logs of two shards: the stream, steps that come twice or late, WATCH, and the owners that a recovery finds.
 
 mod keyless;
+mod streams;
 
 use crate::determinism::{Generator, pack};
 use crate::support::{self, Rendered, growing, halting};
@@ -29,6 +30,7 @@ struct Shard {
     header: Header,
     /// All steps so far, with their pieces.
     steps: Vec<(Step, Vec<u8>)>,
+    streams: streams::StreamChecks,
 }
 
 impl Shard {
@@ -52,8 +54,13 @@ impl Shard {
             out_of_memory: false,
             budget: Budget::NONE,
         };
-        let mut shard =
-            Shard { machine: ShardMachine::new(), follower: ShardMachine::new(), header, steps: Vec::new() };
+        let mut shard = Shard {
+            machine: ShardMachine::new(),
+            follower: ShardMachine::new(),
+            header,
+            steps: Vec::new(),
+            streams: Default::default(),
+        };
         shard.apply(|entry| _ = entry.configure(&configure));
         shard
     }
@@ -69,6 +76,7 @@ impl Shard {
         self.machine.apply(index, 1, &entry, &mut replies).unwrap();
         self.follower.apply(index, 1, &entry, &mut Unobserved).unwrap();
         assert_eq!(self.machine.checksum(), self.follower.checksum(), "at entry {index}");
+        self.streams.after_entry(&entry, &self.machine);
         replies.0
     }
 
@@ -189,10 +197,11 @@ impl Attempt {
         self.unsent.extend(keyspace.take_redo().unwrap().into_iter().map(|piece| piece.bytes));
         self.sequence = keyspace.sequence();
         let group: Vec<Slot> = self.rest.drain(..slots.min(self.rest.len())).collect();
-        keyspace.export(&group).write(&mut |piece| {
+        let written = keyspace.export(&group).write(&mut |piece| {
             self.unsent.push_back(piece.bytes);
-            true
+            Ok(())
         });
+        written.unwrap();
     }
 
     /// Stages at most so many bytes of the next piece.

@@ -23,6 +23,9 @@ const TOO_MANY_WRITES: Error = Error::new(
 const NO_MEMORY_LEFT: Error = Error::new(
     "OOM The script was stopped and has changed nothing: it needs more memory than server-memory leaves",
 );
+const COPY_TOO_LARGE: Error = Error::new(
+    "OOM The script was stopped and has changed nothing: the old versions of changed keys need more memory than server-memory leaves",
+);
 const FAULT: Error =
     Error::new("ERR The script was stopped and has changed nothing: it met a fault of the server");
 
@@ -48,6 +51,7 @@ pub(super) fn run(
     }
     match (halt, end) {
         (_, Err(_)) => Err(FAULT),
+        (Some(Halt::Copies), _) => Err(COPY_TOO_LARGE),
         (Some(Halt::Effects), _) => Err(TOO_MANY_WRITES),
         (Some(Halt::Memory), _) | (None, Ok(End::OutOfMemory))
             if memory < setting || supervisor.lacks_memory() =>
@@ -182,7 +186,7 @@ impl Supervised<'_, '_, '_> {
                 let command = command.ok_or(UNKNOWN)?;
                 // The server takes the shard's lock for INFO and similar commands.
                 if self.supervisor.surroundings.holds_lock() && !command.flags.has(Flags::PUBSUB) {
-                    self.supervisor.halt(Halt::Long);
+                    self.supervisor.halt(self.supervisor.surroundings.lock_conflict());
                     return Ok(());
                 }
                 return self.out.serve(command, (self.access.db, args), reply.is_resp3(), reply);

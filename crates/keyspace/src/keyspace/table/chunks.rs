@@ -115,6 +115,11 @@ impl Chunks {
         std::hint::black_box(bytes.fold(0, |all, byte| all ^ byte));
     }
 
+    /// Allocated bytes of all chunks.
+    pub(super) fn bytes(&self) -> usize {
+        self.chunks.iter().map(|chunk| chunk.len()).sum()
+    }
+
     /// Checks that these records fill the chunks without a gap or an overlap, and that no chunk is larger than it has to be.
     #[cfg(test)]
     pub(super) fn invariant_every_byte_is_used_once(&self, records: impl Iterator<Item = (Place, usize)>) {

@@ -9,11 +9,13 @@
 
 mod access;
 mod chunks;
+mod part;
 mod prefetch;
 mod segment;
 
 use crate::value::{Big, Encoding};
 pub use access::AccessClock;
+pub(crate) use part::Part;
 pub use segment::Record;
 pub(crate) use segment::{KeyTimes, NewRecord, ValueMut, allocated};
 use segment::{MAX_RECORDS, Segment};

@@ -211,6 +211,14 @@ impl Segment {
         self.len() >= MAX_RECORDS
     }
 
+    /// About the memory of a clone, which shares the outside parts.
+    pub(super) fn duplicate_bytes(&self) -> usize {
+        let lists = self.tags.capacity() * (1 + size_of::<Cell>())
+            + self.outside.capacity() * size_of::<Option<Outside>>();
+        let chunks = self.chunks.bytes();
+        size_of::<Segment>() + lists + chunks + chunks / 16
+    }
+
     /// The cell of a key.
     pub(super) fn find(&self, key: &[u8], hash: u64) -> Option<usize> {
         self.candidates(hash).find(|&cell| self.key(cell) == key)

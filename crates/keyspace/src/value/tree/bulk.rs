@@ -63,6 +63,7 @@ impl<const W: usize> Tree<W> {
 
     /// Builds the tree again, from the elements for which `keep` is true. It gets them in their order.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
+        super::sharing::count_unshared(super::sharing::WHOLE_TREE);
         *self = self.iter(0).filter(|(_, element)| keep(element)).collect();
     }
 

@@ -10,12 +10,14 @@
 mod bulk;
 mod pack;
 mod prefetch;
+mod sharing;
 
 use super::allocation::{block, fit, reserve};
 pub(crate) use bulk::Loader;
 pub(crate) use pack::CACHE_LINE;
 use pack::{Pack, SPARE, seek};
 pub(crate) use prefetch::Prefetch;
+pub(crate) use sharing::unshared_bytes;
 use triomphe::Arc;
 
 /// Highest [load](Pack::load) of a leaf with more than one element, in bytes. Of the allocator's sizes, this one wastes little.

@@ -17,6 +17,15 @@ use triomphe::{Arc, UniqueArc};
 #[derive(Clone, Debug)]
 pub(crate) struct Pack<const W: usize>(Arc<[u8]>);
 
+impl<const W: usize> Drop for Pack<W> {
+    #[inline]
+    fn drop(&mut self) {
+        if !self.0.is_unique() {
+            super::sharing::count_unshared((self.0.len() + SPARE) as u64);
+        }
+    }
+}
+
 /// Bytes of an allocation beside the pack: the reference count.
 pub(crate) const SPARE: usize = 8;
 

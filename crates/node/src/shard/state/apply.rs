@@ -68,6 +68,7 @@ enum Verdict {
 
 impl Machine for ShardState {
     fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
+        self.copies.before_entry();
         self.apply_now(entry)
     }
 
@@ -101,7 +102,11 @@ impl Machine for ShardState {
     }
 
     fn snapshot(&self) -> Box<dyn Image> {
-        Box::new(Frozen(self.with(ShardMachine::snapshot)))
+        self.copies.snapshot()
+    }
+
+    fn snapshot_must_hurry(&self) -> bool {
+        self.copies.snapshot_must_hurry()
     }
 
     fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
@@ -119,10 +124,12 @@ impl Machine for ShardState {
             self.configured.store(false, Ordering::Release);
             let old = std::mem::take(&mut *self.machine.write());
             drop(old);
+            self.copies.await_readers();
             kvorum_allocator::release();
         }
         let restored = loading.finish(Purpose::Load).map_err(|error| self.refuse(error))?;
         let after = After::of(&restored);
+        self.copies.after_entry(&restored);
         let replaced = {
             let mut machine = self.machine.write();
             let replaced = std::mem::replace(&mut *machine, restored);
@@ -181,6 +188,7 @@ impl ShardState {
             observer.applied(self.id, (entry.index, entry.term), Some(data), &machine);
         }
         let after = After::of(&machine);
+        self.copies.after_entry(&machine);
         let garbage = machine.take_garbage();
         let effects = machine.take_effects();
         drop(machine);
@@ -270,7 +278,7 @@ fn free(garbage: Garbage) {
 }
 
 /// Drops data, and returns their memory to the system if they were large.
-pub(crate) fn drop_and_release<T>(data: T) {
+fn drop_and_release<T>(data: T) {
     let began = Instant::now();
     drop(data);
     if began.elapsed() > LONG_FREEING {
@@ -309,15 +317,12 @@ impl After {
     }
 }
 
-/// The shard's state at one position of its log.
+/// The state of a shard that is not running.
 pub(crate) struct Frozen(pub(crate) ShardSnapshot);
 
 impl Image for Frozen {
     fn write(self: Box<Self>, out: &mut dyn io::Write) -> io::Result<()> {
-        let written = self.0.write(out);
-        // This frees the old copy of all data that have changed meanwhile.
-        drop_and_release(self);
-        written
+        self.0.write(out)
     }
 }
 

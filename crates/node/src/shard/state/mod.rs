@@ -5,10 +5,11 @@ mod apply;
 mod read;
 mod trial;
 
-pub(crate) use apply::{Frozen, Pending, drop_and_release, local};
+pub(crate) use apply::{Frozen, Pending, local};
 pub(crate) use read::Waiting;
 pub(crate) use trial::{Draft, Tried};
 
+use crate::copies::{CopyLedger, ReplicaCopies};
 use crate::data_dir::applying::Applying;
 use crate::health::pool::MemoryPool;
 use crate::local::views::Views;
@@ -43,7 +44,8 @@ pub trait ChangeListener: Send + Sync {
 
 /// State and clock of one replica.
 pub(crate) struct ShardState {
-    machine: StateLock<ShardMachine>,
+    machine: Arc<StateLock<ShardMachine>>,
+    pub(crate) copies: Arc<ReplicaCopies>,
     /// Held during a long read. Each takes a thread and much memory, so a shard runs one at a time.
     long_read: tokio::sync::Mutex<()>,
     /// The same for long scripts that only read. Several may run, so that a runaway delays no other script.
@@ -97,14 +99,17 @@ impl ShardState {
         applying: Applying,
         platform: &Platform,
         pool: MemoryPool,
+        copy_ledger: Arc<CopyLedger>,
     ) -> Arc<ShardState> {
         let clock = Arc::new(clock);
+        let machine = Arc::default();
         Arc::new(ShardState {
             id,
             views,
             observer: platform.observer.clone(),
             scripts: Scripts::new(platform.environment.clone(), Arc::clone(&clock), pool.clone()),
-            machine: StateLock::default(),
+            copies: ReplicaCopies::new(copy_ledger, Arc::clone(&machine)),
+            machine,
             long_read: tokio::sync::Mutex::default(),
             long_scripts: tokio::sync::Semaphore::new(read::LONG_SCRIPTS),
             clock,

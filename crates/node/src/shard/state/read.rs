@@ -1,7 +1,8 @@
 //! Runs reads on a shard's state. Short reads share the lock. Long reads and long scripts run on a copy of the state, so that
-//! no write waits for them.
+//! no write waits for them until that copy retains too much memory.
 
 use super::ShardState;
+use crate::copies::{CopyKind, FrozenState};
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::scripts::{Place, ReadSite, Terms, kills};
 use crate::shard::stopwatch::Stopwatch;
@@ -55,7 +56,7 @@ impl ShardState {
                 Err(Pause::LongScript(n)) => {
                     let _turn = self.long_scripts.acquire().await;
                     match self.read_long_script(
-                        self.with(ShardMachine::frozen),
+                        self.with(|machine| self.copies.freeze(machine, CopyKind::Script)),
                         batch,
                         (n, site),
                         &now_ms,
@@ -159,13 +160,13 @@ impl ShardState {
         now_ms: impl Fn(&ShardMachine) -> u64,
         out: &mut dyn ReplySink,
     ) -> Result<(), Waiting> {
-        let machine = self.with(ShardMachine::frozen);
-        let terms = machine.terms(now_ms(&machine));
+        let frozen = self.with(|machine| self.copies.freeze(machine, CopyKind::Read));
+        let terms = frozen.machine.terms(now_ms(&frozen.machine));
         let mut watch = Stopwatch::start(out.slow_after());
         out.begins_long_read();
         let outcome = block_in_place(|| {
-            let outcome = read_one(&machine, batch, n, terms, out);
-            drop(machine);
+            let outcome = read_one(&frozen.machine, batch, n, terms, out);
+            drop(frozen);
             outcome
         });
         answered(outcome, n, out)?;
@@ -192,14 +193,14 @@ impl ShardState {
             }
         }
         let _turn = self.long_scripts.try_acquire().map_err(|_| Pause::LongScript(n))?;
-        let frozen = machine.frozen();
+        let frozen = self.copies.freeze(&machine, CopyKind::Script);
         drop(machine);
         self.read_long_script(frozen, batch, (n, site), now_ms, out)
     }
 
     fn read_long_script(
         &self,
-        frozen: ShardMachine,
+        frozen: FrozenState,
         batch: &Batch,
         command: (usize, ReadSite),
         now_ms: impl Fn(&ShardMachine) -> u64,
@@ -207,7 +208,10 @@ impl ShardState {
     ) -> Result<(), Pause> {
         out.begins_long_read();
         block_in_place(move || {
-            self.run_script(&frozen, Place::Copy(Rc::new(|| true)), batch, command, now_ms, out)
+            let place = Place::Copy(Rc::new(|| true), frozen.lease.clone());
+            let outcome = self.run_script(&frozen.machine, place, batch, command, now_ms, out);
+            drop(frozen);
+            outcome
         })
     }
 

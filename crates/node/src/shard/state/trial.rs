@@ -2,6 +2,7 @@
 
 use super::ShardState;
 use super::read::{read_between, refuse};
+use crate::copies::CopyKind;
 use crate::shard::batch::ReplySink;
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::{Place, ReadSite, Terms};
@@ -48,21 +49,34 @@ impl ShardState {
         self.try_on(&mut machine, next_deadline, (header, place), submissions)
     }
 
-    /// Tries one batch on a copy of the state, while `leads` returns true. Reads go on meanwhile.
+    /// Tries one batch on a copy of the state, while `leads` returns true. Reads go on meanwhile. If the copy
+    /// would take too much memory, the batch runs again under the lock.
     pub(crate) fn try_aside(
         &self,
         header: Header,
         submission: &mut Submission,
         leads: impl Fn() -> bool + 'static,
     ) -> Tried {
+        let leads: Rc<dyn Fn() -> bool> = Rc::new(leads);
+        let mut run = |machine: &mut ShardMachine, next_deadline, kind| {
+            let lease = self.copies.lease(kind);
+            let _metered = machine.keyspace().meter_trial(kind == CopyKind::Fork, lease.clone());
+            let place = Place::Copy(Rc::clone(&leads), lease);
+            self.try_on(machine, next_deadline, (header, place), std::slice::from_mut(submission))
+        };
         block_in_place(|| {
-            let (mut fork, next_deadline) = self.with(|machine| (machine.fork(), machine.next_deadline()));
-            self.try_on(
-                &mut fork,
-                next_deadline,
-                (header, Place::Copy(Rc::new(leads))),
-                std::slice::from_mut(submission),
-            )
+            // A fork duplicates a string in one step, which cannot be interrupted.
+            if self.copies.has_room_for(self.with(longest_string_bytes)) {
+                let (mut fork, next_deadline) =
+                    self.with(|machine| (machine.fork(), machine.next_deadline()));
+                let tried = run(&mut fork, next_deadline, CopyKind::Fork);
+                if tried.halt != Some(Halt::Long) {
+                    return tried;
+                }
+            }
+            let mut machine = self.machine.write();
+            let next_deadline = machine.next_deadline();
+            run(&mut machine, next_deadline, CopyKind::Journal)
         })
     }
 
@@ -154,4 +168,8 @@ impl ShardState {
             pause.await;
         }
     }
+}
+
+fn longest_string_bytes(machine: &ShardMachine) -> u64 {
+    machine.keyspace().big_keys(usize::MAX).iter().find(|key| key.kind == "string").map_or(0, |key| key.bytes)
 }
