@@ -18,12 +18,16 @@ async fn page(cluster: &Cluster, number: u16, path: &str) -> Result<String> {
     Ok(http::get(&cluster.http_addr(number), path).await?.body)
 }
 
-async fn figure(connection: &mut Connection, name: &str) -> Result<u64> {
+pub(super) async fn figure(connection: &mut Connection, name: &str) -> Result<u64> {
     Ok(info_fields(&connection.call(&["INFO"]).await?).get(name).context(name.to_owned())?.parse()?)
 }
 
 /// Runs a line for each number, which takes the place of `#`. No command may fail.
-async fn each(connection: &mut Connection, numbers: std::ops::Range<u64>, line: &str) -> Result<Vec<Value>> {
+pub(super) async fn each(
+    connection: &mut Connection,
+    numbers: std::ops::Range<u64>,
+    line: &str,
+) -> Result<Vec<Value>> {
     let requests: Vec<_> = numbers.map(|n| words(&line.replace('#', &n.to_string()))).collect();
     let replies = connection.pipeline(&requests).await?;
     let error = replies.iter().find_map(Value::error);

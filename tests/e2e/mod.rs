@@ -17,6 +17,7 @@ mod compose;
 mod configuration;
 mod console;
 mod crash_loop;
+mod defrag;
 mod dev_command;
 #[path = "../compat/differential.rs"]
 mod differential;

@@ -1,5 +1,6 @@
 //! Settings of one server, as the node needs them. The caller reads them from files and flags.
 
+use crate::defrag::Heap;
 use crate::health::budget::DataLimit;
 use crate::health::pool::PoolLimits;
 use crate::peer::versions::Build;
@@ -100,6 +101,8 @@ pub struct NodeConfig {
     pub data_memory: DataLimit,
     /// The first limits of the [memory pool](crate::Node::memory_pool). Default: none.
     pub pool_limits: PoolLimits,
+    /// The heap that the server defragments. Default: none.
+    pub heap: Option<Arc<dyn Heap>>,
     /// Sizes and intervals of the log.
     pub wal: WalConfig,
     /// When snapshots are taken, and how much log is kept behind them. The directory is always `snapshots/` in `dir`;
@@ -141,6 +144,7 @@ impl NodeConfig {
             chunk_bytes: CHUNK_BYTES,
             data_memory: u64::MAX.into(),
             pool_limits: PoolLimits::NONE,
+            heap: None,
             wal: WalConfig::default(),
             snapshots: SnapshotConfig::default(),
             server_replace_after: Duration::from_secs(600),

@@ -12,6 +12,8 @@ use crate::os::{features, native};
 pub struct MemoryUsage {
     /// Physical memory: the resident set on Linux, the footprint on macOS.
     pub resident_bytes: u64,
+    /// The part of that which no file backs: the heap and the stacks.
+    pub anonymous_bytes: u64,
     /// Reserved address space.
     pub virtual_bytes: u64,
 }

@@ -93,6 +93,7 @@ const SUITES: &[Suite] = &[
     suite("readme_tour", Concurrent, &[Redis, Python]),
     suite("interfaces", Concurrent, &[]),
     suite("cache", Exclusive, &[]),
+    suite("defrag", Exclusive, &[]),
     suite("capacity", Exclusive, &[Root]),
     suite("catch_up", Exclusive, &[]),
     suite("collections", Exclusive, &[]),
@@ -104,6 +105,7 @@ const SUITES: &[Suite] = &[
 const DEMANDING_TESTS: &[(&str, &[Tool])] = &[
     ("browser::the_page_names_each_fault", &[Root]),
     ("cache::three_times_the_limit", &[Root]),
+    ("defrag::value_sizes_shift", &[Root]),
     ("cache::a_changed_cgroup_limit", &[Root]),
     ("jepsen::scenarios_that_need_root", &[Root, Firewall]),
     ("programs::a_plain_url", &[Haproxy]),

@@ -32,9 +32,11 @@ use kvorum_keyspace::{
     ArgVec, Args, Clients, Command, Context, Decoded, Effect, Error, Flags, Garbage, Halt, Key, KeyMisses,
     Keys, Keyspace, Run, Settings, Sink, Slot, Staging, Supervisor, argv, lookup, slot_of,
 };
+use kvorum_keyspace::{DefragStep, Defragment};
 use moves::MoveState;
 pub use snapshot::{Loading, RestoreError, ShardSnapshot};
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 pub use trial::Trial;
@@ -161,6 +163,15 @@ pub struct ReadTerms<'a> {
 
 /// Number of parts of an entry whose data is prefetched from memory together.
 const FETCHED: usize = 16;
+
+impl Defragment for ShardMachine {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        match self.staging.as_deref_mut() {
+            Some(staging) => step.fields(&mut [&mut self.keyspace, staging]),
+            None => step.fields(&mut [&mut self.keyspace]),
+        }
+    }
+}
 
 impl Default for ShardMachine {
     fn default() -> ShardMachine {
@@ -292,6 +303,12 @@ impl ShardMachine {
     /// Stops the replica, because its state does not match its log. It refuses everything from then on.
     pub fn stop(&mut self) {
         self.stopped = true;
+    }
+
+    /// Takes the whole state out. What remains has empty databases, and rejects reads, entries and snapshots.
+    pub fn unload(&mut self) -> ShardMachine {
+        let keyspace = Keyspace::new(Settings { databases: self.keyspace.databases(), hash_seed: [0; 16] });
+        std::mem::replace(self, ShardMachine { keyspace, stopped: true, ..ShardMachine::new() })
     }
 
     /// Runs a read on the current state. `now_ms` is the leader's own clock, or the log's clock on a follower. The

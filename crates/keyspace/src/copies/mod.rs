@@ -75,6 +75,11 @@ impl Captures {
         list.push(Arc::downgrade(capture));
     }
 
+    /// Unlike [`is_active`](Self::is_active), this is false as soon as the last copy has ended.
+    pub(crate) fn has_any(&self) -> bool {
+        !self.current().is_empty()
+    }
+
     fn current(&self) -> smallvec::SmallVec<[Arc<Capture>; 4]> {
         let mut list = lock(&self.list);
         list.retain(|capture| capture.strong_count() > 0);

@@ -5,6 +5,7 @@
 //! the page and the segments that it changes. The index of deadlines is not shared this way; it can be rebuilt from
 //! the tables.
 
+use crate::defrag::{DefragStep, Defragment, defragment_fields};
 use crate::{
     SLOTS, Slot,
     keyspace::{
@@ -19,6 +20,7 @@ use crate::{
     value::{Big, Builder, Content, Data, Encoding, MAX_PACKED, Moment, NewValue, series::Labels},
 };
 use std::mem;
+use std::ops::ControlFlow;
 use triomphe::Arc;
 
 /// The position of a key: its slot and its hash.
@@ -859,9 +861,23 @@ impl Tables {
     }
 
     fn page_mut(&mut self, slot: Slot) -> &mut Page {
-        let page = self.pages[slot.index() / PAGE_SLOTS].get_or_insert_with(|| {
-            Arc::new(Page { slots: std::array::from_fn(|_| SlotTable::default()), keys: 0 })
-        });
+        let page = self.pages[slot.index() / PAGE_SLOTS].get_or_insert_default();
         Arc::make_mut(page)
+    }
+}
+
+defragment_fields!(Database: tables, deadlines);
+defragment_fields!(Tables: pages);
+defragment_fields!(SlotTable: table, labels);
+
+impl Defragment for Page {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        self.slots.defragment(step)
+    }
+}
+
+impl Default for Page {
+    fn default() -> Page {
+        Page { slots: std::array::from_fn(|_| SlotTable::default()), keys: 0 }
     }
 }

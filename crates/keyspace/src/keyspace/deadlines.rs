@@ -1,10 +1,12 @@
 //! The index of a database's deadlines. It is kept for each slot, so that a slot leaves or arrives without work for each of its keys.
 
+use crate::defrag::{DefragStep, Defragment, defragment_fields};
 use crate::{
     SLOTS, Slot,
     keyspace::database::Locator,
     value::tree::{At, Edit, Tree},
 };
+use std::ops::ControlFlow;
 use std::{
     cmp::Reverse,
     collections::{BTreeSet, BinaryHeap},
@@ -167,6 +169,24 @@ impl Deadlines {
         let page = &mut self.pages[slot.index() / PAGE_SLOTS];
         let page = page.get_or_insert_with(|| (0..PAGE_SLOTS).map(|_| SlotDeadlines::default()).collect());
         &mut page[slot.index() % PAGE_SLOTS]
+    }
+}
+
+defragment_fields!(SlotDeadlines: due);
+
+impl Defragment for Deadlines {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        // The set has at most one entry for each slot, and hides its nodes. So it moves as a whole.
+        if !step.is_resuming()
+            && self
+                .firsts
+                .iter()
+                .step_by(8)
+                .any(|first| step.should_move(first, self.firsts.len() * size_of_val(first)))
+        {
+            self.firsts = self.firsts.clone();
+        }
+        self.pages.defragment(step)
     }
 }
 

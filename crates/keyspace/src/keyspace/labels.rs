@@ -1,5 +1,6 @@
 //! Finds the series of a slot by a label. The index follows from the keys and is not stored. Each slot has its own, so that it moves with them.
 
+use crate::defrag::defragment_fields;
 use crate::value::series::{Labels, Series};
 use crate::value::tree::{At, Edit, Tree};
 use crate::value::{Content, Data};
@@ -71,3 +72,5 @@ impl LabelIndex {
         from.take_while(move |(key, _)| *key == term).map(|(_, bytes)| crate::value::big_endian(bytes))
     }
 }
+
+defragment_fields!(LabelIndex: 0);

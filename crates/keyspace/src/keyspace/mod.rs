@@ -19,6 +19,7 @@ pub(crate) mod tombstones;
 pub(crate) mod totals;
 pub(crate) mod waiters;
 
+use crate::defrag::{DefragStep, Defragment};
 use crate::{
     Budget, Context, Error, Feature, FeatureLevel, Key, Slot,
     copies::{Captures, Mutation},
@@ -36,6 +37,7 @@ use crate::{
     value::{Content, Encoding, EncodingLimits, Prefetch, Rules, hash, is_same},
 };
 use smallvec::SmallVec;
+use std::ops::ControlFlow;
 use std::{
     cmp::Reverse,
     sync::atomic::{AtomicU64, Ordering},
@@ -575,5 +577,15 @@ impl Garbage {
     /// Whether it has slots that have moved to another shard.
     pub fn has_moved_slots(&self) -> bool {
         self.remains.iter().any(|remains| matches!(remains, Remains::Slot(..)))
+    }
+}
+
+impl Defragment for Keyspace {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        if self.journal.is_some() {
+            return step.skip_shared();
+        }
+        step.has_copies = self.captures.has_any();
+        self.databases[..].defragment(step)
     }
 }

@@ -7,6 +7,7 @@ use super::{
     COMMAND, EXPIRED_FIELDS, KEY, REMOVAL, SCRIPTS, TOTALS, export::HAS_DEADLINE,
     libraries::IncomingLibraries,
 };
+use crate::defrag::defragment_fields;
 use crate::{
     Context, CopyHost, EncodingLimits, Error, Feature, FeatureLevel, Key, Keyspace, NullSink, Purpose,
     RestoreError, Run, Settings, Slot, Snapshot, argv,
@@ -390,3 +391,5 @@ fn length(mut bytes: &[u8]) -> Result<Option<(usize, &[u8])>, &'static str> {
 fn whole_text(bytes: &[u8]) -> Result<Option<Split<'_>>, &'static str> {
     Ok(length(bytes)?.and_then(|(len, rest)| rest.split_at_checked(len)))
 }
+
+defragment_fields!(Staging: keyspace);

@@ -9,6 +9,7 @@ use super::{
     map::{Builder, Element, Map},
     tree::{At, Edit, Tree},
 };
+use crate::defrag::defragment_fields;
 use std::cell::Cell;
 
 /// The time at which somebody looks at fields with deadlines.
@@ -274,6 +275,9 @@ impl LargeHash {
         is_added
     }
 }
+
+defragment_fields!(LargeHash: fields, index);
+defragment_fields!(Index: due);
 
 #[cfg(test)]
 mod tests {

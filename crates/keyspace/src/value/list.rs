@@ -11,6 +11,7 @@ use super::{
     integer,
     tree::{At, Edit, Loader, Tree},
 };
+use crate::defrag::defragment_fields;
 use smallvec::SmallVec;
 use std::ops::Range;
 
@@ -319,6 +320,8 @@ impl Builder {
         data
     }
 }
+
+defragment_fields!(Row: tree);
 
 #[cfg(test)]
 mod tests {

@@ -19,6 +19,7 @@ pub(crate) mod stream;
 mod texts;
 pub(crate) mod tree;
 
+use crate::defrag::{DefragStep, Defragment};
 use crate::{BASE_LEVEL, Error, Feature, FeatureLevel};
 pub(crate) use allocation::reserve;
 use allocation::{block, fit};
@@ -32,6 +33,7 @@ pub(crate) use map::{Map, ScanStep};
 pub use series::Series;
 pub use set::{Member, Members};
 pub use sorted_set::Scored;
+use std::ops::ControlFlow;
 use std::time::Duration;
 pub use stream::Stream;
 pub(crate) use texts::Builder;
@@ -662,6 +664,37 @@ impl<'a> ValueRef<'a> {
             ValueRef::SortedSet(_) => "zset",
             ValueRef::Stream(_) => "stream",
             ValueRef::Series(_) => "TSDB-TYPE",
+        }
+    }
+}
+
+impl Defragment for Big {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        match self {
+            Big::Flat(bytes) => bytes.defragment(step),
+            Big::Large(data) => data.defragment(step),
+        }
+    }
+}
+
+impl Defragment for Data {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        match self {
+            Data::Flat(bytes) => bytes.defragment(step),
+            Data::Large(large) => large.defragment(step),
+        }
+    }
+}
+
+impl Defragment for Large {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        match self {
+            Large::Hash(hash) => hash.defragment(step),
+            Large::Set(set) => set.defragment(step),
+            Large::SortedSet(ranking) => ranking.defragment(step),
+            Large::List(list) => list.defragment(step),
+            Large::Stream(stream) => stream.defragment(step),
+            Large::Series(series) => series.defragment(step),
         }
     }
 }

@@ -7,6 +7,7 @@ use super::{
     map::{self, Map},
     tree::{At, Edit, Tree},
 };
+use crate::defrag::defragment_fields;
 use std::{cmp::Ordering, ops::Range};
 
 /// A large sorted set.
@@ -416,6 +417,8 @@ pub(crate) fn visit(scored: Scored<'_>, visit: &mut dyn FnMut(&[u8])) {
         visit(pack(score).bytes());
     }
 }
+
+defragment_fields!(Ranking: scores, order);
 
 #[cfg(test)]
 mod tests {

@@ -44,6 +44,8 @@ pub(super) struct Account {
     written: AtomicU64,
     /// How long writes have waited for it.
     delayed: Mutex<Duration>,
+    /// It has to end soon, however little it retains.
+    is_hurried: AtomicBool,
 }
 
 impl Account {
@@ -90,6 +92,10 @@ impl Books {
         self.accounts.iter().map(|account| account.remaining()).sum()
     }
 
+    fn has_hurried(&self) -> bool {
+        self.accounts.iter().any(|account| account.is_hurried.load(Relaxed))
+    }
+
     /// Whether a copy retains at least half as much as the average one.
     fn is_major(&self, account: &Account) -> bool {
         2 * self.accounts.len() as u64 * account.meter.bytes() >= self.bytes()
@@ -116,6 +122,7 @@ impl CopyLedger {
             meter: CopyMeter::default(),
             written: AtomicU64::new(0),
             delayed: Mutex::default(),
+            is_hurried: AtomicBool::new(false),
         });
         let mut books = self.books.lock();
         if let CopyKind::Stream { .. } = kind {
@@ -144,7 +151,7 @@ impl CopyLedger {
         self.report(&mut books);
     }
 
-    pub(super) fn has_copies(&self) -> bool {
+    pub(crate) fn has_copies(&self) -> bool {
         self.has_copies.load(Relaxed)
     }
 
@@ -155,15 +162,36 @@ impl CopyLedger {
         }
     }
 
+    /// Makes the current streams run at full speed, because the blocks that they retain prevent defragmentation.
+    pub(crate) fn hurry(&self) {
+        let books = self.books.lock();
+        for account in &books.accounts {
+            account.is_hurried.store(true, Relaxed);
+        }
+        self.pressure.notify_waiters();
+    }
+
+    /// Blocks until the copies that existed at the last [`hurry`](Self::hurry) have ended, or for about `timeout`.
+    pub(crate) fn await_hurried(&self, timeout: Duration) {
+        const POLL: Duration = Duration::from_millis(1);
+        let began = std::time::Instant::now();
+        while self.books.lock().has_hurried() && began.elapsed() < timeout {
+            std::thread::sleep(POLL);
+            self.record_delay(POLL);
+        }
+    }
+
     /// Whether snapshots must not pause.
     pub(super) fn is_pressed(&self) -> bool {
-        self.share(self.books.lock().bytes()) > HURRY
+        let books = self.books.lock();
+        books.has_hurried() || self.share(books.bytes()) > HURRY
     }
 
     /// Whether a stream must not wait for its receiver. True for all streams before any write waits.
     pub(super) fn must_drain(&self, account: &Account) -> bool {
         let books = self.books.lock();
-        self.share(books.bytes()) > if books.is_major(account) { HURRY } else { FIRST_CEILING }
+        account.is_hurried.load(Relaxed)
+            || self.share(books.bytes()) > if books.is_major(account) { HURRY } else { FIRST_CEILING }
     }
 
     /// Whether the next entry of a replica has to wait. One without copies waits only while those of others fill the room for data.

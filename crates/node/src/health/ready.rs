@@ -123,6 +123,9 @@ impl Shard {
         if status.leader.is_none() {
             return Some("no leader is known".to_owned());
         }
+        if self.is_loading() {
+            return Some("its replica is loading a snapshot".to_owned());
+        }
         if !status.recovered || !self.is_configured() {
             return Some("its replica has not applied its log yet".to_owned());
         }

@@ -9,6 +9,7 @@ use crate::config::NodeConfig;
 use crate::copies::{CopyLedger, SpillDirectory};
 use crate::data_dir::identity::{Identity, IdentityError, Membership};
 use crate::data_dir::topology::TopologyFile;
+use crate::defrag::Defragmenter;
 use crate::health::pool::MemoryPool;
 use crate::platform::Platform;
 use kvorum_cluster::ServerId;
@@ -41,18 +42,22 @@ pub(crate) struct LocalServer {
     is_removed: AtomicBool,
     memory_pool: MemoryPool,
     copy_ledger: Arc<CopyLedger>,
+    defragmenter: Option<Arc<Defragmenter>>,
 }
 
 impl LocalServer {
     pub(crate) fn new(config: NodeConfig, platform: Platform, identity: Identity) -> LocalServer {
         let memory_pool = MemoryPool::new(config.pool_limits);
         let spill_directory = SpillDirectory::new(Arc::clone(&platform.disk), config.dir.clone());
+        let copy_ledger = CopyLedger::new(memory_pool.clone(), spill_directory);
+        let defragmenter = config.heap.clone().map(|heap| Defragmenter::new(heap, Arc::clone(&copy_ledger)));
         LocalServer {
             config,
             platform,
             identity: Mutex::new(identity),
             is_removed: AtomicBool::new(false),
-            copy_ledger: CopyLedger::new(memory_pool.clone(), spill_directory),
+            copy_ledger,
+            defragmenter,
             memory_pool,
         }
     }
@@ -76,6 +81,10 @@ impl LocalServer {
 
     pub(crate) fn copy_ledger(&self) -> &Arc<CopyLedger> {
         &self.copy_ledger
+    }
+
+    pub(crate) fn defragmenter(&self) -> Option<&Arc<Defragmenter>> {
+        self.defragmenter.as_ref()
     }
 
     pub(crate) fn platform(&self) -> &Platform {

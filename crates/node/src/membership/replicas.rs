@@ -207,6 +207,10 @@ impl LocalReplicas {
             self.local.memory_pool().clone(),
             Arc::clone(self.local.copy_ledger()),
         );
+        if let Some(defragmenter) = self.local.defragmenter() {
+            let runtime = self.local.platform().threads.of(GroupId(shard.group));
+            defragmenter.register(&replica, runtime.cloned().unwrap_or_else(Handle::current));
+        }
         let group = self.host.open(GroupId(shard.group), me.0, Arc::clone(&replica) as _).await?;
         // Only replicas that the shard was created with may found its group. If a replica was added or removed since, the group exists.
         if !shard.changed && shard.replicas.iter().all(|replica| replica.stage == Stage::Founder) {
@@ -248,6 +252,8 @@ impl LocalReplicas {
         self.shards.remove(shard.id());
         self.transfers.transfer_shard(&shard).await;
         shard.group().shutdown().await;
+        // Ports and exports may keep their handles while a successor loads the same data.
+        shard.unload().await;
         info!(
             shard = shard.id().0,
             replica = shard.replica().0,

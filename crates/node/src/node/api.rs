@@ -2,6 +2,7 @@
 
 use super::Node;
 use crate::config::NodeConfig;
+use crate::defrag::DefragStats;
 use crate::error::Failure;
 use crate::health::budget::{DataLimit, MeasuredMemory};
 use crate::health::pool::MemoryPool;
@@ -322,6 +323,17 @@ impl Node {
     /// Whether hardly any memory is left for this process, as it was told last.
     pub fn is_memory_short(&self) -> bool {
         self.0.resources.is_memory_short()
+    }
+
+    /// What defragmentation has done.
+    pub fn defrag_stats(&self) -> DefragStats {
+        self.0.local.defragmenter().map(|defragmenter| defragmenter.stats()).unwrap_or_default()
+    }
+
+    /// Starts to defragment all replicas and to release free memory. The future waits for the end. `None` without
+    /// a [heap](crate::NodeConfig::heap).
+    pub fn purge_memory(&self) -> Option<impl Future<Output = ()> + use<>> {
+        self.0.local.defragmenter().map(|defragmenter| defragmenter.purge())
     }
 
     /// The memory of this server beside its data.

@@ -80,6 +80,9 @@ impl Node {
             Handle::current(),
             rejoin,
         ));
+        if let Some(defragmenter) = local.defragmenter() {
+            lifecycle.spawn(Arc::clone(defragmenter).run());
+        }
         let views = Views::new();
         let shards = Arc::new(Shards::default());
         let capacity = Arc::new(Capacity::default());

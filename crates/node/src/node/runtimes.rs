@@ -3,7 +3,11 @@
 use crate::config::NodeConfig;
 use kvorum_raft::Threads;
 use std::io;
+use std::time::Duration;
 use tokio::runtime::{Handle, Runtime};
+
+/// An idle thread exits after this time. Until then no other thread can use the allocator pages that it owns.
+const IDLE_THREAD_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The threads of a node.
 pub(super) struct Runtimes {
@@ -21,6 +25,7 @@ impl Runtimes {
             tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(1)
                 .thread_name(name)
+                .thread_keep_alive(IDLE_THREAD_TIMEOUT)
                 .enable_all()
                 .build()
         };

@@ -74,7 +74,11 @@ impl Shard {
             self.confirm_follower_data().await.map_err(|_| CopyError::TooStale)?;
         }
         let lease = self.copies().lease(CopyKind::Stream { bytes: self.0.replica.used_bytes() });
-        let write = self.0.replica.with(|machine| prepare(machine, lease.clone()));
+        let write = self
+            .0
+            .replica
+            .with_loaded(|machine| prepare(machine, lease.clone()))
+            .ok_or(CopyError::TooStale)?;
         Ok(CopyStream::spawn(lease, Some(permit), |sink| sink.buffered(write)))
     }
 

@@ -44,6 +44,13 @@ impl<T> StateLock<T> {
         block_in_place(|| self.lock.try_read_for(timeout))
     }
 
+    /// `None` after [`SHORT_WAIT`].
+    pub(crate) fn try_write(&self) -> Option<WriteGuard<'_, T>> {
+        // Readers wait for a writer that only tries, too.
+        let released = Signal(&self.released);
+        Some(WriteGuard { guard: self.lock.try_write_for(SHORT_WAIT)?, _released: released })
+    }
+
     pub(crate) fn write(&self) -> WriteGuard<'_, T> {
         let guard =
             self.lock.try_write_for(SHORT_WAIT).unwrap_or_else(|| block_in_place(|| self.lock.write()));

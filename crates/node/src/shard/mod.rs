@@ -426,6 +426,17 @@ impl Shard {
         self.0.replica.is_configured()
     }
 
+    /// Whether the replica has dropped its data, and is loading a snapshot.
+    pub fn is_loading(&self) -> bool {
+        self.0.replica.is_unloaded() && self.status().failed.is_none()
+    }
+
+    /// Frees the data of a replica that has stopped.
+    pub(crate) async fn unload(&self) {
+        let replica = Arc::clone(&self.0.replica);
+        kvorum_raft::blocking(&self.0.environment, move || replica.unload()).await;
+    }
+
     /// Waits a moment for a replica that has just started: it has not heard from its leader yet.
     async fn confirm_freshness(&self) -> Result<(), ReadError> {
         let deadline = self.0.environment.now() + FIRST_ANSWER_TIMEOUT;
@@ -582,7 +593,7 @@ impl Shard {
     }
 
     #[cfg(test)]
-    pub(crate) fn replica_state(&self) -> &ShardState {
+    pub(crate) fn replica_state(&self) -> &Arc<ShardState> {
         &self.0.replica
     }
 
@@ -668,14 +679,14 @@ impl Shard {
         self.0.replica.set_active_expire(on);
     }
 
-    /// Number of keys in a slot.
-    pub fn count_in_slot(&self, db: u16, slot: Slot) -> usize {
-        self.0.replica.with(|machine| machine.keyspace().count_in_slot(db, slot))
+    /// Number of keys in a slot; `None` while the data is not loaded.
+    pub fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize> {
+        self.0.replica.with_loaded(|machine| machine.keyspace().count_in_slot(db, slot))
     }
 
-    /// Up to `limit` keys of a slot.
-    pub fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Vec<Vec<u8>> {
-        self.0.replica.with(|machine| machine.keyspace().keys_in_slot(db, slot, limit))
+    /// Up to `limit` keys of a slot; `None` while the data is not loaded.
+    pub fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Option<Vec<Vec<u8>>> {
+        self.0.replica.with_loaded(|machine| machine.keyspace().keys_in_slot(db, slot, limit))
     }
 
     /// Reads the keyspace under its lock, for INFO and similar commands. `look` must be short.

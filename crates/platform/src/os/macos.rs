@@ -107,9 +107,11 @@ pub(crate) fn own_memory() -> io::Result<MemoryUsage> {
 }
 
 pub(crate) fn memory_of(pid: u32) -> io::Result<MemoryUsage> {
+    // The resident size would omit compressed pages, and include those that the allocator has released.
+    let footprint = resource_usage(pid)?.ri_phys_footprint;
     Ok(MemoryUsage {
-        // The resident size would omit compressed pages, and include those that the allocator has released.
-        resident_bytes: resource_usage(pid)?.ri_phys_footprint,
+        resident_bytes: footprint,
+        anonymous_bytes: footprint,
         virtual_bytes: process_info(pid)?.ptinfo.pti_virtual_size,
     })
 }

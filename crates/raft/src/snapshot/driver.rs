@@ -413,10 +413,17 @@ impl Managed {
             (store.begin_build(), last.index, applier.freeze().ok_or(SnapshotError::Empty)?)
         };
         let estimate = self.replica.shared.machine.snapshot_bytes();
-        let built = store
-            .build(attempt, frozen, Some(self.replica.shared.machine.clone()))
-            .await
-            .map_err(|error| SnapshotError::Write(error.to_string()))?;
+        let built = store.build(attempt, frozen, Some(self.replica.shared.machine.clone())).await;
+        let built = match built {
+            Ok(built) => built,
+            Err(error) => {
+                // Installing a leader's snapshot drops the state that was being written, and takes this one's place.
+                let _installed = self.replica.shared.applier.lock().await;
+                let newer =
+                    store.current().map(|file| file.header.last.index).filter(|newest| *newest > index);
+                return newer.ok_or_else(|| SnapshotError::Write(error.to_string()));
+            }
+        };
         // In a small snapshot, the header would count for too much.
         *self.correction.lock() = (built.bytes as f64 / estimate.max(1) as f64).min(1.0);
         Ok(index)

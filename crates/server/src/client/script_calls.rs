@@ -37,6 +37,11 @@ pub(super) fn serve(
         out,
     })? {
         Next::Continue => replay(out.bytes(), script).ok_or(WAITS),
+        // Its work has started, and a script does not wait for it.
+        Next::Later(_) if command.name == "memory|purge" => {
+            script.ok();
+            Ok(())
+        }
         Next::Close | Next::Later(_) | Next::Run(_) => Err(WAITS),
     }
 }

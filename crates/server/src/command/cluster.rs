@@ -156,6 +156,8 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
 /// The reply to CLUSTER and related commands in standalone mode.
 pub(super) const DISABLED: Error = Error::new("ERR This instance has cluster support disabled");
 
+const LOADING: Error = Error::new("LOADING Redis is loading the dataset in memory");
+
 fn keyslot(Call { args, out, .. }: Call<'_>) -> Answer {
     out.int(i64::from(slot_of(args[2]).number()));
     DONE
@@ -163,7 +165,12 @@ fn keyslot(Call { args, out, .. }: Call<'_>) -> Answer {
 
 fn countkeysinslot(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     let slot = slot(args[2])?.ok_or(Error::new("ERR Invalid slot"))?;
-    out.count(place.replica.map_or(0, |replica| replica.count_in_slot(session.client.db(), slot)));
+    out.count(
+        place
+            .replica
+            .map_or(Some(0), |replica| replica.count_in_slot(session.client.db(), slot))
+            .ok_or(LOADING)?,
+    );
     DONE
 }
 
@@ -173,8 +180,9 @@ fn getkeysinslot(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
         return Err(Error::new("ERR Invalid slot or number of keys"));
     };
     let replica = place.replica.filter(|_| !place.port.moves.is_migrating(slot));
-    let keys =
-        replica.map_or_else(Vec::new, |replica| replica.keys_in_slot(session.client.db(), slot, limit));
+    let keys = replica
+        .map_or(Some(Vec::new()), |replica| replica.keys_in_slot(session.client.db(), slot, limit))
+        .ok_or(LOADING)?;
     out.array(keys.len());
     keys.iter().for_each(|key| out.bulk(key));
     DONE

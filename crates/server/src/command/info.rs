@@ -233,9 +233,9 @@ fn memory(facts: &Facts<'_>) -> String {
             ("used_memory_startup", &0),
             ("used_memory_dataset", &memory.dataset),
             ("used_memory_dataset_perc", &percent(memory.dataset, used)),
-            ("allocator_allocated", &memory.accounted),
-            ("allocator_active", &resident),
-            ("allocator_resident", &resident),
+            ("allocator_allocated", &memory.allocated),
+            ("allocator_active", &memory.heap),
+            ("allocator_resident", &memory.heap),
             ("allocator_muzzy", &0),
             ("total_system_memory", &total),
             ("total_system_memory_human", &human(total)),
@@ -259,12 +259,12 @@ fn memory(facts: &Facts<'_>) -> String {
                 &kvorum_keyspace::POLICIES[facts.place.setting(kvorum_cluster::MAX_MEMORY_POLICY) as usize],
             ),
             ("server_memory", &facts.place.port.settings.server_memory.get().bytes().unwrap_or(0)),
-            ("allocator_frag_ratio", &fragmentation),
-            ("allocator_frag_bytes", &beyond),
+            ("allocator_frag_ratio", &format!("{:.2}", ratio(memory.heap, memory.allocated))),
+            ("allocator_frag_bytes", &(memory.heap - memory.allocated)),
             ("allocator_rss_ratio", &"1.00"),
             ("allocator_rss_bytes", &0),
-            ("rss_overhead_ratio", &"1.00"),
-            ("rss_overhead_bytes", &0),
+            ("rss_overhead_ratio", &format!("{:.2}", ratio(resident, memory.heap))),
+            ("rss_overhead_bytes", &(resident.cast_signed() - memory.heap.cast_signed())),
             ("mem_fragmentation_ratio", &fragmentation),
             ("mem_fragmentation_bytes", &beyond),
             ("mem_not_counted_for_evict", &0),
@@ -276,7 +276,7 @@ fn memory(facts: &Facts<'_>) -> String {
             ("mem_aof_buffer", &0),
             ("mem_allocator", &"mimalloc"),
             ("mem_overhead_db_hashtable_rehashing", &0),
-            ("active_defrag_running", &0),
+            ("active_defrag_running", &u8::from(defrag_stats(facts).running_since.is_some())),
             ("lazyfree_pending_objects", &0),
             ("lazyfreed_objects", &0),
         ],
@@ -287,7 +287,13 @@ fn memory(facts: &Facts<'_>) -> String {
     text
 }
 
+fn defrag_stats(facts: &Facts<'_>) -> kvorum_node::DefragStats {
+    facts.place.replica.and_then(|replica| replica.node()).map(|node| node.defrag_stats()).unwrap_or_default()
+}
+
 fn persistence(facts: &Facts<'_>) -> String {
+    let is_loading =
+        facts.place.replica.and_then(|replica| replica.shard()).is_some_and(|shard| shard.is_loading());
     let port = facts.place.port;
     let durability = facts.place.replica.map(|replica| replica.view().topology.durability);
     let name = durability.map(|durability| durability.to_string()).unwrap_or_default();
@@ -299,7 +305,7 @@ fn persistence(facts: &Facts<'_>) -> String {
     section(
         "Persistence",
         &[
-            ("loading", &0),
+            ("loading", &u8::from(is_loading)),
             ("async_loading", &0),
             ("current_cow_peak", &0),
             ("current_cow_size", &0),
@@ -342,6 +348,7 @@ fn persistence(facts: &Facts<'_>) -> String {
 }
 
 fn stats(facts: &Facts<'_>) -> String {
+    let defrag = defrag_stats(facts);
     let stats = &facts.place.port.stats;
     let channels = &facts.place.port.channels;
     let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -394,12 +401,15 @@ fn stats(facts: &Facts<'_>) -> String {
             ("total_forks", &0),
             ("migrate_cached_sockets", &0),
             ("slave_expires_tracked_keys", &0),
-            ("active_defrag_hits", &0),
-            ("active_defrag_misses", &0),
-            ("active_defrag_key_hits", &0),
-            ("active_defrag_key_misses", &0),
-            ("total_active_defrag_time", &0),
-            ("current_active_defrag_time", &0),
+            ("active_defrag_hits", &defrag.counts.hits),
+            ("active_defrag_misses", &defrag.counts.misses),
+            ("active_defrag_key_hits", &defrag.counts.key_hits),
+            ("active_defrag_key_misses", &defrag.counts.key_misses),
+            ("total_active_defrag_time", &defrag.time.as_millis()),
+            (
+                "current_active_defrag_time",
+                &defrag.running_since.map_or(0, |since| since.elapsed().as_millis()),
+            ),
             ("tracking_total_keys", &tracked_keys),
             ("tracking_total_items", &readers),
             ("tracking_total_prefixes", &prefixes),

@@ -1,9 +1,10 @@
 //! MEMORY: the memory of a key, of this port's data and clients, and of the process.
 
-use super::{Answer, Call, DONE, help, in_order, serve};
+use super::{Answer, Call, DONE, Later, help, in_order, reply, serve};
 use crate::port::PortContext;
 use crate::port::backend::DatabaseFacts;
 use kvorum_keyspace::{Command, Run, Sink, command::memory::USAGE};
+use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Container)
     .about("server", "4.0.0", "Information about memory")
@@ -33,6 +34,9 @@ const PROCESS_BYTES: u64 = 32 << 20;
 /// MEMORY DOCTOR has nothing to say about less than this.
 const SMALL_BYTES: u64 = 5 << 20;
 
+/// MEMORY PURGE replies after this time at the latest, and its work continues.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Memory of a port and of its process.
 pub(super) struct Memory {
     /// Bytes of keys, values and a fixed charge per key.
@@ -47,6 +51,10 @@ pub(super) struct Memory {
     pub(super) resident: u64,
     /// The known part of that: memory of the process itself, and of all its ports.
     pub(super) accounted: u64,
+    /// All allocated blocks of the process.
+    pub(super) allocated: u64,
+    /// The same with free blocks and stacks.
+    pub(super) heap: u64,
 }
 
 impl Memory {
@@ -54,12 +62,16 @@ impl Memory {
         let keyspace = place.replica.map(|replica| replica.keyspace()).unwrap_or_default();
         let (dataset, clients) = (keyspace.used_bytes, place.port.clients.memory_bytes());
         let peak = place.port.stats.peak(dataset + clients);
+        let usage = kvorum_platform::memory::usage();
+        let allocated = kvorum_allocator::live_bytes();
         Memory {
             dataset,
             clients,
             peak,
             databases: keyspace.databases,
-            resident: kvorum_platform::memory::usage().resident_bytes,
+            resident: usage.resident_bytes,
+            allocated,
+            heap: usage.anonymous_bytes.max(allocated),
             accounted: PROCESS_BYTES + place.port.all_ports.used_bytes().max(dataset + clients),
         }
     }
@@ -83,10 +95,17 @@ fn doctor(Call { place, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-/// MEMORY PURGE. The allocator returns pages by itself, and each thread manages its own.
-fn purge(Call { out, .. }: Call<'_>) -> Answer {
-    out.ok();
-    DONE
+/// MEMORY PURGE. Defragments the whole server. In a transaction or script, it only starts that.
+fn purge(Call { place, out, .. }: Call<'_>) -> Answer {
+    let Some(finished) = place.replica.and_then(|replica| replica.node()?.purge_memory()) else {
+        out.ok();
+        return DONE;
+    };
+    let waiting = async move {
+        let _ = tokio::time::timeout(PURGE_TIMEOUT, finished).await;
+        reply(|out| out.ok())
+    };
+    Later::new(waiting).before_next().unblocked_with(async { reply(|out| out.ok()) }).answer()
 }
 
 /// MEMORY MALLOC-STATS, with Redis's text for an allocator without statistics.
@@ -148,9 +167,9 @@ fn stats(Call { place, out, .. }: Call<'_>) -> Answer {
         out.double(share * 100.0);
     }
     for (name, value) in [
-        ("allocator.allocated", memory.accounted),
-        ("allocator.active", memory.resident),
-        ("allocator.resident", memory.resident),
+        ("allocator.allocated", memory.allocated),
+        ("allocator.active", memory.heap),
+        ("allocator.resident", memory.heap),
         ("allocator.muzzy", 0),
     ] {
         out.bulk(name.as_bytes());

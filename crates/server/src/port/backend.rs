@@ -149,11 +149,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// The replica's state in Raft.
     fn standing(&self) -> Standing;
 
-    /// Number of keys of a slot.
-    fn count_in_slot(&self, db: u16, slot: Slot) -> usize;
+    /// Number of keys of a slot; `None` while the data is not loaded.
+    fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize>;
 
-    /// At most `limit` keys of a slot.
-    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Vec<Vec<u8>>;
+    /// At most `limit` keys of a slot; `None` while the data is not loaded.
+    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Option<Vec<Vec<u8>>>;
 
     /// Sizes and counters of the keyspace.
     fn keyspace(&self) -> KeyspaceFacts;
@@ -328,11 +328,11 @@ impl Backend for NodeBackend {
         }
     }
 
-    fn count_in_slot(&self, db: u16, slot: Slot) -> usize {
+    fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize> {
         self.shard.count_in_slot(db, slot)
     }
 
-    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Vec<Vec<u8>> {
+    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Option<Vec<Vec<u8>>> {
         self.shard.keys_in_slot(db, slot, limit)
     }
 

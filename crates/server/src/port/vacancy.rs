@@ -62,7 +62,7 @@ impl PortState<PortBackend> {
             if client.tracked.wishes().is_some_and(|wishes| wishes.broadcast) {
                 client.kill();
             }
-            // An idle connection holds the replica, with all its data, until its next turn.
+            // An idle connection holds the replica until its next turn.
             client.notify();
         }
     }
@@ -90,12 +90,12 @@ impl Backend for PortBackend {
         self.replica.as_ref().map_or_else(vacant, Backend::standing)
     }
 
-    fn count_in_slot(&self, db: u16, slot: Slot) -> usize {
-        self.or_default(|replica| replica.count_in_slot(db, slot))
+    fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize> {
+        self.replica.as_ref().map_or(Some(0), |replica| replica.count_in_slot(db, slot))
     }
 
-    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Vec<Vec<u8>> {
-        self.or_default(|replica| replica.keys_in_slot(db, slot, limit))
+    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Option<Vec<Vec<u8>>> {
+        self.replica.as_ref().map_or(Some(Vec::new()), |replica| replica.keys_in_slot(db, slot, limit))
     }
 
     fn keyspace(&self) -> KeyspaceFacts {

@@ -562,6 +562,7 @@ impl Config {
             build: Build::own(crate::COMMIT),
             data_memory: budget.data,
             pool_limits: budget.pool(0),
+            heap: crate::stats::process::heap(),
             announced_port: self.announced_port(),
             peer_host: self.peer_host().to_owned(),
             master_name: self.sentinel_master_name.clone(),

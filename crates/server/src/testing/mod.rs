@@ -295,12 +295,12 @@ impl Backend for Scripted {
         std::future::ready(false).boxed()
     }
 
-    fn count_in_slot(&self, db: u16, slot: Slot) -> usize {
-        self.0.keyspace.lock().count_in_slot(db, slot)
+    fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize> {
+        Some(self.0.keyspace.lock().count_in_slot(db, slot))
     }
 
-    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Vec<Vec<u8>> {
-        self.0.keyspace.lock().keys_in_slot(db, slot, limit)
+    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Option<Vec<Vec<u8>>> {
+        Some(self.0.keyspace.lock().keys_in_slot(db, slot, limit))
     }
 
     fn keyspace(&self) -> KeyspaceFacts {

@@ -5,6 +5,7 @@
 //! about one chunk.
 
 use super::segment::Cell;
+use crate::defrag::defragment_fields;
 use crate::value::allocation::block;
 use smallvec::SmallVec;
 
@@ -232,3 +233,5 @@ impl Chunks {
         }
     }
 }
+
+defragment_fields!(Chunks: chunks);

@@ -13,6 +13,7 @@ mod part;
 mod prefetch;
 mod segment;
 
+use crate::defrag::{DefragStep, Defragment, defragment_fields};
 use crate::value::{Big, Encoding};
 pub use access::AccessClock;
 pub(crate) use part::Part;
@@ -20,6 +21,7 @@ pub use segment::Record;
 pub(crate) use segment::{KeyTimes, NewRecord, ValueMut, allocated};
 use segment::{MAX_RECORDS, Segment};
 use siphasher::sip::SipHasher13;
+use std::ops::ControlFlow;
 use triomphe::Arc;
 
 /// The hash of keys: SipHash-1-3 under the cluster's secret seed.
@@ -105,7 +107,7 @@ const MAX_BITS: u32 = 56;
 /// Two neighbours are joined when they have at most this many records together.
 const JOIN_RECORDS: usize = MAX_RECORDS / 2;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 struct Branch {
     /// The directory has `1 << bits` entries.
     bits: u32,
@@ -439,4 +441,18 @@ impl Branch {
 
 fn index(child: usize) -> u8 {
     u8::try_from(child).expect("a branch has at most 256 children")
+}
+
+defragment_fields!(Table: root);
+defragment_fields!(Branch: directory, children);
+defragment_fields!(Child: node);
+
+impl Defragment for Node {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        match self {
+            Node::Empty => ControlFlow::Continue(()),
+            Node::Leaf(segment) => segment.defragment(step),
+            Node::Branch(branch) => branch.defragment(step),
+        }
+    }
 }

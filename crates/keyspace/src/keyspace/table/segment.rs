@@ -14,12 +14,14 @@ use super::{
     access::AccessClock,
     chunks::{self, Chunks, Place},
 };
+use crate::defrag::{DefragStep, Defragment};
 use crate::value::{
     Big, Content, Encoding, MAX_PACKED as MAX_INLINE, NewValue, ValueRef,
     allocation::{block, fit, reserve},
     prefetch,
 };
 use prefetch_index::prefetch_index;
+use std::ops::ControlFlow;
 use triomphe::Arc;
 
 /// Number of records at which a segment is full and is split.
@@ -650,6 +652,23 @@ fn grow<T>(vec: &mut Vec<T>) {
 
 fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
     bytes.try_into().expect("cut to this length")
+}
+
+impl Defragment for Segment {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        step.buffer(&mut self.tags);
+        step.buffer(&mut self.cells);
+        step.fields(&mut [&mut self.chunks, &mut self.outside])
+    }
+}
+
+impl Defragment for Outside {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        match self {
+            Outside::Value(value) => step.key(value),
+            Outside::Keyed(both) => step.key(both),
+        }
+    }
 }
 
 #[cfg(test)]

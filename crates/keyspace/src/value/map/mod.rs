@@ -6,6 +6,7 @@
 mod bulk;
 
 use super::tree::{At, Edit, Prefetch, Tree};
+use crate::defrag::defragment_fields;
 pub(super) use bulk::{Builder, in_order};
 use siphasher::sip::SipHasher13;
 
@@ -232,6 +233,8 @@ impl Map {
         0
     }
 }
+
+defragment_fields!(Map: tree);
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,7 @@
 //! their XOR has more bits. Contract: any bytes decode without a panic, to at most [`SAMPLES`] samples.
 
 use super::{MAX_TIME, Sample};
+use crate::defrag::defragment_fields;
 use crate::value::reserve;
 
 /// Most samples of a chunk. A sample that is out of order rewrites its chunk, and a range decodes its first chunk from the start.
@@ -204,6 +205,8 @@ fn zigzag(number: i64) -> u64 {
 fn unzigzag(number: u64) -> i64 {
     (number >> 1).cast_signed() ^ -(number & 1).cast_signed()
 }
+
+defragment_fields!(Encoder: bytes);
 
 #[cfg(test)]
 mod tests {

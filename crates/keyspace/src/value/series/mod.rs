@@ -10,10 +10,12 @@ mod samples;
 mod texts;
 
 use super::{Content, Data, Large, allocation::block};
+use crate::defrag::{DefragStep, Defragment, defragment_fields};
 use crate::{Feature, FeatureLevel};
 use aggregate::{Aggregator, Grid};
 pub(crate) use chunk::integer;
 use samples::{Packing, Samples};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 pub(crate) use texts::Builder;
 
@@ -258,4 +260,22 @@ pub(crate) fn labels(pairs: &[[&[u8]; 2]]) -> Option<Labels> {
 /// Whether CHUNK_SIZE may have this value.
 pub(crate) fn is_chunk_size(bytes: u64) -> bool {
     (48..=1 << 20).contains(&bytes) && bytes.is_multiple_of(8)
+}
+
+defragment_fields!(Series: samples, labels, rules, source);
+defragment_fields!(Rule: destination);
+
+impl Defragment for Labels {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        let Some(labels) = Arc::get_mut(self) else {
+            // All series without labels may share one empty list.
+            return if self.is_empty() { ControlFlow::Continue(()) } else { step.skip_shared() };
+        };
+        let should_move = step.should_move_slice(labels);
+        let flow = labels.as_flattened_mut().defragment(step);
+        if should_move {
+            *self = labels.iter_mut().map(std::mem::take).collect();
+        }
+        flow
+    }
 }

@@ -4,6 +4,7 @@
 
 use super::Sample;
 use super::chunk::{self, Encoder};
+use crate::defrag::defragment_fields;
 use crate::value::allocation::block;
 use crate::value::tree::{At, Edit, Tree};
 
@@ -201,3 +202,5 @@ impl Samples {
         self.close(&full);
     }
 }
+
+defragment_fields!(Samples: closed, open);

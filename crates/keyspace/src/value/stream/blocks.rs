@@ -2,9 +2,11 @@
 
 use super::Id;
 use super::block::Block;
+use crate::defrag::{DefragStep, Defragment};
 use crate::rdb::listpack;
 use crate::value::allocation;
 use crate::value::tree::{At, Edit, Tree};
+use std::ops::ControlFlow;
 
 /// The last block stands alone, because nearly every change is at its end.
 #[derive(Clone, Default, Debug)]
@@ -129,4 +131,13 @@ fn nodes(ids: &[[u8; ID_BYTES]], from: usize) -> usize {
     let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
     let branches = ids.chunk_by(|a, b| a[from + shared] == b[from + shared]);
     1 + usize::from(shared > 0) + branches.map(|branch| nodes(branch, from + shared + 1)).sum::<usize>()
+}
+
+impl Defragment for Blocks {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        if let Some((_, last)) = &mut self.last {
+            step.buffer(last);
+        }
+        self.before.defragment(step)
+    }
 }

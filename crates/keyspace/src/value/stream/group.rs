@@ -1,9 +1,11 @@
 //! Consumer groups: the entries that were delivered to consumers and not acknowledged yet.
 
 use super::Id;
+use crate::defrag::{DefragStep, Defragment};
 use crate::value::allocation::block;
 use crate::value::tree::{At, Edit, Tree};
 use rpds::RedBlackTreeMapSync;
+use std::ops::ControlFlow;
 use triomphe::Arc;
 
 /// A consumer group of a stream.
@@ -238,5 +240,33 @@ impl Group {
         let at = At::Key(id.ms, &id.seq.to_be_bytes());
         let old = self.pending.edit(at, Edit::Remove, |old| Pending::unpack((id.ms, old?)));
         old.inspect(|old| self.disown(*old)).is_some()
+    }
+}
+
+impl Defragment for Group {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        let consumers = self.consumers.last().map_or(0, |(number, _)| *number as usize + 1);
+        step.each(2 + consumers, |part, step| match part {
+            0 => self.pending.defragment(step),
+            1 => self.owned.defragment(step),
+            _ => {
+                self.defragment_consumer((part - 2) as u32, step);
+                ControlFlow::Continue(())
+            }
+        })
+    }
+}
+
+impl Group {
+    /// A persistent insertion allocates the entry and the nodes above it anew.
+    fn defragment_consumer(&mut self, number: u32, step: &mut DefragStep<'_>) {
+        /// About the bytes of the nodes that this copies.
+        const PATH_BYTES: usize = 2048;
+        let Some(consumer) = self.consumers.get(&number) else { return };
+        if step.should_move(consumer, PATH_BYTES) || step.should_move_slice(&consumer.name) {
+            let moved = Consumer { name: Arc::from(&consumer.name[..]), ..*consumer };
+            self.numbers = self.numbers.insert(Arc::clone(&moved.name), number);
+            self.consumers = self.consumers.insert(number, moved);
+        }
     }
 }

@@ -10,12 +10,14 @@ mod id;
 mod texts;
 
 use super::{Content, Data, EncodingLimits, Large};
+use crate::defrag::{DefragStep, Defragment};
 use block::Block;
 pub(crate) use block::{Entry, Order};
 use blocks::Blocks;
 pub(crate) use group::{Group, NEVER, PENDING_CHARGE, Pending};
 pub(crate) use id::Id;
 use rpds::RedBlackTreeMapSync;
+use std::ops::ControlFlow;
 use std::{borrow::Cow, sync::LazyLock};
 pub(super) use texts::Builder;
 use triomphe::Arc;
@@ -351,6 +353,34 @@ impl Stream {
         self.groups_size += group.size();
         self.groups_allocated += group.allocated(name);
         Some(result)
+    }
+}
+
+impl Defragment for Stream {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        step.fields(&mut [&mut self.entries.blocks, &mut self.groups])
+    }
+}
+
+impl Defragment for RedBlackTreeMapSync<Arc<[u8]>, Arc<Group>> {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        if step.has_copies && !self.is_empty() {
+            return step.skip_shared();
+        }
+        let mut previous: Option<Arc<[u8]>> = None;
+        step.each(self.size(), |n, step| {
+            let next = match previous.take() {
+                Some(previous) => self.range(previous..).nth(1),
+                None => self.iter().nth(n),
+            };
+            let (name, group) = next.expect("the map keeps its size");
+            let current = previous.insert(Arc::clone(name));
+            if step.should_move(group, 0) || step.should_move_slice(name) {
+                // A persistent insertion allocates the entry and the nodes above it anew.
+                *self = self.insert(Arc::from(&name[..]), Arc::clone(group));
+            }
+            self.get_mut(&current[..]).expect("it was just found").defragment(step)
+        })
     }
 }
 

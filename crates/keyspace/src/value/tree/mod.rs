@@ -13,11 +13,13 @@ mod prefetch;
 mod sharing;
 
 use super::allocation::{block, fit, reserve};
+use crate::defrag::{DefragStep, Defragment};
 pub(crate) use bulk::Loader;
 pub(crate) use pack::CACHE_LINE;
 use pack::{Pack, SPARE, seek};
 pub(crate) use prefetch::Prefetch;
 pub(crate) use sharing::unshared_bytes;
+use std::ops::ControlFlow;
 use triomphe::Arc;
 
 /// Highest [load](Pack::load) of a leaf with more than one element, in bytes. Of the allocator's sizes, this one wastes little.
@@ -534,6 +536,27 @@ fn join<const W: usize>(children: &mut Vec<Child<W>>, place: usize) {
             left.append(&mut below);
         }
         _ => unreachable!("all leaves have the same depth"),
+    }
+}
+
+impl<const W: usize> Defragment for Tree<W> {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        self.root.defragment(step)
+    }
+}
+
+impl<const W: usize> Defragment for Node<W> {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        match self {
+            Node::Leaf(pack) => pack.defragment(step),
+            Node::Branch(children) => children.defragment(step),
+        }
+    }
+}
+
+impl<const W: usize> Defragment for Child<W> {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        step.fields(&mut [&mut self.tail, &mut self.node])
     }
 }
 

@@ -8,8 +8,10 @@
 //! A look-up waits for memory about twice: places are computed from constants and from the caller's guess, not from bytes that were just
 //! read.
 
+use crate::defrag::{DefragStep, Defragment};
 use crate::value::allocation::block;
 use prefetch_index::prefetch_index;
+use std::ops::ControlFlow;
 use std::ops::Range;
 use triomphe::{Arc, UniqueArc};
 
@@ -507,4 +509,10 @@ fn halve(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
         if is_before(middle) { low = middle + 1 } else { high = middle }
     }
     low
+}
+
+impl<const W: usize> Defragment for Pack<W> {
+    fn defragment(&mut self, step: &mut DefragStep<'_>) -> ControlFlow<()> {
+        self.0.defragment(step)
+    }
 }

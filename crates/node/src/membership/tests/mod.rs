@@ -2,10 +2,12 @@
 
 mod bulk;
 mod clocks;
+mod defrag;
 mod divergence;
 mod follower_reads;
 mod foreign;
 mod full_disk;
+mod install;
 mod liveness;
 mod migration;
 mod redundancy;

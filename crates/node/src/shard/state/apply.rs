@@ -26,8 +26,8 @@ use tracing::error;
 /// that later, while its clients wait.
 const LONG_FREEING: Duration = Duration::from_millis(5);
 
-/// Data of this size are dropped before a snapshot is loaded in their place, because both may not fit.
-const DROPPED_FIRST_BYTES: u64 = 16 << 20;
+/// An entry counts as this much larger when memory is measured by the volume of writes.
+const ENTRY_OVERHEAD_BYTES: u64 = 512;
 
 /// The batches that became one entry. They travel with the entry, in memory only, and are answered exactly once: by
 /// apply with their replies, or by the proposer with an error.
@@ -69,6 +69,7 @@ enum Verdict {
 impl Machine for ShardState {
     fn apply(&self, entry: Committed<'_>) -> Result<(), Fatal> {
         self.copies.before_entry();
+        self.make_room(entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES + self.passing_bytes());
         self.apply_now(entry)
     }
 
@@ -110,40 +111,7 @@ impl Machine for ShardState {
     }
 
     fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
-        if let Some(reason) = self.wrong() {
-            return Err(Fatal(reason.to_owned()));
-        }
-        let loading = Loading::begin(content).map_err(|error| self.refuse(error))?;
-        if self.with(|machine| loading.contradicts(machine)) {
-            self.contradicted();
-            return Err(Fatal(
-                "it has another history: voters have forgotten what they acknowledged".to_owned(),
-            ));
-        }
-        if self.used_bytes() > DROPPED_FIRST_BYTES {
-            self.configured.store(false, Ordering::Release);
-            let old = std::mem::take(&mut *self.machine.write());
-            drop(old);
-            self.copies.await_readers();
-            kvorum_allocator::release();
-        }
-        let restored = loading.finish(Purpose::Load).map_err(|error| self.refuse(error))?;
-        let after = After::of(&restored);
-        self.copies.after_entry(&restored);
-        let replaced = {
-            let mut machine = self.machine.write();
-            let replaced = std::mem::replace(&mut *machine, restored);
-            if let Some(observer) = &self.observer {
-                observer.restored(self.id, &machine);
-            }
-            replaced
-        };
-        self.blocked_clients.lose_all();
-        self.notify_of_loss();
-        self.applied(after);
-        // This may free all of the old data, so it happens outside the lock: readers do not wait for it.
-        drop(replaced);
-        Ok(())
+        self.install(content)
     }
 
     fn check(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
@@ -219,12 +187,16 @@ impl ShardState {
         Ok(())
     }
 
-    fn applied(&self, after: After) {
+    pub(super) fn applied(&self, after: After) {
         self.clock.observe(after.term, after.clock_ms);
         self.next_deadline_ms.store(after.next_deadline_ms, Ordering::Relaxed);
         self.level.store(after.level, Ordering::Relaxed);
         self.term.store(after.term, Ordering::Relaxed);
+        let bytes_before = self.used_bytes();
         self.memory.record(after.size);
+        if let Some(defragmenter) = self.defragmenter.get() {
+            defragmenter.record_change(self.used_bytes().abs_diff(bytes_before));
+        }
         self.applied_clock_ms.store(after.clock_ms, Ordering::SeqCst);
         self.assembling_bytes.store(after.assembling_bytes, Ordering::Relaxed);
         if after.arrived > self.arrived.load(Ordering::Relaxed) {
@@ -239,7 +211,7 @@ impl ShardState {
         }
     }
 
-    fn refuse(&self, reason: impl ToString) -> Fatal {
+    pub(super) fn refuse(&self, reason: impl ToString) -> Fatal {
         self.refused.store(true, Ordering::Relaxed);
         Fatal(reason.to_string())
     }
@@ -287,7 +259,7 @@ fn drop_and_release<T>(data: T) {
 }
 
 /// The values of a machine's state that are copied out of the lock after an entry.
-struct After {
+pub(super) struct After {
     term: u64,
     level: u16,
     clock_ms: u64,
@@ -300,7 +272,7 @@ struct After {
 }
 
 impl After {
-    fn of(machine: &ShardMachine) -> After {
+    pub(super) fn of(machine: &ShardMachine) -> After {
         After {
             term: machine.term(),
             level: machine.level(),

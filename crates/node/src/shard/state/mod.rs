@@ -2,6 +2,7 @@
 //! worker applies entries to it ([`apply`]), connections read from it ([`read`]), and the proposer tries scripts on it ([`trial`]).
 
 mod apply;
+mod install;
 mod read;
 mod trial;
 
@@ -11,6 +12,7 @@ pub(crate) use trial::{Draft, Tried};
 
 use crate::copies::{CopyLedger, ReplicaCopies};
 use crate::data_dir::applying::Applying;
+use crate::defrag::Defragmenter;
 use crate::health::pool::MemoryPool;
 use crate::local::views::Views;
 use crate::platform::{Observer, Platform};
@@ -22,7 +24,7 @@ use crate::shard::memory::{Memory, Occupancy};
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::Scripts;
 use kvorum_cluster::{BASE_LEVEL, ReplicaId, ShardId, ShardMachine, Topology};
-use kvorum_keyspace::{Budget, Effect, Keyspace};
+use kvorum_keyspace::{Budget, DefragCounts, DefragStep, Effect, Keyspace};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -73,6 +75,8 @@ pub(crate) struct ShardState {
     /// Signalled when this replica begins to lead and its clock is set.
     pub(crate) leads: Notify,
     configured: AtomicBool,
+    is_unloaded: AtomicBool,
+    pub(crate) defragmenter: OnceLock<Arc<Defragmenter>>,
     /// The commands that wait for a key.
     pub(crate) blocked_clients: BlockedClients,
     pub(crate) scripts: Arc<Scripts>,
@@ -126,6 +130,8 @@ impl ShardState {
             tick_wanted: Notify::new(),
             leads: Notify::new(),
             configured: AtomicBool::new(false),
+            is_unloaded: AtomicBool::new(false),
+            defragmenter: OnceLock::new(),
             blocked_clients: BlockedClients::default(),
             change_listener: OnceLock::new(),
             active_expire: AtomicBool::new(true),
@@ -171,6 +177,18 @@ impl ShardState {
     /// Uses the redo stream between two entries. `work` must be short, and must change no data.
     pub(crate) fn with_outlet<R>(&self, work: impl FnOnce(&mut Keyspace) -> R) -> R {
         work(self.machine.write().outlet())
+    }
+
+    /// Runs a step of defragmentation; `None` while another task holds the lock.
+    pub(crate) fn defragment(&self, step: DefragStep<'_>) -> Option<DefragCounts> {
+        self.machine.try_write().map(|mut machine| step.run(&mut *machine))
+    }
+
+    /// See [`Defragmenter::make_room`].
+    fn make_room(&self, bytes: u64) {
+        if let Some(defragmenter) = self.defragmenter.get() {
+            defragmenter.make_room(bytes);
+        }
     }
 
     /// Whether the replica has applied the shard's configuration and may serve.

@@ -164,7 +164,11 @@ fn read_statm(path: &str) -> io::Result<MemoryUsage> {
     match bytes(0) {
         // A zombie.
         0 => Err(io::ErrorKind::NotFound.into()),
-        virtual_bytes => Ok(MemoryUsage { resident_bytes: bytes(1), virtual_bytes }),
+        virtual_bytes => Ok(MemoryUsage {
+            resident_bytes: bytes(1),
+            anonymous_bytes: bytes(1).saturating_sub(bytes(2)),
+            virtual_bytes,
+        }),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The start time of this process, its memory limit, and when it uses huge pages.
 
+mod heap;
 mod usable;
 
 use kvorum_platform::memory;
@@ -7,6 +8,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+pub(crate) use heap::heap;
 pub(crate) use usable::{KernelMemory, kernel_limits, usable_memory_bytes};
 
 /// Size of the data from which the process uses huge pages. Pipelines over 100,000 keys are already slower without them.

@@ -37,7 +37,7 @@ pub(crate) fn usable_memory_bytes() -> u64 {
 }
 
 /// The kernel's view of this process, in bytes.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct KernelMemory {
     pub(crate) resident: u64,
     /// Memory that the process could still take.

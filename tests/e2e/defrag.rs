@@ -1,0 +1,60 @@
+//! Free blocks return to the system, and never end a server or reject a write.
+
+use anyhow::{Result, ensure};
+use kvorum_testkit::client::connection::words;
+use kvorum_testkit::{Cluster, Connection, Shape, Value};
+
+use super::LONG_LEASE;
+use super::cache::{each, figure};
+
+const MIB: u64 = 1 << 20;
+
+/// Runs a line for `batches` times 500 numbers.
+async fn run(client: &mut Connection, batches: u64, line: &str) -> Result<()> {
+    for batch in 0..batches {
+        each(client, 500 * batch..500 * (batch + 1), line).await?;
+    }
+    Ok(())
+}
+
+/// Stores about 10 MiB for each batch, and deletes four of every five neighbours.
+async fn fragment(client: &mut Connection, batches: u64) -> Result<()> {
+    run(client, 5 * batches, "SETRANGE key# 4000 x").await?;
+    let keys = [1, 2, 3, 4, 6, 7, 8, 9].map(|digit| format!("key#{digit}"));
+    run(client, batches / 2, &format!("DEL {}", keys.join(" "))).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaders_and_followers_reclaim_free_blocks() -> Result<()> {
+    let settings = vec![LONG_LEASE.to_owned()];
+    let mut cluster = Cluster::start(Shape { settings, ..Shape::standalone(3, "none") }).await?;
+    let leader = cluster.server_of(&cluster.leader(0).await?);
+    let mut client = cluster.connect(leader, 0).await?;
+    fragment(&mut client, 8).await?;
+    for server in 1..=3 {
+        let is_dense = async |cluster: &mut Cluster| {
+            let mut client = cluster.connect(server, 0).await?;
+            ensure!(figure(&mut client, "used_memory_dataset").await? < 20 * MIB);
+            ensure!(figure(&mut client, "active_defrag_key_hits").await? > 1_000);
+            let free = figure(&mut client, "allocator_frag_bytes").await?;
+            ensure!(free < 30 * MIB, "{free} bytes are free");
+            Ok(())
+        };
+        cluster.wait("the free blocks are reclaimed", is_dense).await?;
+    }
+    let visited = figure(&mut client, "active_defrag_misses").await?;
+    assert_eq!(client.call(&["MEMORY", "PURGE"]).await?, Value::ok());
+    ensure!(figure(&mut client, "active_defrag_misses").await? > visited);
+    assert_eq!(client.call(&["EVAL", "return redis.call('MEMORY', 'PURGE')", "0"]).await?, Value::ok());
+    let replies = client.pipeline(&["MULTI", "MEMORY PURGE", "EXEC"].map(words)).await?;
+    assert_eq!(replies[2], Value::Array(vec![Value::ok()]));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn value_sizes_shift_in_a_full_cgroup() -> Result<()> {
+    let cluster = Cluster::start(Shape { memory: Some(256 * MIB), ..Shape::standalone(1, "none") }).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    fragment(&mut client, 14).await?;
+    run(&mut client, 28, "SETRANGE large# 8000 x").await
+}
