@@ -10,6 +10,8 @@ const BYTES_IN_FLIGHT: usize = kvorum_node::CHUNK_BYTES;
 const BULK_BYTES_IN_FLIGHT: usize = BATCHES_IN_FLIGHT * batch::BATCH_BYTES;
 /// The largest read. Together with the rest of the read before, it fills about one batch.
 const BULK_READ_BYTES: usize = batch::BATCH_BYTES - wire::READ_BYTES;
+/// A request of this size needs a [turn](crate::port::turns) while memory for clients is scarce.
+const TURN_BYTES: usize = 2 * wire::READ_BYTES;
 /// The largest request of a client that has not authenticated.
 pub(super) const STRANGER_REQUEST_BYTES: u64 = 1024 * 1024;
 
@@ -35,6 +37,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let allowed = if self.has_unsent() { self.unread_allowed() } else { READ_AHEAD_BYTES };
         let ahead = !self.may_handle_request() && self.unread < allowed;
         if self.read_closed || self.finishing || !(self.wants_bytes || ahead) || self.waits_for_memory() {
+            return Ok(false);
+        }
+        if self.waits_for_turn(cx) {
             return Ok(false);
         }
         let now = clock::now();
@@ -73,6 +78,15 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             && !self.has_unsent()
     }
 
+    /// Whether the rest of a large request has to wait for those of other clients.
+    fn waits_for_turn(&mut self, cx: &mut Context<'_>) -> bool {
+        let allowance = &self.shared.port.allowance;
+        self.wants_bytes
+            && self.decoder.pending_bytes() >= TURN_BYTES
+            && allowance.exceeds_quarters(2)
+            && self.receive_turn.get_or_insert_with(|| allowance.turns.enqueue()).poll(cx).is_pending()
+    }
+
     /// Whether the bytes in flight allow another batch.
     pub(super) fn may_submit_more_bytes(&self) -> bool {
         // A large write goes through the log in chunks, and later batches would overtake it.
@@ -98,6 +112,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Counts the requests against what all clients may take. Returns whether they fit.
     pub(super) fn charge_requests(&mut self) -> bool {
         let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
+        self.receive_turn.take_if(|_| self.decoder.pending_bytes() + self.bytes_in_flight < TURN_BYTES);
         // A buffer that grows leaves its old memory to the allocator for a while.
         self.requests.set(2 * (self.decoder.cost() + self.bytes_in_flight + queued))
     }

@@ -59,6 +59,7 @@ use crate::port::last_led::{LastLed, Noted};
 use crate::port::memory::Occupant;
 use crate::port::route::{self, Decision, Executor};
 use crate::port::throttle::{self, ThrottlePermit};
+use crate::port::turns::ReceiveTurn;
 use crate::port::{OpenPort, Port, PortContext};
 use crate::resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use crate::stats::clock;
@@ -236,6 +237,8 @@ struct Connection<R, S> {
     uses: u64,
     /// Counts the requests that are not answered yet.
     requests: Charge,
+    /// Held from the arrival of a large request to its outcome, while memory for clients is scarce.
+    receive_turn: Option<ReceiveTurn>,
     order: Order,
     promotion: Promotion,
     /// The client has published since it last waited for the other servers.
@@ -282,6 +285,7 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         last_command: "",
         uses: 0,
         requests: Charge::default(),
+        receive_turn: None,
         order: Order::Settled,
         promotion: Promotion::new(place(&shared, &shared.replica())),
         publishes: false,

@@ -6,7 +6,7 @@ use super::rejections::{OomCause, RECENT};
 use super::report::MemoryReport;
 use crate::port::Port;
 use crate::settings::ServerMemory;
-use crate::stats::process::KernelMemory;
+use crate::stats::process::{KernelMemory, allocated_bytes};
 use kvorum_cluster::ShardId;
 use kvorum_node::{MemoryUse, Node, Reservation};
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ impl MemoryMonitor {
             MemoryUse::ALL.map(|purpose| pool.used(purpose));
         let now = Measurement {
             data: node.shards_here().iter().map(|shard| shard.used_bytes() + shard.staged_bytes()).sum(),
-            allocated: kvorum_allocator::live_bytes(),
+            allocated: allocated_bytes(),
             copies,
             shared: clients + tracking + scripts + migration,
             resident: self.kernel.resident,

@@ -3,6 +3,7 @@
 //!
 //! The limits are [set](Allowance::set) anew several times a second. Until then there are none.
 
+use crate::port::turns::ReceiveTurns;
 use crate::resp::BufferMeter;
 use kvorum_node::{MemoryPool, MemoryUse, Reservation};
 use std::sync::Arc;
@@ -71,6 +72,7 @@ pub(crate) struct Allowance {
     request_bytes: AtomicU64,
     connections: AtomicU64,
     pool: MemoryPool,
+    pub(crate) turns: ReceiveTurns,
 }
 
 impl Default for Allowance {
@@ -89,6 +91,7 @@ impl Allowance {
             request_bytes: none(),
             connections: AtomicU64::new(0),
             pool,
+            turns: ReceiveTurns::default(),
         }
     }
 

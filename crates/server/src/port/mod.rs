@@ -18,6 +18,7 @@ mod saves;
 pub(crate) mod shutdown;
 pub(crate) mod throttle;
 pub(crate) mod tls;
+pub(crate) mod turns;
 pub(crate) mod vacancy;
 
 use crate::acl::Denied;

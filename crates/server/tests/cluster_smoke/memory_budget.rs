@@ -73,12 +73,11 @@ async fn tracking_is_charged_its_real_size_and_shrinks_with_the_pool() -> Result
     const KEYS: u32 = 60_000;
     let (_cluster, mut client) = single_server("128mb").await?;
     client.call(&words("CLIENT TRACKING ON")).await?;
-    let other = info(&mut client, "server_memory_other").await?;
     errors(&mut client, 0..KEYS, "STRLEN entity:00000000#").await?;
     assert_eq!(info(&mut client, "tracking_total_keys").await?, u64::from(KEYS));
     wait::until("the table is measured", async || {
         ensure!(info(&mut client, "server_memory_tracking").await? > 200 * u64::from(KEYS));
-        ensure!(info(&mut client, "server_memory_other").await? < other + (4 << 20));
+        ensure!(info(&mut client, "server_memory_other").await? < 4 << 20);
         Ok(())
     })
     .await?;
@@ -109,5 +108,20 @@ async fn parallel_scripts_share_the_pool() -> Result<()> {
     client.call(&words("SCRIPT KILL")).await?;
     holding.await??;
     assert_eq!(client.call_within(TIMEOUT, &second).await?, Value::Integer(38));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_requests_that_exceed_the_pool_together_take_turns() -> Result<()> {
+    let (cluster, _client) = single_server("4mb").await?;
+    let address = cluster.leader(0).await?;
+    let mut clients = Vec::new();
+    for _ in 0..100 {
+        clients.push(Connection::open(&address).await?);
+    }
+    let set = ["SET", "k", &"x".repeat(300_000)];
+    let replies =
+        futures::future::try_join_all(clients.iter_mut().map(|client| client.call_within(TIMEOUT, &set)));
+    assert_eq!(replies.await?, vec![Value::ok(); 100]);
     Ok(())
 }

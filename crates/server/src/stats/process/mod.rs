@@ -5,7 +5,7 @@ mod usable;
 
 use kvorum_platform::memory;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 pub(crate) use heap::heap;
@@ -20,6 +20,19 @@ const HUGE_PAGES_MEMORY_BYTES: u64 = 1 << 30;
 
 /// Huge pages are off, and will be turned on when the data are large.
 static HUGE_PAGES_WAIT: AtomicBool = AtomicBool::new(false);
+
+/// Allocated bytes that are never written, and so take no memory.
+static UNTOUCHED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Excludes this many bytes from [`allocated_bytes`].
+pub(crate) fn set_untouched_bytes(bytes: u64) {
+    UNTOUCHED_BYTES.store(bytes, Ordering::Relaxed);
+}
+
+/// The live allocations that take memory.
+pub(crate) fn allocated_bytes() -> u64 {
+    kvorum_allocator::live_bytes().saturating_sub(UNTOUCHED_BYTES.load(Ordering::Relaxed))
+}
 
 /// When the process started, by the wall clock at the first use.
 static STARTED: LazyLock<Duration> = LazyLock::new(|| {

@@ -73,6 +73,9 @@ pub(super) struct Store {
     tidied_ms: u64,
 }
 
+/// sled allocates zeroed histograms and page tables of this size, and writes hardly any of them.
+const SLED_UNTOUCHED_BYTES: u64 = 26 << 20;
+
 impl Store {
     pub(super) fn open(dir: &Path, cluster_id: &str, days: u64) -> Result<Store> {
         let config = sled::Config::new().path(dir).cache_capacity(1 << 20).flush_every_ms(Some(10_000));
@@ -86,6 +89,7 @@ impl Store {
             }
         }
         let mut store = Store { db: opened?, days, summary: Summary::default(), tidied_ms: 0 };
+        crate::stats::process::set_untouched_bytes(SLED_UNTOUCHED_BYTES);
         let owner = (FORMAT, cluster_id.to_owned());
         match store.get::<(u32, String)>(&key(OWNER, 0, 0, 0))? {
             None => drop(store.db.insert(key(OWNER, 0, 0, 0), serde_json::to_vec(&owner)?)?),
