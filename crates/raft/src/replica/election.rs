@@ -131,9 +131,9 @@ impl RaftNode {
         let mut random: Option<(u64, Duration)> = None;
         // When this replica last started an election, and how long the other voters get their turn if it fails.
         let mut stood: Option<(Duration, Duration)> = None;
-        // The term for which `patience` was drawn.
+        // The term for which `deferral_percent` was drawn.
         let mut drawn_in = None;
-        let mut patience = 0;
+        let mut deferral_percent = 0;
         loop {
             let status = statuses.borrow_and_update().clone();
             if status.failed.is_some() {
@@ -147,7 +147,7 @@ impl RaftNode {
                 continue;
             }
             if drawn_in.replace(status.term) != Some(status.term) {
-                patience = 100 + (shared.environment.draw() % 100) as u32;
+                deferral_percent = 100 + (shared.environment.draw() % 100) as u32;
             }
             let now = shared.environment.now();
             let due = match self.time_to_stand(&status) {
@@ -170,7 +170,8 @@ impl RaftNode {
                 }
             };
             let rests = stood.map_or(Duration::ZERO, |(at, rest)| at.max(shared.ballots.last()) + rest);
-            let due = due.max(shared.follower_lease.until()).max(rests).max(self.deferred_until(patience));
+            let due =
+                due.max(shared.follower_lease.until()).max(rests).max(self.deferred_until(deferral_percent));
             if due > now {
                 // Until shortly before an election is due, this task wakes up together with others; then its timer is exact.
                 let far = due - now > FAR;
@@ -217,13 +218,13 @@ impl RaftNode {
         )
     }
 
-    /// Until when this replica leaves the others time to save their votes. It allows `patience` percent of its own sync time for each.
-    fn deferred_until(&self, patience: u32) -> Duration {
+    /// Until when this replica leaves the others time to save their votes. It allows `deferral_percent` of its own sync time for each.
+    fn deferred_until(&self, deferral_percent: u32) -> Duration {
         let shared = &self.shared;
         if shared.ballots.is_saving() {
             return shared.environment.now() + shared.timing.turn();
         }
-        shared.ballots.settled_at(shared.sync_time() * patience / 100)
+        shared.ballots.settled_at(shared.sync_time() * deferral_percent / 100)
     }
 
     /// A server has made its first connection to this one, or closed its last.
