@@ -12,7 +12,7 @@ pub(crate) const MIB: u64 = 1 << 20;
 const FIXED_BYTES: u64 = 32 * MIB;
 
 /// About the address space that the process takes beside its resident memory.
-const UNUSED_ADDRESS_BYTES: u64 = 128 * MIB;
+const UNUSED_ADDRESS_BYTES: u64 = 160 * MIB;
 
 /// The limits of the kernel in bytes; `u64::MAX` for none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
