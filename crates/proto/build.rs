@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(files, ["proto"])?;
     tonic_prost_build::configure()
+        .boxed("DescribeReply.recount")
         // Entries are sliced out of the receive buffer, not copied.
         .bytes(".kvorum")
         .compile_fds(descriptors)?;

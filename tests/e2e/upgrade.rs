@@ -10,6 +10,8 @@ use kvorum_testkit::cluster::{info_fields, succeed};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{Cluster, Outcome, Shape, Value, client::http, os::binary, wait};
 
+use super::backup;
+
 /// The level of the binary under test, and the version that introduced it.
 pub(super) const NEWEST_LEVEL: u16 = 3;
 const NEWEST_VERSION: &str = "Kvorum 0.3";
@@ -148,5 +150,33 @@ async fn a_playground_of_an_earlier_version_continues_and_is_upgraded() -> Resul
     );
     assert_eq!(cluster.client().call(&["GET", "kept"]).await, Outcome::Ok(Value::bulk("1")));
     playground.interrupt()?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_that_fits_only_at_level_2_keeps_it_until_the_operator_agrees() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let place = dir.path().join("backups");
+    let shape = || Shape::standalone(1, "quorum-fsync");
+    let mut old = Cluster::start_program(&binary::at_level(dir.path(), 2)?, shape()).await?;
+    let mut client = old.connect(1, 0).await?;
+    client.call(&["EVAL", "for i = 1, 1000 do redis.call('xadd', i, '*', 'a', 1) end", "0"]).await?;
+    assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", "150000"]).await?, Value::ok());
+    succeed(&mut backup::backup(&old, 1, &place))?;
+    old.kill_together(&[1])?;
+    let playground = Playground::start(old.dir(), &["--data", "."])?;
+    assert!(playground.said().contains("maxmemory is 150000"), "{}", playground.said());
+    playground.interrupt()?;
+
+    let mut new = backup::prepare(shape())?;
+    assert!(succeed(&mut backup::restore(&place, &new, &[1], "--level 3")).is_err());
+    let restored = succeed(&mut backup::restore(&place, &new, &[1], ""))?;
+    assert!(restored.contains("keeps feature level 2"), "{restored}");
+    backup::start(&mut new).await?;
+    assert_eq!(new.client().call(&["SET", "more", "1"]).await, Outcome::Ok(Value::ok()));
+    let (finished, said) = operate(&new, &["upgrade", "--finish"])?;
+    assert!(!finished && said.contains("maxmemory is 150000"), "{said}");
+    assert!(operate(&new, &["upgrade", "--finish", "--allow-over-limit"])?.0);
+    assert_eq!(new.status()?["level"], NEWEST_LEVEL);
     Ok(())
 }

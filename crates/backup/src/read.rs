@@ -4,7 +4,8 @@ use crate::manifest::{BLOCK_BYTES, MANIFEST, MANIFEST_BYTES, Manifest, ShardFile
 use crate::store::Store;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kvorum_cluster::{Loading, ShardMachine};
-use kvorum_keyspace::{Purpose, SLOTS, Slot};
+use kvorum_keyspace::{Purpose, SLOTS, Slot, Tally};
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 /// A backup with a manifest.
@@ -20,7 +21,9 @@ pub struct Backup<'a> {
 #[derive(Clone, Debug)]
 pub struct Survey {
     /// The accounted bytes of each slot.
-    pub(crate) slot_bytes: Vec<u64>,
+    pub(crate) slots: Vec<Tally>,
+    /// The highest feature level of the cluster and its shards.
+    pub(crate) level: u16,
     /// The highest database that has a key.
     pub(crate) last_database: u16,
     /// Each shard without its keys, as snapshot content.
@@ -79,12 +82,17 @@ impl<'a> Backup<'a> {
     /// # Errors
     /// Names the file and the offset of the first fault.
     pub fn verify(&self) -> Result<Survey> {
-        let mut survey =
-            Survey { slot_bytes: vec![0; SLOTS.into()], last_database: 0, bare_shards: Vec::new() };
+        let mut survey = Survey {
+            slots: vec![Tally::default(); SLOTS.into()],
+            level: self.manifest.level,
+            last_database: 0,
+            bare_shards: Vec::new(),
+        };
         for file in &self.manifest.shards {
             let mut keys = 0;
-            let bare = self.load(file, &mut |db, slot, bytes| {
-                survey.slot_bytes[slot.index()] += bytes;
+            let mut tables = BTreeMap::<_, Tally>::new();
+            let bare = self.load(file, &mut |db, slot, key| {
+                tables.entry((db, slot.index())).or_default().change(Tally::default(), key);
                 survey.last_database = survey.last_database.max(db);
                 keys += u64::from(file.slots.contains(slot));
                 false
@@ -96,6 +104,10 @@ impl<'a> Backup<'a> {
                 "{} is not the shard that the manifest describes",
                 self.store.location(&self.name_of(file))
             );
+            for ((_, slot), table) in tables {
+                survey.slots[slot].change(Tally::default(), table.with_slot());
+            }
+            survey.level = survey.level.max(bare.level());
             survey.bare_shards.push(bare.snapshot().dump());
         }
         Ok(survey)
@@ -105,7 +117,7 @@ impl<'a> Backup<'a> {
     pub(crate) fn load(
         &self,
         file: &ShardFile,
-        keeps: &mut dyn FnMut(u16, Slot, u64) -> bool,
+        keeps: &mut dyn FnMut(u16, Slot, Tally) -> bool,
     ) -> Result<ShardMachine> {
         let mut content = self.content(file)?;
         let loaded = Loading::begin(&mut content).and_then(|loading| loading.finish(Purpose::Select(keeps)));

@@ -8,6 +8,7 @@
 
 use crate::read::{Backup, Survey};
 use anyhow::{Context, Result, anyhow, ensure};
+use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
     Configure, Create, Durability, FEATURE_LEVEL, IMPORT_MODE, Layout, Location, MAX_MEMORY, MetaCommand,
     MetaMachine, Mode, NewServer, ServerId, Shard, ShardMachine, SlotSet, SplitMix64, Topology,
@@ -35,6 +36,8 @@ pub struct Shape {
     pub settings: BTreeMap<String, i64>,
     /// The source of the new ids; `None` for a random one.
     pub seed: Option<u64>,
+    /// The feature level; `None` for the newest at which the data fits.
+    pub level: Option<u16>,
 }
 
 /// A restore that has passed all checks.
@@ -46,6 +49,8 @@ pub struct Restoration<'a> {
     pub topology: Topology,
     /// The source of its ids.
     pub seed: u64,
+    /// Why it does not have the newest level.
+    pub over_limit: Option<OverLimit>,
 }
 
 impl<'a> Restoration<'a> {
@@ -60,7 +65,19 @@ impl<'a> Restoration<'a> {
         targets: &'a [NodeConfig],
     ) -> Result<Restoration<'a>> {
         let seed = shape.seed.unwrap_or_else(|| Environment::real().draw());
-        let topology = topology(backup, survey, shape, seed)?;
+        let lowest = survey.level.max(OLD_LEVEL);
+        let level = shape.level.unwrap_or(FEATURE_LEVEL);
+        ensure!(
+            (lowest..=FEATURE_LEVEL).contains(&level),
+            "this backup needs a level from {lowest} to {FEATURE_LEVEL}"
+        );
+        let mut topology = topology(backup, survey, shape, seed, level)?;
+        let is_recounted = lowest == OLD_LEVEL && level > OLD_LEVEL;
+        let over_limit = check_recount(&topology, survey, targets).err().filter(|_| is_recounted);
+        if let Some(why) = over_limit {
+            ensure!(shape.level.is_none(), "{why}. Or restore on all machines with --level {OLD_LEVEL}");
+            topology = self::topology(backup, survey, shape, seed, OLD_LEVEL)?;
+        }
         let find = |config: &'a NodeConfig| {
             let server = topology.servers.values().find(|server| server.peer_addr() == config.peer_addr());
             server
@@ -68,7 +85,7 @@ impl<'a> Restoration<'a> {
                 .with_context(|| format!("{} is none of the new cluster's servers", config.peer_addr()))
         };
         let targets = targets.iter().map(find).collect::<Result<_>>()?;
-        let restoration = Restoration { backup, targets, topology, seed };
+        let restoration = Restoration { backup, targets, topology, seed, over_limit };
         restoration.check_shards(survey)?;
         restoration.check_servers(survey)?;
         Ok(restoration)
@@ -109,10 +126,14 @@ impl<'a> Restoration<'a> {
         let (limit, manifest) = (self.topology.setting(MAX_MEMORY).unsigned_abs(), &self.backup.manifest);
         // A full shard is a little above its limit, and fits one with the same limit.
         let has_old_limit = manifest.settings.get(MAX_MEMORY) == self.topology.settings.get(MAX_MEMORY);
-        let old = manifest.shards.iter().filter(|_| has_old_limit).map(|old| bytes_in(survey, &old.slots));
+        let old = manifest
+            .shards
+            .iter()
+            .filter(|_| has_old_limit)
+            .map(|old| bytes_in(survey, &old.slots, self.topology.level));
         let most = old.fold(limit, u64::max);
         for shard in &self.topology.shards {
-            let bytes = bytes_in(survey, &shard.slots);
+            let bytes = bytes_in(survey, &shard.slots, self.topology.level);
             ensure!(
                 limit == 0 || bytes <= most,
                 "shard {} would have {bytes} bytes of data, and maxmemory is {limit}: restore with more shards, or configure a higher maxmemory",
@@ -129,7 +150,7 @@ impl<'a> Restoration<'a> {
         let mut needed_by_device: BTreeMap<u64, u64> = BTreeMap::new();
         for (server, config) in &self.targets {
             let here = self.topology.shards.iter().filter(|shard| shard.replica_on(*server).is_some());
-            let bytes: u64 = here.map(|shard| bytes_in(survey, &shard.slots)).sum();
+            let bytes: u64 = here.map(|shard| bytes_in(survey, &shard.slots, self.topology.level)).sum();
             ensure!(
                 bytes <= config.data_memory.at(self.topology.level),
                 "server {server} would have {bytes} bytes of data, and its server-memory leaves {} for data: raise it, or restore to more \
@@ -183,15 +204,25 @@ impl<'a> Restoration<'a> {
     }
 }
 
-fn bytes_in(survey: &Survey, slots: &SlotSet) -> u64 {
-    slots.iter().map(|slot| survey.slot_bytes[slot.index()]).sum()
+/// Servers on other machines are assumed to be as small as the smallest here, so equal machines decide alike.
+fn check_recount(topology: &Topology, survey: &Survey, targets: &[NodeConfig]) -> Result<(), OverLimit> {
+    let limit_of = |config: &NodeConfig| config.data_memory.at(topology.level);
+    let limit = |server| {
+        let own = targets.iter().find(|config| config.peer_addr() == topology.servers[&server].peer_addr());
+        own.map(limit_of).or_else(|| targets.iter().map(limit_of).min()).unwrap_or(u64::MAX)
+    };
+    recount::check(topology, |shard| Recount::of(|level| bytes_in(survey, &shard.slots, level)), limit)
+}
+
+fn bytes_in(survey: &Survey, slots: &SlotSet, level: u16) -> u64 {
+    slots.iter().map(|slot| survey.slots[slot.index()].bytes_at(level)).sum()
 }
 
 fn hex(digits: usize, mut draw: impl FnMut() -> u64) -> String {
     (0..digits).map(|_| format!("{:x}", draw() % 16)).collect()
 }
 
-fn topology(backup: &Backup<'_>, survey: &Survey, shape: &Shape, seed: u64) -> Result<Topology> {
+fn topology(backup: &Backup<'_>, survey: &Survey, shape: &Shape, seed: u64, level: u16) -> Result<Topology> {
     let old = &backup.manifest;
     let first = ShardMachine::restore(&mut survey.bare_shards[0].as_slice())?;
     let first = first.configured().context("the backup has a shard without a configuration")?;
@@ -214,8 +245,16 @@ fn topology(backup: &Backup<'_>, survey: &Survey, shape: &Shape, seed: u64) -> R
         .filter(|(name, _)| name != IMPORT_MODE)
         .chain(shape.settings.clone())
         .collect();
-    let all =
-        serde_json::to_vec(&(old, &shape.servers, usual.shards, replicas, mode, durability, &settings))?;
+    let all = serde_json::to_vec(&(
+        old,
+        &shape.servers,
+        usual.shards,
+        replicas,
+        mode,
+        durability,
+        &settings,
+        level,
+    ))?;
     let mut random = SplitMix64::new(seed ^ u64::from(crc32c::crc32c(&all)));
     let create = MetaCommand::Create(Create {
         cluster_id: hex(32, || random.draw()),
@@ -230,7 +269,7 @@ fn topology(backup: &Backup<'_>, survey: &Survey, shape: &Shape, seed: u64) -> R
             .zip(&shape.servers)
             .map(|(id, server)| NewServer::at(ServerId(id), server.clone()))
             .collect(),
-        level: FEATURE_LEVEL,
+        level,
     });
     let mut meta = MetaMachine::new();
     meta.apply(0, &create.encode())?;

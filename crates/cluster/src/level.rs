@@ -29,6 +29,7 @@ const CHANGES: &[(u16, &str)] = &[
     (3, "Servers of Kvorum 0.2 are rejected, and that version cannot restore new backups."),
     (3, "Memory limits and MEMORY USAGE count allocated memory, so the same data usually counts as more."),
     (3, "A replica stays where it is when the server that it was moving to is lost."),
+    (3, "A slot migration fails instead of evicting keys when the data grows during it."),
     (3, "Slot migrations are pipelined, follow FUNCTION commands, and fail if their target is flushed."),
 ];
 

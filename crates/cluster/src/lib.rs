@@ -19,6 +19,7 @@ mod ids;
 mod leaders;
 pub mod level;
 pub mod plan;
+pub mod recount;
 mod route;
 mod settings;
 mod shard;

@@ -65,6 +65,8 @@ pub enum Feature {
     KeepReplica,
     /// The target of a slot migration accepts several pieces at a time.
     PipelinedMigration,
+    /// A slot migration records whether the operator allows it to evict keys.
+    EvictingMigration,
     /// FLUSHALL and FLUSHDB on the target of a slot migration cover the staged keys.
     StagedFlush,
     /// The target of a slot migration installs the source's scripts and libraries together with the slots.
@@ -104,6 +106,7 @@ impl Feature {
             | Feature::AllocatedSizes
             | Feature::KeepReplica
             | Feature::PipelinedMigration
+            | Feature::EvictingMigration
             | Feature::StagedFlush
             | Feature::StagedLibraries => 3,
         }

@@ -40,7 +40,7 @@ pub use keyspace::eviction::{Choice, Evictor, NoMarks, Order, POLICIES, Policy};
 pub use keyspace::hot_keys::HotKey;
 pub use keyspace::journal::{Recorded, records};
 pub use keyspace::table::{AccessClock, Record};
-pub use keyspace::totals::Totals;
+pub use keyspace::totals::{Tally, Totals};
 pub use keyspace::{BigKey, Garbage, Keys, Keyspace, Settings, Stats};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel};
 pub use moves::export::Export;

@@ -3,14 +3,15 @@
 //! Every replica on a converted server gets all data, so no replica is joining or leaving afterwards. A lost server keeps its
 //! place and its replicas. To the cluster it is a server that is down, until an empty one takes its place or it is removed.
 
-use kvorum_cluster::{FEATURE_LEVEL, ServerId, Stage, Topology, TopologyError};
+use kvorum_cluster::{ServerId, Stage, Topology, TopologyError, recount};
 use std::collections::BTreeSet;
 
-/// The next version of the old topology, at the newest level. The servers in `lost` are not converted.
+/// The next version of the old topology. The servers in `lost` are not converted.
 pub(crate) fn converted(old: &Topology, lost: &BTreeSet<ServerId>) -> Result<Topology, TopologyError> {
     let mut layout = old.layout().clone();
     layout.version += 1;
-    layout.level = FEATURE_LEVEL;
+    // Only the running servers know their memory, and so whether the data fits at the next level.
+    layout.level = recount::OLD_LEVEL;
     layout.last_replica = old.last_replica().0;
     for server in layout.servers.values_mut() {
         server.up = !lost.contains(&server.id);
@@ -54,6 +55,7 @@ mod tests {
 
     fn replicas(lost: &[u64]) -> Vec<u64> {
         let topology = converted(&moving(), &lost.iter().copied().map(ServerId).collect()).unwrap();
+        assert_eq!(topology.level, 2);
         assert_eq!(topology.last_replica(), ReplicaId(4), "no id is given twice");
         assert!(topology.servers.values().all(|server| server.up != lost.contains(&server.id.0)));
         assert!(topology.all_replicas().all(|(shard, replica)| shard.changed && replica.stage.is_settled()));

@@ -211,6 +211,9 @@ pub enum MetaCommand {
         bandwidth: u64,
         /// A shard that is removed when they have finished.
         leaving: Option<ShardId>,
+        /// Whether keys may be evicted to make room for the slots.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        may_evict: bool,
     },
     /// Cancels moves of slots.
     CancelMoves {
@@ -339,6 +342,7 @@ impl MetaCommand {
             MetaCommand::KeepReplica { .. } => Feature::KeepReplica.level(),
             MetaCommand::Relocate { .. } => Feature::Zones.level(),
             MetaCommand::AddShard { .. } | MetaCommand::RemoveShard { .. } => Feature::SlotMigration.level(),
+            MetaCommand::MoveSlots { may_evict: true, .. } => Feature::EvictingMigration.level(),
             MetaCommand::MoveSlots { .. } | MetaCommand::CancelMoves { .. } | MetaCommand::EndMove { .. } => {
                 Feature::SlotMigration.level()
             }
@@ -546,8 +550,10 @@ impl MetaCommand {
             MetaCommand::RemoveShard { shard } => {
                 changed(topology, |layout| layout.remove_shard(topology, *shard))
             }
-            MetaCommand::MoveSlots { transfers, bandwidth, leaving } => {
-                changed(topology, |layout| Ok(layout.queue_moves(transfers, *bandwidth, *leaving)?))
+            MetaCommand::MoveSlots { transfers, bandwidth, leaving, may_evict } => {
+                changed(topology, |layout| {
+                    Ok(layout.queue_moves(transfers, *bandwidth, *leaving, *may_evict)?)
+                })
             }
             MetaCommand::CancelMoves { source } => changed(topology, |layout| {
                 layout.cancel_moves(*source);

@@ -49,6 +49,9 @@ pub struct SlotMove {
     pub bandwidth: u64,
     /// It is to be undone, unless the source has released the slots.
     pub cancelled: bool,
+    /// Whether keys may be evicted to make room for the slots.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_evict: bool,
 }
 
 /// A move that has ended.
@@ -165,6 +168,7 @@ impl Layout {
         transfers: &[Transfer],
         bandwidth: u64,
         leaving: Option<ShardId>,
+        may_evict: bool,
     ) -> Result<(), MoveRefusal> {
         self.may_reshard()?;
         if self.settings.get(IMPORT_MODE).is_some_and(|value| *value != 0) {
@@ -190,7 +194,7 @@ impl Layout {
             moving = moving.with(&transfer.slots);
             self.moves.last += 1;
             let (id, transfer) = (self.moves.last, transfer.clone());
-            self.moves.queue.push(SlotMove { id, transfer, bandwidth, cancelled: false });
+            self.moves.queue.push(SlotMove { id, transfer, bandwidth, cancelled: false, may_evict });
         }
         let Some(id) = leaving else { return Ok(()) };
         let index = self.index_of(id)?;

@@ -27,18 +27,18 @@ impl Topology {
     }
 
     /// The command that adds a shard. Its replicas go to the servers with the fewest replicas, as far as the zones allow. Of these servers, the
-    /// one with the fewest preferred leaders gets the preferred leader.
+    /// one with the fewest preferred leaders gets the preferred leader. The `excluded` servers get no replica.
     ///
     /// # Errors
     /// Why the cluster cannot get another shard now.
-    pub fn next_shard(&self, id_seed: u64) -> Result<MetaCommand, MetaRefusal> {
+    pub fn next_shard(&self, id_seed: u64, excluded: &[ServerId]) -> Result<MetaCommand, MetaRefusal> {
         let shard = self.next_shard_id()?;
         let free = self.free_ports();
         let mut leads: BTreeMap<ServerId, usize> = BTreeMap::new();
         self.shards.iter().for_each(|shard| *leads.entry(shard.replicas[0].server).or_default() += 1);
         let leads = |server: ServerId| leads.get(&server).copied().unwrap_or(0);
         let mut load = self.load();
-        load.retain(|server, _| free[server] > 0);
+        load.retain(|server, _| free[server] > 0 && !excluded.contains(server));
         let (needed, available) = (self.replicas_of_new_shard(), load.len());
         let mut servers: Vec<ServerId> = Vec::new();
         while servers.len() < needed {

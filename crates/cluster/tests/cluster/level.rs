@@ -59,7 +59,7 @@ fn the_level_does_not_rise_during_a_slot_migration() {
     let mut meta = MetaMachine::new();
     meta.apply(0, &MetaCommand::Create(Create { level: 2, ..create(3, 2, Mode::Cluster) }).encode()).unwrap();
     let transfers = vec![Transfer { slots: "0".parse().unwrap(), source: ShardId(0), target: ShardId(1) }];
-    let migrate = MetaCommand::MoveSlots { transfers, bandwidth: 0, leaving: None };
+    let migrate = MetaCommand::MoveSlots { transfers, bandwidth: 0, may_evict: false, leaving: None };
     let migrating = after(&meta.topology().unwrap(), &migrate);
     let raise = |level| MetaCommand::RaiseLevel { level, servers: [1, 2, 3].map(ServerId).into() };
     assert_eq!(raise(3).applied_to(&migrating), Err(MetaRefusal::MigrationInProgress));

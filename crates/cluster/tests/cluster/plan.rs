@@ -20,7 +20,7 @@ fn moves(transfers: &[(&str, u16, u16)], leaving: Option<u16>) -> MetaCommand {
         target: ShardId(target),
     };
     let transfers = transfers.iter().map(transfer).collect();
-    MetaCommand::MoveSlots { transfers, bandwidth: 0, leaving: leaving.map(ShardId) }
+    MetaCommand::MoveSlots { transfers, bandwidth: 0, may_evict: false, leaving: leaving.map(ShardId) }
 }
 
 fn end(topology: &Topology, id: u64, end: MoveEnd) -> Topology {
@@ -121,7 +121,8 @@ fn a_failed_move_is_remembered_longer_than_finished_ones() {
 fn planned(topology: &Topology, weights: &[u64], goal: Goal<'_>) -> (Topology, Vec<Transfer>) {
     let transfers = plan(topology, weights, goal);
     let leaving = if let Goal::Empty(id) = goal { Some(id) } else { None };
-    let command = MetaCommand::MoveSlots { transfers: transfers.clone(), bandwidth: 0, leaving };
+    let command =
+        MetaCommand::MoveSlots { transfers: transfers.clone(), bandwidth: 0, may_evict: false, leaving };
     let queued = command.applied_to(topology).unwrap().unwrap_or_else(|| topology.clone());
     let ids: Vec<u64> = queued.moves.queue.iter().map(|it| it.id).collect();
     (ids.into_iter().fold(queued, |topology, id| end(&topology, id, MoveEnd::Finished)), transfers)

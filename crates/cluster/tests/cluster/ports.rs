@@ -44,7 +44,7 @@ fn a_small_cluster_stores_nothing_about_ports() {
 #[test]
 fn a_new_replica_avoids_the_ports_that_were_freed_last() {
     let full = growing(1, 98);
-    assert_eq!(full.next_shard(1), Err(MetaRefusal::FewServers { needed: 1, available: 0 }));
+    assert_eq!(full.next_shard(1, &[]), Err(MetaRefusal::FewServers { needed: 1, available: 0 }));
     let add = MetaCommand::AddShard { shard: ShardId(98), servers: vec![ServerId(1)], id_seed: 1 };
     assert_eq!(add.applied_to(&full), Err(TopologyError::ServerFull(ServerId(1), 99).into()));
     let freed = [51, 50, 9, 8, 7, 6, 5, 4, 3, 2];

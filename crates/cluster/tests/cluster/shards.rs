@@ -30,7 +30,7 @@ fn led(topology: &Topology) -> View {
 #[test]
 fn a_new_shard_has_founders_and_no_slots_and_is_added_once() {
     let before = growing(3, 3);
-    let command = before.next_shard(7).unwrap();
+    let command = before.next_shard(7, &[]).unwrap();
     assert_eq!(
         String::from_utf8(command.encode()).unwrap(),
         r#"{"format":2,"level":2,"command":{"add_shard":{"shard":3,"servers":[1,2,3],"id_seed":7}}}"#
@@ -41,7 +41,7 @@ fn a_new_shard_has_founders_and_no_slots_and_is_added_once() {
     let replicas: Vec<_> = shard.replicas.iter().map(|replica| (replica.id.0, replica.stage)).collect();
     assert_eq!(replicas, [(10, Stage::Founder), (11, Stage::Founder), (12, Stage::Founder)]);
     assert_eq!(command.applied_to(&topology), Ok(None));
-    let rival = before.next_shard(8).unwrap();
+    let rival = before.next_shard(8, &[]).unwrap();
     assert_eq!(rival.applied_to(&topology), Err(MetaRefusal::NotNextShard(ShardId(3))));
     assert_eq!(command.applied_to(&without_shard(&topology, 3)), Err(MetaRefusal::NotNextShard(ShardId(3))));
 }
@@ -82,8 +82,11 @@ fn a_new_shard_has_the_wanted_replicas_on_servers_that_are_up_and_stay() {
     let leaves = MetaCommand::SetTenure { server: ServerId(4), tenure: ServerState::Leaving };
     let fewer = down(&after(&all, &leaves), 5);
     assert_eq!(servers_of(&with_next_shard(&fewer), 1), [2, 1, 3]);
-    assert_eq!(all.next_shard(1).unwrap().applied_to(&fewer), Err(MetaRefusal::TakesNoReplicas(ServerId(4))));
-    assert_eq!(down(&fewer, 1).next_shard(1), Err(MetaRefusal::FewServers { needed: 3, available: 2 }));
+    assert_eq!(
+        all.next_shard(1, &[]).unwrap().applied_to(&fewer),
+        Err(MetaRefusal::TakesNoReplicas(ServerId(4)))
+    );
+    assert_eq!(down(&fewer, 1).next_shard(1, &[]), Err(MetaRefusal::FewServers { needed: 3, available: 2 }));
     for (replicas, gets) in [(1, 1), (5, 5), (7, 5)] {
         let topology = with_next_shard(&after(&all, &MetaCommand::WantReplicas { replicas }));
         assert_eq!(servers_of(&topology, 1).len(), gets);
@@ -101,7 +104,7 @@ fn clusters_that_get_no_shard() {
         (&growing(130, 4096), MetaRefusal::Shards(4097)),
         (&Topology::new(last).unwrap(), MetaRefusal::NoShardNumber),
     ] {
-        assert_eq!(topology.next_shard(1), Err(refusal.clone()));
+        assert_eq!(topology.next_shard(1, &[]), Err(refusal.clone()));
         assert_eq!(add.applied_to(topology), Err(refusal));
     }
 }
@@ -113,7 +116,10 @@ fn a_shard_is_removed_when_it_leaves_and_has_neither_slots_nor_a_move() {
     let empty = with_next_shard(&growing(3, 1));
     let before = growing(3, 2);
     let transfers = vec![Transfer { slots: before.shards[1].slots.clone(), source, target }];
-    let moving = after(&before, &MetaCommand::MoveSlots { transfers, bandwidth: 0, leaving: Some(source) });
+    let moving = after(
+        &before,
+        &MetaCommand::MoveSlots { transfers, bandwidth: 0, may_evict: false, leaving: Some(source) },
+    );
     let cancelled = after(&moving, &MetaCommand::EndMove { id: 1, end: MoveEnd::Cancelled });
     // The slots are at the target, and the move has not ended.
     let arrived = moving.with_arrived(&BTreeSet::from([1])).unwrap();

@@ -59,7 +59,7 @@ pub(crate) fn after(topology: &Topology, command: &MetaCommand) -> Topology {
 
 /// The topology with one more shard.
 pub(crate) fn with_next_shard(topology: &Topology) -> Topology {
-    after(topology, &topology.next_shard(1000 + topology.version).unwrap())
+    after(topology, &topology.next_shard(1000 + topology.version, &[]).unwrap())
 }
 
 /// The topology after a shard has given its slots to another one, and is removed.
@@ -68,8 +68,10 @@ pub(crate) fn without_shard(topology: &Topology, shard: u16) -> Topology {
     let slots = topology.shard(source).unwrap().slots.clone();
     let target = topology.shards.iter().find(|other| other.id != source).unwrap().id;
     let transfers = Vec::from_iter((!slots.is_empty()).then_some(Transfer { slots, source, target }));
-    let mut topology =
-        after(topology, &MetaCommand::MoveSlots { transfers, bandwidth: 0, leaving: Some(source) });
+    let mut topology = after(
+        topology,
+        &MetaCommand::MoveSlots { transfers, bandwidth: 0, may_evict: false, leaving: Some(source) },
+    );
     if let Some(id) = topology.moves.queue.last().map(|it| it.id) {
         topology = after(&topology, &MetaCommand::EndMove { id, end: MoveEnd::Finished });
     }

@@ -20,7 +20,7 @@ pub struct Totals {
 
 /// Counts over a key, a slot or a database, for all feature levels.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Tally {
+pub struct Tally {
     pub(crate) keys: usize,
     pub(crate) expiring: usize,
     pub(crate) nominal: u64,
@@ -61,19 +61,20 @@ impl Tally {
 
     /// Accounted bytes at a feature level.
     #[inline]
-    pub(crate) fn bytes_at(self, level: u16) -> u64 {
+    pub fn bytes_at(self, level: u16) -> u64 {
         if level.supports(Feature::AllocatedSizes) { self.allocated } else { self.nominal }
     }
 
     /// The tally of a slot whose keys have this one.
     #[inline]
-    pub(crate) fn with_slot(self) -> Tally {
+    pub fn with_slot(self) -> Tally {
         let fixed = u64::from(self.keys > 0) * SLOT_BYTES + u64::from(self.expiring > 0) * SLOT_INDEX_BYTES;
         Tally { allocated: self.allocated + fixed, ..self }
     }
 
+    /// Replaces a part of the sum.
     #[inline]
-    pub(crate) fn change(&mut self, old: Tally, new: Tally) {
+    pub fn change(&mut self, old: Tally, new: Tally) {
         self.keys = self.keys + new.keys - old.keys;
         self.expiring = self.expiring + new.expiring - old.expiring;
         self.nominal = self.nominal + new.nominal - old.nominal;

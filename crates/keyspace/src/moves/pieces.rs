@@ -80,7 +80,9 @@ impl Pieces {
             self.close();
         }
         self.open.texts += cost;
+        let before = self.open.bytes.len();
         argv::put_varint(&mut self.open.bytes, len);
+        self.bytes += self.open.bytes.len() - before;
     }
 
     fn append(&mut self, mut part: &[u8]) {
@@ -105,7 +107,25 @@ impl Pieces {
 
     fn close(&mut self) {
         if !self.open.bytes.is_empty() {
-            self.full.push_back(std::mem::take(&mut self.open));
+            // The clone has no spare capacity, so a backlog takes as much memory as its length says.
+            self.full.push_back(self.open.clone());
+            self.open.bytes.clear();
+            self.open.texts = 0;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_counted_bytes_are_the_allocated_ones() {
+        let mut pieces = Pieces::default();
+        for _ in 0..20 {
+            pieces.text(&[b"head", &vec![0; 100_000]], 1);
+        }
+        let counted = pieces.bytes();
+        assert_eq!(pieces.take_all().iter().map(|piece| piece.bytes.capacity()).sum::<usize>(), counted);
     }
 }

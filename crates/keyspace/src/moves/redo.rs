@@ -14,8 +14,6 @@ use crate::{
 };
 use std::{collections::VecDeque, sync::Arc};
 
-/// A stream that holds more than this is interrupted by the next command.
-const BACKLOG_BYTES: usize = 256 << 20;
 /// A command takes as long as this many short texts of a value.
 const COMMAND_COST: usize = 4;
 
@@ -27,6 +25,10 @@ pub(crate) struct Redo {
     pieces: Pieces,
     /// Bytes of the pieces that were taken.
     taken: u64,
+    /// The next change beyond this offset interrupts the stream.
+    max_offset: u64,
+    /// Bytes of the largest command. It is not counted for `max_offset`, because no throttle can divide it.
+    largest: u64,
     /// The scripts that the stream had last.
     scripts: Option<Arc<Known>>,
     interrupted: Option<&'static str>,
@@ -50,20 +52,33 @@ impl Redo {
         self.exported.fill(false);
     }
 
+    /// Whether the stream takes another change. Interrupts it if it has outgrown its limit.
+    fn admit(&mut self) -> bool {
+        if self.offset() > self.max_offset.saturating_add(self.largest) {
+            self.interrupt("the target has not kept up with the writes");
+        }
+        self.interrupted.is_none()
+    }
+
+    fn offset(&self) -> u64 {
+        self.taken + self.pieces.bytes() as u64
+    }
+
     pub(crate) fn expired_fields(&mut self, db: u16, key: Key<'_>, now_ms: u64, limit: usize) {
-        if self.exported[key.at.slot.index()] {
+        if self.exported[key.at.slot.index()] && self.admit() {
             self.record(EXPIRED_FIELDS, &[db.into(), now_ms, limit as u64], key.bytes);
         }
     }
 
     fn command(&mut self, args: Args<'_>, Ran { db, now_ms, seed, serving }: Ran<'_>) {
-        if self.pieces.bytes() > BACKLOG_BYTES {
-            return self.interrupt("the target has not kept up with the writes");
+        if !self.admit() {
+            return;
         }
         self.begin(COMMAND, &[db.into(), now_ms, seed, serving.map_or(0, |key| key.len() as u64 + 1)]);
         self.head.extend_from_slice(serving.unwrap_or_default());
         let mut packed = Vec::new();
         argv::pack(&mut packed, args.iter().copied());
+        self.largest = self.largest.max(packed.len() as u64);
         self.pieces.text(&[&self.head, &packed], COMMAND_COST);
     }
 
@@ -87,6 +102,8 @@ impl Keyspace {
             exported,
             pieces,
             taken: 0,
+            max_offset: u64::MAX,
+            largest: 0,
             scripts: None,
             interrupted: None,
             head: Vec::new(),
@@ -100,7 +117,14 @@ impl Keyspace {
 
     /// Bytes of the redo stream since its start, whether they were [taken](Self::take_redo) or not.
     pub fn redo_offset(&self) -> u64 {
-        self.redo.as_ref().map_or(0, |redo| redo.taken + redo.pieces.bytes() as u64)
+        self.redo.as_ref().map_or(0, |redo| redo.offset())
+    }
+
+    /// Interrupts the redo stream, and frees its records, when it grows beyond this [offset](Self::redo_offset).
+    pub fn cap_redo(&mut self, max_offset: u64) {
+        if let Some(redo) = &mut self.redo {
+            redo.max_offset = max_offset;
+        }
     }
 
     /// Copies slots, whose changes are in the redo stream from now on. The copy has its place behind the records so far.
@@ -137,7 +161,9 @@ impl Keyspace {
     /// Notes a key that has expired or was evicted.
     #[inline]
     pub(crate) fn record_removal(&mut self, db: u16, key: Key<'_>) {
-        if let Some(redo) = self.redo.as_mut().filter(|redo| redo.exported[key.at.slot.index()]) {
+        if let Some(redo) = self.redo.as_mut().filter(|redo| redo.exported[key.at.slot.index()])
+            && redo.admit()
+        {
             redo.record(REMOVAL, &[db.into()], key.bytes);
         }
     }

@@ -56,7 +56,7 @@ pub enum Purpose<'a> {
     /// For as much of its data as possible. A value that cannot be is left out, and its database and key are added here.
     Salvage(&'a mut Vec<(u16, Vec<u8>)>),
     /// For some of its keys. The function gets the database, the slot and the accounted bytes of each key, and says whether to keep it.
-    Select(&'a mut dyn FnMut(u16, Slot, u64) -> bool),
+    Select(&'a mut dyn FnMut(u16, Slot, Tally) -> bool),
 }
 
 /// Texts of a collection that a check holds at a time; an even number.
@@ -270,11 +270,9 @@ fn read_database<R: BufRead>(
                 return Err(RestoreError::Malformed("a key that is not in order"));
             }
             let is_kept = match (&data, &mut *purpose) {
-                (Some(data), Purpose::Select(keeps)) => keeps(
-                    db,
-                    slot,
-                    Tally::of_parts(&key, data.content(), deadline_ms).bytes_at(keyspace.rules.level),
-                ),
+                (Some(data), Purpose::Select(keeps)) => {
+                    keeps(db, slot, Tally::of_parts(&key, data.content(), deadline_ms))
+                }
                 _ => !is_check,
             };
             match (data, &mut *purpose) {

@@ -74,7 +74,7 @@ impl AdminClient {
     /// [`AdminError::Refused`].
     pub fn describe(&mut self) -> BoxFuture<'_, Result<Description, AdminError>> {
         Box::pin(async move {
-            let reply = self.client.describe(rpc::DescribeRequest {}).await;
+            let reply = self.client.describe(rpc::DescribeRequest::default()).await;
             Ok(Description::from(reply.map_err(|status| self.refused(&status))?.into_inner()))
         })
     }
@@ -250,11 +250,12 @@ impl AdminClient {
     }
 
     /// Raises the active level to the highest one that all servers know. No server can go back afterwards.
+    /// With `allow_over_limit`, the new level may evict keys or reject writes.
     ///
     /// # Errors
     /// [`AdminError::Refused`] with the reason.
-    pub async fn finish_upgrade(&mut self) -> Result<(), AdminError> {
-        self.change(Change::Finish(rpc::FinishUpgrade {})).await
+    pub async fn finish_upgrade(&mut self, allow_over_limit: bool) -> Result<(), AdminError> {
+        self.change(Change::Finish(rpc::FinishUpgrade { allow_over_limit })).await
     }
 
     /// Plans a change of shards or slots and, unless it is a dry run, begins it.

@@ -223,9 +223,9 @@ impl Admin for AdminService {
 
     async fn describe(
         &self,
-        _: Request<rpc::DescribeRequest>,
+        request: Request<rpc::DescribeRequest>,
     ) -> Result<Response<rpc::DescribeReply>, Status> {
-        Ok(Response::new(self.node.describe().into()))
+        Ok(Response::new(self.node.answer_describe(request.into_inner())))
     }
 
     async fn create(
@@ -382,6 +382,11 @@ impl Admin for AdminService {
 }
 
 impl Node {
+    fn answer_describe(&self, request: rpc::DescribeRequest) -> rpc::DescribeReply {
+        let recount = request.with_recount.then(|| self.0.budgets.recount().into());
+        rpc::DescribeReply { recount, ..self.describe().into() }
+    }
+
     /// Answers a request that another server sent through its [`PeerRpc`](crate::PeerRpc).
     ///
     /// # Errors
@@ -389,7 +394,7 @@ impl Node {
     pub fn answer(&self, call: Call) -> BoxFuture<'_, Result<Answer, String>> {
         Box::pin(async move {
             match call {
-                Call::Describe(_) => Ok(Answer::Describe(self.describe().into())),
+                Call::Describe(request) => Ok(Answer::Describe(self.answer_describe(request))),
                 Call::Renew(request) => self.answer_rejoin(&request).map(Answer::Renew),
                 Call::Adopt(request) => self.answer_adopt(request).await.map(Answer::Adopt),
                 Call::Replace(request) => self.0.changes.answer_replace(request).await.map(Answer::Replace),

@@ -111,6 +111,7 @@ impl From<Description> for rpc::DescribeReply {
             why,
         });
         rpc::DescribeReply {
+            recount: None,
             server_hex: description.server_hex,
             cluster_id: description.cluster_id.unwrap_or_default(),
             server_id: description.server_id,

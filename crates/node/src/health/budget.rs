@@ -5,10 +5,12 @@
 //! level, accounted sizes are too low and servers may keep a full copy of a shard during a snapshot, so a cache evicts much earlier.
 
 use crate::health::capacity::Capacity;
+use crate::health::staging;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::shard::Shard;
 use crate::shard::memory::Allowed;
+use kvorum_cluster::recount::{NEW_LEVEL, OLD_LEVEL};
 use kvorum_cluster::{Feature, FeatureLevel, ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
@@ -70,10 +72,29 @@ impl MeasuredMemory {
 }
 
 /// What a server announces about its memory.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Announced {
     limit: DataLimit,
     measured: Option<MeasuredMemory>,
+    staged: Sizes,
+    is_migrating: bool,
+}
+
+impl Announced {
+    /// The server, whose replicas had the sizes `there`. Those `here` are newer, if it lags or is down.
+    fn server(&self, there: &Sizes, here: &Sizes, level: u16) -> Server {
+        let limit = staging::limit_beside(self.limit.at(level), self.staged.values().sum());
+        let mut server = Server::of(limit, there.iter().map(|(id, bytes)| *here.get(id).unwrap_or(bytes)));
+        // Sizes from before and after a handover would count its slots twice.
+        if self.is_migrating && (!self.staged.is_empty() || there.keys().any(|id| !here.contains_key(id))) {
+            server.all = server.all.min(there.values().sum());
+        }
+        Server { measured: self.measured, ..server }
+    }
+}
+
+fn from_wire(sizes: impl IntoIterator<Item = (u32, u64)>) -> Sizes {
+    sizes.into_iter().filter_map(|(id, bytes)| Some((ShardId(u16::try_from(id).ok()?), bytes))).collect()
 }
 
 /// The memory of this server and of the others.
@@ -93,7 +114,7 @@ impl Budgets {
         capacity: Arc<Capacity>,
         limit: DataLimit,
     ) -> Budgets {
-        let own = Mutex::new(Announced { limit, measured: None });
+        let own = Mutex::new(Announced { limit, measured: None, staged: Sizes::new(), is_migrating: false });
         Budgets { shards, views, capacity, own, others: Mutex::default() }
     }
 
@@ -101,24 +122,38 @@ impl Budgets {
     pub(crate) fn learn(&self, server: ServerId, holdings: Option<&rpc::Holdings>) {
         let mut others = self.others.lock();
         let Some(holdings) = holdings else { return drop(others.remove(&server)) };
-        let sizes = holdings
-            .shards
-            .iter()
-            .filter_map(|(id, bytes)| Some((ShardId(u16::try_from(*id).ok()?), *bytes)));
         let limit = DataLimit {
             allocated: holdings.allocated_memory.unwrap_or(holdings.memory),
             legacy: holdings.memory,
         };
         let measured =
             holdings.measured.map(|rpc::MeasuredMemory { data, capacity }| MeasuredMemory { data, capacity });
-        others.insert(server, (Announced { limit, measured }, sizes.collect()));
+        let staged = from_wire(holdings.staged.clone());
+        let announced = Announced { limit, measured, staged, is_migrating: holdings.migrating };
+        others.insert(server, (announced, from_wire(holdings.shards.clone())));
     }
 
-    /// Forgets the sizes of removed shards, and the measurements of servers that are down.
+    /// Forgets the sizes of removed shards, and the measurements of servers that are down. Their replicas count with
+    /// the sizes that they will have again, because slots may migrate meanwhile.
     pub(crate) fn follow(&self, topology: &Topology) {
-        for (server, (announced, sizes)) in &mut *self.others.lock() {
+        let mut others = self.others.lock();
+        let mut living = Sizes::new();
+        for (id, bytes) in
+            others.iter().filter(|(id, _)| topology.is_up(**id)).flat_map(|(_, (_, sizes))| sizes)
+        {
+            let largest = living.entry(*id).or_default();
+            *largest = (*largest).max(*bytes);
+        }
+        for (server, (announced, sizes)) in &mut *others {
             sizes.retain(|shard, _| !topology.has_removed(*shard));
-            announced.measured.take_if(|_| !topology.is_up(*server));
+            if !topology.is_up(*server) {
+                announced.measured = None;
+                announced.staged.clear();
+                announced.is_migrating = !topology.moves.queue.is_empty();
+                for (id, bytes) in sizes {
+                    *bytes = living.get(id).copied().unwrap_or(*bytes);
+                }
+            }
         }
     }
 
@@ -141,27 +176,51 @@ impl Budgets {
         self.shards.all().iter().map(Shard::level).fold(self.views.level(), u16::max)
     }
 
-    /// The accounted bytes that another server, or this one, can still take; `None` for no limit.
-    pub(crate) fn free(&self, other: Option<ServerId>) -> Option<u64> {
-        let (announced, sizes) = match other {
-            Some(server) => self.others.lock().get(&server).cloned()?,
-            None => self.here(),
+    /// Whether staged keys have lowered the limit of this server to far below its data.
+    pub(crate) fn is_overcommitted(&self) -> bool {
+        let (own, sizes) = self.here();
+        let limit = own.limit.at(self.level());
+        let server = own.server(&sizes, &sizes, self.level());
+        server.memory < limit && server.all.saturating_sub(server.memory) > limit / LAG_PART
+    }
+
+    /// The staged keys on each server.
+    pub(super) fn staged(&self, me: Option<ServerId>) -> BTreeMap<ServerId, Sizes> {
+        let own = me.map(|me| (me, self.shards.staged()));
+        self.others
+            .lock()
+            .iter()
+            .map(|(id, (announced, _))| (*id, announced.staged.clone()))
+            .chain(own)
+            .collect()
+    }
+
+    /// How [`Feature::AllocatedSizes`] affects this server, and the shards that it leads.
+    pub(crate) fn recount(&self) -> rpc::Recount {
+        let led = self.shards.led();
+        let sizes = |level| {
+            let size = |shard: &Shard| shard.with_keyspace(|keyspace| keyspace.used_memory_at(level));
+            led.iter().map(|shard| (shard.id().0.into(), size(shard))).collect()
         };
-        let memory = announced.limit.at(self.level());
-        (memory < u64::MAX).then(|| memory.saturating_sub(sizes.values().sum()))
+        let limit = self.own.lock().limit.allocated;
+        rpc::Recount { limit, old_sizes: sizes(OLD_LEVEL), new_sizes: sizes(NEW_LEVEL) }
     }
 
     fn here(&self) -> (Announced, Sizes) {
-        let own = *self.own.lock();
-        (own, self.shards.sizes())
+        let own = self.own.lock().clone();
+        // In this order, keys that are activated meanwhile do not count twice.
+        let sizes = self.shards.sizes(self.views.current().as_ref().map(|view| &view.topology.moves));
+        (Announced { staged: self.shards.staged(), ..own }, sizes)
     }
 
     /// The announcement of this server.
     pub(crate) fn holdings(&self) -> rpc::Holdings {
-        let (Announced { limit, measured }, sizes) = self.here();
+        let (Announced { limit, measured, staged, .. }, sizes) = self.here();
         rpc::Holdings {
             memory: limit.legacy,
             shards: sizes.into_iter().map(|(id, bytes)| (id.0.into(), bytes)).collect(),
+            staged: staged.into_iter().map(|(id, bytes)| (id.0.into(), bytes)).collect(),
+            migrating: self.views.current().is_some_and(|view| !view.topology.moves.queue.is_empty()),
             allocated_memory: Some(limit.allocated),
             measured: measured
                 .map(|MeasuredMemory { data, capacity }| rpc::MeasuredMemory { data, capacity }),
@@ -170,11 +229,7 @@ impl Budgets {
 
     /// The memory for data and the replicas of each server that has announced them, and of this one.
     pub(super) fn of_servers(&self, me: Option<ServerId>) -> BTreeMap<ServerId, (u64, Sizes)> {
-        self.of_servers_at(me, self.level())
-    }
-
-    /// The same with the limits of a feature level.
-    pub(crate) fn of_servers_at(&self, me: Option<ServerId>, level: u16) -> BTreeMap<ServerId, (u64, Sizes)> {
+        let level = self.level();
         let mut servers = self.others.lock().clone();
         servers.extend(me.map(|me| (me, self.here())));
         servers.into_iter().map(|(id, (announced, sizes))| (id, (announced.limit.at(level), sizes))).collect()
@@ -182,30 +237,33 @@ impl Budgets {
 
     /// Gives each replica here the limits for the entries that it proposes.
     pub(crate) fn divide_memory(&self) {
-        // The levels are read before the sizes, which change with them.
-        let shards: Vec<(u16, Shard)> =
-            self.shards.all().into_iter().map(|shard| (shard.level(), shard)).collect();
-        let level = self.level();
-        let (own, sizes) = self.here();
-        // The sizes here are newer than those of a server that lags or is down.
-        let known = |announced: &Announced, there: &Sizes| {
-            let sizes = there.iter().map(|(id, bytes)| *sizes.get(id).unwrap_or(bytes));
-            Server { measured: announced.measured, ..Server::of(announced.limit.at(level), sizes) }
-        };
-        let here = known(&own, &sizes);
-        let others: BTreeMap<u64, Server> = self
-            .others
-            .lock()
-            .iter()
-            .map(|(id, (announced, there))| (id.0, known(announced, there)))
+        // Held to the end, so that two calls do not mix their results.
+        let mut announced = self.others.lock();
+        // Levels and marks are read before the sizes, which change with them.
+        let shards: Vec<_> = self
+            .shards
+            .all()
+            .into_iter()
+            .map(|shard| (shard.level(), shard.handovers().mark(), shard))
             .collect();
-        for (sized_at, shard) in shards {
+        let level = self.level();
+        let (mut own, sizes) = self.here();
+        if let Some(view) = self.views.current() {
+            // The keys of a migration that has ended are about to be discarded. Nothing is evicted for them.
+            for server in announced.values_mut().map(|(it, _)| it).chain([&mut own]) {
+                server.staged.retain(|shard, _| view.topology.moves.running_on(*shard).is_some());
+            }
+        }
+        let here = own.server(&sizes, &sizes, level);
+        let others: BTreeMap<u64, Server> =
+            announced.iter().map(|(id, (it, there))| (id.0, it.server(there, &sizes, level))).collect();
+        for (sized_at, mark, shard) in shards {
             let status = shard.status();
             let used = sizes.get(&shard.id()).copied().unwrap_or(0);
             let voters =
                 status.voters.iter().filter_map(|voter| others.get(&status.members.get(voter)?.server));
             let is_short = self.capacity.is_memory_short(|| Arc::clone(&status));
-            shard.limit_memory(Allowed { is_short, sized_at, ..allowed(used, &here, voters, level) });
+            shard.limit_memory(Allowed { is_short, sized_at, mark, ..allowed(used, &here, voters, level) });
         }
     }
 }
@@ -271,6 +329,11 @@ impl Server {
     }
 }
 
+/// The size at which a server with these replicas evicts keys, without [`Feature::AllocatedSizes`].
+pub(crate) fn legacy_cache_limit(memory: u64, sizes: &[u64]) -> u64 {
+    Server::of(memory, sizes.iter().copied()).for_cache()
+}
+
 /// The part of a server's limit that replicas of these sizes take. The limit of a cache is where it evicts.
 pub(super) fn utilization(memory: u64, sizes: &[u64], is_cache: bool) -> f64 {
     let server = Server::of(memory, sizes.iter().copied());
@@ -309,6 +372,17 @@ mod tests {
     }
 
     const MB: u64 = 1 << 20;
+
+    #[test]
+    fn migrating_slots_count_once_and_only_many_staged_keys_lower_the_limit() {
+        let there = from_wire([(0, 2000), (1, 1000)]);
+        for (bytes, limit) in [(100, 3200), (150, 3150)] {
+            let staged = from_wire([(1, bytes)]);
+            let announced = Announced { limit: 3200.into(), measured: None, staged, is_migrating: true };
+            let server = announced.server(&there, &from_wire([(1, 1000 + bytes)]), 3);
+            assert_eq!((server.memory, server.all), (limit, 3000));
+        }
+    }
 
     #[test]
     fn a_cache_has_the_limit_of_other_data_from_level_3_on() {

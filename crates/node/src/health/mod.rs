@@ -9,3 +9,4 @@ pub(crate) mod placement;
 pub(crate) mod pool;
 pub(crate) mod ready;
 pub(crate) mod redundancy;
+pub(crate) mod staging;

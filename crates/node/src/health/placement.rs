@@ -56,13 +56,13 @@ impl Placement {
         move |topology, server, shard| usage.fits(topology, server, shard)
     }
 
-    fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         let me = self.local.identity().server_id;
         let is_exhausted = self.resources.is_disk_full() || self.resources.is_memory_short();
         let mut all = self.space.lock().clone();
         all.extend(me.map(|me| (me, space(self.disk_free_bytes(), is_exhausted))));
         let evicts = self.views.evicts() && !self.views.level().supports(Feature::AllocatedSizes);
-        Usage { memory: self.budgets.of_servers(me), space: all, evicts }
+        Usage { memory: self.budgets.of_servers(me), staged: self.budgets.staged(me), space: all, evicts }
     }
 }
 
@@ -71,13 +71,30 @@ fn space(free_bytes: Option<u64>, is_exhausted: bool) -> Option<u64> {
 }
 
 /// The announcements at one moment.
-struct Usage {
+pub(crate) struct Usage {
     memory: BTreeMap<ServerId, (u64, BTreeMap<ShardId, u64>)>,
-    space: BTreeMap<ServerId, Option<u64>>,
-    evicts: bool,
+    staged: BTreeMap<ServerId, BTreeMap<ShardId, u64>>,
+    pub(crate) space: BTreeMap<ServerId, Option<u64>>,
+    /// Whether the lower limit of a cache below level 3 applies.
+    pub(crate) evicts: bool,
 }
 
 impl Usage {
+    /// The data limit of a server; `u64::MAX` if it has none or has announced none.
+    pub(crate) fn limit(&self, server: ServerId) -> u64 {
+        self.memory.get(&server).map_or(u64::MAX, |(limit, _)| *limit)
+    }
+
+    /// Bytes of the keys that a replica has staged.
+    pub(crate) fn staged(&self, server: ServerId, shard: ShardId) -> u64 {
+        self.staged.get(&server).and_then(|staged| staged.get(&shard)).copied().unwrap_or(0)
+    }
+
+    /// Free disk space of a server; `None` while its disk or memory is exhausted.
+    pub(crate) fn free_disk(&self, server: ServerId) -> Option<u64> {
+        self.space.get(&server).copied().unwrap_or(Some(u64::MAX))
+    }
+
     fn fits(&self, topology: &Topology, server: ServerId, shard: &Shard) -> bool {
         self.fits_on_disk(topology, server, shard) && self.fits_in_memory(topology, server, shard)
     }
@@ -87,17 +104,16 @@ impl Usage {
         let arriving = topology.replicas_on(server).filter(|(_, replica)| !replica.stage.has_arrived());
         let shards = arriving.map(|(other, _)| other).chain([shard, shard]);
         let needed = shards.map(|shard| self.size(topology, shard)).fold(0, u64::saturating_add);
-        self.space.get(&server).is_none_or(|space| space.is_some_and(|free| free >= needed))
+        self.free_disk(server).is_some_and(|free| free >= needed)
     }
 
     fn fits_in_memory(&self, topology: &Topology, server: ServerId, shard: &Shard) -> bool {
         let holders = || shard.replicas.iter().filter_map(|replica| topology.server(replica.server));
-        // A cache is always full. An operator who takes a server away from it accepts that it shrinks.
-        let is_cache = self.evicts && !holders().any(|holder| holder.tenure.is_parting());
         let used = |server: ServerId, added: Option<&Shard>| {
             let shards = topology.replicas_on(server).map(|(other, _)| other).chain(added);
-            let sizes: Vec<u64> = shards.map(|shard| self.size(topology, shard)).collect();
-            self.memory.get(&server).map_or(0.0, |(memory, _)| utilization(*memory, &sizes, is_cache))
+            let size = |shard: &Shard| self.size(topology, shard) + self.staged(server, shard.id);
+            let sizes: Vec<u64> = shards.map(size).collect();
+            self.memory.get(&server).map_or(0.0, |(memory, _)| utilization(*memory, &sizes, self.evicts))
         };
         let after = used(server, Some(shard));
         // A server of a nearly full cluster can be replaced by one of the same size.
@@ -106,9 +122,89 @@ impl Usage {
     }
 
     /// Bytes of the largest replica of a shard that is up.
-    fn size(&self, topology: &Topology, shard: &Shard) -> u64 {
+    pub(crate) fn size(&self, topology: &Topology, shard: &Shard) -> u64 {
         let living = shard.replicas.iter().filter(|replica| topology.is_up(replica.server));
         let sizes = living.filter_map(|replica| self.memory.get(&replica.server)?.1.get(&shard.id));
         sizes.max().copied().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::health::budget::legacy_cache_limit;
+    use kvorum_cluster::{
+        Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, Mode, NewServer, ServerState,
+    };
+
+    pub(crate) const LIMIT: u64 = 128_000;
+
+    /// Equal servers, and shards of these sizes.
+    pub(crate) fn cluster(servers: u64, replicas: u16, sizes: &[u64]) -> (Topology, Usage) {
+        let server =
+            |n| NewServer { id: ServerId(n), host: format!("h{n}"), base_port: 7000, peer: None, zone: None };
+        let create = MetaCommand::Create(Create {
+            servers: (1..=servers).map(server).collect(),
+            shards: sizes.len() as u16,
+            replicas,
+            cluster_id: "c".to_owned(),
+            mode: Mode::Cluster,
+            durability: Durability::QuorumFsync,
+            databases: 1,
+            hash_seed: [0; 16],
+            id_seed: 1,
+            level: FEATURE_LEVEL,
+        });
+        let mut meta = MetaMachine::new();
+        meta.apply(0, &create.encode()).unwrap();
+        let topology = Topology::clone(&meta.topology().unwrap());
+        let sizes: BTreeMap<_, _> = (0..).map(ShardId).zip(sizes.iter().copied()).collect();
+        let memory = topology.servers.keys().map(|id| (*id, (LIMIT, sizes.clone()))).collect();
+        (topology, Usage { memory, staged: BTreeMap::new(), space: BTreeMap::new(), evicts: false })
+    }
+
+    /// The last server that has no replica of the first shard.
+    fn candidate(topology: &Topology) -> ServerId {
+        *topology.servers.keys().rfind(|id| topology.shards[0].replica_on(**id).is_none()).unwrap()
+    }
+
+    fn fits(topology: &Topology, usage: &Usage) -> bool {
+        usage.fits(topology, candidate(topology), &topology.shards[0])
+    }
+
+    #[test]
+    fn no_cache_shrinks_for_a_replica_even_when_a_server_leaves() {
+        for (limit, evicts) in [(LIMIT, false), (legacy_cache_limit(LIMIT, &[1; 4]), true)] {
+            for (percent, expected) in [(22, true), (23, false), (33, false)] {
+                let (topology, mut usage) = cluster(4, 3, &[limit * percent / 100; 4]);
+                usage.evicts = evicts;
+                let server = topology.shards[0].replicas[0].server;
+                let leave = MetaCommand::SetTenure { server, tenure: ServerState::Leaving };
+                let leaving = leave.applied_to(&topology).unwrap().unwrap();
+                assert_eq!([fits(&topology, &usage), fits(&leaving, &usage)], [expected; 2], "{percent} %");
+            }
+        }
+    }
+
+    #[test]
+    fn a_full_shard_fits_on_an_empty_server_that_is_no_smaller() {
+        let (topology, mut usage) = cluster(4, 3, &[LIMIT + 100]);
+        assert!(fits(&topology, &usage));
+        usage.memory.insert(candidate(&topology), (LIMIT * 98 / 100, BTreeMap::new()));
+        assert!(!fits(&topology, &usage));
+    }
+
+    #[test]
+    fn a_disk_needs_room_for_two_snapshots_and_for_replicas_on_their_way() {
+        let (before, mut usage) = cluster(3, 1, &[100, 50]);
+        let server = candidate(&before);
+        let add = MetaCommand::AddReplica { shard: ShardId(1), server, id_seed: 9 };
+        let after = add.applied_to(&before).unwrap().unwrap();
+        for (free, expected) in
+            [(None, [false; 2]), (Some(199), [false; 2]), (Some(249), [true, false]), (Some(250), [true; 2])]
+        {
+            usage.space.insert(server, free);
+            assert_eq!([fits(&before, &usage), fits(&after, &usage)], expected, "{free:?}");
+        }
     }
 }

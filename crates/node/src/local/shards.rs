@@ -1,7 +1,7 @@
 //! The open replicas on this server: those of shards, and that of the meta group.
 
 use crate::shard::Shard;
-use kvorum_cluster::{ServerId, ShardId};
+use kvorum_cluster::{Moves, ServerId, ShardId};
 use kvorum_raft::Group;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,13 +35,30 @@ impl Shards {
         self.open.borrow().values().filter(|shard| shard.serves()).cloned().collect()
     }
 
-    /// Bytes that the data of each replica take, with the keys that are arriving.
-    pub(crate) fn sizes(&self) -> BTreeMap<ShardId, u64> {
-        self.open
-            .borrow()
-            .iter()
-            .map(|(id, shard)| (*id, shard.used_bytes() + shard.staged_bytes()))
-            .collect()
+    /// Bytes that the data of each replica take, without staged keys. Slots that a target has activated do not
+    /// count for a replica of the source that has yet to apply their release.
+    pub(crate) fn sizes(&self, moves: Option<&Moves>) -> BTreeMap<ShardId, u64> {
+        let open = self.open.borrow();
+        let mut sizes: BTreeMap<_, _> =
+            open.iter().map(|(id, shard)| (*id, (shard.handovers().ended(), shard.used_bytes()))).collect();
+        let recent = moves.into_iter().flat_map(|moves| {
+            let ended = moves.ended.iter().map(|it| (it.id, &it.transfer));
+            ended.chain(moves.queue.iter().map(|it| (it.id, &it.transfer)))
+        });
+        for (id, transfer) in recent {
+            if let Some((_, bytes)) = sizes.get_mut(&transfer.source).filter(|(ended, _)| *ended < id)
+                && let Some(target) = open.get(&transfer.target)
+            {
+                *bytes = bytes.saturating_sub(target.handovers().arrived_by(id));
+            }
+        }
+        sizes.into_iter().map(|(id, (_, bytes))| (id, bytes)).collect()
+    }
+
+    /// Bytes of the staged keys of each replica that has any.
+    pub(crate) fn staged(&self) -> BTreeMap<ShardId, u64> {
+        let open = self.open.borrow();
+        open.iter().map(|(id, shard)| (*id, shard.staged_bytes())).filter(|(_, bytes)| *bytes > 0).collect()
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<ShardId, Shard>> {

@@ -9,7 +9,7 @@ use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::membership::meta;
 use crate::membership::serving::Serving;
-use crate::membership::upgrade::present_build;
+use crate::membership::upgrade::{NO_SIZE, check_recount, report};
 use crate::peer::liveness::Peers;
 use crate::peer::rpc::{Answer, Call, CallError};
 use futures::future::BoxFuture;
@@ -74,7 +74,7 @@ impl MetaChanges {
     pub(crate) fn change_when_led(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, String>> {
         Box::pin(async move {
             let deadline = Instant::now() + ELECTION_TIMEOUT;
-            let is_election = |why: &str| why.contains(NO_LEADER) || why.contains(NOT_LEADER);
+            let is_election = |why: &str| [NO_LEADER, NOT_LEADER, NO_SIZE].iter().any(|it| why.contains(it));
             loop {
                 match self.change(change.clone()).await {
                     Err(why) if is_election(&why) && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
@@ -133,8 +133,8 @@ impl MetaChanges {
         let view = self.view_of(&request.cluster_id)?;
         let topology = &view.topology;
         match change {
-            Change::Finish(_) => {
-                return self.finish_upgrade(topology).await.map(|()| rpc::ChangeReply::default());
+            Change::Finish(request) => {
+                return self.finish_upgrade(topology, request).await.map(|()| rpc::ChangeReply::default());
             }
             Change::Users(changes) => return self.answer_users(&changes).await,
             Change::Reshard(command) => return self.answer_reshard(&command).await,
@@ -281,15 +281,15 @@ impl MetaChanges {
     }
 
     /// On the leader of the meta group: raises the active level to the highest one that all servers know.
-    async fn finish_upgrade(&self, topology: &Topology) -> Result<(), String> {
+    async fn finish_upgrade(&self, topology: &Topology, request: rpc::FinishUpgrade) -> Result<(), String> {
         let asking = topology
             .servers
             .values()
-            .map(|server| present_build(&self.local, self.peers.rpc(), topology, server));
+            .map(|server| report(&self.local, &self.placement.budgets, self.peers.rpc(), topology, server));
         let builds = futures::future::try_join_all(asking).await?;
-        let (Some((server, oldest)), Some((_, newest))) = (
-            builds.iter().min_by_key(|(_, build)| build.level),
-            builds.iter().max_by_key(|(_, build)| build.level),
+        let (Some((server, oldest, _)), Some((_, newest, _))) = (
+            builds.iter().min_by_key(|(_, build, _)| build.level),
+            builds.iter().max_by_key(|(_, build, _)| build.level),
         ) else {
             return Ok(());
         };
@@ -300,6 +300,11 @@ impl MetaChanges {
             ));
         }
         let (level, servers) = (oldest.level, topology.servers.keys().copied().collect());
+        let recounts =
+            level.supports(Feature::AllocatedSizes) && !topology.level.supports(Feature::AllocatedSizes);
+        if recounts && !request.allow_over_limit {
+            check_recount(topology, &builds.iter().map(|(server, _, recount)| (*server, recount)).collect())?;
+        }
         // Older versions cannot read this entry, even if applying it is rejected. To keep rollback possible
         // after a failure, it is checked against the very topology that it will be applied to.
         let _exclusive = self.proposing.write().await;

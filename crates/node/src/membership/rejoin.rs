@@ -88,7 +88,7 @@ impl Rejoins {
     /// Asks the server at the address of `server` for its identity. That is the address in the topology, which a successor inherits. The
     /// address book may have another one, where the server was heard for a while.
     async fn server_at(&self, server: &Server) -> Option<rpc::DescribeReply> {
-        let asking = Call::Describe(rpc::DescribeRequest {});
+        let asking = Call::Describe(rpc::DescribeRequest::default());
         match self.peers.rpc().call(ANY_SERVER, &server.peer_addr(), asking, TIMEOUT).await {
             Ok(Answer::Describe(found)) => Some(found),
             _ => None,

@@ -3,9 +3,13 @@
 //! The topology has the queue. Whichever replica leads the [`source`] of a running move drives it, and begins again where the log says that it
 //! stands. The leader of the target only answers. [`operator`] turns the requests of operators into moves.
 
+mod backlog;
 mod export;
+mod guard;
 mod operator;
 mod pipeline;
+mod planner;
+mod room;
 mod source;
 mod stream;
 mod target;
@@ -15,7 +19,7 @@ mod window;
 pub use operator::{MovesStatus, PlannedMove, Reshard, ReshardPlan, ReshardRequest, Weight};
 
 use crate::health::budget::Budgets;
-use crate::health::capacity::Resources;
+use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
@@ -64,6 +68,9 @@ pub struct Load {
     pub bytes: u64,
     /// Commands that the leader has run; in a plan, per second.
     pub commands: u64,
+    /// The part of `bytes` that the policy may evict, estimated from the share of such keys in each slot.
+    #[serde(default)]
+    pub evictable: u64,
 }
 
 /// How far a move is, in accounted bytes.
@@ -85,7 +92,14 @@ pub(crate) enum Question {
     /// To a target's leader. The answer is its last move after the steps, or why it has no room.
     Steps { shard: ShardId, steps: Vec<Step> },
     /// To a leader. The answer has keys, bytes and commands per second of each slot. Commands are counted for `window`.
-    Loads { shard: ShardId, slots: SlotSet, window: Duration },
+    /// `with_evictable` asks for a fourth number, which Kvorum 0.2 neither sends nor reads.
+    Loads {
+        shard: ShardId,
+        slots: SlotSet,
+        window: Duration,
+        #[serde(default)]
+        with_evictable: bool,
+    },
     /// To a source's leader. The answer is the [`Progress`] of its moves by id.
     Progress { shard: ShardId },
     /// From an operator. The answer is a [`ReshardPlan`].
@@ -110,7 +124,7 @@ pub(crate) struct Moves {
     pub(crate) shards: Arc<Shards>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) changes: Arc<MetaChanges>,
-    pub(crate) resources: Arc<Resources>,
+    pub(crate) placement: Arc<Placement>,
     pub(crate) budgets: Arc<Budgets>,
     /// The move that this server has driven last for each shard, and what its target has confirmed.
     pub(crate) progress: Mutex<BTreeMap<ShardId, (u64, StreamPosition)>>,
@@ -196,7 +210,10 @@ impl Moves {
                 Question::Steps { shard, steps } => {
                     json(&self.receive(&led(shard)?, steps, request.piece).await?)
                 }
-                Question::Loads { shard, slots, window } => json(&loads(&led(shard)?, &slots, window).await),
+                Question::Loads { shard, slots, window, with_evictable } => {
+                    let loads = loads(&led(shard)?, &slots, window).await;
+                    json(&Vec::from_iter(loads.iter().map(|load| &load[..3 + usize::from(with_evictable)])))
+                }
                 Question::Progress { shard } => json(&self.progress_of(&led(shard)?)?),
                 Question::Reshard(request) => json(&self.reshard(request).await?),
                 Question::Status { cancels } => json(&self.status(cancels).await?),
@@ -278,10 +295,10 @@ fn duty(moves: &kvorum_cluster::Moves, shard: &Shard) -> Option<Duty> {
     (last.id <= moves.last && moves.queued(last.id).is_none()).then(|| duty(last.id, false))
 }
 
-async fn loads(shard: &Shard, slots: &SlotSet, window: Duration) -> Vec<[u64; 3]> {
+async fn loads(shard: &Shard, slots: &SlotSet, window: Duration) -> Vec<[u64; 4]> {
     let before = shard.loads(slots);
     if window.is_zero() {
-        return before.iter().map(|load| [load.keys, load.bytes, 0]).collect();
+        return before.iter().map(|load| [load.keys, load.bytes, 0, load.evictable]).collect();
     }
     sleep(window.min(ASK_TIMEOUT)).await;
     let rate = |(before, now): (&Load, Load)| {
@@ -289,6 +306,7 @@ async fn loads(shard: &Shard, slots: &SlotSet, window: Duration) -> Vec<[u64; 3]
             now.keys,
             now.bytes,
             (now.commands.saturating_sub(before.commands) as f64 / window.as_secs_f64()).round() as u64,
+            now.evictable,
         ]
     };
     before.iter().zip(shard.loads(slots)).map(rate).collect()

@@ -2,11 +2,13 @@
 //!
 //! Contract: a request that is refused has changed nothing. Once its moves are queued, no part of it depends on the one who asked.
 
+use super::planner::{Draft, Loads, Planner};
 use super::{Load, Moves, Progress, Question, RETRY_PAUSE};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use kvorum_cluster::plan::{self, Goal};
-use kvorum_cluster::{MAX_MEMORY, MetaCommand, MoveRefusal, ServerId, ShardId, SlotSet, Topology, Transfer};
+use kvorum_cluster::{
+    Feature, FeatureLevel, MAX_MEMORY, MetaCommand, ServerId, ShardId, SlotSet, Topology, Transfer,
+};
 use kvorum_keyspace::SLOTS;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,10 +17,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
-/// A plan cuts its slots into moves of at most this size, because a move holds its keys twice, and begins again after a failover.
-const MOVE_BYTES: u64 = 256 << 20;
-/// A cluster with less than this is planned as if the rest were spread over all slots.
-const LEAST_LOAD: Load = Load { slots: 0, keys: 0, bytes: 16 << 20, commands: 200 };
 /// Time for which commands are counted.
 const WINDOW: Duration = Duration::from_secs(2);
 /// How long a request waits for the leader of a shard.
@@ -39,7 +37,7 @@ pub enum Reshard {
     },
     /// Moves the slots of a shard to the others, and removes it.
     RemoveShard(ShardId),
-    /// Gives slots to shards. Those of one source and one target go in one move.
+    /// Gives slots to shards. Those of one source and one target go in one move, if that fits.
     MoveSlots(Vec<(SlotSet, ShardId)>),
     /// Evens out the shards.
     Rebalance,
@@ -67,16 +65,26 @@ pub struct ReshardRequest {
     pub bandwidth: u64,
     /// Whether it only makes the plan.
     pub dry_run: bool,
+    /// Whether keys may be evicted to make room for the slots.
+    #[serde(default)]
+    pub allow_eviction: bool,
+}
+
+impl ReshardRequest {
+    /// The time for which commands are counted.
+    pub(super) fn window(&self) -> Duration {
+        if self.by == Weight::Load { WINDOW } else { Duration::ZERO }
+    }
 }
 
 impl From<Reshard> for ReshardRequest {
     fn from(reshard: Reshard) -> ReshardRequest {
-        ReshardRequest { reshard, by: Weight::Bytes, bandwidth: 0, dry_run: false }
+        ReshardRequest { reshard, by: Weight::Bytes, bandwidth: 0, dry_run: false, allow_eviction: false }
     }
 }
 
 /// The work for a request.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct ReshardPlan {
     /// The new shards, each with its servers.
     pub added: Vec<(ShardId, Vec<ServerId>)>,
@@ -86,6 +94,8 @@ pub struct ReshardPlan {
     pub loads: BTreeMap<ShardId, Load>,
     /// A slot that alone keeps the shards uneven, with its per cent of the whole weight.
     pub heavy: Option<(u16, u64)>,
+    /// Whether the moves evict keys; `None` from Kvorum 0.2, which does not check that.
+    pub evicts: Option<bool>,
 }
 
 /// A move of a plan.
@@ -123,16 +133,8 @@ impl std::ops::Add for Load {
             keys: self.keys + other.keys,
             bytes: self.bytes + other.bytes,
             commands: self.commands + other.commands,
+            evictable: self.evictable + other.evictable,
         }
-    }
-}
-
-/// The loads of all slots.
-struct Loads(Vec<Load>);
-
-impl Loads {
-    fn of(&self, slots: &SlotSet) -> Load {
-        slots.iter().fold(Load::default(), |all, slot| all + self.0[slot.index()])
     }
 }
 
@@ -147,17 +149,15 @@ impl Moves {
     async fn plan_and_queue(self: &Arc<Self>, request: ReshardRequest) -> Result<ReshardPlan, String> {
         let now = Arc::clone(&self.view()?.topology);
         check(&now, &request.reshard)?;
-        let (additions, topology) = self.additions(&now, &request.reshard)?;
-        let added = topology.shards.iter().filter(|shard| now.shard(shard.id).is_none());
-        let added =
-            added.map(|shard| (shard.id, shard.replicas.iter().map(|replica| replica.server).collect()));
-        let mut plan =
-            ReshardPlan { added: added.collect(), moves: Vec::new(), loads: BTreeMap::new(), heavy: None };
-        self.plan(&topology, &request, &mut plan).await?;
+        let loads = self.measure(&now, &measured_slots(&now, &request), request.window()).await?;
+        let planner = Planner { now: &now, request: &request, loads: &loads, usage: &self.placement.usage() };
+        let Draft { additions, topology, mut plan } =
+            planner.plan(&|| self.local.environment().draw()).map_err(|error| error.to_string())?;
         let leaving = if let Reshard::RemoveShard(id) = request.reshard { Some(id) } else { None };
         let transfers: Vec<Transfer> = plan.moves.iter().map(|planned| planned.transfer.clone()).collect();
         let queues = !transfers.is_empty() || leaving.is_some();
-        let queue = MetaCommand::MoveSlots { transfers, bandwidth: request.bandwidth, leaving };
+        let may_evict = request.allow_eviction && topology.level.supports(Feature::EvictingMigration);
+        let queue = MetaCommand::MoveSlots { transfers, bandwidth: request.bandwidth, leaving, may_evict };
         queue.applied_to(&topology).map_err(|refusal| refusal.to_string())?;
         if request.dry_run {
             return Ok(plan);
@@ -175,103 +175,6 @@ impl Moves {
         Ok(plan)
     }
 
-    /// The commands that add shards, and the topology after them.
-    fn additions(&self, now: &Topology, reshard: &Reshard) -> Result<(Vec<MetaCommand>, Topology), String> {
-        let (mut commands, mut topology) = (Vec::new(), now.clone());
-        for _ in 0..if let Reshard::AddShards { count, .. } = reshard { *count } else { 0 } {
-            let command = topology.next_shard(self.local.environment().draw()).map_err(|refusal| {
-                match commands.len() {
-                    0 => refusal.to_string(),
-                    fitting => format!("only {fitting} more shards fit. After them, {refusal}"),
-                }
-            })?;
-            topology = command
-                .applied_to(&topology)
-                .map_err(|refusal| refusal.to_string())?
-                .ok_or("the shard exists")?;
-            commands.push(command);
-        }
-        Ok((commands, topology))
-    }
-
-    async fn plan(
-        self: &Arc<Self>,
-        topology: &Topology,
-        request: &ReshardRequest,
-        plan: &mut ReshardPlan,
-    ) -> Result<(), String> {
-        let added: Vec<ShardId> = plan.added.iter().map(|(id, _)| *id).collect();
-        let goal = match &request.reshard {
-            Reshard::AddShards { fills: false, .. } => return Ok(()),
-            Reshard::MoveSlots(given) => return self.plan_given(topology, given, plan).await,
-            Reshard::AddShards { .. } => Goal::Fill(&added),
-            Reshard::RemoveShard(id) => Goal::Empty(*id),
-            Reshard::Rebalance => Goal::Even,
-        };
-        let window = if request.by == Weight::Load { WINDOW } else { Duration::ZERO };
-        let loads = self.measure(topology, &SlotSet::all(), window).await?;
-        let weight = |load: &Load| if request.by == Weight::Load { load.commands * 1000 } else { load.bytes };
-        let mut weights: Vec<u64> = loads.0.iter().map(weight).collect();
-        plan.loads = topology.shards.iter().map(|shard| (shard.id, loads.of(&shard.slots))).collect();
-        let counts: Vec<u64> = plan.loads.values().map(|load| load.commands * window.as_secs()).collect();
-        if request.by == Weight::Load && matches!(goal, Goal::Even) && plan::is_noise(&counts) {
-            return Ok(());
-        }
-        plan.heavy = plan::heavy(&weights, plan.loads.len() - usize::from(matches!(goal, Goal::Empty(_))));
-        plan::pad(&mut weights, weight(&LEAST_LOAD) / u64::from(SLOTS));
-        let free = topology.servers.keys().filter_map(|server| self.free(*server)).min();
-        let most = free.map_or(MOVE_BYTES, |free| (free / 4).clamp(1 << 20, MOVE_BYTES));
-        let mut runs = Vec::new();
-        for Transfer { slots, source, target } in plan::plan(topology, &weights, goal) {
-            let cut = plan::cut(&slots, |slot| loads.0[slot.index()].bytes, most).into_iter();
-            runs.extend(cut.map(|slots| Transfer { slots, source, target }).enumerate());
-        }
-        // The pairs of shards take turns, so that several of them can run at a time.
-        runs.sort_by_key(|(turn, _)| *turn);
-        plan.moves = runs
-            .into_iter()
-            .map(|(_, transfer)| PlannedMove { id: 0, load: loads.of(&transfer.slots), transfer })
-            .collect();
-        self.check_room(topology, &plan.moves, &plan.loads)
-    }
-
-    async fn plan_given(
-        self: &Arc<Self>,
-        topology: &Topology,
-        given: &[(SlotSet, ShardId)],
-        plan: &mut ReshardPlan,
-    ) -> Result<(), String> {
-        let (mut measured, mut targets) = (SlotSet::EMPTY, Vec::new());
-        for (slots, id) in given {
-            let target = topology.shard(*id).ok_or_else(|| MoveRefusal::UnknownShard(*id).to_string())?;
-            measured = measured.with(slots);
-            if topology.setting(MAX_MEMORY) > 0 {
-                measured = measured.with(&target.slots);
-                targets.push(target);
-            }
-        }
-        let loads = self.measure(topology, &measured, Duration::ZERO).await?;
-        for (slots, target) in given {
-            let sources = topology.shards.iter().filter(|shard| shard.id != *target);
-            let transfers = sources.map(|source| Transfer {
-                slots: slots.within(&source.slots),
-                source: source.id,
-                target: *target,
-            });
-            let transfers = transfers.filter(|transfer| !transfer.slots.is_empty());
-            plan.moves.extend(transfers.map(|transfer| PlannedMove {
-                id: 0,
-                load: loads.of(&transfer.slots),
-                transfer,
-            }));
-        }
-        self.check_room(
-            topology,
-            &plan.moves,
-            &targets.iter().map(|shard| (shard.id, loads.of(&shard.slots))).collect(),
-        )
-    }
-
     /// Asks the leaders for the loads of these slots.
     async fn measure(
         self: &Arc<Self>,
@@ -282,9 +185,9 @@ impl Moves {
         let deadline = Instant::now() + ELECTION_TIMEOUT;
         let parts = topology.shards.iter().map(|shard| (shard.id, slots.within(&shard.slots)));
         let asking = parts.filter(|(_, slots)| !slots.is_empty()).map(async |(shard, slots)| {
-            let question = Question::Loads { shard, slots: slots.clone(), window };
+            let question = Question::Loads { shard, slots: slots.clone(), window, with_evictable: true };
             loop {
-                match self.ask::<Vec<[u64; 3]>>(shard, &question, Bytes::new()).await {
+                match self.ask::<Vec<Vec<u64>>>(shard, &question, Bytes::new()).await {
                     Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
                     Err(why) => return Err(format!("the slots of shard {shard} cannot be measured: {why}")),
                     Ok(loads) => return Ok((slots, loads)),
@@ -294,56 +197,13 @@ impl Moves {
         let asking: Vec<_> = asking.collect();
         let mut all = vec![Load::default(); SLOTS.into()];
         for (slots, loads) in try_join_all(asking).await? {
-            for (slot, [keys, bytes, commands]) in slots.iter().zip(loads) {
-                all[slot.index()] = Load { slots: 1, keys, bytes, commands };
+            for (slot, load) in slots.iter().zip(loads) {
+                let [keys, bytes, commands, ..] = load[..] else { return Err("a malformed load".to_owned()) };
+                let evictable = load.get(3).copied().unwrap_or(if self.views.evicts() { bytes } else { 0 });
+                all[slot.index()] = Load { slots: 1, keys, bytes, commands, evictable };
             }
         }
         Ok(Loads(all))
-    }
-
-    /// Checks that the targets and their servers have room for the moves, one after the other.
-    fn check_room(
-        &self,
-        topology: &Topology,
-        moves: &[PlannedMove],
-        loads: &BTreeMap<ShardId, Load>,
-    ) -> Result<(), String> {
-        let servers = |id: ShardId| {
-            topology.shard(id).into_iter().flat_map(|shard| &shard.replicas).map(|replica| replica.server)
-        };
-        let mut free: BTreeMap<ServerId, u64> =
-            topology.servers.keys().filter_map(|id| Some((*id, self.free(*id)?))).collect();
-        let mut sizes: BTreeMap<ShardId, u64> = loads.iter().map(|(id, load)| (*id, load.bytes)).collect();
-        let limit = Some(topology.setting(MAX_MEMORY).unsigned_abs())
-            .filter(|limit| *limit > 0 && !self.views.evicts());
-        for PlannedMove { transfer: Transfer { source, target, .. }, load: Load { bytes, .. }, .. } in moves {
-            let size = *sizes.entry(*target).and_modify(|size| *size += bytes).or_insert(*bytes);
-            if let Some(limit) = limit.filter(|limit| size > *limit) {
-                return Err(format!(
-                    "shard {target} would have {size} bytes of data, and maxmemory is {limit}: raise it, or add a shard"
-                ));
-            }
-            for server in servers(*target) {
-                if self.resources.has_full_disk(server) {
-                    return Err(format!(
-                        "the disk of server {server} is full, and shard {target} has a replica there"
-                    ));
-                }
-                let Some(free) = free.get_mut(&server) else { continue };
-                *free = free.checked_sub(*bytes).ok_or_else(|| {
-                    format!(
-                        "server {server} has room for {free} more bytes of data, and its replica of shard {target} would get {bytes} in one move: \
-                         raise its server-memory, add servers, or move fewer slots"
-                    )
-                })?;
-            }
-            servers(*source).for_each(|server| _ = free.entry(server).and_modify(|free| *free += bytes));
-        }
-        Ok(())
-    }
-
-    fn free(&self, server: ServerId) -> Option<u64> {
-        self.budgets.free(Some(server).filter(|server| Some(*server) != self.local.identity().server_id))
     }
 
     /// Cancels the moves of a source, or all.
@@ -379,6 +239,29 @@ impl Moves {
             leaving: ids(&|shard| shard.leaving),
             leaderless: ids(&|shard| view.leader(shard).is_none()),
         })
+    }
+}
+
+/// The slots whose loads a plan needs. Their shards must have leaders.
+fn measured_slots(topology: &Topology, request: &ReshardRequest) -> SlotSet {
+    match &request.reshard {
+        Reshard::AddShards { fills: false, .. } => SlotSet::EMPTY,
+        Reshard::MoveSlots(given) if !request.allow_eviction => {
+            let targets = given.iter().filter_map(|(_, id)| Some(&topology.shard(*id)?.slots));
+            let targets = targets.filter(|_| topology.setting(MAX_MEMORY) > 0);
+            let queued = topology
+                .moves
+                .queue
+                .iter()
+                .filter(|it| given.iter().any(|(_, id)| *id == it.transfer.target));
+            let all = given
+                .iter()
+                .map(|(slots, _)| slots)
+                .chain(targets)
+                .chain(queued.map(|it| &it.transfer.slots));
+            all.fold(SlotSet::EMPTY, |all, slots| all.with(slots))
+        }
+        _ => SlotSet::all(),
     }
 }
 

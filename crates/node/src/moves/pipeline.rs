@@ -3,10 +3,11 @@
 //! Contract: pieces are confirmed in order. After any failure, all unconfirmed ones are sent again; the target
 //! ignores a piece that is not its next one.
 
+use super::backlog::BacklogMemory;
 use super::stream::Stop;
 use super::throttle::{MAX_HOLD, RedoOffsets, Throttle};
 use super::window::{MAX_PIECES, Window};
-use super::{Moves, Question, RETRY_PAUSE, Stepped};
+use super::{Moves, Question, RETRY_PAUSE, Stepped, TURN};
 use crate::shard::Shard;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -48,6 +49,7 @@ pub(super) struct Pipeline<'a> {
     confirmed: watch::Sender<StreamPosition>,
     window: Mutex<Window>,
     throttle: Mutex<Throttle>,
+    memory: Mutex<BacklogMemory>,
 }
 
 impl Drop for Pipeline<'_> {
@@ -73,6 +75,7 @@ impl<'a> Pipeline<'a> {
             confirmed: watch::Sender::default(),
             window: Mutex::new(Window::new(max_pieces)),
             throttle: Mutex::default(),
+            memory: Mutex::new(BacklogMemory::new(moves.local.memory_pool())),
         }
     }
 
@@ -81,7 +84,11 @@ impl<'a> Pipeline<'a> {
         let mut unconfirmed = VecDeque::<Outgoing>::new();
         let mut requests = FuturesOrdered::new();
         let mut stalled_at = None;
+        self.admit_writes(0);
         loop {
+            // Each piece is also in the buffer of its request.
+            let in_flight = unconfirmed.iter().map(|piece| 2 * piece.bytes.len() as u64).sum();
+            let capacity = self.account(in_flight);
             let window = self.window().pieces;
             for (ahead, piece) in unconfirmed.iter().cloned().enumerate().take(window).skip(requests.len()) {
                 requests.push_back(async move {
@@ -99,7 +106,7 @@ impl<'a> Pipeline<'a> {
                     Ok(true) => {
                         self.window.lock().confirm(ahead, latency);
                         self.confirm(&unconfirmed.pop_front().expect("each request has its piece"));
-                        stalled_at = Some(Instant::now() + MAX_HOLD);
+                        stalled_at = (!unconfirmed.is_empty()).then(|| Instant::now() + MAX_HOLD);
                     }
                     Ok(false) => {
                         requests = FuturesOrdered::new();
@@ -108,9 +115,13 @@ impl<'a> Pipeline<'a> {
                     }
                     Err(stop) => return stop,
                 },
-                piece = pieces.recv(), if unconfirmed.len() < window => {
+                piece = pieces.recv(), if unconfirmed.len() < window && in_flight < capacity / 8 => {
+                    if unconfirmed.is_empty() {
+                        stalled_at = Some(Instant::now() + MAX_HOLD);
+                    }
                     unconfirmed.push_back(piece.expect("the stream outlives this loop"));
                 }
+                () = sleep(TURN) => {}
             }
         }
     }
@@ -126,7 +137,19 @@ impl<'a> Pipeline<'a> {
 
     pub(super) fn redo(&self) -> RedoOffsets {
         let recorded = self.shard.with_keyspace(Keyspace::redo_offset);
-        RedoOffsets { recorded, confirmed: self.confirmed.borrow().changes }
+        RedoOffsets {
+            recorded,
+            confirmed: self.confirmed.borrow().changes,
+            capacity: self.memory.lock().capacity(),
+        }
+    }
+
+    /// Records the attempt's memory in the pool, and caps the redo stream. Returns the capacity.
+    fn account(&self, in_flight: u64) -> u64 {
+        let redo = self.redo();
+        let limit = self.memory.lock().record(redo.backlog(), in_flight);
+        self.shard.with_outlet(|keyspace| keyspace.cap_redo(redo.confirmed + limit));
+        redo.capacity
     }
 
     /// Changes the throttle, and passes its limit to the proposer.
@@ -142,8 +165,12 @@ impl<'a> Pipeline<'a> {
     fn confirm(&self, piece: &Outgoing) {
         self.confirmed.send_replace(piece.end);
         self.moves.progress.lock().insert(self.shard.id(), (self.wanted.id, piece.end));
+        self.admit_writes(piece.bytes.len() as u64);
+    }
+
+    fn admit_writes(&self, confirmed_bytes: u64) {
         let redo = self.redo();
-        self.adjust_throttle(|throttle| throttle.confirm(piece.bytes.len() as u64, redo, Instant::now()));
+        self.adjust_throttle(|throttle| throttle.confirm(confirmed_bytes, redo, Instant::now()));
     }
 
     /// Sends a piece once. Returns whether the target has it. The result is valid if it has all earlier ones.

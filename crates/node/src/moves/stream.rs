@@ -3,9 +3,10 @@
 //! Slots are copied a few at a time, so that few changes wait and few values exist twice. Writes are
 //! throttled while the target falls behind, and pause only for the last pieces.
 
-use super::Moves;
 use super::export::ExportPieces;
 use super::pipeline::{Outgoing, Pipeline, StreamPosition};
+use super::room::NoRoom;
+use super::{Moves, TURN};
 use crate::copies::CopyKind;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -43,6 +44,12 @@ pub(super) enum Stop {
     Displaced(String),
 }
 
+impl From<NoRoom> for Stop {
+    fn from(error: NoRoom) -> Stop {
+        Stop::Refused(error.to_string())
+    }
+}
+
 impl Stop {
     /// Classifies the reason that the target's state machine has recorded.
     pub(super) fn rejected(why: String) -> Stop {
@@ -63,6 +70,7 @@ pub(super) struct Stream<'a> {
 impl Stream<'_> {
     /// Makes an attempt. Without an error, the log has decided the move.
     pub(super) async fn send(moves: &Arc<Moves>, shard: &Shard, wanted: &SlotMove) -> Result<(), Stop> {
+        moves.await_room(shard, wanted).await?;
         let attempt = step(shard, Step::Open { id: wanted.id, slots: wanted.transfer.slots.clone() }).await?;
         if !is_open(shard, attempt) {
             return Ok(());
@@ -78,6 +86,7 @@ impl Stream<'_> {
         tokio::select! {
             biased;
             stop = pipeline.run(pieces) => Err(stop),
+            stop = moves.watch_room(shard, wanted) => Err(stop),
             outcome = producing => outcome,
         }
     }
@@ -86,7 +95,6 @@ impl Stream<'_> {
         let pipeline = self.pipeline;
         let slots: Vec<Slot> = pipeline.wanted.transfer.slots.iter().collect();
         let mut rest = slots.as_slice();
-        let mut due = Instant::now();
         while !rest.is_empty() {
             let (changes, export, lease, bytes) = pipeline.shard.with_outlet(|keyspace| {
                 let (group, bytes) = take_group(keyspace, &mut rest);
@@ -106,12 +114,14 @@ impl Stream<'_> {
             let end = self.position.copied + bytes;
             while let Some(piece) = pieces.next().await.map_err(failed)? {
                 let len = piece.bytes.len();
-                due = due.max(Instant::now()) + self.time_of(len);
+                let due = Instant::now() + self.time_of(len);
                 self.add(piece).await;
                 self.position.copied = end.min(self.position.copied + len as u64);
                 if due > Instant::now() {
                     self.flush().await;
-                    sleep_until(due).await;
+                    while due > Instant::now() && !pipeline.redo().is_behind() {
+                        sleep_until(due.min(Instant::now() + TURN)).await;
+                    }
                 }
             }
             self.position.copied = end;
@@ -177,6 +187,7 @@ impl Stream<'_> {
                 .ask::<super::Stepped>(shard, &super::Question::Steps { shard, steps }, Bytes::new())
                 .await;
         }
+        self.pipeline.moves.check_room(shard, self.pipeline.wanted)?;
         step(shard, Step::Release { attempt, sequence, pieces }).await.map(drop)
     }
 

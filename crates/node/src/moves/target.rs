@@ -40,6 +40,10 @@ impl Moves {
             timeout(REORDER_TIMEOUT, turn).await.map_err(|_| "an earlier piece is missing")?;
             next = Some(PieceId { id, attempt, piece: piece.saturating_add(1) });
         }
+        // A source of Kvorum 0.2 does not watch the room of its target.
+        if !data.is_empty() && self.budgets.is_overcommitted() {
+            return Ok(Err(StepError::Full.to_string()));
+        }
         let applied = shard.take_steps(steps, data);
         if let Some(next) = next {
             self.next_pieces.send_modify(|pieces| _ = pieces.insert(shard.id(), next));

@@ -1,15 +1,14 @@
 //! Admits the writes of a migration's source by bytes, so that the target catches up. Pure.
 //!
 //! The result is a limit for the length of the redo stream, which only writes to migrating slots extend. It
-//! rises by a fraction of the bytes that the target confirms.
+//! rises by a fraction of the bytes that the target confirms. Unthrottled writes may fill half of the backlog's
+//! capacity, and throttled ones another quarter while a group of slots is copied, however large it is.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// During the copy, writes are throttled above this backlog.
+/// During the copy, writes are throttled above this backlog, or above a quarter of the capacity.
 const TOLERATED_BYTES: u64 = 16 << 20;
-/// Throttled writes add at most this much while one group of slots is copied, however large it is.
-const GROWTH_BYTES: u64 = 128 << 20;
 /// Unused credit does not accumulate beyond this.
 const BURST_BYTES: u64 = 1 << 20;
 /// Writes are held no longer than this at a time, after a huge write or while the target does not answer.
@@ -31,6 +30,8 @@ pub(super) struct Throttle {
 pub(super) struct RedoOffsets {
     pub(super) recorded: u64,
     pub(super) confirmed: u64,
+    /// The memory for the backlog.
+    pub(super) capacity: u64,
 }
 
 impl RedoOffsets {
@@ -39,7 +40,7 @@ impl RedoOffsets {
     }
 
     pub(super) fn is_behind(self) -> bool {
-        self.backlog() > TOLERATED_BYTES
+        self.backlog() > TOLERATED_BYTES.min(self.capacity / 4)
     }
 }
 
@@ -47,12 +48,14 @@ impl Throttle {
     /// The target has confirmed so many more bytes, of copies or of changes.
     pub(super) fn confirm(&mut self, bytes: u64, redo: RedoOffsets, now: Instant) {
         if !self.is_finishing && !redo.is_behind() {
-            return self.lift();
+            self.held_since = None;
+            self.limit = Some(redo.confirmed + redo.capacity / 2);
+            return;
         }
         if self.held_since.is_some_and(|since| now - since >= MAX_HOLD) {
             self.lift();
         }
-        let credit = bytes / self.group_bytes.div_ceil(GROWTH_BYTES).max(2);
+        let credit = bytes / self.group_bytes.div_ceil(redo.capacity / 4).max(2);
         let limit = (self.limit.unwrap_or(redo.recorded) + credit).min(redo.recorded + BURST_BYTES);
         self.held_since = (limit <= redo.recorded).then(|| self.held_since.unwrap_or(now));
         self.limit = Some(limit);
@@ -70,9 +73,10 @@ mod tests {
     use super::*;
 
     const PIECE_BYTES: u64 = 128 << 10;
+    const CAPACITY: u64 = 256 << 20;
 
     fn unconfirmed(recorded: u64) -> RedoOffsets {
-        RedoOffsets { recorded, confirmed: 0 }
+        RedoOffsets { recorded, confirmed: 0, capacity: CAPACITY }
     }
 
     #[test]
@@ -80,13 +84,13 @@ mod tests {
         let mut throttle = Throttle { group_bytes: 4 << 30, ..Throttle::default() };
         let now = Instant::now();
         throttle.confirm(PIECE_BYTES, unconfirmed(TOLERATED_BYTES), now);
-        assert_eq!(throttle.limit, None);
+        assert_eq!(throttle.limit, Some(CAPACITY / 2));
         let mut recorded = TOLERATED_BYTES + 1;
         for _ in 0..throttle.group_bytes / PIECE_BYTES {
             throttle.confirm(PIECE_BYTES, unconfirmed(recorded), now);
             recorded = throttle.limit.unwrap();
         }
-        assert_eq!(recorded, TOLERATED_BYTES + 1 + GROWTH_BYTES);
+        assert!(recorded.abs_diff(TOLERATED_BYTES + CAPACITY / 4) <= BURST_BYTES, "{recorded}");
     }
 
     #[test]

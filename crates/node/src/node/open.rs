@@ -201,7 +201,7 @@ impl Node {
             shards: Arc::clone(&shards),
             peers: Arc::clone(&peers),
             changes: Arc::clone(&changes),
-            resources: Arc::clone(&resources),
+            placement: Arc::clone(&placement),
             budgets: Arc::clone(&budgets),
             progress: Mutex::default(),
             next_pieces: tokio::sync::watch::Sender::default(),

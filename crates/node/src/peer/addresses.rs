@@ -176,8 +176,12 @@ impl Addresses {
 
     /// The server of this cluster that answers at an address, and the peer address that it announces.
     async fn server_at(&self, addr: &str) -> Option<(ServerId, String)> {
-        let asking =
-            self.peers.rpc().call(ANY_SERVER, addr, Call::Describe(rpc::DescribeRequest {}), ASK_TIMEOUT);
+        let asking = self.peers.rpc().call(
+            ANY_SERVER,
+            addr,
+            Call::Describe(rpc::DescribeRequest::default()),
+            ASK_TIMEOUT,
+        );
         let Ok(Answer::Describe(found)) = asking.await else { return None };
         (self.local.cluster_id()? == found.cluster_id).then_some((ServerId(found.server_id), found.peer))
     }

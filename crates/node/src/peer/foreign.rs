@@ -119,7 +119,7 @@ impl ForeignClusters {
 
 /// The member's ID and the cluster that answers at its address, if that is another one.
 async fn probe(peers: &Peers, topology: &Topology, server: &Server) -> Option<(ServerId, String)> {
-    let describe = Call::Describe(rpc::DescribeRequest {});
+    let describe = Call::Describe(rpc::DescribeRequest::default());
     let answer = peers.rpc().call(ANY_SERVER, &server.peer_addr(), describe, PROBE_INTERVAL).await;
     let Ok(Answer::Describe(found)) = answer else { return None };
     let is_foreign = !found.cluster_id.is_empty() && found.cluster_id != topology.cluster_id;

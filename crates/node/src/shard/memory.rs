@@ -2,9 +2,13 @@
 //!
 //! While the policy has keys to evict, no write is refused for `maxmemory`: its entry, or the next one, makes room.
 
+use crate::health::staging::{Ended, Handovers};
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{Budget, Order};
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicBool, AtomicU16, AtomicU64,
+    Ordering::{Acquire, Relaxed, Release},
+};
 
 /// The limits that `server-memory` sets for a shard, in accounted bytes; `u64::MAX` stands for no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,11 +25,20 @@ pub(crate) struct Allowed {
     pub(crate) is_short: bool,
     /// The feature level of the sizes that these limits were computed from.
     pub(crate) sized_at: u16,
+    /// The [mark](Handovers::mark) of those sizes.
+    pub(crate) mark: u64,
 }
 
 impl Allowed {
-    pub(crate) const UNLIMITED: Allowed =
-        Allowed { ceiling: u64::MAX, room: u64::MAX, cache: u64::MAX, lag: 0, is_short: false, sized_at: 0 };
+    pub(crate) const UNLIMITED: Allowed = Allowed {
+        ceiling: u64::MAX,
+        room: u64::MAX,
+        cache: u64::MAX,
+        lag: 0,
+        is_short: false,
+        sized_at: 0,
+        mark: 0,
+    };
 }
 
 /// The data of a shard beside their limit.
@@ -57,6 +70,7 @@ pub(crate) struct Size {
     evictable: u64,
     order: Option<Order>,
     level: u16,
+    ended: Option<Ended>,
 }
 
 impl Size {
@@ -71,6 +85,7 @@ impl Size {
             evictable: evictable as u64,
             order,
             level: machine.level(),
+            ended: machine.last_move().map(Ended::of),
         }
     }
 }
@@ -78,7 +93,7 @@ impl Size {
 /// Copies of these figures that need no lock.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    /// Bytes of the keys that are arriving. They count for `server-memory`, and not for `maxmemory`.
+    /// Bytes of the keys that are arriving. See [`crate::health::staging`].
     staged: AtomicU64,
     bytes: AtomicU64,
     keys: AtomicU64,
@@ -94,6 +109,10 @@ pub(crate) struct Memory {
     is_short: AtomicBool,
     level: AtomicU16,
     sized_at: AtomicU16,
+    mark: AtomicU64,
+    /// Proposed entries that activate the staged keys. The entries behind them need room for those keys.
+    pub(crate) activations: AtomicU64,
+    pub(crate) handovers: Handovers,
 }
 
 impl Memory {
@@ -106,8 +125,10 @@ impl Memory {
 
     pub(crate) fn record(&self, size: Size) {
         self.level.store(size.level, Relaxed);
-        self.bytes.store(size.bytes, Relaxed);
-        self.staged.store(size.staged, Relaxed);
+        self.handovers.record(size.ended, self.staged(), || {
+            self.staged.store(size.staged, Relaxed);
+            self.bytes.store(size.bytes, Release);
+        });
         self.keys.store(size.keys, Relaxed);
         self.evictable.store(size.evictable, Relaxed);
         self.evicts.store(size.order.is_some(), Relaxed);
@@ -121,19 +142,15 @@ impl Memory {
         self.lag.store(allowed.lag, Relaxed);
         self.is_short.store(allowed.is_short, Relaxed);
         self.sized_at.store(allowed.sized_at, Relaxed);
+        self.mark.store(allowed.mark, Release);
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Relaxed)
+        self.bytes.load(Acquire)
     }
 
     pub(crate) fn staged(&self) -> u64 {
         self.staged.load(Relaxed)
-    }
-
-    /// Whether `server-memory` allows no more.
-    pub(crate) fn is_at_ceiling(&self) -> bool {
-        self.bytes() + self.staged() > self.ceiling.load(Relaxed).saturating_add(self.lag())
     }
 
     /// How far the data may exceed its limits now, because eviction will bring it back.
@@ -164,12 +181,11 @@ impl Memory {
             || self.bytes().saturating_add(bytes) <= self.left(&self.ceiling).saturating_add(self.lag())
     }
 
-    /// The part of a limit that the arriving keys leave.
+    /// A limit, raised by the slots that have arrived since it was computed.
     fn left(&self, limit: &AtomicU64) -> u64 {
-        match limit.load(Relaxed) {
-            u64::MAX => u64::MAX,
-            limit => limit.saturating_sub(self.staged()),
-        }
+        let arrived = self.handovers.arrived_since(self.mark.load(Acquire));
+        let arriving = if self.activations.load(Relaxed) > 0 { self.staged() } else { 0 };
+        limit.load(Relaxed).saturating_add(arrived + arriving)
     }
 
     /// Whether the applied policy is another than `noeviction`.
@@ -231,9 +247,28 @@ mod tests {
     use super::*;
 
     const FULL: Allowed =
-        Allowed { ceiling: 1000, room: 1000, cache: 1000, lag: 100, is_short: false, sized_at: 3 };
-    const CACHE: Size =
-        Size { staged: 0, bytes: 1500, keys: 1, evictable: 1, order: Some(Order::Lru), level: 3 };
+        Allowed { ceiling: 1000, room: 1000, cache: 1000, lag: 100, is_short: false, sized_at: 3, mark: 0 };
+    const CACHE: Size = Size {
+        staged: 0,
+        bytes: 1500,
+        keys: 1,
+        evictable: 1,
+        order: Some(Order::Lru),
+        level: 3,
+        ended: None,
+    };
+
+    #[test]
+    fn slots_that_arrive_bring_their_memory() {
+        let memory = Memory::new();
+        memory.allow(FULL);
+        memory.record(Size { bytes: 1000, staged: 30, ..CACHE });
+        assert_eq!(memory.eviction_limit(u64::MAX), Some(1000));
+        memory.record(Size { bytes: 1030, ended: Some(Ended { id: 1, has_arrived: true }), ..CACHE });
+        assert_eq!(memory.eviction_limit(u64::MAX), Some(1030));
+        memory.allow(Allowed { mark: memory.handovers.mark(), ..FULL });
+        assert_eq!(memory.eviction_limit(u64::MAX), Some(1000));
+    }
 
     #[test]
     fn a_cache_rejects_writes_only_when_it_has_no_victims() {
@@ -267,7 +302,15 @@ mod tests {
     fn eviction_may_lag_only_by_the_room_below_the_ceiling() {
         let memory = Memory::new();
         memory.allow(Allowed { ceiling: 1000, room: 1000, cache: 800, ..Allowed::UNLIMITED });
-        let size = Size { staged: 50, bytes: 750, keys: 1, evictable: 1, order: Some(Order::Lfu), level: 0 };
+        let size = Size {
+            staged: 50,
+            bytes: 800,
+            keys: 1,
+            evictable: 1,
+            order: Some(Order::Lfu),
+            level: 0,
+            ended: None,
+        };
         memory.record(size);
         assert!(memory.tolerates_eviction_lag(200));
         assert!(!memory.tolerates_eviction_lag(201));

@@ -2,6 +2,7 @@
 
 use super::Shard;
 use super::proposer::steps::{Control, Pause, StepError, Steps};
+use crate::health::staging::Handovers;
 use crate::moves::Load;
 use bytes::Bytes;
 use kvorum_cluster::{MoveState, SlotSet, Step};
@@ -21,9 +22,18 @@ impl Shard {
     /// The load of each of these slots. Commands count since the replica was loaded.
     pub fn loads(&self, slots: &SlotSet) -> Vec<Load> {
         self.0.replica.with(|machine| {
+            let policy = machine.keyspace().limits().eviction;
             let load = |slot: Slot| {
                 let totals = machine.keyspace().totals_of([slot].into_iter());
+                let evictable = match policy.order {
+                    None => 0,
+                    Some(_) if policy.is_volatile && totals.expiring < totals.keys => {
+                        totals.bytes / totals.keys as u64 * totals.expiring as u64
+                    }
+                    Some(_) => totals.bytes,
+                };
                 Load {
+                    evictable,
                     slots: 1,
                     keys: totals.keys as u64,
                     bytes: totals.bytes,
@@ -37,6 +47,10 @@ impl Shard {
     /// Accounted bytes of the keys that are arriving.
     pub fn staged_bytes(&self) -> u64 {
         self.0.replica.memory.staged()
+    }
+
+    pub(crate) fn handovers(&self) -> &Handovers {
+        &self.0.replica.memory.handovers
     }
 
     pub(crate) fn last_move(&self) -> Option<MoveState> {

@@ -10,7 +10,7 @@ use kvorum_cluster::{Address, Durability, IMPORT_MODE, Location, Mode};
 use kvorum_node::NodeConfig;
 
 use super::access::AdminArgs;
-use super::cluster::columns;
+use super::cluster::{columns, upgrade};
 use super::dev::quoted;
 use super::say;
 use super::server::lock;
@@ -54,6 +54,9 @@ pub(crate) struct RestoreArgs {
     /// The number that the first machine has printed, on the other ones
     #[arg(long, value_name = "N", requires = "servers")]
     seed: Option<u64>,
+    /// Feature level of the new cluster, the same on all machines [default: the newest at which the data fits]
+    #[arg(long, value_name = "N")]
+    level: Option<u16>,
     /// Number of shards [default: as in the backup]
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
@@ -100,6 +103,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<()> {
     let Some(first) = configs.first() else { return Ok(()) };
     let restoration = Restoration::plan(&backup, &survey, &args.shape(first, &servers)?, &servers)
         .context("nothing was written")?;
+    say(upgrade::kept_level(restoration.over_limit).as_bytes())?;
     if args.verify {
         return say(b"The new cluster can hold them. Nothing was written.\n");
     }
@@ -202,7 +206,7 @@ impl RestoreArgs {
         } else {
             named.collect::<Result<_>>()?
         };
-        let RestoreArgs { shards, replicas, mode, durability, seed, .. } = *self;
+        let RestoreArgs { shards, replicas, mode, durability, seed, level, .. } = *self;
         Ok(Shape {
             servers,
             shards,
@@ -211,6 +215,7 @@ impl RestoreArgs {
             durability,
             settings: first.cluster.by_name().clone(),
             seed,
+            level,
         })
     }
 
@@ -235,11 +240,12 @@ impl RestoreArgs {
             let _ = writeln!(
                 text,
                 "On each other machine, with the same backup, and the same settings of the cluster in its configuration:\n  \
-                 kvorum restore --from {} --servers {} --shards {shards}{replicas} --mode {} --durability {} --seed {seed} --config FILE",
+                 kvorum restore --from {} --servers {} --shards {shards}{replicas} --mode {} --durability {} --level {} --seed {seed} --config FILE",
                 quoted(&backup.location()),
                 quoted(&peers.join(",")),
                 topology.mode,
-                topology.durability
+                topology.durability,
+                topology.level
             );
         }
         text.push_str("Start the servers as usual.\n");

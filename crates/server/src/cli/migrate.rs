@@ -108,6 +108,10 @@ fn describe(Report { cluster_id, shards, without_cluster }: &Report) -> String {
 
 fn next_steps(dirs: &[PathBuf], lost: &BTreeSet<ServerId>) -> String {
     let mut text = "\nStart the servers with this version and their old configuration files.\n".to_owned();
+    text.push_str(
+        "The cluster has feature level 2, because level 3 counts the same data as more memory. When all servers run, \
+         `kvorum cluster upgrade --finish` checks their limits and raises it.\n",
+    );
     for server in lost {
         let _ = writeln!(
             text,

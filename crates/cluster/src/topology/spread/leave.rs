@@ -16,7 +16,8 @@ pub enum LeaveError {
     #[error("shard {0} would lose its majority: first start or remove the servers that are down")]
     ShardMajority(ShardId),
     #[error(
-        "no other server has enough memory and disk space for a replica of shard {0}: first add a server"
+        "no other server has enough memory and disk space for a replica of shard {0}: first add a server, or \
+         reduce the data (for a cache, lower maxmemory)"
     )]
     NoCapacity(ShardId),
     #[error(transparent)]

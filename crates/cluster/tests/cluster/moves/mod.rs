@@ -584,8 +584,10 @@ fn a_watched_key_that_changes_elsewhere_and_comes_back_stops_the_transaction() {
 /// complete, and whether the key that moves is there.
 fn recover(copies: [Option<&ShardMachine>; 2]) -> (u16, bool, bool) {
     let transfers = vec![Transfer { slots: moving(), source: ShardId(0), target: ShardId(1) }];
-    let topology =
-        support::after(&growing(3, 2), &MetaCommand::MoveSlots { transfers, bandwidth: 0, leaving: None });
+    let topology = support::after(
+        &growing(3, 2),
+        &MetaCommand::MoveSlots { transfers, bandwidth: 0, may_evict: false, leaving: None },
+    );
     let claims = (0..).map(ShardId).zip(copies.map(|copy| copy.map(ShardMachine::claim).unwrap_or_default()));
     let settlement = settle(&topology, &claims.collect());
     assert_eq!((settlement.topology.moves.last, settlement.topology.moves.queue.len()), (1, 0));

@@ -17,9 +17,10 @@ use crate::data_dir::running::LastNotes;
 use crate::data_dir::set_aside::ASIDE;
 use crate::membership::meta::{self, META_GROUP};
 use futures::future::BoxFuture;
+use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
-    Address, Configure, Durability, MetaError, MetaMachine, Mode, NewServer, REPLICAS_PER_SERVER, ServerId,
-    Settlement, ShardId, ShardMachine, Successor, Topology, TopologyError, settle,
+    Address, Configure, Durability, Layout, MetaError, MetaMachine, Mode, NewServer, REPLICAS_PER_SERVER,
+    ServerId, Settlement, ShardId, ShardMachine, Successor, Topology, TopologyError, settle,
 };
 use kvorum_raft::disk::ReadOnlyDisk;
 use kvorum_raft::wal::GroupId;
@@ -105,6 +106,8 @@ pub struct Recovery {
     pub absent: Vec<(ServerId, Address)>,
     /// The shards.
     pub shards: Vec<RecoveredShard>,
+    /// Why the new cluster does not have the newest level.
+    pub over_limit: Option<OverLimit>,
 }
 
 /// The data that are left of a shard.
@@ -189,19 +192,23 @@ pub fn recover<'a>(
         }
         let mut new = None;
         if let Some(config) = target {
-            let new = new.insert(NewCluster::begin(config, &topology).await?);
-            for ((found, shard), mut machine) in shards.iter_mut().zip(&topology.shards).zip(machines) {
+            for ((found, shard), machine) in shards.iter_mut().zip(&topology.shards).zip(&mut machines) {
                 machine.keep_slots(&shard.slots);
                 found.keys = machine.keyspace().totals_of(shard.slots.iter()).keys as u64;
+            }
+            let new = new.insert(NewCluster::begin(config, &topology, &machines).await?);
+            for (shard, machine) in topology.shards.iter().zip(machines) {
                 new.add(shard.id, machine).await?;
             }
         }
+        let over_limit = new.as_ref().and_then(|new| new.over_limit);
         let new_cluster = new.map(NewCluster::finish).transpose()?;
         let present: BTreeSet<ServerId> = old.iter().filter_map(|dir| dir.server).collect();
         let absent = topology.servers.values().filter(|server| !present.contains(&server.id));
         Ok(Recovery {
             old_cluster: topology.cluster_id.clone(),
             new_cluster,
+            over_limit,
             mode: topology.mode,
             durability: topology.durability,
             absent: absent.map(|server| (server.id, Address::new(&server.host, server.base_port))).collect(),
@@ -301,10 +308,16 @@ struct NewCluster {
     topology: Topology,
     server: ServerId,
     directory: NewDirectory,
+    over_limit: Option<OverLimit>,
 }
 
 impl NewCluster {
-    async fn begin(config: &NodeConfig, old: &Topology) -> Result<NewCluster, WriteError> {
+    /// `data` has the state of each shard, in their order.
+    async fn begin(
+        config: &NodeConfig,
+        old: &Topology,
+        data: &[ShardMachine],
+    ) -> Result<NewCluster, WriteError> {
         let (dir, environment) = (&config.dir, Environment::real());
         let server_hex = random_hex::<20>(&environment);
         let successor = Successor {
@@ -320,12 +333,22 @@ impl NewCluster {
             ),
             error => error.to_string(),
         });
-        let topology = topology.map_err(WriteError::at(dir))?;
+        let mut topology = topology.map_err(WriteError::at(dir))?;
+        let sizes = data.iter().map(|data| Recount::of(|level| data.keyspace().used_memory_at(level)));
+        let sizes: BTreeMap<_, _> = old.shards.iter().map(|shard| shard.id).zip(sizes).collect();
+        let is_recounted = data.iter().map(ShardMachine::level).fold(old.level, u16::max) <= OLD_LEVEL;
+        let fits =
+            recount::check(&topology, |shard| sizes[&shard.id], |_| config.data_memory.at(topology.level));
+        let over_limit = fits.err().filter(|_| is_recounted);
+        if over_limit.is_some() {
+            let layout = Layout { level: OLD_LEVEL, ..topology.layout().clone() };
+            topology = Topology::new(layout).map_err(WriteError::at(dir))?;
+        }
         let server = topology.last_server();
         let mut directory = NewDirectory::begin(dir, server_hex, config.wal.clone())?;
         directory.require_configured_secret()?;
         directory.add_topology(&topology, server, &BTreeSet::from([server])).await?;
-        Ok(NewCluster { topology, server, directory })
+        Ok(NewCluster { topology, server, directory, over_limit })
     }
 
     /// Makes the data of a shard the first state of its new group.

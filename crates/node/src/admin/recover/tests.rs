@@ -263,3 +263,18 @@ async fn a_shard_with_two_histories_is_never_complete() {
     assert_eq!(seen(&found.shards[1]).1, Some((2, 4)));
     assert!(found.shards[1].remarks[0].contains("committed entries up to 1.3 that the chosen copy lacks"));
 }
+
+#[tokio::test]
+async fn data_that_does_not_fit_at_level_3_is_recovered_at_level_2() {
+    let old = tempfile::tempdir().unwrap();
+    leave(old.path(), &topology("old", 7), 1, [Some(&[1]), None, None]).await;
+    for (limit, level) in [(50, 2), (1 << 20, kvorum_cluster::FEATURE_LEVEL)] {
+        let new = tempfile::tempdir().unwrap();
+        let mut config =
+            NodeConfig { data_memory: limit.into(), ..NodeConfig::new(new.path().into(), "h", 7100) };
+        config.wal.reserve_bytes = 0;
+        let made = recover(&[old.path().to_owned()], &[], Some(&config)).await.unwrap();
+        let (_, stored) = OldDirectory::open(&Environment::real(), new.path()).unwrap().topology().unwrap();
+        assert_eq!((stored.level, made.over_limit.is_some()), (level, level == 2));
+    }
+}

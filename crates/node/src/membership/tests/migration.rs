@@ -1,7 +1,7 @@
 //! Slot migration between distant servers, and under load.
 
 use super::*;
-use crate::{Batch, Reshard};
+use crate::{Batch, MemoryPool, MemoryUse, PoolLimits, Reshard};
 use futures::future::join_all;
 use kvorum_cluster::{FEATURE_LEVEL, MoveEnd, Phase};
 use kvorum_keyspace::lookup;
@@ -69,7 +69,7 @@ impl Zones {
 }
 
 /// The reply to a write; empty for a redirect.
-async fn run(shard: &Shard, words: &[&str]) -> String {
+pub(super) async fn run(shard: &Shard, words: &[&str]) -> String {
     let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let mut batch = Batch::new();
     batch.push(lookup(args[0]).unwrap().resolve(&args).unwrap(), 0, &args);
@@ -161,4 +161,50 @@ async fn a_new_shard_of_a_nearly_empty_cluster_gets_an_even_share_of_the_slots()
     eventually("the end of the migrations", || zones.town.topology().moves.queue.is_empty()).await;
     let counts: Vec<usize> = zones.town.topology().shards.iter().map(|shard| shard.slots.len()).collect();
     assert!(counts.iter().all(|count| count.abs_diff(5461) < 100), "{counts:?}");
+}
+
+const POOL_BYTES: u64 = 4 << 20;
+
+impl Zones {
+    fn small_pool(&self) -> MemoryPool {
+        let pool = self.town.node(1).memory_pool().clone();
+        pool.set_limits(PoolLimits { shared: 2 * POOL_BYTES, ..PoolLimits::NONE });
+        pool
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_migration_under_fast_writes_finishes_within_a_small_pool_at_its_first_attempt() {
+    // Level 2 sends one piece at a time, so the writes outrun it.
+    let zones = Zones::new(2, 40).await;
+    let pool = zones.small_pool();
+    zones.begin().await;
+    let attempt = eventually("an attempt", || zones.source.last_move()).await.attempt;
+    let value = "x".repeat(VALUE_BYTES);
+    let set = ["SET", "{b}0", &value];
+    let mut peak = 0;
+    let watching = eventually("the end of the migration", || {
+        peak = peak.max(pool.used(MemoryUse::Migration));
+        zones.end()
+    });
+    let (end, _) = tokio::join!(watching, join_all((0..4).map(|_| zones.repeat(&zones.source, &set))));
+    assert_eq!((end, zones.source.last_move().unwrap().attempt), (MoveEnd::Finished, attempt));
+    assert!((POOL_BYTES / 4..=POOL_BYTES).contains(&peak), "{peak}");
+    assert_eq!(pool.used(MemoryUse::Migration), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backlog_for_a_target_that_does_not_answer_is_dropped_at_the_limit_of_the_pool() {
+    let zones = Zones::new(FEATURE_LEVEL, 20).await;
+    let pool = zones.small_pool();
+    zones.begin().await;
+    eventually("a piece", || zones.target.staged_bytes() > 0).await;
+    zones.town.network.cut(1, 2);
+    let value = "x".repeat(VALUE_BYTES);
+    for _ in 0..60 {
+        assert_eq!(run(&zones.source, &["SET", "{b}0", &value]).await, "OK");
+        assert!(pool.used(MemoryUse::Migration) <= POOL_BYTES + 2 * VALUE_BYTES as u64);
+    }
+    assert_eq!(zones.end(), None);
+    assert!(pool.used(MemoryUse::Migration) < POOL_BYTES / 4);
 }

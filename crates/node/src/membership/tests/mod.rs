@@ -12,6 +12,7 @@ mod liveness;
 mod migration;
 mod redundancy;
 mod rejoin;
+mod room;
 mod servers;
 mod shards;
 mod upgrade;

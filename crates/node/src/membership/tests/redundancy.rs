@@ -23,7 +23,7 @@ impl Town {
         self.network.set_faults(NetworkFaults { shortest: delay, longest: delay, ..Default::default() }, 1);
     }
 
-    async fn configure(&self, name: &str, value: i64) {
+    pub(super) async fn configure(&self, name: &str, value: i64) {
         let change = Change::Set(rpc::Settings { values: [(name.to_owned(), value)].into() });
         wait::until("the meta group works", async || self.change(1, change.clone()).await.is_ok())
             .await
@@ -55,7 +55,7 @@ async fn a_replica_is_restored_only_where_it_fits() {
         town.must_set(key).await;
     }
     town.kill_and_remove(3).await;
-    let bytes: u64 = town.node(1).0.shards.sizes().values().sum();
+    let bytes: u64 = town.node(1).0.shards.sizes(None).values().sum();
     town.add_machine(4).await;
     // Either shard fits, but both would leave nothing for writes.
     town.node(4).set_data_memory(bytes);

@@ -29,7 +29,7 @@ impl Town {
     }
 
     async fn add_shard(&self) {
-        self.propose(|topology| topology.next_shard(100 + topology.version).unwrap()).await;
+        self.propose(|topology| topology.next_shard(100 + topology.version, &[]).unwrap()).await;
     }
 
     /// Lets a shard without slots leave, and waits until the cluster has removed it.
@@ -37,6 +37,7 @@ impl Town {
         self.propose(|_| MetaCommand::MoveSlots {
             transfers: Vec::new(),
             bandwidth: 0,
+            may_evict: false,
             leaving: Some(shard),
         })
         .await;
@@ -129,7 +130,13 @@ async fn the_log_of_an_added_shard_begins_without_slots() {
     town.propose(|_| MetaCommand::AddShard { shard: NEW, servers: vec![ServerId(away)], id_seed: 9 }).await;
     let source = town.topology().shard_of_slot(kvorum_keyspace::slot_of(b"key")).unwrap().clone();
     let transfer = Transfer { slots: source.slots, source: source.id, target: NEW };
-    town.propose(|_| MetaCommand::MoveSlots { transfers: vec![transfer], bandwidth: 0, leaving: None }).await;
+    town.propose(|_| MetaCommand::MoveSlots {
+        transfers: vec![transfer],
+        bandwidth: 0,
+        may_evict: false,
+        leaving: None,
+    })
+    .await;
     town.propose(|_| MetaCommand::EndMove { id: 1, end: MoveEnd::Finished }).await;
     TopologyFile::new(Arc::new(town.machines[&away].disk.clone()), "/data".as_ref()).save(&town.topology());
     town.start(away).await;

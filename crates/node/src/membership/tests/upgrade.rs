@@ -25,7 +25,7 @@ impl Town {
     }
 
     async fn finish(&self) -> Result<u64, String> {
-        self.change(1, Change::Finish(rpc::FinishUpgrade {})).await
+        self.change(1, Change::Finish(rpc::FinishUpgrade::default())).await
     }
 
     /// The levels of the topology, and of the shard on each of these servers.
@@ -103,10 +103,11 @@ async fn a_finish_that_loses_a_race_with_a_slot_migration_is_rejected_before_it_
         source: ShardId(0),
         target: ShardId(1),
     };
-    let migration = MetaCommand::MoveSlots { transfers: vec![transfer], bandwidth: 1, leaving: None };
+    let migration =
+        MetaCommand::MoveSlots { transfers: vec![transfer], bandwidth: 1, may_evict: false, leaving: None };
     // The migration starts while the leader asks the servers for their versions.
     let (finished, started) = tokio::join!(
-        town.change(leader, Change::Finish(rpc::FinishUpgrade {})),
+        town.change(leader, Change::Finish(rpc::FinishUpgrade::default())),
         town.change(leader, Change::Reshard(serde_json::to_vec(&migration).unwrap().into())),
     );
     started.unwrap();

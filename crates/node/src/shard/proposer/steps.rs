@@ -10,6 +10,8 @@ use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, Step};
 use kvorum_raft::wal::Purpose;
 use std::collections::VecDeque;
 use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::{mpsc, oneshot};
 
 /// A request to the proposer.
@@ -116,8 +118,7 @@ impl Proposer {
         Steps { steps, piece, applied }: Steps,
     ) -> Option<BoxFuture<'static, ()>> {
         let header = self.header();
-        let is_full =
-            || !self.may_grow() || self.is_out_of_memory(&header) || self.replica.memory.is_at_ceiling();
+        let is_full = || !self.may_grow() || self.is_out_of_memory(&header);
         let refusal = if !self.replica.is_configured()
             || !self.leads()
             || !header.feature_level.supports(Feature::SlotMigration)
@@ -135,9 +136,13 @@ impl Proposer {
         for (n, step) in (1..).zip(&steps) {
             builder.step(step, if n == steps.len() { &piece } else { &[] });
         }
+        let replica = Arc::clone(&self.replica);
+        let activations = steps.iter().filter(|step| matches!(step, Step::Activate { .. })).count() as u64;
+        replica.memory.activations.fetch_add(activations, Relaxed);
         let proposal = self.group.propose(builder.finish().into(), None).await;
         Some(Box::pin(async move {
             let outcome = async { proposal?.await }.await;
+            replica.memory.activations.fetch_sub(activations, Relaxed);
             let _ = applied.send(outcome.map(|position| position.index).map_err(|_| StepError::NotLeader));
         }))
     }

@@ -366,7 +366,9 @@ pub(crate) fn run(command: Command, admin: &Admin) -> Result<()> {
             runtime.block_on(async { admin.connect(&args.server).await?.want_replicas(args.count).await })?;
             say(&match args.count {
                 0 => "each shard keeps the replicas that it has\n".to_owned(),
-                count => format!("each shard gets {count} replicas, as far as there are servers\n"),
+                count => format!(
+                    "each shard gets {count} replicas, as far as there are servers with room for them\n"
+                ),
             })
         }
         Command::Prefer(args) => {

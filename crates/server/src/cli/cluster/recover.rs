@@ -12,8 +12,8 @@ use kvorum::{Config, Source};
 use kvorum_cluster::{Address, ShardId};
 use kvorum_node::{Cut, Interrupted, RecoveredShard, Recovery};
 
-use super::columns;
 use super::events::utc;
+use super::{columns, upgrade};
 use crate::cli::server::lock;
 
 /// Arguments of `kvorum cluster recover`.
@@ -82,7 +82,7 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
     let _lock = lock::take_new(&config.dir)?;
     let made = kvorum_node::recover(&args.data, &cuts, Some(&config.node())).await?;
     let peer = Address::new(config.peer_host(), config.peer_port());
-    Ok(report(&made, now_ms()) + &what_now(&made, &config.dir, &peer))
+    Ok(report(&made, now_ms()) + &what_now(&made, &config.dir, &peer) + &upgrade::kept_level(made.over_limit))
 }
 
 fn now_ms() -> u64 {
@@ -215,6 +215,7 @@ mod tests {
         let found = Recovery {
             old_cluster: "c0ffee".to_owned(),
             new_cluster: None,
+            over_limit: None,
             mode: Mode::Cluster,
             durability: Durability::QuorumFsync,
             absent: vec![(ServerId(2), Address::new("::1", 7200)), (ServerId(3), Address::new("c", 7300))],

@@ -34,6 +34,9 @@ pub(crate) struct MoveArgs {
     /// Most bytes per second for the copies, such as 20mb; at least 10k [default: no limit]
     #[arg(long, value_name = "BYTES", value_parser = bandwidth)]
     bandwidth: Option<u64>,
+    /// Evict keys by maxmemory-policy if the slots do not fit otherwise
+    #[arg(long)]
+    allow_eviction: bool,
     /// Show the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -90,7 +93,7 @@ pub(crate) struct SlotsArgs {
 
 /// Arguments of `kvorum cluster rebalance`.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("plan").args(["by", "bandwidth", "dry_run", "no_wait"]).multiple(true).requires("slots"))]
+#[command(group = clap::ArgGroup::new("plan").args(["by", "bandwidth", "allow_eviction", "dry_run", "no_wait"]).multiple(true).requires("slots"))]
 pub(crate) struct RebalanceArgs {
     /// Move slots until the shards are even, instead of replicas
     #[arg(long)]
@@ -160,6 +163,7 @@ pub(super) async fn run(
         by: by.unwrap_or_default(),
         bandwidth: args.bandwidth.unwrap_or(0),
         dry_run: args.dry_run,
+        allow_eviction: args.allow_eviction,
     };
     let plan = admin.connect(&args.server).await?.reshard(request).await?;
     say(&describe(&plan, leaving, by == Some(Weight::Load)))?;
@@ -267,7 +271,11 @@ fn describe(plan: &ReshardPlan, leaving: Option<ShardId>, has_commands: bool) ->
             rows.collect(),
         );
     }
-    text + "\n"
+    text + match plan.evicts {
+        Some(true) => "\nkeys will be evicted, because the slots do not fit otherwise\n",
+        Some(false) => "\nthe slots fit without evicting keys\n",
+        None => "\n",
+    }
 }
 
 fn list(status: &MovesStatus) -> String {

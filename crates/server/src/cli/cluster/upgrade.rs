@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use kvorum_cluster::level::changes_between;
+use kvorum_cluster::recount::{OLD_LEVEL, OverLimit};
 use kvorum_cluster::{Address, FEATURE_LEVEL, VersionOf};
 use kvorum_node::ClusterStatus;
 use tokio::time::{Instant, sleep, timeout};
@@ -27,6 +28,9 @@ pub(crate) struct Args {
     /// Use what the new version brings; afterwards no server can go back to the version before
     #[arg(long)]
     finish: bool,
+    /// Finish even if the new memory accounting makes the cluster evict keys or reject writes
+    #[arg(long, requires = "finish")]
+    allow_over_limit: bool,
 }
 
 /// Runs the command, and returns its output.
@@ -34,7 +38,7 @@ pub(crate) async fn run(admin: &Admin, args: &Args) -> Result<String> {
     if !args.finish {
         return Ok(report(&status(admin, &args.server).await?, &args.server));
     }
-    Ok(match finish(admin, &args.server).await? {
+    Ok(match finish(admin, &args.server, args.allow_over_limit).await? {
         (before, level) if before == level => format!("the cluster is at level {level} already\n"),
         (_, level) => {
             format!("the upgrade to {} is finished: the cluster is at level {level}\n", VersionOf(level))
@@ -43,7 +47,7 @@ pub(crate) async fn run(admin: &Admin, args: &Args) -> Result<String> {
 }
 
 /// Raises the level of the cluster, and waits until each shard has it. Returns the levels before and after.
-pub(crate) async fn finish(admin: &Admin, server: &str) -> Result<(u16, u16)> {
+pub(crate) async fn finish(admin: &Admin, server: &str, allow_over_limit: bool) -> Result<(u16, u16)> {
     let before = status(admin, server).await?;
     let mut builds = before.servers.iter().filter_map(|row| Some((row.id, row.build.as_ref()?)));
     let newest = newest_level(&before);
@@ -53,7 +57,7 @@ pub(crate) async fn finish(admin: &Admin, server: &str) -> Result<(u16, u16)> {
     }
     let mut client = admin.connect(server).await?;
     if newest > before.level {
-        client.finish_upgrade().await?;
+        client.finish_upgrade(allow_over_limit).await?;
     }
     let deadline = Instant::now() + SHARDS_TIMEOUT;
     loop {
@@ -75,6 +79,21 @@ pub(crate) async fn finish(admin: &Admin, server: &str) -> Result<(u16, u16)> {
         );
         sleep(POLL).await;
     }
+}
+
+/// Whether [`finish`] has failed because the data would exceed a memory limit.
+pub(crate) fn is_over_limit(error: &anyhow::Error) -> bool {
+    error.to_string().contains("--allow-over-limit")
+}
+
+/// Explains why a new cluster does not have the newest level; empty if it has.
+pub(crate) fn kept_level(why: Option<OverLimit>) -> String {
+    let explain = |why| {
+        format!(
+            "The cluster keeps feature level {OLD_LEVEL}: {why}. Then run `kvorum cluster upgrade --finish`.\n"
+        )
+    };
+    why.map(explain).unwrap_or_default()
 }
 
 /// The status, with the versions that a server of Kvorum 0.1 leaves out.

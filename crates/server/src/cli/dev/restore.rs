@@ -11,6 +11,7 @@ use kvorum_node::NodeConfig;
 use super::plan::{Plan, RECORD, Wishes};
 use super::{refuse_busy_ports, say};
 use crate::cli::backup;
+use crate::cli::cluster::upgrade;
 
 /// Writes a playground into `dir`. Its shape is that of the backup, unless the user wishes another one. `flags` has the settings of all servers.
 pub(super) fn restore(from: &str, dir: &Path, wishes: &Wishes, flags: &Config) -> Result<()> {
@@ -47,9 +48,11 @@ pub(super) fn restore(from: &str, dir: &Path, wishes: &Wishes, flags: &Config) -
         durability: Some(plan.durability),
         settings: flags.cluster.by_name().clone(),
         seed: None,
+        level: None,
     };
     let restoration =
         Restoration::plan(&backup, &backup.verify()?, &shape, &servers).context("nothing was written")?;
+    say(upgrade::kept_level(restoration.over_limit));
     backup::write(&restoration, &servers)?;
     Plan { cluster_id: Some(restoration.topology.cluster_id.clone()), ..plan }.write(dir)
 }
