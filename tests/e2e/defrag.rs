@@ -37,7 +37,7 @@ async fn leaders_and_followers_reclaim_free_blocks() -> Result<()> {
             ensure!(figure(&mut client, "used_memory_dataset").await? < 20 * MIB);
             ensure!(figure(&mut client, "active_defrag_key_hits").await? > 1_000);
             let free = figure(&mut client, "allocator_frag_bytes").await?;
-            ensure!(free < 30 * MIB, "{free} bytes are free");
+            ensure!(free < 40 * MIB, "{free} bytes are free");
             Ok(())
         };
         cluster.wait("the free blocks are reclaimed", is_dense).await?;

@@ -151,7 +151,7 @@ fn a_pass_duplicates_nothing_that_a_copy_shares() {
 #[test]
 fn steps_between_commands_change_no_state() {
     let mut replicas = [Bare::new(), Bare::new()];
-    let mut generator = Generator::new(1, &[b"a", b"b", b"{a}c", b"{a}d"]);
+    let mut generator = Generator::new(1, &[b"a", b"b", b"{a}c", b"{a}d", b"", b"{a}e"]);
     let mut cursor = DefragCursor::default();
     let mut passes = 0;
     for round in 0..10_000 {

@@ -12,8 +12,8 @@ const MIB: u64 = 1 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DOUBLINGS: u32 = 8;
 
-/// Without memory pressure, a pass is followed by a rest of this many times its CPU time.
-const REST_FACTOR: u32 = 50;
+/// Unless much can be gained, a pass is followed by a rest of this many times its CPU time.
+const REST_FACTOR: u32 = 100;
 
 /// How much of a shard's thread a background pass takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,6 +57,8 @@ impl Policy {
             None
         } else if gain > usage.spare_bytes / 2 {
             Some(Effort::High)
+        } else if gain > (usage.live_bytes / 4).max(32 * MIB) {
+            Some(Effort::Low)
         } else {
             // Steady churn keeps about a sixteenth free, and restores that soon after a pass.
             (usage.free_bytes > usage.live_bytes / 12 && now >= self.rest_until).then_some(Effort::Low)
@@ -74,10 +76,13 @@ impl Policy {
     }
 
     pub(super) fn record_pass(&mut self, outcome: &PassOutcome, now: Duration) {
-        let has_gained = outcome.after.free_bytes + min_gain(outcome.after) <= outcome.before.free_bytes;
+        let PassOutcome { before, after, .. } = *outcome;
+        // Deletions during the pass add free bytes, which would hide its gain.
+        let deleted = before.live_bytes.saturating_sub(after.live_bytes);
+        let has_gained = after.free_bytes + min_gain(after) <= before.free_bytes + deleted;
         self.fruitless_passes =
             if has_gained { 0 } else { MAX_RETRY_DOUBLINGS.min(self.fruitless_passes + 1) };
-        self.residue = outcome.after.free_bytes;
+        self.residue = after.free_bytes;
         self.rest_until = now + outcome.cpu_time * REST_FACTOR;
         let retry_at = now + RETRY_DELAY * (1 << self.fruitless_passes);
         self.retry_at = (has_gained || outcome.was_disturbed).then_some(retry_at);
@@ -134,9 +139,10 @@ mod tests {
     }
 
     #[test]
-    fn only_memory_pressure_ends_the_rest_after_a_pass() {
+    fn only_memory_pressure_or_a_large_gain_ends_the_rest_after_a_pass() {
         let mut policy = after_fruitless_pass(false);
         assert_eq!(policy.effort(usage(90, 500), START), None);
+        assert_eq!(policy.effort(usage(160, 500), START), Some(Effort::Low));
         assert_eq!(policy.effort(usage(90, 50), START), Some(Effort::High));
         assert_eq!(policy.effort(usage(90, 500), LATER), Some(Effort::Low));
     }

@@ -63,7 +63,7 @@ impl Memory {
         let (dataset, clients) = (keyspace.used_bytes, place.port.clients.memory_bytes());
         let peak = place.port.stats.peak(dataset + clients);
         let usage = kvorum_platform::memory::usage();
-        let allocated = kvorum_allocator::live_bytes();
+        let allocated = crate::stats::process::allocated_bytes();
         Memory {
             dataset,
             clients,

@@ -18,7 +18,7 @@ struct ProcessHeap(Mutex<KernelMemory>);
 
 impl Heap for ProcessHeap {
     fn usage(&self) -> HeapUsage {
-        let live_bytes = kvorum_allocator::live_bytes();
+        let live_bytes = super::allocated_bytes();
         let free_bytes = kvorum_platform::memory::usage().anonymous_bytes.saturating_sub(live_bytes);
         let mut kernel = self.0.lock();
         kernel.refresh();
