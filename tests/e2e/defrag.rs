@@ -27,7 +27,7 @@ async fn fragment(client: &mut Connection, batches: u64) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_and_followers_reclaim_free_blocks() -> Result<()> {
     let settings = vec![LONG_LEASE.to_owned()];
-    let mut cluster = Cluster::start(Shape { settings, ..Shape::standalone(3, "none") }).await?;
+    let mut cluster = Cluster::start(Shape { settings, ..Shape::standalone(3, "quorum-memory") }).await?;
     let leader = cluster.server_of(&cluster.leader(0).await?);
     let mut client = cluster.connect(leader, 0).await?;
     fragment(&mut client, 8).await?;
