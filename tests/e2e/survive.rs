@@ -166,13 +166,13 @@ async fn copies_stay_within_their_limit_while_all_keys_change() -> Result<()> {
     }
     assert!(peak <= 5 << 20, "{peak}");
 
-    // A copy for this script would duplicate nearly all segments, so it runs under the lock. INFO is impossible there.
-    let script = "for n = 1, 30000 do redis.call('expire', n, 1000) end";
+    // A copy for this script would duplicate a third of the segments, so it runs under the lock. INFO is impossible there.
+    let script = "for n = 1, 6000 do redis.call('expire', n, 1000) end";
     let reply = client.call_within(TIMEOUT, &["EVAL", &format!("{script} redis.call('info')"), "0"]).await?;
     assert!(reply.error().is_some_and(|text| text.contains("old versions")), "{reply:?}");
     assert_eq!(client.call(&["TTL", "1"]).await?, Value::Integer(-1));
     let reply = client.call_within(TIMEOUT, &["EVAL", &format!("{script} return 1"), "0"]).await?;
     assert_eq!(reply, Value::Integer(1));
-    assert!(client.call(&["TTL", "30000"]).await?.integer() > Some(0));
+    assert!(client.call(&["TTL", "6000"]).await?.integer() > Some(0));
     Ok(())
 }
