@@ -122,9 +122,9 @@ async fn a_shard_that_runs_out_of_memory_is_a_problem_before_and_when_it_happens
         metrics.contains("kvorum_errors_total{code=\"OOM\",shard=\"0\"} 0")
             || metrics.contains("code=\"OOM\"} 0")
     );
-    client.call(&words("CONFIG SET maxmemory 10000 maxmemory-policy volatile-lru")).await?;
+    client.call(&words("CONFIG SET maxmemory 11000 maxmemory-policy volatile-lru")).await?;
     for (bytes, title, is_full) in
-        [(9_500, "Little memory is left for shard 0", 0.0), (600, "No memory is left for shard 0", 1.0)]
+        [(9_500, "Little memory is left for shard 0", 0.0), (1_000, "No memory is left for shard 0", 1.0)]
     {
         client.call(&["APPEND", "k", &"x".repeat(bytes)]).await?;
         let is_named = async |cluster: &mut Cluster| {

@@ -81,6 +81,8 @@ fn cases(encoding: Encoding) -> &'static [(usize, &'static str)] {
             (100, "100 HSET K f# ~20; 99 HDEL K f#"),
         ],
         Encoding::Hash => &[
+            (200, "17 HSET K f# ~80"),
+            (200, "30 HSET K f# ~80; 29 HDEL K f#"),
             (500, "HSET K f ~80"),
             (500, "HSET K f v; HPEXPIRE K ? FIELDS 1 f"),
             (500, "HSET K f v; HPEXPIRE K ? FIELDS 1 f; HPERSIST K FIELDS 1 f"),
@@ -100,6 +102,7 @@ fn cases(encoding: Encoding) -> &'static [(usize, &'static str)] {
             (500, "6 RPUSH K ~300; LTRIM K 0 0"),
             (100, "10 RPUSH K ~300"),
             (20, "1000 RPUSH K ~100; LTRIM K 30 60"),
+            (20, "100 RPUSH K ~300; LTRIM K 1 0; RPUSH K ~300"),
             (1, "20000 RPUSH K #"),
             (1, "10000 LPUSH K ~50; 9000 RPOP K"),
             (1, "500 RPUSH K ~2048"),
@@ -263,7 +266,7 @@ fn every_encoding_is_charged_about_its_allocated_memory() {
 fn caches_and_session_stores_stay_dense_under_churn() {
     let mut wrong = Vec::new();
     for (full_count, commands, most_bytes) in [
-        (150_000, SESSION, 2480.0),
+        (150_000, SESSION, 2400.0),
         (1_130_000, "SET K ~200 PX ?", 295.0),
         (500_000, "SET K ~64 PX ?", 145.0),
         (1_000_000, "SET K ~20-250 PX ?", 225.0),

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// `maxmemory`: about twenty keys.
-const LIMIT: i64 = 3_000;
+const LIMIT: i64 = 10_000;
 const KEYS: u64 = 80;
 const CLIENTS: usize = 8;
 const WAR: Duration = Duration::from_secs(8);

@@ -403,7 +403,7 @@ impl<'a> Writer<'a> {
             (Some(bytes), _) | (None, Content::Flat(bytes)) => {
                 self.note(&Change { detail: &[bytes], ..change })
             }
-            (None, Content::Large(_)) => {
+            (None, Content::Large(_) | Content::LeafHash(_)) => {
                 self.note(&change);
                 let checksum = &mut self.keyspace.checksum;
                 ValueRef::of(form, content).visit(&mut |text| checksum.take(text));

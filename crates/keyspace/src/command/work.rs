@@ -57,8 +57,11 @@ impl Command {
 fn of_key(reader: &Reader<'_>, key: &[u8], part: impl FnOnce(ValueRef<'_>) -> Option<usize>) -> usize {
     let Some(record) = reader.peek(key) else { return 0 };
     let of_bytes = record.content.size() / BYTES;
-    let Content::Large(large) = record.content else { return of_bytes };
-    let len = large.len().max(1);
+    let len = match record.content {
+        Content::Flat(_) => return of_bytes,
+        Content::LeafHash(leaf) => leaf.len().max(1),
+        Content::Large(large) => large.len().max(1),
+    };
     part(record.value).map_or(len, |part| part.min(len)) * (1 + of_bytes / len)
 }
 

@@ -339,7 +339,7 @@ impl Database {
             entry.replace(NewRecord { value: NewValue::of(&mut data), form, sequence, deadline_ms, now_ms });
         } else {
             let ValueMut::Big(big) = value else { unreachable!("a packed value is short") };
-            form = big.edit(|data| {
+            form = big.edit(hash.seed(), |data| {
                 let form = edit(Some(form_before), data);
                 relabelled = take_change(data);
                 form
@@ -668,14 +668,6 @@ impl Tables {
 
     pub(crate) fn count_in_slot(&self, slot: Slot) -> usize {
         self.slot(slot).map_or(0, |slot| slot.totals.keys)
-    }
-
-    /// The accounted bytes that the removal of a key frees. The last key of a slot frees the slot's own memory too.
-    pub(crate) fn freed_by(&self, slot: Slot, key: &[u8], record: &Record<'_>, level: u16) -> u64 {
-        let before = self.totals_of(slot);
-        let mut after = before;
-        after.change(Tally::of(key, record), Tally::default());
-        before.with_slot().bytes_at(level) - after.with_slot().bytes_at(level)
     }
 
     pub(crate) fn totals_of(&self, slot: Slot) -> Tally {

@@ -1,10 +1,11 @@
 //! Hashes: fields with values.
 //!
 //! A small hash is a run of texts, a field and its value in turn, in the order in which the fields were added. Any other one is a
-//! [`LargeHash`], and so is a hash with a field that has a deadline.
+//! [`LargeHash`], and so is a hash with a field that has a deadline. One with a few fields and no deadlines is stored as a [`LeafMap`]
+//! between changes.
 
 use super::{
-    Content, Data, Encoding, Large, LargeHash, Rules, ScanStep, flat,
+    Content, Data, Encoding, Large, LargeHash, LeafMap, Rules, ScanStep, flat,
     large_hash::{Field, Moment},
 };
 
@@ -15,6 +16,7 @@ pub struct Fields<'a>(Kind<'a>);
 #[derive(Clone, Copy, Debug)]
 enum Kind<'a> {
     Small(&'a [u8]),
+    Leaf(&'a LeafMap),
     /// At this time.
     Large(&'a LargeHash, Moment<'a>),
 }
@@ -29,6 +31,7 @@ impl<'a> Fields<'a> {
     pub(crate) fn of(content: Content<'a>) -> Fields<'a> {
         Fields(match content {
             Content::Large(Large::Hash(hash)) => Kind::Large(hash, Moment::default()),
+            Content::LeafHash(leaf) => Kind::Leaf(leaf),
             other => Kind::Small(other.flat()),
         })
     }
@@ -69,6 +72,7 @@ impl<'a> Fields<'a> {
     /// Calls `visit` with each field, and with its value as it is stored.
     pub(crate) fn visit(self, visit: &mut dyn FnMut(&[u8])) {
         match self.0 {
+            Kind::Leaf(leaf) => leaf.iter().flat_map(|(name, packed)| [name, packed]).for_each(visit),
             Kind::Large(hash, _) => hash.visit(visit),
             _ => self.iter().for_each(|(field, value)| {
                 visit(field);
@@ -81,6 +85,7 @@ impl<'a> Fields<'a> {
     pub fn len(self) -> usize {
         match self.0 {
             Kind::Small(run) => flat::texts(run).count() / 2,
+            Kind::Leaf(leaf) => leaf.len(),
             Kind::Large(hash, at) => hash.len() - hash.passed(at),
         }
     }
@@ -94,6 +99,9 @@ impl<'a> Fields<'a> {
     pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
         match self.0 {
             Kind::Small(run) => flat::find_pair(run, field).map(|(_, value)| value),
+            Kind::Leaf(leaf) => {
+                leaf.iter().find(|(name, _)| *name == field).map(|(_, packed)| Field::unpack(packed).value)
+            }
             Kind::Large(hash, at) => hash.get(field).filter(|field| field.lives(at)).map(|field| field.value),
         }
     }
@@ -104,6 +112,9 @@ impl<'a> Fields<'a> {
             Kind::Small(run) => {
                 let mut texts = flat::texts(run);
                 Box::new(std::iter::from_fn(move || Some((texts.next()?, texts.next()?))))
+            }
+            Kind::Leaf(leaf) => {
+                Box::new(leaf.iter().map(|(name, packed)| (name, Field::unpack(packed).value)))
             }
             Kind::Large(hash, at) => {
                 let fields = hash.iter().filter(move |(_, field)| field.lives(at));
@@ -128,6 +139,7 @@ impl<'a> Fields<'a> {
                 self.iter().for_each(|(field, value)| visit(field, value));
                 0
             }
+            Kind::Leaf(leaf) => leaf.scan(step, |name, packed| visit(name, Field::unpack(packed).value)),
             Kind::Large(hash, at) => hash.scan(step, |name, field| {
                 if field.lives(at) {
                     visit(name, field.value);

@@ -6,7 +6,7 @@
 
 use super::{
     ScanStep,
-    map::{Builder, Element, Map},
+    map::{Builder, Element, LeafMap, Map},
     tree::{At, Edit, Tree},
 };
 use crate::defrag::defragment_fields;
@@ -80,7 +80,7 @@ impl<'a> Field<'a> {
     }
 
     #[inline]
-    fn unpack(packed: &'a [u8]) -> Field<'a> {
+    pub(super) fn unpack(packed: &'a [u8]) -> Field<'a> {
         let (len, rest) = packed.split_first().unwrap_or((&0, &[]));
         let (deadline, value) = rest.split_at_checked(usize::from(*len).min(8)).unwrap_or((&[], rest));
         let number = || deadline.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
@@ -119,6 +119,16 @@ impl LargeHash {
         let bytes = due.iter().map(|(_, name)| name.len()).sum();
         let index = (!due.is_empty()).then(|| Box::new(Index { due: due.into_iter().collect(), bytes }));
         LargeHash { fields, index }
+    }
+
+    /// Takes the fields out, if they can be stored as one leaf.
+    #[inline]
+    pub(super) fn take_leaf(&mut self) -> Option<LeafMap> {
+        if self.index.is_some() { None } else { LeafMap::take(&mut self.fields) }
+    }
+
+    pub(super) fn of_leaf(leaf: LeafMap, seed: [u8; 16]) -> LargeHash {
+        LargeHash { fields: leaf.into_map(seed), index: None }
     }
 
     fn due(&self) -> &Tree<8> {

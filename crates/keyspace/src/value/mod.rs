@@ -29,7 +29,7 @@ use large_hash::LargeHash;
 pub(crate) use large_hash::Moment;
 pub use list::Elements;
 pub(crate) use long_double::LongDouble;
-pub(crate) use map::{Map, ScanStep};
+pub(crate) use map::{LeafMap, Map, ScanStep};
 pub use series::Series;
 pub use set::{Member, Members};
 pub use sorted_set::Scored;
@@ -208,6 +208,13 @@ const LARGE_BYTES: usize = 80;
 /// Nominal bytes of a field's deadline.
 const DEADLINE_CHARGE: usize = 24;
 
+/// Allocated bytes of a hash without field TTLs, whether this replica stores it as a [`LeafMap`] or not.
+fn plain_hash_allocated(len: usize, bytes: usize) -> usize {
+    const LEAF_BYTES: usize = 4096;
+    let tree = Tree::<4>::allocated(len, bytes + len);
+    if len <= LeafMap::MOST_NAMES && tree <= LEAF_BYTES { tree } else { LARGE_BYTES + tree }
+}
+
 impl Large {
     /// Number of elements.
     pub(crate) fn len(&self) -> usize {
@@ -292,6 +299,11 @@ impl Data {
         }
     }
 
+    #[inline]
+    fn take_leaf(&mut self) -> Option<LeafMap> {
+        if let Data::Large(Large::Hash(hash)) = self { hash.take_leaf() } else { None }
+    }
+
     fn flat(&self) -> &[u8] {
         self.content().flat()
     }
@@ -319,6 +331,7 @@ impl Data {
 pub(crate) enum Content<'a> {
     Flat(&'a [u8]),
     Large(&'a Large),
+    LeafHash(&'a LeafMap),
 }
 
 impl<'a> Content<'a> {
@@ -326,7 +339,7 @@ impl<'a> Content<'a> {
     pub(crate) fn flat(self) -> &'a [u8] {
         match self {
             Content::Flat(bytes) => bytes,
-            Content::Large(_) => &[],
+            Content::Large(_) | Content::LeafHash(_) => &[],
         }
     }
 
@@ -359,6 +372,10 @@ impl<'a> Content<'a> {
     pub(crate) fn allocated(self) -> usize {
         match self {
             Content::Flat(bytes) => FLAT_BYTES + block(bytes.len()),
+            Content::LeafHash(leaf) => plain_hash_allocated(leaf.len(), leaf.bytes()),
+            Content::Large(Large::Hash(hash)) if hash.expiring() == 0 => {
+                plain_hash_allocated(hash.len(), hash.bytes())
+            }
             Content::Large(large) => large.allocated(),
         }
     }
@@ -372,6 +389,7 @@ impl<'a> Content<'a> {
     pub(crate) fn size(self) -> usize {
         match self {
             Content::Flat(bytes) => bytes.len(),
+            Content::LeafHash(leaf) => leaf.bytes() + leaf.len() * ELEMENT_CHARGE,
             Content::Large(large) => large.size(),
         }
     }
@@ -384,18 +402,21 @@ pub(crate) enum Big {
     Flat(Arc<Vec<u8>>),
     /// Always [`Data::Large`]: in the form in which commands change it, so that a change does not move it.
     Large(Arc<Data>),
+    /// A large hash with a few fields, such as a session, in one allocation.
+    LeafHash(LeafMap),
 }
 
 impl Big {
     pub(crate) fn content(&self) -> Content<'_> {
         match self {
             Big::Flat(bytes) => Content::Flat(bytes),
+            Big::LeafHash(leaf) => Content::LeafHash(leaf),
             Big::Large(data) => data.content(),
         }
     }
 
-    /// Changes the value.
-    pub(crate) fn edit<T>(&mut self, edit: impl FnOnce(&mut Data) -> T) -> T {
+    /// Changes the value. `seed` is that of the [`Rules`].
+    pub(crate) fn edit<T>(&mut self, seed: [u8; 16], edit: impl FnOnce(&mut Data) -> T) -> T {
         match self {
             Big::Flat(bytes) => {
                 let mut data = Data::Flat(std::mem::take(Arc::make_mut(bytes)));
@@ -407,12 +428,20 @@ impl Big {
                 }
                 result
             }
+            Big::LeafHash(leaf) => {
+                let mut data = Data::Large(Large::Hash(LargeHash::of_leaf(std::mem::take(leaf), seed)));
+                let result = edit(&mut data);
+                *self = Big::from(data);
+                result
+            }
             Big::Large(place) => {
                 let data = Arc::make_mut(place);
                 let result = edit(data);
                 data.fit();
                 if let Data::Flat(_) = data {
                     *self = Big::from(std::mem::take(data));
+                } else if let Some(leaf) = data.take_leaf() {
+                    *self = Big::LeafHash(leaf);
                 }
                 result
             }
@@ -432,7 +461,7 @@ impl From<Data> for Big {
         data.fit();
         match data {
             Data::Flat(bytes) => Big::Flat(Arc::new(bytes)),
-            Data::Large(_) => Big::Large(Arc::new(data)),
+            Data::Large(_) => data.take_leaf().map_or_else(|| Big::Large(Arc::new(data)), Big::LeafHash),
         }
     }
 }
@@ -673,6 +702,7 @@ impl Defragment for Big {
         match self {
             Big::Flat(bytes) => bytes.defragment(step),
             Big::Large(data) => data.defragment(step),
+            Big::LeafHash(leaf) => leaf.defragment(step),
         }
     }
 }

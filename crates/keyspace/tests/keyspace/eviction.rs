@@ -33,7 +33,8 @@ fn free(bare: &mut Bare, bytes: u64) -> bool {
             return false;
         }
     }
-    assert!(bare.keyspace.used_memory() + 100 > limit, "more keys went than had to");
+    // One key, alone in its slot.
+    assert!(bare.keyspace.used_memory() + 430 > limit, "more keys went than had to");
     true
 }
 

@@ -5,15 +5,16 @@
 
 use super::{Mark, Order, Policy};
 use crate::{
-    Keyspace,
+    Keyspace, Slot,
     access::random::SplitMix64,
     keyspace::{
         database::Locator,
         table::{AccessClock, Record},
+        totals::Tally,
     },
 };
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::atomic::Ordering,
 };
 
@@ -75,6 +76,23 @@ struct Sampling {
     evictable: usize,
 }
 
+/// The keys that a choice leaves in small slots. The last one also frees the memory of its slot.
+#[derive(Default)]
+struct Remaining(BTreeMap<(u16, Slot), Tally>);
+
+impl Remaining {
+    /// Returns the accounted bytes that a further victim frees.
+    fn remove(&mut self, keyspace: &Keyspace, db: u16, slot: Slot, victim: Tally) -> u64 {
+        const SMALL_SLOT_KEYS: usize = 8;
+        let mut all = keyspace.tables(db).totals_of(slot);
+        let left =
+            if all.keys <= SMALL_SLOT_KEYS { self.0.entry((db, slot)).or_insert(all) } else { &mut all };
+        let before = left.with_slot().bytes_at(keyspace.rules.level);
+        left.change(victim, Tally::default());
+        before - left.with_slot().bytes_at(keyspace.rules.level)
+    }
+}
+
 impl Evictor {
     /// Chooses keys that bring the data down to `limit` accounted bytes, together with the earlier choices that are still on their way.
     /// `is_settled` says that there are none of those.
@@ -95,6 +113,7 @@ impl Evictor {
         let excess = keyspace.used_memory().saturating_sub(leaving).saturating_sub(limit);
         let (evictable, mut random) = (keyspace.evictable().1, SplitMix64::new(seed));
         let (mut victims, mut hashes, mut bytes, mut fruitless) = (Vec::new(), Vec::new(), 0, 0);
+        let mut remaining = Remaining::default();
         while bytes < excess
             && hashes.len() < MOST_VICTIMS
             && self.chosen.len() < evictable
@@ -114,7 +133,7 @@ impl Evictor {
             {
                 Mark { db, at, number: record.sequence }.write(&mut victims);
                 hashes.push(at.hash);
-                bytes += keyspace.tables(db).freed_by(at.slot, key, &record, keyspace.rules.level);
+                bytes += remaining.remove(keyspace, db, at.slot, Tally::of(key, &record));
                 fruitless = 0;
             }
         }

@@ -33,6 +33,10 @@ impl Hash {
         Hash(SipHasher13::new_with_key(seed))
     }
 
+    pub(crate) fn seed(&self) -> [u8; 16] {
+        self.0.key()
+    }
+
     pub(crate) fn of(&self, key: &[u8]) -> u64 {
         self.0.hash(key)
     }

@@ -46,6 +46,7 @@ impl Table {
         for (_, big) in &values {
             match big {
                 Big::Flat(bytes) => prefetch(&**bytes),
+                Big::LeafHash(leaf) => leaf.prefetch(),
                 Big::Large(data) => prefetch(&**data),
             }
         }

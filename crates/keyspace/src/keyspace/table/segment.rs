@@ -176,7 +176,7 @@ impl Outside {
 pub(crate) fn allocated(key_len: usize, content: Content<'_>, has_deadline: bool) -> usize {
     /// The hash byte and the cell, with their spare capacity.
     const CELL: usize = 8;
-    const OUTSIDE_PART: usize = 17;
+    const OUTSIDE_PART: usize = 26;
     const LONG_KEY: usize = 64;
     let (key, long_key) = if key_len <= MAX_INLINE { (key_len, 0) } else { (0, LONG_KEY + block(key_len)) };
     let (value, big) = content.packed().map_or_else(|| (0, content.allocated()), |bytes| (bytes.len(), 0));

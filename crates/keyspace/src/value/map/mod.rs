@@ -4,10 +4,12 @@
 //! on another one. An element is `[length of the name: 1, or 255 and 4][name][value]`.
 
 mod bulk;
+mod leaf;
 
 use super::tree::{At, Edit, Prefetch, Tree};
 use crate::defrag::defragment_fields;
 pub(super) use bulk::{Builder, in_order};
+pub(crate) use leaf::LeafMap;
 use siphasher::sip::SipHasher13;
 
 #[derive(Clone, Debug)]
@@ -219,22 +221,31 @@ impl Map {
 
     /// Visits the names of a step, and returns the hash at which the next one begins; 0 begins and ends a scan. Names with the same hash are
     /// visited together. So a scan finds each name that is there all the time, whatever is added or removed meanwhile.
-    pub(crate) fn scan<'a>(&'a self, step: ScanStep, mut visit: impl FnMut(&'a [u8], &'a [u8])) -> u64 {
-        let mut last = 0;
+    pub(crate) fn scan<'a>(&'a self, step: ScanStep, visit: impl FnMut(&'a [u8], &'a [u8])) -> u64 {
         let from = self.tree.rank(step.from.min(u64::from(u32::MAX) + 1), &[]);
-        for (seen, (key, element)) in self.tree.iter(from).enumerate() {
-            if seen >= step.count && key >> step.ignored_bits != last >> step.ignored_bits {
-                return key;
-            }
-            last = key;
-            let (name, value) = parts(element);
-            visit(name, value);
-        }
-        0
+        scan(self.tree.iter(from), step, visit)
     }
 }
 
 defragment_fields!(Map: tree);
+
+/// Runs a step of a scan on the elements from its cursor on.
+fn scan<'a>(
+    elements: impl Iterator<Item = (u64, &'a [u8])>,
+    step: ScanStep,
+    mut visit: impl FnMut(&'a [u8], &'a [u8]),
+) -> u64 {
+    let mut last = 0;
+    for (seen, (key, element)) in elements.enumerate() {
+        if seen >= step.count && key >> step.ignored_bits != last >> step.ignored_bits {
+            return key;
+        }
+        last = key;
+        let (name, value) = parts(element);
+        visit(name, value);
+    }
+    0
+}
 
 #[cfg(test)]
 mod tests {

@@ -15,8 +15,8 @@ mod sharing;
 use super::allocation::{block, fit, reserve};
 use crate::defrag::{DefragStep, Defragment};
 pub(crate) use bulk::Loader;
-pub(crate) use pack::CACHE_LINE;
-use pack::{Pack, SPARE, seek};
+pub(crate) use pack::{CACHE_LINE, Pack};
+use pack::{SPARE, seek};
 pub(crate) use prefetch::Prefetch;
 pub(crate) use sharing::unshared_bytes;
 use std::ops::ControlFlow;
@@ -170,6 +170,15 @@ impl<const W: usize> Tree<W> {
         leaves.flatten()
     }
 
+    /// Empties a tree that is one leaf, if `is_wanted` accepts that.
+    #[inline]
+    pub(crate) fn take_leaf(&mut self, is_wanted: impl FnOnce(&Pack<W>) -> bool) -> Option<Pack<W>> {
+        let root = self.root.take_if(|root| matches!(root, Node::Leaf(pack) if is_wanted(pack)));
+        let Some(Node::Leaf(pack)) = root else { return None };
+        self.len = 0;
+        Some(pack)
+    }
+
     /// The range of all keys.
     fn spread(&self) -> Spread {
         Spread { from: 0, to: if W == 4 { u32::MAX.into() } else { u64::MAX }, len: self.len() }
@@ -256,6 +265,12 @@ impl<const W: usize> Tree<W> {
         if self.len == 0 {
             self.root = None;
         }
+    }
+}
+
+impl<const W: usize> From<Pack<W>> for Tree<W> {
+    fn from(pack: Pack<W>) -> Tree<W> {
+        Tree { len: pack.len(), root: Some(Node::Leaf(pack)) }
     }
 }
 
