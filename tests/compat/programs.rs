@@ -437,7 +437,7 @@ async fn sessions_and_usage_counters_are_right_on_a_cluster() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cached_entities_are_current_while_others_are_evicted() -> Result<()> {
-    let settings = ["maxmemory = \"50kb\"", "maxmemory-policy = \"allkeys-lfu\""].map(str::to_owned).into();
+    let settings = ["maxmemory = \"150kb\"", "maxmemory-policy = \"allkeys-lfu\""].map(str::to_owned).into();
     let mut cluster =
         Cluster::start(Shape { settings, leader_ports: true, ..Shape::standalone(3, "quorum-fsync") })
             .await?;

@@ -37,7 +37,7 @@ pub(super) async fn each(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hot_keys_outlive_a_failover_and_the_console_has_the_figures() -> Result<()> {
-    let settings = ["maxmemory = \"200kb\"", "maxmemory-policy = \"allkeys-lfu\""].map(str::to_owned).into();
+    let settings = ["maxmemory = \"600kb\"", "maxmemory-policy = \"allkeys-lfu\""].map(str::to_owned).into();
     let mut cluster = Cluster::start(Shape { settings, ..Shape::standalone(3, "quorum-memory") }).await?;
     let leader = cluster.server_of(&cluster.leader(0).await?);
     let mut client = cluster.connect(leader, 0).await?;
@@ -95,7 +95,7 @@ async fn hot_keys_outlive_a_failover_and_the_console_has_the_figures() -> Result
                 && (Some(1e3)..Some(2e3)).contains(&last("keys"))
         );
         ensure!(
-            last("limit_bytes") == Some(204_800.0) && (Some(2e5)..Some(2.1e5)).contains(&last("data_bytes"))
+            last("limit_bytes") == Some(614_400.0) && (Some(6e5)..Some(6.3e5)).contains(&last("data_bytes"))
         );
         ensure!(!overview["problems"].to_string().contains("memory is left"), "{}", overview["problems"]);
         Ok(())
