@@ -323,6 +323,6 @@ fn replaced_values_do_not_pile_up_within_an_entry() {
     let before = LIVE.get();
     for _ in 0..20 {
         assert_eq!(load.bare.run(&[b"SUNIONSTORE", b"copy", b"source"]), Reply::Int(2000));
-        assert!(LIVE.get() - before < most as isize);
+        assert!(LIVE.get() - before < isize::try_from(most).unwrap());
     }
 }
