@@ -36,7 +36,7 @@ async fn the_smallest_server_bounds_the_data_and_holds_them_after_a_restart() ->
     let requests: Vec<_> = requests.map(|line| words(&line)).collect();
     let replies = leader(&cluster).await?.pipeline_within(TIMEOUT, &requests).await?;
     let admitted = replies.iter().filter(|reply| reply.integer().is_some()).count();
-    assert_eq!(admitted, 10, "96 MiB are for data");
+    assert_eq!(admitted, 9, "96 MiB are for data, and each value takes a block of 10 MiB");
     assert!(
         replies[admitted..].iter().all(|reply| reply.error().is_some_and(|text| text.starts_with("OOM")))
     );
@@ -47,7 +47,7 @@ async fn the_smallest_server_bounds_the_data_and_holds_them_after_a_restart() ->
     cluster.caught_up().await?;
     for number in cluster.numbers() {
         let keys = cluster.connect(number, 0).await?.call(&["DBSIZE"]).await?;
-        assert_eq!(keys, Value::Integer(10), "server {number}");
+        assert_eq!(keys, Value::Integer(9), "server {number}");
         let peak = peak_resident_bytes(cluster.pid(number).expect("it runs"))?;
         assert!(peak < 400 << 20, "server {number} took {peak} bytes");
     }

@@ -4,11 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::client::Outcome;
+use kvorum_testkit::client::{Outcome, slots::slot_of};
 use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::workload::dataset::{self, Dataset};
-use kvorum_testkit::{Client, Cluster, Value, wait};
+use kvorum_testkit::{Client, Cluster, Connection, Value, wait};
 use tokio::task::JoinSet;
 
 use super::Violation;
@@ -36,12 +36,8 @@ impl SessionLoad {
         let limit = dataset::data_limit(cluster).await?;
         let mut keys = 0;
         while used_bytes(cluster).await? < limit / 100 * FULL_PERCENT {
-            let mut storing = JoinSet::new();
-            for _ in 0..WRITERS {
-                storing.spawn(store(cluster.client(), keys..keys + STEP / WRITERS, random.fork()));
-                keys += STEP / WRITERS;
-            }
-            storing.join_all().await.into_iter().collect::<Result<()>>()?;
+            wait::until("sessions are stored", async || store(cluster, keys..keys + STEP).await).await?;
+            keys += STEP;
         }
         println!("{keys} sessions fill {FULL_PERCENT} % of {} MiB\n", limit >> 20);
         let writers = (0..WRITERS).map(|_| churn(client(), keys, random.fork())).collect();
@@ -79,11 +75,16 @@ async fn used_bytes(cluster: &Cluster) -> Result<u64> {
     Ok(bytes)
 }
 
-async fn store(mut client: Client, keys: Range<u64>, mut random: Random) -> Result<()> {
-    for n in keys {
-        for command in Dataset::Sessions.store(n, &mut random) {
-            let outcome = client.call(&command).await;
-            ensure!(matches!(outcome, Outcome::Ok(Value::Integer(_))), "storing session {n}: {outcome}");
+/// Sends one pipeline to each leader.
+async fn store(cluster: &Cluster, keys: Range<u64>) -> Result<()> {
+    let mut random = Random::new(keys.start);
+    for range in cluster.ranges().await? {
+        let is_in_range =
+            |n: &u64| (range.first..=range.last).contains(&slot_of(dataset::key(*n).as_bytes()));
+        let commands: Vec<_> =
+            keys.clone().filter(is_in_range).flat_map(|n| Dataset::Sessions.store(n, &mut random)).collect();
+        for reply in Connection::open(&range.leader).await?.pipeline(&commands).await? {
+            ensure!(reply.integer().is_some(), "{reply}");
         }
     }
     Ok(())

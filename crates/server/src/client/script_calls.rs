@@ -37,8 +37,7 @@ pub(super) fn serve(
         out,
     })? {
         Next::Continue => replay(out.bytes(), script).ok_or(WAITS),
-        // Its work has started, and a script does not wait for it.
-        Next::Later(_) if command.name == "memory|purge" => {
+        Next::Later(later) if later.is_optional => {
             script.ok();
             Ok(())
         }

@@ -30,6 +30,8 @@ pub(crate) struct Later {
     pub(crate) is_idle: bool,
     /// The command runs until the reply is there. So the whole time counts in the statistics and in the slow log.
     pub(crate) is_busy: bool,
+    /// The work goes on without the wait, and the reply is OK in any case. So a script need not wait.
+    pub(crate) is_optional: bool,
     /// The command changes the cluster once it is polled, and its reply says whether it has.
     pub(super) changes_cluster: bool,
     /// The command starts only after [`Author::confirm`].
@@ -46,6 +48,7 @@ impl Later {
             is_last: false,
             is_idle: false,
             is_busy: false,
+            is_optional: false,
             changes_cluster: false,
             confirms_author: false,
         }

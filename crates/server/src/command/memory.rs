@@ -105,7 +105,8 @@ fn purge(Call { place, out, .. }: Call<'_>) -> Answer {
         let _ = tokio::time::timeout(PURGE_TIMEOUT, finished).await;
         reply(|out| out.ok())
     };
-    Later::new(waiting).before_next().unblocked_with(async { reply(|out| out.ok()) }).answer()
+    let later = Later { is_optional: true, ..Later::new(waiting) };
+    later.before_next().unblocked_with(async { reply(|out| out.ok()) }).answer()
 }
 
 /// MEMORY MALLOC-STATS, with Redis's text for an allocator without statistics.
