@@ -161,7 +161,11 @@ async fn failed_sync(stage: &mut ScenarioContext) -> Result<()> {
     tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
     stage.say("The volume of server 2 has no room behind it any more: syncs will fail.");
     stage.cluster().disk(2)?.leave(0)?;
-    stage.write(100).await?;
+    stage.write(1).await?;
+    // The next sync, within a second, ends the majority. On a busy machine that comes before the last write.
+    if let Err(error) = stage.write(99).await {
+        stage.say(format_args!("The writes end early: {error}"));
+    }
     let status = stage.cluster().exit_of(2).await?;
     stage.say(format_args!("Server 2 could not sync, and has ended ({status}). Its volume is mended."));
     stage.cluster().disk(2)?.mend()?;
