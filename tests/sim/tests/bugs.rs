@@ -33,7 +33,7 @@ const OF_MOVES: [&str; 3] = ["release-unguarded", "activated-early", "released-m
 /// Seeds that have shown rare bugs. A hunt begins there and wraps around, so an outdated one only costs time.
 const FIRST_SEEDS: [(&str, u64); 14] = [
     ("lease-without-restart-rule", 56),
-    ("no-read-barrier", 17),
+    ("no-read-barrier", 34),
     ("membership-without-joint", 60),
     ("transfer-keeps-lease", 10),
     ("reads-outlast-promise", 10),
