@@ -227,6 +227,8 @@ impl RaftNetworkV2<Types> for Client {
         }
         // Rule 2 of the lease.
         shared.lease.give_up(from.term);
+        // This replica may learn of the election from a reply, before the vote request that releases the voters.
+        shared.follower_lease.release_for(from.term.saturating_add(1));
         shared.mailbox.work.notify_one();
         let last = request.last_log_id().copied().map(position);
         let caught_up = async {

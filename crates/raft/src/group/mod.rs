@@ -282,6 +282,8 @@ impl Group {
             match tokio::time::timeout(deadline, taken_over).await {
                 Ok(Ok(status)) if status.failed.is_some() => Err(TransferError::Failed),
                 Ok(Ok(status)) if status.leader == Some(to) => Ok(()),
+                // The status names the new leader only after this replica's vote is on its disk, which may stall.
+                Err(_) if replica.shared.leader_contact.leader_after(term) == Some(to) => Ok(()),
                 Ok(Ok(_)) | Err(_) => Err(TransferError::TimedOut { to }),
                 Ok(Err(_)) => Err(TransferError::Failed),
             }

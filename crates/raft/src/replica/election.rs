@@ -59,6 +59,7 @@ pub(crate) struct LeaderContact {
 struct Heard {
     /// The term of the leader.
     term: u64,
+    leader: u64,
     /// When the leader's last message arrived; `None` before the first.
     last: Option<Duration>,
     /// The longest pause since `since`, and the longest one in the period before that.
@@ -74,8 +75,8 @@ impl LeaderContact {
         LeaderContact { environment, timeout, heard: Mutex::default(), hastened: Notify::new() }
     }
 
-    /// Records a message from the leader of `term`. Called before the message waits for the disk.
-    pub(crate) fn sign(&self, term: u64) {
+    /// Records a message from the `leader` of `term`. Called before the message waits for the disk.
+    pub(crate) fn sign(&self, term: u64, leader: u64) {
         let now = self.environment.now();
         let mut heard = self.heard.lock();
         if term < heard.term {
@@ -92,8 +93,15 @@ impl LeaderContact {
             heard.longest[0] = heard.longest[0].max(pause);
         }
         heard.term = term;
+        heard.leader = leader;
         heard.last = Some(now);
         heard.skipped_turns = 0;
+    }
+
+    /// The newest leader that was heard, if its term is later than `term`.
+    pub(crate) fn leader_after(&self, term: u64) -> Option<u64> {
+        let heard = self.heard.lock();
+        (heard.term > term).then_some(heard.leader)
     }
 
     fn skip_turn(&self) {
@@ -410,7 +418,7 @@ mod tests {
         let leader_contact = LeaderContact::new(Environment::simulated(clock.clone(), 0), &timing);
         let sign = |at: u64, term: u64| {
             clock.0.store(at, Ordering::Relaxed);
-            leader_contact.sign(term);
+            leader_contact.sign(term, 1);
         };
         assert_eq!(leader_contact.of(0), None);
         sign(1000, 3);

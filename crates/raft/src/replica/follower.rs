@@ -34,7 +34,7 @@ pub(crate) enum SnapshotVerdict {
 impl RaftNode {
     /// Handles a leader's request to append entries. The answer goes to `to` when they are written.
     pub(crate) fn append(&self, request: Append, to: Asker) {
-        self.shared.leader_contact.sign(request.vote.term);
+        self.shared.leader_contact.sign(request.vote.term, request.vote.replica);
         // Before openraft can accept it. For a new leader, that happens when its vote is saved.
         self.shared.follower_lease.accept(&request.vote);
         if let Err(mpsc::error::SendError((_, to))) = self.appends.send((request, to)) {

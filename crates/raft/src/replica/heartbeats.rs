@@ -266,7 +266,7 @@ impl RaftNode {
         if shared.follower_lease.has_ended() {
             return peer::BeatReply::default();
         }
-        shared.leader_contact.sign(vote.term);
+        shared.leader_contact.sign(vote.term, vote.replica);
         match shared
             .follower_lease
             .acknowledge(vote, (promise_us > 0).then(|| Duration::from_micros(promise_us)))

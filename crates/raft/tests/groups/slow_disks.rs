@@ -87,6 +87,16 @@ async fn a_transfer_reaches_its_target_on_slow_disks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_transfer_succeeds_when_the_disk_of_the_former_leader_stalls() {
+    let cluster = group_of(3, 0).await;
+    cluster.disks[&1].set_delays(5 * SYNC, 5 * SYNC, 0);
+    assert_eq!(cluster.server(1).group().transfer_leader(2).await, Ok(()));
+    assert_eq!(cluster.server(1).status().leader, None, "its vote is not saved yet");
+    put(cluster.server(2).group(), text(0)).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_whose_syncs_outlast_the_timeouts_catches_up_by_snapshot() {
     let (cluster, leader, away) = with_one_away(10, 50).await;
     cluster.disks[&away].set_delays(3 * SYNC, 3 * SYNC, 0);

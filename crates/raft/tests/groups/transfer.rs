@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kvorum_raft::{NotLeased, ProposeError, TransferError};
+use kvorum_raft::{NetworkFaults, NotLeased, ProposeError, TransferError};
 use kvorum_testkit::wait::eventually;
 
 use crate::cluster::{Cluster, put, text};
@@ -26,6 +26,22 @@ async fn leadership_goes_to_the_target_and_comes_back() {
         leader = target;
     }
     cluster.agree_on(6).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn successive_transfers_do_not_wait_for_the_lease_of_an_earlier_leader() {
+    let cluster = Cluster::with_group().await;
+    let mut leader = cluster.leader().await;
+    let longest = Duration::from_millis(5);
+    cluster.network.set_faults(NetworkFaults { longest, ..NetworkFaults::default() }, 1);
+    for round in 0..40 {
+        let group = cluster.server(leader).group();
+        put(group, text(round)).await;
+        leader = cluster.others(leader)[0];
+        let began = tokio::time::Instant::now();
+        group.transfer_leader(leader).await.unwrap();
+        assert!(began.elapsed() < 20 * longest, "round {round}: {:?} of virtual time", began.elapsed());
+    }
 }
 
 #[tokio::test(start_paused = true)]
