@@ -6,7 +6,7 @@
 
 mod support;
 
-use kvorum_keyspace::{Keyspace, Settings, slot_of};
+use kvorum_keyspace::{Budget, Error, Keyspace, NullSink, Settings, slot_of};
 use std::{
     alloc::{GlobalAlloc, Layout, System},
     sync::atomic::{AtomicUsize, Ordering::SeqCst},
@@ -136,6 +136,64 @@ fn memory_is_bounded() {
     what_a_command_refuses_takes_no_memory();
     large_collections_are_shared_and_freed_elsewhere();
     integers_in_lists_are_packed();
+    commands_do_not_duplicate_a_large_collection();
+    results_that_do_not_fit_are_rejected();
+}
+
+/// A keyspace without free memory. `command` has added `len` elements, in which `#` is their number.
+fn full(command: &str, element: &str, len: usize) -> Bare {
+    let mut bare = Bare::new();
+    let batch = if command.starts_with("XADD") { 1 } else { 1_000 };
+    for first in (0..len).step_by(batch) {
+        let elements: Vec<_> = (first..first + batch).map(|n| element.replace('#', &n.to_string())).collect();
+        bare.line(&format!("{command} {}", elements.join(" ")));
+    }
+    let used = bare.keyspace.used_memory();
+    bare.keyspace.set_budget(Budget { max_memory: u64::MAX, ceiling: used, room: used });
+    bare
+}
+
+/// The peak memory of a command without its reply, and its error.
+fn peak_of_command(bare: &mut Bare, line: &str) -> (usize, Option<Error>) {
+    let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+    peak_while(|| bare.dispatch(&args, &mut NullSink).err())
+}
+
+fn commands_do_not_duplicate_a_large_collection() {
+    let long = format!("#{}", "x".repeat(200));
+    for (command, element, len, lines) in [
+        ("MSET", "$ v", 40_000, "KEYS *; SCAN 0 COUNT 999999"),
+        ("HSET k", "# $", 40_000, "HSCAN k 0 COUNT 999999; HGETALL k"),
+        ("SADD k", "$", 40_000, "SSCAN k 0 COUNT 999999; SPOP k 5000"),
+        ("ZADD k", "# $", 40_000, "ZSCAN k 0 COUNT 999999; ZREMRANGEBYSCORE k 0 5000"),
+        ("ZADD k", "# #", 300_000, "ZPOPMIN k 290000"),
+        ("RPUSH k", "a $", 40_000, "LREM k 0 a"),
+        ("RPUSH k", "a", 1_000_000, "LPOS k a COUNT 0; LREM k -900000 a"),
+        ("XADD k *", "a #", 80_000, "XRANGE k - +; XREAD STREAMS k 0; XINFO STREAM k FULL COUNT 0"),
+    ] {
+        let mut bare = full(command, &element.replace('$', &long), len);
+        for line in lines.split("; ") {
+            let (peak, error) = peak_of_command(&mut bare, line);
+            assert!(peak < 4 << 20 && error.is_none(), "{line}: {peak} bytes, {error:?}");
+        }
+    }
+}
+
+fn results_that_do_not_fit_are_rejected() {
+    let mut string = Bare::new();
+    string.line(&format!("SET k {}", "x".repeat(20 << 20)));
+    string.keyspace.set_budget(Budget { max_memory: 0, ceiling: 0, room: 0 });
+    for (mut bare, rejected, accepted) in [
+        (string, "DUMP k", "GET k"),
+        (full("SADD k", "m#", 2_200_000), "DUMP k; SRANDMEMBER k 999999; SPOP k 999999", "SPOP k 9999"),
+        (full("GEOADD k", "1 1 #", 150_000), "GEORADIUS k 1 1 1 km", "GEORADIUS k 1 1 1 km COUNT 9"),
+    ] {
+        for line in rejected.split("; ").chain([accepted]) {
+            let (peak, error) = peak_of_command(&mut bare, line);
+            assert_eq!(error, (line != accepted).then_some(Error::OVER_SERVER_MEMORY), "{line}");
+            assert!(peak <= 16 << 20, "{line}: {peak} bytes");
+        }
+    }
 }
 
 /// With a million keys of 16 bytes, each slot has about 60. The keys of 256 slots are enough to measure their memory.

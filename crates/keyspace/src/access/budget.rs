@@ -136,6 +136,16 @@ impl Keyspace {
         self.budget.room.saturating_sub(self.used_memory()).max(self.least_scratch_bytes())
     }
 
+    /// [`scratch_bytes`](Self::scratch_bytes) for DUMP, geo searches and distinct random elements, which have no limit in
+    /// logs of lower levels.
+    pub(crate) fn result_bytes(&self) -> usize {
+        if self.rules.level.supports(Feature::AllocatedSizes) {
+            usize::try_from(self.scratch_bytes()).unwrap_or(usize::MAX)
+        } else {
+            usize::MAX
+        }
+    }
+
     /// Checks that a command may hold `count` items of `bytes` each while it runs.
     #[inline]
     pub(crate) fn admit_scratch(&self, count: usize, bytes: usize) -> Outcome {

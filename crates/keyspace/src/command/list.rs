@@ -1,6 +1,6 @@
 //! Lists.
 
-use super::{Command, Work, blocking, counted, key, keys, number, read, write};
+use super::{Command, Work, blocking, counted, key, keys, listing::reply_items, number, read, write};
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
@@ -367,15 +367,14 @@ fn lrem(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     };
     let key = writer.key(args[1]);
     let elements = of_record(writer.get(key))?.unwrap_or_default();
-    let mut removed: Vec<usize> = elements.find(args[3], count < 0, usize::MAX).take(most).collect();
-    removed.sort_unstable();
-    if !removed.is_empty() {
+    let removed = list::Matches::of(elements.find(args[3], count < 0, usize::MAX).take(most));
+    if removed.len > 0 {
         writer.change(key, "lrem", &[args[2], args[3]], |data, _| {
-            list::remove(data, &removed);
+            removed.remove(data, args[3]);
             Encoding::List
         });
     }
-    out.count(removed.len());
+    out.count(removed.len);
     Ok(())
 }
 
@@ -435,14 +434,13 @@ fn lpos(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let limit = |number: usize| if number == 0 { usize::MAX } else { number };
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
     let (most, wanted) = (limit(most), limit(count.unwrap_or(1)));
-    let found: Vec<usize> = elements.find(args[2], rank < 0, most).skip(skipped).take(wanted).collect();
-    match (count, found.first()) {
-        (Some(_), _) => {
-            out.array(found.len());
-            found.into_iter().for_each(|index| out.count(index));
-        }
-        (None, Some(index)) => out.count(*index),
-        (None, None) => out.null(),
+    let found = || elements.find(args[2], rank < 0, most).skip(skipped).take(wanted);
+    if count.is_some() {
+        reply_items(found, |index, out| out.count(index), out);
+    } else if let Some(index) = found().next() {
+        out.count(index);
+    } else {
+        out.null();
     }
     Ok(())
 }

@@ -15,6 +15,7 @@ mod hyperloglog;
 pub mod introspect;
 mod key_spec;
 mod list;
+mod listing;
 pub mod message;
 mod number;
 mod random;

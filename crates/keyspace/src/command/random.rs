@@ -45,7 +45,12 @@ pub(super) fn elements<T>(
 ) -> Result<Vec<T>, Error> {
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if len == 0 || count >= 0 {
-        return Ok(distinct(len, wanted, |below| draw(reader, below)).into_iter().filter_map(at).collect());
+        if distinct_bytes(len, wanted) + wanted.min(len) * size_of::<T>() > reader.keyspace().result_bytes() {
+            return Err(Error::OVER_SERVER_MEMORY);
+        }
+        let mut chosen = Vec::with_capacity(wanted.min(len));
+        chosen.extend(distinct(len, wanted, |below| draw(reader, below)).into_iter().filter_map(at));
+        return Ok(chosen);
     }
     let mut room = REPEATED_BYTES.checked_sub(wanted.saturating_mul(ELEMENT_BYTES)).ok_or(OUT_OF_RANGE)?;
     reader.keyspace().admit_scratch(wanted, size_of::<T>())?;
@@ -58,6 +63,11 @@ pub(super) fn elements<T>(
         chosen.push(element?);
     }
     Ok(chosen)
+}
+
+/// The memory that [`distinct`] needs.
+pub(super) fn distinct_bytes(len: usize, wanted: usize) -> usize {
+    if wanted > len / 32 { 8 * len } else { 40 * wanted }
 }
 
 /// `wanted` different numbers below `len`; all of them in order when there are no more. These are the first steps of a shuffle (Knuth, The Art of

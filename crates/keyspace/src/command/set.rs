@@ -185,9 +185,13 @@ fn spop(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
     let key = writer.key(args[1]);
     let (mut draws, wanted) = (writer.random(), count.unwrap_or(1));
     let detail = [wanted as u64, writer.seed()].map(u64::to_le_bytes);
+    let most_bytes = writer.keyspace().result_bytes();
     writer.try_change(key, "spop", &[detail.as_flattened()], |form, data, rules| {
         let (members, form) = of_data(form, data)?;
         let len = members.len();
+        if random::distinct_bytes(len, wanted) > most_bytes {
+            return Err(Error::OVER_SERVER_MEMORY);
+        }
         let mut ranks = random::distinct(len, wanted, |below| (draws.draw() % below as u64) as usize);
         match count {
             Some(_) => out.set(ranks.len()),

@@ -91,11 +91,20 @@ pub(crate) enum DumpError {
     TooLarge,
 }
 
-/// The dump of a value.
-pub(crate) fn dump(value: ValueRef<'_>, form: Encoding, limits: &EncodingLimits) -> Vec<u8> {
-    let (kind, value) = encode(value, form, limits);
-    let version = if kind == HASH_DEADLINES { VERSION_DEADLINES } else { VERSION };
-    signed([&[kind], value.as_slice()].concat(), version)
+/// The dump of a value. Its buffer starts with room for a [`dumped_len`] of `expected_len`.
+pub(crate) fn dump(
+    value: ValueRef<'_>,
+    form: Encoding,
+    limits: &EncodingLimits,
+    expected_len: usize,
+) -> Vec<u8> {
+    /// More than type, string length and footer take.
+    const FRAME_BYTES: usize = 32;
+    let kind = kind_of(value, form);
+    let mut body = Vec::with_capacity(expected_len + FRAME_BYTES);
+    body.push(kind);
+    encode_into(value, form, limits, &mut body, &mut |_| {});
+    signed(body, if kind == HASH_DEADLINES { VERSION_DEADLINES } else { VERSION })
 }
 
 /// Adds the footer of a dump.
@@ -129,14 +138,10 @@ pub(crate) fn restore_libraries(dump: &[u8], most_bytes: u64) -> Result<Vec<Vec<
 
 /// Length of the value in a dump, without type, version and CRC.
 pub(crate) fn dumped_len(value: ValueRef<'_>, form: Encoding, limits: &EncodingLimits) -> usize {
-    encode(value, form, limits).1.len()
-}
-
-/// The type and the bytes of a value.
-fn encode(value: ValueRef<'_>, form: Encoding, limits: &EncodingLimits) -> (u8, Vec<u8>) {
-    let mut out = Vec::new();
-    encode_into(value, form, limits, &mut out, &mut |_| {});
-    (kind_of(value, form), out)
+    let mut len = 0;
+    let mut rest = Vec::new();
+    encode_into(value, form, limits, &mut rest, &mut |part| len += part.drain(..).len());
+    len + rest.len()
 }
 
 /// The RDB type of a value.
@@ -179,6 +184,7 @@ fn encode_into(
                 write(field.value, out);
                 let deadline = field.deadline_ms.map_or(-1, u64::cast_signed);
                 out.extend_from_slice(&deadline.to_le_bytes());
+                drain(out);
             }
         }
         ValueRef::Hash(fields) => {
@@ -223,7 +229,7 @@ fn encode_into(
             }
         }
         ValueRef::Series(value) => {
-            series::encode(value, out);
+            series::encode(value, out, drain);
         }
         ValueRef::Stream(value) => {
             stream::encode(value, out, drain);
@@ -622,7 +628,7 @@ mod tests {
     }
 
     fn dumped(text: &[u8]) -> Vec<u8> {
-        dump(ValueRef::String(text), Encoding::Whole, &EncodingLimits::default())
+        dump(ValueRef::String(text), Encoding::Whole, &EncodingLimits::default(), 0)
     }
 
     /// The form and the texts of a restored value.
@@ -723,7 +729,7 @@ mod tests {
             let value = ValueRef::of(form, data.content());
             let mut texts = Vec::new();
             value.visit(&mut |text| texts.push(text.to_vec()));
-            let dumped = dump(value, form, &rules.limits);
+            let dumped = dump(value, form, &rules.limits, 0);
             assert_eq!((form, dumped[0]), (expected, kind));
             assert_eq!(restored(&dumped), Ok((form, texts)));
         }
@@ -826,7 +832,7 @@ mod tests {
             for (name, deadline) in expected {
                 assert_eq!(fields.deadline_of(name), Some(deadline));
             }
-            let again = super::dump(value, form, &rules.limits);
+            let again = super::dump(value, form, &rules.limits, 0);
             assert_eq!((again[0], again.len()), (HASH_DEADLINES, valkey.len()));
         }
         // A small hash of Redis 8.2, with a deadline for `a` alone.
@@ -860,7 +866,7 @@ mod tests {
         let mut accepted = 0;
         for n in 0..70_000 {
             let (form, data) = &values[n % values.len()];
-            let mut dump = dump(ValueRef::of(*form, data.content()), *form, &rules.limits);
+            let mut dump = dump(ValueRef::of(*form, data.content()), *form, &rules.limits, 0);
             dump.truncate(dump.len() - 8);
             for _ in 0..1 + draw(3) {
                 let at = draw(dump.len() - 2);
@@ -872,7 +878,7 @@ mod tests {
                 let (value, mut texts) = (ValueRef::of(form, data.content()), 0);
                 value.visit(&mut |_| texts += 1);
                 assert_eq!(texts, value.texts());
-                super::dump(value, form, &rules.limits);
+                super::dump(value, form, &rules.limits, 0);
                 accepted += 1;
             }
         }

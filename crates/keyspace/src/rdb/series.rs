@@ -10,11 +10,12 @@ const MODULE: u64 = 0x92fa_2bba_6fad_b000;
 const TEXT: u64 = 5;
 const END: u64 = 0;
 
-pub(super) fn encode(series: &Series, out: &mut Vec<u8>) {
+pub(super) fn encode(series: &Series, out: &mut Vec<u8>, drain: &mut dyn FnMut(&mut Vec<u8>)) {
     write_len(MODULE as usize, out);
     series.visit(&mut |text| {
         write_len(TEXT as usize, out);
         write(text, out);
+        drain(out);
     });
     write_len(END as usize, out);
 }

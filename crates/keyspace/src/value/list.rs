@@ -268,6 +268,44 @@ pub(crate) fn remove(data: &mut Data, indexes: &[usize]) {
     settle(data);
 }
 
+/// Successive occurrences of one element in a list.
+pub(crate) struct Matches {
+    pub(crate) len: usize,
+    /// Ascending. Of many, those in the middle are left out, because an index takes more memory than a short element.
+    indexes: Vec<usize>,
+}
+
+impl Matches {
+    /// More than a flat list has elements.
+    const MAX_INDEXES: usize = 1 << 17;
+
+    /// Takes the result of [`Elements::find`].
+    pub(crate) fn of(found: impl Iterator<Item = usize>) -> Matches {
+        let mut matches = Matches { len: 0, indexes: Vec::new() };
+        for index in found {
+            matches.len += 1;
+            matches.indexes.truncate(Self::MAX_INDEXES - 1);
+            matches.indexes.push(index);
+        }
+        matches.indexes.sort_unstable();
+        matches
+    }
+
+    /// Removes them from the list in which `element` was found.
+    pub(crate) fn remove(&self, data: &mut Data, element: &[u8]) {
+        match (&mut *data, self.indexes.as_slice()) {
+            (Data::Large(Large::List(row)), &[first, .., last]) if self.indexes.len() < self.len => {
+                let wanted = encode(element, <[u8]>::to_vec);
+                let mut in_range = (0..).map(|index| (first..=last).contains(&index));
+                row.tree.retain(|other| in_range.next() == Some(false) || other != wanted);
+                row.bytes -= self.len * wanted.len();
+                settle(data);
+            }
+            _ => remove(data, &self.indexes),
+        }
+    }
+}
+
 /// Keeps these elements, and removes all others.
 pub(crate) fn keep(data: &mut Data, kept: Range<usize>) {
     match data {

@@ -40,3 +40,29 @@ fn scans_find_all_elements_that_stay() {
         }
     }
 }
+
+#[test]
+fn results_beyond_the_reply_buffer_are_complete() {
+    let mut bare = Bare::new();
+    for n in 0..30 {
+        // A short member still fits after a long one did not.
+        bare.line(&format!("SADD set {n} {n}{}", "x".repeat(100_000)));
+    }
+    let members = bare.run(&[b"SMEMBERS", b"set"]);
+    let scanned = bare.run(&[b"SSCAN", b"set", b"0", b"COUNT", b"99"]);
+    assert!(scanned == Reply::Array(vec![Reply::Bulk(b"0".to_vec()), members]));
+
+    bare.line(&format!("RPUSH list{}", " 7 b".repeat(300_000)));
+    let positions = |bare: &mut Bare| bare.run(&[b"LPOS", b"list", b"7", b"COUNT", b"0"]);
+    let expected = |from: i64, len: i64| Reply::Array((0..len).map(|n| Reply::Int(from + 2 * n)).collect());
+    assert!(positions(&mut bare) == expected(0, 300_000));
+    for count in [&b"140000"[..], b"-140000"] {
+        assert_eq!(bare.run(&[b"LREM", b"list", count, b"7"]), Reply::Int(140_000));
+    }
+    assert!(positions(&mut bare) == expected(140_000, 20_000));
+
+    let size = bare.keyspace.used_memory();
+    let Reply::Bulk(dump) = bare.run(&[b"DUMP", b"list"]) else { panic!("no dump") };
+    bare.run(&[b"RESTORE", b"list", b"0", &dump, b"REPLACE"]);
+    assert_eq!(bare.keyspace.used_memory(), size);
+}

@@ -147,7 +147,7 @@ impl Bare {
         out.into_reply()
     }
 
-    fn dispatch(&mut self, args: &[&[u8]], out: &mut TreeSink) -> Outcome {
+    pub fn dispatch(&mut self, args: &[&[u8]], out: &mut dyn Sink) -> Outcome {
         if args[0].eq_ignore_ascii_case(b"select") {
             self.db = std::str::from_utf8(args[1]).unwrap().parse().unwrap();
             out.ok();

@@ -4,12 +4,27 @@ use super::number;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     rdb::{self, DumpError},
+    value::ValueRef,
 };
 
 pub(super) fn dump(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let limits = &reader.keyspace().rules.limits;
-    let dumped = reader.get(args[1]).map(|record| rdb::dump(record.value, record.form, limits));
-    out.bulk_or_null(dumped.as_deref());
+    let Some(record) = reader.get(args[1]) else {
+        out.null();
+        return Ok(());
+    };
+    // A growing buffer briefly takes three times its content, so a large value is measured first.
+    let most_bytes = reader.keyspace().result_bytes();
+    let mut len = 0;
+    if record.content.size() > most_bytes / 4 {
+        // A string is compressed into a second buffer.
+        let copy_bytes = if let ValueRef::String(string) = record.value { string.len() } else { 0 };
+        len = if copy_bytes > 0 { copy_bytes } else { rdb::dumped_len(record.value, record.form, limits) };
+        if len + copy_bytes > most_bytes {
+            return Err(Error::OVER_SERVER_MEMORY);
+        }
+    }
+    out.bulk(&rdb::dump(record.value, record.form, limits, len));
     Ok(())
 }
 

@@ -1,48 +1,28 @@
 //! Listing keys: KEYS, RANDOMKEY and SCAN.
 
 use super::number;
+use crate::command::listing::{Listing, reply_strings};
 use crate::{
     Args, Context, Error, Feature, FeatureLevel, Outcome, Reader, Record, SLOTS, Sink, value::ScanStep,
 };
 
 pub(super) fn keys(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     let pattern = args[1];
-    let mut found = Found::default();
-    let mut from = 0;
-    while let Some(slot) = reader.next_slot(from) {
-        reader.visit_slot(slot, 0, &mut |_, key, _| {
-            if reader.context().matches(pattern, key) {
-                found.push(key);
-            }
-            true
-        });
-        from = slot.number() + 1;
-    }
-    found.reply(out);
-    Ok(())
-}
-
-/// Keys one after the other in one buffer: the reply must announce their number first.
-#[derive(Default)]
-pub(in crate::command) struct Found {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
-}
-
-impl Found {
-    pub(in crate::command) fn push(&mut self, key: &[u8]) {
-        self.bytes.extend_from_slice(key);
-        self.ends.push(self.bytes.len());
-    }
-
-    fn reply(&self, out: &mut dyn Sink) {
-        out.array(self.ends.len());
-        let mut start = 0;
-        for &end in &self.ends {
-            out.bulk(&self.bytes[start..end]);
-            start = end;
+    let search = |found: &mut Listing<'_>| {
+        let mut from = 0;
+        while let Some(slot) = reader.next_slot(from) {
+            reader.visit_slot(slot, 0, &mut |_, key, _| {
+                if reader.context().matches(pattern, key) {
+                    found.push(key);
+                }
+                true
+            });
+            from = slot.number() + 1;
         }
-    }
+        None
+    };
+    reply_strings(search, out);
+    Ok(())
 }
 
 pub(super) fn randomkey(reader: &Reader<'_>, _: Args<'_>, out: &mut dyn Sink) -> Outcome {
@@ -64,30 +44,29 @@ fn has_short_cursors(reader: &Reader<'_>) -> bool {
 }
 
 /// HSCAN, SSCAN and ZSCAN; `of` decides about the options. `scan` adds the elements of a step, and returns the hash of the next one.
-pub(in crate::command) fn scan_elements<C>(
+pub(in crate::command) fn scan_elements<C: Copy>(
     (reader, args, of): (&Reader<'_>, Args<'_>, Scanned),
     collection: Result<Option<C>, Error>,
     out: &mut dyn Sink,
-    scan: impl FnOnce(C, ScanStep, &ScanOptions<'_>, &mut Found) -> u64,
+    scan: impl Fn(C, ScanStep, &ScanOptions<'_>, &mut Listing<'_>) -> u64,
 ) -> Outcome {
     let cursor = cursor_number(args[2])?;
-    let (mut next, mut found) = (0, Found::default());
-    if let Some(collection) = collection? {
-        let options = ScanOptions::parse(&args[3..], of, reader.context())?;
-        let is_short = has_short_cursors(reader);
-        let from = match is_short && cursor <= SHORT && cursor as u8 == MARK {
-            true => cursor >> u8::BITS << IGNORED_BITS,
-            false => cursor,
-        };
-        let ignored_bits = if is_short { IGNORED_BITS } else { 0 };
-        next = scan(collection, ScanStep { from, count: options.count, ignored_bits }, &options, &mut found);
-        if is_short && next != 0 {
-            next = next >> IGNORED_BITS << u8::BITS | u64::from(MARK);
-        }
-    }
-    out.array(2);
-    out.bulk(next.to_string().as_bytes());
-    found.reply(out);
+    let Some(collection) = collection? else {
+        reply_strings(|_| Some(0), out);
+        return Ok(());
+    };
+    let options = ScanOptions::parse(&args[3..], of, reader.context())?;
+    let is_short = has_short_cursors(reader);
+    let from = match is_short && cursor <= SHORT && cursor as u8 == MARK {
+        true => cursor >> u8::BITS << IGNORED_BITS,
+        false => cursor,
+    };
+    let ignored_bits = if is_short { IGNORED_BITS } else { 0 };
+    let search = |found: &mut Listing<'_>| {
+        let next = scan(collection, ScanStep { from, count: options.count, ignored_bits }, &options, found);
+        Some(if is_short && next != 0 { next >> IGNORED_BITS << u8::BITS | u64::from(MARK) } else { next })
+    };
+    reply_strings(search, out);
     Ok(())
 }
 
@@ -95,7 +74,18 @@ pub(super) fn scan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
     let bits = if has_short_cursors(reader) { Cursor::SHORT_BITS } else { Cursor::LONG_BITS };
     let cursor = Cursor::parse(args[1], bits)?;
     let options = ScanOptions::parse(&args[2..], Scanned::Keys, reader.context())?;
-    let mut found = Found::default();
+    reply_strings(|found| Some(scan_keys(reader, cursor, bits, &options, found)), out);
+    Ok(())
+}
+
+/// Adds the keys of one step of SCAN. Returns the number of the next cursor, with this many `bits` of the hash.
+fn scan_keys(
+    reader: &Reader<'_>,
+    cursor: Cursor,
+    bits: u32,
+    options: &ScanOptions<'_>,
+    found: &mut Listing<'_>,
+) -> u64 {
     let mut examined = 0usize;
     let mut next = None;
     let mut from = cursor;
@@ -125,10 +115,7 @@ pub(super) fn scan(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
             break;
         }
     }
-    out.array(2);
-    out.bulk(next.map_or(0, |next| next.number(bits)).to_string().as_bytes());
-    found.reply(out);
-    Ok(())
+    next.map_or(0, |next| next.number(bits))
 }
 
 /// A position in (slot, hash) order: all keys before it have been returned, the others have not.

@@ -406,8 +406,8 @@ impl<'a> Search<'a> {
     }
 
     /// The results in their order.
-    fn run<'m>(&self, members: Scored<'m>) -> Vec<Found<'m>> {
-        let Some((centre, shape)) = self.centre.zip(self.shape) else { return Vec::new() };
+    fn run<'m>(&self, reader: &Reader<'_>, members: Scored<'m>) -> Result<Vec<Found<'m>>, Error> {
+        let Some((centre, shape)) = self.centre.zip(self.shape) else { return Ok(Vec::new()) };
         let area = Area { centre, shape };
         let inside = |(member, score): (&'m [u8], f64)| {
             let place = Point::of_score(score);
@@ -418,7 +418,24 @@ impl<'a> Search<'a> {
             members.iter(members.below(range.start, false)).take_while(move |(_, score)| *score < range.end)
         });
         let most = if self.any { self.count } else { usize::MAX };
-        let mut found: Vec<Found<'_>> = in_range.filter_map(inside).take(most).collect();
+        // The vector is copied when it grows, and sorting needs a buffer.
+        let capacity = reader.keyspace().result_bytes() / (3 * size_of::<Found<'_>>());
+        let mut found = Vec::new();
+        for one in in_range.filter_map(inside).take(most) {
+            if found.len() == capacity {
+                if self.count == 0 || self.count > capacity / 2 {
+                    return Err(Error::OVER_SERVER_MEMORY);
+                }
+                self.keep_best(&mut found);
+            }
+            found.push(one);
+        }
+        self.keep_best(&mut found);
+        Ok(found)
+    }
+
+    /// Applies the order and COUNT.
+    fn keep_best(&self, found: &mut Vec<Found<'_>>) {
         match self.order {
             Some(Order::Ascending) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
             Some(Order::Descending) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
@@ -427,7 +444,6 @@ impl<'a> Search<'a> {
         if self.count > 0 {
             found.truncate(self.count);
         }
-        found
     }
 
     fn reply(&self, found: &[Found<'_>], out: &mut dyn Sink) {
@@ -455,7 +471,7 @@ impl<'a> Search<'a> {
 fn show(reader: &Reader<'_>, args: Args<'_>, form: Form, out: &mut dyn Sink) -> Outcome {
     let members = of_record(reader.get(args[1]))?;
     let search = Search::parse(args, form, members)?;
-    search.reply(&search.run(members.unwrap_or_default()), out);
+    search.reply(&search.run(reader, members.unwrap_or_default())?, out);
     Ok(())
 }
 
@@ -466,7 +482,7 @@ fn store(writer: &mut Writer<'_>, args: Args<'_>, form: Form, out: &mut dyn Sink
         let reader = writer.reader();
         let members = of_record(reader.get(source))?;
         let search = Search::parse(args, form, members)?;
-        let found = search.run(members.unwrap_or_default());
+        let found = search.run(&reader, members.unwrap_or_default())?;
         let Some((destination, has_distances)) = search.destination else {
             search.reply(&found, out);
             return Ok(());

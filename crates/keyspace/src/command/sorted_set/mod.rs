@@ -476,31 +476,24 @@ impl End {
     fn event(self) -> &'static str {
         if self == End::Lowest { "zpopmin" } else { "zpopmax" }
     }
-
-    /// Up to `count` members from this end on, and their ranks.
-    fn first(self, members: Scored<'_>, count: usize) -> (Range<usize>, Few<(&[u8], f64)>) {
-        let len = members.len();
-        let count = count.min(len);
-        let ranks = if self == End::Lowest { 0..count } else { len - count..len };
-        let found = match self {
-            _ if count == 1 => members.at(ranks.start).into_iter().collect(),
-            End::Lowest => members.iter(0).take(count).collect(),
-            End::Highest => members.iter_back(len).take(count).collect(),
-        };
-        (ranks, found)
-    }
 }
 
-/// Removes up to `count` members from an end of a sorted set. `reply` gets them. Returns false when there is no sorted set.
+/// Removes up to `count` members from an end of a sorted set. `reply` gets their number and them. Returns false when there is no sorted set.
 fn pop(
     writer: &mut Writer<'_>,
     key: Key<'_>,
     (end, count): (End, usize),
-    reply: impl FnOnce(&[(&[u8], f64)]),
+    reply: impl FnOnce(usize, &mut dyn Iterator<Item = (&[u8], f64)>),
 ) -> Result<bool, Error> {
     remove(writer, key, end.event(), &[&count.to_le_bytes()], |members| {
-        let (ranks, popped) = end.first(members, count);
-        reply(&popped);
+        let len = members.len();
+        let count = count.min(len);
+        let ranks = if end == End::Lowest { 0..count } else { len - count..len };
+        match end {
+            _ if count == 1 => reply(count, &mut members.at(ranks.start).into_iter()),
+            End::Lowest => reply(count, &mut members.iter(0).take(count)),
+            End::Highest => reply(count, &mut members.iter_back(len).take(count)),
+        }
         ranks
     })
 }
@@ -512,9 +505,9 @@ fn pop_command(writer: &mut Writer<'_>, args: Args<'_>, end: End, out: &mut dyn 
         _ => return Err(Error::SYNTAX),
     };
     let key = writer.key(args[1]);
-    let is_there = pop(writer, key, (end, count.unwrap_or(1)), |popped| {
+    let is_there = pop(writer, key, (end, count.unwrap_or(1)), |len, popped| {
         match count {
-            Some(_) => out.pairs(popped.len()),
+            Some(_) => out.pairs(len),
             None => out.array(2),
         }
         for (member, score) in popped {
@@ -522,7 +515,7 @@ fn pop_command(writer: &mut Writer<'_>, args: Args<'_>, end: End, out: &mut dyn 
                 out.pair();
             }
             out.bulk(member);
-            out.double(*score);
+            out.double(score);
         }
     })?;
     if !is_there {
@@ -570,12 +563,12 @@ fn pop_or_wait(writer: &mut Writer<'_>, args: Args<'_>, end: End, out: &mut dyn 
         if !writer.serves(name) {
             continue;
         }
-        let is_there = pop(writer, key, (end, 1), |popped| {
+        let is_there = pop(writer, key, (end, 1), |_, popped| {
             out.array(3);
             out.bulk(name);
             for (member, score) in popped {
                 out.bulk(member);
-                out.double(*score);
+                out.double(score);
             }
         })?;
         if is_there {
@@ -601,14 +594,14 @@ fn pop_several(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> R
         if !writer.serves(name) {
             continue;
         }
-        let is_there = pop(writer, key, (end, count), |popped| {
+        let is_there = pop(writer, key, (end, count), |len, popped| {
             out.array(2);
             out.bulk(name);
-            out.array(popped.len());
+            out.array(len);
             for (member, score) in popped {
                 out.array(2);
                 out.bulk(member);
-                out.double(*score);
+                out.double(score);
             }
         })?;
         if is_there {

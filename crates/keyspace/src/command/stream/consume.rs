@@ -1,6 +1,8 @@
 //! Pending entries: XACK, XCLAIM, XAUTOCLAIM and XPENDING.
 
-use super::{change, end_id, exact_id, no_group, of_record, reply_entry, reply_id, see_consumer, start_id};
+use super::{
+    change, end_id, exact_id, no_group, of_record, reply_entry, reply_id, reply_items, see_consumer, start_id,
+};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
@@ -254,24 +256,24 @@ pub(super) fn xpending(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) 
     let is_wanted = |pending: &Pending| {
         wanted.min_idle_ms == 0 || now_ms.wrapping_sub(pending.delivered_ms) >= wanted.min_idle_ms
     };
-    let pending: Vec<Pending> = match wanted.consumer.map(|name| group.consumer(name)) {
-        Some(None) => Vec::new(),
-        Some(Some(consumer)) => {
-            let ids = group.owned(consumer, wanted.start).take_while(|id| *id <= wanted.end);
-            ids.filter_map(|id| group.get(id)).filter(is_wanted).take(wanted.count).collect()
-        }
-        None => {
-            let all = group.pending(wanted.start).take_while(|pending| pending.id <= wanted.end);
-            all.filter(is_wanted).take(wanted.count).collect()
-        }
-    };
-    out.array(pending.len());
-    for pending in pending {
+    let reply = |pending: Pending, out: &mut dyn Sink| {
         out.array(4);
         reply_id(pending.id, out);
         out.bulk(group.name(pending.consumer));
         out.int(now_ms.wrapping_sub(pending.delivered_ms).max(0));
         out.int(pending.deliveries.cast_signed());
+    };
+    match wanted.consumer.map(|name| group.consumer(name)) {
+        Some(None) => out.array(0),
+        Some(Some(consumer)) => {
+            let ids = || group.owned(consumer, wanted.start).take_while(|id| *id <= wanted.end);
+            let owned = || ids().filter_map(|id| group.get(id));
+            reply_items(|| owned().filter(is_wanted).take(wanted.count), reply, out);
+        }
+        None => {
+            let all = || group.pending(wanted.start).take_while(|pending| pending.id <= wanted.end);
+            reply_items(|| all().filter(is_wanted).take(wanted.count), reply, out);
+        }
     }
     Ok(())
 }

@@ -99,7 +99,7 @@ fn stream(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
         }
         Some(count) => {
             out.bulk(b"entries");
-            reply_entries(entries.iter(), count, out);
+            reply_entries(|| entries.iter(), count, out);
             out.bulk(b"groups");
             out.array(stream.groups().len());
             stream.groups().for_each(|(name, group)| {

@@ -9,6 +9,7 @@ mod read;
 use super::{
     Command, KeySpec, Run, Work, key,
     key_spec::{Begin, Find},
+    listing::reply_items,
     number, read as reading, write,
 };
 use crate::{
@@ -219,10 +220,12 @@ fn reply_entry(entry: Entry<'_>, out: &mut dyn Sink) {
 }
 
 /// Replies with up to `count` entries; 0 stands for all.
-fn reply_entries<'a>(entries: impl Iterator<Item = Entry<'a>>, count: usize, out: &mut dyn Sink) {
-    let entries: Vec<Entry<'_>> = entries.take(if count == 0 { usize::MAX } else { count }).collect();
-    out.array(entries.len());
-    entries.into_iter().for_each(|entry| reply_entry(entry, out));
+fn reply_entries<'a, I: Iterator<Item = Entry<'a>>>(
+    entries: impl Fn() -> I,
+    count: usize,
+    out: &mut dyn Sink,
+) {
+    reply_items(|| entries().take(if count == 0 { usize::MAX } else { count }), reply_entry, out);
 }
 
 /// The options of XADD and XTRIM.
@@ -461,8 +464,8 @@ fn range(
     };
     match count {
         Some(0) => out.null_array(),
-        _ if is_reversed => reply_entries(stream.entries.range_back(start, end), count.unwrap_or(0), out),
-        _ => reply_entries(stream.entries.range(start, end), count.unwrap_or(0), out),
+        _ if is_reversed => reply_entries(|| stream.entries.range_back(start, end), count.unwrap_or(0), out),
+        _ => reply_entries(|| stream.entries.range(start, end), count.unwrap_or(0), out),
     }
     Ok(())
 }

@@ -146,7 +146,7 @@ fn read(
     for (key, entries, from) in found {
         out.entry();
         out.bulk(key);
-        reply_entries(entries.range(from, Id::MAX), request.count, out);
+        reply_entries(|| entries.range(from, Id::MAX), request.count, out);
     }
     Ok(true)
 }
@@ -237,7 +237,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn 
         let key = writer.key(name);
         let Some(stream) = of_record(writer.get(key))? else { continue };
         match given {
-            Delivered::New(from, to) => reply_entries(stream.entries.range(from, to), 0, out),
+            Delivered::New(from, to) => reply_entries(|| stream.entries.range(from, to), 0, out),
             Delivered::Pending(ids) => {
                 out.array(ids.len());
                 for id in ids {

@@ -489,7 +489,7 @@ mod tests {
             prop_assert_eq!(&content(stream.entries.range_back(from, to)), &part);
             // Built again, the stream also goes on in the same way.
             let again = rebuilt(&texts(&stream)).unwrap();
-            let dump = rdb::dump(ValueRef::Stream(&stream), Encoding::Stream, &crate::EncodingLimits::default());
+            let dump = rdb::dump(ValueRef::Stream(&stream), Encoding::Stream, &crate::EncodingLimits::default(), 0);
             for mut copy in [again, restored(&dump)] {
                 prop_assert_eq!(texts(&copy), texts(&stream));
                 prop_assert_eq!((copy.size(), copy.entries.first()), (stream.size(), stream.entries.first()));
@@ -529,7 +529,7 @@ mod tests {
                     prop_assert_eq!(group.len_of(number), group.owned(number, Id::MIN).count());
                 }
             }
-            let dump = rdb::dump(ValueRef::Stream(&stream), Encoding::Stream, &crate::EncodingLimits::default());
+            let dump = rdb::dump(ValueRef::Stream(&stream), Encoding::Stream, &crate::EncodingLimits::default(), 0);
             for copy in [rebuilt(&texts(&stream)).unwrap(), restored(&dump)] {
                 prop_assert_eq!(texts(&copy), texts(&stream));
                 prop_assert_eq!(copy.size(), stream.size());

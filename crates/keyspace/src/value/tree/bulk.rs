@@ -62,9 +62,24 @@ impl<const W: usize> Tree<W> {
     }
 
     /// Builds the tree again, from the elements for which `keep` is true. It gets them in their order.
+    /// Old leaves are freed as the new ones fill, so the tree never exists twice.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
         super::sharing::count_unshared(super::sharing::WHOLE_TREE);
-        *self = self.iter(0).filter(|(_, element)| keep(element)).collect();
+        let mut loader = Loader::default();
+        let mut nodes = Vec::from_iter(self.root.take());
+        while let Some(node) = nodes.pop() {
+            match node {
+                Node::Branch(children) => {
+                    nodes.extend(Arc::unwrap_or_clone(children).into_iter().rev().map(|child| child.node))
+                }
+                Node::Leaf(pack) => {
+                    for (key, element) in pack.iter(0..pack.len()).filter(|(_, element)| keep(element)) {
+                        loader.push(key, element);
+                    }
+                }
+            }
+        }
+        *self = loader.finish();
     }
 
     /// Removes the elements with these ranks, which exist and ascend. `see` gets each of them.
