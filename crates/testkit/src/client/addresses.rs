@@ -162,6 +162,14 @@ impl Map {
             let mut connection = Connection::open(&leader).await?;
             let reply = connection.call_within(Duration::from_secs(2), &["GET", &key]).await?;
             ensure!(reply.error().is_none(), "{leader} answers {reply}");
+            if self.standalone {
+                // During an election, the last or the preferred leader calls itself master. It answers the read even if it loses.
+                let info = connection.call_within(Duration::from_secs(5), &["INFO", "raft"]).await?;
+                ensure!(
+                    info.text().is_some_and(|text| text.contains("raft_role:leader")),
+                    "{leader} is not elected"
+                );
+            }
         }
         Ok(())
     }
