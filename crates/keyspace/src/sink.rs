@@ -104,6 +104,8 @@ pub trait Sink {
     fn called(&mut self, _: Called<'_>) {}
     /// A script is about to run a command on data. This is no reply.
     fn script_runs(&mut self, _: &Command, _: Args<'_>) {}
+    /// A script has caught this many `OOM` errors of its commands, which its reply does not show. This is no reply.
+    fn caught_oom(&mut self, _count: u64) {}
     /// Whether [`missed`](Sink::missed) should be called.
     fn wants_misses(&self) -> bool {
         false

@@ -3,6 +3,7 @@
 use crate::acl::{self, Context, Denied, User};
 use crate::client::tracking::ChangeCount;
 use crate::client::{monitor, script_calls};
+use crate::memory::rejections::OomCause;
 use crate::port::backend::own;
 use crate::port::{OpenPort, Port, PortContext, throttle};
 use crate::resp::{Protocol, RespSink};
@@ -50,6 +51,8 @@ pub(crate) struct BatchOutcome {
     has_published: bool,
     /// The commands that transactions and scripts have run.
     calls: Tally,
+    /// The `OOM` errors that scripts have caught.
+    caught_oom: u64,
     /// The lines for monitors about the commands of scripts.
     monitored: Vec<u8>,
     /// The port of the replica that runs the batch.
@@ -109,7 +112,11 @@ impl BatchOutcome {
         let lines = std::mem::take(&mut self.monitored);
         let denials = std::mem::take(&mut self.denials);
         let misses = std::mem::take(&mut self.misses);
+        let caught_oom = std::mem::take(&mut self.caught_oom);
         self.port().inspect(|port| {
+            if caught_oom > 0 {
+                port.stats.oom.record(OomCause::Data, caught_oom);
+            }
             for miss in misses {
                 port.announce_miss(miss);
             }
@@ -156,6 +163,7 @@ impl BatchOutcome {
         self.places.clear();
         self.misses.clear();
         self.calls = Tally::default();
+        self.caught_oom = 0;
         self.monitored.clear();
         self.denials.clear();
     }
@@ -303,6 +311,10 @@ impl Sink for BatchOutcome {
         }
     }
 
+    fn caught_oom(&mut self, count: u64) {
+        self.caught_oom += count;
+    }
+
     fn wants_misses(&self) -> bool {
         self.wants_misses
     }
@@ -446,6 +458,7 @@ impl ReplySink for BatchOutcome {
         self.publications.append(&mut draft.publications);
         self.misses.extend(draft.misses.drain(..).map(|miss| KeyMiss { effects: UNPLACED, ..miss }));
         self.calls.take_from(&mut draft.calls);
+        self.caught_oom += draft.caught_oom;
         self.monitored.append(&mut draft.monitored);
     }
 

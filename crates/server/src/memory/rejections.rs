@@ -1,6 +1,7 @@
 //! Counts the commands that a port rejects for lack of memory.
 //!
-//! They are recognized by their replies, which is the one place that all causes and all servers pass.
+//! They are recognized by their replies, which is the one place that all causes and all servers pass. Scripts
+//! report the errors that they catch.
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -73,10 +74,14 @@ impl OomRejections {
     /// Counts an error reply, if its cause is lack of memory.
     pub(crate) fn record_reply(&self, error: &[u8]) {
         if let Some(cause) = OomCause::of(error) {
-            let (count, last) = &mut self.0.lock()[cause as usize];
-            *count += 1;
-            *last = Some(Instant::now());
+            self.record(cause, 1);
         }
+    }
+
+    pub(crate) fn record(&self, cause: OomCause, rejections: u64) {
+        let (count, last) = &mut self.0.lock()[cause as usize];
+        *count += rejections;
+        *last = Some(Instant::now());
     }
 
     pub(crate) fn count(&self, cause: OomCause) -> u64 {

@@ -55,7 +55,10 @@ async fn a_rejection_in_an_empty_shard_shows_in_metrics_status_and_log() -> Resu
     wait::until("the rejections are visible", async || {
         let large = "SETBIT k 4000000000 1";
         client.pipeline(&[large, "MULTI", large, "EXEC"].map(words)).await?;
-        rejected += 2.0;
+        for script in ["redis.pcall(#)", "pcall(redis.call, #)", "redis.call(#)", "return {redis.pcall(#)}"] {
+            client.call(&["EVAL", &script.replace('#', "'SETBIT', 'k', '4000000000', 1"), "0"]).await?;
+        }
+        rejected += 6.0;
         let metrics = Exposition::parse(&http::get(&cluster.http_addr(1), "/metrics").await?.body)?;
         ensure!(metrics.value("kvorum_memory_rejections_total", &[("cause", "data")]) == rejected);
         ensure!(metrics.value("kvorum_memory_full", &[]) == 1.0);

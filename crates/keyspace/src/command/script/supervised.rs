@@ -40,11 +40,19 @@ pub(super) fn run(
     let access = Access::new(data, call.permissions, call.keys);
     // The reply of a command exists beside the script's memory. Writes exist as data, records, chunks and an entry.
     let (memory, effect_bytes) = (setting.min(free / 2), EFFECT_BYTES.min(free / 4));
-    let mut host = Supervised { access, supervisor, out, memory, effect_bytes, work: 0 };
+    let mut host = Supervised { access, supervisor, out, memory, effect_bytes, work: 0, oom_errors: 0 };
     let script = || (call.script)(Budget { work: u64::MAX, memory }, &mut host).end;
     let (end, halt) = supervisor.oversee(|| catch_unwind(AssertUnwindSafe(script)));
     let is_done = halt.is_none() && matches!(end, Ok(End::Reply(_) | End::Error(_)));
-    let Supervised { mut access, out, .. } = host;
+    let Supervised { mut access, out, oom_errors, .. } = host;
+    if is_done && oom_errors > 0 {
+        let shown = match &end {
+            Ok(End::Reply(reply)) => oom_errors_in(reply),
+            Ok(End::Error(text)) => is_oom(text).into(),
+            _ => 0,
+        };
+        out.caught_oom(oom_errors.saturating_sub(shown));
+    }
     access.finish(is_done, out);
     if let (Data::Writes(writer), false) = (&mut access.data, is_done) {
         writer.roll_back();
@@ -65,6 +73,19 @@ pub(super) fn run(
     }
 }
 
+fn is_oom(error: &[u8]) -> bool {
+    error.starts_with(b"OOM ")
+}
+
+fn oom_errors_in(reply: &Reply) -> u64 {
+    match reply {
+        Reply::Error(text) => is_oom(text).into(),
+        Reply::Array(items) | Reply::Set(items) => items.iter().map(oom_errors_in).sum(),
+        Reply::Map(pairs) => pairs.iter().map(|(key, value)| oom_errors_in(key) + oom_errors_in(value)).sum(),
+        _ => 0,
+    }
+}
+
 /// Runs the commands of one call of a script.
 struct Supervised<'d, 'k, 'o> {
     access: Access<'d, 'k>,
@@ -76,6 +97,8 @@ struct Supervised<'d, 'k, 'o> {
     effect_bytes: u64,
     /// The estimates of the commands since the last long one.
     work: usize,
+    /// The commands that were rejected for lack of memory.
+    oom_errors: u64,
 }
 
 impl Supervised<'_, '_, '_> {
@@ -208,7 +231,10 @@ impl Host for Supervised<'_, '_, '_> {
         match outcome {
             _ if !self.supervisor.allows(CALL) => Answer { reply: Reply::Null, work: TOO_MUCH },
             Ok(()) => Answer { reply: reply.finish(), work: CALL },
-            Err(error) => Answer { reply: Reply::Error(error.text().to_vec()), work: CALL },
+            Err(error) => {
+                self.oom_errors += u64::from(is_oom(error.text()));
+                Answer { reply: Reply::Error(error.text().to_vec()), work: CALL }
+            }
         }
     }
 
