@@ -91,6 +91,18 @@ impl Announced {
         }
         Server { measured: self.measured, ..server }
     }
+
+    /// The part of the limit that is taken by the staged keys of migrations which must not evict keys.
+    fn borrowed(&self, topology: &Topology, level: u16) -> u64 {
+        let may_evict = |shard: ShardId| {
+            !level.supports(Feature::EvictingMigration)
+                || topology.moves.running_on(shard).is_some_and(|it| it.may_evict)
+        };
+        let evicting =
+            self.staged.iter().filter(|(shard, _)| may_evict(**shard)).map(|(_, bytes)| bytes).sum();
+        let beside = |staged| staging::limit_beside(self.limit.at(level), staged);
+        beside(evicting) - beside(self.staged.values().sum())
+    }
 }
 
 fn from_wire(sizes: impl IntoIterator<Item = (u32, u64)>) -> Sizes {
@@ -248,15 +260,20 @@ impl Budgets {
             .collect();
         let level = self.level();
         let (mut own, sizes) = self.here();
-        if let Some(view) = self.views.current() {
+        let view = self.views.current();
+        if let Some(view) = &view {
             // The keys of a migration that has ended are about to be discarded. Nothing is evicted for them.
             for server in announced.values_mut().map(|(it, _)| it).chain([&mut own]) {
                 server.staged.retain(|shard, _| view.topology.moves.running_on(*shard).is_some());
             }
         }
-        let here = own.server(&sizes, &sizes, level);
+        let server = |it: &Announced, there: &Sizes| Server {
+            borrowed: view.as_ref().map_or(0, |view| it.borrowed(&view.topology, level)),
+            ..it.server(there, &sizes, level)
+        };
+        let here = server(&own, &sizes);
         let others: BTreeMap<u64, Server> =
-            announced.iter().map(|(id, (it, there))| (id.0, it.server(there, &sizes, level))).collect();
+            announced.iter().map(|(id, (it, there))| (id.0, server(it, there))).collect();
         for (sized_at, mark, shard) in shards {
             let status = shard.status();
             let used = sizes.get(&shard.id()).copied().unwrap_or(0);
@@ -279,7 +296,7 @@ fn allowed<'a>(
     let least = |bytes: &dyn Fn(&Server) -> u64| servers.clone().map(bytes).fold(u64::MAX, u64::min);
     let is_allocated = level.supports(Feature::AllocatedSizes);
     let for_cache = |server: &Server| {
-        let limit = if is_allocated { server.memory } else { server.for_cache() };
+        let limit = if is_allocated { server.memory + server.borrowed } else { server.for_cache() };
         let measured = server.measured.filter(|_| limit < u64::MAX);
         measured.map_or(limit, |measured| limit.min(measured.capacity_for(server.all.max(used))))
     };
@@ -289,7 +306,7 @@ fn allowed<'a>(
     // On a full server, a small cache grows towards an even share in steps, in which the larger shards shrink.
     // Otherwise the shard that was filled first would keep the memory.
     let even = least(&|server| for_cache(server) / server.replicas);
-    let lag = if is_allocated && ceiling < u64::MAX {
+    let lag = if is_allocated && ceiling < u64::MAX && !servers.clone().any(Server::is_overdrawn) {
         least(&|server| (server.memory / LAG_PART).max(MIN_LAG_BYTES) / server.replicas)
     } else {
         0
@@ -302,6 +319,8 @@ fn allowed<'a>(
 #[derive(Clone, Copy, Debug)]
 struct Server {
     memory: u64,
+    /// Staged keys have lowered `memory` by this much, and no key may be evicted for them.
+    borrowed: u64,
     all: u64,
     largest: u64,
     /// At least one.
@@ -314,11 +333,17 @@ impl Server {
         let replicas = sizes.clone().count().max(1) as u64;
         Server {
             memory,
+            borrowed: 0,
             replicas,
             measured: None,
             all: sizes.clone().fold(0, u64::saturating_add),
             largest: sizes.max().unwrap_or(0),
         }
+    }
+
+    /// Whether staged keys have used up the margin for eviction lag, so that a cache has to reject writes.
+    fn is_overdrawn(&self) -> bool {
+        self.all.saturating_sub(self.memory).min(self.borrowed) > self.memory / LAG_PART
     }
 
     /// The accounted bytes that its replicas may take together while keys are evicted, without [`Feature::AllocatedSizes`].

@@ -19,7 +19,8 @@ pub(crate) struct Allowed {
     pub(crate) room: u64,
     /// The size at which keys are evicted.
     pub(crate) cache: u64,
-    /// How far a cache may exceed its limits while eviction catches up. 0 where `cache` is far below them instead.
+    /// How far a cache may exceed its limits while eviction catches up. 0 where `cache` is far below them instead,
+    /// or staged keys need that memory.
     pub(crate) lag: u64,
     /// Whether half of the shard's servers are almost out of memory.
     pub(crate) is_short: bool,

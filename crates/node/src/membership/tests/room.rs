@@ -126,6 +126,32 @@ async fn a_migration_fails_instead_of_evicting_when_the_data_grows() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn staged_keys_of_a_source_without_a_leader_evict_only_with_consent() {
+    for allow_eviction in [false, true] {
+        let town = Town::filled(FEATURE_LEVEL, "allkeys-lru").await;
+        let bytes = town.bytes();
+        let half = Reshard::MoveSlots(vec![("0-8191".parse().unwrap(), ShardId(1))]);
+        town.node(1)
+            .reshard(ReshardRequest { bandwidth: 25_000, allow_eviction, ..half.into() })
+            .await
+            .unwrap();
+        let target = eventually("staged keys", || {
+            let mut replicas = (1..=3).filter_map(|server| town.node(server).shard(ShardId(1)));
+            replicas.find(|shard| shard.serves() && shard.staged_bytes() > bytes / 4)
+        })
+        .await;
+        for server in 1..=3 {
+            town.shard(server).unwrap().group().shutdown().await;
+        }
+        town.limit_servers(&[1, 2, 3], bytes * 101 / 100).await;
+        let reply = run(&target, &["SET", "a", "1"]).await;
+        sleep(ANNOUNCED).await;
+        assert_eq!(town.keys() < KEYS, allow_eviction);
+        assert!(reply.starts_with(if allow_eviction { "OK" } else { "OOM" }), "{reply}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_shard_avoids_a_server_without_room() {
     let mut town = Town::filled(FEATURE_LEVEL, "allkeys-lru").await;
     town.add_machine(4).await;
