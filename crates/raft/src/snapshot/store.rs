@@ -86,6 +86,10 @@ pub(crate) struct SnapshotFile {
 }
 
 impl SnapshotFile {
+    fn is_newer_than(&self, other: &Header) -> bool {
+        log_order(Some(self.header.last)) > log_order(Some(other.last))
+    }
+
     /// A reader that returns the content and checks it.
     pub(crate) fn content(&self) -> Result<BlockReader, ReadError> {
         BlockReader::open(self.file.clone(), &self.path)
@@ -487,9 +491,16 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Makes a durable snapshot the current one, and removes the previous one.
+    /// Makes a durable snapshot the current one, and removes the previous one. If a newer one was installed while
+    /// it was being synced, it is removed instead: the log behind it may be purged already.
     fn replace(&self, new: Arc<SnapshotFile>) {
-        let old = self.current.lock().replace(new.clone());
+        let mut current = self.current.lock();
+        if current.as_ref().is_some_and(|current| current.is_newer_than(&new.header)) {
+            drop(current);
+            return self.remove_quietly(&new.path);
+        }
+        let old = current.replace(new.clone());
+        drop(current);
         self.price_work(new.bytes);
         self.damaged.store(false, Ordering::Relaxed);
         if let Some(old) = old.filter(|old| old.path != new.path)
@@ -532,8 +543,8 @@ impl SnapshotStore {
         };
         match &result {
             Ok(file) => {
-                self.covered_bytes.store(attempt.applied_bytes, Ordering::Relaxed);
-                self.covered_work_bytes.store(attempt.work_bytes, Ordering::Relaxed);
+                self.covered_bytes.fetch_max(attempt.applied_bytes, Ordering::Relaxed);
+                self.covered_work_bytes.fetch_max(attempt.work_bytes, Ordering::Relaxed);
                 self.counters.built.fetch_add(1, Ordering::Relaxed);
                 let ms = self.environment.now().saturating_sub(begun).as_millis();
                 tracing::info!(group = self.group, index, id, bytes = file.bytes, ms, "snapshot written");
@@ -635,10 +646,7 @@ impl SnapshotStore {
         }
         self.check_open()?;
         // A newer snapshot may have arrived from the leader meanwhile.
-        if self
-            .current()
-            .is_some_and(|current| log_order(Some(current.header.last)) > log_order(Some(header.last)))
-        {
+        if self.current().is_some_and(|current| current.is_newer_than(&header)) {
             return Err(io::Error::other("a newer snapshot was installed meanwhile"));
         }
         let path = in_dir(&self.dir, &finished_name(header.last.index, header.id));
@@ -768,7 +776,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Committed, Fatal, GroupId, Host, HostConfig, LocalNetwork, Member, TokioClock,
+        Committed, Fatal, Group, GroupId, Host, HostConfig, LocalNetwork, Member, TokioClock,
         disk::MemoryDisk,
         wal::{Wal, WalConfig},
     };
@@ -795,8 +803,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_background_snapshot_becomes_urgent_when_a_caller_waits() {
+    async fn leader_on_a_slow_disk() -> (Host, Group) {
         let environment = Environment::simulated(Arc::new(TokioClock::new()), 1);
         let disk = MemoryDisk::default();
         // The snapshot has 256 blocks, so it takes more than ten seconds.
@@ -810,6 +817,24 @@ mod tests {
         let group = host.open(GroupId(1), 1, Arc::new(Constant)).await.unwrap();
         group.initialize([(1, Member { server: 1, addr: "server-1:1".to_owned() })].into()).await.unwrap();
         eventually("it leads", || group.status().borrow().ready).await;
+        (host, group)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_older_snapshot_that_finishes_last_does_not_replace_the_newer_one() {
+        let (_host, group) = leader_on_a_slow_disk().await;
+        let store = &group.inner().shared.snapshots;
+        group.snapshot().await.unwrap();
+        let older = store.current().unwrap();
+        group.propose(vec![0].into(), None).await.unwrap().await.unwrap();
+        let index = group.snapshot().await.unwrap();
+        store.replace(older);
+        assert_eq!(store.finished().unwrap(), [(index, store.current().unwrap().path.clone())]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_background_snapshot_becomes_urgent_when_a_caller_waits() {
+        let (_host, group) = leader_on_a_slow_disk().await;
         group.propose(vec![0; 64 << 10].into(), None).await.unwrap().await.unwrap();
 
         let urgency = || *group.inner().shared.snapshots.urgency.lock();
