@@ -384,7 +384,8 @@ impl Admin for AdminService {
 impl Node {
     fn answer_describe(&self, request: rpc::DescribeRequest) -> rpc::DescribeReply {
         let recount = request.with_recount.then(|| self.0.budgets.recount().into());
-        rpc::DescribeReply { recount, ..self.describe().into() }
+        let capacity = self.server().server_id.is_none().then(|| self.0.placement.free_capacity());
+        rpc::DescribeReply { recount, capacity, ..self.describe().into() }
     }
 
     /// Answers a request that another server sent through its [`PeerRpc`](crate::PeerRpc).

@@ -112,6 +112,7 @@ impl From<Description> for rpc::DescribeReply {
         });
         rpc::DescribeReply {
             recount: None,
+            capacity: None,
             server_hex: description.server_hex,
             cluster_id: description.cluster_id.unwrap_or_default(),
             server_id: description.server_id,

@@ -7,7 +7,7 @@ use crate::health::budget::{Budgets, utilization};
 use crate::health::capacity::Resources;
 use crate::local::LocalServer;
 use crate::local::views::Views;
-use kvorum_cluster::{Feature, FeatureLevel, ServerId, Shard, ShardId, Topology};
+use kvorum_cluster::{Feature, FeatureLevel, Replica, ServerId, Shard, ShardId, Stage, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::wal::Wal;
 use parking_lot::Mutex;
@@ -56,11 +56,24 @@ impl Placement {
         move |topology, server, shard| usage.fits(topology, server, shard)
     }
 
+    /// What this server can hold while it has no replicas.
+    pub(crate) fn free_capacity(&self) -> rpc::FreeCapacity {
+        let rpc::Holdings { memory, allocated_memory, .. } = self.budgets.holdings();
+        rpc::FreeCapacity {
+            memory,
+            allocated_memory: allocated_memory.unwrap_or(memory),
+            disk: self.own_space(),
+        }
+    }
+
+    fn own_space(&self) -> Option<u64> {
+        space(self.disk_free_bytes(), self.resources.is_disk_full() || self.resources.is_memory_short())
+    }
+
     pub(crate) fn usage(&self) -> Usage {
         let me = self.local.identity().server_id;
-        let is_exhausted = self.resources.is_disk_full() || self.resources.is_memory_short();
         let mut all = self.space.lock().clone();
-        all.extend(me.map(|me| (me, space(self.disk_free_bytes(), is_exhausted))));
+        all.extend(me.map(|me| (me, self.own_space())));
         let evicts = self.views.evicts() && !self.views.level().supports(Feature::AllocatedSizes);
         Usage { memory: self.budgets.of_servers(me), staged: self.budgets.staged(me), space: all, evicts }
     }
@@ -108,17 +121,46 @@ impl Usage {
     }
 
     fn fits_in_memory(&self, topology: &Topology, server: ServerId, shard: &Shard) -> bool {
-        let holders = || shard.replicas.iter().filter_map(|replica| topology.server(replica.server));
-        let used = |server: ServerId, added: Option<&Shard>| {
-            let shards = topology.replicas_on(server).map(|(other, _)| other).chain(added);
-            let size = |shard: &Shard| self.size(topology, shard) + self.staged(server, shard.id);
-            let sizes: Vec<u64> = shards.map(size).collect();
-            self.memory.get(&server).map_or(0.0, |(memory, _)| utilization(*memory, &sizes, self.evicts))
-        };
-        let after = used(server, Some(shard));
+        self.allows_utilization(topology, shard, self.utilization(topology, server, Some(shard)))
+    }
+
+    /// Whether a replica of the shard may fill a server this far.
+    fn allows_utilization(&self, topology: &Topology, shard: &Shard, after: f64) -> bool {
+        let mut holders =
+            shard.replicas.iter().map(|replica| self.utilization(topology, replica.server, None));
         // A server of a nearly full cluster can be replaced by one of the same size.
-        after <= MAX_UTILIZATION
-            || holders().any(|holder| after <= used(holder.id, None).min(1.0) + TOLERANCE)
+        after <= MAX_UTILIZATION || holders.any(|used| after <= used.min(1.0) + TOLERANCE)
+    }
+
+    fn utilization(&self, topology: &Topology, server: ServerId, added: Option<&Shard>) -> f64 {
+        let shards = topology.replicas_on(server).map(|(other, _)| other).chain(added);
+        let size = |shard: &Shard| self.size(topology, shard) + self.staged(server, shard.id);
+        let sizes: Vec<u64> = shards.map(size).collect();
+        self.memory.get(&server).map_or(0.0, |(memory, _)| utilization(*memory, &sizes, self.evicts))
+    }
+
+    /// The first replica of `old` that does not fit on an empty successor with this data limit and free disk space.
+    pub(crate) fn first_excess<'a>(
+        &self,
+        topology: &'a Topology,
+        old: ServerId,
+        limit: u64,
+        free_disk: Option<u64>,
+    ) -> Option<(&'a Shard, &'a Replica)> {
+        // A full cache may be above its limit at this moment.
+        let is_no_smaller = limit as f64 * (1.0 + TOLERANCE) >= self.limit(old) as f64;
+        let mut sizes = Vec::new();
+        for (shard, replica) in topology.replicas_on(old).filter(|(_, it)| it.stage != Stage::Outgoing) {
+            let size = self.size(topology, shard);
+            sizes.push(size);
+            let needed_disk = sizes.iter().copied().fold(size, u64::saturating_add);
+            let fits_in_memory = is_no_smaller
+                || self.allows_utilization(topology, shard, utilization(limit, &sizes, self.evicts));
+            if !fits_in_memory || free_disk.is_none_or(|free| free < needed_disk) {
+                return Some((shard, replica));
+            }
+        }
+        None
     }
 
     /// Bytes of the largest replica of a shard that is up.
@@ -192,6 +234,19 @@ pub(crate) mod tests {
         assert!(fits(&topology, &usage));
         usage.memory.insert(candidate(&topology), (LIMIT * 98 / 100, BTreeMap::new()));
         assert!(!fits(&topology, &usage));
+    }
+
+    #[test]
+    fn a_successor_gets_all_replicas_of_a_full_server_unless_it_is_smaller() {
+        let size = LIMIT * 52 / 100;
+        let (topology, usage) = cluster(3, 3, &[size; 2]);
+        let excess = |limit, disk| {
+            usage.first_excess(&topology, ServerId(1), limit, disk).map(|(shard, _)| shard.id.0)
+        };
+        assert_eq!(excess(LIMIT, Some(3 * size)), None);
+        assert_eq!(excess(LIMIT * 9 / 10, Some(3 * size)), Some(1));
+        assert_eq!(excess(LIMIT, Some(3 * size - 1)), Some(1));
+        assert_eq!(excess(LIMIT, None), Some(0));
     }
 
     #[test]

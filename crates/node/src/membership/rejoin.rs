@@ -3,13 +3,16 @@
 //! A server that lost its data directory, or does not trust it any more (`data_dir/set_aside.rs`), belongs to no cluster and
 //! waits. So does a server that the creation of the cluster did not reach. [`MetaCommand::RenewServer`] gives up the
 //! old server number, and gives a new number to the server at its address and new ids to its replicas. Then the server
-//! is *adopted*, and the drivers for new servers and replicas do the rest.
+//! is *adopted*, and the drivers for new servers and replicas do the rest. Replicas that do not fit on the new
+//! server are dropped first; they are restored like any missing replica.
 //!
 //! Contract: a server is given up only while it is silent and, for each of its shards, another replica leads and holds
 //! its lease. Each step is an entry of the meta log or can be repeated, so any later leader can continue. If the old
 //! server returns to the address with its data, it is told to renew itself ([`Call::Renew`]) and sets its data aside.
 
 use crate::config::DOWN_AFTER;
+use crate::health::budget::DataLimit;
+use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
@@ -17,13 +20,14 @@ use crate::membership::serving::Serving;
 use crate::peer::liveness::Peers;
 use crate::peer::rpc::{ANY_SERVER, Answer, Call, PeerRpc};
 use crate::peer::versions::Build;
+use kvorum_cluster::spread::{self, Step};
 use kvorum_cluster::{MetaCommand, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::Group;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 /// How often the leader checks for silent servers.
 const TURN: Duration = Duration::from_millis(500);
@@ -40,6 +44,7 @@ pub(crate) struct Rejoins {
     pub(crate) views: Arc<Views>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) serving: Arc<Serving>,
+    pub(crate) placement: Arc<Placement>,
     pub(crate) changes: Arc<MetaChanges>,
 }
 
@@ -117,7 +122,7 @@ impl Rejoins {
             let why = format!("the cluster has given up server {given_up}: it is server {} now", server.id);
             return request_rejoin(self.peers.rpc(), topology, server, (given_up, why)).await;
         }
-        Build::reported(found.build).fits(
+        Build::reported(found.build.clone()).fits(
             "the server at its address",
             topology.level,
             &self.local.config().build,
@@ -136,7 +141,7 @@ impl Rejoins {
         }
         let command = MetaCommand::RenewServer {
             old: server.id,
-            hex: found.server_hex,
+            hex: found.server_hex.clone(),
             id_seed: self.local.environment().draw(),
         };
         // If the log would refuse the command, the shards need not be checked.
@@ -152,12 +157,39 @@ impl Rejoins {
         if has_new_shard || self.peers.heard_within(server.id, DOWN_AFTER) {
             return Ok(());
         }
+        if let Some(step) = self.step_to_fit(topology, server.id, &found) {
+            warn!(
+                server = server.id.0,
+                ?step,
+                "a rejoining server lacks the memory or disk space for a replica"
+            );
+            return self
+                .changes
+                .change_topology(topology, &step.command(self.local.environment().draw()))
+                .await;
+        }
         let why = found.was.map_or_else(|| "it has no data".to_owned(), |was| was.why);
         info!(
             server = server.id.0,
             why, "server given up: what is at its address is taken in under a new number"
         );
         self.changes.change_topology(topology, &command).await
+    }
+
+    /// The next step that drops a replica of `old` for which its successor has no room.
+    fn step_to_fit(
+        &self,
+        topology: &Topology,
+        old: ServerId,
+        successor: &rpc::DescribeReply,
+    ) -> Option<Step> {
+        let capacity = successor.capacity?;
+        let limit =
+            DataLimit { allocated: capacity.allocated_memory, legacy: capacity.memory }.at(topology.level);
+        // Data that was set aside is deleted at the adoption, which frees the space that these replicas had.
+        let free_disk = if successor.was.is_some() { Some(u64::MAX) } else { capacity.disk };
+        let (shard, replica) = self.placement.usage().first_excess(topology, old, limit, free_disk)?;
+        Some(spread::step_to_drop(topology, shard, replica))
     }
 }
 

@@ -22,6 +22,7 @@ use crate::peer::versions::Build;
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use futures::future::BoxFuture;
+use kvorum_cluster::spread::{self, BlockedLeave};
 use kvorum_cluster::{ReplicaId, ServerId, ShardId, Shortage, Topology, UserChanges, View};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
@@ -372,6 +373,12 @@ impl Node {
     pub fn shortages(&self) -> Vec<Shortage> {
         self.view()
             .map_or_else(Vec::new, |view| redundancy::shortages(&view, &self.0.shards, &self.0.placement))
+    }
+
+    /// The replicas of leaving servers that no other server can take.
+    pub fn blocked_leaves(&self) -> Vec<BlockedLeave> {
+        self.view()
+            .map_or_else(Vec::new, |view| spread::blocked_leaves(&view.topology, &self.0.placement.fits()))
     }
 
     /// Whether another server has said that the cluster has removed this one.

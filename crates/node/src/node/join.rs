@@ -102,6 +102,7 @@ impl Node {
         };
         lifecycle.spawn(servers.run(group.clone(), me));
         let rejoins = Rejoins {
+            placement: Arc::clone(&inner.placement),
             local: Arc::clone(&inner.local),
             views: Arc::clone(&inner.views),
             peers: Arc::clone(&inner.peers),

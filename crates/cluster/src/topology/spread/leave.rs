@@ -1,9 +1,9 @@
-//! Whether a server can leave at this moment.
+//! Whether a server can leave at this moment, and what blocks a leave that has begun.
 //!
 //! The leader of the meta group checks this before it proposes the leave. Unlike [`cannot_leave`](super::cannot_leave),
 //! it is no part of applying the entry, so it may depend on what that leader observes.
 
-use super::{Fits, Load, has_majority, meta_voters, obstacle};
+use super::{Fits, Load, has_majority, is_quiet, meta_voters, obstacle, tenure};
 use crate::{MetaCommand, MetaRefusal, ServerId, ServerState, ShardId, ShortageCause, Topology};
 use std::collections::BTreeSet;
 
@@ -55,4 +55,32 @@ pub fn check_leave(
         }
     }
     Ok(())
+}
+
+/// A replica of a leaving server that no other server can take.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BlockedLeave {
+    /// The leaving server.
+    pub server: ServerId,
+    /// The shard of the replica.
+    pub shard: ShardId,
+    /// Why it cannot move.
+    pub cause: ShortageCause,
+}
+
+/// The replicas that keep servers from leaving.
+pub fn blocked_leaves(topology: &Topology, fits: Fits<'_>) -> Vec<BlockedLeave> {
+    let waiting = topology.all_replicas().filter(|(shard, replica)| {
+        tenure(topology, replica) == ServerState::Leaving
+            && is_quiet(shard)
+            && shard.replicas.len() <= usize::from(topology.replica_target())
+    });
+    let blocked = waiting.filter_map(|(shard, replica)| {
+        Some(BlockedLeave {
+            server: replica.server,
+            shard: shard.id,
+            cause: obstacle(topology, shard, fits)?,
+        })
+    });
+    blocked.collect()
 }

@@ -14,7 +14,7 @@
 
 mod leave;
 
-pub use leave::{LeaveError, check_leave};
+pub use leave::{BlockedLeave, LeaveError, blocked_leaves, check_leave};
 
 use crate::{
     Feature, FeatureLevel, MetaCommand, REPLICAS_PER_SERVER, Replica, ReplicaId, ServerId, ServerState,
@@ -377,12 +377,20 @@ fn step_for_lost(topology: &Topology, load: &Load, shard: &Shard, lost: &Replica
         let replace = Step::Replace { shard: shard.id, old: lost.id, server };
         return (others_settled || !lost.stage.has_arrived()).then_some(replace);
     }
-    // The old replica of a failed move is kept first. Otherwise it would leave as soon as the new one is dropped.
-    if let Some(old) = keepable(topology, shard).filter(|_| lost.stage == Stage::Incoming) {
-        return Some(Step::Keep { shard: shard.id, replica: old.id });
+    if let keep @ Step::Keep { .. } = step_to_drop(topology, shard, lost) {
+        return Some(keep);
     }
     let is_addition = lost.stage == Stage::Incoming && members == shard.replicas.len();
     ((is_addition || tenure(topology, lost) == ServerState::Gone) && members > 1).then_some(drop)
+}
+
+/// The next step that removes a lost replica without a replacement. The old replica of a failed move is kept
+/// first. Otherwise it would leave as soon as the new one is dropped.
+pub fn step_to_drop(topology: &Topology, shard: &Shard, lost: &Replica) -> Step {
+    match keepable(topology, shard).filter(|_| lost.stage == Stage::Incoming) {
+        Some(old) => Step::Keep { shard: shard.id, replica: old.id },
+        None => Step::Drop { shard: shard.id, replica: lost.id },
+    }
 }
 
 /// The leaving replica of a shard, if its removal can be cancelled.

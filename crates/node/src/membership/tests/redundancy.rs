@@ -1,11 +1,23 @@
 //! Membership changes while servers are down: groups keep serving, and redundancy returns or is reported.
 
 use super::*;
-use kvorum_cluster::ShortageCause;
+use kvorum_cluster::spread::BlockedLeave;
+use kvorum_cluster::{ServerState, ShortageCause};
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::NetworkFaults;
 
 impl Town {
+    /// Also returns the size of both shards together.
+    async fn with_two_filled_shards() -> (Town, u64) {
+        let town = Town::of(Durability::QuorumFsync, 2).await;
+        for key in 0..20 {
+            town.must_set(key).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        let bytes = town.node(1).0.shards.sizes(None).values().sum();
+        (town, bytes)
+    }
+
     async fn kill_and_remove(&mut self, server: u64) {
         self.kill(server);
         wait::until("the removal is accepted", async || self.remove(1, server).await.is_ok()).await.unwrap();
@@ -50,12 +62,8 @@ async fn an_upgraded_cluster_wants_its_present_count_and_restores_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_is_restored_only_where_it_fits() {
-    let mut town = Town::of(Durability::QuorumFsync, 2).await;
-    for key in 0..20 {
-        town.must_set(key).await;
-    }
+    let (mut town, bytes) = Town::with_two_filled_shards().await;
     town.kill_and_remove(3).await;
-    let bytes: u64 = town.node(1).0.shards.sizes(None).values().sum();
     town.add_machine(4).await;
     // Either shard fits, but both would leave nothing for writes.
     town.node(4).set_data_memory(bytes);
@@ -158,4 +166,45 @@ async fn a_server_whose_shards_serve_is_ready_without_the_meta_group() {
     town.start(1).await;
     town.await_shortages(&[ShortageCause::NoMajority]).await;
     eventually("readiness", || town.node(1).unready().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_rejoins_with_less_memory_gets_only_the_replicas_that_fit() {
+    let (mut town, bytes) = Town::with_two_filled_shards().await;
+    town.kill(3);
+    town.machines.get_mut(&3).unwrap().disk = MemoryDisk::default();
+    town.start(3).await;
+    town.node(3).set_data_memory(bytes * 9 / 10);
+    town.await_shortages(&[ShortageCause::NoCapacity]).await;
+    assert_eq!(town.topology().replicas_on(ServerId(4)).count(), 1);
+    town.must_set(20).await;
+    town.all_are_there(0..21).await;
+    town.node(3).set_data_memory(u64::MAX);
+    town.await_shortages(&[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_that_stops_fitting_is_reported_and_continues_later() {
+    let (mut town, _) = Town::with_two_filled_shards().await;
+    town.add_machine(4).await;
+    town.join(1, 4, false).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    town.node(4).set_data_memory(1);
+    sleep(Duration::from_secs(1)).await;
+    // As if the request had been checked before the limit fell.
+    let leave = MetaCommand::SetTenure { server: ServerId(3), tenure: ServerState::Leaving };
+    let leads = |node: &Node| node.0.shards.meta_group().unwrap().status().borrow().ready;
+    let leader = (1..=3).map(|server| town.node(server)).find(leads).unwrap();
+    leader.0.changes.change_topology(&town.topology(), &leave).await.unwrap();
+    let blocked = [0, 1].map(|shard| BlockedLeave {
+        server: ServerId(3),
+        shard: ShardId(shard),
+        cause: ShortageCause::NoCapacity,
+    });
+    eventually("the reason", || town.node(1).blocked_leaves() == blocked).await;
+    town.node(4).set_data_memory(u64::MAX);
+    eventually("a move", || town.node(1).view().unwrap().topology.replicas_on(ServerId(4)).count() > 0).await;
+    sleep(Duration::from_millis(300)).await;
+    assert_eq!(town.node(1).blocked_leaves(), []);
+    town.settled(&[1, 2, 4], 3).await;
 }

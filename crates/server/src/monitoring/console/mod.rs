@@ -594,9 +594,13 @@ impl Console {
         let shares = shards
             .iter()
             .filter_map(|shard| Some((shard.id, *reports.get(&shard.leader?)?.shares.get(&shard.id)?)));
-        let uneven = &balance::uneven(&view.topology, &shares.collect(), &self.node.config().peer_addr());
-        let shortages =
-            &redundancy::problems(&self.node.shortages(), &servers, &self.node.config().peer_addr());
+        let peer = self.node.config().peer_addr();
+        let uneven = &balance::uneven(&view.topology, &shares.collect(), &peer);
+        let shortages = &[
+            redundancy::problems(&self.node.shortages(), &servers, &peer),
+            redundancy::blocked_leaves(&self.node.blocked_leaves(), &peer),
+        ]
+        .concat();
         let scene = Observations {
             me,
             servers: &servers,

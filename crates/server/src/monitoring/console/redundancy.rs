@@ -1,8 +1,10 @@
-//! The problems of shards, and of the meta group, that have fewer voters than the cluster wants.
+//! The problems of shards, and of the meta group, that have fewer voters than the cluster wants, or would
+//! have without a leaving server.
 
 use super::incidents::several;
 use super::overview::ServerRow;
 use super::problems::{Found, Level, Remedy, found, remedy};
+use kvorum_cluster::spread::BlockedLeave;
 use kvorum_cluster::{Shortage, ShortageCause};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,12 +36,32 @@ pub(super) fn problems(shortages: &[Shortage], servers: &[ServerRow], peer: &str
             };
             (format!("{} {verb} {available} of {wanted} replicas", several("Shard", &shards)), means)
         };
-        found(Level::Risk, title, None, means, remedies(cause, available, peer))
+        let accept = format!("kvorum cluster replicas --server {peer} --count {}", available.max(1));
+        found(Level::Risk, title, None, means, remedies(cause, accept, peer))
     });
     problems.collect()
 }
 
-fn remedies(cause: ShortageCause, available: usize, peer: &str) -> Vec<Remedy> {
+/// One problem for each leaving server and cause.
+pub(super) fn blocked_leaves(blocked: &[BlockedLeave], peer: &str) -> Vec<Found> {
+    let mut alike: BTreeMap<_, BTreeSet<u64>> = BTreeMap::new();
+    for &BlockedLeave { server, shard, cause } in blocked {
+        alike.entry((server, cause)).or_default().insert(shard.0.into());
+    }
+    let problems = alike.into_iter().map(|((server, cause), shards)| {
+        let title = format!(
+            "Server {server} cannot finish leaving: no server can take {}",
+            several("shard", &shards)
+        );
+        let means = "Keep it running. The leave continues as soon as its replicas can move.";
+        let accept = format!("kvorum cluster leave --server {peer} --id {server} --fewer-replicas");
+        found(Level::Advice, title, None, means, remedies(cause, accept, peer))
+    });
+    problems.collect()
+}
+
+/// `accept` is the command that accepts fewer replicas.
+fn remedies(cause: ShortageCause, accept: String, peer: &str) -> Vec<Remedy> {
     let join = Some(format!("kvorum cluster join --server {peer} --new NEWHOST:PEERPORT"));
     match cause {
         ShortageCause::NoMajority | ShortageCause::ServersDown => {
@@ -49,12 +71,11 @@ fn remedies(cause: ShortageCause, available: usize, peer: &str) -> Vec<Remedy> {
             vec![remedy("The cluster is restoring them. Stop no server meanwhile.", None)]
         }
         ShortageCause::NoCapacity => vec![remedy(
-            "No server has the memory, disk space and port for another replica. Raise server-memory, free disk \
-             space, or add a server:",
+            "No server has the memory, disk space and port for another replica. Give one more memory (see \
+             server-memory), free disk space, or add a server:",
             join,
         )],
         ShortageCause::NoServer => {
-            let accept = format!("kvorum cluster replicas --server {peer} --count {}", available.max(1));
             vec![
                 remedy(
                     "The cluster has too few servers. Add one, and redundancy is restored automatically:",
@@ -69,7 +90,16 @@ fn remedies(cause: ShortageCause, available: usize, peer: &str) -> Vec<Remedy> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_cluster::ShardId;
+    use kvorum_cluster::{ServerId, ShardId};
+
+    #[test]
+    fn a_blocked_leave_names_its_shards_and_its_cause() {
+        let cause = ShortageCause::NoCapacity;
+        let blocked = [0, 2].map(|shard| BlockedLeave { server: ServerId(3), shard: ShardId(shard), cause });
+        let (problem, _) = &blocked_leaves(&blocked, "a:1")[0];
+        assert_eq!(problem.title, "Server 3 cannot finish leaving: no server can take shards 0 and 2");
+        assert!(problem.remedies[0].text.contains("memory, disk space"));
+    }
 
     #[test]
     fn shortages_are_risks_unless_a_dead_server_explains_them() {
