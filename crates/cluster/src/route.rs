@@ -98,11 +98,7 @@ fn route_here(view: &View, me: ReplicaId, intent: Intent, expected_role: Expecte
         (None, _) if expected_role == ExpectedRole::Leader => Route::Hold,
         (_, Intent::Read) => Route::Stale,
         (Some(_), Intent::Write) => Route::ReadOnly,
-        (None, Intent::Write)
-            if view.topology.mode == Mode::Cluster && view.topology.replica(me).is_none() =>
-        {
-            Route::NotServed
-        }
+        (None, Intent::Write) if view.is_empty_node(me) => Route::NotServed,
         (None, Intent::Write) => Route::Hold,
     }
 }

@@ -4,7 +4,7 @@ mod balance;
 pub(crate) mod failover;
 pub(crate) mod liveness;
 
-use crate::{Outage, Replica, ReplicaId, ServerId, Shard, ShardId, Topology};
+use crate::{Mode, Outage, Replica, ReplicaId, ServerId, Shard, ShardId, Topology};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -113,6 +113,11 @@ impl View {
     /// The replica that leads the shard of `replica`; `None` also if `replica` belongs to no shard.
     pub fn leader_of(&self, replica: ReplicaId) -> Option<&Replica> {
         self.topology.replica(replica).and_then(|(shard, _)| self.leader(shard))
+    }
+
+    /// Whether the port of this replica acts like an empty node of a Redis Cluster, because no shard has the replica.
+    pub fn is_empty_node(&self, replica: ReplicaId) -> bool {
+        self.topology.mode == Mode::Cluster && self.topology.replica(replica).is_none()
     }
 
     /// Whether this replica leads its shard.

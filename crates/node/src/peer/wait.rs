@@ -5,7 +5,7 @@
 use crate::peer::forward::{Forwarder, TRAVEL};
 use crate::peer::rpc::{Answer, Call};
 use crate::shard::Shard;
-use kvorum_cluster::{Durability, ShardId};
+use kvorum_cluster::ShardId;
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::forward_reply::Outcome;
 use std::time::Duration;
@@ -110,8 +110,7 @@ impl Forwarder {
         let wanted = wait.wanted?;
         let timeout = Some(Duration::from_millis(wait.timeout_ms).min(ROUND));
         let (leader_disk, followers) = if wait.on_disk {
-            let synced = self.views.current()?.topology.durability != Durability::QuorumMemory;
-            shard.wait_on_disk((wanted.leader_disk, wanted.followers as usize), synced, timeout).await
+            shard.wait_on_disk((wanted.leader_disk, wanted.followers as usize), timeout).await
         } else {
             (false, shard.wait_replicas(wanted.followers as usize, timeout).await)
         };

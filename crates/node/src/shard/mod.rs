@@ -10,7 +10,7 @@ pub(crate) mod memory;
 mod moves;
 pub(crate) mod proposer;
 mod read_index;
-mod scripts;
+pub(crate) mod scripts;
 pub(crate) mod state;
 mod stopwatch;
 #[cfg(test)]
@@ -627,14 +627,9 @@ impl Shard {
     /// its own disk, or until the time-out `timeout` (`None`: no time-out). Returns whether it is on the own disk, and
     /// on how many others.
     ///
-    /// `synced` says that replicas acknowledge only entries that are on their disks. Without it, this server cannot
-    /// know what is on the other disks, and their number is 0.
-    pub async fn wait_on_disk(
-        &self,
-        (local, n): (bool, usize),
-        synced: bool,
-        timeout: Option<Duration>,
-    ) -> (bool, usize) {
+    /// With `quorum-memory`, this server cannot know what is on the other disks, and their number is 0.
+    pub async fn wait_on_disk(&self, (local, n): (bool, usize), timeout: Option<Duration>) -> (bool, usize) {
+        let synced = self.0.replica.syncs_before_acknowledging();
         let me = self.0.replica_id.0;
         let deadline = timeout.map(|timeout| self.0.environment.now() + timeout);
         let wanted = self.status().committed;

@@ -4,7 +4,6 @@ use super::later::Reply;
 use super::{Answer, Call, DONE, Later, at_once, in_order, integer, observing, reply, serve};
 use crate::client::session::Session;
 use crate::port::PortContext;
-use crate::port::backend::Backend;
 use kvorum_cluster::{Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShardId, ShownRole, View};
 use kvorum_keyspace::{Command, Error, Sink};
 use kvorum_node::{Node, ReplicaCount, WaitKind};
@@ -41,11 +40,7 @@ pub(super) static COMMANDS: &[Command] = &[
 /// ROLE: the role of the replica, and the addresses of the others.
 fn role(Call { place, out, .. }: Call<'_>) -> Answer {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    // A port without a replica looks like an empty node of a Redis Cluster.
-    let is_vacant = |replica: &&dyn Backend| {
-        place.mode() == Mode::Cluster && replica.view().topology.replica(replica.id()).is_none()
-    };
-    let Some(replica) = place.replica.filter(|replica| !is_vacant(replica)) else {
+    let Some(replica) = place.replica.filter(|replica| !replica.view().is_empty_node(replica.id())) else {
         out.array(3);
         out.bulk(b"master");
         out.int(0);

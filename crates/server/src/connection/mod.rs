@@ -211,8 +211,6 @@ struct Connection<R, S> {
     view: Option<Arc<View>>,
     /// Standalone mode: this replica led during a turn of this connection, or shortly before the client connected.
     led: bool,
-    /// `led`, but the replica does not lead now: this server forwards the client's commands to the new leader.
-    guest: bool,
     /// Resolves when a forwarded client has been idle for a while.
     leave: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The batch that is being filled.
@@ -270,7 +268,6 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         room_since: None,
         view: None,
         led: client.needs_leader.is_on(),
-        guest: false,
         leave: None,
         open: None,
         queue: VecDeque::new(),
@@ -483,8 +480,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let led_lately =
             || self.shared.last_led.ended().is_some_and(|ended| self.client.created < ended + LED_LATELY);
         self.led = leads || self.led || led_lately();
-        self.guest = self.led && !leads;
-        self.session.is_forwarded = self.guest;
+        self.session.is_forwarded = self.led && !leads;
     }
 
     /// After a turn: frees the queue of an idle client, and starts the timer after which an idle forwarded client is disconnected.
@@ -492,7 +488,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if self.is_at_rest() {
             self.queue = VecDeque::new();
         }
-        self.leave = (self.guest && self.is_at_rest()).then(|| {
+        self.leave = (self.session.is_forwarded && self.is_at_rest()).then(|| {
             // Spread over time, because each client will ask for the leader and connect there.
             let spread = Duration::from_millis(self.client.id % LEAVE_SPREAD_MS);
             Box::pin(tokio::time::sleep(LEAVE_AFTER + spread))
@@ -501,7 +497,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Whether a client of a leader port has to connect again now: this replica no longer leads, and the client is between requests.
     fn has_lost_its_leader(&self) -> bool {
-        self.guest
+        self.session.is_forwarded
             && self.client.needs_leader.is_on()
             && !self.finishing
             && self.is_at_rest()

@@ -9,7 +9,7 @@ use crate::port::moves::await_owners;
 use crate::port::route;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kvorum_cluster::{Durability, ReplicaId, View};
+use kvorum_cluster::{ReplicaId, View};
 use kvorum_keyspace::{Keyspace, Slot};
 use kvorum_node::{
     Batch, ForwardError, ForwardedClient, LeaderTransferError, Node, Publication, ReadError, ReplySink, Role,
@@ -453,9 +453,7 @@ impl Backend for NodeBackend {
         timeout: Option<Duration>,
     ) -> BoxFuture<'static, (bool, usize)> {
         let shard = self.shard.clone();
-        // With durability `none`, written entries count as synced, as with Redis's `appendfsync no`.
-        let synced = self.view().topology.durability != Durability::QuorumMemory;
-        async move { shard.wait_on_disk((local, replicas), synced, timeout).await }.boxed()
+        async move { shard.wait_on_disk((local, replicas), timeout).await }.boxed()
     }
 
     fn saver(&self) -> Saver {

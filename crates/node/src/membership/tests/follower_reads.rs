@@ -180,7 +180,7 @@ async fn a_replica_that_wait_has_counted_shows_the_write() {
         if n % 2 == 0 {
             assert_eq!(pair.leader.wait_replicas(2, None).await, 2);
         } else {
-            assert_eq!(pair.leader.wait_on_disk((true, 2), true, None).await, (true, 2));
+            assert_eq!(pair.leader.wait_on_disk((true, 2), None).await, (true, 2));
         }
         assert_eq!(pair.read("GET k").await, n.to_string());
         assert!(began.elapsed() < 2 * ONE_WAY + Duration::from_millis(5), "{:?}", began.elapsed());

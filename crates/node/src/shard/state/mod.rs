@@ -23,7 +23,7 @@ use crate::shard::memory::{Memory, Occupancy};
 #[cfg(feature = "bugs")]
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::Scripts;
-use kvorum_cluster::{BASE_LEVEL, ReplicaId, ShardId, ShardMachine, Topology};
+use kvorum_cluster::{BASE_LEVEL, Durability, ReplicaId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{Budget, DefragCounts, DefragStep, Effect, Keyspace};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -220,6 +220,12 @@ impl ShardState {
     /// The feature level of the entries that this replica has applied.
     pub(crate) fn level(&self) -> u16 {
         self.level.load(Ordering::Relaxed)
+    }
+
+    /// Whether replicas acknowledge only entries that are on their disks. With durability `none`, written entries
+    /// count as synced, as with Redis's `appendfsync no`.
+    pub(crate) fn syncs_before_acknowledging(&self) -> bool {
+        self.views.current().is_some_and(|view| view.topology.durability != Durability::QuorumMemory)
     }
 
     /// The feature level of the next entry: the cluster's, which the shard may know before this server does.
