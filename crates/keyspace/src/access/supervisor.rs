@@ -14,7 +14,7 @@ pub enum Halt {
     Writes,
     /// It may write, and must not decide that on a follower's stale data. It has not started.
     Stale,
-    /// Its replica has lost the leadership.
+    /// Its replica has lost the leadership, or has dropped its data.
     Deposed,
     /// SCRIPT KILL or FUNCTION KILL.
     Killed,

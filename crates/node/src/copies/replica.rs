@@ -145,9 +145,14 @@ impl CopyLease {
         self.account.kind
     }
 
+    /// Whether the replica has dropped the state that this is a copy of, and waits for the copy's end.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.replica.is_replaced.load(Relaxed)
+    }
+
     /// Whether the script that runs with this copy has to stop.
     pub(crate) fn must_stop(&self) -> bool {
-        self.replica.is_replaced.load(Relaxed) || self.replica.ledger.stops(&self.account)
+        self.is_replaced() || self.replica.ledger.stops(&self.account)
     }
 
     pub(super) fn advance(&self, bytes: usize) {

@@ -270,9 +270,13 @@ impl Surroundings for Watch {
             (Place::Copy(..), Some((script, _))) if script.is_killed.load(Ordering::Relaxed) => {
                 Err(Halt::Killed)
             }
-            // A fork duplicates whole segments. The trial needs less memory on the state itself.
             (Place::Copy(_, lease), _) if lease.must_stop() => {
-                Err(if lease.kind() == CopyKind::Fork { Halt::Long } else { Halt::Copies })
+                Err(match lease.kind() {
+                    _ if lease.is_replaced() => Halt::Deposed,
+                    // A fork duplicates whole segments. The trial needs less memory on the state itself.
+                    CopyKind::Fork => Halt::Long,
+                    _ => Halt::Copies,
+                })
             }
             (Place::Copy(goes_on, _), Some((_, before))) => {
                 // Reading the processor time is a system call, and it is never more than the time that has passed.

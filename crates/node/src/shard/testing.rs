@@ -1,7 +1,7 @@
 //! Helpers for the tests of this crate: commands as batches, and replies as text.
 
-use crate::{Batch, ReplySink};
-use kvorum_keyspace::{Sink, Slot, lookup};
+use crate::{Batch, ReplySink, Waiter};
+use kvorum_keyspace::{Sink, Slot, Watched, lookup};
 
 /// A batch of one command, whose words are separated by spaces.
 pub(crate) fn batch(line: &str) -> Batch {
@@ -13,7 +13,14 @@ pub(crate) fn batch(line: &str) -> Batch {
 
 /// Concatenates replies. Replies that are not text or numbers are ignored.
 #[derive(Default)]
-pub(crate) struct Text(pub(crate) String);
+pub(crate) struct Text(pub(crate) String, pub(crate) SideEffects);
+
+/// What commands pass to their connection beside replies.
+#[derive(Default)]
+pub(crate) struct SideEffects {
+    pub(crate) watched: Vec<Watched>,
+    pub(crate) waiter: Option<Waiter>,
+}
 
 impl Sink for Text {
     fn simple(&mut self, text: &str) {
@@ -28,6 +35,9 @@ impl Sink for Text {
     fn bulk(&mut self, bytes: &[u8]) {
         self.0.push_str(&String::from_utf8_lossy(bytes));
     }
+    fn watched(&mut self, watched: Watched) {
+        self.1.watched.push(watched);
+    }
     fn null(&mut self) {}
     fn null_array(&mut self) {}
     fn array(&mut self, _: usize) {}
@@ -40,6 +50,9 @@ impl Sink for Text {
 
 impl ReplySink for Text {
     fn not_served(&mut self, _: Slot) {}
+    fn waits(&mut self, waiter: Waiter) {
+        self.1.waiter = Some(waiter);
+    }
     fn mark(&self) -> usize {
         self.0.len()
     }

@@ -205,7 +205,7 @@ async fn a_leader_that_loses_its_followers_goes_on_with_stale_reads() {
 
 /// Counts how often its shard may have missed changes.
 #[derive(Default)]
-struct Losses(AtomicUsize);
+pub(super) struct Losses(pub(super) AtomicUsize);
 
 impl ChangeListener for Losses {
     fn is_there(&self) -> bool {

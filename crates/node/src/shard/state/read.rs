@@ -236,6 +236,7 @@ impl ShardState {
             }
             Err(Refusal::Halted(Halt::Long)) => return Err(Pause::LongScript(n)),
             Err(Refusal::Halted(Halt::Stale)) => return Err(Waiting { command: n, clock_ms: 0 }.into()),
+            Err(Refusal::Halted(Halt::Deposed)) => refuse(out, Refusal::NotConfigured),
             Err(Refusal::Halted(_)) => return Err(Pause::Writes(n)),
             Err(refusal) => answered(Err(refusal), n, out)?,
         }
