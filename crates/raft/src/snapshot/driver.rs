@@ -131,7 +131,8 @@ impl Snapshots {
     fn urgency(&self, managed: &Arc<Managed>, begin: &Figures) -> Urgency {
         let groups = self.live();
         let figures = self.survey(&groups);
-        if Arc::strong_count(&self.callers) > 1 || self.space.worthwhile_bytes().is_some() {
+        let is_index_full = entries(&figures) / 5 * 4 > self.config.log_entries;
+        if is_index_full || Arc::strong_count(&self.callers) > 1 || self.space.worthwhile_bytes().is_some() {
             return Urgency::High;
         }
         let others = groups.iter().zip(figures).filter(|(other, _)| !Arc::ptr_eq(other, managed));
@@ -229,6 +230,8 @@ impl Snapshots {
 struct Figures {
     /// Bytes applied since the newest snapshot.
     log_bytes: u64,
+    /// The number of these entries.
+    entries: u64,
     /// The bytes that the work of these entries counts for, beyond their size.
     work_bytes: u64,
     /// Size of the newest snapshot.
@@ -324,7 +327,15 @@ fn most_urgent(config: &SnapshotConfig, groups: &[Figures]) -> Option<(usize, Du
             most = Some((at, due, urgency));
         }
     }
-    most.map(|(at, due, _)| (at, due))
+    most.map(|(at, due, _)| (at, due)).or_else(|| {
+        let able = groups.iter().enumerate().filter(|(_, figures)| !figures.failed && !figures.sending);
+        let (at, _) = able.clone().max_by_key(|(_, figures)| figures.entries)?;
+        (entries(able.map(|(_, figures)| figures)) >= config.log_entries).then_some((at, Due::Snapshot))
+    })
+}
+
+fn entries<'a>(groups: impl IntoIterator<Item = &'a Figures>) -> u64 {
+    groups.into_iter().map(|figures| figures.entries).sum()
 }
 
 /// On a disk that is full, or nearly: the group whose next snapshot fits into `room` and frees the most space. It has to free at
@@ -358,6 +369,7 @@ impl Managed {
         let snapshot = store.current().map(|file| file.header.last.index);
         Figures {
             log_bytes: store.uncovered_bytes(),
+            entries: store.applied_next().saturating_sub(snapshot.map_or(0, |index| index + 1)),
             work_bytes: store.uncovered_work_bytes(),
             awaited: self.is_purgeable() && self.slowest().is_some_and(|has| Some(has) < snapshot),
             snapshot_bytes: store.current().map_or(0, |file| file.bytes),
@@ -495,6 +507,14 @@ mod tests {
         assert_eq!(most_urgent(&CONFIG(), &[busy, quiet, busier]), Some((2, Due::Snapshot)));
         let failed = Figures { failed: true, ..busier };
         assert_eq!(most_urgent(&CONFIG(), &[busy, failed]), Some((0, Due::Snapshot)));
+    }
+
+    #[test]
+    fn the_entries_of_all_groups_share_one_limit() {
+        let config = SnapshotConfig { log_entries: 10, ..CONFIG() };
+        let groups = [3, 5, 2].map(|entries| Figures { entries, ..Figures::default() });
+        assert_eq!(most_urgent(&config, &groups[..2]), None);
+        assert_eq!(most_urgent(&config, &groups), Some((1, Due::Snapshot)));
     }
 
     #[test]

@@ -52,6 +52,9 @@ pub struct SnapshotConfig {
     /// A group also takes one when applying its log has taken this long, or as long as a start takes to read the last snapshot if that
     /// is more. Default 5 s.
     pub log_work: Duration,
+    /// When all groups together have applied this many entries since their snapshots, the one with the most takes another. The log's
+    /// index has 24 bytes in memory for each entry. Default: no limit.
+    pub log_entries: u64,
     /// Most entries before a snapshot that are kept for followers that lag a little. Default 16384.
     pub keep_entries: u64,
     /// Most bytes of these entries. Default 8 MiB.
@@ -81,6 +84,7 @@ impl Default for SnapshotConfig {
             dir: PathBuf::from("snapshots"),
             log_bytes: 64 << 20,
             log_work: Duration::from_secs(5),
+            log_entries: u64::MAX,
             keep_entries: 16 << 10,
             keep_bytes: 8 << 20,
             pinned_bytes: 512 << 20,

@@ -39,7 +39,7 @@ use crate::{
 
 /// Approximate memory of a record in the tail, without its payload.
 const TAIL_RECORD_BYTES: usize = 96;
-/// Smallest share of a group in the memory for tails, unless that memory is less.
+/// A group with a smaller share of the memory for tails keeps up to four shares to reach this.
 const TAIL_BYTES_LEAST: usize = 1 << 20;
 /// A group's tail may grow to this many shares for a follower that is behind.
 const SHARES_FOR_FOLLOWERS: usize = 8;
@@ -47,6 +47,22 @@ const SHARES_FOR_FOLLOWERS: usize = 8;
 const READ_BYTES: usize = 1 << 20;
 /// Largest append: far larger than any entry, and far below the limit of a frame's length field.
 const APPEND_BYTES_MAX: usize = 1 << 30;
+
+/// Bytes of its last entries that each group keeps in memory.
+#[derive(Clone, Copy)]
+pub(super) struct TailShare {
+    usual: usize,
+    /// While a follower lacks them.
+    lacked: usize,
+}
+
+impl TailShare {
+    fn of(all: usize, groups: usize) -> TailShare {
+        let even = all / groups.max(1);
+        let lacked = SHARES_FOR_FOLLOWERS * even;
+        TailShare { usual: even.max(all.min(TAIL_BYTES_LEAST).min(lacked / 2)), lacked }
+    }
+}
 
 /// State shared by all handles and the writer.
 pub(super) struct WalState {
@@ -117,10 +133,8 @@ impl WalState {
         self.groups.lock().entry(id).or_insert_with(|| Arc::new(Group::new(id, Inner::default()))).clone()
     }
 
-    /// Bytes of its last entries that each group keeps in memory.
-    pub(super) fn tail_share(&self) -> usize {
-        let all = self.config.tail_bytes;
-        (all / self.groups.lock().len().max(1)).max(all.min(TAIL_BYTES_LEAST))
+    pub(super) fn tail_share(&self) -> TailShare {
+        TailShare::of(self.config.tail_bytes, self.groups.lock().len())
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -272,7 +286,7 @@ impl Group {
 
     /// Records where the writer stored the entries of an append. Returns the bytes of those that still belong to the
     /// log.
-    pub(super) fn store(&self, first: u64, stamp: u64, stored: &[Stored], tail_limit: usize) -> u64 {
+    pub(super) fn store(&self, first: u64, stamp: u64, stored: &[Stored], tail_limit: TailShare) -> u64 {
         let mut inner = self.inner.lock();
         let mut needed = 0;
         for (index, &stored) in (first..).zip(stored) {
@@ -428,6 +442,9 @@ impl Inner {
             }
             self.first += 1;
         }
+        if self.slots.capacity() > 4 * self.slots.len() {
+            self.slots.shrink_to(2 * self.slots.len());
+        }
         while self.runs.len() > 1 && self.runs[1].first <= self.first
             || self.slots.is_empty() && !self.runs.is_empty()
         {
@@ -446,12 +463,12 @@ impl Inner {
     /// Drops old records from memory while the tail is larger than the group's share. A record stays until it is on
     /// disk. It also stays while a proposer waits for it, because a read from disk lacks its `local`, and, within
     /// limits, while a follower lacks it.
-    fn shrink_tail(&mut self, share_bytes: usize, lacking: u64) {
-        while self.tail_bytes > share_bytes
+    fn shrink_tail(&mut self, share: TailShare, lacking: u64) {
+        while self.tail_bytes > share.usual
             && let Some(record) = self.tail.front()
             && let Some(Slot::Stored(_)) = self.slot(record.index)
             && record.local.as_ref().is_none_or(|local| Arc::strong_count(local) == 1)
-            && (record.index < lacking || self.tail_bytes > SHARES_FOR_FOLLOWERS * share_bytes)
+            && (record.index < lacking || self.tail_bytes > share.lacked)
         {
             self.drop_tail_front();
         }

@@ -146,7 +146,7 @@ pub struct WalConfig {
     /// rounded up to a multiple of 4 KiB.
     pub segment_bytes: u64,
     /// Memory for the last entries of all groups, in bytes, so that followers get them without reads from disk. Each
-    /// group has an equal share, but at least 1 MiB unless the whole setting is less. A group exceeds its share for
+    /// group has an equal share, or up to four of them to reach 1 MiB. A group exceeds its share for
     /// entries that a proposer waits for (see [`Local`]) and, up to eight shares, for entries that a follower lacks.
     /// Default 8 MiB.
     pub tail_bytes: usize,

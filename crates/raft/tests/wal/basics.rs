@@ -159,6 +159,18 @@ fn an_entry_that_is_waited_for_stays_in_memory() {
 }
 
 #[test]
+fn the_tails_of_many_groups_share_one_limit() {
+    let config = WalConfig { segment_bytes: 4 << 20, tail_bytes: 16 << 10, ..small() };
+    let (wal, _) = open_with(&MemoryDisk::default(), config).unwrap();
+    let groups: Vec<_> = (0..16).map(|id| wal.group(GroupId(id))).collect();
+    for group in &groups {
+        group.set_lacking(Some(0));
+        group.append_now((0..20).map(|index| record(index, 1, 1 << 10)).collect()).unwrap();
+        assert_eq!((0..20).filter(|index| group.read_recent(*index..20, 0).is_some()).count(), 7);
+    }
+}
+
+#[test]
 fn entries_that_a_follower_lacks_stay_in_memory_up_to_eight_shares() {
     const RECORD_BYTES: usize = 4 << 10;
     let disk = MemoryDisk::default();

@@ -4,7 +4,7 @@
 //! what the rest is for.
 
 use crate::settings::limits::MemoryLimit;
-use kvorum_node::{DataLimit, PoolLimits, WalConfig};
+use kvorum_node::{DataLimit, PoolLimits, SnapshotConfig, WalConfig};
 
 pub(crate) const MIB: u64 = 1 << 20;
 
@@ -81,6 +81,13 @@ impl MemoryBudget {
     /// The part of the shared limit that does not depend on fragmentation.
     pub(crate) fn guaranteed_shared(self) -> u64 {
         (self.memory / 16).max((self.fatal / 16).min(32 * MIB))
+    }
+
+    /// Keeps the log's index near 1/64 of the memory, however small the entries are.
+    pub(crate) fn snapshots(self) -> SnapshotConfig {
+        let usual = SnapshotConfig::default();
+        let log_entries = self.memory / 1536;
+        SnapshotConfig { log_entries, keep_entries: usual.keep_entries.min(log_entries / 48), ..usual }
     }
 
     /// The buffers of the log. For a follower that is behind, a leader keeps eight times the tail in memory.

@@ -571,7 +571,7 @@ impl Config {
             snapshots: SnapshotConfig {
                 log_bytes: self.snapshot_log_bytes.0,
                 bytes_per_second: self.snapshot_bytes_per_second.0,
-                ..SnapshotConfig::default()
+                ..budget.snapshots()
             },
             wal: WalConfig { reserve_bytes: self.disk_reserve_bytes.0, ..budget.wal() },
             peer_addresses: self.peer_addresses.announced_to_used(),
