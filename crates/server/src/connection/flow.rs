@@ -37,6 +37,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let allowed = if self.has_unsent() { self.unread_allowed() } else { READ_AHEAD_BYTES };
         let ahead = !self.may_handle_request() && self.unread < allowed;
         if self.read_closed || self.finishing || !(self.wants_bytes || ahead) || self.waits_for_memory() {
+            if self.decoder.capacity() > kvorum_node::CHUNK_BYTES {
+                self.decoder.shrink();
+            }
             return Ok(false);
         }
         if self.waits_for_turn(cx) {
@@ -134,7 +137,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.out.error(error);
             self.poll_write(cx);
         }
-        if !is_too_large {
+        if error.is_some() {
             // Otherwise the other clients grow while the allocator still holds this memory.
             self.decoder = RequestDecoder::default();
             kvorum_allocator::release();
@@ -143,6 +146,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         port.stats.query_limit_disconnections.fetch_add(1, Ordering::Relaxed);
         let client = self.client.describe(clock::now());
         warn!(%client, limit, "a client sent more than a request may be and is disconnected");
-        Err(io::ErrorKind::InvalidData.into())
+        Err(if error.is_some() { io::ErrorKind::OutOfMemory } else { io::ErrorKind::InvalidData }.into())
     }
 }

@@ -289,11 +289,17 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
     };
     connection.requests.against(&connection.shared.port.allowance);
     connection.client.feed.limit(&connection.shared.port.allowance);
-    if let Err(error) = connection.run().await {
+    let outcome = connection.run().await;
+    if let Err(error) = &outcome {
         // Clients often disconnect without notice, so this is not worth a warning.
         debug!(client = %client.peer, %error, "connection lost");
     }
     connection.tally.flush(&shared.port.stats);
+    if outcome.is_err_and(|error| error.kind() == io::ErrorKind::OutOfMemory) && connection.queue.is_empty() {
+        connection.session.multi = None;
+        connection.record_turn();
+        Box::pin(connection.wire.discard_input()).await;
+    }
 }
 
 impl<R: Backend, S: Socket> Connection<R, S> {

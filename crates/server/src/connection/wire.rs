@@ -127,6 +127,15 @@ impl<S: Socket> Wire<S> {
         if self.flush(out, stats, GOODBYE_TIMEOUT).await? { self.socket.shutdown().await } else { Ok(()) }
     }
 
+    /// Closes the sending half, and lets the client finish a rejected request. Otherwise it would see a reset instead of the error.
+    pub(super) async fn discard_input(&mut self) {
+        let discarded = async {
+            self.socket.shutdown().await?;
+            tokio::io::copy(&mut self.socket, &mut tokio::io::sink()).await
+        };
+        let _ = tokio::time::timeout(GOODBYE_TIMEOUT, discarded).await;
+    }
+
     /// Writes all replies within a time, and returns whether the client has taken them.
     pub(super) async fn flush(
         &mut self,

@@ -135,6 +135,13 @@ impl RequestDecoder {
         &mut self.buffer
     }
 
+    /// Frees the memory of a large request that is decoded. Otherwise the next read does.
+    pub(crate) fn shrink(&mut self) {
+        if self.buffer.capacity() > KEEP_BYTES {
+            self.buffer(0);
+        }
+    }
+
     /// Passes the buffer on if a read has left it empty, so that an idle connection has none.
     pub(crate) fn release(&mut self) {
         if self.buffer.is_empty() {

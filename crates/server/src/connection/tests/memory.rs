@@ -98,3 +98,15 @@ async fn a_large_transaction_is_rejected_with_the_limit_that_applies() {
         client.expect(error).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_can_finish_a_rejected_request_and_read_the_error() {
+    let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
+    let shares =
+        Shares { connections: 9, client_bytes: u64::MAX, spare_bytes: 1 << 20, request_bytes: 1 << 30 };
+    server.shared.port.allowance.set(shares);
+    let mut client = server.client().await;
+    client.send(&format!("*2\r\n$4\r\nECHO\r\n$16000000\r\n{}\r\n", "x".repeat(16_000_000))).await;
+    client.expect("-OOM the clients of this server take all memory that its data leave\r\n").await;
+    client.expect_end().await;
+}
