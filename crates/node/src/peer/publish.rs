@@ -5,6 +5,7 @@
 //! answer, its lane fills up, and further messages for it are lost, because pub/sub keeps nothing. Every loss is counted.
 
 use crate::data_dir::running::Running;
+use crate::health::pool::{MemoryUse, Reservation};
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
@@ -20,10 +21,11 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::warn;
 
-/// Bytes of messages that may wait for a server that does not answer.
+/// Bytes of messages that may wait for all servers that do not answer, and the part of the data limit that they may take.
 const QUEUE_BYTES: usize = 64 << 20;
+const QUEUE_PART: u64 = 32;
 
-/// Publishers wait while more than this waits for a server that answers.
+/// Publishers wait while more than this, or half of the limit above, waits for a server that answers.
 const LAG_BYTES: usize = 8 << 20;
 
 /// Memory of a message beside its texts.
@@ -65,6 +67,7 @@ pub(crate) struct Publisher {
     views: Arc<Views>,
     peers: Arc<Peers>,
     queues: Mutex<BTreeMap<ServerId, PeerQueue>>,
+    memory: Mutex<Reservation>,
     /// Number of requests to other servers so far.
     sent: AtomicU64,
     /// Number of messages that may not have reached a server, once for each server.
@@ -84,6 +87,7 @@ impl Publisher {
         peers: Arc<Peers>,
     ) -> Publisher {
         Publisher {
+            memory: Mutex::new(local.memory_pool().reservation(MemoryUse::Clients)),
             local,
             running,
             views,
@@ -108,10 +112,11 @@ impl Publisher {
         let own = self.local.identity().server_id;
         let mut queues = self.queues.lock();
         queues.retain(|id, _| view.topology.server(*id).is_some());
+        let is_full = failing_bytes(&queues) + size(publication) > self.queue_limit();
         for server in view.topology.servers.values().filter(|server| Some(server.id) != own) {
             let queue = queues.entry(server.id).or_insert_with(|| self.open_queue(server.id));
             let PeerQueueState { bytes, is_failing } = &*queue.state;
-            if is_failing.load(Ordering::Relaxed) && bytes.load(Ordering::Relaxed) > QUEUE_BYTES {
+            if is_failing.load(Ordering::Relaxed) && is_full && bytes.load(Ordering::Relaxed) > 0 {
                 self.lost.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
@@ -132,12 +137,16 @@ impl Publisher {
         self.lost.load(Ordering::Relaxed)
     }
 
+    fn queue_limit(&self) -> usize {
+        (self.local.memory_pool().data_limit() / QUEUE_PART).min(QUEUE_BYTES as u64) as usize
+    }
+
     fn record_lag(&self, queues: &BTreeMap<ServerId, PeerQueue>) {
-        let lags = |queue: &PeerQueue| {
-            !queue.state.is_failing.load(Ordering::Relaxed)
-                && queue.state.bytes.load(Ordering::Relaxed) > LAG_BYTES
-        };
-        self.lags.store(queues.values().any(lags), Ordering::Relaxed);
+        // The lanes of servers that answer share their messages.
+        let longest =
+            queues.values().filter(|queue| !queue.is_failing()).map(PeerQueue::bytes).max().unwrap_or(0);
+        self.lags.store(longest > LAG_BYTES.min(self.queue_limit() / 2), Ordering::Relaxed);
+        self.memory.lock().set((longest + failing_bytes(queues)) as u64);
     }
 
     fn open_queue(self: &Arc<Self>, to: ServerId) -> PeerQueue {
@@ -193,6 +202,8 @@ impl Publisher {
     ) -> Result<(), String> {
         let Some(view) = self.views.current() else { return Ok(()) };
         let Some(server) = view.topology.server(to) else { return Ok(()) };
+        let mut encoded = self.local.memory_pool().reservation(MemoryUse::Clients);
+        encoded.set(bytes as u64);
         let publications = publications.into_iter().map(Into::into);
         let request = rpc::PublishRequest {
             cluster_id: view.topology.cluster_id.clone(),
@@ -236,6 +247,20 @@ struct PeerQueueState {
     bytes: AtomicUsize,
     /// The server did not answer the last request.
     is_failing: AtomicBool,
+}
+
+impl PeerQueue {
+    fn bytes(&self) -> usize {
+        self.state.bytes.load(Ordering::Relaxed)
+    }
+
+    fn is_failing(&self) -> bool {
+        self.state.is_failing.load(Ordering::Relaxed)
+    }
+}
+
+fn failing_bytes(queues: &BTreeMap<ServerId, PeerQueue>) -> usize {
+    queues.values().filter(|queue| queue.is_failing()).map(PeerQueue::bytes).sum()
 }
 
 fn size(publication: &Publication) -> usize {
