@@ -86,6 +86,11 @@ pub trait Machine: Send + Sync + 'static {
     fn passing_bytes(&self) -> u64 {
         0
     }
+
+    /// Whether there is memory for more passing bytes. A follower that has some applies no entry until this returns true.
+    fn reserve_passing(&self) -> bool {
+        true
+    }
 }
 
 /// A frozen state. A background thread writes it and drops it while the machine goes on.

@@ -10,9 +10,8 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub(super) struct Assembly {
     total: u64,
-    len: u64,
-    /// Kept separately, so that no bytes move when more arrive. Shared with snapshots, which are taken without copying.
-    chunks: Vec<Arc<[u8]>>,
+    /// Shared with snapshots, which are taken without copying.
+    bytes: Arc<Vec<u8>>,
 }
 
 impl Assembly {
@@ -23,25 +22,21 @@ impl Assembly {
         total: u64,
         bytes: &[u8],
     ) -> Option<Assembly> {
-        let mut assembly = if offset == 0 {
+        if offset == 0 {
             // A command of length 0 only discards the chunks before it.
-            (total > 0).then(|| Assembly::new(total))?
-        } else {
-            so_far.filter(|assembly| assembly.total == total && assembly.len == offset)?
-        };
-        assembly.push(bytes);
+            return (total > 0).then(|| Assembly::new(total, bytes.to_vec()));
+        }
+        let mut assembly = so_far.filter(|assembly| assembly.total == total && assembly.len() == offset)?;
+        let buffer = Arc::make_mut(&mut assembly.bytes);
+        // Only from the second chunk on, so that a replica can wait for this memory after the first.
+        buffer.reserve_exact(total.saturating_sub(offset) as usize);
+        buffer.extend_from_slice(bytes);
         Some(assembly)
     }
 
-    /// A command of this length, without chunks yet.
-    pub(super) fn new(total: u64) -> Assembly {
-        Assembly { total, len: 0, chunks: Vec::new() }
-    }
-
-    /// Adds the next chunk.
-    pub(super) fn push(&mut self, bytes: &[u8]) {
-        self.len += bytes.len() as u64;
-        self.chunks.push(bytes.into());
+    /// A command of this length, which begins with these bytes.
+    pub(super) fn new(total: u64, bytes: Vec<u8>) -> Assembly {
+        Assembly { total, bytes: Arc::new(bytes) }
     }
 
     /// Length of the whole command.
@@ -51,21 +46,16 @@ impl Assembly {
 
     /// Length of the chunks so far.
     pub(super) fn len(&self) -> u64 {
-        self.len
+        self.bytes.len() as u64
     }
 
     /// The chunks so far.
-    pub(super) fn chunks(&self) -> impl Iterator<Item = &[u8]> {
-        self.chunks.iter().map(|chunk| &**chunk)
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
     }
 
     /// The whole packed command, if it has this length and all its chunks have arrived.
     pub(super) fn complete(self, total: u64) -> Option<Vec<u8>> {
-        (self.total == total && self.len == total).then(|| {
-            // Each chunk is freed as soon as it is copied.
-            let mut whole = Vec::with_capacity(self.len as usize);
-            self.chunks.into_iter().for_each(|chunk| whole.extend_from_slice(&chunk));
-            whole
-        })
+        (self.total == total && self.len() == total).then(|| Arc::unwrap_or_clone(self.bytes))
     }
 }

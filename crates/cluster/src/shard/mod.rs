@@ -916,6 +916,11 @@ impl ShardMachine {
     pub fn assembling_bytes(&self) -> u64 {
         self.assembly.as_ref().map_or(0, Assembly::len)
     }
+
+    /// The whole length of that write.
+    pub fn assembling_total(&self) -> u64 {
+        self.assembly.as_ref().map_or(0, Assembly::total)
+    }
 }
 
 /// The feature level that a command needs; for a transaction, the highest one of its commands.

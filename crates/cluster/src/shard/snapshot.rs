@@ -23,8 +23,6 @@ use std::{
 
 const MAGIC: &[u8; 3] = b"KvS";
 const BUFFER_BYTES: usize = 64 * 1024;
-/// A large write is read in chunks of this size.
-const CHUNK_BYTES: u64 = 1 << 20;
 const BEFORE_FIRST: &str = "a state before the first entry";
 /// Far larger than any possible configuration.
 const MAX_CONFIGURATION_BYTES: u64 = 1 << 20;
@@ -165,7 +163,7 @@ impl<'a> Loading<'a> {
             machine.keyspace.set_limits(limits(&configuration.settings));
             machine.configuration = Some(configuration);
         }
-        machine.assembly = read_assembly(&mut from)?;
+        machine.assembly = read_assembly(is_check, &mut from)?;
         if machine.applied.is_none() && (machine.configuration.is_some() || machine.assembly.is_some()) {
             return Err(RestoreError::malformed(BEFORE_FIRST));
         }
@@ -254,10 +252,7 @@ impl ShardSnapshot {
         argv::put_varint(&mut head, assembly.total());
         argv::put_varint(&mut head, assembly.len());
         out.write_all(&head)?;
-        assembly
-            .chunks()
-            .flat_map(|chunk| chunk.chunks(BUFFER_BYTES))
-            .try_for_each(|piece| out.write_all(piece))
+        assembly.bytes().chunks(BUFFER_BYTES).try_for_each(|piece| out.write_all(piece))
     }
 
     /// The output of [`write`](Self::write) as one vector. Two replicas are equal exactly if their dumps are. For
@@ -336,7 +331,7 @@ fn read_notes<R: BufRead>(from: &mut R, applied: u64) -> Result<VecDeque<Note>, 
 }
 
 /// Reads the chunks of an incomplete large write; a 0 stands for none.
-fn read_assembly<R: BufRead>(from: &mut R) -> Result<Option<Assembly>, RestoreError> {
+fn read_assembly<R: BufRead>(is_check: bool, from: &mut R) -> Result<Option<Assembly>, RestoreError> {
     let total = number(from)?;
     if total == 0 {
         return Ok(None);
@@ -345,19 +340,17 @@ fn read_assembly<R: BufRead>(from: &mut R) -> Result<Option<Assembly>, RestoreEr
     if total > CHUNKED_BYTES_MAX || len > total {
         return Err(RestoreError::malformed("a command longer than it is"));
     }
-    let mut assembly = Assembly::new(total);
-    let mut missing = len;
-    let mut chunk = Vec::new();
-    while missing > 0 {
-        let wanted = missing.min(CHUNK_BYTES);
-        chunk.clear();
-        if from.by_ref().take(wanted).read_to_end(&mut chunk)? as u64 != wanted {
-            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-        }
-        assembly.push(&chunk);
-        missing -= wanted;
+    let mut bytes = Vec::new();
+    let mut chunks = from.by_ref().take(len);
+    let read = if is_check {
+        io::copy(&mut chunks, &mut io::sink())?
+    } else {
+        chunks.read_to_end(&mut bytes)? as u64
+    };
+    if read != len {
+        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
     }
-    Ok(Some(assembly))
+    Ok(Some(Assembly::new(total, bytes)))
 }
 
 /// Reads the last move, and the keys that are arriving.

@@ -306,13 +306,23 @@ fn allowed<'a>(
     // On a full server, a small cache grows towards an even share in steps, in which the larger shards shrink.
     // Otherwise the shard that was filled first would keep the memory.
     let even = least(&|server| for_cache(server) / server.replicas);
-    let lag = if is_allocated && ceiling < u64::MAX && !servers.clone().any(Server::is_overdrawn) {
-        least(&|server| (server.memory / LAG_PART).max(MIN_LAG_BYTES) / server.replicas)
-    } else {
-        0
-    };
+    let may_lag = is_allocated && ceiling < u64::MAX && !servers.clone().any(Server::is_overdrawn);
+    let whole_lag = |server: &Server| if may_lag { (server.memory / LAG_PART).max(MIN_LAG_BYTES) } else { 0 };
+    let lag = least(&|server| whole_lag(server) / server.replicas);
+    let large = least(&whole_lag);
+    let is_over =
+        servers.clone().any(|server| server.all.saturating_sub(server.memory) > whole_lag(server) / 2);
     let step = if is_allocated { lag } else { even / 4 };
-    Allowed { ceiling, room, cache: cache.max(even.min(used + step)), lag, ..Allowed::UNLIMITED }
+    Allowed {
+        ceiling,
+        room,
+        cache: cache.max(even.min(used + step)),
+        lag,
+        even,
+        large,
+        is_over,
+        ..Allowed::UNLIMITED
+    }
 }
 
 /// The memory of a server, and the accounted bytes of its replicas.

@@ -12,6 +12,7 @@ use crate::data_dir::topology::TopologyFile;
 use crate::defrag::Defragmenter;
 use crate::health::pool::MemoryPool;
 use crate::platform::Platform;
+use crate::shard::large_writes::LargeWrites;
 use kvorum_cluster::ServerId;
 use kvorum_raft::Environment;
 use parking_lot::Mutex;
@@ -41,6 +42,7 @@ pub(crate) struct LocalServer {
     identity: Mutex<Identity>,
     is_removed: AtomicBool,
     memory_pool: MemoryPool,
+    large_writes: LargeWrites,
     copy_ledger: Arc<CopyLedger>,
     defragmenter: Option<Arc<Defragmenter>>,
 }
@@ -58,6 +60,7 @@ impl LocalServer {
             is_removed: AtomicBool::new(false),
             copy_ledger,
             defragmenter,
+            large_writes: LargeWrites::new(memory_pool.clone()),
             memory_pool,
         }
     }
@@ -81,6 +84,10 @@ impl LocalServer {
 
     pub(crate) fn copy_ledger(&self) -> &Arc<CopyLedger> {
         &self.copy_ledger
+    }
+
+    pub(crate) fn large_writes(&self) -> &LargeWrites {
+        &self.large_writes
     }
 
     pub(crate) fn defragmenter(&self) -> Option<&Arc<Defragmenter>> {

@@ -203,9 +203,7 @@ impl LocalReplicas {
             LogClock::new(Arc::clone(&self.clocks)),
             Arc::clone(&self.views),
             self.applying.clone(),
-            self.local.platform(),
-            self.local.memory_pool().clone(),
-            Arc::clone(self.local.copy_ledger()),
+            &self.local,
         );
         if let Some(defragmenter) = self.local.defragmenter() {
             let runtime = self.local.platform().threads.of(GroupId(shard.group));

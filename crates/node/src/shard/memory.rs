@@ -5,6 +5,7 @@
 use crate::health::staging::{Ended, Handovers};
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{Budget, Order};
+use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicU16, AtomicU64,
     Ordering::{Acquire, Relaxed, Release},
@@ -22,6 +23,12 @@ pub(crate) struct Allowed {
     /// How far a cache may exceed its limits while eviction catches up. 0 where `cache` is far below them instead,
     /// or staged keys need that memory.
     pub(crate) lag: u64,
+    /// The size up to which a cache grows at the expense of larger shards.
+    pub(crate) even: u64,
+    /// The lag of all shards together. A large write up to this size needs no free memory for its chunks.
+    pub(crate) large: u64,
+    /// Whether one of the shard's servers has used up half of that lag.
+    pub(crate) is_over: bool,
     /// Whether half of the shard's servers are almost out of memory.
     pub(crate) is_short: bool,
     /// The feature level of the sizes that these limits were computed from.
@@ -36,6 +43,9 @@ impl Allowed {
         room: u64::MAX,
         cache: u64::MAX,
         lag: 0,
+        even: 0,
+        large: 0,
+        is_over: false,
         is_short: false,
         sized_at: 0,
         mark: 0,
@@ -107,13 +117,36 @@ pub(crate) struct Memory {
     room: AtomicU64,
     cache: AtomicU64,
     lag: AtomicU64,
+    even: AtomicU64,
+    large: AtomicU64,
+    is_over: AtomicBool,
     is_short: AtomicBool,
     level: AtomicU16,
     sized_at: AtomicU16,
     mark: AtomicU64,
     /// Proposed entries that activate the staged keys. The entries behind them need room for those keys.
-    pub(crate) activations: AtomicU64,
+    activations: Arc<AtomicU64>,
+    /// Bytes of the large writes that this leader has admitted and not answered.
+    uploading: Arc<AtomicU64>,
+    /// The same, and those that it has answered since the limits were computed.
+    admitted: AtomicU64,
     pub(crate) handovers: Handovers,
+}
+
+/// A part of a counter, until it is dropped.
+pub(crate) struct Counted(Arc<AtomicU64>, u64);
+
+impl Counted {
+    fn new(counter: &Arc<AtomicU64>, amount: u64) -> Counted {
+        counter.fetch_add(amount, Relaxed);
+        Counted(Arc::clone(counter), amount)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Relaxed);
+    }
 }
 
 impl Memory {
@@ -141,6 +174,10 @@ impl Memory {
         self.room.store(allowed.room, Relaxed);
         self.cache.store(allowed.cache, Relaxed);
         self.lag.store(allowed.lag, Relaxed);
+        self.even.store(allowed.even, Relaxed);
+        self.large.store(allowed.large, Relaxed);
+        self.is_over.store(allowed.is_over, Relaxed);
+        self.admitted.store(self.uploading.load(Relaxed), Relaxed);
         self.is_short.store(allowed.is_short, Relaxed);
         self.sized_at.store(allowed.sized_at, Relaxed);
         self.mark.store(allowed.mark, Release);
@@ -152,6 +189,36 @@ impl Memory {
 
     pub(crate) fn staged(&self) -> u64 {
         self.staged.load(Relaxed)
+    }
+
+    /// Raises the limits by the staged keys while entries that activate them are in flight.
+    pub(crate) fn expect_activations(&self, count: u64) -> Counted {
+        Counted::new(&self.activations, count)
+    }
+
+    /// Lets a cache exceed its limits by a large write.
+    pub(crate) fn expect_large(&self, bytes: u64) -> Counted {
+        self.admitted.fetch_add(bytes, Relaxed);
+        Counted::new(&self.uploading, bytes)
+    }
+
+    /// Whether there is memory for a large write, while other ones are about to add `other_bytes` to the server.
+    pub(crate) fn admits_large(&self, bytes: u64, other_bytes: u64) -> bool {
+        let is_modest = bytes <= self.large.load(Relaxed);
+        let has_victims = self.evictable.load(Relaxed) > 0 || self.keys.load(Relaxed) == 0;
+        if is_modest && self.lag() > 0 && has_victims && bytes <= self.cache().max(self.even.load(Relaxed)) {
+            return true;
+        }
+        // Each replica holds it twice: as a command, and as data.
+        let needed = if is_modest { bytes } else { 2 * bytes };
+        self.bytes() + other_bytes + needed <= self.left(&self.ceiling)
+    }
+
+    /// Whether a large write has to wait until the growth of earlier ones is evicted.
+    pub(crate) fn delays_large(&self) -> bool {
+        let lag = self.lag();
+        let bytes = self.bytes() + self.uploading.load(Relaxed);
+        lag > 0 && (self.is_over.load(Relaxed) || bytes > self.cache().saturating_add(lag / 2))
     }
 
     /// How far the data may exceed its limits now, because eviction will bring it back.
@@ -173,6 +240,7 @@ impl Memory {
     /// The size at which `server-memory` evicts keys. A new level changes all sizes, so none is evicted until the limit follows.
     fn cache(&self) -> u64 {
         let limit = self.left(&self.cache);
+        let limit = limit.max(limit.saturating_add(self.admitted.load(Relaxed)).min(self.even.load(Relaxed)));
         if self.level.load(Relaxed) == self.sized_at.load(Relaxed) { limit } else { limit.max(self.bytes()) }
     }
 
@@ -212,7 +280,7 @@ impl Memory {
         let budget = Budget { max_memory, ceiling: self.left(&self.ceiling), room: self.left(&self.room) };
         let lag = self.lag.load(Relaxed);
         // Writes wait while eviction is behind, so the data cannot creep upwards with these limits.
-        let lagging = |limit: u64| limit.max(self.bytes()).saturating_add(lag);
+        let lagging = |limit: u64| limit.max(self.bytes()).saturating_add(lag + self.uploading.load(Relaxed));
         match (self.evicts(), self.is_exhausted.load(Relaxed)) {
             (false, _) => budget,
             (true, true) if lag > 0 => budget,
@@ -248,7 +316,7 @@ mod tests {
     use super::*;
 
     const FULL: Allowed =
-        Allowed { ceiling: 1000, room: 1000, cache: 1000, lag: 100, is_short: false, sized_at: 3, mark: 0 };
+        Allowed { ceiling: 1000, room: 1000, cache: 1000, lag: 100, sized_at: 3, ..Allowed::UNLIMITED };
     const CACHE: Size = Size {
         staged: 0,
         bytes: 1500,
@@ -317,5 +385,27 @@ mod tests {
         assert!(!memory.tolerates_eviction_lag(201));
         memory.record(Size { order: None, ..size });
         assert!(memory.tolerates_eviction_lag(201), "nothing is evicted");
+    }
+
+    #[test]
+    fn a_dropped_activation_no_longer_raises_the_limit() {
+        let memory = Memory::new();
+        memory.allow(FULL);
+        memory.record(Size { staged: 30, ..CACHE });
+        let activation = memory.expect_activations(1);
+        assert_eq!(memory.eviction_limit(u64::MAX), Some(1030));
+        drop(activation);
+        assert_eq!(memory.eviction_limit(u64::MAX), Some(1000));
+    }
+
+    #[test]
+    fn a_large_write_counts_once_up_to_the_lag_and_twice_above_it() {
+        let memory = Memory::new();
+        memory.allow(Allowed { large: 100, ..FULL });
+        for (bytes, largest) in [(950, 50), (900, 100), (600, 200)] {
+            memory.record(Size { bytes, order: None, ..CACHE });
+            assert!(memory.admits_large(largest, 0));
+            assert!(!memory.admits_large(largest + 1, 0) && !memory.admits_large(largest, 1));
+        }
     }
 }

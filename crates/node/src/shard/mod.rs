@@ -5,6 +5,7 @@ pub(crate) mod blocked;
 pub(crate) mod clock;
 pub(crate) mod copy;
 pub(crate) mod follower_reads;
+pub(crate) mod large_writes;
 pub(crate) mod lock;
 pub(crate) mod memory;
 mod moves;
@@ -504,6 +505,7 @@ impl Shard {
             out,
             reply,
             upload,
+            permit: None,
             cancellation: cancellation.clone(),
             has_company,
             drafts: VecDeque::new(),

@@ -2,7 +2,7 @@
 //!
 //! `snapshot/driver.rs` builds the snapshots. When openraft asks for one, it gets the newest that is there.
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt};
 use openraft::{
@@ -19,6 +19,9 @@ use crate::{
     replica::ReplicaContext,
     state_machine::{APPLY_BYTES, missing},
 };
+
+/// How often a follower asks again for memory.
+const RESERVE_POLL: Duration = Duration::from_millis(2);
 
 /// The machine of a replica.
 pub(crate) struct StateMachine(pub(super) Arc<ReplicaContext>);
@@ -53,6 +56,9 @@ impl RaftStateMachine<Types> for StateMachine {
         let mut records = Vec::new().into_iter();
         while let Some((entry, responder)) = entries.next().await.transpose()? {
             let next = position(entry.log_id);
+            while must_wait(shared) {
+                tokio::time::sleep(RESERVE_POLL).await;
+            }
             if records.as_slice().is_empty() {
                 let end = next.index + 1 + entries.size_hint().0 as u64;
                 records = read(&shared.log, next.index..end, APPLY_BYTES)?.into_iter();
@@ -94,4 +100,12 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, SnapshotData>>> {
         Ok(self.0.snapshots.current().map(snapshot).transpose()?)
     }
+}
+
+/// See [`Machine::reserve_passing`](crate::Machine::reserve_passing).
+fn must_wait(shared: &ReplicaContext) -> bool {
+    shared.machine.passing_bytes() > 0
+        && !shared.follower_lease.has_ended()
+        && shared.read(|state| state.leads().is_none())
+        && !shared.machine.reserve_passing()
 }

@@ -167,7 +167,7 @@ impl State {
     }
 
     /// The term in which this replica leads.
-    pub(super) fn leads(&self) -> Option<u64> {
+    pub(crate) fn leads(&self) -> Option<u64> {
         self.own_vote().filter(|vote| vote.committed).map(|vote| vote.term)
     }
 

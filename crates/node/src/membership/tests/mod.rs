@@ -1,5 +1,6 @@
 //! Tests with whole servers in this process, on paused time. Machines lose power, join and leave.
 
+mod buffers;
 mod bulk;
 mod clocks;
 mod defrag;

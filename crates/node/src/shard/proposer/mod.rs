@@ -7,6 +7,7 @@
 //! of reads alone join the next entry; when no entry is in flight, they are served at once. Batches with scripts wait until no entry is
 //! in flight, and go through a [`trial`].
 
+mod admission;
 pub(crate) mod cancellation;
 pub(crate) mod concurrency;
 mod eviction;
@@ -19,7 +20,6 @@ mod upload;
 use crate::config::ReadMode;
 use crate::health::capacity::Capacity;
 use crate::local::views::Views;
-use crate::shard::batch::Batch;
 use crate::shard::proposer::linger::{Linger, TIMEOUT};
 use crate::shard::proposer::steps::{Control, Controls};
 use crate::shard::proposer::submission::{Submission, Upload};
@@ -376,15 +376,12 @@ impl Proposer {
         uploads.waiting.extend(waiting.extract_if(.., |submission| submission.wants_upload()));
         uploads.waiting.retain(|submission| !submission.is_unwanted());
         // The chunks of another upload would displace those of an uploaded write that is not proposed yet.
-        while uploads.running.is_none()
+        if uploads.running.is_none()
             && !uploads.waiting.is_empty()
             && !waiting.iter().any(Submission::is_uploaded)
             && let Some(submission) = uploads.waiting.pop_front()
         {
-            match self.has_memory_for(&submission.batch) {
-                true => uploads.running = Some(Box::pin(self.uploader().run(submission))),
-                false => submission.out_of_memory(),
-            }
+            uploads.running = Some(Box::pin(self.uploader().run(submission)));
         }
         uploads.goes_first &= uploads.running.is_some();
     }
@@ -419,6 +416,7 @@ impl Proposer {
                 waiting.push(submission);
             }
             Err(UploadError::NoSpace) => submission.no_space(),
+            Err(UploadError::OutOfMemory) => submission.out_of_memory(),
             Err(UploadError::Unwanted) => {}
         }
     }
@@ -581,12 +579,6 @@ impl Proposer {
         !header.feature_level.supports(Feature::MemoryBudget) && self.replica.used_bytes() > most
             || self.capacity.is_memory_short(|| self.group.status().borrow().clone())
                 && !self.replica.memory.evicts_when_short()
-    }
-
-    /// Whether there is memory for the large write of a batch. Each replica holds it twice: as a command, and as data.
-    fn has_memory_for(&self, batch: &Batch) -> bool {
-        let needed = self.replica.used_bytes().saturating_add(2 * batch.size_bytes() as u64);
-        !batch.ends_in_growth() || needed <= self.replica.budget().ceiling
     }
 
     fn leads(&self) -> bool {

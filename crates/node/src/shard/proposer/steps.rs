@@ -10,8 +10,6 @@ use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, Step};
 use kvorum_raft::wal::Purpose;
 use std::collections::VecDeque;
 use std::future::pending;
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::{mpsc, oneshot};
 
 /// A request to the proposer.
@@ -136,13 +134,12 @@ impl Proposer {
         for (n, step) in (1..).zip(&steps) {
             builder.step(step, if n == steps.len() { &piece } else { &[] });
         }
-        let replica = Arc::clone(&self.replica);
         let activations = steps.iter().filter(|step| matches!(step, Step::Activate { .. })).count() as u64;
-        replica.memory.activations.fetch_add(activations, Relaxed);
+        let activations = self.replica.memory.expect_activations(activations);
         let proposal = self.group.propose(builder.finish().into(), None).await;
         Some(Box::pin(async move {
             let outcome = async { proposal?.await }.await;
-            replica.memory.activations.fetch_sub(activations, Relaxed);
+            drop(activations);
             let _ = applied.send(outcome.map(|position| position.index).map_err(|_| StepError::NotLeader));
         }))
     }

@@ -1,6 +1,7 @@
 //! A batch on its way through the log, and the reasons why it may get no replies.
 
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
+use crate::shard::proposer::admission::UploadPermit;
 use crate::shard::proposer::cancellation::Cancellation;
 use crate::shard::state::Draft;
 use kvorum_cluster::{Feature, FeatureLevel};
@@ -17,6 +18,7 @@ pub(crate) struct Submission {
     pub(crate) out: Box<dyn ReplySink>,
     pub(crate) reply: ReplySender,
     pub(crate) upload: Upload,
+    pub(crate) permit: Option<Box<UploadPermit>>,
     /// Started when the batch goes into an entry; cancelled when the batch reaches its time-out before that.
     pub(crate) cancellation: Cancellation,
     /// Whether other clients probably submit batches at the same time.
@@ -96,6 +98,7 @@ impl Submission {
     /// The chunks of a trial have displaced those of the batch's large write, if it had any.
     pub(crate) fn upload_again(&mut self) {
         if self.is_uploaded() {
+            self.permit = None;
             self.upload = Upload::Wanted(oneshot::channel().0);
         }
     }

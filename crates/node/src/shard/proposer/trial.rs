@@ -113,6 +113,7 @@ impl Proposer {
             Err(error) => {
                 taken.into_iter().for_each(match error {
                     UploadError::NoSpace => Submission::no_space,
+                    UploadError::OutOfMemory => Submission::out_of_memory,
                     UploadError::TooLarge => Submission::too_large,
                     UploadError::NotLeader | UploadError::Unwanted => Submission::not_leader,
                 });

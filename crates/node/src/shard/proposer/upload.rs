@@ -7,6 +7,7 @@
 
 use crate::shard::batch::Batch;
 use crate::shard::proposer::{
+    admission::UploadPermit,
     header,
     submission::{ReplySender, Submission},
 };
@@ -49,6 +50,8 @@ pub(crate) enum UploadError {
     TooLarge,
     /// The disk is full.
     NoSpace,
+    /// The write does not fit into the memory of the servers.
+    OutOfMemory,
     /// The submitter has stopped waiting for the outcome.
     Unwanted,
 }
@@ -56,14 +59,29 @@ pub(crate) enum UploadError {
 impl Uploader {
     /// Uploads the large write of a submission. Returns `Ok` when all its chunks are committed.
     pub(crate) async fn run(self, submission: Submission) -> (Submission, Result<(), UploadError>) {
+        let permit = match self.admit(&submission.batch).await {
+            Ok(permit) => permit,
+            Err(error) => return (submission, Err(error)),
+        };
         let (mut submission, decoded) = self.decode(submission).await;
-        let result = self.upload(&submission.batch, &submission.reply).await;
+        let result = self.upload(&submission.batch, &submission.reply, &permit).await;
         match result {
-            Ok(()) => submission.uploaded(decoded),
-            Err(UploadError::NoSpace | UploadError::Unwanted) => self.give_up().await,
+            Ok(()) => {
+                submission.permit = Some(Box::new(permit));
+                submission.uploaded(decoded);
+            }
+            Err(UploadError::NoSpace | UploadError::OutOfMemory | UploadError::Unwanted) => {
+                self.give_up().await
+            }
             Err(UploadError::NotLeader | UploadError::TooLarge) => {}
         }
         (submission, result)
+    }
+
+    async fn admit(&self, batch: &Batch) -> Result<UploadPermit, UploadError> {
+        self.term().ok_or(UploadError::NotLeader)?;
+        let write = batch.item(batch.len() - 1);
+        UploadPermit::acquire(&self.replica, write, batch.ends_in_growth(), self.timeout).await
     }
 
     /// Tells the replicas to drop the chunks that have arrived.
@@ -88,10 +106,20 @@ impl Uploader {
         .await
     }
 
-    async fn upload(&self, batch: &Batch, reply: &ReplySender) -> Result<(), UploadError> {
+    async fn upload(
+        &self,
+        batch: &Batch,
+        reply: &ReplySender,
+        permit: &UploadPermit,
+    ) -> Result<(), UploadError> {
         let Some(item) = batch.large(self.chunk_bytes) else { return Ok(()) };
         let purpose = if batch.ends_in_growth() { Purpose::Growth } else { Purpose::Upkeep };
-        self.send(item.packed, purpose, || reply.is_closed()).await
+        let after_chunk = || {
+            permit.ticket.record_progress();
+            reply.is_closed()
+        };
+        self.send(item.packed, purpose, after_chunk).await?;
+        permit.confirm(&self.replica)
     }
 
     /// Proposes bytes in chunks, and returns when all are committed.

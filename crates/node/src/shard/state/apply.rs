@@ -6,6 +6,7 @@ use super::{ChangeListener, ShardState};
 use crate::data_dir::applying::Trail;
 use crate::shard::blocked::Waiter as Waits;
 use crate::shard::blocked::Wakeups;
+use crate::shard::large_writes::WriteTicket;
 use crate::shard::memory::Size;
 use crate::shard::proposer::submission::Submission;
 use crate::shard::stopwatch::Stopwatch;
@@ -83,7 +84,7 @@ impl Machine for ShardState {
         if let Some(observer) = &self.observer {
             observer.applied(self.id, (index, term), None, &machine);
         }
-        self.assembling_bytes.store(machine.assembling_bytes(), Ordering::Relaxed);
+        self.record_assembly(machine.assembling_bytes());
         self.term.store(term, Ordering::Relaxed);
         self.clock.entered(term);
     }
@@ -96,6 +97,13 @@ impl Machine for ShardState {
 
     fn passing_bytes(&self) -> u64 {
         self.assembling_bytes.load(Ordering::Relaxed)
+    }
+
+    fn reserve_passing(&self) -> bool {
+        let total = self.with(ShardMachine::assembling_total);
+        let mut ticket = self.assembly_ticket.lock();
+        ticket.take_if(|ticket| ticket.bytes() != total);
+        ticket.get_or_insert_with(|| self.large_writes.follow(total)).try_begin()
     }
 
     fn snapshot_bytes(&self) -> u64 {
@@ -198,7 +206,7 @@ impl ShardState {
             defragmenter.record_change(self.used_bytes().abs_diff(bytes_before));
         }
         self.applied_clock_ms.store(after.clock_ms, Ordering::SeqCst);
-        self.assembling_bytes.store(after.assembling_bytes, Ordering::Relaxed);
+        self.record_assembly(after.assembling_bytes);
         if after.arrived > self.arrived.load(Ordering::Relaxed) {
             self.arrived.store(after.arrived, Ordering::Relaxed);
             self.views.learn_arrival(after.arrived);
@@ -208,6 +216,15 @@ impl ShardState {
         }
         if self.clock_waiters.load(Ordering::SeqCst) > 0 {
             self.clock_moved.notify_waiters();
+        }
+    }
+
+    fn record_assembly(&self, bytes: u64) {
+        let before = self.passing_bytes();
+        if bytes != before {
+            self.assembling_bytes.store(bytes, Ordering::Relaxed);
+            let mut ticket = self.assembly_ticket.lock();
+            *ticket = ticket.take().filter(|_| bytes > before).inspect(WriteTicket::record_progress);
         }
     }
 

@@ -10,14 +10,16 @@ pub(crate) use apply::{Frozen, Pending, local};
 pub(crate) use read::Waiting;
 pub(crate) use trial::{Draft, Tried};
 
-use crate::copies::{CopyLedger, ReplicaCopies};
+use crate::copies::ReplicaCopies;
 use crate::data_dir::applying::Applying;
 use crate::defrag::Defragmenter;
 use crate::health::pool::MemoryPool;
+use crate::local::LocalServer;
 use crate::local::views::Views;
-use crate::platform::{Observer, Platform};
+use crate::platform::Observer;
 use crate::shard::blocked::BlockedClients;
 use crate::shard::clock::LogClock;
+use crate::shard::large_writes::{LargeWrites, WriteTicket};
 use crate::shard::lock::StateLock;
 use crate::shard::memory::{Memory, Occupancy};
 #[cfg(feature = "bugs")]
@@ -25,6 +27,7 @@ use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::Scripts;
 use kvorum_cluster::{BASE_LEVEL, Durability, ReplicaId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{Budget, DefragCounts, DefragStep, Effect, Keyspace};
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -66,6 +69,9 @@ pub(crate) struct ShardState {
     term: AtomicU64,
     /// Bytes of a large write of which some chunks have arrived.
     assembling_bytes: AtomicU64,
+    /// The turn of that write, on a follower.
+    assembly_ticket: Mutex<Option<WriteTicket>>,
+    pub(crate) large_writes: LargeWrites,
     /// The last move whose slots have arrived here.
     arrived: AtomicU64,
     clock_waiters: AtomicU64,
@@ -101,10 +107,10 @@ impl ShardState {
         clock: LogClock,
         views: Arc<Views>,
         applying: Applying,
-        platform: &Platform,
-        pool: MemoryPool,
-        copy_ledger: Arc<CopyLedger>,
+        local: &LocalServer,
     ) -> Arc<ShardState> {
+        let platform = local.platform();
+        let pool = local.memory_pool().clone();
         let clock = Arc::new(clock);
         let machine = Arc::default();
         Arc::new(ShardState {
@@ -112,7 +118,7 @@ impl ShardState {
             views,
             observer: platform.observer.clone(),
             scripts: Scripts::new(platform.environment.clone(), Arc::clone(&clock), pool.clone()),
-            copies: ReplicaCopies::new(copy_ledger, Arc::clone(&machine)),
+            copies: ReplicaCopies::new(Arc::clone(local.copy_ledger()), Arc::clone(&machine)),
             machine,
             long_read: tokio::sync::Mutex::default(),
             long_scripts: tokio::sync::Semaphore::new(read::LONG_SCRIPTS),
@@ -124,6 +130,8 @@ impl ShardState {
             pool,
             term: AtomicU64::new(0),
             assembling_bytes: AtomicU64::new(0),
+            assembly_ticket: Mutex::default(),
+            large_writes: local.large_writes().clone(),
             arrived: AtomicU64::new(0),
             clock_waiters: AtomicU64::new(0),
             clock_moved: Notify::new(),
