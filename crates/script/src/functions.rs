@@ -17,10 +17,30 @@ use crate::value::Value;
 use crate::value::heap::Objects;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The objects of a library are kept only if they take at most this much.
 const KEPT_BYTES: u64 = 4 << 20;
+
+/// What the kept objects of all libraries in the process may still take. It affects the speed of calls, and not their results.
+static FREE_BYTES: AtomicU64 = AtomicU64::new(2 * KEPT_BYTES);
+
+/// A part of [`FREE_BYTES`], until it is dropped.
+struct KeptShare(u64);
+
+impl KeptShare {
+    fn take(bytes: u64) -> Option<KeptShare> {
+        FREE_BYTES.fetch_update(Relaxed, Relaxed, |free| free.checked_sub(bytes)).ok()?;
+        Some(KeptShare(bytes))
+    }
+}
+
+impl Drop for KeptShare {
+    fn drop(&mut self) {
+        FREE_BYTES.fetch_add(self.0, Relaxed);
+    }
+}
 
 /// A function of a [`Library`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,6 +69,7 @@ pub struct Library {
 struct Loaded<'s> {
     objects: Objects<'s>,
     setup: Setup,
+    _share: KeptShare,
 }
 
 /// The part of that result beside the objects.
@@ -176,7 +197,13 @@ impl Library {
             });
             let outcome = end(&mut machine, result, function);
             let setup = setup.ok().filter(|setup| may_keep && chunks.is_empty() && setup.bytes <= KEPT_BYTES);
-            *loaded = setup.and_then(|setup| Some(Loaded { objects: machine.heap.into_kept()?, setup }));
+            *loaded = setup.and_then(|setup| {
+                Some(Loaded {
+                    _share: KeptShare::take(setup.bytes)?,
+                    objects: machine.heap.into_kept()?,
+                    setup,
+                })
+            });
             (outcome, loaded.is_some())
         });
         if is_kept {
@@ -198,7 +225,7 @@ fn set_up<'s>(machine: &mut Machine<'s, '_>, source: &'s Function) -> Result<Set
 }
 
 /// Puts a machine into the state after [`set_up`].
-fn resume<'s>(machine: &mut Machine<'s, '_>, Loaded { objects, setup }: Loaded<'s>) -> Setup {
+fn resume<'s>(machine: &mut Machine<'s, '_>, Loaded { objects, setup, _share }: Loaded<'s>) -> Setup {
     machine.heap.resume(objects);
     machine.heap.meter.hold(setup.bytes as usize);
     machine.json = setup.json.clone();
@@ -220,5 +247,58 @@ impl From<Registration> for FunctionInfo {
         let Registration { name, flags, description, .. } = registration;
         // The name was checked: it has only letters, digits and underscores.
         FunctionInfo { name: String::from_utf8_lossy(&name).into_owned(), flags, description }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Answer, Demand, Level, Protocol, Watchdog};
+    use std::rc::Rc;
+
+    struct Supervised;
+
+    impl Watchdog for Supervised {
+        fn demand(&self, _: u64) -> Demand {
+            Demand::Continue
+        }
+    }
+
+    impl Host for Supervised {
+        fn call(&mut self, _: &[&[u8]], _: Protocol) -> Answer {
+            unreachable!("the function calls no command")
+        }
+
+        fn may_call(&mut self, _: &[&[u8]]) -> Option<bool> {
+            None
+        }
+
+        fn seed(&mut self) -> u64 {
+            0
+        }
+
+        fn log(&mut self, _: Level, _: &[u8]) {}
+
+        fn watchdog(&self) -> Option<Rc<dyn Watchdog>> {
+            Some(Rc::new(Supervised))
+        }
+    }
+
+    #[test]
+    fn all_libraries_share_one_limit_for_kept_objects() {
+        let source = b"#!lua name=l\nlocal t = {} for i = 1, 30000 do t[i] = i end \
+            redis.register_function('f', function() return #t end)";
+        let budget = Budget { work: 1 << 30, memory: 1 << 30 };
+        let called = || {
+            let library = Library::load(RedisVersion::default(), source, budget, &mut Supervised).unwrap();
+            let outcome = library.call("f", &[], &[], budget, &mut Supervised).unwrap();
+            assert!(matches!(outcome.end, End::Reply(_)));
+            library
+        };
+        let is_kept = |library: &Library| library.instance.lock().unwrap().is_some();
+        let libraries: Vec<Library> = (0..50).map(|_| called()).collect();
+        assert!(is_kept(&libraries[0]) && !is_kept(&libraries[49]));
+        drop(libraries);
+        assert!(is_kept(&called()));
     }
 }
