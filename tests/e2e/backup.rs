@@ -319,6 +319,11 @@ async fn damage_and_a_shape_that_cannot_hold_the_data_are_refused_before_anythin
     let mut bytes = std::fs::read(&file)?;
     new.configure(1, &["server-memory = \"10mb\""])?;
     refuses(place, "", "server-memory leaves");
+    // The data of a full server is slightly above its limit, which is three quarters of the setting.
+    let said = refusal(&mut restore(place, &new, &[1], ""));
+    let data: u64 = said.split_once("would have ").unwrap().1.split(' ').next().unwrap().parse()?;
+    new.configure(1, &[&format!("server-memory = \"{}\"", (data - 1000) * 4 / 3)])?;
+    assert!(succeed(&mut restore(place, &new, &[1], "--verify"))?.contains("can hold them"));
     bytes[4_500_000] ^= 1;
     std::fs::write(&file, &bytes)?;
     refuses(place, "", "shard-1.snapshot is damaged");

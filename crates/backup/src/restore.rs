@@ -151,11 +151,12 @@ impl<'a> Restoration<'a> {
         for (server, config) in &self.targets {
             let here = self.topology.shards.iter().filter(|shard| shard.replica_on(*server).is_some());
             let bytes: u64 = here.map(|shard| bytes_in(survey, &shard.slots, self.topology.level)).sum();
+            let limit = config.data_memory.at(self.topology.level);
+            // A full server is above its limit by its last writes, and its backup has to fit the same server.
             ensure!(
-                bytes <= config.data_memory.at(self.topology.level),
-                "server {server} would have {bytes} bytes of data, and its server-memory leaves {} for data: raise it, or restore to more \
-                 servers or with fewer replicas",
-                config.data_memory.at(self.topology.level)
+                bytes <= limit.saturating_add(limit / 16),
+                "server {server} would have {bytes} bytes of data, and its server-memory leaves {limit} for data: give it more \
+                 memory and raise an explicit server-memory, or restore to more servers or with fewer replicas",
             );
             let dir = std::path::absolute(&config.dir)?;
             let existing = dir.ancestors().find(|folder| folder.exists()).unwrap_or(&dir);
