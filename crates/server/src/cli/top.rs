@@ -164,7 +164,7 @@ fn view(overview: &Value, has_colours: bool) -> String {
     out
 }
 
-/// The titles of all problems of a console, and the meaning and remedies of the worst.
+/// The titles of all problems of a console, and the meaning and remedies of the worst and of advice.
 pub(super) fn problems<'a>(
     problems: impl Iterator<Item = &'a Value>,
     now_ms: u64,
@@ -188,7 +188,7 @@ pub(super) fn problems<'a>(
             continue;
         }
         let _ = writeln!(out, "  {}", text(&problem["means"]));
-        for remedy in list(&problem["remedies"]).filter(|_| rank == 0) {
+        for remedy in list(&problem["remedies"]) {
             let _ = writeln!(out, "  {}", text(&remedy["text"]));
             if remedy["command"].is_string() {
                 let _ = writeln!(out, "{COMMAND_INDENT}{}", text(&remedy["command"]));
@@ -276,6 +276,15 @@ fn figures(overview: &Value, out: &mut String) {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn advice_shows_its_remedy_behind_another_problem() {
+        let all =
+            [json!({"level": "risk"}), json!({"level": "advice", "remedies": [{"text": "Add memory."}]})];
+        let mut shown = String::new();
+        problems(all.iter(), 0, false, &mut shown);
+        assert!(shown.ends_with("  Add memory.\n"), "{shown}");
+    }
 
     #[test]
     fn the_view_shows_problems_first_and_cannot_change_the_terminal() {

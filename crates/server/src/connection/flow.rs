@@ -12,6 +12,8 @@ const BULK_BYTES_IN_FLIGHT: usize = BATCHES_IN_FLIGHT * batch::BATCH_BYTES;
 const BULK_READ_BYTES: usize = batch::BATCH_BYTES - wire::READ_BYTES;
 /// A request of this size needs a [turn](crate::port::turns) while memory for clients is scarce.
 const TURN_BYTES: usize = 2 * wire::READ_BYTES;
+/// While memory for clients is scarce, a larger reply buffer is not kept for the next reply.
+const SCARCE_REPLY_BYTES: usize = 1024;
 /// The largest request of a client that has not authenticated.
 pub(super) const STRANGER_REQUEST_BYTES: u64 = 1024 * 1024;
 
@@ -23,6 +25,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> bool {
         let progress = !self.out.is_cut() && self.wire.poll_write(cx, &mut self.out, &self.shared.port.stats);
         if progress {
+            if self.out.capacity() > SCARCE_REPLY_BYTES
+                && self.out.bytes().is_empty()
+                && self.shared.port.allowance.exceeds_quarters(1)
+            {
+                self.out.free_buffer();
+                self.spare.clear();
+            }
             self.record_buffers();
         }
         progress
@@ -85,7 +94,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     fn waits_for_turn(&mut self, cx: &mut Context<'_>) -> bool {
         let allowance = &self.shared.port.allowance;
         self.wants_bytes
-            && self.decoder.pending_bytes() >= TURN_BYTES
+            && self.decoder.expected_bytes() >= TURN_BYTES
             && allowance.exceeds_quarters(2)
             && self.receive_turn.get_or_insert_with(|| allowance.turns.enqueue()).poll(cx).is_pending()
     }
@@ -115,7 +124,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Counts the requests against what all clients may take. Returns whether they fit.
     pub(super) fn charge_requests(&mut self) -> bool {
         let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
-        self.receive_turn.take_if(|_| self.decoder.pending_bytes() + self.bytes_in_flight < TURN_BYTES);
+        self.receive_turn.take_if(|_| self.decoder.expected_bytes() + self.bytes_in_flight < TURN_BYTES);
         // A buffer that grows leaves its old memory to the allocator for a while.
         self.requests.set(2 * (self.decoder.cost() + self.bytes_in_flight + queued))
     }

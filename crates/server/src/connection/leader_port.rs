@@ -256,7 +256,7 @@ impl LeaderPort {
         let has_replied = AtomicBool::new(false);
         let sending = async {
             tokio::select! {
-                _ = copy(&mut requests, &mut to_leader, || ()) => {}
+                _ = copy(&mut requests, &mut to_leader, &self.allowance, || ()) => {}
                 _ = stopped.changed() => {}
             }
             // The leader answers what it has got, and closes.
@@ -276,7 +276,7 @@ impl LeaderPort {
             }
         };
         tokio::select! {
-            _ = copy(&mut from_leader, &mut replies, || has_replied.store(true, Ordering::Relaxed)) => {}
+            _ = copy(&mut from_leader, &mut replies, &self.allowance, || has_replied.store(true, Ordering::Relaxed)) => {}
             () = sending => {}
             () = hangs => {}
         }
@@ -292,13 +292,16 @@ impl Drop for OpenFile<'_> {
     }
 }
 
-/// Copies until `from` ends. Most connections of a pool are idle, so the buffer begins small.
+/// Copies until `from` ends. Most connections of a pool are idle, so the buffer begins small. It shrinks again while
+/// memory for clients is scarce, and does not grow while half of that is taken.
 async fn copy(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
+    allowance: &Allowance,
     on_bytes: impl Fn(),
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES.0];
+    let mut reserved = allowance.reservation();
     loop {
         let mut read = from.read(&mut buffer).await?;
         if read == 0 {
@@ -307,21 +310,44 @@ async fn copy(
         on_bytes();
         // The buffer grows before the write, so that a reply and its invalidations stay together.
         let mut outcome = Ok(());
-        while read == buffer.len() && read < BUFFER_BYTES.1 {
+        while read == buffer.len() && read < BUFFER_BYTES.1 && !allowance.exceeds_quarters(2) {
             buffer.resize(2 * read, 0);
+            reserved.set(buffer.len() as u64);
             if let Some(more) = from.read(&mut buffer[read..]).now_or_never() {
                 outcome = more.map(|more| read += more);
             }
         }
         to.write_all(&buffer[..read]).await?;
         outcome?;
+        if buffer.len() > BUFFER_BYTES.0 && allowance.exceeds_quarters(1) {
+            buffer = vec![0; BUFFER_BYTES.0];
+            reserved.set(0);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::port::allowance::Shares;
+    use kvorum_node::{MemoryPool, MemoryUse};
     use std::cell::Cell;
+
+    #[test]
+    fn relays_to_slow_readers_share_half_of_the_memory_for_clients() {
+        let pool = MemoryPool::default();
+        let allowance = Allowance::new(pool.clone());
+        allowance.set(Shares { connections: 0, client_bytes: 0, spare_bytes: 1 << 20, request_bytes: 0 });
+        let relay = async || {
+            let (mut to, _reader) = tokio::io::duplex(1);
+            copy(&mut tokio::io::repeat(0), &mut to, &allowance, || ()).await
+        };
+        let mut relays: Vec<_> = (0..100).map(|_| Box::pin(relay())).collect();
+        assert!(relays.iter_mut().all(|relay| relay.now_or_never().is_none()));
+        assert!((512 << 10..=544 << 10).contains(&pool.used(MemoryUse::Clients)));
+        drop(relays);
+        assert_eq!(pool.used(MemoryUse::Clients), 0);
+    }
 
     #[tokio::test]
     async fn a_relay_does_not_split_bytes_that_arrived_together() {
@@ -329,7 +355,9 @@ mod tests {
             let sent: Vec<u8> = (0..251).cycle().take(bytes).collect();
             let mut received = Vec::new();
             let writes = Cell::new(0);
-            copy(&mut sent.as_slice(), &mut received, || writes.set(writes.get() + 1)).await.unwrap();
+            copy(&mut sent.as_slice(), &mut received, &Allowance::default(), || writes.set(writes.get() + 1))
+                .await
+                .unwrap();
             assert_eq!(writes.get(), expected_writes, "{bytes} bytes");
             assert_eq!(received, sent);
         }

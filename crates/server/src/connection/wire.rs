@@ -69,6 +69,9 @@ impl<S: Socket> Wire<S> {
     ) -> Poll<usize> {
         let read = pin!(self.socket.read_buf(decoder.buffer(room))).poll(cx);
         decoder.release();
+        if decoder.capacity() == 0 {
+            self.client.meters.input_free.store(0, Ordering::Relaxed);
+        }
         let read = ready!(read);
         // After a reset, as after an orderly end, there is nothing more to read, and the client takes no replies.
         self.write_closed |= read.is_err();

@@ -124,6 +124,11 @@ impl Allowance {
             self.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| taken.checked_sub(1));
     }
 
+    /// An empty reservation of the memory for clients.
+    pub(crate) fn reservation(&self) -> Reservation {
+        self.pool.reservation(MemoryUse::Clients)
+    }
+
     /// The largest request.
     pub(crate) fn request_bytes(&self) -> u64 {
         self.request_bytes.load(Ordering::Relaxed)
@@ -167,7 +172,7 @@ impl Charge {
     /// The buffer is to grow to this size. Returns whether it may.
     pub(crate) fn raise(&mut self, bytes: usize) -> bool {
         let Some(allowance) = self.allowance.as_ref().filter(|_| bytes > SMALL_BYTES) else { return true };
-        let reserved = self.reserved.get_or_insert_with(|| allowance.pool.reservation(MemoryUse::Clients));
+        let reserved = self.reserved.get_or_insert_with(|| allowance.reservation());
         reserved.set(reserved.bytes().max(bytes as u64));
         let spare = allowance.buffer_bytes();
         allowance.pool.used(MemoryUse::Clients)

@@ -5,6 +5,7 @@
 //! that never reads its replies is disconnected before it harms others, and no client has to wait because of it.
 
 use crate::client::Client;
+use crate::memory::rejections::OomCause;
 use crate::port::Port;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -31,6 +32,12 @@ pub(crate) fn end_largest<'a>(ports: impl Iterator<Item = &'a Port> + Clone, all
         total -= (client.memory_bytes() as u64).min(total);
         if !client.is_killed() {
             port.stats.evicted_clients.fetch_add(1, Ordering::Relaxed);
+            // Its commands in flight fail. A subscriber that does not read has none.
+            let meters = &client.meters;
+            if meters.input_bytes.load(Ordering::Relaxed) + meters.argument_bytes.load(Ordering::Relaxed) > 0
+            {
+                port.stats.oom.record(OomCause::Clients, 1);
+            }
             warn!(
                 client = %client.describe(Instant::now()),
                 allowed,
@@ -72,5 +79,9 @@ mod tests {
         assert_eq!(ended(), [false, true, false, false, true]);
         let evicted = |port: &Port| port.stats.evicted_clients.load(Ordering::Relaxed);
         assert_eq!((evicted(&ports[0]), evicted(&ports[1])), (0, 2));
+        assert_eq!(ports[1].stats.oom.count(OomCause::Clients), 0);
+        clients[3].meters.argument_bytes.store(9_000, Ordering::Relaxed);
+        end_largest(ports.iter(), 12_000);
+        assert_eq!(ports[1].stats.oom.count(OomCause::Clients), 1);
     }
 }

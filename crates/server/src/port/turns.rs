@@ -2,23 +2,28 @@
 //! together, and none could finish. The others wait in their sockets.
 
 use futures::future::BoxFuture;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const TURNS: usize = 4;
 
-/// A request continues without a turn after this long, so that stalled senders cannot block it.
+/// A request continues without a turn when none was granted for this long, so that stalled senders cannot block it.
 const LONGEST_WAIT: Duration = Duration::from_secs(3);
 
 /// The turns of one server.
 #[derive(Debug)]
-pub(crate) struct ReceiveTurns(Arc<Semaphore>);
+pub(crate) struct ReceiveTurns {
+    free: Arc<Semaphore>,
+    granted: Arc<AtomicU64>,
+}
 
 impl Default for ReceiveTurns {
     fn default() -> ReceiveTurns {
-        ReceiveTurns(Arc::new(Semaphore::new(TURNS)))
+        ReceiveTurns { free: Arc::new(Semaphore::new(TURNS)), granted: Arc::default() }
     }
 }
 
@@ -30,8 +35,21 @@ pub(crate) enum ReceiveTurn {
 
 impl ReceiveTurns {
     pub(crate) fn enqueue(&self) -> ReceiveTurn {
-        let permit = tokio::time::timeout(LONGEST_WAIT, Arc::clone(&self.0).acquire_owned());
-        ReceiveTurn::Waiting(Box::pin(async { permit.await.ok()?.ok() }))
+        let permit = Arc::clone(&self.free).acquire_owned();
+        let granted = Arc::clone(&self.granted);
+        ReceiveTurn::Waiting(Box::pin(async move {
+            let mut permit = pin!(permit);
+            loop {
+                let before = granted.load(Relaxed);
+                if let Ok(permit) = tokio::time::timeout(LONGEST_WAIT, &mut permit).await {
+                    granted.fetch_add(1, Relaxed);
+                    return permit.ok();
+                }
+                if granted.load(Relaxed) == before {
+                    return None;
+                }
+            }
+        }))
     }
 }
 
@@ -49,6 +67,19 @@ impl ReceiveTurn {
 mod tests {
     use super::*;
     use std::future::poll_fn;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_queue_that_moves_keeps_its_order() {
+        let turns = ReceiveTurns::default();
+        let began = tokio::time::Instant::now();
+        let send = async |_| {
+            let mut turn = turns.enqueue();
+            poll_fn(|cx| turn.poll(cx)).await;
+            tokio::time::sleep(LONGEST_WAIT / 2).await;
+        };
+        futures::future::join_all((0..10 * TURNS).map(send)).await;
+        assert_eq!(began.elapsed(), 5 * LONGEST_WAIT);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn stalled_senders_delay_another_only_for_a_while() {

@@ -152,14 +152,21 @@ impl RespSink {
     /// Empties the sink so that it can be reused.
     pub(crate) fn clear(&mut self) {
         if self.bytes.capacity() > KEEP_BYTES {
-            self.bytes = Vec::new();
-            self.meter.iter_mut().for_each(|meter| meter.release());
+            self.free_buffer();
         }
         self.is_cut = false;
         self.bytes.clear();
         self.missing = 0;
         self.unserved.clear();
         self.reset_counts();
+    }
+
+    /// Drops the bytes and their memory.
+    pub(crate) fn free_buffer(&mut self) {
+        self.bytes = Vec::new();
+        if let Some(meter) = &mut self.meter {
+            meter.release();
+        }
     }
 
     /// Moves all bytes of `other` to the end of this sink.

@@ -174,6 +174,16 @@ impl RequestDecoder {
         self.buffer.len() - self.start
     }
 
+    /// The same, with the announced rest of the argument that is arriving.
+    pub(crate) fn expected_bytes(&self) -> usize {
+        match self.scan.expects {
+            Expects::Bytes { bytes, .. } => {
+                self.scan.at.saturating_add(bytes).max(self.buffer.len()) - self.start
+            }
+            _ => self.pending_bytes(),
+        }
+    }
+
     /// Memory that the undecoded requests take, including their arguments.
     pub(crate) fn cost(&self) -> usize {
         let arguments = match self.scan.expects {

@@ -71,6 +71,33 @@ async fn requests_and_messages_of_many_clients_count_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn waiting_clients_hold_little_while_memory_is_scarce() {
+    let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
+    let port = &server.shared.port;
+    let shares =
+        Shares { connections: 9, client_bytes: u64::MAX, spare_bytes: 4 << 20, request_bytes: u64::MAX };
+    port.allowance.set(shares);
+    let mut others = port.allowance.meter();
+    assert!(others.raise(3 << 20));
+    let held = async || {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        port.clients.get(1).unwrap().memory_bytes()
+    };
+    let mut client = server.client().await;
+    let value = format!("$40000\r\n{}\r\n", "x".repeat(40_000));
+
+    let mut turns: Vec<_> = (0..9).map(|_| port.allowance.turns.enqueue()).collect();
+    for turn in &mut turns {
+        let _ = turn.poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+    }
+    client.send(&format!("*2\r\n$4\r\nECHO\r\n{value}")).await;
+    assert!(held().await < 20_000, "the request waits in its socket after one read");
+    drop(turns);
+    client.expect(&value).await;
+    assert!(held().await < 2_000, "an idle client has no buffers");
+}
+
+#[tokio::test(start_paused = true)]
 async fn names_have_a_limit() {
     let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
     let mut client = server.client().await;
