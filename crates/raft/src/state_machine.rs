@@ -66,6 +66,11 @@ pub trait Machine: Send + Sync + 'static {
     /// must not serve a part of the content. May take long; no entry is applied meanwhile.
     fn restore(&self, content: &mut dyn io::Read) -> Result<(), Fatal>;
 
+    /// Whether a leader's snapshot of this many bytes fits into memory. If not, it waits a while for other groups to catch up and shrink.
+    fn has_memory_to_restore(&self, _bytes: u64) -> bool {
+        true
+    }
+
     /// Checks that [`restore`](Self::restore) would accept a snapshot that was just written, and changes nothing. Entries are applied
     /// meanwhile.
     fn check(&self, _content: &mut dyn io::Read) -> Result<(), Fatal> {
@@ -122,6 +127,7 @@ impl Applier {
         let current = store.current();
         let applied = current.as_ref().map(|file| file.header.last);
         let membership = current.map(|file| file.header.membership.clone()).unwrap_or_default();
+        store.peak.reset(machine.snapshot_bytes());
         Applier { machine, store, applied, membership }
     }
 
@@ -197,6 +203,7 @@ impl Applier {
         self.applied = Some(record.position());
         let took = self.store.environment().now().saturating_sub(began);
         self.store.record_applied(bytes, took, self.machine.passing_bytes());
+        self.store.peak.record(self.machine.snapshot_bytes());
         Ok(())
     }
 
@@ -222,6 +229,7 @@ impl Applier {
             store.adopt(&file).map_err(|error| error.to_string())
         });
         installing.await?;
+        self.store.peak.reset(self.machine.snapshot_bytes());
         let (group, index) = (header.group, header.last.index);
         tracing::info!(group, index, "took over the state of a leader's snapshot");
         (self.applied, self.membership) = (Some(header.last), header.membership);

@@ -23,6 +23,9 @@ use crate::{
 /// How often a follower asks again for memory.
 const RESERVE_POLL: Duration = Duration::from_millis(2);
 
+/// How long a leader's snapshot waits for memory before it is loaded anyway.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The machine of a replica.
 pub(crate) struct StateMachine(pub(super) Arc<ReplicaContext>);
 
@@ -90,6 +93,12 @@ impl RaftStateMachine<Types> for StateMachine {
         let (shared, file) =
             (&self.0, file.ok_or_else(|| io::Error::other("there is no snapshot to install"))?);
         let header = file.header.clone();
+        let has_memory = async {
+            while !shared.machine.has_memory_to_restore(file.bytes) {
+                tokio::time::sleep(RESERVE_POLL).await;
+            }
+        };
+        let _ = shared.until_stopped(tokio::time::timeout(MEMORY_TIMEOUT, has_memory)).await?;
         let mut applier = shared.applier.lock().await;
         let installed = applier.install(file).await;
         shared.checked(|state| installed.map(|()| state.installed(header.last, header.membership)))?;

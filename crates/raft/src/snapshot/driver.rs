@@ -132,7 +132,12 @@ impl Snapshots {
         let groups = self.live();
         let figures = self.survey(&groups);
         let is_index_full = entries(&figures) / 5 * 4 > self.config.log_entries;
-        if is_index_full || Arc::strong_count(&self.callers) > 1 || self.space.worthwhile_bytes().is_some() {
+        let is_oversized = figures.iter().any(|figures| figures.oversized && !figures.failed);
+        if is_index_full
+            || is_oversized
+            || Arc::strong_count(&self.callers) > 1
+            || self.space.worthwhile_bytes().is_some()
+        {
             return Urgency::High;
         }
         let others = groups.iter().zip(figures).filter(|(other, _)| !Arc::ptr_eq(other, managed));
@@ -248,6 +253,8 @@ struct Figures {
     passing_bytes: u64,
     /// The newest snapshot is not intact.
     damaged: bool,
+    /// The newest snapshot is [oversized](super::peak).
+    oversized: bool,
     /// The newest snapshot is on its way to another replica.
     sending: bool,
     /// A follower needs entries from before the newest snapshot.
@@ -321,6 +328,7 @@ fn most_urgent(config: &SnapshotConfig, groups: &[Figures]) -> Option<(usize, Du
             () if log >= 1.0 && log >= pinned => (Due::Snapshot, log),
             () if pinned > 1.0 => (Due::Release, pinned),
             () if log >= 1.0 => (Due::Snapshot, log),
+            () if figures.oversized => (Due::Snapshot, 1.5),
             () => continue,
         };
         if most.is_none_or(|(_, _, most)| urgency > most) {
@@ -379,6 +387,7 @@ impl Managed {
             sealed_bytes: log.pinned_bytes().saturating_sub(log.segment_bytes()),
             passing_bytes: store.passing_bytes(),
             damaged: store.is_damaged(),
+            oversized: store.is_oversized(),
             sending: store.sending().is_some(),
             failed: self.has_failed(),
         }
@@ -420,8 +429,11 @@ impl Managed {
             let Some(last) = applier.last() else { return Err(SnapshotError::Empty) };
             let current = store.current().map(|file| file.header.last.index);
             if current >= Some(last.index) && !store.is_damaged() {
+                // The caller that began this snapshot may have stopped waiting for it.
+                store.peak.finish_build();
                 return Ok(last.index);
             }
+            store.peak.begin_build();
             (store.begin_build(), last.index, applier.freeze().ok_or(SnapshotError::Empty)?)
         };
         let estimate = self.replica.shared.machine.snapshot_bytes();
@@ -436,6 +448,7 @@ impl Managed {
                 return newer.ok_or_else(|| SnapshotError::Write(error.to_string()));
             }
         };
+        store.peak.finish_build();
         // In a small snapshot, the header would count for too much.
         *self.correction.lock() = (built.bytes as f64 / estimate.max(1) as f64).min(1.0);
         Ok(index)

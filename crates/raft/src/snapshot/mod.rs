@@ -24,6 +24,7 @@ mod format;
 mod incoming;
 mod outgoing;
 mod pace;
+mod peak;
 mod start;
 mod store;
 
@@ -55,6 +56,8 @@ pub struct SnapshotConfig {
     /// When all groups together have applied this many entries since their snapshots, the one with the most takes another. The log's
     /// index has 24 bytes in memory for each entry. Default: no limit.
     pub log_entries: u64,
+    /// A group also takes a snapshot when its state has shrunk by this many bytes and by a tenth.
+    pub shrink_bytes: u64,
     /// Most entries before a snapshot that are kept for followers that lag a little. Default 16384.
     pub keep_entries: u64,
     /// Most bytes of these entries. Default 8 MiB.
@@ -85,6 +88,7 @@ impl Default for SnapshotConfig {
             log_bytes: 64 << 20,
             log_work: Duration::from_secs(5),
             log_entries: u64::MAX,
+            shrink_bytes: u64::MAX,
             keep_entries: 16 << 10,
             keep_bytes: 8 << 20,
             pinned_bytes: 512 << 20,

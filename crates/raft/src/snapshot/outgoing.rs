@@ -37,6 +37,9 @@ const FINISH_PAUSE: Duration = Duration::from_millis(50);
 /// Pause after an offer to a replica whose disk is full.
 const ROOM_PAUSE: Duration = Duration::from_secs(5);
 
+/// How long a replica waits for the replacement of an [oversized](super::peak) snapshot.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Why a snapshot did not arrive.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
@@ -46,6 +49,8 @@ pub(crate) enum SendError {
     Refused(String),
     #[error("the replica's disk is full")]
     NoRoom,
+    #[error("a smaller snapshot is being written")]
+    Oversized,
     #[error("cannot read the snapshot: {0}")]
     Read(std::io::Error),
 }
@@ -55,6 +60,8 @@ pub(crate) enum SendError {
 pub(crate) struct SnapshotSender {
     /// Attempts in a row that timed out without progress.
     timeouts: u32,
+    /// Since when the replica has waited for a smaller snapshot.
+    deferred_since: Option<Duration>,
 }
 
 impl SnapshotSender {
@@ -67,6 +74,12 @@ impl SnapshotSender {
         vote: &Vote,
         file: &Arc<SnapshotFile>,
     ) -> Result<Vote, SendError> {
+        let now = store.environment().now();
+        if !store.is_oversized() {
+            self.deferred_since = None;
+        } else if now < *self.deferred_since.get_or_insert(now) + REPLACEMENT_TIMEOUT {
+            return Err(SendError::Oversized);
+        }
         let timeout = ANSWER_TIMEOUT * (1 << self.timeouts);
         let transfer = Transfer { store, link, to, file, timeout, has_progressed: AtomicBool::new(false) };
         let result = transfer.run(vote).await;

@@ -20,6 +20,7 @@ use super::{
     format::{BlockReader, BlockWriter, FOOTER_BYTES, Header, ReadError},
     in_background,
     pace::{Pace, Urgency},
+    peak::PeakSize,
 };
 use crate::{
     env::{
@@ -236,6 +237,7 @@ pub(crate) struct SnapshotStore {
     sending: Mutex<BTreeMap<u64, (u64, Duration)>>,
     pub(super) attempts: watch::Sender<Attempts>,
     pub(super) counters: Counters,
+    pub(crate) peak: PeakSize,
 }
 
 /// How long after its last progress a transfer counts as under way.
@@ -293,6 +295,7 @@ impl SnapshotStore {
             sending: Mutex::default(),
             attempts: watch::Sender::default(),
             counters: Counters::default(),
+            peak: PeakSize::default(),
         }
     }
 
@@ -314,6 +317,11 @@ impl SnapshotStore {
 
     pub(crate) fn environment(&self) -> &Environment {
         &self.environment
+    }
+
+    /// Whether the newest snapshot and the log behind it need much more memory than the state has now.
+    pub(super) fn is_oversized(&self) -> bool {
+        self.peak.has_shrunk(self.config.shrink_bytes)
     }
 
     /// An id for a snapshot.

@@ -44,6 +44,9 @@ pub(crate) struct Recorder {
     pub(crate) misreads: AtomicBool,
     /// It keeps only the beginning of each entry, so that its snapshots stay small.
     pub(crate) abridges: AtomicBool,
+    /// The size that it reports for its next snapshot.
+    pub(crate) size_bytes: AtomicU64,
+    pub(crate) lacks_memory: AtomicBool,
     /// An entry with this content is refused (`fail`) or makes it panic (`panic`).
     poison: Option<&'static str>,
 }
@@ -91,6 +94,14 @@ impl Machine for Recorder {
 
     fn snapshot(&self) -> Box<dyn Image> {
         Box::new(Copied(self.entries.lock().clone()))
+    }
+
+    fn snapshot_bytes(&self) -> u64 {
+        self.size_bytes.load(Ordering::Relaxed)
+    }
+
+    fn has_memory_to_restore(&self, _: u64) -> bool {
+        !self.lacks_memory.load(Ordering::Relaxed)
     }
 
     fn check(&self, _: &mut dyn Read) -> Result<(), Fatal> {
@@ -228,6 +239,7 @@ pub(crate) fn stable_timing() -> RaftTiming {
 /// Takes snapshots when a test asks for them, in small blocks, and keeps no log before them.
 pub(crate) fn snapshot_config() -> SnapshotConfig {
     SnapshotConfig {
+        shrink_bytes: 1000,
         dir: PathBuf::from("/snapshots"),
         keep_entries: 0,
         block_bytes: 4 << 10,

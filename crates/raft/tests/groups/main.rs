@@ -10,6 +10,7 @@ mod history;
 mod membership;
 mod replication;
 mod restart;
+mod shrinking;
 mod slow_disks;
 mod slow_network;
 mod snapshot_gaps;

@@ -87,7 +87,12 @@ impl MemoryBudget {
     pub(crate) fn snapshots(self) -> SnapshotConfig {
         let usual = SnapshotConfig::default();
         let log_entries = self.memory / 1536;
-        SnapshotConfig { log_entries, keep_entries: usual.keep_entries.min(log_entries / 48), ..usual }
+        SnapshotConfig {
+            log_entries,
+            shrink_bytes: self.memory / 128,
+            keep_entries: usual.keep_entries.min(log_entries / 48),
+            ..usual
+        }
     }
 
     /// The buffers of the log. For a follower that is behind, a leader keeps eight times the tail in memory.

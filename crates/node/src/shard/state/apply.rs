@@ -122,6 +122,12 @@ impl Machine for ShardState {
         self.install(content)
     }
 
+    fn has_memory_to_restore(&self, bytes: u64) -> bool {
+        /// Any server has this much beside its data limit.
+        const SLACK_BYTES: u64 = 16 << 20;
+        bytes.saturating_sub(SLACK_BYTES) <= self.used_bytes().max(self.budget().ceiling)
+    }
+
     fn check(&self, content: &mut dyn io::Read) -> Result<(), Fatal> {
         let checked = Loading::begin(content).and_then(|loading| loading.finish(Purpose::Check));
         checked.map(drop).map_err(|error| Fatal(error.to_string()))
