@@ -7,7 +7,7 @@ use crate::{
         database::{Database, Locator, Tables},
         table::Part,
     },
-    value::Content,
+    value::{Content, tree::seek},
 };
 use smallvec::SmallVec;
 use std::{
@@ -177,7 +177,11 @@ impl Capture {
 
     /// The index of the first slot at or after a position.
     fn slot_index(&self, position: Position) -> usize {
-        self.slots.partition_point(|head| head.start() < position.slot_start())
+        let start = position.slot_start();
+        // Each write asks. In a large shard nearly all slots have keys, so the search begins where that would put the slot.
+        let first = self.slots.first().map_or(0, |head| head.slot.number());
+        let guess = usize::from(position.slot.saturating_sub(first));
+        seek(self.slots.len(), guess, |index| self.slots[index].start() < start)
     }
 
     /// Whether the copy depends on the live table at this position.
