@@ -618,7 +618,13 @@ impl Ports {
 
     /// Measures the memory, shrinks tracking tables and disconnects clients that exceed it, and turns on huge pages when the data are large.
     fn look_at_memory(&self, monitor: &mut MemoryMonitor) {
-        process::look_at_data(|| self.all_ports.used_bytes(), || self.node.unready().is_empty());
+        let limit = self
+            .node
+            .shards_here()
+            .iter()
+            .filter_map(|shard| shard.occupancy().limit)
+            .reduce(u64::saturating_add);
+        process::look_at_data(limit, || self.all_ports.used_bytes(), || self.node.unready().is_empty());
         let ports = self.open.values().map(|port| &*port.shared.port);
         let client_bytes = ports.clone().map(|port| port.clients.memory_bytes()).sum();
         let report = monitor.measure(self.settings.server_memory.get(), client_bytes);

@@ -23,6 +23,9 @@ use tracing::debug;
 /// The heap is measured this often, and also by the volume of writes.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// With fewer bytes of writes in that time, the server counts as idle.
+const IDLE_BYTES: i64 = 16 << 10;
+
 /// The work of a step at low effort, and under memory pressure. A unit is about one cache miss.
 const STEP_WORK: usize = 2_000;
 const URGENT_STEP_WORK: usize = 8_000;
@@ -152,7 +155,12 @@ impl Defragmenter {
     /// Runs the background passes.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            let _ = tokio::time::timeout(MEASURE_INTERVAL, self.wake.notified()).await;
+            let unmeasured = self.unmeasured_bytes.load(Ordering::Relaxed);
+            let woken = tokio::time::timeout(MEASURE_INTERVAL, self.wake.notified()).await;
+            let written = unmeasured - self.unmeasured_bytes.load(Ordering::Relaxed);
+            if woken.is_err() && (0..IDLE_BYTES).contains(&written) {
+                self.policy.lock().end_rest();
+            }
             let purges = std::mem::take(&mut *self.purges.lock());
             let requested = (!purges.is_closed()).then_some(Effort::High);
             if requested.or_else(|| self.effort(self.heap.usage())).is_none() {

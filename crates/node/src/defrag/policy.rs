@@ -65,6 +65,11 @@ impl Policy {
         }
     }
 
+    /// Writes have paused, so they will not undo the next pass.
+    pub(super) fn end_rest(&mut self) {
+        self.rest_until = Duration::ZERO;
+    }
+
     /// Whether memory must be reclaimed before another entry is applied.
     pub(super) fn must_block(&mut self, usage: HeapUsage) -> bool {
         self.blocking_residue = self.blocking_residue.min(usage.free_bytes);
@@ -139,12 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn only_memory_pressure_or_a_large_gain_ends_the_rest_after_a_pass() {
+    fn only_memory_pressure_a_large_gain_or_idleness_ends_the_rest_after_a_pass() {
         let mut policy = after_fruitless_pass(false);
         assert_eq!(policy.effort(usage(90, 500), START), None);
         assert_eq!(policy.effort(usage(160, 500), START), Some(Effort::Low));
         assert_eq!(policy.effort(usage(90, 50), START), Some(Effort::High));
         assert_eq!(policy.effort(usage(90, 500), LATER), Some(Effort::Low));
+        policy.end_rest();
+        assert_eq!(policy.effort(usage(90, 500), START), Some(Effort::Low));
     }
 
     #[test]

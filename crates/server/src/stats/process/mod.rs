@@ -4,8 +4,9 @@ mod heap;
 mod usable;
 
 use kvorum_platform::memory;
+use parking_lot::Mutex;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 pub(crate) use heap::heap;
@@ -17,9 +18,11 @@ const HUGE_PAGES_FROM_BYTES: u64 = 1 << 20;
 const HUGE_PAGES_AT_START_FROM_BYTES: u64 = 1 << 30;
 /// A process with less memory uses none. The kernel goes on counting the freed parts of huge pages, some tens of megabytes.
 const HUGE_PAGES_MEMORY_BYTES: u64 = 1 << 30;
+/// Nor does one whose data has a lower limit. The kernel fills the gaps in huge pages again, which defragmentation has released.
+const HUGE_PAGES_LIMIT_BYTES: u64 = 512 << 20;
 
-/// Huge pages are off, and will be turned on when the data are large.
-static HUGE_PAGES_WAIT: AtomicBool = AtomicBool::new(false);
+/// Whether huge pages are on; `None` in a process that leaves them alone.
+static HUGE_PAGES: Mutex<Option<bool>> = Mutex::new(None);
 
 /// Allocated bytes that are never written, and so take no memory.
 static UNTOUCHED_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -49,20 +52,21 @@ pub(crate) fn start() -> Duration {
 pub fn defer_huge_pages() {
     // Fails on a kernel without huge pages.
     if memory::allow_huge_pages(false).is_ok() {
-        HUGE_PAGES_WAIT.store(true, Ordering::Relaxed);
+        *HUGE_PAGES.lock() = Some(false);
     }
 }
 
-/// Turns huge pages on as soon as the data are large. Must be called regularly.
-pub(crate) fn look_at_data(bytes: impl FnOnce() -> u64, is_ready: impl FnOnce() -> bool) {
-    if HUGE_PAGES_WAIT.load(Ordering::Relaxed)
-        && usable_memory_bytes() >= HUGE_PAGES_MEMORY_BYTES
-        && (bytes() >= HUGE_PAGES_FROM_BYTES && is_ready()
-            || memory::usage().resident_bytes >= HUGE_PAGES_AT_START_FROM_BYTES)
-    {
-        HUGE_PAGES_WAIT.store(false, Ordering::Relaxed);
-        // Turning them off has worked before, so this does, too.
-        let _ = memory::allow_huge_pages(true);
+/// Turns huge pages on as soon as the data is large, and off while its `limit` is small. Must be called regularly.
+pub(crate) fn look_at_data(limit: Option<u64>, bytes: impl FnOnce() -> u64, is_ready: impl FnOnce() -> bool) {
+    let mut state = HUGE_PAGES.lock();
+    let Some(is_on) = *state else { return };
+    let is_wanted = usable_memory_bytes() >= HUGE_PAGES_MEMORY_BYTES
+        && limit.is_none_or(|limit| limit >= HUGE_PAGES_LIMIT_BYTES)
+        && (is_on
+            || bytes() >= HUGE_PAGES_FROM_BYTES && is_ready()
+            || memory::usage().resident_bytes >= HUGE_PAGES_AT_START_FROM_BYTES);
+    if is_wanted != is_on && memory::allow_huge_pages(is_wanted).is_ok() {
+        *state = Some(is_wanted);
     }
 }
 
