@@ -53,6 +53,7 @@ pub enum Call {
 
 /// The answer to the [`Call`] of the same name.
 #[derive(Clone, PartialEq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "an answer is matched at once, and never stored")]
 pub enum Answer {
     /// Answers [`Call::Describe`].
     Describe(rpc::DescribeReply),
