@@ -58,3 +58,21 @@ async fn value_sizes_shift_in_a_full_cgroup() -> Result<()> {
     fragment(&mut client, 14).await?;
     run(&mut client, 28, "SETRANGE large# 8000 x").await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_small_data_limit_turns_huge_pages_off() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::standalone(1, "none")).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    let status = format!("/proc/{}/status", cluster.pid(1).expect("it runs"));
+    let is_on = |status: &str| std::fs::read_to_string(status).map(|text| text.contains("THP_enabled:\t1"));
+    let is_supported = is_on("/proc/self/status")?;
+    for (line, expected) in [("SETRANGE k 2000000 x", is_supported), ("CONFIG SET maxmemory 100mb", false)] {
+        client.call(&words(line)).await?;
+        let follows = async |_: &mut Cluster| {
+            ensure!(is_on(&status)? == expected, "after {line}");
+            Ok(())
+        };
+        cluster.wait("huge pages follow the limit", follows).await?;
+    }
+    Ok(())
+}

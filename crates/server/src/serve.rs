@@ -639,6 +639,7 @@ impl Ports {
         }
         let shares = resources(&self.node, &self.settings, report.shared_limit).shares();
         self.allowance.set(shares);
+        self.allowance.set_memory_beside_data(process::usable_memory_bytes().saturating_sub(report.data));
         if client_bytes > shares.client_bytes {
             client_memory::end_largest(ports, shares.client_bytes);
         }

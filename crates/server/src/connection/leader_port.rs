@@ -141,8 +141,9 @@ impl LeaderPort {
         client: SocketAddr,
         mut stopped: watch::Receiver<()>,
     ) {
-        let Some(files) = self.take_files(client) else {
-            return listener::turn_away(tcp, &self.settings, Refusal::Files.text());
+        let files = match self.take_files(client) {
+            Ok(files) => files,
+            Err(refusal) => return listener::turn_away(tcp, &self.settings, refusal.text()),
         };
         let Ok(local) = tcp.local_addr() else { return };
         let stream = tokio::select! {
@@ -173,8 +174,8 @@ impl LeaderPort {
         let (addresses, files) =
             (ClientAddresses { client: here, local: here, is_encrypted: false }, self.take_files(here));
         let way = match files {
-            Some(_) => Box::pin(self.await_leader(addresses, false, stopped.clone())).await,
-            None => Err(Refusal::Files.text()),
+            Ok(_) => Box::pin(self.await_leader(addresses, false, stopped.clone())).await,
+            Err(refusal) => Err(refusal.text()),
         };
         match way {
             Ok(Way::Relay(server, leader)) => self.relay(stream.split(), (server, leader), stopped).await,
@@ -187,10 +188,10 @@ impl LeaderPort {
     }
 
     /// The files of a client and of its relay, if the server has them to spare.
-    fn take_files(&self, client: SocketAddr) -> Option<[OpenFile<'_>; 2]> {
+    fn take_files(&self, client: SocketAddr) -> Result<[OpenFile<'_>; 2], Refusal> {
         let reserved = self.settings.rules().reserved(client.ip(), self.allowance.most_connections());
-        let file = || self.allowance.take_file(reserved).then(|| OpenFile(&self.allowance));
-        Some([file()?, file()?])
+        let file = || self.allowance.take_file(reserved).map(|()| OpenFile(&self.allowance));
+        Ok([file()?, file()?])
     }
 
     /// Waits until a leader takes the client, or returns the error for it.

@@ -134,10 +134,12 @@ pub(crate) enum Refusal {
     Files,
     /// The rest of the port is kept for clients with fewer connections.
     Fair,
+    /// The data leaves no memory for another connection.
+    Memory,
 }
 
 impl Refusal {
-    pub(crate) const ALL: [Refusal; 7] = [
+    pub(crate) const ALL: [Refusal; 8] = [
         Refusal::Full,
         Refusal::Address,
         Refusal::Name,
@@ -145,6 +147,7 @@ impl Refusal {
         Refusal::AddressRate,
         Refusal::Files,
         Refusal::Fair,
+        Refusal::Memory,
     ];
 
     /// The error that the client gets.
@@ -152,6 +155,7 @@ impl Refusal {
         match self {
             Refusal::Full => "ERR max number of clients reached",
             Refusal::Files => "ERR max number of clients reached (the limit of open files)",
+            Refusal::Memory => "ERR max number of clients reached (the server's memory)",
             Refusal::Fair => {
                 "ERR max number of clients reached (the rest is kept for other clients: maxclients-fair-reserve)"
             }
@@ -174,6 +178,7 @@ impl Refusal {
             Refusal::AddressRate => "address_rate",
             Refusal::Files => "files",
             Refusal::Fair => "fair_reserve",
+            Refusal::Memory => "memory",
         }
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! The limits are [set](Allowance::set) anew several times a second. Until then there are none.
 
+use crate::port::admission::Refusal;
 use crate::port::turns::ReceiveTurns;
 use crate::resp::BufferMeter;
 use kvorum_node::{MemoryPool, MemoryUse, Reservation};
@@ -13,6 +14,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const OWN_FILES: u64 = 192;
 /// Files for each replica: its listener and its snapshots.
 const REPLICA_FILES: u64 = 4;
+
+/// Memory beside the data for each socket. A connection's state and the kernel's structures take about half of it.
+const SOCKET_BYTES: u64 = 32 << 10;
+/// Sockets that a server admits however little memory it has.
+const MIN_SOCKETS: u64 = 1024;
 
 /// A buffer up to this size is not counted at once.
 const SMALL_BYTES: usize = 64 << 10;
@@ -67,6 +73,8 @@ impl Resources {
 #[derive(Debug)]
 pub(crate) struct Allowance {
     most_connections: AtomicU64,
+    /// The same by memory.
+    most_sockets: AtomicU64,
     client_bytes: AtomicU64,
     spare_bytes: AtomicU64,
     request_bytes: AtomicU64,
@@ -86,6 +94,7 @@ impl Allowance {
         let none = || AtomicU64::new(u64::MAX);
         Allowance {
             most_connections: none(),
+            most_sockets: none(),
             client_bytes: none(),
             spare_bytes: none(),
             request_bytes: none(),
@@ -102,6 +111,11 @@ impl Allowance {
         self.request_bytes.store(shares.request_bytes, Ordering::Relaxed);
     }
 
+    /// Limits new connections by the memory of the process that its data does not take.
+    pub(crate) fn set_memory_beside_data(&self, bytes: u64) {
+        self.most_sockets.store(MIN_SOCKETS.max(bytes / SOCKET_BYTES), Ordering::Relaxed);
+    }
+
     /// Most connections of all ports.
     pub(crate) fn most_connections(&self) -> u64 {
         self.most_connections.load(Ordering::Relaxed)
@@ -109,14 +123,18 @@ impl Allowance {
 
     /// Files that further connections may take.
     pub(crate) fn free_files(&self) -> u64 {
-        self.most_connections().saturating_sub(self.connections.load(Ordering::Relaxed))
+        let most = self.most_connections().min(self.most_sockets.load(Ordering::Relaxed));
+        most.saturating_sub(self.connections.load(Ordering::Relaxed))
     }
 
     /// Takes a file for a connection, unless no more than `reserved` are left.
-    pub(crate) fn take_file(&self, reserved: u64) -> bool {
-        let most = self.most_connections().saturating_sub(reserved);
+    pub(crate) fn take_file(&self, reserved: u64) -> Result<(), Refusal> {
+        let by_files = self.most_connections().saturating_sub(reserved);
+        let sockets = self.most_sockets.load(Ordering::Relaxed);
+        let most = by_files.min(sockets - reserved.min(sockets / 8));
         let more = |taken: u64| (taken < most).then_some(taken + 1);
-        self.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        let taken = self.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        taken.map(drop).map_err(|_| if most == by_files { Refusal::Files } else { Refusal::Memory })
     }
 
     pub(crate) fn return_file(&self) {
@@ -239,11 +257,11 @@ mod tests {
         let allowance = Allowance::default();
         allowance.set(Shares { connections: 3, ..SMALL.shares() });
         assert_eq!(
-            [1, 1, 1, 0, 0].map(|reserved| allowance.take_file(reserved)),
+            [1, 1, 1, 0, 0].map(|reserved| allowance.take_file(reserved).is_ok()),
             [true, true, false, true, false]
         );
         allowance.return_file();
-        assert!(allowance.take_file(0));
+        assert!(allowance.take_file(0).is_ok());
     }
 
     #[test]

@@ -135,10 +135,8 @@ impl Port {
     pub(crate) fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
         // Libraries give no name on the Sentinel port, so only the address tells a leak there.
         let rules = Rules { spares_trusted: !self.is_sentinel, ..self.settings.rules() };
-        if !self.allowance.take_file(rules.reserved(address, self.allowance.most_connections())) {
-            self.limits.count(Refusal::Files);
-            return Err(Refusal::Files);
-        }
+        let reserved = rules.reserved(address, self.allowance.most_connections());
+        self.allowance.take_file(reserved).inspect_err(|refusal| self.limits.count(*refusal))?;
         let admitted = self.limits.admit(&rules, self.capacity(), address, now);
         admitted.inspect_err(|_| self.allowance.return_file())
     }

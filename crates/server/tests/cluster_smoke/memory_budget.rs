@@ -128,25 +128,3 @@ async fn large_requests_that_exceed_the_pool_together_take_turns() -> Result<()>
     assert_eq!(replies.await?, vec![Value::ok(); 100]);
     Ok(())
 }
-
-#[cfg(target_os = "linux")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_with_a_small_data_limit_uses_no_huge_pages() -> Result<()> {
-    let (cluster, mut client) = single_server("auto").await?;
-    // The size is measured after the decision on huge pages.
-    for (line, bytes) in [("SETRANGE a 2000000 x", 2_000_000), ("SETRANGE b 2000000 x", 4_000_000)] {
-        client.call(&words(line)).await?;
-        wait::until("the data is measured", async || {
-            ensure!(info(&mut client, "server_memory_data").await? >= bytes);
-            Ok(())
-        })
-        .await?;
-    }
-    client.call(&words("CONFIG SET maxmemory 100mb")).await?;
-    let status = format!("/proc/{}/status", cluster.pid(1).context("it runs")?);
-    wait::until("huge pages are off", async || {
-        ensure!(!std::fs::read_to_string(&status)?.contains("THP_enabled:\t1"));
-        Ok(())
-    })
-    .await
-}

@@ -503,7 +503,7 @@ async fn a_refused_client_gets_the_reason_and_operators_still_get_in() {
     let info = String::from_utf8_lossy(&info[..read]).into_owned();
     assert!(
         info.contains(
-            "clients_refused:maxclients=1,address=1,name=2,rate=0,address_rate=1,files=0,fair_reserve=0\r\n"
+            "clients_refused:maxclients=1,address=1,name=2,rate=0,address_rate=1,files=0,fair_reserve=0,memory=0\r\n"
         ),
         "{info}"
     );
