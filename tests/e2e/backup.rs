@@ -322,7 +322,9 @@ async fn damage_and_a_shape_that_cannot_hold_the_data_are_refused_before_anythin
     // The data of a full server is slightly above its limit, which is three quarters of the setting.
     let said = refusal(&mut restore(place, &new, &[1], ""));
     let data: u64 = said.split_once("would have ").unwrap().1.split(' ').next().unwrap().parse()?;
-    new.configure(1, &[&format!("server-memory = \"{}\"", (data - 1000) * 4 / 3)])?;
+    let config = new.server_dir(1).join("kvorum.toml");
+    let setting = format!("\"{}\"", (data - 1000) * 4 / 3);
+    std::fs::write(&config, std::fs::read_to_string(&config)?.replace("\"10mb\"", &setting))?;
     assert!(succeed(&mut restore(place, &new, &[1], "--verify"))?.contains("can hold them"));
     bytes[4_500_000] ^= 1;
     std::fs::write(&file, &bytes)?;
