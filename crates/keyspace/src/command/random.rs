@@ -1,6 +1,7 @@
 //! Random elements of a collection: HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
 
 use super::number;
+use crate::value::allocation::charge;
 use crate::{Args, Error, Reader};
 use std::collections::BTreeMap;
 
@@ -36,16 +37,17 @@ pub(super) fn options(count: &[u8], options: Args<'_>, option: &str) -> Result<(
 }
 
 /// `count` elements of `len`, each at most once; with a negative count, elements may repeat. `at` finds an element by its rank. The `bytes` of
-/// the elements limit a reply with repeated ones.
-pub(super) fn elements<T>(
+/// the elements limit a reply with repeated ones. Each chosen element is charged `HELD_BYTES`.
+pub(super) fn elements<T, const HELD_BYTES: usize>(
     reader: &Reader<'_>,
     (len, count): (usize, i64),
     at: impl Fn(usize) -> Option<T>,
     bytes: impl Fn(&T) -> usize,
 ) -> Result<Vec<T>, Error> {
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let held_bytes = const { charge::<T>(HELD_BYTES) };
     if len == 0 || count >= 0 {
-        if distinct_bytes(len, wanted) + wanted.min(len) * size_of::<T>() > reader.keyspace().result_bytes() {
+        if distinct_bytes(len, wanted) + wanted.min(len) * held_bytes > reader.keyspace().result_bytes() {
             return Err(Error::OVER_SERVER_MEMORY);
         }
         let mut chosen = Vec::with_capacity(wanted.min(len));
@@ -53,7 +55,7 @@ pub(super) fn elements<T>(
         return Ok(chosen);
     }
     let mut room = REPEATED_BYTES.checked_sub(wanted.saturating_mul(ELEMENT_BYTES)).ok_or(OUT_OF_RANGE)?;
-    reader.keyspace().admit_scratch(wanted, size_of::<T>())?;
+    reader.keyspace().admit_scratch(wanted, held_bytes)?;
     let counted = |element: T| {
         room = room.checked_sub(bytes(&element)).ok_or(OUT_OF_RANGE)?;
         Ok::<T, Error>(element)
@@ -67,7 +69,11 @@ pub(super) fn elements<T>(
 
 /// The memory that [`distinct`] needs.
 pub(super) fn distinct_bytes(len: usize, wanted: usize) -> usize {
-    if wanted > len / 32 { 8 * len } else { 40 * wanted }
+    if shuffles_all(len, wanted) { 8 * len } else { 40 * wanted }
+}
+
+fn shuffles_all(len: usize, wanted: usize) -> bool {
+    wanted > len / 32
 }
 
 /// `wanted` different numbers below `len`; all of them in order when there are no more. These are the first steps of a shuffle (Knuth, The Art of
@@ -79,7 +85,7 @@ pub(super) fn distinct(len: usize, wanted: usize, mut draw: impl FnMut(usize) ->
     if wanted == 1 {
         return vec![draw(len)];
     }
-    if wanted > len / 32 {
+    if shuffles_all(len, wanted) {
         let mut all: Vec<usize> = (0..len).collect();
         (0..wanted).for_each(|place| all.swap(place, place + draw(len - place)));
         all.truncate(wanted);

@@ -5,6 +5,7 @@ use super::{
     generic::{Scanned, scan_elements},
     key, keys, number, random, read, write,
 };
+use crate::value::allocation::HELD_MEMBER_BYTES;
 use crate::{
     Args, Error, Outcome, Reader, Record, Sink, Writer,
     keyspace::database::Key,
@@ -227,8 +228,12 @@ fn srandmember(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
         _ => return Err(Error::SYNTAX),
     };
     let members = read_set(reader, args[1])?;
-    let chosen =
-        random::elements(reader, (members.len(), count), |rank| members.at(rank), |member| member.len())?;
+    let chosen = random::elements::<_, HELD_MEMBER_BYTES>(
+        reader,
+        (members.len(), count),
+        |rank| members.at(rank),
+        |member| member.len(),
+    )?;
     out.array(chosen.len());
     chosen.iter().for_each(|member| out.bulk(member));
     Ok(())
@@ -273,7 +278,7 @@ fn combine<'a>(
     }
     let Some((first, others)) = sets.split_first() else { return Ok(Vec::new()) };
     let rules = &reader.keyspace().rules;
-    let hold = |members: usize| reader.keyspace().admit_scratch(members, size_of::<Member<'_>>());
+    let hold = |members: usize| reader.keyspace().admit_scratch(members, HELD_MEMBER_BYTES);
     hold(first.len().min(limit))?;
     Ok(match operation {
         Operation::Union => {

@@ -6,6 +6,15 @@
 /// Larger blocks have pages of their own.
 const HUGE: usize = 512 << 10;
 
+/// Charged for a [`Member`](super::Member) that a command holds while it runs.
+pub(crate) const HELD_MEMBER_BYTES: usize = charge::<Option<super::Member<'_>>>(40);
+
+/// A fixed charge for a `T`. The build fails if the type outgrows it, so a new layout cannot change which commands get OOM.
+pub(crate) const fn charge<T>(bytes: usize) -> usize {
+    assert!(size_of::<T>() <= bytes);
+    bytes
+}
+
 /// The size of the block that holds this many bytes.
 #[inline]
 pub(crate) const fn block(bytes: usize) -> usize {

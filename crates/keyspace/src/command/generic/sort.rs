@@ -1,6 +1,7 @@
 //! SORT and SORT_RO.
 
 use super::{COMMANDS, number};
+use crate::value::allocation::HELD_MEMBER_BYTES;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::{Command, work::SHORT},
@@ -11,7 +12,7 @@ use crate::{
 use std::ops::Range;
 
 /// Memory for each element while it is sorted: the element, its weight and its rank.
-const SORTED_BYTES: usize = 2 * size_of::<Member<'_>>() + size_of::<(u64, usize)>();
+const SORTED_BYTES: usize = 2 * HELD_MEMBER_BYTES + 16;
 
 /// The options of SORT.
 #[derive(Default)]
@@ -189,7 +190,7 @@ fn sorted<'a>(
     }
     let get: Vec<Pattern<'_>> = options.get.iter().map(|pattern| Pattern::parse(pattern)).collect();
     let count = elements.len().saturating_mul(get.len());
-    reader.keyspace().admit_scratch(count, size_of::<Option<Member<'_>>>())?;
+    reader.keyspace().admit_scratch(count, HELD_MEMBER_BYTES)?;
     let mut values = Vec::with_capacity(count);
     values.extend(elements.iter().flat_map(|element| get.iter().map(move |get| get.value(reader, element))));
     Ok(values)

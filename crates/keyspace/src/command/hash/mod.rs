@@ -298,7 +298,7 @@ fn hrandfield(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcom
     };
     let (count, with_values) = random::options(count, &args[3..], "withvalues")?;
     let hash = hash()?;
-    let chosen = random::elements(reader, (hash.len(), count), hash.by_rank(), |(field, value)| {
+    let chosen = random::elements::<_, 32>(reader, (hash.len(), count), hash.by_rank(), |(field, value)| {
         field.len() + value.len()
     })?;
     if with_values {

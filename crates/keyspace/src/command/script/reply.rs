@@ -1,6 +1,7 @@
 //! Replies as values: from a command to the script that called it, and from a script to its client.
 
 use crate::access::supervisor::ScriptMemory;
+use crate::value::allocation::charge;
 use crate::{Sink, Supervisor, format_double};
 use kvorum_script::{Protocol, Reply};
 use std::rc::Rc;
@@ -40,7 +41,7 @@ enum Kind {
 const RESERVED: usize = 1024;
 
 /// Bytes of a part of a reply beside its text, with the spare room of its list.
-const PART_BYTES: usize = 2 * size_of::<Reply>();
+const PART_BYTES: usize = 2 * charge::<Reply>(32);
 
 impl Open {
     fn close(self) -> Reply {

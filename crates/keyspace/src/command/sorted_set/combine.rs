@@ -1,6 +1,7 @@
 //! Unions, intersections and differences of sorted sets and sets.
 
 use super::reply;
+use crate::value::allocation::charge;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
@@ -165,7 +166,7 @@ impl<'a> Combination<'a> {
             Operation::Difference => lens.next().unwrap_or(0),
         };
         // Sorting takes half as much again.
-        reader.keyspace().admit_scratch(held, 3 * size_of::<(u32, (Member<'_>, f64))>() / 2)?;
+        reader.keyspace().admit_scratch(held, 3 * const { charge::<(u32, (Member<'_>, f64))>(56) } / 2)?;
         Ok(parsed)
     }
 

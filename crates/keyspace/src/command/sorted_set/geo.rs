@@ -1,6 +1,7 @@
 //! Places: sorted sets whose scores are geohashes.
 
 use super::{Conditions, add, of_record, read_sorted_set};
+use crate::value::allocation::charge;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::{
@@ -419,7 +420,7 @@ impl<'a> Search<'a> {
         });
         let most = if self.any { self.count } else { usize::MAX };
         // The vector is copied when it grows, and sorting needs a buffer.
-        let capacity = reader.keyspace().result_bytes() / (3 * size_of::<Found<'_>>());
+        let capacity = reader.keyspace().result_bytes() / (3 * const { charge::<Found<'_>>(48) });
         let mut found = Vec::new();
         for one in in_range.filter_map(inside).take(most) {
             if found.len() == capacity {

@@ -620,7 +620,7 @@ fn zrandmember(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outco
     };
     let (count, with_scores) = random::options(count, &args[3..], "withscores")?;
     let members = read_sorted_set(reader, args[1])?;
-    let chosen = random::elements(
+    let chosen = random::elements::<_, 24>(
         reader,
         (members.len(), count),
         |rank| members.at(rank),
