@@ -547,6 +547,11 @@ impl Database {
         self.big_keys.largest(|key| self.tables.size_of(key))
     }
 
+    /// See [`Deadlines::prefetch`].
+    pub(crate) fn prefetch_deadlines(&self, slots: impl Iterator<Item = Slot>) {
+        self.deadlines.prefetch(slots);
+    }
+
     #[inline]
     fn resized(&mut self, key: &[u8], before: u64, after: u64) {
         if self.big_keys.resized(key, before, after) {

@@ -4,12 +4,17 @@ use crate::defrag::{DefragStep, Defragment, defragment_fields};
 use crate::{
     SLOTS, Slot,
     keyspace::database::Locator,
-    value::tree::{At, Edit, Tree},
+    value::{
+        prefetch,
+        tree::{At, Edit, Tree},
+    },
 };
+use smallvec::SmallVec;
 use std::ops::ControlFlow;
 use std::{
     cmp::Reverse,
     collections::{BTreeSet, BinaryHeap},
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 const PAGE_SLOTS: usize = 256;
@@ -22,6 +27,8 @@ pub(crate) struct Deadlines {
     /// Created when one of their slots gets a deadline.
     pages: Vec<Option<Box<[SlotDeadlines]>>>,
     counts: Counts,
+    /// Whether a TTL was set since the last [`Deadlines::prefetch`]. Only a hint.
+    is_changing: AtomicBool,
 }
 
 /// The part of one slot.
@@ -69,7 +76,7 @@ impl SlotDeadlines {
 impl Deadlines {
     /// An index that knows only this earliest deadline, and the sums of this one. Its slots count from zero, and may wrap below it.
     pub(crate) fn only(&self, first: Option<(u64, Locator)>) -> Deadlines {
-        Deadlines { firsts: first.into_iter().collect(), pages: Vec::new(), counts: self.counts }
+        Deadlines { firsts: first.into_iter().collect(), counts: self.counts, ..Deadlines::default() }
     }
 
     #[inline]
@@ -97,7 +104,21 @@ impl Deadlines {
         })
     }
 
+    /// Prefetches the index of these slots for a group of writes, if the group before it has set a TTL.
+    pub(crate) fn prefetch(&self, slots: impl Iterator<Item = Slot>) {
+        if !self.is_changing.load(Ordering::Relaxed) {
+            return;
+        }
+        self.is_changing.store(false, Ordering::Relaxed);
+        let slots: SmallVec<[_; 16]> =
+            slots.filter_map(|slot| self.slot(slot)).inspect(|slot| prefetch(*slot)).collect();
+        for slot in slots {
+            slot.due.prefetch_root();
+        }
+    }
+
     pub(crate) fn insert(&mut self, deadline_ms: u64, at: Locator) {
+        *self.is_changing.get_mut() = true;
         let slot = self.slot_mut(at.slot);
         let first = slot.first(at.slot);
         let hash = at.hash.to_be_bytes();

@@ -533,6 +533,10 @@ impl Keyspace {
                 large.push((n, names, is_last));
             }
         });
+        // The writes of a group nearly always use one database.
+        if are_writes && let Some(database) = last.and_then(|(db, _)| self.databases.get(usize::from(db))) {
+            database.prefetch_deadlines(all.iter().flatten().map(|key| key.at.slot));
+        }
         let mut elements = Prefetch::default();
         for (n, map, is_last) in large {
             let place = |key: &Option<Key<'_>>| key.map(|key| key.at);

@@ -305,6 +305,13 @@ impl<const W: usize> Pack<W> {
         }
     }
 
+    /// Prefetches the whole pack, up to the size of a leaf.
+    pub(crate) fn fetch_all(&self) {
+        for at in (0..self.0.len().min(super::LEAF) + CACHE_LINE).step_by(CACHE_LINE) {
+            prefetch_index(&self.0[..], at);
+        }
+    }
+
     /// Prefetches the beginning of the element with a key. Without one, `may_insert` prefetches what an insertion will move.
     #[inline]
     pub(crate) fn fetch_element(&self, key: u64, guess: usize, may_insert: bool) {

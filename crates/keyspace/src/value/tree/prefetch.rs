@@ -43,3 +43,14 @@ impl<'a, const W: usize> Prefetch<'a, W> {
         }
     }
 }
+
+impl<const W: usize> Tree<W> {
+    /// Prefetches the root node, which is all of a small tree.
+    pub(crate) fn prefetch_root(&self) {
+        match &self.root {
+            Some(Node::Leaf(pack)) => pack.fetch_all(),
+            Some(Node::Branch(children)) => crate::value::prefetch(&**children),
+            None => {}
+        }
+    }
+}
