@@ -627,7 +627,8 @@ impl Ports {
         process::look_at_data(limit, || self.all_ports.used_bytes(), || self.node.unready().is_empty());
         let ports = self.open.values().map(|port| &*port.shared.port);
         let client_bytes = ports.clone().map(|port| port.clients.memory_bytes()).sum();
-        let report = monitor.measure(self.settings.server_memory.get(), client_bytes);
+        let report =
+            monitor.measure(self.settings.server_memory.get(), self.allowance.unreserved_bytes(client_bytes));
         *self.all_ports.memory.lock() = report;
         for (id, OpenPort { shared, .. }) in &self.open {
             monitor.log_rejections(*id, &shared.port);

@@ -41,8 +41,8 @@ impl MemoryMonitor {
         }
     }
 
-    /// Sets the limits of the node and its pool. All clients together hold `client_bytes`.
-    pub(crate) fn measure(&mut self, setting: ServerMemory, client_bytes: u64) -> MemoryReport {
+    /// Sets the limits of the node and its pool. Clients hold `unreserved_bytes` outside the pool.
+    pub(crate) fn measure(&mut self, setting: ServerMemory, unreserved_bytes: u64) -> MemoryReport {
         self.kernel.refresh();
         let budget = setting.budget();
         let node = &self.node;
@@ -53,8 +53,7 @@ impl MemoryMonitor {
         }
         let pool = node.memory_pool();
         self.log.set(node.log_memory_bytes());
-        let large_buffers = pool.used(MemoryUse::Clients) - self.small_buffers.bytes();
-        self.small_buffers.set(client_bytes.saturating_sub(large_buffers));
+        self.small_buffers.set(unreserved_bytes);
         let [copies, clients, tracking, scripts, migration, log] =
             MemoryUse::ALL.map(|purpose| pool.used(purpose));
         let now = Measurement {

@@ -79,6 +79,8 @@ pub(crate) struct Allowance {
     spare_bytes: AtomicU64,
     request_bytes: AtomicU64,
     connections: AtomicU64,
+    /// The sum of all [`Charge`]s.
+    charged_bytes: AtomicU64,
     pool: MemoryPool,
     pub(crate) turns: ReceiveTurns,
 }
@@ -99,6 +101,7 @@ impl Allowance {
             spare_bytes: none(),
             request_bytes: none(),
             connections: AtomicU64::new(0),
+            charged_bytes: AtomicU64::new(0),
             pool,
             turns: ReceiveTurns::default(),
         }
@@ -121,10 +124,19 @@ impl Allowance {
         self.most_connections.load(Ordering::Relaxed)
     }
 
+    /// The maximum number of connections that both files and memory allow now.
+    pub(crate) fn connection_limit(&self) -> u64 {
+        self.most_connections().min(self.most_sockets.load(Ordering::Relaxed))
+    }
+
+    /// The part of the clients' memory that has no reservation in the pool.
+    pub(crate) fn unreserved_bytes(&self, client_bytes: u64) -> u64 {
+        client_bytes.saturating_sub(self.charged_bytes.load(Ordering::Relaxed))
+    }
+
     /// Files that further connections may take.
     pub(crate) fn free_files(&self) -> u64 {
-        let most = self.most_connections().min(self.most_sockets.load(Ordering::Relaxed));
-        most.saturating_sub(self.connections.load(Ordering::Relaxed))
+        self.connection_limit().saturating_sub(self.connections.load(Ordering::Relaxed))
     }
 
     /// Takes a file for a connection, unless no more than `reserved` are left.
@@ -191,7 +203,9 @@ impl Charge {
     pub(crate) fn raise(&mut self, bytes: usize) -> bool {
         let Some(allowance) = self.allowance.as_ref().filter(|_| bytes > SMALL_BYTES) else { return true };
         let reserved = self.reserved.get_or_insert_with(|| allowance.reservation());
-        reserved.set(reserved.bytes().max(bytes as u64));
+        let growth = (bytes as u64).saturating_sub(reserved.bytes());
+        reserved.set(reserved.bytes() + growth);
+        allowance.charged_bytes.fetch_add(growth, Ordering::Relaxed);
         let spare = allowance.buffer_bytes();
         allowance.pool.used(MemoryUse::Clients)
             <= spare.saturating_add(if bytes <= MODEST_BYTES { spare / 8 } else { 0 })
@@ -206,7 +220,17 @@ impl Charge {
 
     /// The buffer was freed.
     pub(crate) fn release(&mut self) {
-        self.reserved = None;
+        if let Some(reserved) = self.reserved.take()
+            && let Some(allowance) = &self.allowance
+        {
+            allowance.charged_bytes.fetch_sub(reserved.bytes(), Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.release();
     }
 }
 
@@ -262,6 +286,26 @@ mod tests {
         );
         allowance.return_file();
         assert!(allowance.take_file(0).is_ok());
+    }
+
+    #[test]
+    fn the_reservation_of_a_relay_does_not_hide_small_buffers() {
+        let allowance = Arc::new(Allowance::default());
+        let mut relay = allowance.reservation();
+        relay.set(8 * MB);
+        let mut large = allowance.meter();
+        assert!(large.raise(1 << 20) && large.raise(2 << 20));
+        assert_eq!(allowance.unreserved_bytes(5 * MB), 3 * MB);
+        drop(large);
+        assert_eq!(allowance.unreserved_bytes(3 * MB), 3 * MB);
+    }
+
+    #[test]
+    fn the_connection_limit_follows_memory() {
+        let allowance = Allowance::default();
+        allowance.set(Shares { connections: 10_000, ..SMALL.shares() });
+        allowance.set_memory_beside_data(64 * MB);
+        assert_eq!(allowance.connection_limit(), 2048);
     }
 
     #[test]

@@ -143,7 +143,7 @@ impl Port {
 
     /// How many connections the port can have, by `maxclients` and the limit of open files.
     pub(crate) fn most_connections(&self) -> u64 {
-        self.settings.maxclients.get().min(self.allowance.most_connections())
+        self.settings.maxclients.get().min(self.allowance.connection_limit())
     }
 
     /// The capacity, for a connection that has its file.
