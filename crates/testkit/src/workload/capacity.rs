@@ -106,6 +106,13 @@ async fn run_phases(cluster: &mut Cluster, dataset: Dataset) -> Result<Capacity>
         load.churn(half / 50, Keys::Growing).await.context("writing during a catch-up and a backup")?;
     }
     backup.await??;
+    // The follower's backlog grows with the data, so it can take longer than an ordinary wait allows.
+    let written = load.info("replication", "master_repl_offset").await?;
+    while applied(cluster, follower.unwrap_or(leader)).await.unwrap_or(0) < written {
+        ensure!(began.elapsed() < 2 * RECOVERY, "the follower does not apply its backlog");
+        ensure!(cluster.ended_by_themselves().is_empty(), "a server was killed during the catch-up");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     cluster.caught_up().await?;
     load.finish(&cluster.numbers().filter_map(|server| cluster.pid(server)).collect::<Vec<_>>()).await
 }
