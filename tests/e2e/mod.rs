@@ -1,4 +1,4 @@
-//! One module for each suite. `crates/xtask/src/suites.rs` says which of them may run together.
+//! One module for each suite. `tools/xtask/src/suites.rs` says which of them may run together.
 
 mod acl;
 mod addresses;
