@@ -1,4 +1,4 @@
-//! The part of a shard in moves of slots. `docs/internals/moves.md` describes the protocol.
+//! The part of a shard in moves of slots. `docs/internals/slot-migration.md` describes the protocol.
 //!
 //! Contract: **the source's [`Step::Release`] is the only point of decision.** It counts only for the source's last attempt, and only while the
 //! data are those that the target has confirmed. So no step depends on who proposes it, or on a time. Every step may come twice or late, and then

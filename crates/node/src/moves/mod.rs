@@ -1,4 +1,4 @@
-//! Moves slots between shards. `docs/internals/moves.md` describes the protocol, and [`kvorum_cluster::Step`] its safety.
+//! Moves slots between shards. `docs/internals/slot-migration.md` describes the protocol, and [`kvorum_cluster::Step`] its safety.
 //!
 //! The topology has the queue. Whichever replica leads the [`source`] of a running move drives it, and begins again where the log says that it
 //! stands. The leader of the target only answers. [`operator`] turns the requests of operators into moves.
