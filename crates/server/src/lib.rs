@@ -1,6 +1,6 @@
 //! The server in front of the database: listeners, connections, sessions, RESP.
 //!
-//! [`serve()`] opens the client ports of a node: one for each shard that has a replica on this server. `resp` decodes a
+//! [`serve()`] opens the client ports of a node: one for each shard that has a replica on this server. `kvorum_resp` decodes a
 //! client's bytes into requests. `client::session` answers a request itself, or the request joins a batch, which `port::route`
 //! routes by the server's view of the cluster. `connection` writes the replies in the order of the requests.
 //!
@@ -13,7 +13,6 @@ mod connection;
 mod memory;
 mod monitoring;
 mod port;
-mod resp;
 mod sentinel;
 mod serve;
 mod settings;

@@ -5,9 +5,9 @@
 //! says. The node passes messages on to the other servers.
 
 use crate::client::Client;
-use crate::resp::{Protocol, RespSink};
 use kvorum_keyspace::{Sink, glob};
 use kvorum_node::Publication;
+use kvorum_resp::{Protocol, RespSink};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,8 +4,8 @@ use crate::client::Clients;
 use crate::client::session::Session;
 use crate::command::{self, Call, Next};
 use crate::port::{OpenPort, PortContext};
-use crate::resp::{Protocol, RespSink};
 use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
+use kvorum_resp::{Protocol, RespSink};
 use std::net::{Ipv4Addr, SocketAddr};
 
 const WAITS: Error = Error::new("ERR This Redis command is not allowed from script");

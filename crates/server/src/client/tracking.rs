@@ -10,10 +10,10 @@
 //! When the replica behind the port gets another leader, all clients are told to forget everything: changes may have been missed.
 
 use crate::client::{Client, Clients, Flag};
-use crate::resp::{Protocol, RespSink};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Command, Effect, Error, Flags, Sink, Slot, slot_of};
 use kvorum_node::{MemoryPool, MemoryUse, Reservation};
+use kvorum_resp::{Protocol, RespSink};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

@@ -4,9 +4,9 @@ use super::{Answer, Call, DONE, Next, at_once, check_name, in_order, integer, se
 use crate::acl::DEFAULT;
 use crate::client::session::Session;
 use crate::port::Port;
-use crate::resp::{Protocol, RespSink};
 use kvorum_cluster::Mode;
 use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
+use kvorum_resp::{Protocol, RespSink};
 
 pub(super) static COMMANDS: &[Command] = &[
     serve("ping", -1, &at_once(ping))

@@ -2,11 +2,11 @@
 
 use super::{Answer, Call, DONE, Later, Service, help, in_order, integer, persistence, reply};
 use crate::port::pause::{Held, Holder};
-use crate::resp::Protocol;
 use crate::settings::units::parse_bytes;
 use crate::settings::{self, Extent};
 use kvorum_keyspace::command::debug;
 use kvorum_keyspace::{Command, Error, Run, Sink};
+use kvorum_resp::Protocol;
 use std::time::Duration;
 use tracing::info;
 

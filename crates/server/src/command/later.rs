@@ -2,10 +2,10 @@
 
 use super::{Answer, Next};
 use crate::acl::Author;
-use crate::resp::RespSink;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_node::Node;
+use kvorum_resp::RespSink;
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 

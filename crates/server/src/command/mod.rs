@@ -42,11 +42,11 @@ pub(crate) use transaction::{NOT_INSIDE_MULTI, refused_in_multi};
 use crate::acl::Author;
 use crate::client::session::Session;
 use crate::port::PortContext;
-use crate::resp::RespSink;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::command::{Table, data};
 use kvorum_keyspace::{Args, Command, Error, Flags, Run};
+use kvorum_resp::RespSink;
 use std::sync::LazyLock;
 
 /// A command that is to run.

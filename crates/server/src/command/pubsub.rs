@@ -5,12 +5,12 @@ use crate::client::Client;
 use crate::client::pubsub::Kind;
 use crate::port::PortContext;
 use crate::port::route;
-use crate::resp::RespSink;
 use bytes::Bytes;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::{KeySpec, key, keys};
 use kvorum_keyspace::{Args, Command, Error, Flags, Run, Sink, slot_of};
 use kvorum_node::Publication;
+use kvorum_resp::RespSink;
 use std::sync::Arc;
 
 const CHANNEL: &[KeySpec] = &[key(1, "not_key")];

@@ -4,13 +4,13 @@
 
 use super::{Answer, Call, Later, Reply, reply};
 use crate::port::route::CLUSTER_DOWN;
-use crate::resp::RespSink;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use kvorum_cluster::{Feature, FeatureLevel, ShardId, needs_upgrade};
 use kvorum_keyspace::command::series::{self, MAX_REPLY_BYTES, Search, TOO_LARGE};
 use kvorum_keyspace::{ArgVec, Error, Sink};
 use kvorum_node::{Batch, ForwardError, ForwardedClient, Node};
+use kvorum_resp::RespSink;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

@@ -6,10 +6,10 @@
 use super::{Answer, Call, DONE, Later, Next, Reply, at_once, audit, lookup, reply, serve};
 use crate::acl::Context;
 use crate::client::session::Multi;
-use crate::resp::RespSink;
 use futures::FutureExt;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Command, Error, Flags, Run, Sink};
+use kvorum_resp::RespSink;
 
 pub(super) static COMMANDS: &[Command] = &[
     serve("multi", 1, &at_once(multi))

@@ -1,7 +1,7 @@
 //! Replies that the session gives while a batch is being filled, such as those to SELECT, MULTI and PING. They travel beside the batch and are
 //! merged into its replies. So they do not end it, and a pipeline that mixes them with writes needs no more entries than the writes alone.
 
-use crate::resp::RespSink;
+use kvorum_resp::RespSink;
 
 /// The replies between the commands of a batch.
 #[derive(Debug, Default)]

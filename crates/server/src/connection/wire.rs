@@ -4,8 +4,8 @@
 
 use super::socket::Socket;
 use crate::client::Client;
-use crate::resp::{RequestDecoder, RespSink};
 use crate::stats::{PortStats, clock};
+use kvorum_resp::{RequestDecoder, RespSink};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};

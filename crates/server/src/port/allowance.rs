@@ -5,8 +5,8 @@
 
 use crate::port::admission::Refusal;
 use crate::port::turns::ReceiveTurns;
-use crate::resp::BufferMeter;
 use kvorum_node::{MemoryPool, MemoryUse, Reservation};
+use kvorum_resp::BufferMeter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 

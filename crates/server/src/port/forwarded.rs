@@ -6,7 +6,6 @@ use crate::port::allowance::Allowance;
 use crate::port::backend::{self, Failure};
 use crate::port::memory::AllPorts;
 use crate::port::route;
-use crate::resp::Protocol;
 use crate::stats::Tally;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -14,6 +13,7 @@ use kvorum_cluster::StoredUser;
 use kvorum_node::{
     Batch, ForwardError, ForwardedClient, ForwardedReplies, Node, ReadError, RunsForwarded, Shard,
 };
+use kvorum_resp::Protocol;
 use std::sync::Arc;
 
 /// Runs forwarded commands where this server's own clients are served.

@@ -2,11 +2,11 @@
 
 use crate::client::pubsub::Kind;
 use crate::port::{Port, outbox_limit};
-use crate::resp::RespSink;
 use crate::stats::clock;
 use kvorum_cluster::{ShardId, SlotSet, Topology};
 use kvorum_keyspace::{Sink, Slot, slot_of};
 use kvorum_node::{Node, Shard};
+use kvorum_resp::RespSink;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

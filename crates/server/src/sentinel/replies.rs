@@ -1,10 +1,10 @@
 //! The descriptions of masters, replicas and Sentinels, with Redis Sentinel's fields in its order.
 
 use super::scene::{Master, SentinelView, Tunables, millis};
-use crate::resp::RespSink;
 use kvorum_cluster::{Address, Replica, ServerId};
 use kvorum_keyspace::Sink;
 use kvorum_node::Peer;
+use kvorum_resp::RespSink;
 use std::fmt::{Display, Write};
 
 const DEFAULT_FAILOVER_TIMEOUT_MS: u64 = 180_000;

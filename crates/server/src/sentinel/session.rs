@@ -10,11 +10,11 @@ use crate::client::Client;
 use crate::client::session::{self, Action};
 use crate::command::{Next, info, integer, not_for_subscribers};
 use crate::port::{Port, PortContext};
-use crate::resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::{help, introspect};
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Sink, glob};
 use kvorum_node::{LeaderTransferError, TimelineEvent};
+use kvorum_resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

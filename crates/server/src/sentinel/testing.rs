@@ -3,11 +3,11 @@
 use super::scene::{SentinelView, Tunables};
 use super::session::{Session, Step, Surroundings};
 use crate::port::backend::Backend;
-use crate::resp::RespSink;
 use crate::settings::password::Password;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{MasterNames, Mode, ReplicaId, SentinelId, ServerId, ShardId};
 use kvorum_node::{LeaderTransferError, Peer, TimelineEvent};
+use kvorum_resp::RespSink;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -5,11 +5,11 @@ use super::scene::{SentinelView, Tunables};
 use super::session::{Session, Step, Surroundings};
 use super::testing::scene;
 use crate::port::Port;
-use crate::resp::RespSink;
 use crate::settings::password::Password;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{Mode, ServerId, ShardId, View};
 use kvorum_node::LeaderTransferError;
+use kvorum_resp::RespSink;
 use std::cell::RefCell;
 use std::sync::Arc;
 

@@ -148,7 +148,7 @@ mod tests {
         let conf = rewritten_redis_conf("# Mine.\nloglevel notice\nport 1\nloglevel warning\n", lines());
         assert_eq!(conf, "# Mine.\nport 1\nloglevel \"debug\"\nslowlog-max-len 7\nhttp-auth yes\n");
         let odd = "a \"b\" \\ \n é";
-        assert_eq!(crate::resp::split_words(quoted(odd).as_bytes()).unwrap(), [odd.as_bytes()]);
+        assert_eq!(kvorum_resp::split_words(quoted(odd).as_bytes()).unwrap(), [odd.as_bytes()]);
     }
 
     #[test]

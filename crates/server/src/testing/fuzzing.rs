@@ -7,11 +7,11 @@ use crate::client::session::{Action, Session};
 use crate::command::Next;
 use crate::port::PortContext;
 use crate::port::backend::Backend;
-use crate::resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use crate::sentinel::testing as sentinel;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::Mode;
 use kvorum_keyspace::{Command, Keyspace, Run, Settings, Sink};
+use kvorum_resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use std::sync::LazyLock;
 
 /// The largest argument.

@@ -13,10 +13,10 @@ use crate::command::{
     self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, Timing, not_for_subscribers, refused_in_multi,
 };
 use crate::port::{Port, PortContext};
-use crate::resp::{Protocol, RespSink};
 use crate::stats::clock;
 use kvorum_keyspace::command::Table;
 use kvorum_keyspace::{Args, Command, Error, Flags, MAX_STRING_BYTES, Outcome, Run, Sink, unknown_command};
+use kvorum_resp::{Protocol, RespSink};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -7,11 +7,11 @@ use crate::command::Next;
 use crate::command::lookup;
 use crate::port::backend::Backend;
 use crate::port::{Port, PortContext};
-use crate::resp::{RequestDecoder, RequestLimits, RespSink};
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{Mode, ServerId, ShardId};
 use kvorum_keyspace::Sink;
 use kvorum_node::Batch;
+use kvorum_resp::{RequestDecoder, RequestLimits, RespSink};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::files::{Format, trace_of_copying};
 use super::name::{Setting, normal};
 use super::{ConfigError, Directive, Place};
-use crate::resp::split_words;
+use kvorum_resp::split_words;
 use std::path::Path;
 
 pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Vec<Directive>, ConfigError> {

@@ -9,9 +9,9 @@
 
 use super::inline;
 use kvorum_keyspace::ArgVec;
-use kvorum_node::copying;
 use std::borrow::Cow;
 use std::ops::Range;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Most arguments of one request, as in Redis 7.0, whose limit is that of a C `int`. Announcing many arguments costs
 /// nothing, and `client-query-buffer-limit` bounds what a client can send.
@@ -28,14 +28,16 @@ const ARGUMENT_BYTES: usize = 64;
 const KEEP_BYTES: usize = 256 * 1024;
 /// The same for the list of a request's arguments.
 const KEEP_ARGUMENTS: usize = 1024;
+/// Reallocating a larger buffer would delay the thread's other tasks, such as Raft heartbeats.
+const SLOW_COPY_BYTES: usize = 1 << 20;
 
 /// A malformed request, which ends the connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ProtocolError(Cow<'static, [u8]>);
+pub struct ProtocolError(Cow<'static, [u8]>);
 
 impl ProtocolError {
     /// The whole error reply, including its code. It may quote the client's input, so it is not always UTF-8.
-    pub(crate) fn text(&self) -> &[u8] {
+    pub fn text(&self) -> &[u8] {
         &self.0
     }
 }
@@ -59,16 +61,16 @@ const UNBALANCED_QUOTES: ProtocolError =
 
 /// How much a client may send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct RequestLimits {
+pub struct RequestLimits {
     /// The largest argument.
-    pub(crate) bulk_bytes: u64,
+    pub bulk_bytes: u64,
     /// Whether the client still has to authenticate; its requests must be small.
-    pub(crate) stranger: bool,
+    pub stranger: bool,
 }
 
 /// Finds requests in the bytes of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct RequestDecoder {
+pub struct RequestDecoder {
     buffer: Vec<u8>,
     /// Where the next request begins; the bytes before it are not needed any more.
     start: usize,
@@ -106,7 +108,7 @@ thread_local! {
 
 impl RequestDecoder {
     /// The buffer for bytes from the client, with room for at least `room` more.
-    pub(crate) fn buffer(&mut self, room: usize) -> &mut Vec<u8> {
+    pub fn buffer(&mut self, room: usize) -> &mut Vec<u8> {
         if self.buffer.capacity() == 0 {
             self.buffer = SPARE.take();
         }
@@ -136,14 +138,16 @@ impl RequestDecoder {
     }
 
     /// Frees the memory of a large request that is decoded. Otherwise the next read does.
-    pub(crate) fn shrink(&mut self) {
+    #[inline]
+    pub fn shrink(&mut self) {
         if self.buffer.capacity() > KEEP_BYTES {
             self.buffer(0);
         }
     }
 
     /// Passes the buffer on if a read has left it empty, so that an idle connection has none.
-    pub(crate) fn release(&mut self) {
+    #[inline]
+    pub fn release(&mut self) {
         if self.buffer.is_empty() {
             SPARE.set(std::mem::take(&mut self.buffer));
         }
@@ -161,7 +165,12 @@ impl RequestDecoder {
             _ => doubled,
         };
         let more = doubled.min(enough).max(least) - self.buffer.len();
-        copying(self.buffer.len(), || self.buffer.reserve_exact(more));
+        let is_multi_threaded = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+        if self.buffer.len() > SLOW_COPY_BYTES && Handle::try_current().is_ok_and(is_multi_threaded) {
+            tokio::task::block_in_place(|| self.buffer.reserve_exact(more));
+        } else {
+            self.buffer.reserve_exact(more);
+        }
     }
 
     fn shift(&mut self, by: usize) {
@@ -170,12 +179,14 @@ impl RequestDecoder {
     }
 
     /// Bytes that are not decoded yet.
-    pub(crate) fn pending_bytes(&self) -> usize {
+    #[inline]
+    pub fn pending_bytes(&self) -> usize {
         self.buffer.len() - self.start
     }
 
     /// The same, with the announced rest of the argument that is arriving.
-    pub(crate) fn expected_bytes(&self) -> usize {
+    #[inline]
+    pub fn expected_bytes(&self) -> usize {
         match self.scan.expects {
             Expects::Bytes { bytes, .. } => {
                 self.scan.at.saturating_add(bytes).max(self.buffer.len()) - self.start
@@ -185,7 +196,8 @@ impl RequestDecoder {
     }
 
     /// Memory that the undecoded requests take, including their arguments.
-    pub(crate) fn cost(&self) -> usize {
+    #[inline]
+    pub fn cost(&self) -> usize {
         let arguments = match self.scan.expects {
             Expects::Request => 0,
             _ => self.arguments.len(),
@@ -194,13 +206,14 @@ impl RequestDecoder {
     }
 
     /// Bytes that the buffer can hold.
-    pub(crate) fn capacity(&self) -> usize {
+    #[inline]
+    pub fn capacity(&self) -> usize {
         self.buffer.capacity()
     }
 
     /// The next complete request, which has at least one argument; `None` if more bytes are needed. After an error, the
     /// decoder must not be used again.
-    pub(crate) fn next(&mut self, limits: RequestLimits) -> Result<Option<ArgVec<'_>>, ProtocolError> {
+    pub fn next(&mut self, limits: RequestLimits) -> Result<Option<ArgVec<'_>>, ProtocolError> {
         // Those of the request before.
         if matches!(self.scan.expects, Expects::Request) {
             self.arguments.clear();

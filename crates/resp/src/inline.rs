@@ -2,10 +2,10 @@
 
 /// A quote that is not closed, or that has text right behind it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Unbalanced;
+pub struct Unbalanced;
 
 /// The words of a line (without its line break).
-pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, Unbalanced> {
+pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, Unbalanced> {
     let mut words = Vec::new();
     let mut rest = line;
     loop {

@@ -9,6 +9,6 @@ mod inline;
 mod reply;
 mod request;
 
-pub(crate) use inline::split as split_words;
-pub(crate) use reply::{BufferMeter, Protocol, RespSink};
-pub(crate) use request::{RequestDecoder, RequestLimits};
+pub use inline::{Unbalanced, split as split_words};
+pub use reply::{BufferMeter, Protocol, RespSink};
+pub use request::{ProtocolError, RequestDecoder, RequestLimits};

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 /// The version of RESP that a client uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Protocol {
+pub enum Protocol {
     /// The version of a new connection.
     #[default]
     Resp2,
@@ -15,7 +15,7 @@ pub(crate) enum Protocol {
 
 impl Protocol {
     /// 2 or 3.
-    pub(crate) fn number(self) -> i64 {
+    pub fn number(self) -> i64 {
         match self {
             Protocol::Resp2 => 2,
             Protocol::Resp3 => 3,
@@ -24,7 +24,7 @@ impl Protocol {
 }
 
 /// Counts the memory of a large buffer.
-pub(crate) trait BufferMeter: Debug + Send + Sync {
+pub trait BufferMeter: Debug + Send + Sync {
     /// The buffer is to grow to this size. Returns whether it may.
     fn raise(&mut self, bytes: usize) -> bool;
 
@@ -38,7 +38,7 @@ pub(crate) trait BufferMeter: Debug + Send + Sync {
 ///
 /// When the buffer would exceed its [limit](RespSink::limit), the sink is *cut*: it drops bytes, and its connection must close.
 #[derive(Debug, Default)]
-pub(crate) struct RespSink {
+pub struct RespSink {
     bytes: Vec<u8>,
     /// Most bytes of the buffer, if there is a limit.
     most_bytes: Option<usize>,
@@ -65,38 +65,43 @@ const PLACEHOLDER: &[u8] = b"-\r\n";
 
 impl RespSink {
     /// An empty sink.
-    pub(crate) fn new(protocol: Protocol) -> RespSink {
+    #[inline]
+    pub fn new(protocol: Protocol) -> RespSink {
         RespSink { protocol, ..RespSink::default() }
     }
 
     /// An empty sink with room for this many bytes.
-    pub(crate) fn with_capacity(protocol: Protocol, bytes: usize) -> RespSink {
+    pub fn with_capacity(protocol: Protocol, bytes: usize) -> RespSink {
         RespSink { bytes: Vec::with_capacity(bytes), ..RespSink::new(protocol) }
     }
 
     /// Sets the version for the next replies.
-    pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
+    #[inline]
+    pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
     }
 
     /// Makes the sink full after this many more bytes; `None` for never.
-    pub(crate) fn take_at_most(&mut self, bytes: Option<usize>) {
+    #[inline]
+    pub fn take_at_most(&mut self, bytes: Option<usize>) {
         self.full_at = bytes.map_or(0, |bytes| self.bytes.len() + bytes);
     }
 
     /// Limits the buffer. The first call also gives it a meter.
-    pub(crate) fn limit(&mut self, most_bytes: usize, meter: impl FnOnce() -> Box<dyn BufferMeter>) {
+    pub fn limit(&mut self, most_bytes: usize, meter: impl FnOnce() -> Box<dyn BufferMeter>) {
         self.most_bytes = Some(most_bytes);
         self.meter.get_or_insert_with(meter);
     }
 
     /// Whether replies were dropped, because they were too large.
-    pub(crate) fn is_cut(&self) -> bool {
+    #[inline]
+    pub fn is_cut(&self) -> bool {
         self.is_cut
     }
 
     /// Whether the limit allows this many more bytes. If not, the sink is cut.
-    pub(crate) fn admits(&mut self, bytes: usize) -> bool {
+    #[inline]
+    pub fn admits(&mut self, bytes: usize) -> bool {
         self.is_cut |= self.most_bytes.is_some_and(|most| self.bytes.len().saturating_add(bytes) > most);
         !self.is_cut
     }
@@ -124,33 +129,39 @@ impl RespSink {
     }
 
     /// The bytes encoded so far.
-    pub(crate) fn bytes(&self) -> &[u8] {
+    #[inline]
+    pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
     /// Number of complete replies since the last [`reset_counts`](RespSink::reset_counts).
-    pub(crate) fn replies(&self) -> usize {
+    #[inline]
+    pub fn replies(&self) -> usize {
         self.replies
     }
 
     /// The errors among the replies counted so far, in order: number of the reply, and text.
-    pub(crate) fn errors(&self) -> impl Iterator<Item = (usize, &[u8])> {
+    #[inline]
+    pub fn errors(&self) -> impl Iterator<Item = (usize, &[u8])> {
         self.errors.iter().map(|&(reply, at)| (reply, line_at(&self.bytes, at.saturating_add(1))))
     }
 
     /// Whether the next value is a part of an array or map.
-    pub(crate) fn is_inside_reply(&self) -> bool {
+    #[inline]
+    pub fn is_inside_reply(&self) -> bool {
         self.missing > 0
     }
 
     /// Resets the counts of replies and errors.
-    pub(crate) fn reset_counts(&mut self) {
+    #[inline]
+    pub fn reset_counts(&mut self) {
         self.replies = 0;
         self.errors.clear();
     }
 
     /// Empties the sink so that it can be reused.
-    pub(crate) fn clear(&mut self) {
+    #[inline]
+    pub fn clear(&mut self) {
         if self.bytes.capacity() > KEEP_BYTES {
             self.free_buffer();
         }
@@ -162,7 +173,7 @@ impl RespSink {
     }
 
     /// Drops the bytes and their memory.
-    pub(crate) fn free_buffer(&mut self) {
+    pub fn free_buffer(&mut self) {
         self.bytes = Vec::new();
         if let Some(meter) = &mut self.meter {
             meter.release();
@@ -170,7 +181,7 @@ impl RespSink {
     }
 
     /// Moves all bytes of `other` to the end of this sink.
-    pub(crate) fn append(&mut self, other: &mut RespSink) {
+    pub fn append(&mut self, other: &mut RespSink) {
         if self.bytes.is_empty() {
             std::mem::swap(&mut self.bytes, &mut other.bytes);
             std::mem::swap(&mut self.meter, &mut other.meter);
@@ -181,12 +192,12 @@ impl RespSink {
     }
 
     /// An empty sink with the same protocol and limit.
-    pub(crate) fn draft(&self, meter: Option<Box<dyn BufferMeter>>) -> RespSink {
+    pub fn draft(&self, meter: Option<Box<dyn BufferMeter>>) -> RespSink {
         RespSink { most_bytes: self.most_bytes, meter, ..RespSink::new(self.protocol) }
     }
 
     /// Appends the replies of a [draft](RespSink::draft).
-    pub(crate) fn append_draft(&mut self, draft: &RespSink) {
+    pub fn append_draft(&mut self, draft: &RespSink) {
         let start = self.bytes.len();
         self.append_counted(&draft.bytes, draft.replies, &draft.errors);
         self.is_cut |= draft.is_cut;
@@ -196,40 +207,43 @@ impl RespSink {
     }
 
     /// Removes the first bytes. Must be called between replies, after the replies so far are counted.
-    pub(crate) fn drop_front(&mut self, bytes: usize) {
+    pub fn drop_front(&mut self, bytes: usize) {
         self.bytes.drain(..bytes);
         self.reset_counts();
     }
 
     /// Appends bytes that do not count as a reply.
-    pub(crate) fn append_raw(&mut self, bytes: &[u8]) {
+    #[inline]
+    pub fn append_raw(&mut self, bytes: &[u8]) {
         if self.reserve(bytes.len()) {
             self.bytes.extend_from_slice(bytes);
         }
     }
 
     /// Bytes that the buffer can hold.
-    pub(crate) fn capacity(&self) -> usize {
+    #[inline]
+    pub fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
 
     /// Removes everything since `mark`, because the client wants no replies.
-    pub(crate) fn mute_since(&mut self, mark: usize) {
+    pub fn mute_since(&mut self, mark: usize) {
         self.bytes.truncate(mark);
     }
 
     /// Whether there are placeholders for [`resolve_unserved`](RespSink::resolve_unserved).
-    pub(crate) fn has_unserved(&self) -> bool {
+    #[inline]
+    pub fn has_unserved(&self) -> bool {
         !self.unserved.is_empty()
     }
 
     /// The slots of the placeholders.
-    pub(crate) fn unserved_slots(&self) -> Vec<Slot> {
+    pub fn unserved_slots(&self) -> Vec<Slot> {
         self.unserved.iter().map(|(_, slot)| *slot).collect()
     }
 
     /// Replaces the placeholders by errors, with the text that `words` returns for each slot.
-    pub(crate) fn resolve_unserved(&mut self, words: impl Fn(Slot) -> String) {
+    pub fn resolve_unserved(&mut self, words: impl Fn(Slot) -> String) {
         let unserved = std::mem::take(&mut self.unserved);
         // From the last to the first, so that the positions of the others stay valid.
         for (at, slot) in unserved.into_iter().rev() {
@@ -242,23 +256,24 @@ impl RespSink {
     }
 
     /// The version of RESP.
-    pub(crate) fn protocol(&self) -> Protocol {
+    #[inline]
+    pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
     /// Begins a message of `len` parts that is not a reply: a push in RESP3, an array in RESP2.
-    pub(crate) fn push(&mut self, len: usize) {
+    pub fn push(&mut self, len: usize) {
         self.aggregate(len);
         self.header(if self.protocol == Protocol::Resp3 { b'>' } else { b'*' }, len);
     }
 
     /// Takes the bytes out of this sink, with the number of replies and the places of errors.
-    pub(crate) fn take_counted(&mut self) -> (Vec<u8>, usize, Vec<(usize, usize)>) {
+    pub fn take_counted(&mut self) -> (Vec<u8>, usize, Vec<(usize, usize)>) {
         (std::mem::take(&mut self.bytes), std::mem::take(&mut self.replies), std::mem::take(&mut self.errors))
     }
 
     /// Appends replies that were [taken](RespSink::take_counted) from another sink.
-    pub(crate) fn append_counted(&mut self, bytes: &[u8], count: usize, errors: &[(usize, usize)]) {
+    pub fn append_counted(&mut self, bytes: &[u8], count: usize, errors: &[(usize, usize)]) {
         let (replies, start) = (self.replies, self.bytes.len());
         self.errors.extend(
             errors.iter().map(|(reply, at)| (replies.saturating_add(*reply), start.saturating_add(*at))),
@@ -267,6 +282,7 @@ impl RespSink {
         self.append_raw(bytes);
     }
 
+    #[inline]
     fn part(&mut self) {
         match self.missing {
             0 => self.replies += 1,
@@ -326,6 +342,7 @@ impl RespSink {
         self.bytes.extend_from_slice(b"\r\n");
     }
 
+    #[inline]
     fn null_of(&mut self, resp2: &[u8]) {
         self.part();
         let text = if self.protocol == Protocol::Resp3 { b"_\r\n" } else { resp2 };
@@ -368,11 +385,13 @@ impl Sink for RespSink {
         self.bytes.extend_from_slice(b"\r\n");
     }
 
+    #[inline]
     fn bulk(&mut self, bytes: &[u8]) {
         self.part();
         self.write_bulk(b'$', [bytes, b""]);
     }
 
+    #[inline]
     fn null(&mut self) {
         self.null_of(b"$-1\r\n");
     }
@@ -465,11 +484,13 @@ impl Sink for RespSink {
         }
     }
 
+    #[inline]
     fn ok(&mut self) {
         self.part();
         self.bytes.extend_from_slice(b"+OK\r\n");
     }
 
+    #[inline]
     fn encoded(&mut self, reply: &[u8]) {
         self.part();
         self.append_raw(reply);
@@ -478,7 +499,7 @@ impl Sink for RespSink {
 
 impl RespSink {
     /// Writes a placeholder for the redirect of a slot.
-    pub(crate) fn not_served(&mut self, slot: Slot) {
+    pub fn not_served(&mut self, slot: Slot) {
         self.errors.push((self.replies, self.bytes.len()));
         self.unserved.push((self.bytes.len(), slot));
         self.part();
@@ -486,12 +507,13 @@ impl RespSink {
     }
 
     /// The place behind the bytes so far.
-    pub(crate) fn mark(&self) -> usize {
+    #[inline]
+    pub fn mark(&self) -> usize {
         self.bytes.len()
     }
 
     /// Removes the replies since `mark`, which must have been taken between replies.
-    pub(crate) fn rewind(&mut self, mark: usize) {
+    pub fn rewind(&mut self, mark: usize) {
         let errors_kept = self.errors.iter().take_while(|(_, at)| *at < mark).count();
         self.errors.truncate(errors_kept);
         self.unserved.retain(|(at, _)| *at < mark);
@@ -501,7 +523,8 @@ impl RespSink {
     }
 
     /// Whether further commands should wait until the client has taken these replies.
-    pub(crate) fn is_full(&self) -> bool {
+    #[inline]
+    pub fn is_full(&self) -> bool {
         self.is_cut || self.full_at > 0 && self.bytes.len() >= self.full_at
     }
 }
