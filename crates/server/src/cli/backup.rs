@@ -10,10 +10,9 @@ use kvorum_cluster::{Address, Durability, IMPORT_MODE, Location, Mode};
 use kvorum_node::NodeConfig;
 
 use super::access::AdminArgs;
-use super::cluster::{columns, upgrade};
-use super::dev::quoted;
-use super::say;
-use super::server::lock;
+use super::cluster::upgrade;
+use super::output::{columns, print, quoted};
+use super::process::lock;
 
 /// Arguments of `kvorum backup`.
 #[derive(Debug, clap::Args)]
@@ -76,15 +75,13 @@ pub(crate) fn backup(args: BackupArgs) -> Result<()> {
     let store = Store::open(&args.to)?;
     let taken = kvorum_backup::take(&args.server, args.credentials.load()?.0, &store, Origin::Command)?;
     let (location, held_ms) = (store.location(&taken.folder), taken.held.as_secs_f64() * 1000.0);
-    say(
-        format!("{}Writes were held for {held_ms:.1} ms.\n", describe(&location, &taken.manifest)).as_bytes()
-    )?;
+    print(&format!("{}Writes were held for {held_ms:.1} ms.\n", describe(&location, &taken.manifest)))?;
     taken.unrecorded.iter().for_each(|why| {
         eprintln!("kvorum: warning: the backup is whole, but the console does not show it: {why}")
     });
     let Some(keep) = args.keep else { return Ok(()) };
     let removed = kvorum_backup::remove_old(&store, &taken, keep)?;
-    say(format!("Older backups removed: {removed}.\n").as_bytes())
+    print(&format!("Older backups removed: {removed}.\n"))
 }
 
 /// Lists, proves or restores a backup.
@@ -94,21 +91,21 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<()> {
         return list(&store);
     }
     let backup = Backup::newest(&store)?;
-    say(describe(&backup.location(), &backup.manifest).as_bytes())?;
+    print(&describe(&backup.location(), &backup.manifest))?;
     let configs = args.configs()?;
     let servers: Vec<NodeConfig> = configs.iter().map(Config::node).collect();
     check_vacant(&servers)?;
     let survey = backup.verify()?;
-    say(b"All files and values are intact.\n")?;
+    print("All files and values are intact.\n")?;
     let Some(first) = configs.first() else { return Ok(()) };
     let restoration = Restoration::plan(&backup, &survey, &args.shape(first, &servers)?, &servers)
         .context("nothing was written")?;
-    say(upgrade::kept_level(restoration.over_limit).as_bytes())?;
+    print(&upgrade::kept_level(restoration.over_limit))?;
     if args.verify {
-        return say(b"The new cluster can hold them. Nothing was written.\n");
+        return print("The new cluster can hold them. Nothing was written.\n");
     }
     write(&restoration, &servers)?;
-    say(args.next_steps(&backup, &restoration, &servers).as_bytes())
+    print(&args.next_steps(&backup, &restoration, &servers))
 }
 
 /// Fails if a directory has the data of a server.
@@ -173,7 +170,7 @@ fn list(store: &Store) -> Result<()> {
         }
     }
     columns(&mut text, &["cut", "keys", "bytes", "backup"], rows);
-    say(text.as_bytes())
+    print(&text)
 }
 
 impl RestoreArgs {

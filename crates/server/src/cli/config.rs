@@ -71,5 +71,5 @@ pub(crate) fn run(Command::Check(sources): &Command) -> Result<()> {
     for warning in &config.warnings {
         let _ = writeln!(text, "warning: {warning}");
     }
-    super::say((text + "the configuration is valid\n").as_bytes())
+    super::output::print(&(text + "the configuration is valid\n"))
 }

@@ -5,10 +5,12 @@ use clap::Command;
 use clap_complete::Shell;
 use clap_mangen::Man;
 
+use super::output::print;
+
 pub(super) fn completions(mut command: Command, shell: Shell) -> Result<()> {
     let mut text = Vec::new();
     clap_complete::generate(shell, &mut command, "kvorum", &mut text);
-    super::say(&text)
+    print(&String::from_utf8_lossy(&text))
 }
 
 /// One page for the program, with a section for each command.
@@ -22,7 +24,7 @@ pub(super) fn page(command: Command) -> Result<()> {
     man.render_extra_section(&mut text)?;
     text.extend(b".fi\n");
     sections(&command, &mut text)?;
-    super::say(String::from_utf8_lossy(&text).replace(".SH EXTRA\nExamples:", ".SH EXAMPLES\n.nf").as_bytes())
+    print(&String::from_utf8_lossy(&text).replace(".SH EXTRA\nExamples:", ".SH EXAMPLES\n.nf"))
 }
 
 fn sections(parent: &Command, text: &mut Vec<u8>) -> Result<()> {

@@ -4,19 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use kvorum::{Config, Source};
 use kvorum_cluster::ServerId;
 use kvorum_migrate::{MigrateError, OLD_FILES, Outcome, Report, WAY_BACK};
 use kvorum_node::OldData;
 
-use super::cluster::columns;
-use super::dev::plan::PlannedServer;
-use super::dev::{program, quoted};
-use super::server::lock;
+use super::output::{columns, print, program, quoted};
+use super::process::lock;
 
 /// Arguments of `kvorum migrate`.
 #[derive(Debug, clap::Args)]
@@ -51,7 +47,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         Err(error @ MigrateError::Unfinished(_)) => bail!("{error}"),
         Err(error) => bail!("{error}. Nothing was converted"),
     };
-    std::io::stdout().write_all(text.as_bytes()).context("writing to standard output")
+    print(&text)
 }
 
 /// Fails if a server cannot open a data directory because of its version. Changes nothing in it, not even the `pid` file.
@@ -63,12 +59,8 @@ pub(crate) fn refuse_old_directory(dir: &Path) -> Result<()> {
 }
 
 /// Fails if one of the data directories of a playground needs a conversion. The error has the whole command.
-pub(crate) fn refuse_old_playground(playground: &Path, servers: &[PlannedServer]) -> Result<()> {
-    let dirs = servers.iter().map(|server| {
-        let config = Config::load(Some(&server.config), &|_| None, Source::default());
-        config.map_or_else(|_| server.dir().to_owned(), |config| config.dir.components().collect())
-    });
-    let dirs: Vec<PathBuf> = dirs.filter(|dir| dir.join("identity.json").exists()).collect();
+pub(crate) fn refuse_old_playground(playground: &Path, mut dirs: Vec<PathBuf>) -> Result<()> {
+    dirs.retain(|dir| dir.join("identity.json").exists());
     let is_old = |dir: &PathBuf| matches!(OldData::in_dir(dir), Some(OldData::Released | OldData::Migrating));
     if dirs.iter().any(is_old) {
         bail!(

@@ -14,6 +14,8 @@ mod healthcheck;
 mod local;
 mod manual;
 mod migrate;
+mod output;
+mod process;
 mod resp;
 mod secret;
 mod server;
@@ -22,7 +24,6 @@ mod top;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
-use std::sync::LazyLock;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use kvorum::Source;
@@ -135,12 +136,9 @@ pub(crate) fn run() -> ExitCode {
     }
 }
 
-/// The original arguments of the process. [`parse`] overwrites the passwords in the system's copy.
-static ARGUMENTS: LazyLock<Vec<OsString>> = LazyLock::new(|| std::env::args_os().collect());
-
 /// Parses the arguments of the process, with the flags of redis-server and the defaults of this machine's server. Exits when they are wrong.
 fn parse() -> Cli {
-    let mut args = ARGUMENTS.clone();
+    let mut args = process::ARGUMENTS.clone();
     let redacted = Source::redact(&args);
     if redacted != args {
         // Where this fails, the passwords stay visible, as the manual says.
@@ -156,12 +154,6 @@ fn parse() -> Cli {
             Cli::command().get_matches_from(args.into_iter().chain(defaults.into_iter().map(OsString::from)));
     }
     Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
-}
-
-/// Writes the result of a command to standard output.
-fn say(text: &[u8]) -> anyhow::Result<()> {
-    use anyhow::Context as _;
-    std::io::Write::write_all(&mut std::io::stdout(), text).context("writing to standard output")
 }
 
 /// The text of an error and of its causes. Many errors already quote their cause; it is not repeated.

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use kvorum_tls::{Rotation, Secrets};
 
+use super::output::print;
+
 /// Arguments of `kvorum secret`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -31,7 +33,7 @@ enum Step {
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
-    let Some(file) = &args.file else { return say(&Secrets::generate()?.text()) };
+    let Some(file) = &args.file else { return print(&Secrets::generate()?.text()) };
     let shown = file.display();
     if let Some(step) = args.rotate {
         let (step, next) = match step {
@@ -42,11 +44,11 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let secrets = Secrets::read(file)?.rotated(step)?;
         kvorum::replace_file(&file.canonicalize()?, secrets.text().as_bytes())
             .with_context(|| shown.to_string())?;
-        return say(&format!("give {shown} to all servers; {next}\n"));
+        return print(&format!("give {shown} to all servers; {next}\n"));
     }
     match create(file)? {
-        true => say(&format!("{shown} has a new secret; give it to all servers as cluster-secret-file\n")),
-        false if args.if_needed => say(&format!("{shown} has a secret already\n")),
+        true => print(&format!("{shown} has a new secret; give it to all servers as cluster-secret-file\n")),
+        false if args.if_needed => print(&format!("{shown} has a secret already\n")),
         false => bail!("{shown} has a secret already; see --rotate"),
     }
 }
@@ -67,8 +69,4 @@ pub(crate) fn create(file: &Path) -> Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         linked => linked.map(|()| true).with_context(|| file.display().to_string()),
     }
-}
-
-fn say(text: &str) -> Result<()> {
-    io::stdout().write_all(text.as_bytes()).context("writing to standard output")
 }

@@ -13,8 +13,8 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::access::{ClientAccess, ClientArgs};
-use super::cluster::columns;
 use super::cluster::events::utc;
+use super::output::columns;
 use super::terminal::{self, COMMAND_INDENT, Keys, wrapped};
 
 /// Most events shown.

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::super::cluster::columns;
 use super::super::resp::Reply;
+use crate::cli::output::columns;
 use kvorum::{Activity, Suspect};
 use kvorum_cluster::Address;
 

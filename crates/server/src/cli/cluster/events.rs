@@ -4,8 +4,7 @@ use anyhow::{Context, Result};
 use kvorum_node::TimelineEvent;
 
 use crate::cli::access::Admin;
-
-use super::columns;
+use crate::cli::output::columns;
 
 /// Arguments of `kvorum cluster events`.
 #[derive(Debug, clap::Args)]

@@ -13,8 +13,9 @@ use kvorum_cluster::{Address, ShardId};
 use kvorum_node::{Cut, Interrupted, RecoveredShard, Recovery};
 
 use super::events::utc;
-use super::{columns, upgrade};
-use crate::cli::server::lock;
+use super::upgrade;
+use crate::cli::output::columns;
+use crate::cli::process::lock;
 
 /// Arguments of `kvorum cluster recover`.
 #[derive(Debug, clap::Args)]

@@ -2,8 +2,8 @@
 //!
 //! The servers plan and do the work. These commands only ask for it and watch it, so they may be ended at any time.
 
-use super::{columns, say};
 use crate::cli::access::Admin;
+use crate::cli::output::{columns, print};
 use crate::cli::terminal::bytes;
 use anyhow::{Context, Result, bail};
 use kvorum::Bytes;
@@ -166,13 +166,13 @@ pub(super) async fn run(
         allow_eviction: args.allow_eviction,
     };
     let plan = admin.connect(&args.server).await?.reshard(request).await?;
-    say(&describe(&plan, leaving, by == Some(Weight::Load)))?;
+    print(&describe(&plan, leaving, by == Some(Weight::Load)))?;
     if args.dry_run {
-        return say("dry run: nothing has changed\n");
+        return print("dry run: nothing has changed\n");
     }
     if !plan.moves.is_empty() {
         let server = &args.server;
-        say(&format!(
+        print(&format!(
             "the moves go on if this command ends; `kvorum cluster moves --server {server}` shows them, and --cancel undoes the rest\n"
         ))?;
     }
@@ -191,13 +191,13 @@ pub(super) async fn run(
     };
     let status = watch.wait(is_ready).await?;
     watch.report(&status, false)?;
-    leaving.map_or(Ok(()), |id| say(&format!("shard {id} is removed\n")))
+    leaving.map_or(Ok(()), |id| print(&format!("shard {id} is removed\n")))
 }
 
 pub(super) async fn moves(admin: &Admin, args: WatchArgs) -> Result<()> {
     let mut watch = Watch::new(admin, &args.server).await?;
     let status = admin.connect(&args.server).await?.moves(false).await?;
-    say(&list(&status))?;
+    print(&list(&status))?;
     let bytes_of = |id: u64| status.progress.get(&id).map_or(0, |progress| progress.total);
     let queued = status.moves.queue.iter();
     watch.moves = queued
@@ -394,7 +394,7 @@ impl<'a> Watch<'a> {
                     Some(shard) => format!("shard {shard} has no leader"),
                     None => time_left(total - copied, copied.saturating_sub(before), since.elapsed()),
                 };
-                say(&format!(
+                print(&format!(
                     "{ended} of {} moves, {} of {}{}, {left}\n",
                     self.moves.len(),
                     bytes(copied),
@@ -421,7 +421,7 @@ impl<'a> Watch<'a> {
         };
         let (moved, stayed) = (count(true), count(false));
         if moved > 0 {
-            say(&format!("{moved} slots have moved in {:.1} s\n", self.began.elapsed().as_secs_f64()))?;
+            print(&format!("{moved} slots have moved in {:.1} s\n", self.began.elapsed().as_secs_f64()))?;
         }
         let failure = self.moves.keys().find_map(|id| match status.moves.end_of(*id) {
             Some(MoveEnd::Failed(why)) => Some(why.as_str()),
@@ -429,7 +429,7 @@ impl<'a> Watch<'a> {
         });
         match stayed {
             0 => Ok(()),
-            _ if was_cancelled => say(&format!("{stayed} slots stay where they were\n")),
+            _ if was_cancelled => print(&format!("{stayed} slots stay where they were\n")),
             _ => bail!(
                 "{stayed} slots stay where they were, with all their keys: {}",
                 failure.unwrap_or("their moves were cancelled")

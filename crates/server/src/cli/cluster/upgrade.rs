@@ -10,8 +10,8 @@ use kvorum_cluster::{Address, FEATURE_LEVEL, VersionOf};
 use kvorum_node::ClusterStatus;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::columns;
 use crate::cli::access::Admin;
+use crate::cli::output::columns;
 
 /// Time-out for the version of a server.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);

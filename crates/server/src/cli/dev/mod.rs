@@ -5,8 +5,7 @@
 //! reports a server that dies, but does not restart it. The logs of the servers go to files.
 
 mod children;
-pub(crate) mod plan;
-pub(crate) mod ports;
+mod plan;
 mod restore;
 mod tls;
 
@@ -26,15 +25,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::children::{Children, Ended};
 use self::plan::{Plan, PlannedServer, Wishes};
-use self::ports::PortError;
 use self::tls::TlsFolder;
 use super::access::Admin;
 use super::cluster::upgrade;
 use super::cluster::{self, Overview};
 use super::migrate;
+use super::output::{print, program, quoted};
+use super::process::lock::DirLock;
+use super::process::ports::{self, PortError};
+use super::process::signals::StopSignals;
 use super::resp::RespClient;
-use super::server::lock::DirLock;
-use super::server::signals::StopSignals;
 
 /// The port of a plain Redis.
 const REDIS_PORT: u16 = 6379;
@@ -121,12 +121,12 @@ pub(crate) fn run(args: Args) -> Result<()> {
     servers.iter_mut().for_each(|server| server.settings.clone_from(&settings));
     let usual = (plan.mode == Mode::Standalone && !args.prepare).then_some(REDIS_PORT);
     choose_leader_ports(&mut servers, plan.mode, args.leader_port, usual)?;
-    migrate::refuse_old_playground(&dir, &servers)?;
+    migrate::refuse_old_playground(&dir, servers.iter().map(PlannedServer::data_dir).collect())?;
     if args.prepare {
         plan.write(&dir)?;
         tls.iter().try_for_each(TlsFolder::write)?;
         let text = start_commands(&plan, &servers, &dir)?;
-        return std::io::stdout().write_all(text.as_bytes()).context("writing to standard output");
+        return print(&text);
     }
     // Check the ports first, because a plan that is refused must not be recorded for the next start.
     refuse_busy_ports(&servers)?;
@@ -486,38 +486,6 @@ fn start_commands(plan: &Plan, servers: &[PlannedServer], dir: &Path) -> Result<
     Ok(text)
 }
 
-/// The path of this program, relative to the current directory if possible, quoted for a shell.
-pub(super) fn program() -> Result<String> {
-    let program = std::env::current_exe().context("finding this program's file")?;
-    let here = std::env::current_dir().ok();
-    let shown = match here.and_then(|here| Some(program.strip_prefix(here).ok()?.to_owned())) {
-        Some(relative) => Path::new(".").join(relative),
-        None => program,
-    };
-    Ok(quoted(&shown.display().to_string()))
-}
-
-pub(super) fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:,=@%".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
-
 fn count(n: u16, what: &str) -> String {
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::quoted;
-
-    #[test]
-    fn words_are_quoted_for_a_shell_when_they_must_be() {
-        assert_eq!(quoted("./kvorum-data/server-1/kvorum.toml"), "./kvorum-data/server-1/kvorum.toml");
-        assert_eq!(quoted("my data"), "'my data'");
-        assert_eq!(quoted("it's"), r"'it'\''s'");
-    }
 }

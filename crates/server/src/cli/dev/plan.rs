@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use kvorum::{Config, HTTP_PORT_OFFSET, PEER_PORT_OFFSET, SentinelPort, Source};
 
+use crate::cli::output::quoted;
+
 /// Distance between the base ports of two servers.
 const PORTS_PER_SERVER: u16 = 100;
 pub(super) const RECORD: &str = "dev.toml";
@@ -239,6 +241,12 @@ impl PlannedServer {
         self.config.parent().expect("the configuration stands in the server's folder")
     }
 
+    /// Its data directory, which the user may have changed in its configuration file.
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        let config = Config::load(Some(&self.config), &|_| None, Source::default());
+        config.map_or_else(|_| self.dir().to_owned(), |config| config.dir.components().collect())
+    }
+
     /// Address of its peer port, which `kvorum cluster` uses.
     pub(crate) fn peer_addr(&self) -> String {
         format!("{}:{}", Self::HOST, self.base_port + PEER_PORT_OFFSET)
@@ -257,13 +265,10 @@ impl PlannedServer {
 
     /// The arguments that start it, for a shell.
     pub(crate) fn arguments(&self) -> String {
-        let config = super::quoted(&self.config.display().to_string());
-        [
-            vec![format!("server --config {config}")],
-            self.flags().iter().map(|flag| super::quoted(flag)).collect(),
-        ]
-        .concat()
-        .join(" ")
+        let config = quoted(&self.config.display().to_string());
+        [vec![format!("server --config {config}")], self.flags().iter().map(|flag| quoted(flag)).collect()]
+            .concat()
+            .join(" ")
     }
 
     /// The client ports that its replicas may have.

@@ -4,10 +4,8 @@
 //! or SIGINT it transfers its leaderships, stops and exits with 0. On SIGHUP it reads the configuration again.
 //! If it cannot start, it prints one line on standard error and exits with 1. A server that no longer trusts its data directory starts again by itself, in the same process.
 
-pub(crate) mod lock;
 mod logging;
 mod reload;
-pub(crate) mod signals;
 mod systemd;
 
 use std::io;
@@ -24,12 +22,12 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use self::lock::DirLock;
 use self::logging::Log;
 use self::reload::Reloads;
-use self::signals::StopSignals;
 use super::config::Sources;
-use super::dev::ports::{self, PortError};
+use super::process::lock::DirLock;
+use super::process::ports::{self, PortError};
+use super::process::signals::StopSignals;
 
 /// How long a server that stops may take to finish with its clients, to transfer its leaderships and to close its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -81,7 +79,7 @@ enum Ended {
 fn start_again() -> Result<()> {
     let program = process::executable().context("finding the path of this binary")?;
     info!("starting again");
-    let mut args = super::ARGUMENTS.iter().cloned();
+    let mut args = super::process::ARGUMENTS.iter().cloned();
     let error = std::process::Command::new(&program).arg0(args.next().unwrap_or_default()).args(args).exec();
     Err(error).with_context(|| format!("starting {} again", program.display()))
 }

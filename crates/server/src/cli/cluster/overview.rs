@@ -1,0 +1,232 @@
+//! The state of a cluster as one server reports it.
+//!
+//! `kvorum cluster status --json` serializes [`Overview`], so its field names are a stable interface.
+
+use anyhow::{Context, Result};
+use kvorum_cluster::{Address, ServerState};
+use kvorum_node::{Build, ClusterStatus, ShardStatus};
+use serde::Serialize;
+
+use super::health::Health;
+use crate::cli::access::Admin;
+
+/// The state of a cluster, as one of its servers sees it.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub(crate) struct Overview {
+    /// Identity of the cluster.
+    pub(crate) cluster_id: String,
+    /// `cluster` or `standalone`.
+    pub(crate) mode: String,
+    /// `quorum-fsync`, `quorum-memory` or `none`.
+    pub(crate) durability: String,
+    /// Version of the topology.
+    pub(crate) topology_version: u64,
+    /// The servers, by id.
+    pub(crate) servers: Vec<ServerRow>,
+    /// The shards, by id.
+    pub(crate) shards: Vec<ShardRow>,
+    /// Replicas that are being added or removed, or are still to be removed, as text; empty when nothing is left to do.
+    pub(crate) to_do: Vec<String>,
+    /// The active feature level.
+    pub(crate) level: u16,
+    /// Says that an upgrade is under way or waits to be finished.
+    pub(crate) upgrade: Option<String>,
+    /// `well`, `risk` or `bad`, as the exit code without `--json` tells it.
+    pub(crate) health: Health,
+    /// The problems, as in the console's JSON.
+    pub(crate) problems: Vec<serde_json::Value>,
+}
+
+/// A server of an [`Overview`].
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub(crate) struct ServerRow {
+    /// Number of the server, from 1.
+    pub(crate) id: u64,
+    /// Host at which clients reach it.
+    pub(crate) host: String,
+    /// Its first client port at that host.
+    pub(crate) base_port: u16,
+    /// `host:port` at which the other servers reach it.
+    pub(crate) peer: String,
+    /// Whether it answers.
+    pub(crate) up: bool,
+    /// `settled`; `settling` while it gets its share of replicas; `leaving` or `leaving-with-fewer`; `away` when it has been down so long that its
+    /// replicas are replaced on other servers; `gone` when an operator removed it.
+    pub(crate) tenure: ServerState,
+    /// Whether its disk is full, so that its data cannot grow.
+    pub(crate) disk_full: bool,
+    /// The program that it runs, or ran last; `None` when that is not known.
+    pub(crate) build: Option<Build>,
+    /// Its zone.
+    pub(crate) zone: Option<String>,
+}
+
+/// A shard of an [`Overview`].
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub(crate) struct ShardRow {
+    /// Number of the shard, from 0.
+    pub(crate) id: u16,
+    /// Its slots, as `0-5460`, several ranges joined by commas.
+    pub(crate) slots: String,
+    /// The highest known term.
+    pub(crate) term: u64,
+    /// Its replicas.
+    pub(crate) replicas: Vec<ReplicaRow>,
+}
+
+/// A replica of a [`ShardRow`].
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub(crate) struct ReplicaRow {
+    /// Number of its server.
+    #[serde(skip)]
+    server: u64,
+    /// Number of the replica.
+    pub(crate) id: u64,
+    /// `host:port` of its client port.
+    pub(crate) addr: String,
+    /// `leader`, `follower`, `candidate`, `learner`; `deposed` for a former leader that does not know yet that another
+    /// replica leads; `failed` for a replica that stopped; `distrusted` for a replica that is not opened because its log
+    /// may have lost its end; `unreachable` when its server does not answer.
+    pub(crate) role: String,
+    /// Index of the last log entry it has applied.
+    pub(crate) applied: Option<u64>,
+    /// How many entries it is behind its leader.
+    pub(crate) lag: Option<u64>,
+    /// Why the replica stopped, if it did.
+    pub(crate) failed: Option<String>,
+}
+
+/// The state of the cluster, as the server at this peer address sees it.
+pub(crate) async fn overview(admin: &Admin, peer: &str) -> Result<Overview> {
+    let status = admin.connect(peer).await?.status().await?;
+    Ok(Overview::from(status))
+}
+
+/// The state of the cluster, as the first of these servers that answers sees it.
+pub(crate) async fn first_overview(admin: &Admin, peers: &[String]) -> Result<Overview> {
+    let mut last = None;
+    for peer in peers {
+        match overview(admin, peer).await {
+            Ok(overview) => return Ok(overview),
+            Err(e) => last = Some(e),
+        }
+    }
+    Err(last.unwrap_or_else(|| anyhow::anyhow!("no server was named")))
+}
+
+impl Overview {
+    /// Whether the server with this peer address answers.
+    pub(crate) fn is_up(&self, peer_addr: &str) -> bool {
+        self.servers.iter().any(|s| s.up && s.peer == peer_addr)
+    }
+}
+
+impl ShardRow {
+    /// `host:port` of the leader's client port.
+    pub(crate) fn leader_addr(&self) -> Option<&str> {
+        self.replicas.iter().find(|r| r.role == "leader").map(|r| r.addr.as_str())
+    }
+
+    /// `host:port` of each other replica's client port.
+    pub(crate) fn follower_addrs(&self) -> Vec<&str> {
+        self.replicas.iter().filter(|r| r.role != "leader").map(|r| r.addr.as_str()).collect()
+    }
+
+    /// The replica at `addr`; without an address, the follower that lags least.
+    pub(super) fn transfer_target(&self, addr: Option<&str>) -> Result<&ReplicaRow> {
+        match addr {
+            Some(addr) => {
+                let wanted = addr.parse::<Address>().context("--to")?.to_string();
+                let replica = self.replicas.iter().find(|replica| replica.addr == wanted);
+                replica.with_context(|| format!("--to {addr}: no replica of shard {} is there", self.id))
+            }
+            None => {
+                let followers = self.replicas.iter().filter(|replica| replica.role == "follower");
+                let transfer_target = followers.min_by_key(|replica| replica.lag.unwrap_or(u64::MAX));
+                transfer_target.with_context(|| format!("shard {} has no follower that could lead", self.id))
+            }
+        }
+    }
+
+    /// `host:port` of its replica on a server.
+    pub(crate) fn addr_on(&self, server: u64) -> Option<&str> {
+        self.replicas.iter().find(|replica| replica.server == server).map(|replica| replica.addr.as_str())
+    }
+}
+
+impl From<ClusterStatus> for Overview {
+    fn from(status: ClusterStatus) -> Overview {
+        let servers: Vec<ServerRow> = status
+            .servers
+            .into_iter()
+            .map(|server| ServerRow {
+                id: server.id,
+                host: server.host,
+                base_port: server.base_port,
+                peer: server.peer,
+                up: server.up,
+                tenure: server.tenure,
+                disk_full: server.disk_full,
+                build: server.build,
+                zone: server.zone,
+            })
+            .collect();
+        let shards: Vec<ShardRow> =
+            status.shards.into_iter().map(|shard| shard_row(shard, &servers)).collect();
+        Overview {
+            health: status.problems.as_deref().map_or_else(|| health_of_shards(&shards), Health::of_problems),
+            problems: status.problems.unwrap_or_default(),
+            cluster_id: status.cluster_id,
+            mode: status.mode.to_string(),
+            durability: status.durability.to_string(),
+            topology_version: status.topology_version,
+            servers,
+            shards,
+            to_do: status.to_do,
+            level: status.level,
+            upgrade: status.upgrade,
+        }
+    }
+}
+
+fn shard_row(shard: ShardStatus, servers: &[ServerRow]) -> ShardRow {
+    // Only a replica that reports itself as leader, and was also announced last, counts as the leader.
+    let leader = shard.replicas.iter().find(|r| Some(r.replica) == shard.leader && r.role == "leader");
+    let (leader, committed) = (leader.map(|r| r.replica), leader.map(|r| r.committed));
+    let replicas = shard.replicas.iter().map(|replica| {
+        let answers = replica.role != "unreachable" && replica.role != "distrusted";
+        let role = match replica.role.as_str() {
+            "distrusted" => "distrusted",
+            _ if replica.failed.is_some() => "failed",
+            "leader" if Some(replica.replica) != leader => "deposed",
+            role => role,
+        };
+        let addr = match servers.iter().find(|server| server.id == replica.server) {
+            Some(server) => Address::new(&server.host, replica.port(server.base_port)).into(),
+            None => format!("server {}", replica.server),
+        };
+        ReplicaRow {
+            id: replica.replica,
+            server: replica.server,
+            addr,
+            role: role.to_owned(),
+            applied: answers.then_some(replica.applied),
+            lag: committed.filter(|_| answers).map(|committed| committed.saturating_sub(replica.applied)),
+            failed: replica.failed.clone(),
+        }
+    });
+    let replicas = replicas.collect();
+    ShardRow { id: shard.id, slots: shard.slots, term: shard.term, replicas }
+}
+
+/// The health by the roles of the replicas, for a server that names no problems.
+fn health_of_shards(shards: &[ShardRow]) -> Health {
+    let levels = shards.iter().map(|shard| match shard.leader_addr() {
+        None => Health::Bad,
+        Some(_) if shard.replicas.iter().all(|replica| matches!(&*replica.role, "leader" | "follower")) => {
+            Health::Well
+        }
+        Some(_) => Health::Risk,
+    });
+    levels.max().unwrap_or(Health::Well)
+}

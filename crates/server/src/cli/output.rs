@@ -1,0 +1,62 @@
+//! Output shared by the commands: standard output, tables, and shell commands for the user to paste.
+
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+/// Writes to standard output. Unlike `print!`, it returns an error if the pipe is closed.
+pub(super) fn print(text: &str) -> Result<()> {
+    std::io::stdout().write_all(text.as_bytes()).context("writing to standard output")
+}
+
+/// Formats rows as a table with headings. Each column is as wide as its widest cell.
+pub(super) fn columns(text: &mut String, headings: &[&str], rows: Vec<Vec<String>>) {
+    let widths: Vec<usize> = headings
+        .iter()
+        .enumerate()
+        .map(|(i, h)| rows.iter().map(|row| row[i].chars().count()).chain([h.len()]).max().unwrap_or(0))
+        .collect();
+    let headings = headings.iter().map(|h| (*h).to_owned()).collect();
+    for row in [headings].into_iter().chain(rows) {
+        let mut line = String::new();
+        for (cell, width) in row.iter().zip(&widths) {
+            let _ = write!(line, "{cell:width$}  ");
+        }
+        text.push_str(line.trim_end());
+        text.push('\n');
+    }
+}
+
+/// The path of this program, relative to the current directory if possible, quoted for a shell.
+pub(super) fn program() -> Result<String> {
+    let program = std::env::current_exe().context("finding this program's file")?;
+    let here = std::env::current_dir().ok();
+    let shown = match here.and_then(|here| Some(program.strip_prefix(here).ok()?.to_owned())) {
+        Some(relative) => Path::new(".").join(relative),
+        None => program,
+    };
+    Ok(quoted(&shown.display().to_string()))
+}
+
+pub(super) fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:,=@%".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::quoted;
+
+    #[test]
+    fn words_are_quoted_for_a_shell_when_they_must_be() {
+        assert_eq!(quoted("./kvorum-data/server-1/kvorum.toml"), "./kvorum-data/server-1/kvorum.toml");
+        assert_eq!(quoted("my data"), "'my data'");
+        assert_eq!(quoted("it's"), r"'it'\''s'");
+    }
+}
