@@ -499,7 +499,7 @@ impl Shard {
             (Upload::NotNeeded, None)
         };
         let cancellation = Cancellation::default();
-        let has_company = self.0.concurrency.is_likely();
+        let has_concurrent_writers = self.0.concurrency.is_likely();
         let submission = Submission {
             batch,
             out,
@@ -507,7 +507,7 @@ impl Shard {
             upload,
             permit: None,
             cancellation: cancellation.clone(),
-            has_company,
+            has_concurrent_writers,
             drafts: VecDeque::new(),
         };
         // Do not wait for room in the queue: this keeps batches in the order in which they are submitted. When the

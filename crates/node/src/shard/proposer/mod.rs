@@ -272,9 +272,9 @@ impl Proposer {
             }
             // Clients that were answered together send their next requests together. Their connections are ready to run, and
             // submit before this task runs again.
-            let has_company = !uploads.goes_first && waiting.iter().any(|submission| submission.has_company);
+            let has_concurrent_writers = !uploads.goes_first && waiting.iter().any(|submission| submission.has_concurrent_writers);
             let mut before = 0;
-            while in_flight.is_empty() && has_company && waiting.len() > before {
+            while in_flight.is_empty() && has_concurrent_writers && waiting.len() > before {
                 before = waiting.len();
                 tokio::task::yield_now().await;
                 while let Ok(submission) = submissions.try_recv() {

@@ -22,7 +22,7 @@ pub(crate) struct Submission {
     /// Started when the batch goes into an entry; cancelled when the batch reaches its time-out before that.
     pub(crate) cancellation: Cancellation,
     /// Whether other clients probably submit batches at the same time.
-    pub(crate) has_company: bool,
+    pub(crate) has_concurrent_writers: bool,
     /// The replies of the commands that have run in a trial, in order.
     pub(crate) drafts: VecDeque<Draft>,
 }
