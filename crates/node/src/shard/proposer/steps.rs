@@ -1,7 +1,10 @@
-//! Proposes the steps of moves of slots, and pauses the writes for them. Steps go through the proposer, so that none comes between a trial and its
-//! entry. They have their own limit of entries in flight, at the source, and take no place from clients.
+//! Proposes the steps of slot migrations, and receives their requests to pause or throttle writes.
+//!
+//! Steps go through the proposer so that none comes between a script's execution and its entry. The migration
+//! source limits their entries in flight; they do not count against the limit for clients.
 
-use super::{ENTRY_BYTES, OVERHEAD_BYTES, Proposer};
+use super::scheduler::Event;
+use super::{OVERHEAD_BYTES, Proposer};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -40,37 +43,38 @@ pub(crate) struct Pause {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum StepError {
     /// Indefinite.
-    #[error("the replica does not lead, or no majority answered in time")]
+    #[error("the replica is not the leader, or a majority did not respond in time")]
     NotLeader,
     /// Definite.
-    #[error("the servers of the target have no room on their disks or in their memory")]
+    #[error("the servers of the target shard are out of disk space or memory")]
     Full,
+}
+
+/// The next thing that a slot migration needs from the proposer's task.
+pub(super) enum MigrationInput {
+    /// Propose these steps.
+    Steps(Steps),
+    /// Pass this event to the scheduler.
+    Event(Event),
 }
 
 /// The proposer's end of the requests.
 pub(super) struct Controls {
     requests: mpsc::UnboundedReceiver<Control>,
     pause: Option<Pause>,
-    redo_limit: Option<u64>,
     waiting: VecDeque<Steps>,
     pub(super) in_flight: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
 impl Controls {
     pub(super) fn new(requests: mpsc::UnboundedReceiver<Control>) -> Controls {
-        Controls {
-            requests,
-            pause: None,
-            redo_limit: None,
-            waiting: VecDeque::new(),
-            in_flight: FuturesUnordered::new(),
-        }
+        Controls { requests, pause: None, waiting: VecDeque::new(), in_flight: FuturesUnordered::new() }
     }
 
-    /// The next steps; `None` after any other event. Steps are held while scripts wait for an idle log.
-    pub(super) async fn next(&mut self, holds_steps: bool) -> Option<Steps> {
-        if !holds_steps && !self.waiting.is_empty() {
-            return self.waiting.pop_front();
+    /// Waits for the next input. With `holds_steps`, steps are queued instead of returned. Cancel-safe.
+    pub(super) async fn next(&mut self, holds_steps: bool) -> MigrationInput {
+        if !holds_steps && let Some(steps) = self.waiting.pop_front() {
+            return MigrationInput::Steps(steps);
         }
         let resumed = async {
             match &mut self.pause {
@@ -78,39 +82,37 @@ impl Controls {
                 None => pending().await,
             }
         };
-        tokio::select! {
+        let event = tokio::select! {
             biased;
-            () = resumed => self.pause = None,
-            Some(()) = self.in_flight.next() => {}
+            () = resumed => {
+                self.pause = None;
+                Event::Resumed
+            }
+            Some(()) = self.in_flight.next() => Event::MigrationEntryCompleted,
             Some(request) = self.requests.recv() => match request {
-                Control::Propose(steps) => self.waiting.push_back(steps),
-                Control::Pause(pause) => self.pause = Some(pause),
-                Control::LimitRedo(offset) => self.redo_limit = offset,
+                Control::Propose(steps) => {
+                    self.waiting.push_back(steps);
+                    Event::Woken
+                }
+                Control::Pause(pause) => {
+                    self.pause = Some(pause);
+                    Event::Paused
+                }
+                Control::LimitRedo(offset) => Event::RedoLimitChanged(offset),
             },
+        };
+        MigrationInput::Event(event)
+    }
+
+    /// Tells the migration that requested the pause that no write is in flight.
+    pub(super) fn confirm_pause(&mut self) {
+        if let Some(drained) = self.pause.as_mut().and_then(|pause| pause.drained.take()) {
+            let _ = drained.send(());
         }
-        None
-    }
-
-    pub(super) fn is_paused(&self) -> bool {
-        self.pause.is_some()
-    }
-
-    /// No entry is in flight.
-    pub(super) fn drained(&mut self) {
-        let _ = self.pause.as_mut().and_then(|pause| pause.drained.take()).map(|drained| drained.send(()));
     }
 }
 
 impl Proposer {
-    /// Whether a slot migration admits no further entry. Those in flight are not in the redo stream yet, and
-    /// count as full.
-    pub(super) fn is_throttled(&self, controls: &Controls, entries_in_flight: usize) -> bool {
-        controls.redo_limit.is_some_and(|limit| {
-            let recorded = self.replica.with(|machine| machine.keyspace().redo_offset());
-            recorded + (entries_in_flight * ENTRY_BYTES) as u64 >= limit
-        })
-    }
-
     pub(super) async fn propose_steps(
         &self,
         Steps { steps, piece, applied }: Steps,

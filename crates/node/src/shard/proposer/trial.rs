@@ -1,11 +1,13 @@
-//! Turns batches with scripts into an entry: tries them, and proposes their writes behind a guard.
+//! Executes batches with scripts speculatively (a *trial*), and proposes their writes behind a guard.
 //!
-//! Contract: a trial begins when every entry of the log is applied, and no other batch is proposed while its entry is in flight. So the guard
-//! nearly always holds, and batches whose entry is skipped can be tried again at their old place in the order.
+//! A trial starts when the whole log is applied, and no other batch is proposed while its entry is in flight.
+//! The guard therefore almost always holds, and the batches of a skipped entry can be retried in order.
 
+use super::entry::{InFlight, entry_length};
+use super::scheduler::EntryPlan;
 use super::submission::{Submission, Upload};
-use super::upload::{UploadError, Uploader};
-use super::{InFlight, OVERHEAD_BYTES, Proposer, TICK_LIMIT, TICK_PER_WRITE, Uploads, entry_length};
+use super::upload::{UploadError, Uploader, Uploads};
+use super::{OVERHEAD_BYTES, Proposer, TICK_LIMIT, TICK_PER_WRITE};
 use crate::shard::state::{Pending, Tried};
 use bytes::Bytes;
 use kvorum_cluster::{EntryBuilder, Header};
@@ -17,20 +19,21 @@ use std::time::Duration;
 /// A script that has run for longer is not passed on to the next leader, because it may be a runaway.
 const PASSED_ON: Duration = Duration::from_millis(100);
 
-/// Number of waiting batches for the next entry, and whether it needs a trial. An entry has a trial or an uploaded write, not both.
-pub(super) fn next_entry(waiting: &[Submission], level: u16) -> (usize, bool) {
+/// Selects the batches of the next entry. An entry never has both scripts and an uploaded write.
+pub(super) fn next_entry(waiting: &[Submission], level: u16) -> EntryPlan {
     let fitting = &waiting[..entry_length(waiting)];
     let Some(script) = fitting.iter().position(|submission| submission.needs_trial(level)) else {
-        return (fitting.len(), false);
+        return EntryPlan::Commands(fitting.len());
     };
     match fitting.iter().position(|submission| !matches!(submission.upload, Upload::NotNeeded)) {
-        Some(upload) if upload < script => (script, false),
-        upload => (upload.unwrap_or(fitting.len()), true),
+        Some(upload) if upload < script => EntryPlan::Commands(script),
+        upload => EntryPlan::Scripts(upload.unwrap_or(fitting.len())),
     }
 }
 
 impl Proposer {
-    /// Whether the state is the one that the next entry will meet.
+    /// Whether the next entry will be applied to the current state. Requests a tick if the shard's feature
+    /// level has to be raised first.
     pub(super) fn is_drained(&self) -> bool {
         if self.replica.level() < self.replica.active_level() {
             self.replica.tick_wanted.notify_one();
@@ -40,7 +43,8 @@ impl Proposer {
         self.replica.with(|machine| machine.applied() >= Some(last))
     }
 
-    /// Tries the first `length` batches. Takes those that it answers or proposes out of `waiting`, and returns the number of the latter.
+    /// Tries the first `length` batches. Removes those that it answers or proposes from `waiting`, and
+    /// returns the number proposed.
     pub(super) async fn try_scripts(
         &self,
         waiting: &mut Vec<Submission>,
@@ -74,7 +78,7 @@ impl Proposer {
             self.replica.try_aside(header, &mut taken[0], leads)
         }));
         let Ok(Tried { mut parts, batches, halt, next_index, is_idle }) = tried else {
-            self.replica.condemn("a command panicked in the trial of a script".to_owned());
+            self.replica.condemn("a command panicked during speculative script execution".to_owned());
             taken.into_iter().for_each(Submission::unknown);
             return None;
         };
@@ -102,14 +106,12 @@ impl Proposer {
         self.replica.after_trial().await;
         if is_large {
             stall.get_or_insert_with(|| self.replica.scripts.stall(&taken[0]));
-            uploads.is_displaced = uploads.running.is_some();
-            uploads.goes_first |= uploads.is_displaced || waiting.iter().any(Submission::is_uploaded);
-            waiting.iter_mut().for_each(Submission::upload_again);
+            uploads.displace(waiting);
         }
         let entry = self.guarded(header, next_index, parts.parts(), is_large).await;
         drop(stall);
         match entry {
-            Ok(entry) => Some((taken.len(), self.send(entry, Pending::new(taken)).await)),
+            Ok(entry) => Some((taken.len(), self.propose_client_entry(entry, Pending::new(taken)).await)),
             Err(error) => {
                 taken.into_iter().for_each(match error {
                     UploadError::NoSpace => Submission::no_space,

@@ -1,23 +1,26 @@
-//! Sends a write that is too large for one entry through the log in chunks. A later entry then runs the write.
+//! Replicates a write that is too large for one entry in chunks. A later entry then executes the write.
 //!
-//! Contract: no client sees an effect of an upload. If it fails, the write did not run, so every error is definite.
-//! Each shard runs one upload at a time, because the chunks of a second one would displace those of the first. Other
-//! entries can be proposed between the chunks, so a large write does not block the shard. For the same reason, the
-//! payload of a RESTORE is decoded before its upload.
+//! An upload has no visible effect, so every error is definite. Each shard runs one upload at a time, because
+//! the chunks of a second would displace those of the first. A large write does not block the shard: other
+//! entries can be proposed between its chunks, and a RESTORE payload is decoded before the upload.
 
 use crate::shard::batch::Batch;
 use crate::shard::proposer::{
+    Proposer,
     admission::UploadPermit,
     header,
-    submission::{ReplySender, Submission},
+    submission::{ReplySender, Submission, Upload},
 };
 use crate::shard::state::ShardState;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::{CHUNKED_BYTES_MAX, EntryBuilder, Header};
 use kvorum_keyspace::Decoded;
 use kvorum_raft::wal::{Purpose, Wal};
 use kvorum_raft::{Environment, Group, Proposal, ProposeError, blocking};
+use std::collections::VecDeque;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +30,103 @@ const CHUNKS_IN_FLIGHT: usize = 2;
 /// Bytes of a chunk's entry besides the chunk, at most.
 const OVERHEAD_BYTES: usize = 96;
 
-/// Everything that an upload works with.
+/// The submissions with large writes. At most one is being uploaded.
+#[derive(Default)]
+pub(super) struct Uploads {
+    queue: VecDeque<Submission>,
+    running: Option<BoxFuture<'static, (Submission, Result<(), UploadError>)>>,
+    /// The chunks of a script entry have displaced those of the running upload.
+    is_displaced: bool,
+    has_priority: bool,
+}
+
+impl Uploads {
+    /// Whether new batches must wait for the uploads, so that large script entries cannot starve them.
+    pub(super) fn has_priority(&self) -> bool {
+        self.has_priority
+    }
+
+    /// Takes the submissions with large writes out of `waiting`, and starts the next upload if possible.
+    pub(super) fn start_next(&mut self, proposer: &Proposer, waiting: &mut Vec<Submission>) {
+        self.queue.extend(waiting.extract_if(.., |submission| submission.wants_upload()));
+        self.queue.retain(|submission| !submission.is_unwanted());
+        // The chunks of another upload would displace those of an uploaded write that is not proposed yet.
+        if self.running.is_none()
+            && !self.queue.is_empty()
+            && !waiting.iter().any(Submission::is_uploaded)
+            && let Some(submission) = self.queue.pop_front()
+        {
+            self.running = Some(Box::pin(proposer.uploader().run(submission)));
+        }
+        self.has_priority &= self.running.is_some();
+    }
+
+    /// Waits until the running upload ends. Cancel-safe.
+    pub(super) async fn next(&mut self) -> (Submission, Result<(), UploadError>) {
+        let Some(running) = &mut self.running else { return pending().await };
+        let ended = running.await;
+        self.running = None;
+        ended
+    }
+
+    /// Returns a completed upload to `waiting`, or answers a failed one.
+    pub(super) fn finish(
+        &mut self,
+        mut submission: Submission,
+        outcome: Result<(), UploadError>,
+        waiting: &mut Vec<Submission>,
+    ) {
+        if std::mem::take(&mut self.is_displaced) {
+            submission.upload_again();
+        }
+        match outcome {
+            Ok(()) => waiting.push(submission),
+            Err(UploadError::NotLeader) => submission.not_leader(),
+            Err(UploadError::TooLarge) => submission.too_large(),
+            Err(UploadError::NoSpace) if submission.batch.ends_in_growth() => {
+                // The other commands of the batch have outcomes of their own.
+                submission.upload = Upload::Refused;
+                submission.refuse_growth(true);
+                waiting.push(submission);
+            }
+            Err(UploadError::NoSpace) => submission.no_space(),
+            Err(UploadError::OutOfMemory) => submission.out_of_memory(),
+            Err(UploadError::Unwanted) => {}
+        }
+    }
+
+    /// A script entry is about to replace the chunks in the log, so their write must be uploaded again.
+    pub(super) fn displace(&mut self, waiting: &mut [Submission]) {
+        self.is_displaced = self.running.is_some();
+        self.has_priority |= self.is_displaced || waiting.iter().any(Submission::is_uploaded);
+        for submission in waiting {
+            submission.upload_again();
+        }
+    }
+
+    /// Rejects the submissions whose upload has not started.
+    pub(super) fn reject_queued(&mut self) {
+        for submission in self.queue.drain(..) {
+            submission.not_leader();
+        }
+    }
+}
+
+impl Proposer {
+    pub(super) fn uploader(&self) -> Uploader {
+        Uploader {
+            group: self.group.clone(),
+            replica: Arc::clone(&self.replica),
+            wal: self.wal.clone(),
+            environment: self.environment.clone(),
+            chunk_bytes: self.chunk_bytes,
+            timeout: self.timeout,
+            header: None,
+        }
+    }
+}
+
+/// The components and settings of an upload.
 #[derive(Clone)]
 pub(crate) struct Uploader {
     pub(crate) group: Group,

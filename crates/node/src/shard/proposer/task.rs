@@ -1,0 +1,319 @@
+//! The proposer's task. It owns the queues and timers, and performs the actions of the [`Scheduler`].
+
+use super::entry::{self, Completion, InFlight};
+use super::scheduler::{Action, EntryPlan, Event, Scheduler, ShardView, TICK_INTERVAL, TimerChanges};
+use super::steps::{Controls, MigrationInput, Steps};
+use super::submission::Submission;
+use super::upload::Uploads;
+use super::{Proposer, QUEUE_BATCHES, linger, trial};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use kvorum_cluster::EntryBuilder;
+use kvorum_raft::NotLeased;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Interval, MissedTickBehavior, Sleep, sleep};
+use tracing::debug;
+
+/// How often waiting scripts poll for entries whose completion does not wake this task.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Minimum interval between checksum comparisons.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct ProposerTask {
+    scheduler: Scheduler,
+    linger_timer: Pin<Box<Sleep>>,
+    tick_timer: Interval,
+    /// When a checksum comparison was last considered.
+    last_check: Duration,
+    uploads: Uploads,
+    /// Batches that have been received but not proposed, in order.
+    waiting: Vec<Submission>,
+    in_flight: FuturesUnordered<InFlight>,
+    controls: Controls,
+    submissions: mpsc::Receiver<Submission>,
+    proposer: Arc<Proposer>,
+}
+
+impl ProposerTask {
+    pub(super) fn new(
+        proposer: Arc<Proposer>,
+        submissions: mpsc::Receiver<Submission>,
+        controls: Controls,
+    ) -> ProposerTask {
+        let mut tick_timer = tokio::time::interval(TICK_INTERVAL);
+        tick_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ProposerTask {
+            scheduler: Scheduler::default(),
+            linger_timer: Box::pin(sleep(Duration::ZERO)),
+            tick_timer,
+            last_check: proposer.environment.now(),
+            uploads: Uploads::default(),
+            waiting: Vec::new(),
+            in_flight: FuturesUnordered::new(),
+            controls,
+            submissions,
+            proposer,
+        }
+    }
+
+    /// Runs until the submission channel closes and all entries in flight have completed.
+    pub(super) async fn run(mut self) {
+        let mut action = Action::Wait;
+        while let Some(event) = self.perform(action).await {
+            let shard = LiveShard { proposer: &self.proposer, waiting: &self.waiting };
+            action = self.scheduler.on_event(event, &shard);
+            debug_assert_eq!(self.scheduler.entries_in_flight(), self.in_flight.len());
+        }
+        debug!("stopping the proposer");
+        self.uploads.reject_queued();
+        while let Some(completion) = self.in_flight.next().await {
+            if let Completion::Client(pending, outcome) = completion {
+                for submission in entry::settle(&pending, outcome) {
+                    submission.not_leader();
+                }
+            }
+        }
+    }
+
+    /// Returns the result of the action, or `None` if the submission channel has closed.
+    async fn perform(&mut self, action: Action) -> Option<Event> {
+        Some(match action {
+            Action::Wait => self.wait().await?,
+            Action::ConfirmPause => {
+                self.controls.confirm_pause();
+                self.wait().await?
+            }
+            Action::SetTimers(changes) => self.set_timers(changes),
+            Action::ProposeTick => {
+                self.propose_maintenance(self.proposer.requested_tick()).await;
+                Event::MaintenanceProposed
+            }
+            Action::RunMaintenance(interval) => self.run_maintenance(interval).await,
+            Action::RefreshQueue => self.refresh_queue().await,
+            Action::RejectWaiting => {
+                for submission in self.waiting.drain(..) {
+                    submission.not_leader();
+                }
+                Event::BatchesRejected
+            }
+            Action::ServeReads => {
+                self.proposer.serve_reads(&mut self.waiting);
+                Event::ReadsServed
+            }
+            Action::Evict(plan) => match self.proposer.eviction_entry() {
+                Some(entry) => {
+                    self.propose_maintenance(entry).await;
+                    Event::EvictionProposed
+                }
+                None => Event::NothingToEvict(plan),
+            },
+            Action::Propose(EntryPlan::Commands(batches)) => self.propose_commands(batches).await,
+            Action::Propose(EntryPlan::Scripts(batches)) => self.propose_scripts(batches).await,
+        })
+    }
+
+    async fn wait(&mut self) -> Option<Event> {
+        let is_leader = self.proposer.leads();
+        let may_tick = is_leader && self.scheduler.accepts_ticks();
+        let may_receive = self.waiting.len() < QUEUE_BATCHES && !self.uploads.has_priority();
+        let is_draining = self.scheduler.is_draining();
+        let polls_log = is_draining && self.in_flight.is_empty();
+        Some(tokio::select! {
+            biased;
+            Some(completion) = self.in_flight.next() => self.complete(completion),
+            () = self.linger_timer.as_mut(), if self.scheduler.is_lingering() => Event::LingerExpired,
+            input = self.controls.next(is_draining) => match input {
+                MigrationInput::Steps(steps) => self.propose_steps(steps).await,
+                MigrationInput::Event(event) => event,
+            },
+            received = self.submissions.recv_many(&mut self.waiting, QUEUE_BATCHES), if may_receive => {
+                if received == 0 {
+                    return None;
+                }
+                Event::Woken
+            }
+            (submission, outcome) = self.uploads.next(), if !is_draining => {
+                self.uploads.finish(submission, outcome, &mut self.waiting);
+                Event::Woken
+            }
+            // The async block avoids creating a timer while this branch is disabled.
+            () = async { sleep(DRAIN_INTERVAL).await }, if polls_log => Event::Woken,
+            () = self.proposer.replica.leads.notified(), if !is_leader => Event::Woken,
+            () = self.proposer.replica.tick_wanted.notified(), if may_tick => Event::TickRequested,
+            _ = self.tick_timer.tick(), if may_tick => Event::TickTimerFired,
+        })
+    }
+
+    fn complete(&mut self, completion: Completion) -> Event {
+        match completion {
+            Completion::Client(pending, outcome) => {
+                self.waiting.splice(..0, entry::settle(&pending, outcome));
+                Event::ClientEntryCompleted
+            }
+            Completion::Maintenance { is_applied } => Event::MaintenanceEntryCompleted { is_applied },
+        }
+    }
+
+    fn set_timers(&mut self, changes: TimerChanges) -> Event {
+        if changes.tick_now {
+            self.tick_timer.reset_immediately();
+        }
+        if changes.end_quiet_period {
+            self.tick_timer.reset_at(self.proposer.environment.next_turn(TICK_INTERVAL));
+        }
+        if changes.start_linger {
+            self.linger_timer.set(sleep(linger::TIMEOUT));
+        }
+        Event::TimersSet
+    }
+
+    async fn refresh_queue(&mut self) -> Event {
+        // Clients that were answered together send their next requests together. Yielding lets their
+        // connections submit in time for the same entry.
+        let expects_more = self.in_flight.is_empty()
+            && !self.uploads.has_priority()
+            && self.waiting.iter().any(|submission| submission.has_concurrent_writers);
+        let mut collected = 0;
+        while expects_more && self.waiting.len() > collected {
+            collected = self.waiting.len();
+            tokio::task::yield_now().await;
+            while let Ok(submission) = self.submissions.try_recv() {
+                self.waiting.push(submission);
+            }
+        }
+        self.waiting.retain(|submission| !submission.is_unwanted());
+        if !self.waiting.is_empty() {
+            let is_full = !self.proposer.may_grow();
+            for submission in &mut self.waiting {
+                submission.refuse_growth(is_full);
+            }
+        }
+        self.uploads.start_next(&self.proposer, &mut self.waiting);
+        Event::QueueRefreshed
+    }
+
+    async fn propose_commands(&mut self, batches: usize) -> Event {
+        let rest = self.waiting.split_off(batches);
+        let submissions = std::mem::replace(&mut self.waiting, rest);
+        self.proposer.record_clients(batches);
+        let Some((entry, pending)) = self.proposer.client_entry(submissions, self.in_flight.is_empty())
+        else {
+            return Event::BatchesRejected;
+        };
+        let proposal = self.proposer.propose_client_entry(entry, pending).await;
+        self.in_flight.push(proposal);
+        Event::CommandsProposed
+    }
+
+    async fn propose_scripts(&mut self, batches: usize) -> Event {
+        let proposed = self.proposer.try_scripts(&mut self.waiting, batches, &mut self.uploads).await;
+        let Some((batches, proposal)) = proposed else {
+            self.uploads.start_next(&self.proposer, &mut self.waiting);
+            tokio::task::yield_now().await;
+            return Event::ScriptsAnswered;
+        };
+        self.proposer.record_clients(batches);
+        self.in_flight.push(proposal);
+        Event::ScriptsProposed { batches }
+    }
+
+    async fn propose_steps(&mut self, steps: Steps) -> Event {
+        let Some(proposal) = self.proposer.propose_steps(steps).await else { return Event::Woken };
+        self.controls.in_flight.push(proposal);
+        Event::MigrationEntryProposed
+    }
+
+    async fn run_maintenance(&mut self, interval: Duration) -> Event {
+        self.tick_timer.reset_at(self.proposer.environment.next_turn(interval));
+        if let Some(entry) = self.proposer.configuration_entry() {
+            self.propose_maintenance(entry).await;
+            return Event::MaintenanceProposed;
+        }
+        let now = self.proposer.environment.now();
+        let may_check = now.saturating_sub(self.last_check) >= CHECK_INTERVAL;
+        if may_check {
+            self.last_check = now;
+        }
+        let eviction = self.proposer.eviction(self.in_flight.is_empty(), may_check);
+        let entry = self.proposer.periodic_tick(&eviction, may_check);
+        let is_proposed = entry.is_some();
+        if let Some(entry) = entry {
+            self.propose_maintenance(entry).await;
+        }
+        Event::PeriodicTickFinished { is_proposed, has_eviction_backlog: eviction.is_behind() }
+    }
+
+    async fn propose_maintenance(&mut self, entry: EntryBuilder) {
+        let proposal = self.proposer.propose_maintenance(entry).await;
+        self.in_flight.push(proposal);
+    }
+}
+
+/// Answers the scheduler's queries from the running replica.
+struct LiveShard<'a> {
+    proposer: &'a Proposer,
+    waiting: &'a [Submission],
+}
+
+impl ShardView for LiveShard<'_> {
+    fn now(&self) -> Duration {
+        self.proposer.environment.now()
+    }
+
+    fn waiting_batches(&self) -> usize {
+        self.waiting.len()
+    }
+
+    fn has_only_reads(&self) -> bool {
+        let level = self.proposer.replica.active_level();
+        !self.waiting.iter().any(|submission| submission.batch.is_logged() || submission.needs_trial(level))
+    }
+
+    fn is_bulk(&self) -> bool {
+        entry::is_bulk(self.waiting)
+    }
+
+    fn next_entry(&self) -> EntryPlan {
+        trial::next_entry(self.waiting, self.proposer.replica.active_level())
+    }
+
+    fn is_leader(&self) -> bool {
+        self.proposer.leads()
+    }
+
+    fn has_lost_majority(&self) -> bool {
+        matches!(self.proposer.group.lease(), Err(NotLeased::NotLeader | NotLeased::Expired))
+    }
+
+    fn is_log_drained(&self) -> bool {
+        self.proposer.is_drained()
+    }
+
+    fn is_quiet_for(&self, period: Duration) -> bool {
+        self.proposer.is_quiet_for(period)
+    }
+
+    fn has_expiration_backlog(&self) -> bool {
+        self.proposer.replica.is_overdue()
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.proposer.replica.memory.bytes()
+    }
+
+    fn is_eviction_behind(&self) -> bool {
+        self.proposer.replica.memory.is_eviction_behind()
+    }
+
+    fn tolerates_eviction_lag(&self, bytes: u64) -> bool {
+        self.proposer.replica.memory.tolerates_eviction_lag(bytes)
+    }
+
+    fn redo_offset(&self) -> u64 {
+        self.proposer.replica.with(|machine| machine.keyspace().redo_offset())
+    }
+}
