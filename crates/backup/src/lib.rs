@@ -14,8 +14,8 @@ mod store;
 mod take;
 
 pub use manifest::{Manifest, ShardFile, utc};
-pub use read::{Backup, Survey};
+pub use read::{Backup, VerifyReport};
 pub use restore::{Restoration, Shape};
 pub use schedule::Schedule;
 pub use store::Store;
-pub use take::{Origin, Taken, remove_old, take};
+pub use take::{CompletedBackup, Origin, remove_old, take};

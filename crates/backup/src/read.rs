@@ -19,7 +19,7 @@ pub struct Backup<'a> {
 
 /// The result of reading all data of a backup.
 #[derive(Clone, Debug)]
-pub struct Survey {
+pub struct VerifyReport {
     /// The accounted bytes of each slot.
     pub(crate) slots: Vec<Tally>,
     /// The highest feature level of the cluster and its shards.
@@ -81,8 +81,8 @@ impl<'a> Backup<'a> {
     ///
     /// # Errors
     /// Names the file and the offset of the first fault.
-    pub fn verify(&self) -> Result<Survey> {
-        let mut survey = Survey {
+    pub fn verify(&self) -> Result<VerifyReport> {
+        let mut report = VerifyReport {
             slots: vec![Tally::default(); SLOTS.into()],
             level: self.manifest.level,
             last_database: 0,
@@ -93,7 +93,7 @@ impl<'a> Backup<'a> {
             let mut tables = BTreeMap::<_, Tally>::new();
             let bare = self.load(file, &mut |db, slot, key| {
                 tables.entry((db, slot.index())).or_default().change(Tally::default(), key);
-                survey.last_database = survey.last_database.max(db);
+                report.last_database = report.last_database.max(db);
                 keys += u64::from(file.slots.contains(slot));
                 false
             })?;
@@ -105,12 +105,12 @@ impl<'a> Backup<'a> {
                 self.store.location(&self.name_of(file))
             );
             for ((_, slot), table) in tables {
-                survey.slots[slot].change(Tally::default(), table.with_slot());
+                report.slots[slot].change(Tally::default(), table.with_slot());
             }
-            survey.level = survey.level.max(bare.level());
-            survey.bare_shards.push(bare.snapshot().dump());
+            report.level = report.level.max(bare.level());
+            report.bare_shards.push(bare.snapshot().dump());
         }
-        Ok(survey)
+        Ok(report)
     }
 
     /// Reads a shard with the keys that `keeps` selects.

@@ -6,7 +6,7 @@
 //! Contract: [`Restoration::plan`] writes nothing, and makes all checks. One backup and one [`Shape`] give the same cluster on every machine, so
 //! each server can restore its own directory. Any other shape gives another cluster id. One new and one old shard are in memory at a time.
 
-use crate::read::{Backup, Survey};
+use crate::read::{Backup, VerifyReport};
 use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
@@ -60,23 +60,23 @@ impl<'a> Restoration<'a> {
     /// Says what does not fit.
     pub fn plan(
         backup: &'a Backup<'a>,
-        survey: &Survey,
+        report: &VerifyReport,
         shape: &Shape,
         targets: &'a [NodeConfig],
     ) -> Result<Restoration<'a>> {
         let seed = shape.seed.unwrap_or_else(|| Environment::real().draw());
-        let lowest = survey.level.max(OLD_LEVEL);
+        let lowest = report.level.max(OLD_LEVEL);
         let level = shape.level.unwrap_or(FEATURE_LEVEL);
         ensure!(
             (lowest..=FEATURE_LEVEL).contains(&level),
             "this backup needs a level from {lowest} to {FEATURE_LEVEL}"
         );
-        let mut topology = topology(backup, survey, shape, seed, level)?;
+        let mut topology = topology(backup, report, shape, seed, level)?;
         let is_recounted = lowest == OLD_LEVEL && level > OLD_LEVEL;
-        let over_limit = check_recount(&topology, survey, targets).err().filter(|_| is_recounted);
+        let over_limit = check_recount(&topology, report, targets).err().filter(|_| is_recounted);
         if let Some(why) = over_limit {
             ensure!(shape.level.is_none(), "{why}. Or restore on all machines with --level {OLD_LEVEL}");
-            topology = self::topology(backup, survey, shape, seed, OLD_LEVEL)?;
+            topology = self::topology(backup, report, shape, seed, OLD_LEVEL)?;
         }
         let find = |config: &'a NodeConfig| {
             let server = topology.servers.values().find(|server| server.peer_addr() == config.peer_addr());
@@ -86,8 +86,8 @@ impl<'a> Restoration<'a> {
         };
         let targets = targets.iter().map(find).collect::<Result<_>>()?;
         let restoration = Restoration { backup, targets, topology, seed, over_limit };
-        restoration.check_shards(survey)?;
-        restoration.check_servers(survey)?;
+        restoration.check_shards(report)?;
+        restoration.check_servers(report)?;
         Ok(restoration)
     }
 
@@ -115,11 +115,11 @@ impl<'a> Restoration<'a> {
         Ok(data)
     }
 
-    fn check_shards(&self, survey: &Survey) -> Result<()> {
+    fn check_shards(&self, report: &VerifyReport) -> Result<()> {
         ensure!(
-            survey.last_database < self.topology.databases,
+            report.last_database < self.topology.databases,
             "the backup has keys in database {}, and {} mode has {}: restore it in standalone mode",
-            survey.last_database,
+            report.last_database,
             self.topology.mode,
             if self.topology.databases == 1 { "only database 0" } else { "fewer" }
         );
@@ -130,27 +130,27 @@ impl<'a> Restoration<'a> {
             .shards
             .iter()
             .filter(|_| has_old_limit)
-            .map(|old| bytes_in(survey, &old.slots, self.topology.level));
+            .map(|old| bytes_in(report, &old.slots, self.topology.level));
         let most = old.fold(limit, u64::max);
         for shard in &self.topology.shards {
-            let bytes = bytes_in(survey, &shard.slots, self.topology.level);
+            let bytes = bytes_in(report, &shard.slots, self.topology.level);
             ensure!(
                 limit == 0 || bytes <= most,
                 "shard {} would have {bytes} bytes of data, and maxmemory is {limit}: restore with more shards, or configure a higher maxmemory",
                 shard.id
             );
             self.build(shard, |source| {
-                Ok(ShardMachine::restore(&mut survey.bare_shards[source].as_slice())?)
+                Ok(ShardMachine::restore(&mut report.bare_shards[source].as_slice())?)
             })?;
         }
         Ok(())
     }
 
-    fn check_servers(&self, survey: &Survey) -> Result<()> {
+    fn check_servers(&self, report: &VerifyReport) -> Result<()> {
         let mut needed_by_device: BTreeMap<u64, u64> = BTreeMap::new();
         for (server, config) in &self.targets {
             let here = self.topology.shards.iter().filter(|shard| shard.replica_on(*server).is_some());
-            let bytes: u64 = here.map(|shard| bytes_in(survey, &shard.slots, self.topology.level)).sum();
+            let bytes: u64 = here.map(|shard| bytes_in(report, &shard.slots, self.topology.level)).sum();
             let limit = config.data_memory.at(self.topology.level);
             // A full server is above its limit by its last writes, and its backup has to fit the same server.
             ensure!(
@@ -206,26 +206,36 @@ impl<'a> Restoration<'a> {
 }
 
 /// Servers on other machines are assumed to be as small as the smallest here, so equal machines decide alike.
-fn check_recount(topology: &Topology, survey: &Survey, targets: &[NodeConfig]) -> Result<(), OverLimit> {
+fn check_recount(
+    topology: &Topology,
+    report: &VerifyReport,
+    targets: &[NodeConfig],
+) -> Result<(), OverLimit> {
     let limit_of = |config: &NodeConfig| config.data_memory.at(topology.level);
     let limit = |server| {
         let own = targets.iter().find(|config| config.peer_addr() == topology.servers[&server].peer_addr());
         own.map(limit_of).or_else(|| targets.iter().map(limit_of).min()).unwrap_or(u64::MAX)
     };
-    recount::check(topology, |shard| Recount::of(|level| bytes_in(survey, &shard.slots, level)), limit)
+    recount::check(topology, |shard| Recount::of(|level| bytes_in(report, &shard.slots, level)), limit)
 }
 
-fn bytes_in(survey: &Survey, slots: &SlotSet, level: u16) -> u64 {
-    slots.iter().map(|slot| survey.slots[slot.index()].bytes_at(level)).sum()
+fn bytes_in(report: &VerifyReport, slots: &SlotSet, level: u16) -> u64 {
+    slots.iter().map(|slot| report.slots[slot.index()].bytes_at(level)).sum()
 }
 
 fn hex(digits: usize, mut draw: impl FnMut() -> u64) -> String {
     (0..digits).map(|_| format!("{:x}", draw() % 16)).collect()
 }
 
-fn topology(backup: &Backup<'_>, survey: &Survey, shape: &Shape, seed: u64, level: u16) -> Result<Topology> {
+fn topology(
+    backup: &Backup<'_>,
+    report: &VerifyReport,
+    shape: &Shape,
+    seed: u64,
+    level: u16,
+) -> Result<Topology> {
     let old = &backup.manifest;
-    let first = ShardMachine::restore(&mut survey.bare_shards[0].as_slice())?;
+    let first = ShardMachine::restore(&mut report.bare_shards[0].as_slice())?;
     let first = first.configured().context("the backup has a shard without a configuration")?;
     let mode = shape.mode.unwrap_or(if shape.shards.is_some_and(|shards| shards > 1) {
         Mode::Cluster

@@ -4,7 +4,7 @@
 //! backup that its predecessor did not finish.
 
 use crate::store::Store;
-use crate::take::{Origin, Taken, remove_old, take};
+use crate::take::{CompletedBackup, Origin, remove_old, take};
 use anyhow::{Context, Result};
 use kvorum_node::Node;
 use std::sync::Arc;
@@ -50,8 +50,8 @@ impl Schedule {
                 continue;
             }
             match Arc::clone(&schedule).back_up(&node).await {
-                Ok(taken) => {
-                    own_ms = taken.manifest.at_ms;
+                Ok(backup) => {
+                    own_ms = backup.manifest.at_ms;
                     failure.send_replace(None);
                 }
                 Err(error) => {
@@ -65,17 +65,17 @@ impl Schedule {
     }
 
     /// Makes one backup on a thread that does not delay the end of the process.
-    async fn back_up(self: Arc<Self>, node: &Node) -> Result<Taken> {
+    async fn back_up(self: Arc<Self>, node: &Node) -> Result<CompletedBackup> {
         let (tls, (done, outcome)) = (node.config().peer_tls.clone(), oneshot::channel());
         let work = move || {
             let store = Store::open(&self.to)?;
-            let taken = take(&self.peer, tls, &store, Origin::Schedule)?;
-            info!(to = store.location(&taken.folder), keys = taken.manifest.keys(), held = ?taken.held, "backup finished");
-            taken.unrecorded.iter().for_each(|why| warn!(why, "the cluster has not recorded the backup"));
-            if let Err(error) = remove_old(&store, &taken, self.keep) {
+            let backup = take(&self.peer, tls, &store, Origin::Schedule)?;
+            info!(to = store.location(&backup.folder), keys = backup.manifest.keys(), held = ?backup.held, "backup finished");
+            backup.unrecorded.iter().for_each(|why| warn!(why, "the cluster has not recorded the backup"));
+            if let Err(error) = remove_old(&store, &backup, self.keep) {
                 warn!(why = format!("{error:#}"), "old backups were not removed");
             }
-            Ok(taken)
+            Ok(backup)
         };
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || drop(done.send(work())))?;
         outcome.await.context("its thread has ended")?

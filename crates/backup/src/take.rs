@@ -32,9 +32,9 @@ pub enum Origin {
     Schedule,
 }
 
-/// A whole backup.
+/// A backup that was written successfully.
 #[derive(Clone, Debug)]
-pub struct Taken {
+pub struct CompletedBackup {
     /// Its folder in the store.
     pub folder: String,
     /// Its manifest.
@@ -49,7 +49,12 @@ pub struct Taken {
 ///
 /// # Errors
 /// Those of the store, or of the last attempt. The store then has no new manifest.
-pub fn take(server: &str, tls: Option<Arc<PeerTls>>, store: &Store, origin: Origin) -> Result<Taken> {
+pub fn take(
+    server: &str,
+    tls: Option<Arc<PeerTls>>,
+    store: &Store,
+    origin: Origin,
+) -> Result<CompletedBackup> {
     // Its thread answers the server's keep-alive probes while this one waits for the store.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -58,9 +63,9 @@ pub fn take(server: &str, tls: Option<Arc<PeerTls>>, store: &Store, origin: Orig
         .context("starting tokio")?;
     let mut client = runtime.block_on(AdminClient::connect(server, tls))?;
     let (mut pause, mut deadline) = (PAUSES.0, None);
-    let mut taken = loop {
+    let mut backup = loop {
         let error = match attempt(&runtime, &mut client, store, origin) {
-            Ok(taken) => break taken,
+            Ok(backup) => break backup,
             Err(error) => error,
         };
         let may_pass = matches!(error.downcast_ref(), Some(AdminError::Interrupted { .. }));
@@ -70,15 +75,20 @@ pub fn take(server: &str, tls: Option<Arc<PeerTls>>, store: &Store, origin: Orig
         std::thread::sleep(pause);
         pause = PAUSES.1.min(2 * pause);
     };
-    if taken.manifest.level.supports(Feature::BackupTimes) {
+    if backup.manifest.level.supports(Feature::BackupTimes) {
         let recorded =
-            runtime.block_on(client.record_backup(taken.manifest.at_ms, origin == Origin::Schedule));
-        taken.unrecorded = recorded.err().map(|error| error.to_string());
+            runtime.block_on(client.record_backup(backup.manifest.at_ms, origin == Origin::Schedule));
+        backup.unrecorded = recorded.err().map(|error| error.to_string());
     }
-    Ok(taken)
+    Ok(backup)
 }
 
-fn attempt(runtime: &Runtime, client: &mut AdminClient, store: &Store, origin: Origin) -> Result<Taken> {
+fn attempt(
+    runtime: &Runtime,
+    client: &mut AdminClient,
+    store: &Store,
+    origin: Origin,
+) -> Result<CompletedBackup> {
     let mut parts = runtime.block_on(client.backup())?;
     let cut = runtime.block_on(parts.part(PART_TIMEOUT))?;
     let cut: BackupCut =
@@ -86,7 +96,7 @@ fn attempt(runtime: &Runtime, client: &mut AdminClient, store: &Store, origin: O
     let folder = formatted(cut.at_ms, TIME) + &suffix(&cut.topology.cluster_id, origin);
     let held = cut.shards.iter().map(|shard| shard.held).max().unwrap_or_default();
     match write(runtime, &mut parts, &cut, store, &folder) {
-        Ok(manifest) => Ok(Taken { folder, manifest, held, unrecorded: None }),
+        Ok(manifest) => Ok(CompletedBackup { folder, manifest, held, unrecorded: None }),
         Err(error) => {
             if let Err(error) = store.remove(&folder) {
                 warn!("{error:#}");
@@ -167,16 +177,16 @@ fn suffix(cluster_id: &str, origin: Origin) -> String {
     format!("-{cluster}{}", if origin == Origin::Schedule { "-scheduled" } else { "" })
 }
 
-/// Keeps the `keep` newest whole backups of the cluster and origin of `taken`, which always stays. Removes the older ones, and returns their
+/// Keeps the `keep` newest whole backups of the cluster and origin of `backup`, which always stays. Removes the older ones, and returns their
 /// number. Also removes unfinished ones that nobody can be writing any more.
 ///
 /// # Errors
 /// Those of the store.
-pub fn remove_old(store: &Store, taken: &Taken, keep: u64) -> Result<usize> {
+pub fn remove_old(store: &Store, backup: &CompletedBackup, keep: u64) -> Result<usize> {
     let time_len = formatted(0, TIME).len();
     let is_older =
-        |folder: &String| *folder < taken.folder && folder.get(time_len..) == taken.folder.get(time_len..);
-    let abandoned = formatted(taken.manifest.at_ms.saturating_sub(ABANDONED_MS), TIME);
+        |folder: &String| *folder < backup.folder && folder.get(time_len..) == backup.folder.get(time_len..);
+    let abandoned = formatted(backup.manifest.at_ms.saturating_sub(ABANDONED_MS), TIME);
     let (mut kept, mut removed) = (1, 0);
     for folder in store.folders()?.into_iter().rev().filter(is_older) {
         let is_whole = store.len(&format!("{folder}/{MANIFEST}"))?.is_some();
@@ -213,13 +223,17 @@ mod tests {
             [own(2), own(4), own(6)]
                 .iter()
                 .for_each(|folder| put(&store, &format!("{folder}/shard-0.snapshot"), b"half"));
-            let taken =
-                Taken { folder: own(5), manifest: manifest(b""), held: Duration::ZERO, unrecorded: None };
-            assert_eq!(remove_old(&store, &taken, 2).unwrap(), 1);
+            let backup = CompletedBackup {
+                folder: own(5),
+                manifest: manifest(b""),
+                held: Duration::ZERO,
+                unrecorded: None,
+            };
+            assert_eq!(remove_old(&store, &backup, 2).unwrap(), 1);
             let mut left = [&others[..], &[own(3), own(4), own(5), own(6)]].concat();
             left.sort();
             assert_eq!(store.folders().unwrap(), left);
-            assert_eq!(remove_old(&store, &taken, 1).unwrap(), 1);
+            assert_eq!(remove_old(&store, &backup, 1).unwrap(), 1);
             assert!(store.folders().unwrap().contains(&own(4)), "it may still be written");
         }
     }

@@ -73,14 +73,14 @@ pub(crate) struct RestoreArgs {
 /// Takes a backup.
 pub(crate) fn backup(args: BackupArgs) -> Result<()> {
     let store = Store::open(&args.to)?;
-    let taken = kvorum_backup::take(&args.server, args.credentials.load()?.0, &store, Origin::Command)?;
-    let (location, held_ms) = (store.location(&taken.folder), taken.held.as_secs_f64() * 1000.0);
-    print(&format!("{}Writes were held for {held_ms:.1} ms.\n", describe(&location, &taken.manifest)))?;
-    taken.unrecorded.iter().for_each(|why| {
+    let backup = kvorum_backup::take(&args.server, args.credentials.load()?.0, &store, Origin::Command)?;
+    let (location, held_ms) = (store.location(&backup.folder), backup.held.as_secs_f64() * 1000.0);
+    print(&format!("{}Writes were held for {held_ms:.1} ms.\n", describe(&location, &backup.manifest)))?;
+    backup.unrecorded.iter().for_each(|why| {
         eprintln!("kvorum: warning: the backup is whole, but the console does not show it: {why}")
     });
     let Some(keep) = args.keep else { return Ok(()) };
-    let removed = kvorum_backup::remove_old(&store, &taken, keep)?;
+    let removed = kvorum_backup::remove_old(&store, &backup, keep)?;
     print(&format!("Older backups removed: {removed}.\n"))
 }
 
@@ -95,10 +95,10 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<()> {
     let configs = args.configs()?;
     let servers: Vec<NodeConfig> = configs.iter().map(Config::node).collect();
     check_vacant(&servers)?;
-    let survey = backup.verify()?;
+    let report = backup.verify()?;
     print("All files and values are intact.\n")?;
     let Some(first) = configs.first() else { return Ok(()) };
-    let restoration = Restoration::plan(&backup, &survey, &args.shape(first, &servers)?, &servers)
+    let restoration = Restoration::plan(&backup, &report, &args.shape(first, &servers)?, &servers)
         .context("nothing was written")?;
     print(&upgrade::kept_level(restoration.over_limit))?;
     if args.verify {
