@@ -43,7 +43,7 @@ async fn everything_works_at(host: &'static str, shown: &str) -> Result<()> {
         let server = cluster.peer_addr(leader);
         let said =
             succeed(&mut cluster_command(&["handover", "--server", &server, "--shard", "0", "--to", &to]))?;
-        ensure!(said.contains(&format!("{shown}:{port} leads shard 0")), "{said}");
+        ensure!(said.contains(&format!("{shown}:{port} is now the leader of shard 0")), "{said}");
     }
     cluster.ready().await?;
 

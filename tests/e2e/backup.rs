@@ -287,7 +287,7 @@ async fn a_restore_undoes_a_flushall_in_five_shards_in_one_and_in_a_playground()
     assert_filled(Client::new([format!("127.0.0.1:{}", ports.base())]), &expected).await;
     playground.interrupt()?;
     let (code, said) = kvorum(dir.path(), &[&["dev"], &arguments[..]].concat())?;
-    assert!(code == 1 && said.contains("a restore overwrites nothing"), "{said}");
+    assert!(code == 1 && said.contains("a restore never overwrites"), "{said}");
     Ok(())
 }
 
@@ -307,10 +307,10 @@ async fn damage_and_a_shape_that_cannot_hold_the_data_are_refused_before_anythin
     }
     client.call_on("", &words("CONFIG SET maxmemory 8mb")).await.expect_ok();
     succeed(&mut backup(&cluster, 1, place))?;
-    assert!(succeed(&mut restore(place, &new, &[1], "--verify"))?.contains("can hold them"));
+    assert!(succeed(&mut restore(place, &new, &[1], "--verify"))?.contains("fits the new cluster"));
     refuses(place, "--shards 1", "maxmemory is 8388608");
-    refuses(place, "--shards 99", "a server has ports for 98");
-    assert!(refusal(&mut restore(place, &cluster, &[1], "")).contains("a restore overwrites nothing"));
+    refuses(place, "--shards 99", "a server can host at most 98");
+    assert!(refusal(&mut restore(place, &cluster, &[1], "")).contains("a restore never overwrites"));
     new.configure(1, &["maxmemory = 0"])?;
     refuses(place, "--shards 1", "different functions");
 
@@ -325,17 +325,17 @@ async fn damage_and_a_shape_that_cannot_hold_the_data_are_refused_before_anythin
     let config = new.server_dir(1).join("kvorum.toml");
     let setting = format!("\"{}\"", (data - 1000) * 4 / 3);
     std::fs::write(&config, std::fs::read_to_string(&config)?.replace("\"10mb\"", &setting))?;
-    assert!(succeed(&mut restore(place, &new, &[1], "--verify"))?.contains("can hold them"));
+    assert!(succeed(&mut restore(place, &new, &[1], "--verify"))?.contains("fits the new cluster"));
     bytes[4_500_000] ^= 1;
     std::fs::write(&file, &bytes)?;
-    refuses(place, "", "shard-1.snapshot is damaged");
+    refuses(place, "", "shard-1.snapshot is corrupt");
     assert!(refusal(&mut restore(place, &new, &[], "--verify")).contains("from offset 4194304"));
     std::fs::write(&file, &bytes[..1000])?;
     refuses(place, "", "shard-1.snapshot ends at offset 1000");
     std::fs::write(&manifest, std::fs::read_to_string(&manifest)?.replace("8388608", "8388609"))?;
-    refuses(place, "", "manifest.json: it is damaged");
+    refuses(place, "", "manifest.json: corrupt manifest");
     std::fs::remove_file(&manifest)?;
-    [place, folder].iter().for_each(|from| refuses(from, "", "it is no backup, or an unfinished one"));
+    [place, folder].iter().for_each(|from| refuses(from, "", "no complete backup found"));
 
     let plain = Cluster::start(Shape::standalone(1, "quorum-fsync")).await?;
     plain.connect(1, 0).await?.pipeline(&[words("SELECT 3"), words("SET a 1")]).await?;
@@ -430,7 +430,7 @@ async fn a_restored_cluster_has_the_password_of_its_configuration_and_no_import(
     let (old, place) = (Cluster::start(Shape::standalone(1, "none")).await?, tempfile::tempdir()?);
     let writes = ["CONFIG SET import-mode yes", "SET expired v PXAT 1000", "CONFIG SET requirepass old"];
     old.connect(1, 0).await?.pipeline(&writes.map(words)).await?;
-    assert!(succeed(&mut backup(&old, 1, place.path()))?.contains("An import was under way"));
+    assert!(succeed(&mut backup(&old, 1, place.path()))?.contains("An import was in progress"));
     for (line, valid, invalid) in [("", "old", "new"), ("requirepass = \"new\"", "new", "old")] {
         let mut new = prepare(Shape::standalone(1, "none"))?;
         succeed(&mut restore(place.path(), &new, &[1], ""))?;

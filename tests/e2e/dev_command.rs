@@ -130,7 +130,7 @@ fn flags_that_contradict_the_directory_or_each_other_are_refused() -> Result<()>
         ("--mode", "standalone"),
     ] {
         let said = place.refused(&["--data", "data", flag, value])?;
-        assert!(said.contains(&format!("cannot continue with {flag} {value}")), "{said}");
+        assert!(said.contains(&format!("cannot be started with {flag} {value}")), "{said}");
     }
     let first = std::fs::read_to_string(place.dir.path().join("data/server-1/kvorum.toml"))?;
     let third = std::fs::read_to_string(place.dir.path().join("data/server-3/kvorum.toml"))?;

@@ -150,7 +150,7 @@ async fn a_playground_opens_leader_ports() -> Result<()> {
     let (base, first) = (ports.base().to_string(), ports.sentinel().to_string());
     let flags = ["--base-port", &base, "--sentinel-port", "0", "--leader-port", &first];
     let (code, said) = kvorum(dir.path(), &[&["dev", "--data", "other"], &flags[..]].concat())?;
-    ensure!(code == 1 && said.contains("--leader-port needs --mode standalone"), "{said}");
+    ensure!(code == 1 && said.contains("--leader-port requires --mode standalone"), "{said}");
     let playground = Playground::start(dir.path(), &[&["--mode", "standalone"], &flags[..]].concat())?;
     ensure!(playground.said().contains(&format!("redis-cli -p {first}")), "{}", playground.said());
     for n in 0..3 {

@@ -94,7 +94,7 @@ async fn servers_come_and_go_under_writers() -> Result<()> {
     cluster.spawn(4)?;
     cluster.listens(4).await?;
     let said = join(&cluster, 4)?;
-    ensure!(said.contains("is server 4"), "{said}");
+    ensure!(said.contains("joined as server 4"), "{said}");
     settled(&mut cluster, 3, "the fourth has its share", |cluster, status| {
         let on_fourth = places(cluster, status).into_iter().filter(|places| places.contains(&4)).count();
         ensure!(servers(status) == [1, 2, 3, 4] && on_fourth == 2, "{:?}", places(cluster, status));
@@ -133,7 +133,7 @@ async fn servers_come_and_go_under_writers() -> Result<()> {
     cluster.listens(5).await?;
     let arguments = ["join", "--server", &peer(&cluster, 3), "--new", &peer(&cluster, 5), "--no-rebalance"];
     let said = succeed(&mut cluster_command(&arguments))?;
-    ensure!(said.contains("is server 5"), "{said}");
+    ensure!(said.contains("joined as server 5"), "{said}");
     let writers = Writers::start("harm", 8, || cluster.client(), &mut random);
     writers.progress(200).await;
     cluster.kill(2)?;

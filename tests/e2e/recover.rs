@@ -85,12 +85,12 @@ async fn a_new_cluster_from_one_directory_of_three() -> Result<()> {
         succeed(&mut command)
     };
     let said = ask(&dirs[..1])?;
-    ensure!(said.contains("Shard 0 may lack") && said.contains("Nothing was changed"), "{said}");
+    ensure!(said.contains("Shard 0 may be missing") && said.contains("Nothing was changed"), "{said}");
     let said = ask(&dirs)?;
-    ensure!(said.contains("the old cluster goes on without loss"), "{said}");
+    ensure!(said.contains("resume the existing cluster without data loss"), "{said}");
 
     let said = recover(&cluster, 1)?;
-    ensure!(said.contains("It has one server so far"), "{said}");
+    ensure!(said.contains("with a single server"), "{said}");
     cluster.spawn(1)?;
     cluster.ready().await?;
     audit(&cluster, &[1], &ledger).await;

@@ -268,7 +268,7 @@ fn a_playground_of_0_2_continues_with_its_data_and_is_upgraded() -> Result<()> {
     for start in 1..=2 {
         let playground = Playground::start(released.root.path(), &["--data", "."])?;
         let said = playground.said();
-        assert_eq!(said.contains("the playground is upgraded"), start == 1, "{said}");
+        assert_eq!(said.contains("upgraded the cluster"), start == 1, "{said}");
         assert_eq!(released.status(1)?["level"], NEWEST_LEVEL);
         assert_eq!(released.check()?, 28);
         assert_eq!(released.client()?.call(0, &["INCR", "starts"])?, Reply::Int(start));
@@ -292,7 +292,7 @@ fn commands_in_the_log_behave_as_in_ae6f4dd() -> Result<()> {
 fn every_server_gets_all_data_under_its_old_ids() -> Result<()> {
     let mut released = Released::unpack("ae6f4dd-odd", "changed-servers")?;
     let said = released.migrate()?;
-    ensure!(said.contains("The server in server-1 belongs to no cluster"), "{said}");
+    ensure!(said.contains("The server in server-1 is not a cluster member"), "{said}");
     released.start(&[1, 2, 3, 4])?;
     let replicas = released.whole(2)?;
     ensure!(replicas == [2, 4, 7, 8, 9, 10], "{replicas:?}");
@@ -304,13 +304,16 @@ fn every_server_gets_all_data_under_its_old_ids() -> Result<()> {
 fn a_majority_continues_without_a_lost_server() -> Result<()> {
     let mut released = Released::unpack("ae6f4dd", "cluster-killed")?;
     released.refuses(&["migrate", "server-1", "server-3"], "server 2 (127.0.0.1:28200) is missing")?;
+    released.refuses(
+        &["migrate", "server-1", "--lost", "2", "--lost", "3"],
+        "do not hold a majority of the meta group",
+    )?;
     released
-        .refuses(&["migrate", "server-1", "--lost", "2", "--lost", "3"], "no majority of the meta group")?;
-    released.refuses(&["migrate", "server-1", "server-3", "--lost", "3"], "--lost 3: its directory is")?;
+        .refuses(&["migrate", "server-1", "server-3", "--lost", "3"], "--lost 3: the server's directory")?;
     released.refuses(&["migrate", "server-1", "server-3", "--lost", "4"], "no such server")?;
     let said = released.run(&["migrate", "server-1", "server-3", "--lost", "2"])?;
-    ensure!(said.contains("Server 2 counts as down"), "{said}");
-    released.refuses(&[&["migrate"], &ALL[..]].concat(), "but not together with server-2")?;
+    ensure!(said.contains("Server 2 is marked as down"), "{said}");
+    released.refuses(&[&["migrate"], &ALL[..]].concat(), "already converted without server-2")?;
     released.start(&[1, 3])?;
     released.check()?;
     ensure!(released.client()?.call(0, &["INCR", "new"])? == Reply::Int(1));
@@ -402,7 +405,7 @@ fn damaged_files_are_named_and_nothing_is_changed() -> Result<()> {
                 Cut(len) => file.set_len(len)?,
                 Remove => fs::remove_file(&path)?,
             }
-            released.refuses(&[&["migrate"], &ALL[..]].concat(), &format!("{name} is damaged"))?;
+            released.refuses(&[&["migrate"], &ALL[..]].concat(), &format!("{name} is corrupt"))?;
         }
         fs::rename(&intact, &path)?;
     }
@@ -410,7 +413,7 @@ fn damaged_files_are_named_and_nothing_is_changed() -> Result<()> {
     let (first, second) = (released.path("server-1/identity.json"), released.path("server-2/identity.json"));
     fs::write(&first, fs::read_to_string(&first)?.replace("\"server_id\": 1", "\"server_id\": 2"))?;
     fs::write(&second, fs::read_to_string(&second)?.replace("\"server_id\": 2", "\"server_id\": 1"))?;
-    released.refuses(&[&["migrate"], &ALL[..]].concat(), "server-2/identity.json is damaged")
+    released.refuses(&[&["migrate"], &ALL[..]].concat(), "server-2/identity.json is corrupt")
 }
 
 #[test]
@@ -421,22 +424,22 @@ fn directories_that_do_not_belong_together_are_refused() -> Result<()> {
     };
     refuses(&released.path("server-2/../server-1"), "are the same directory")?;
     refuses(&released.path("nowhere"), "nowhere: No such file")?;
-    refuses(released.root.path(), "no data directory of a server")?;
+    refuses(released.root.path(), "not a data directory")?;
     refuses(
         &Released::unpack("ae6f4dd", "cluster-killed")?.path("server-3"),
         "both directories of server 3",
     )?;
     refuses(&Released::unpack("ae6f4dd", "standalone-killed")?.path("server-1"), "one cluster at a time")?;
-    refuses(&Released::unpack("b194e70", "standalone-killed")?.path("server-1"), "is converted already")?;
+    refuses(&Released::unpack("b194e70", "standalone-killed")?.path("server-1"), "was already converted")?;
 
     let all = [&["migrate"], &ALL[..]].concat();
     fs::create_dir_all(released.path("server-3/before-migration/wal"))?;
     released.refuses(&all, "files of an earlier conversion")?;
     fs::rename(released.path("server-2/wal"), released.path("elsewhere"))?;
     std::os::unix::fs::symlink("../elsewhere", released.path("server-2/wal"))?;
-    released.refuses(&all, "server-2/wal: it is a link")?;
+    released.refuses(&all, "server-2/wal: symbolic links")?;
     fs::write(released.path("server-1/wal/head"), "")?;
-    released.refuses(&all, "not of ae6f4dd")
+    released.refuses(&all, "not in the legacy format")
 }
 
 #[test]
@@ -464,7 +467,7 @@ fn a_server_that_never_had_a_cluster_keeps_its_identity() -> Result<()> {
     let mut identity: Value = serde_json::from_slice(&fs::read(&file)?)?;
     identity["cluster"] = Value::Null;
     fs::write(&file, identity.to_string())?;
-    ensure!(released.migrate()?.starts_with("The server in server-1 belongs to no cluster"));
+    ensure!(released.migrate()?.starts_with("The server in server-1 is not a cluster member"));
     let hex = identity["server_hex"].as_str().context("no identity")?;
     let new = fs::read_to_string(&file)?;
     ensure!(new.contains(hex) && new.contains("\"cluster\": null"), "{new}");
@@ -480,7 +483,7 @@ fn a_full_disk_is_refused_and_the_new_files_belong_to_the_owner_of_the_old() -> 
     let disk = Disk::mount(&dir, 200 << 20)?;
     succeed(Command::new("chown").args(["-R", &OWNER.to_string()]).arg(&dir))?;
     disk.leave(8 << 20)?;
-    released.refuses(&["migrate", "server-1"], "has 8 MiB free, and the new files need about 11 MiB")?;
+    released.refuses(&["migrate", "server-1"], "has 8 MiB free, but the conversion needs about 11 MiB")?;
     disk.leave(11 << 20)?;
     released.migrate()?;
     for path in files(&dir)?.keys() {

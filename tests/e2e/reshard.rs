@@ -77,7 +77,7 @@ async fn populated(keys: i64) -> Result<Cluster> {
 async fn from_three_shards_to_six_and_back_without_an_error() -> Result<()> {
     let cluster = populated(100).await?;
     under_load(&cluster, 1, |_| {
-        ensure!(operate(&cluster, "add-shard --count 3 --dry-run")?.contains("nothing has changed"));
+        ensure!(operate(&cluster, "add-shard --count 3 --dry-run")?.contains("no changes made"));
         operate(&cluster, "add-shard --count 3")?;
         ensure!(redis_cli(&cluster, "check", "")?.contains("keys in 6 masters"));
         (0..3).try_for_each(|n| operate(&cluster, &format!("remove-shard --shard {}", 5 - n)).map(drop))
@@ -184,7 +184,7 @@ async fn clients_follow_a_slot_that_moves_during_a_failover() -> Result<()> {
     let export =
         succeed(cluster.kvorum(&["export", "--from", &source, "--to"]).arg(cluster.dir().join("dump.rdb")));
     ensure!(export.is_err_and(|error| format!("{error:#}").contains("are moving")));
-    ensure!(operate(&cluster, "moves --cancel")?.contains("1 slots stay"));
+    ensure!(operate(&cluster, "moves --cancel")?.contains("1 slots were not migrated"));
     assert_populated(&cluster, 5000).await;
 
     operate(&cluster, "move-slots --slots 3300 --to 1")?;
@@ -234,7 +234,7 @@ async fn impossible_requests_are_refused_before_anything_moves() -> Result<()> {
     };
     assert_eq!(limit("2000000").await, Value::ok());
     ensure!(refusal(&cluster, "move-slots --slots 3300 --to 1").contains("maxmemory is 2000000"));
-    assert_eq!(operate(&cluster, "moves")?.trim(), "no slots are moving");
+    assert_eq!(operate(&cluster, "moves")?.trim(), "no slot migrations in progress");
     let mut leader = Connection::open(&cluster.leader(0).await?).await?;
     assert_eq!(leader.call(&words("CLUSTER SETSLOT 3300 STABLE")).await?, Value::ok());
     assert_eq!(limit("0").await, Value::ok());

@@ -83,7 +83,7 @@ async fn upgrade_step_by_step(level: u16) -> Result<()> {
     cluster.ready().await?;
     assert_eq!(cluster.status()?["level"], level, "one founder runs the earlier version");
     let (_, said) = operate(&cluster, &["upgrade"])?;
-    assert!(said.contains("brings:\n  - ") && said.contains("one after the other: server 3."), "{said}");
+    assert!(said.contains("enables:\n  - ") && said.contains("one at a time: server 3."), "{said}");
     assert_eq!(said.contains("Time series"), level == 1, "only new features are listed: {said}");
     assert_eq!(cluster.client().call(&["SET", "kept", "1"]).await, Outcome::Ok(Value::ok()));
     let (finished, said) = operate(&cluster, &["upgrade", "--finish"])?;
@@ -144,7 +144,7 @@ async fn a_playground_of_an_earlier_version_continues_and_is_upgraded() -> Resul
     cluster.kill_together(&[1, 2, 3])?;
     let playground = Playground::start(cluster.dir(), &["--data", "."])?;
     assert!(
-        playground.said().contains(&format!("the playground is upgraded to {NEWEST_VERSION}")),
+        playground.said().contains(&format!("upgraded the cluster to {NEWEST_VERSION}")),
         "{}",
         playground.said()
     );

@@ -98,20 +98,24 @@ impl Manifest {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Manifest> {
-        let text = std::str::from_utf8(bytes).context("it is damaged")?;
-        let any: Envelope<serde_json::Value> = serde_json::from_str(text).context("it is damaged")?;
-        ensure!(any.format == FORMAT, "backup format {} needs a version after Kvorum {VERSION}", any.format);
+        let text = std::str::from_utf8(bytes).context("corrupt manifest")?;
+        let any: Envelope<serde_json::Value> = serde_json::from_str(text).context("corrupt manifest")?;
+        ensure!(
+            any.format == FORMAT,
+            "backup format {} requires a version newer than Kvorum {VERSION}",
+            any.format
+        );
         ensure!(
             checksum(&text.replacen(&any.checksum, NO_CHECKSUM, 1)) == any.checksum,
-            "it is damaged: its checksum is wrong"
+            "corrupt manifest: checksum mismatch"
         );
-        let manifest: Manifest = serde_json::from_value(any.backup).context("it is damaged")?;
+        let manifest: Manifest = serde_json::from_value(any.backup).context("corrupt manifest")?;
         NewerLevel::check(manifest.level).context("the backup")?;
         let has_all_blocks =
             |file: &ShardFile| file.blocks.len() as u64 == file.bytes.div_ceil(BLOCK_BYTES as u64);
         ensure!(
             !manifest.shards.is_empty() && manifest.shards.iter().all(has_all_blocks),
-            "it lacks shards or checksums"
+            "invalid manifest: missing shards or checksums"
         );
         Ok(manifest)
     }
@@ -180,7 +184,7 @@ pub(crate) mod tests {
         let error = |text: String| format!("{:#}", Manifest::decode(text.as_bytes()).unwrap_err());
         assert!(
             error(manifest(b"").encode().replace("\"format\": 1", "\"format\": 2"))
-                .contains("needs a version after")
+                .contains("requires a version newer than")
         );
         assert!(error(Manifest { level: 103, ..manifest(b"") }.encode()).contains("needs Kvorum 1.3"));
     }

@@ -38,7 +38,9 @@ impl<'a> Backup<'a> {
     pub fn newest(store: &'a Store) -> Result<Backup<'a>> {
         let folders = Backup::folders(store)?;
         let found = folders.into_iter().rev().find_map(|folder| Backup::open(store, folder).transpose());
-        found.unwrap_or_else(|| bail!("{store} has no {MANIFEST}, and neither has a folder in it: it is no backup, or an unfinished one"))
+        found.unwrap_or_else(|| {
+            bail!("no complete backup found in {store}: {MANIFEST} is missing from it and its subdirectories")
+        })
     }
 
     /// All backups of the store, the oldest first, or why they cannot be read.
@@ -99,11 +101,7 @@ impl<'a> Backup<'a> {
             })?;
             let is_it =
                 keys == file.keys && bare.applied() == Some(file.index) && bare.configured().is_some();
-            ensure!(
-                is_it,
-                "{} is not the shard that the manifest describes",
-                self.store.location(&self.name_of(file))
-            );
+            ensure!(is_it, "{} does not match the manifest", self.store.location(&self.name_of(file)));
             for ((_, slot), table) in tables {
                 report.slots[slot].change(Tally::default(), table.with_slot());
             }
@@ -135,7 +133,7 @@ impl<'a> Backup<'a> {
         let name = self.name_of(file);
         let shown = self.store.location(&name);
         let len = self.store.len(&name)?.with_context(|| format!("{shown} is missing"))?;
-        ensure!(len == file.bytes, "{shown} ends at offset {len}, but had {} bytes", file.bytes);
+        ensure!(len == file.bytes, "{shown} ends at offset {len}, expected {} bytes", file.bytes);
         Ok(Content { store: self.store, name, file, offset: 0, block: io::Cursor::default(), fault: None })
     }
 }
@@ -158,7 +156,7 @@ impl Content<'_> {
         let block = self.store.read(&self.name, offset, len as usize)?;
         ensure!(
             crc32c::crc32c(&block) == self.file.blocks[(offset / BLOCK_BYTES as u64) as usize],
-            "{} is damaged: the {len} bytes from offset {offset} have a wrong checksum",
+            "{} is corrupt: checksum mismatch in the {len} bytes from offset {offset}",
             self.store.location(&self.name)
         );
         (self.offset, self.block) = (offset + len, io::Cursor::new(block));

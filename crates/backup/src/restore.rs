@@ -69,20 +69,23 @@ impl<'a> Restoration<'a> {
         let level = shape.level.unwrap_or(FEATURE_LEVEL);
         ensure!(
             (lowest..=FEATURE_LEVEL).contains(&level),
-            "this backup needs a level from {lowest} to {FEATURE_LEVEL}"
+            "--level must be between {lowest} and {FEATURE_LEVEL} for this backup"
         );
         let mut topology = topology(backup, report, shape, seed, level)?;
         let is_recounted = lowest == OLD_LEVEL && level > OLD_LEVEL;
         let over_limit = check_recount(&topology, report, targets).err().filter(|_| is_recounted);
         if let Some(why) = over_limit {
-            ensure!(shape.level.is_none(), "{why}. Or restore on all machines with --level {OLD_LEVEL}");
+            ensure!(
+                shape.level.is_none(),
+                "{why}. Alternatively, restore with --level {OLD_LEVEL} on all machines"
+            );
             topology = self::topology(backup, report, shape, seed, OLD_LEVEL)?;
         }
         let find = |config: &'a NodeConfig| {
             let server = topology.servers.values().find(|server| server.peer_addr() == config.peer_addr());
             server
                 .map(|server| (server.id, config))
-                .with_context(|| format!("{} is none of the new cluster's servers", config.peer_addr()))
+                .with_context(|| format!("{} is not a server of the new cluster", config.peer_addr()))
         };
         let targets = targets.iter().map(find).collect::<Result<_>>()?;
         let restoration = Restoration { backup, targets, topology, seed, over_limit };
@@ -105,7 +108,8 @@ impl<'a> Restoration<'a> {
         for source in self.sources(shard) {
             data.absorb(load(source)?).map_err(|error| {
                 anyhow!(
-                    "the old shards whose slots shard {} takes have different functions ({}); restore with {} shards",
+                    "shard {} would merge shards that have different functions ({}); restore with --shards \
+                     {}",
                     shard.id,
                     String::from_utf8_lossy(error.text()).trim_start_matches("ERR "),
                     self.backup.manifest.shards.len()
@@ -118,10 +122,10 @@ impl<'a> Restoration<'a> {
     fn check_shards(&self, report: &VerifyReport) -> Result<()> {
         ensure!(
             report.last_database < self.topology.databases,
-            "the backup has keys in database {}, and {} mode has {}: restore it in standalone mode",
+            "the backup has keys in database {}, but {} mode has {}; restore with --mode standalone",
             report.last_database,
             self.topology.mode,
-            if self.topology.databases == 1 { "only database 0" } else { "fewer" }
+            if self.topology.databases == 1 { "only database 0" } else { "fewer databases" }
         );
         let (limit, manifest) = (self.topology.setting(MAX_MEMORY).unsigned_abs(), &self.backup.manifest);
         // A full shard is a little above its limit, and fits one with the same limit.
@@ -136,7 +140,8 @@ impl<'a> Restoration<'a> {
             let bytes = bytes_in(report, &shard.slots, self.topology.level);
             ensure!(
                 limit == 0 || bytes <= most,
-                "shard {} would have {bytes} bytes of data, and maxmemory is {limit}: restore with more shards, or configure a higher maxmemory",
+                "shard {} would have {bytes} bytes of data, but maxmemory is {limit}; restore with more \
+                 shards, or increase maxmemory",
                 shard.id
             );
             self.build(shard, |source| {
@@ -155,8 +160,9 @@ impl<'a> Restoration<'a> {
             // A full server is above its limit by its last writes, and its backup has to fit the same server.
             ensure!(
                 bytes <= limit.saturating_add(limit / 16),
-                "server {server} would have {bytes} bytes of data, and its server-memory leaves {limit} for data: give it more \
-                 memory and raise an explicit server-memory, or restore to more servers or with fewer replicas",
+                "server {server} would have {bytes} bytes of data, but its server-memory leaves {limit} for \
+                 data; add memory (and increase server-memory if it is set), or restore with more servers \
+                 or fewer replicas",
             );
             let dir = std::path::absolute(&config.dir)?;
             let existing = dir.ancestors().find(|folder| folder.exists()).unwrap_or(&dir);
@@ -166,7 +172,7 @@ impl<'a> Restoration<'a> {
             let free = StdDisk.available_bytes(existing).with_context(shown)?;
             ensure!(
                 *needed <= free,
-                "the file system of {} has {free} free bytes, and {needed} are needed",
+                "not enough disk space for {}: {free} bytes available, {needed} required",
                 config.dir.display()
             );
         }
@@ -178,8 +184,10 @@ impl<'a> Restoration<'a> {
     /// # Errors
     /// Those of the disks and of the store. No server starts in a directory that is unfinished.
     pub fn write(&self) -> Result<()> {
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_time().build().context("starting tokio")?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .context("starting the async runtime")?;
         let (topology, environment) = (&self.topology, Environment::real());
         let voters = topology.servers.keys().copied().collect();
         let mut directories = Vec::new();
@@ -284,7 +292,7 @@ fn topology(
     });
     let mut meta = MetaMachine::new();
     meta.apply(0, &create.encode())?;
-    let mut layout = meta.topology().context("there is no topology")?.layout().clone();
+    let mut layout = meta.topology().context("cannot create the cluster topology")?.layout().clone();
     // The groups exist, so no replica may found one.
     layout.shards.iter_mut().for_each(|shard| shard.changed = true);
     let awaits_servers = usize::from(replicas) > shape.servers.len() && durability != Durability::None;

@@ -56,7 +56,7 @@ impl Schedule {
                 }
                 Err(error) => {
                     let why = format!("{error:#}");
-                    error!(why, "the scheduled backup has failed");
+                    error!(why, "scheduled backup failed");
                     failure.send_replace(Some(why));
                     sleep(RETRY_PAUSE.min(schedule.interval)).await;
                 }
@@ -71,13 +71,16 @@ impl Schedule {
             let store = Store::open(&self.to)?;
             let backup = take(&self.peer, tls, &store, Origin::Schedule)?;
             info!(to = store.location(&backup.folder), keys = backup.manifest.keys(), held = ?backup.held, "backup finished");
-            backup.unrecorded.iter().for_each(|why| warn!(why, "the cluster has not recorded the backup"));
+            backup
+                .unrecorded
+                .iter()
+                .for_each(|why| warn!(why, "cannot record the backup time in the cluster"));
             if let Err(error) = remove_old(&store, &backup, self.keep) {
-                warn!(why = format!("{error:#}"), "old backups were not removed");
+                warn!(why = format!("{error:#}"), "cannot delete old backups");
             }
             Ok(backup)
         };
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || drop(done.send(work())))?;
-        outcome.await.context("its thread has ended")?
+        outcome.await.context("the backup thread exited unexpectedly")?
     }
 }

@@ -60,7 +60,7 @@ pub fn take(
         .worker_threads(1)
         .enable_all()
         .build()
-        .context("starting tokio")?;
+        .context("starting the async runtime")?;
     let mut client = runtime.block_on(AdminClient::connect(server, tls))?;
     let (mut pause, mut deadline) = (PAUSES.0, None);
     let mut backup = loop {
@@ -70,7 +70,7 @@ pub fn take(
         };
         let may_pass = matches!(error.downcast_ref(), Some(AdminError::Interrupted { .. }));
         if !may_pass || Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RETRY_TIMEOUT) {
-            return Err(error.context("no backup was made"));
+            return Err(error.context("backup failed"));
         }
         std::thread::sleep(pause);
         pause = PAUSES.1.min(2 * pause);
@@ -92,7 +92,7 @@ fn attempt(
     let mut parts = runtime.block_on(client.backup())?;
     let cut = runtime.block_on(parts.part(PART_TIMEOUT))?;
     let cut: BackupCut =
-        serde_json::from_slice(&cut).context("the server runs another version than this program")?;
+        serde_json::from_slice(&cut).context("version mismatch between the server and this binary")?;
     let folder = formatted(cut.at_ms, TIME) + &suffix(&cut.topology.cluster_id, origin);
     let held = cut.shards.iter().map(|shard| shard.held).max().unwrap_or_default();
     match write(runtime, &mut parts, &cut, store, &folder) {
@@ -141,7 +141,7 @@ fn write(
         let name = format!("{folder}/{}", file.name());
         ensure!(
             store.len(&name)? == Some(file.bytes),
-            "{} was removed or changed meanwhile",
+            "{} was deleted or modified during the backup",
             store.location(&name)
         );
     }

@@ -75,7 +75,10 @@ impl Directory {
         let (stage, record) = match OldData::in_dir(path) {
             // Commits between the releases changed the log before they changed the identity.
             Some(OldData::Released) if path.join("wal/head").exists() => {
-                return Err(unusable(path, "its log is not of ae6f4dd, but of a later version"));
+                return Err(unusable(
+                    path,
+                    "the log was written by a later version and is not in the legacy format",
+                ));
             }
             Some(OldData::Released) => (Stage::Old, None),
             Some(OldData::Migrating) => match record_in(OLD_FILES)? {
@@ -109,14 +112,15 @@ impl Directory {
         for path in old_paths(&self.path)? {
             let metadata = fs::symlink_metadata(&path).map_err(at(&path))?;
             if metadata.is_dir() && metadata.dev() != device || metadata.is_symlink() {
-                let reason = "it is a link or another file system. Put its files into the data directory for the conversion";
+                let reason = "symbolic links and mount points cannot be converted. Move the files into the data \
+                     directory first";
                 return Err(unusable(&path, reason));
             }
         }
         if self.old_files().exists() && !old_paths(&self.old_files())?.is_empty() {
             return Err(unusable(
                 &self.old_files(),
-                "it has the files of an earlier conversion. Move it away",
+                "contains the files of an earlier conversion. Move it elsewhere first",
             ));
         }
         Ok(())
@@ -201,13 +205,10 @@ fn check_new(dir: &Path) -> Result<()> {
     let file = dir.join(IDENTITY);
     let text = match fs::read(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound && dir.join("wal").exists() => {
-            return Err(damaged(&file, "it is missing"));
+            return Err(damaged(&file, "file not found"));
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            return Err(unusable(
-                dir,
-                "it is no data directory of a server, because it has no identity.json",
-            ));
+            return Err(unusable(dir, "not a data directory: identity.json is missing"));
         }
         text => text.map_err(at(&file))?,
     };
@@ -216,7 +217,7 @@ fn check_new(dir: &Path) -> Result<()> {
         .map_while(|value| value.ok());
     match (values.next(), values.next()) {
         (Some(identity), Some(_checksum)) if identity["format"].as_u64() >= Some(5) => Ok(()),
-        _ => Err(damaged(&file, "it is no identity of a known version")),
+        _ => Err(damaged(&file, "unknown identity file format")),
     }
 }
 

@@ -13,8 +13,8 @@ pub enum MigrateError {
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "{} is damaged: {reason}. Put an intact copy there. If there is none and the cluster has other servers, leave \
-         this directory out and name its server with --lost",
+        "{} is corrupt: {reason}. Replace it with an intact copy or, if the cluster has other servers, omit \
+         this directory and pass its server ID to --lost",
         file.display()
     )]
     Damaged { file: PathBuf, reason: String },
@@ -22,43 +22,43 @@ pub enum MigrateError {
     Directory { dir: PathBuf, reason: String },
     #[error("{} belongs to cluster {}, {} to cluster {}. Convert one cluster at a time", one.0.display(), one.1, other.0.display(), other.1)]
     TwoClusters { one: (PathBuf, String), other: (PathBuf, String) },
-    #[error("{} and {} are both directories of server {server}. Name only the one that ran last", one.display(), other.display())]
+    #[error("{} and {} are both directories of server {server}. Specify only the most recently used one", one.display(), other.display())]
     ServerTwice { server: ServerId, one: PathBuf, other: PathBuf },
     #[error(
-        "{} is converted already, but not together with {}. If the cluster runs without the second one, start its \
+        "{} was already converted without {}. If the cluster is running without the latter, start that \
          server with an empty directory",
         converted.display(), other.display()
     )]
     Mixed { converted: PathBuf, other: PathBuf },
     #[error(
-        "none of the directories has the topology of the cluster. Name the directories of all servers. If these are \
-         all, the creation of the cluster never finished and there are no data: start with empty directories"
+        "cluster topology not found. Specify the directories of all servers. If you already did, the \
+         cluster was never fully created and holds no data: start with empty directories"
     )]
     NoTopology,
     #[error(
-        "the data directory of server {server} ({address}) is missing. Name the directories of all servers in one \
-         call. If the directory is lost for good, add --lost {server}"
+        "the data directory of server {server} ({address}) is missing. Specify the directories of all \
+         servers in one command, or add --lost {server} if it is permanently lost"
     )]
     Missing { server: ServerId, address: String },
     #[error("--lost {server}: {reason}")]
     NotLost { server: ServerId, reason: &'static str },
     #[error(
-        "the directories have no majority of {group}, so acknowledged writes may be missing{}. Find the directory of \
-         a lost server",
+        "the directories do not hold a majority of {group}, so acknowledged writes may be missing{}. \
+         Recover the directory of one of the lost servers",
         doubts.iter().map(|doubt| format!("; {doubt}")).collect::<String>()
     )]
     NoMajority { group: String, doubts: Vec<String> },
-    #[error("the cluster cannot continue in this version: {0}")]
+    #[error("the cluster is incompatible with this version: {0}")]
     Unfit(String),
     #[error(
-        "the file system of {} has {} MiB free, and the new files need about {} MiB beside the old ones. Make room, \
-         and run the same command again",
+        "the file system of {} has {} MiB free, but the conversion needs about {} MiB. Free up space and \
+         rerun the command",
         dir.display(), free_bytes >> 20, needed_bytes.div_ceil(1 << 20)
     )]
     NoRoom { dir: PathBuf, free_bytes: u64, needed_bytes: u64 },
     #[error(transparent)]
     Write(#[from] WriteError),
-    #[error("{0}. The conversion is not finished: remove the cause, and run the same command again")]
+    #[error("{0}. The conversion is incomplete: fix the problem and rerun the command")]
     Unfinished(Box<MigrateError>),
 }
 

@@ -76,7 +76,10 @@ pub(crate) fn check_complete(
     lost: &BTreeSet<ServerId>,
 ) -> Result<()> {
     if let Some(&server) = lost.iter().find(|server| is_here(**server)) {
-        return Err(MigrateError::NotLost { server, reason: "its directory is one of those that are named" });
+        return Err(MigrateError::NotLost {
+            server,
+            reason: "the server's directory was also given as an argument",
+        });
     }
     if let Some(&server) = lost.iter().find(|server| !servers.contains_key(server)) {
         return Err(MigrateError::NotLost { server, reason: "the cluster has no such server" });
@@ -133,7 +136,7 @@ impl<'a> ShardSurvey<'a> {
         {
             return Err(unusable(
                 &dir.path,
-                format!("its data of shard {} are of another cluster", shard.id),
+                format!("the data of shard {} belongs to another cluster", shard.id),
             ));
         }
 
@@ -196,5 +199,5 @@ fn check_identity(topology: &Topology, server: ServerId, source: &Source<'_>) ->
     if is_right {
         return Ok(());
     }
-    Err(damaged(&source.dir.old_identity(), "it does not agree with running.json and the cluster's topology"))
+    Err(damaged(&source.dir.old_identity(), "inconsistent with running.json and the cluster topology"))
 }

@@ -153,7 +153,10 @@ fn a_log_that_may_have_lost_its_end_does_not_count_for_a_majority() {
     };
     edit(4, "\"boot_id\": \"", "\"boot_id\": \"not ");
     let refused = converted(&dirs(&root, &[2, 3]), &[4]).unwrap_err().to_string();
-    assert!(refused.contains("no majority of shard 0") && refused.contains("server-3: "), "{refused}");
+    assert!(
+        refused.contains("do not hold a majority of shard 0") && refused.contains("server-3: "),
+        "{refused}"
+    );
     let doubts = |report: Report| report.shards.iter().map(|shard| shard.doubts.len()).collect::<Vec<_>>();
     assert_eq!(doubts(converted(&dirs(&copy(&root), &[2, 3, 4]), &[]).unwrap()), [2, 2]);
 

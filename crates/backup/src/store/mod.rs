@@ -36,11 +36,14 @@ impl Store {
     /// # Errors
     /// When the location has another scheme, or the variables name no credentials.
     pub fn open(location: &str) -> Result<Store> {
-        ensure!(!location.is_empty(), "the place of the backups is empty");
+        ensure!(!location.is_empty(), "the backup location must not be empty");
         let files: Box<dyn Files> = match location.split_once("://") {
             None => Box::new(directory::Directory(location.into())),
             Some((scheme, rest)) => {
-                ensure!(scheme == "s3", "{location}: backups are in a directory or at s3://BUCKET/PREFIX");
+                ensure!(
+                    scheme == "s3",
+                    "unsupported backup location {location}: expected a directory or s3://BUCKET/PREFIX"
+                );
                 Box::new(s3::Bucket::open(rest, std::env::vars_os()).with_context(|| location.to_owned())?)
             }
         };

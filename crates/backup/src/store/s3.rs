@@ -45,7 +45,7 @@ impl Bucket {
         variables: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Bucket> {
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-        ensure!(!bucket.is_empty(), "it names no bucket");
+        ensure!(!bucket.is_empty(), "missing bucket name");
         let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, max_retries: 6, ..RetryConfig::default() };
         let (mut builder, mut has_credentials) = (AmazonS3Builder::new().with_retry(retry), false);
         let variables =
@@ -63,15 +63,18 @@ impl Bucket {
         }
         ensure!(
             has_credentials,
-            "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or another source that docs/backup.md names"
+            "no credentials found; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or see docs/backup.md \
+             for alternatives"
         );
         kvorum_tls::install_provider();
         Bucket::of(Box::new(builder.with_bucket_name(bucket).build()?), prefix)
     }
 
     pub(super) fn of(objects: Box<dyn ObjectStore>, prefix: &str) -> Result<Bucket> {
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("starting the async runtime")?;
         Ok(Bucket { objects, prefix: Path::parse(prefix)?, runtime })
     }
 

@@ -59,7 +59,7 @@ pub(super) fn run(strings: &mut Strings, db: u16, args: Args<'_>) -> io::Result<
         }
         _ => {
             return Err(invalid(format!(
-                "'{name}' with {} arguments is no write of ae6f4dd",
+                "'{name}' with {} arguments is not a write command of the legacy format",
                 args.len() - 1
             )));
         }

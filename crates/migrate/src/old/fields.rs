@@ -36,7 +36,7 @@ pub(super) trait Fields: Read {
                 return Ok(number);
             }
         }
-        Err(invalid("a number has more than 64 bits"))
+        Err(invalid("integer exceeds 64 bits"))
     }
 
     /// The next `len` bytes. A wrong length reserves little memory.

@@ -86,7 +86,7 @@ impl<'a> GroupCopy<'a> {
                 machine.apply(term, None)
             }
             [BLANK] => machine.apply(term, None),
-            _ => Err(invalid("its kind is unknown")),
+            _ => Err(invalid("unknown entry type")),
         })?;
         Ok((machine, voters))
     }

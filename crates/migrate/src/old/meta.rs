@@ -57,7 +57,7 @@ fn first_topology(command: &MetaCommand) -> Result<Option<Topology>, MetaRefusal
 
 /// A field of an entry or of the snapshot.
 fn field<T: DeserializeOwned>(mut object: Value, name: &str) -> io::Result<T> {
-    let mut field = object.get_mut(name).ok_or_else(|| invalid(format!("it has no {name}")))?.take();
+    let mut field = object.get_mut(name).ok_or_else(|| invalid(format!("missing {name}")))?.take();
     remove_brackets(&mut field);
     serde_json::from_value(field).map_err(invalid)
 }

@@ -59,7 +59,7 @@ impl Identity {
         let identity: Identity = read_json(file)?;
         let owner = dir.join("wal/owner");
         if read(&owner)? != identity.server_hex.as_bytes() {
-            return Err(damaged(&owner, format!("it names another server than {}", file.display())));
+            return Err(damaged(&owner, format!("server ID does not match {}", file.display())));
         }
         Ok(identity)
     }
@@ -88,8 +88,8 @@ impl Server {
 
     /// Why the log of a group may lack entries that were acknowledged. `boot_id` is that of this machine.
     pub(crate) fn doubt(&self, group: u64, boot_id: &str) -> Option<&str> {
-        const UNCLEAN: &str = "the server was not stopped cleanly; if its machine went down, the writes of about the \
-                               last second may be missing there";
+        const UNCLEAN: &str = "the server was not stopped cleanly; if its host crashed, about one second of writes may be \
+             missing from its log";
         let tenant = self.tenant(group)?;
         let same_boot = !boot_id.is_empty() && self.running.boot_id == boot_id;
         tenant.doubt.as_deref().or((tenant.lazy && !self.running.clean && !same_boot).then_some(UNCLEAN))
@@ -102,7 +102,7 @@ impl Server {
 
 fn read(file: &Path) -> Result<Vec<u8>> {
     match fs::read(file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Err(damaged(file, "it is missing")),
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(damaged(file, "file not found")),
         bytes => bytes.map_err(at(file)),
     }
 }

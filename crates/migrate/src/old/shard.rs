@@ -55,7 +55,7 @@ impl Machine for Shard {
     fn restore(&mut self, content: &mut impl Read) -> io::Result<()> {
         let (magic, level) = (content.array()?, content.u16()?);
         if magic != *b"KvS\x01" || level > LEVEL_MAX {
-            return Err(invalid("its content has an unknown format"));
+            return Err(invalid("unknown content format"));
         }
         let _last_index: [u8; 9] = content.array()?;
         (self.term, self.strings.clock_ms) = (content.u64()?, content.u64()?);
@@ -68,7 +68,7 @@ impl Machine for Shard {
             let (_sequence, _expired_keys, _checksum) =
                 (content.number()?, content.number()?, content.u64()?);
             if content.number()? != u64::from(self.strings.databases()) {
-                return Err(invalid("it has another number of databases than its shard"));
+                return Err(invalid("database count does not match the shard"));
             }
             (0..self.strings.databases()).try_for_each(|db| self.restore_database(db, content))?;
         }
@@ -86,7 +86,7 @@ impl Machine for Shard {
         let Some(mut entry) = proposed else { return Ok(()) };
         let (format, flags, level) = (entry.u8()?, entry.u8()?, entry.u16()?);
         if (format, flags) != (1, 0) || level > LEVEL_MAX {
-            return Err(invalid("its format is unknown"));
+            return Err(invalid("unknown format"));
         }
         let (clock_ms, _seed) = (entry.u64()?, entry.u64()?);
         self.strings.clock_ms = self.strings.clock_ms.max(clock_ms);
@@ -105,7 +105,7 @@ impl Shard {
             for _ in 0..content.number()? {
                 let (kind, _sequence) = (content.u8()?, content.number()?);
                 let form = Value::FORMS.get(usize::from(kind & !HAS_DEADLINE));
-                let form = *form.ok_or_else(|| invalid("a value has an unknown type"))?;
+                let form = *form.ok_or_else(|| invalid("unknown value type"))?;
                 let deadline_ms = (kind & HAS_DEADLINE != 0).then(|| content.number()).transpose()?;
                 let key = content.text()?;
                 self.strings.put(db, &key, Value { bytes: content.text()?, form, deadline_ms });
@@ -137,7 +137,7 @@ impl Shard {
                     self.run(db, &mut chunks.bytes.as_slice())?;
                 }
             }
-            kind => return Err(invalid(format!("it has a part of the unknown kind {kind}"))),
+            kind => return Err(invalid(format!("unknown part type {kind}"))),
         }
         Ok(())
     }
@@ -159,7 +159,7 @@ impl Shard {
             return Ok(());
         }
         let db = u16::try_from(db).ok().filter(|db| *db < self.strings.databases());
-        commands::run(&mut self.strings, db.ok_or_else(|| invalid("its database does not exist"))?, &args)
+        commands::run(&mut self.strings, db.ok_or_else(|| invalid("database index out of range"))?, &args)
     }
 }
 

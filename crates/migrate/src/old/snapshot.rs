@@ -42,14 +42,14 @@ impl Snapshot {
         let start: [u8; 8] = file.array()?;
         let len = start.strip_prefix(b"KvF\x01").and_then(|mut len| len.u32().ok());
         let len = len.filter(|len| (12..=PART_BYTES_MAX).contains(len));
-        let len = len.ok_or_else(|| invalid("it does not begin like a snapshot"))?;
+        let len = len.ok_or_else(|| invalid("not a snapshot file"))?;
         let header = file.exactly(u64::from(len) - 12)?;
         if file.u32()? != crc32c::crc32c_append(crc32c::crc32c(&start), &header) {
-            return Err(invalid("the checksum of its header is wrong"));
+            return Err(invalid("header checksum mismatch"));
         }
         let mut fields = header.as_slice();
         if fields.u64()? != group {
-            return Err(invalid("it belongs to another group"));
+            return Err(invalid("the snapshot belongs to another Raft group"));
         }
         let (id, index, term) = (fields.u64()?, fields.u64()?, fields.u64()?);
         let _place_of_membership: [u8; 17] = fields.array()?;
@@ -72,7 +72,7 @@ impl Snapshot {
         let bytes = if len == 0 { FOOTER_FIELDS_BYTES } else { len.min(PART_BYTES_MAX) };
         let bytes = self.file.exactly(bytes.into())?;
         if crc != crc32c::crc32c_append(crc_at(self.id, offset, &len.to_le_bytes()), &bytes) {
-            return Err(invalid(format!("the checksum of the block at offset {offset} is wrong")));
+            return Err(invalid(format!("checksum mismatch in the block at offset {offset}")));
         }
         if len > 0 {
             self.offset = Some(offset + 8 + u64::from(len));
@@ -82,7 +82,7 @@ impl Snapshot {
         }
         self.offset = None;
         if !bytes.ends_with(&self.content_crc.to_le_bytes()) || self.file.read(&mut [0])? > 0 {
-            return Err(invalid("its footer does not match the rest"));
+            return Err(invalid("the footer does not match the content"));
         }
         Ok(())
     }
@@ -101,7 +101,7 @@ impl Read for Snapshot {
 
 fn explain(path: &Path, error: io::Error) -> MigrateError {
     match error.kind() {
-        ErrorKind::UnexpectedEof => damaged(path, "it is cut off"),
+        ErrorKind::UnexpectedEof => damaged(path, "truncated file"),
         ErrorKind::InvalidData => damaged(path, error),
         _ => at(path)(error),
     }

@@ -12,18 +12,18 @@ use tokio::net::TcpStream;
 
 /// The credentials of an administrator.
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Credentials (also as KVORUM_<NAME> in the environment)")]
+#[command(next_help_heading = "Credentials (or KVORUM_<NAME> environment variables)")]
 pub(crate) struct AdminArgs {
-    /// File with the cluster's secret
+    /// File containing the cluster secret
     #[arg(long, global = true, value_name = "FILE")]
     cluster_secret_file: Option<String>,
-    /// In place of a secret: a certificate of the peers' authority
+    /// Certificate signed by the peer CA, for mutual TLS (mTLS) instead of a cluster secret
     #[arg(long, global = true, value_name = "FILE")]
     tls_peer_cert_file: Option<String>,
-    /// The key of that certificate
+    /// Private key for the certificate
     #[arg(long, global = true, value_name = "FILE")]
     tls_peer_key_file: Option<String>,
-    /// The peers' authority
+    /// Peer CA certificate
     #[arg(long, global = true, value_name = "FILE")]
     tls_peer_ca_cert_file: Option<String>,
 }
@@ -57,22 +57,22 @@ impl Admin {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Credentials")]
 pub(crate) struct ClientArgs {
-    /// The user [default: default]
+    /// ACL username [default: default]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Its password [default: KVORUM_REQUIREPASS or REDISCLI_AUTH in the environment]
+    /// Password [default: the KVORUM_REQUIREPASS or REDISCLI_AUTH environment variable]
     #[arg(long, value_name = "PASSWORD")]
     pass: Option<String>,
     /// Connect with TLS
     #[arg(long)]
     tls: bool,
-    /// The authority of the servers' certificates; implies --tls [default: those of the system]
+    /// CA certificate used to verify the servers; implies --tls [default: the system trust store]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// The client's certificate; implies --tls
+    /// Client certificate for mutual TLS (mTLS); implies --tls
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// The key of that certificate
+    /// Private key for the certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
 }

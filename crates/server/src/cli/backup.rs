@@ -17,14 +17,14 @@ use super::process::lock;
 /// Arguments of `kvorum backup`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BackupArgs {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     server: String,
-    /// The place that gets a new folder with the backup. S3 takes its keys, region and endpoint from AWS_ACCESS_KEY_ID,
+    /// Backup destination; each backup gets its own subdirectory. For S3, set AWS_ACCESS_KEY_ID,
     /// AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT
     #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
     to: String,
-    /// Afterwards keep only this many of the backups that this command has made of this cluster there [default: all]
+    /// Number of this cluster's manual backups to retain at the destination [default: all]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     keep: Option<u64>,
     #[command(flatten)]
@@ -34,38 +34,41 @@ pub(crate) struct BackupArgs {
 /// Arguments of `kvorum restore`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// The folder of a backup, or a place with such folders, of which the newest whole one is taken
+    /// A backup, or a directory of backups from which the latest complete one is used
     #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
     from: String,
-    /// Only list the backups there
+    /// List the available backups and exit
     #[arg(long, conflicts_with_all = ["verify", "config"])]
     list: bool,
-    /// Only prove the backup: read all of it, and write nothing. With --config, also check that the new cluster can hold it
+    /// Verify the backup without restoring it. With --config, also check that it fits the new cluster
     #[arg(long)]
     verify: bool,
-    /// The configuration of a new server on this machine, whose `dir` has no data. Repeat it for several servers [default: that of this
-    /// machine's server]
+    /// Configuration file of a new server on this machine; its `dir` must not contain data. Can be repeated
+    /// [default: the local server's configuration]
     #[arg(long, value_name = "FILE")]
     config: Vec<PathBuf>,
-    /// All servers of the new cluster, if some are on other machines. The command prints how to continue there [default: those of --config]
+    /// Peer addresses of all servers, if the new cluster spans several machines. Prints the command to run on
+    /// the other machines [default: the servers given with --config]
     #[arg(long, value_name = "HOST:PEERPORT,…", value_delimiter = ',')]
     servers: Vec<Address>,
-    /// The number that the first machine has printed, on the other ones
+    /// Seed printed by the restore on the first machine; required on the other machines
     #[arg(long, value_name = "N", requires = "servers")]
     seed: Option<u64>,
-    /// Feature level of the new cluster, the same on all machines [default: the newest at which the data fits]
+    /// Compatibility version (feature level) of the new cluster; must match on all machines [default: the
+    /// latest at which the data fits in memory]
     #[arg(long, value_name = "N")]
     level: Option<u16>,
     /// Number of shards [default: as in the backup]
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
-    /// Replicas of each shard; those without a server are added when servers join [default: as in the backup, and at least one per server up to 3]
+    /// Replicas per shard; missing replicas are added as servers join [default: as in the backup, and at
+    /// least one per server up to 3]
     #[arg(long, value_name = "N")]
     replicas: Option<u16>,
-    /// Interface for clients [default: as in the backup]
+    /// Whether clients see a Redis Cluster or a standalone Redis server [default: as in the backup]
     #[arg(long, value_name = "cluster|standalone")]
     mode: Option<Mode>,
-    /// When a write is acknowledged [default: as in the backup]
+    /// Durability of acknowledged writes [default: as in the backup]
     #[arg(long, value_name = "quorum-fsync|quorum-memory|none")]
     durability: Option<Durability>,
 }
@@ -77,14 +80,14 @@ pub(crate) fn backup(args: BackupArgs) -> Result<()> {
     let (location, held_ms) = (store.location(&backup.folder), backup.held.as_secs_f64() * 1000.0);
     print(&format!("{}Writes were held for {held_ms:.1} ms.\n", describe(&location, &backup.manifest)))?;
     backup.unrecorded.iter().for_each(|why| {
-        eprintln!("kvorum: warning: the backup is whole, but the console does not show it: {why}")
+        eprintln!("kvorum: warning: the backup is complete but will not appear in the console: {why}")
     });
     let Some(keep) = args.keep else { return Ok(()) };
     let removed = kvorum_backup::remove_old(&store, &backup, keep)?;
     print(&format!("Older backups removed: {removed}.\n"))
 }
 
-/// Lists, proves or restores a backup.
+/// Lists, verifies or restores a backup.
 pub(crate) fn restore(args: &RestoreArgs) -> Result<()> {
     let store = Store::open(&args.from)?;
     if args.list {
@@ -102,7 +105,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<()> {
         .context("nothing was written")?;
     print(&upgrade::kept_level(restoration.over_limit))?;
     if args.verify {
-        return print("The new cluster can hold them. Nothing was written.\n");
+        return print("The backup fits the new cluster. Nothing was written.\n");
     }
     write(&restoration, &servers)?;
     print(&args.next_steps(&backup, &restoration, &servers))
@@ -113,12 +116,14 @@ fn check_vacant(servers: &[NodeConfig]) -> Result<()> {
     for (n, NodeConfig { dir, .. }) in servers.iter().enumerate() {
         ensure!(
             lock::is_vacant(dir),
-            "{} has data of a server, and a restore overwrites nothing: name a new directory as `dir`, or stop the server and move its files away. (What an interrupted restore left can be removed.)",
+            "{} already contains server data, which a restore never overwrites; set `dir` to a new \
+             directory, or stop the server and move its files. Files left by an interrupted restore can be \
+             deleted",
             dir.display()
         );
         ensure!(
             servers[..n].iter().all(|other| other.dir != *dir),
-            "two servers have the directory {}",
+            "two servers use the same data directory {}",
             dir.display()
         );
     }
@@ -128,15 +133,14 @@ fn check_vacant(servers: &[NodeConfig]) -> Result<()> {
 /// Writes the directories of these servers, which no other process can use meanwhile.
 pub(super) fn write(restoration: &Restoration<'_>, servers: &[NodeConfig]) -> Result<()> {
     let _locks = servers.iter().map(|server| lock::take_new(&server.dir)).collect::<Result<Vec<_>, _>>()?;
-    restoration
-        .write()
-        .context("the restore is not finished; empty the new data directories before the next one")
+    restoration.write().context("restore failed; empty the new data directories before retrying")
 }
 
 pub(super) fn describe(location: &str, manifest: &Manifest) -> String {
     let is_importing = manifest.settings.get(IMPORT_MODE) == Some(&1);
     let import = if is_importing {
-        "An import was under way. The backup has its keys kvorum-import:{…}, and may lack others.\n"
+        "An import was in progress. The backup contains its kvorum-import:{…} keys and may be missing other \
+         keys.\n"
     } else {
         ""
     };
@@ -154,7 +158,7 @@ pub(super) fn describe(location: &str, manifest: &Manifest) -> String {
 fn list(store: &Store) -> Result<()> {
     let (mut text, mut rows) = (String::new(), Vec::new());
     let all = Backup::all(store)?;
-    ensure!(!all.is_empty(), "{store} has no whole backup");
+    ensure!(!all.is_empty(), "no complete backup found in {store}");
     for backup in all {
         match backup {
             Ok(backup) => {
@@ -169,7 +173,7 @@ fn list(store: &Store) -> Result<()> {
             Err(error) => eprintln!("kvorum: warning: {error:#}"),
         }
     }
-    columns(&mut text, &["cut", "keys", "bytes", "backup"], rows);
+    columns(&mut text, &["time", "keys", "bytes", "backup"], rows);
     print(&text)
 }
 
@@ -181,8 +185,8 @@ impl RestoreArgs {
         match (&self.config[..], self.verify) {
             ([], true) => Ok(Vec::new()),
             ([], false) => {
-                let why =
-                    "name the configuration of each new server with --config, or use `kvorum dev --restore`";
+                let why = "specify the configuration of each new server with --config, or use `kvorum dev \
+                     --restore`";
                 Ok(vec![load(super::local::file()).context(why)?])
             }
             (files, _) => Ok(files.iter().map(|file| load(Some(file.clone()))).collect::<Result<_, _>>()?),
@@ -195,7 +199,7 @@ impl RestoreArgs {
             let base_port = peer
                 .port()
                 .checked_sub(PEER_PORT_OFFSET)
-                .with_context(|| format!("--servers: {peer} has no peer port"))?;
+                .with_context(|| format!("--servers: invalid peer port in {peer}"))?;
             Ok(Location { host: peer.host().to_owned(), base_port, peer: peer.clone(), zone: None })
         });
         let servers = if self.servers.is_empty() {
@@ -228,7 +232,7 @@ impl RestoreArgs {
             topology.cluster_id, topology.mode
         );
         here.iter().for_each(|server| {
-            _ = writeln!(text, "{} is ready for the server {}.", server.dir.display(), server.peer_addr())
+            _ = writeln!(text, "Restored {} for server {}.", server.dir.display(), server.peer_addr())
         });
         if servers > here.len() && self.seed.is_none() {
             let peers: Vec<String> = self.servers.iter().map(ToString::to_string).collect();
@@ -236,8 +240,10 @@ impl RestoreArgs {
                 self.replicas.map(|replicas| format!(" --replicas {replicas}")).unwrap_or_default();
             let _ = writeln!(
                 text,
-                "On each other machine, with the same backup, and the same settings of the cluster in its configuration:\n  \
-                 kvorum restore --from {} --servers {} --shards {shards}{replicas} --mode {} --durability {} --level {} --seed {seed} --config FILE",
+                "Run this on each remaining machine, using the same backup and the same cluster-wide \
+                 settings:\n  \
+                 kvorum restore --from {} --servers {} --shards {shards}{replicas} --mode {} --durability \
+                 {} --level {} --seed {seed} --config FILE",
                 quoted(&backup.location()),
                 quoted(&peers.join(",")),
                 topology.mode,
@@ -249,7 +255,8 @@ impl RestoreArgs {
         if topology.wanted_replicas > topology.present_replicas() {
             let _ = writeln!(
                 text,
-                "Each shard gets {} replicas when further servers join, by `seeds` or `kvorum cluster join`.",
+                "Each shard will grow to {} replicas as servers join through `seeds` or `kvorum cluster \
+                 join`.",
                 topology.wanted_replicas
             );
         }

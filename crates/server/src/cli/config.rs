@@ -9,17 +9,17 @@ use kvorum::{Config, LiveSettings, Source};
 /// The subcommands of `kvorum config`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Read the file, the environment and the flags as `kvorum server` does, and show the settings and what is ignored
+    /// Load the configuration as `kvorum server` would, and print the settings and any warnings
     Check(Sources),
 }
 
 /// The file and the flags of a server.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Sources {
-    /// Configuration file: TOML, or a redis.conf [default: KVORUM_CONFIG in the environment]
+    /// Configuration file in TOML or redis.conf format [default: the KVORUM_CONFIG environment variable]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The same as FILE
+    /// Configuration file, as an alternative to the FILE argument
     #[arg(long, value_name = "FILE", conflicts_with = "file")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -39,7 +39,7 @@ impl Sources {
             match kvorum::unknown_variable(&name, &value.to_string_lossy()) {
                 Some(warning) => warnings.push(warning),
                 None if name.starts_with("KVORUM_") && value.to_str().is_none() => {
-                    bail!("the value of {name} is not UTF-8")
+                    bail!("the value of {name} is not valid UTF-8")
                 }
                 None => {}
             }

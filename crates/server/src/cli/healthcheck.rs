@@ -24,7 +24,7 @@ use super::resp::RespClient;
 /// Arguments of `kvorum healthcheck`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The server's configuration file; settings in the environment override it, as for the server [default: KVORUM_CONFIG, or
+    /// Server configuration file; environment variables override it [default: KVORUM_CONFIG, or
     /// /etc/kvorum/kvorum.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -34,13 +34,14 @@ pub(crate) struct Args {
     /// Address that the server listens on [default: as configured]
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<IpAddr>,
-    /// Check that the server belongs to a cluster and serves its shards, as /readyz does
+    /// Check readiness (/readyz): the server is a cluster member and is serving its shards
     #[arg(long)]
     ready: bool,
-    /// With --ready, where TLS is required: the authority of the server's certificate [default: tls-ca-cert-file, or those of the system]
+    /// CA certificate used to verify the server when TLS is required [default: tls-ca-cert-file, or the
+    /// system trust store]
     #[arg(long, value_name = "FILE", requires = "ready")]
     cacert: Option<PathBuf>,
-    /// How long to wait for all answers together, in milliseconds
+    /// Overall timeout in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 2000)]
     timeout_ms: u64,
 }
@@ -49,8 +50,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<()> {
     let flags = Source::default().with("base-port", args.port).with("bind", args.bind);
     let config = local::config(args.config.clone(), flags)?;
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
+    let runtime = super::process::runtime()?;
     let limit = Duration::from_millis(args.timeout_ms);
     let checking = async {
         if args.ready { check_ready(&config, args.cacert.as_deref()).await } else { check(&config).await }
@@ -58,7 +58,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let checked = runtime.block_on(async { tokio::time::timeout(limit, checking).await });
     // Do not wait for a host name look-up that hangs.
     runtime.shutdown_background();
-    checked.with_context(|| format!("no answer within {limit:?}"))?
+    checked.with_context(|| format!("timed out after {limit:?}"))?
 }
 
 async fn check(config: &Config) -> Result<()> {
@@ -72,7 +72,7 @@ async fn check(config: &Config) -> Result<()> {
 async fn check_ready(config: &Config, authority: Option<&Path>) -> Result<()> {
     /// Most bytes of the answer that are read.
     const ANSWER_BYTES: u64 = 64 << 10;
-    let http = config.http().context("--ready asks the HTTP port, but http-port is 0")?;
+    let http = config.http().context("--ready requires the HTTP port, but http-port is 0")?;
     let address = SocketAddr::new(reachable(http.ip()), http.port());
     let tcp = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
     let mut stream = if config.tls == TlsMode::Required {
@@ -90,7 +90,8 @@ async fn check_ready(config: &Config, authority: Option<&Path>) -> Result<()> {
     stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
     let mut answer = String::new();
     stream.take(ANSWER_BYTES).read_to_string(&mut answer).await.context("reading /readyz")?;
-    let (head, body) = answer.split_once("\r\n\r\n").with_context(|| format!("{address} is no HTTP port"))?;
+    let (head, body) =
+        answer.split_once("\r\n\r\n").with_context(|| format!("invalid HTTP response from {address}"))?;
     ensure!(head.starts_with("HTTP/1.1 200"), "not ready: {}", body.trim().replace('\n', "; "));
     Ok(())
 }

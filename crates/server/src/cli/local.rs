@@ -44,7 +44,7 @@ pub(super) fn flags(matches: &ArgMatches) -> Vec<String> {
         _ => Ok(()),
     };
     if let Err(error) = found {
-        eprintln!("kvorum: warning: the configuration of this machine's server is not used: {error:#}");
+        eprintln!("kvorum: warning: ignoring the local server's configuration: {error:#}");
     }
     flags
 }
@@ -131,7 +131,7 @@ fn address(config: &Config, port: SocketAddr) -> String {
 
 /// The client port of each replica, at the host by which the servers reach each other.
 fn ports_at_peer_hosts(config: &Config) -> Result<Vec<String>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = super::process::runtime()?;
     let asking = async {
         anyhow::Ok(AdminClient::connect(&config.local_peer(), config.peer_tls()?).await?.status().await?)
     };

@@ -17,10 +17,11 @@ use super::process::lock;
 /// Arguments of `kvorum migrate`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The data directories of all servers of the cluster, in any order. The servers must be stopped
+    /// Data directories of all servers, in any order. The servers must be stopped
     #[arg(value_name = "DIR", required = true)]
     dirs: Vec<PathBuf>,
-    /// The number of a server whose directory is lost for good. The other directories must have a majority of every shard
+    /// ID of a server whose directory is permanently lost. The remaining directories must hold a majority of
+    /// each shard's replicas
     #[arg(long, value_name = "SERVER")]
     lost: Vec<u64>,
 }
@@ -31,7 +32,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     for dir in &args.dirs {
         let place = dir.canonicalize().with_context(|| format!("{}", dir.display()))?;
         if let Some(first) = named.insert(place, dir) {
-            bail!("{} and {} are the same directory. Name it once", first.display(), dir.display());
+            bail!("{} and {} are the same directory; specify it only once", first.display(), dir.display());
         }
     }
     let _locks = args.dirs.iter().map(|dir| lock::stopped(dir)).collect::<Result<Vec<_>, _>>()?;
@@ -39,7 +40,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let text = match kvorum_migrate::migrate(&args.dirs, &lost) {
         Ok(Outcome::Converted(report)) => describe(&report) + &next_steps(&args.dirs, &lost),
         Ok(Outcome::Continued) => {
-            "The interrupted conversion is finished.\n".to_owned() + &next_steps(&args.dirs, &lost)
+            "Completed the interrupted conversion.\n".to_owned() + &next_steps(&args.dirs, &lost)
         }
         Ok(Outcome::NothingToDo) => {
             "The directories need no conversion. Start the servers as usual.\n".to_owned()
@@ -64,7 +65,7 @@ pub(crate) fn refuse_old_playground(playground: &Path, mut dirs: Vec<PathBuf>) -
     let is_old = |dir: &PathBuf| matches!(OldData::in_dir(dir), Some(OldData::Released | OldData::Migrating));
     if dirs.iter().any(is_old) {
         bail!(
-            "{} is a playground of an earlier version of Kvorum. Convert it, and start it again: {} migrate{}",
+            "{} was created by an earlier version of Kvorum and must be converted first: {} migrate{}",
             playground.display(),
             program()?,
             words(dirs.into_iter())
@@ -76,7 +77,7 @@ pub(crate) fn refuse_old_playground(playground: &Path, mut dirs: Vec<PathBuf>) -
 fn describe(Report { cluster_id, shards, without_cluster }: &Report) -> String {
     let mut text = String::new();
     if let Some(cluster_id) = cluster_id {
-        let _ = writeln!(text, "Cluster {cluster_id} is converted.\n");
+        let _ = writeln!(text, "Converted cluster {cluster_id}.\n");
         let rows = shards.iter().map(|shard| {
             let servers: Vec<String> = shard.servers.iter().map(ToString::to_string).collect();
             let from = shard.from.as_ref().map_or_else(|| "-".to_owned(), |dir| dir.display().to_string());
@@ -85,35 +86,39 @@ fn describe(Report { cluster_id, shards, without_cluster }: &Report) -> String {
         columns(&mut text, &["shard", "keys", "on servers", "newest copy"], rows.collect());
     }
     for shard in shards.iter().filter(|shard| !shard.doubts.is_empty()) {
-        let _ = writeln!(text, "\nShard {} may lack the last acknowledged writes:", shard.id);
+        let _ = writeln!(text, "\nShard {} may be missing recently acknowledged writes:", shard.id);
         shard.doubts.iter().for_each(|doubt| _ = writeln!(text, "  {doubt}"));
     }
     for dir in without_cluster {
-        let _ = writeln!(
-            text,
-            "\nThe server in {} belongs to no cluster. It starts as an empty server.",
-            dir.display()
-        );
+        let _ =
+            writeln!(text, "\nThe server in {} is not a cluster member and will start empty.", dir.display());
     }
     text.trim_start().to_owned()
 }
 
 fn next_steps(dirs: &[PathBuf], lost: &BTreeSet<ServerId>) -> String {
-    let mut text = "\nStart the servers with this version and their old configuration files.\n".to_owned();
+    let mut text =
+        "\nStart the servers with this version and their existing configuration files.\n".to_owned();
     text.push_str(
-        "The cluster has feature level 2, because level 3 counts the same data as more memory. When all servers run, \
-         `kvorum cluster upgrade --finish` checks their limits and raises it.\n",
+        "The cluster stays at feature level 2, because the next level reports higher memory usage for the \
+         same data. Once all servers are running, run `kvorum cluster upgrade --finish` to check the memory \
+         limits and finish the upgrade.\n",
     );
     for server in lost {
         let _ = writeln!(
             text,
-            "Server {server} counts as down. Start it with an empty directory, or remove it with `kvorum cluster remove`."
+            "Server {server} is marked as down. Start it with an empty directory, or remove it with `kvorum \
+             cluster remove --id {server}`."
         );
     }
     let _ = writeln!(
         text,
-        "\nThe old files are in {OLD_FILES}/ of each directory. When all is well, remove them:\n  rm -r{}\n\
-         To go back to them, and lose all later writes, stop all servers and run in each directory:\n  {WAY_BACK}",
+        "\nThe original files are in {OLD_FILES}/ in each directory. After verifying the cluster, delete \
+         them:\n  \
+         rm -r{}\n\
+         To roll back, discarding all writes since the conversion, stop all servers and run this in each \
+         directory:\n  \
+         {WAY_BACK}",
         words(dirs.iter().map(|dir| dir.join(OLD_FILES)))
     );
     text

@@ -30,10 +30,10 @@ use kvorum::Source;
 
 const EXAMPLES: &str = "\
 Examples:
-  kvorum server --standalone    One server, as a plain Redis on port 6379
-  kvorum server redis.conf      The same, with the configuration of a Redis
-  kvorum dev                    A cluster of three servers on this machine
-  kvorum cluster status         The state of the cluster of this machine's server";
+  kvorum server --standalone    Run a single server on port 6379
+  kvorum server redis.conf      Run a server with an existing Redis configuration
+  kvorum dev                    Run a local cluster of three servers
+  kvorum cluster status         Show the status of the local server's cluster";
 
 const SERVER_EXAMPLES: &str = "\
 Examples:
@@ -43,15 +43,15 @@ Examples:
   kvorum server --dir data --bind 0.0.0.0 --announce-host db1 --seeds db1,db2,db3 --bootstrap cluster --cluster-secret-file secret";
 
 const CLUSTER_EXAMPLES: &str = "\
-Without --server, a command asks the server of this machine, whose configuration is in the environment and in KVORUM_CONFIG or
-/etc/kvorum/kvorum.toml.
+Without --server, commands connect to the local server. Its address and credentials are read from the
+environment and from the file in KVORUM_CONFIG, or /etc/kvorum/kvorum.toml.
 
 Examples:
   kvorum cluster create --servers db1:7198,db2:7198,db3:7198
   kvorum cluster status
   kvorum cluster join --server db1:7198 --new db4:7198";
 
-/// Kvorum: a clustered, replicated, Redis-compatible key-value store. An acknowledged write is never lost.
+/// Kvorum: a clustered, Raft-replicated, Redis-compatible key-value store
 #[derive(Debug, Parser)]
 #[command(name = "kvorum", version = kvorum::VERSION, arg_required_else_help = true, after_help = EXAMPLES)]
 struct Cli {
@@ -61,15 +61,15 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a whole cluster on this machine, to develop with it or to try it out
+    /// Run a local cluster for development and testing
     Dev(dev::Args),
-    /// Run one server
+    /// Run a server
     #[command(after_help = SERVER_EXAMPLES)]
     Server(Box<server::Args>),
-    /// Check the configuration of a server without starting it
+    /// Validate a server configuration without starting the server
     #[command(subcommand)]
     Config(config::Command),
-    /// Create a cluster of running servers, show its state, or change it
+    /// Create, inspect and manage a cluster
     #[command(arg_required_else_help = true, after_help = CLUSTER_EXAMPLES)]
     Cluster {
         #[command(subcommand)]
@@ -77,30 +77,30 @@ enum Command {
         #[command(flatten)]
         credentials: access::AdminArgs,
     },
-    /// Write a backup of a running cluster: all shards at one consistent cut, with functions, settings and users
+    /// Take a consistent backup of a running cluster, including functions, settings and users
     Backup(backup::BackupArgs),
-    /// Make the data directories of a new cluster from a backup, or prove a backup
+    /// Restore a backup into a new cluster, or verify a backup
     Restore(backup::RestoreArgs),
-    /// Write a secret with which the servers of a cluster prove themselves, or rotate it
+    /// Generate or rotate the secret that servers use to authenticate each other
     Secret(secret::Args),
-    /// Show the clients of a cluster, and find those that seem to leak connections
+    /// List client connections and detect connection leaks
     Clients(clients::Args),
-    /// Show what the web console shows, in the terminal: problems, leaders, figures and events
+    /// Monitor a cluster in the terminal: problems, leaders, metrics and events
     Top(top::Args),
-    /// Check whether the server on this machine works; for container engines and init systems
+    /// Check the health of the local server, for container runtimes and init systems
     Healthcheck(healthcheck::Args),
-    /// Copy an RDB file, an AOF or a running Redis into a cluster
+    /// Import data from an RDB file, an AOF or a running Redis server
     Import(Box<kvorum_transfer::import::Args>),
-    /// Write the data of a cluster to an RDB file that Redis loads
+    /// Export the data of a cluster to an RDB file
     Export(kvorum_transfer::export::Args),
-    /// Convert the data directories of a stopped cluster of the release ae6f4dd for this version
+    /// Convert the data directories of a stopped cluster from the legacy format of early 0.1 builds
     Migrate(migrate::Args),
-    /// Print the completions of commands and flags for a shell
+    /// Generate a shell completion script
     Completions {
-        /// The shell
+        /// Shell to generate completions for
         shell: clap_complete::Shell,
     },
-    /// Print the manual page, in roff
+    /// Print the man page in roff format
     Man,
 }
 

@@ -31,7 +31,7 @@ pub(super) fn columns(text: &mut String, headings: &[&str], rows: Vec<Vec<String
 
 /// The path of this program, relative to the current directory if possible, quoted for a shell.
 pub(super) fn program() -> Result<String> {
-    let program = std::env::current_exe().context("finding this program's file")?;
+    let program = std::env::current_exe().context("locating the kvorum binary")?;
     let here = std::env::current_dir().ok();
     let shown = match here.and_then(|here| Some(program.strip_prefix(here).ok()?.to_owned())) {
         Some(relative) => Path::new(".").join(relative),

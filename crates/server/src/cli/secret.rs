@@ -12,23 +12,25 @@ use super::output::print;
 /// Arguments of `kvorum secret`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The file to write, which only its owner can read [default: standard output]
+    /// File to create. Only its owner can read it, so run this command as the user that runs the server
+    /// [default: standard output]
     file: Option<PathBuf>,
-    /// If the file has a secret already, keep it
+    /// Do nothing if the file already contains a secret
     #[arg(long, requires = "file")]
     if_needed: bool,
-    /// Take the next step of a rotation in the file. Give the file to all servers after each step; they read it within a second
+    /// Perform one step of a secret rotation. Copy the file to all servers after each step; they reload it
+    /// within a second
     #[arg(long, value_name = "STEP", requires = "file", conflicts_with = "if_needed")]
     rotate: Option<Step>,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Step {
-    /// First: trust a new secret, too
+    /// Step 1: accept a new secret in addition to the current one
     Add,
-    /// Second: use the new secret
+    /// Step 2: start using the new secret
     Switch,
-    /// Third: trust the old secret no more
+    /// Step 3: stop accepting the old secret
     Drop,
 }
 
@@ -39,17 +41,19 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let (step, next) = match step {
             Step::Add => (Rotation::Add, "then run --rotate switch"),
             Step::Switch => (Rotation::Switch, "then run --rotate drop"),
-            Step::Drop => (Rotation::Drop, "that ends the rotation"),
+            Step::Drop => (Rotation::Drop, "which completes the rotation"),
         };
         let secrets = Secrets::read(file)?.rotated(step)?;
         kvorum::replace_file(&file.canonicalize()?, secrets.text().as_bytes())
             .with_context(|| shown.to_string())?;
-        return print(&format!("give {shown} to all servers; {next}\n"));
+        return print(&format!("copy {shown} to all servers, {next}\n"));
     }
     match create(file)? {
-        true => print(&format!("{shown} has a new secret; give it to all servers as cluster-secret-file\n")),
-        false if args.if_needed => print(&format!("{shown} has a secret already\n")),
-        false => bail!("{shown} has a secret already; see --rotate"),
+        true => print(&format!(
+            "wrote a new secret to {shown}; copy it to all servers and set cluster-secret-file\n"
+        )),
+        false if args.if_needed => print(&format!("{shown} already contains a secret\n")),
+        false => bail!("{shown} already contains a secret; use --rotate to replace it"),
     }
 }
 

@@ -39,7 +39,7 @@ fn prepare_writes_the_configurations_and_prints_the_commands() {
         "# 2 servers prepared in play. Start each:\n\
          {program} server --config play/server-1/kvorum.toml\n\
          {program} server --config play/server-2/kvorum.toml\n\
-         # Then, once, make a cluster of them:\n\
+         # Then create the cluster (first start only):\n\
          {program} cluster create --servers 127.0.0.1:21098,127.0.0.1:21198 --shards 5 \
          --durability quorum-fsync --mode cluster\n"
     );
@@ -63,7 +63,7 @@ fn a_contradicting_flag_is_refused() {
     let error = refusal(&kvorum(dir.path(), &["dev", "--servers", "5"]));
     assert_eq!(
         error,
-        "./kvorum-data was made with --servers 3 and cannot continue with --servers 5; leave the flag out, or name \
+        "./kvorum-data was created with --servers 3 and cannot be started with --servers 5; omit the flag, or choose \
          another directory with --data"
     );
 }
@@ -99,13 +99,13 @@ fn cluster_create_names_wrong_flags() {
     let dir = tempfile::tempdir().unwrap();
     let create = |args: &[&str]| refusal(&kvorum(dir.path(), &[&["cluster", "create"], args].concat()));
     assert_eq!(create(&["--servers", "localhost"]), "--servers: \"localhost\" is not host:port");
-    assert_eq!(create(&["--servers", "a:7198,a:7198"]), "--servers: a:7198 stands there twice");
+    assert_eq!(create(&["--servers", "a:7198,a:7198"]), "--servers: duplicate address a:7198");
     assert_eq!(
         create(&["--servers", "a:7198,b:7198", "--replicas", "3"]),
-        "--replicas 3 needs as many servers, but there are 2"
+        "--replicas 3 exceeds the number of servers (2)"
     );
     let error = create(&["--servers", "a:7198,b:7198", "--durability", "none"]);
-    assert!(error.starts_with("--durability none works with one server only"), "{error}");
+    assert!(error.starts_with("--durability none requires a single server"), "{error}");
     let error = create(&["--servers", "a:7198", "--mode", "standalone", "--shards", "2"]);
     assert!(error.starts_with("--mode standalone has exactly one shard"), "{error}");
 }

@@ -120,6 +120,6 @@ fn the_variable_selects_the_fallbacks() -> Result<()> {
     let cluster = DevCluster::new(true)?;
     let _busy = TcpListener::bind(("127.0.0.1", cluster.ports.base()))?;
     let error = String::from_utf8(cluster.command().output()?.stderr)?;
-    assert!(error.contains("is in use by another program"), "{error}");
+    assert!(error.contains("is in use by another process"), "{error}");
     Ok(())
 }

@@ -135,12 +135,14 @@ impl Log {
     fn open_segment(&self, segment: u64) -> Result<(PathBuf, File)> {
         let path = self.path(segment);
         let file = match File::open(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(damaged(&path, "it is missing")),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Err(damaged(&path, "file not found"));
+            }
             file => file.map_err(at(&path))?,
         };
         let len = file.metadata().map_err(at(&path))?.len();
         if len < SEGMENT_BYTES || !len.is_multiple_of(BLOCK_BYTES) {
-            return Err(damaged(&path, format!("it is cut off after {len} bytes")));
+            return Err(damaged(&path, format!("truncated after {len} bytes")));
         }
         Ok((path, file))
     }
@@ -151,7 +153,7 @@ impl Log {
         let mut file = BufReader::with_capacity(READ_BYTES, file);
         let mut end = End { segment, offset: 0, last };
         let cut_off = |error: io::Error| match error.kind() {
-            ErrorKind::UnexpectedEof => damaged(&path, "it is cut off in a frame"),
+            ErrorKind::UnexpectedEof => damaged(&path, "truncated frame"),
             _ => at(&path)(error),
         };
         loop {
@@ -199,7 +201,7 @@ impl Log {
             FORGET => *group = GroupLog::default(),
             OLDEST => self.oldest = record.u64()?,
             VOTE | COMMITTED => {}
-            _ => return Err(invalid(format!("a record of the unknown kind {kind}"))),
+            _ => return Err(invalid(format!("unknown record type {kind}"))),
         }
         Ok(())
     }
@@ -207,7 +209,7 @@ impl Log {
     /// Fails if the log once went on behind `end`.
     fn check_end(&self, end: &End, newest: u64, is_clean: bool) -> Result<()> {
         let Some(last) = end.last else {
-            return Err(damaged(&self.path(end.segment), "it does not begin with an intact frame"));
+            return Err(damaged(&self.path(end.segment), "invalid first frame"));
         };
         let lost = last.sequence + 1;
         let (path, file) = self.open_segment(end.segment)?;
@@ -223,7 +225,7 @@ impl Log {
                     if is_next { (self.path(end.segment + 1), 0) } else { (path, end.offset) };
                 return Err(damaged(
                     &path,
-                    format!("the frame at offset {offset} was on disk and is not intact"),
+                    format!("invalid frame at offset {offset} in the synced part of the log"),
                 ));
             }
         }

@@ -81,7 +81,7 @@ fn the_log_begins_at_the_oldest_segment_that_it_names() {
     std::fs::remove_file(path(&dir, 1)).unwrap();
     assert_eq!(entries(&dir), [(0, 1), (1, 1)]);
     std::fs::remove_file(path(&dir, 2)).unwrap();
-    assert!(refusal(&dir, false).contains("0002.wal is damaged: it is missing"));
+    assert!(refusal(&dir, false).contains("0002.wal is corrupt: file not found"));
 }
 
 #[test]
@@ -91,13 +91,13 @@ fn only_the_last_write_of_a_killed_server_may_be_incomplete() {
     let dir = two_segments();
     overwrite(&dir, 2, FRAME_BYTES + 50, b"torn");
     assert_eq!(entries(&dir), [(0, 1), (1, 1), (2, 1)]);
-    assert!(refusal(&dir, true).contains("0002.wal is damaged: the log ends at offset 80"));
+    assert!(refusal(&dir, true).contains("0002.wal is corrupt: the log ends at offset 80"));
     for (segment, offset) in [(1, FRAME_BYTES), (2, 0)] {
         let dir = two_segments();
         overwrite(&dir, segment, offset + 50, b"damage");
         let refusal = refusal(&dir, false);
         assert!(
-            refusal.contains(&format!("{segment}.wal is damaged: the frame at offset {offset} ")),
+            refusal.contains(&format!("{segment}.wal is corrupt: invalid frame at offset {offset} ")),
             "{refusal}"
         );
     }
@@ -110,7 +110,7 @@ fn missing_entries_are_damage() {
     let log = Log::open(dir.path(), false).unwrap();
     let refusal = GroupCopy::find(1, &log, dir.path()).err().unwrap().to_string();
     assert!(
-        refusal.contains("0001 is damaged: the snapshot of the entries before 1 is missing"),
+        refusal.contains("0001 is corrupt: the snapshot of the entries before 1 is missing"),
         "{refusal}"
     );
 }

@@ -21,16 +21,16 @@ use kvorum_cluster::Address;
 /// Arguments of `kvorum clients`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Nodes to ask, by host and client port; the other nodes of their cluster are found and asked, too
+    /// Client addresses of the nodes to query; the rest of the cluster is discovered automatically
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:7100")]
     connect: Vec<String>,
-    /// Ask the named nodes only
+    /// Query only the nodes given with --connect
     #[arg(long)]
     only: bool,
-    /// How long to measure commands per second, in milliseconds
+    /// Sampling interval for the command rate, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 1000)]
     measure_ms: u64,
-    /// How long a node may take to answer, in milliseconds
+    /// Response timeout in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 5000)]
     timeout_ms: u64,
     /// Print JSON instead of a table
@@ -42,14 +42,13 @@ pub(crate) struct Args {
 
 /// Asks all nodes and prints the report. Fails when a node did not answer.
 pub(crate) fn run(args: &Args) -> Result<()> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
+    let runtime = super::process::runtime()?;
     let report = runtime.block_on(ask_all(args, &args.credentials.load()?))?;
     let text = if args.json { serde_json::to_string_pretty(&report)? + "\n" } else { report.text() };
     std::io::stdout().write_all(text.as_bytes()).context("writing to standard output")?;
     match report.silent() {
         0 => Ok(()),
-        silent => bail!("{silent} of {} nodes did not answer", report.nodes()),
+        silent => bail!("{silent} of {} nodes did not respond", report.nodes()),
     }
 }
 
@@ -92,11 +91,11 @@ async fn members(named: &[String], access: &ClientAccess, time_limit: Duration) 
                 vec![address.clone()]
             }
             Ok(Ok(Reply::Error(error))) => {
-                last = Some(format!("CLUSTER NODES is answered with {error}"));
+                last = Some(format!("CLUSTER NODES failed: {error}"));
                 continue;
             }
             Ok(Ok(other)) => {
-                last = Some(format!("CLUSTER NODES is answered with {other:?}"));
+                last = Some(format!("unexpected reply to CLUSTER NODES: {other:?}"));
                 continue;
             }
             Ok(Err(error)) => {
@@ -104,7 +103,7 @@ async fn members(named: &[String], access: &ClientAccess, time_limit: Duration) 
                 continue;
             }
             Err(_) => {
-                last = Some(format!("no answer within {time_limit:?}"));
+                last = Some(format!("timed out after {time_limit:?}"));
                 continue;
             }
         };
@@ -127,7 +126,7 @@ async fn ask(
     measure: Duration,
     time_limit: Duration,
 ) -> Result<(Node, String)> {
-    let late = || format!("no answer within {time_limit:?}");
+    let late = || format!("timed out after {time_limit:?}");
     let connected = timeout(time_limit, RespClient::connect(address, access));
     let mut client = connected.await.with_context(late)??;
     let limits = ["CONFIG", "GET", "maxclients", "maxclients-per-name", "maxclients-per-address"];

@@ -257,7 +257,7 @@ impl Group {
 }
 
 fn who(name: &str, address: &str, library: &str) -> String {
-    let named = if name.is_empty() { "a client without a name".to_owned() } else { format!("'{name}'") };
+    let named = if name.is_empty() { "an unnamed client".to_owned() } else { format!("'{name}'") };
     let library = if library.is_empty() { String::new() } else { format!(" ({library})") };
     format!("{named} at {address}{library}")
 }
@@ -310,7 +310,7 @@ impl Report {
                 node.error.clone().unwrap_or_default(),
             ]
         });
-        columns(&mut text, &["node", "connections", "of", ""], rows.collect());
+        columns(&mut text, &["node", "connections", "maxclients", ""], rows.collect());
         text.push('\n');
         let shown = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
         let rows = self.groups.iter().map(|group| {
@@ -330,7 +330,7 @@ impl Report {
             "connections",
             "unused",
             "age",
-            "idle, median (most)",
+            "idle, median (max)",
             "memory",
             "commands/s",
             "library",
@@ -340,7 +340,7 @@ impl Report {
         columns(&mut text, &headings, rows.collect());
         text.push('\n');
         if self.findings.is_empty() {
-            text.push_str("Nothing looks wrong.\n");
+            text.push_str("No problems found.\n");
         }
         for finding in &self.findings {
             let _ = writeln!(text, "{}: {}", finding.node, finding.text);
@@ -363,7 +363,7 @@ fn findings(address: &str, node: &Node) -> Vec<Finding> {
     let mut found = Vec::new();
     for group in groups.iter().filter(|group| group.suspect.leaks(node.limits.maxclients, node.is_sentinel)) {
         let text = format!(
-            "likely leak: {} has {} connections and does not use {} of them; the oldest is {} old, the newest {}",
+            "likely leak: {} has {} connections, {} of them unused; the oldest is {} old, the newest {}",
             group.who(),
             group.connections,
             group.abandoned,
@@ -377,8 +377,8 @@ fn findings(address: &str, node: &Node) -> Vec<Finding> {
     };
     if let Some(count) = near(node.connections.len(), node.limits.maxclients) {
         let largest = groups.iter().max_by_key(|group| group.connections);
-        let largest =
-            largest.map_or(String::new(), |group| format!(", {} of them {}", group.connections, group.who()));
+        let largest = largest
+            .map_or(String::new(), |group| format!(", {} of them from {}", group.connections, group.who()));
         found.push(finding("near-limit", None, None, format!("near maxclients: {count}{largest}")));
     }
     type Part = fn(&Connection) -> &str;
@@ -400,7 +400,8 @@ fn findings(address: &str, node: &Node) -> Vec<Finding> {
         }
     }
     for group in groups.iter().filter(|group| group.unread_bytes > UNREAD_BYTES) {
-        let text = format!("{} does not read its replies: {} wait", group.who(), bytes(group.unread_bytes));
+        let text =
+            format!("{} is not reading its replies: {} buffered", group.who(), bytes(group.unread_bytes));
         found.push(finding("unread", Some(&group.name), Some(&group.address), text));
     }
     found
@@ -464,7 +465,7 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
         assert_eq!(without_me.connections.len(), 1);
         let report = Report::new(vec![("db:7100".to_owned(), Ok(node))]);
         assert!(report.findings.is_empty());
-        assert!(report.text().contains("Nothing looks wrong."), "{}", report.text());
+        assert!(report.text().contains("No problems found."), "{}", report.text());
         assert!(Node::new(limits(1), "", "nonsense\nid=x age=1\n", SECOND, 0).connections.is_empty());
     }
 
@@ -503,7 +504,7 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
         assert_eq!(kinds(&found), ["leak"]);
         assert_eq!(
             found.findings[0].text,
-            "likely leak: 'web' at 10.0.0.3 (SE.Redis 2.6.122) has 60 connections and does not use 59 of them; the oldest \
+            "likely leak: 'web' at 10.0.0.3 (SE.Redis 2.6.122) has 60 connections, 59 of them unused; the oldest \
              is 59m old, the newest 0s"
         );
         // A pool that was filled at once and sleeps; one that works; and one that is small.
@@ -525,7 +526,7 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
         assert_eq!(found.findings[0].name.as_deref(), Some("job"));
         assert_eq!(
             found.findings[1].text,
-            "near maxclients: 905 of 1000 connections, 900 of them 'job' at 10.0.0.3 (SE.Redis 2.6.122)"
+            "near maxclients: 905 of 1000 connections, 900 of them from 'job' at 10.0.0.3 (SE.Redis 2.6.122)"
         );
         assert_eq!(found.findings[2].text, "near maxclients-per-name: 'job' has 900 of 900 connections");
     }
@@ -537,7 +538,7 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
         assert_eq!(kinds(&found), ["unread"]);
         assert_eq!(
             found.findings[0].text,
-            "'slow' at 10.0.0.4 (SE.Redis 2.6.122) does not read its replies: 30 MB wait"
+            "'slow' at 10.0.0.4 (SE.Redis 2.6.122) is not reading its replies: 30 MB buffered"
         );
     }
 

@@ -5,26 +5,26 @@ use kvorum_cluster::{Durability, Mode};
 /// Arguments of `kvorum cluster create`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CreateArgs {
-    /// The servers, each by host and peer port (its base port + 98)
+    /// Peer addresses of the servers (the peer port is the base port + 98)
     #[arg(long, value_name = "HOST:PEERPORT,…", value_delimiter = ',', required = true)]
     pub(super) servers: Vec<String>,
-    /// Number of shards [default: 3, and 1 in standalone mode]
+    /// Number of shards [default: 3, or 1 in standalone mode]
     #[arg(long, value_name = "N")]
     pub(super) shards: Option<u16>,
-    /// Replicas of each shard, the leader included [default: 3, or one per server until there are three]
+    /// Replicas per shard, including the leader [default: one per server, up to 3]
     #[arg(long, value_name = "N")]
     pub(super) replicas: Option<u16>,
-    /// When a write is acknowledged: when a majority has it on disk (quorum-fsync) or in the kernel's memory
-    /// (quorum-memory); none is for one server only
+    /// Acknowledge a write once a majority has it on disk (quorum-fsync) or in the page cache
+    /// (quorum-memory); none requires a single server
     #[arg(long, value_name = "quorum-fsync|quorum-memory|none", default_value = "quorum-fsync")]
     pub(super) durability: Durability,
-    /// Interface for clients: Redis Cluster (cluster), or one plain Redis with one shard (standalone)
+    /// Whether clients see a Redis Cluster or a standalone Redis server
     #[arg(long, value_name = "cluster|standalone", default_value = "cluster")]
     pub(super) mode: Mode,
-    /// If the servers form a cluster already, report it and do nothing
+    /// Succeed without changes if the servers already form a cluster
     #[arg(long)]
     pub(super) if_needed: bool,
-    /// With --if-needed: make a cluster that exists already require TLS between its servers, as `kvorum cluster secure` does
+    /// With --if-needed, require TLS between the servers of an existing cluster, like `kvorum cluster secure`
     #[arg(long, requires = "if_needed")]
     pub(super) secure: bool,
 }
@@ -32,7 +32,7 @@ pub(crate) struct CreateArgs {
 /// Arguments of `kvorum cluster status`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     pub(super) server: String,
     /// Print JSON instead of a table
@@ -43,13 +43,13 @@ pub(crate) struct StatusArgs {
 /// Arguments of `kvorum cluster handover` and `prefer`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct HandoverArgs {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     pub(super) server: String,
-    /// Number of the shard
+    /// Shard ID
     #[arg(long, value_name = "N")]
     pub(super) shard: u16,
-    /// The replica that is to lead, by its client address [default: the follower that lags least]
+    /// Client address of the new leader [default: the follower with the least lag]
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) to: Option<String>,
 }
@@ -57,13 +57,13 @@ pub(crate) struct HandoverArgs {
 /// Arguments of `kvorum cluster join`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct JoinArgs {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     pub(super) server: String,
-    /// The server that joins, by the host and peer port at which the server above reaches it
+    /// Peer address of the new server, as reachable from --server
     #[arg(long, value_name = "HOST:PEERPORT")]
     pub(super) new: String,
-    /// Leave replicas and preferred leaders where they are
+    /// Do not rebalance replicas and preferred leaders onto the new server
     #[arg(long)]
     pub(super) no_rebalance: bool,
 }
@@ -71,13 +71,13 @@ pub(crate) struct JoinArgs {
 /// Arguments of `kvorum cluster leave`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LeaveArgs {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     pub(super) server: String,
-    /// Number of the server that leaves
+    /// ID of the server to decommission
     #[arg(long, value_name = "N")]
     pub(super) id: u64,
-    /// Remove replicas that no other server can take, as long as one replica of the shard is left
+    /// Drop replicas that no other server can host, as long as each shard keeps at least one
     #[arg(long)]
     pub(super) fewer_replicas: bool,
 }
@@ -85,10 +85,10 @@ pub(crate) struct LeaveArgs {
 /// Arguments of `kvorum cluster remove`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RemoveArgs {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     pub(super) server: String,
-    /// Number of the server that is gone
+    /// ID of the failed server
     #[arg(long, value_name = "N")]
     pub(super) id: u64,
 }
@@ -96,7 +96,7 @@ pub(crate) struct RemoveArgs {
 /// Arguments of `kvorum cluster secure`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServerArgs {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     pub(super) server: String,
 }
@@ -104,10 +104,10 @@ pub(crate) struct ServerArgs {
 /// Arguments of `kvorum cluster replicas`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReplicasArgs {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     pub(super) server: String,
-    /// Number of replicas, the leader included, if there are enough servers; 0 to keep the present number
+    /// Replicas per shard, including the leader; 0 keeps the current number
     #[arg(long, value_name = "N")]
     pub(super) count: u16,
 }
@@ -115,13 +115,13 @@ pub(crate) struct ReplicasArgs {
 /// Arguments of `kvorum cluster trust-log`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TrustLogArgs {
-    /// The server whose logs you trust, by host and peer port
+    /// Peer address of the server whose logs to trust
     #[arg(long, value_name = "HOST:PEERPORT")]
     pub(super) server: String,
-    /// The shard whose log you trust, or all for every log that is in doubt on this server
+    /// Shard ID, or `all` for every distrusted log on the server
     #[arg(long, value_name = "N|all")]
     pub(super) shard: String,
-    /// Accept that acknowledged writes are lost if they are in none of the remaining logs
+    /// Confirm that acknowledged writes missing from all remaining logs will be lost
     #[arg(long, required = true)]
     pub(super) accept_data_loss: bool,
 }

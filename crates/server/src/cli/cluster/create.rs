@@ -8,78 +8,78 @@ use kvorum_node::{CreateCluster, Created};
 
 use super::args::CreateArgs;
 use super::health::Health;
-use super::members::secure;
+use super::members::require_peer_tls;
 use super::overview::overview;
 use crate::cli::access::Admin;
 use crate::cli::output::print;
 
-/// A new cluster serves within this time.
-const CREATION_TIME: Duration = Duration::from_secs(30);
+/// How long to wait for a new cluster to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(admin: &Admin, args: CreateArgs) -> Result<()> {
-    let shape = CreateCluster::new(args.servers, args.mode, args.durability, args.shards, args.replicas);
+    let request = CreateCluster::new(args.servers, args.mode, args.durability, args.shards, args.replicas);
     if args.if_needed
-        && let Some(Created { cluster_id, late }) = existing(admin, &shape.servers).await?
+        && let Some(Created { cluster_id, late }) = existing(admin, &request.servers).await?
     {
         if args.secure {
-            secure(admin, &shape.servers[0]).await?;
+            require_peer_tls(admin, &request.servers[0]).await?;
         }
-        return print(&format!("cluster {cluster_id} exists already{}\n", without(&late)));
+        return print(&format!("cluster {cluster_id} already exists{}\n", pending_note(&late)));
     }
-    let Created { cluster_id, late } = create(admin, &shape).await?;
+    let Created { cluster_id, late } = create(admin, &request).await?;
     if late.is_empty() {
-        await_service(admin, &shape.servers)
+        wait_until_ready(admin, &request.servers)
             .await
-            .with_context(|| format!("cluster {cluster_id} is created, but does not serve yet"))?;
+            .with_context(|| format!("cluster {cluster_id} was created but is not ready yet"))?;
     }
     print(&format!(
         "cluster {cluster_id} created{}; see `kvorum cluster status --server {}`\n",
-        without(&late),
-        shape.servers[0]
+        pending_note(&late),
+        request.servers[0]
     ))
 }
 
 /// Creates a cluster.
-pub(crate) async fn create(admin: &Admin, shape: &CreateCluster) -> Result<Created> {
-    check(shape)?;
-    Ok(admin.connect(&shape.servers[0]).await?.create_cluster(shape).await?)
+pub(crate) async fn create(admin: &Admin, request: &CreateCluster) -> Result<Created> {
+    check(request)?;
+    Ok(admin.connect(&request.servers[0]).await?.create_cluster(request).await?)
 }
 
 /// Checks the flags of a new cluster.
-fn check(shape: &CreateCluster) -> Result<()> {
+fn check(request: &CreateCluster) -> Result<()> {
     let servers: Result<Vec<Address>, ParseAddressError> =
-        shape.servers.iter().map(|server| server.parse()).collect();
+        request.servers.iter().map(|server| server.parse()).collect();
     let servers = servers.context("--servers")?;
     for (i, server) in servers.iter().enumerate() {
-        ensure!(!servers[..i].contains(server), "--servers: {server} stands there twice");
+        ensure!(!servers[..i].contains(server), "--servers: duplicate address {server}");
     }
     ensure!(
-        shape.durability != Durability::None || servers.len() == 1,
-        "--durability none works with one server only: without a log on disk a restarted server would forget \
-         what it voted for"
+        request.durability != Durability::None || servers.len() == 1,
+        "--durability none requires a single server: without a log on disk, a restarted server would lose \
+         its Raft vote"
     );
-    ensure!(shape.replicas >= 1, "--replicas must be at least 1");
+    ensure!(request.replicas >= 1, "--replicas must be at least 1");
     ensure!(
-        usize::from(shape.replicas) <= servers.len(),
-        "--replicas {} needs as many servers, but there are {}",
-        shape.replicas,
+        usize::from(request.replicas) <= servers.len(),
+        "--replicas {} exceeds the number of servers ({})",
+        request.replicas,
         servers.len()
     );
-    check_shards(shape.mode, shape.shards, shape.replicas, servers.len())
+    check_shards(request.mode, request.shards, request.replicas, servers.len())
 }
 
 /// Checks `--shards` of a new cluster.
 pub(crate) fn check_shards(mode: Mode, shards: u16, replicas: u16, servers: usize) -> Result<()> {
-    ensure!((1..=MAX_SHARDS).contains(&shards), "--shards {shards} is not in 1..={MAX_SHARDS}");
+    ensure!((1..=MAX_SHARDS).contains(&shards), "--shards must be between 1 and {MAX_SHARDS}, got {shards}");
     let needed = (usize::from(shards) * usize::from(replicas)).div_ceil(REPLICAS_PER_SERVER.into());
     ensure!(
         needed <= servers,
-        "--shards {shards} with {replicas} replicas each needs {needed} servers, because a server has ports for \
-         {REPLICAS_PER_SERVER} replicas"
+        "--shards {shards} with {replicas} replicas each needs {needed} servers, because a server can host \
+         at most {REPLICAS_PER_SERVER} replicas"
     );
     ensure!(
         mode == Mode::Cluster || shards == 1,
-        "--mode standalone has exactly one shard; leave --shards out, or use --mode cluster"
+        "--mode standalone has exactly one shard; omit --shards, or use --mode cluster"
     );
     Ok(())
 }
@@ -89,7 +89,7 @@ pub(crate) async fn cluster_of(admin: &Admin, peer: &str) -> Result<Option<Strin
     Ok(admin.connect(peer).await?.describe().await?.cluster_id)
 }
 
-/// The cluster that these servers already form, with the servers that do not belong to it yet; `None` if there is no cluster.
+/// Finds the cluster that these servers already form, if any, and the servers that have yet to join it.
 async fn existing(admin: &Admin, peers: &[String]) -> Result<Option<Created>> {
     let mut found: Option<(&String, String)> = None;
     let mut late = Vec::new();
@@ -99,7 +99,8 @@ async fn existing(admin: &Admin, peers: &[String]) -> Result<Option<Created>> {
             (Some(theirs), None) => found = Some((peer, theirs)),
             (Some(theirs), Some((other, cluster))) => ensure!(
                 theirs == *cluster,
-                "these servers form no cluster: {other} belongs to cluster {cluster}, {peer} to cluster {theirs}"
+                "the servers are in different clusters: {other} belongs to cluster {cluster}, {peer} to \
+                 cluster {theirs}"
             ),
         }
     }
@@ -107,16 +108,16 @@ async fn existing(admin: &Admin, peers: &[String]) -> Result<Option<Created>> {
 }
 
 /// A remark about the servers that do not belong to the cluster yet.
-fn without(late: &[String]) -> String {
+fn pending_note(late: &[String]) -> String {
     match late {
         [] => String::new(),
-        late => format!(", still without {}: the others take it in when it answers", late.join(" and ")),
+        late => format!(" ({} will be added once reachable)", late.join(" and ")),
     }
 }
 
-/// Waits until each of these servers knows a leader of every shard, and all replicas follow.
-async fn await_service(admin: &Admin, servers: &[String]) -> Result<()> {
-    let deadline = Instant::now() + CREATION_TIME;
+/// Waits until each server reports a leader for every shard, with all other replicas following.
+async fn wait_until_ready(admin: &Admin, servers: &[String]) -> Result<()> {
+    let deadline = Instant::now() + READY_TIMEOUT;
     for server in servers {
         loop {
             match overview(admin, server).await {

@@ -9,7 +9,7 @@ use crate::cli::output::columns;
 /// Arguments of `kvorum cluster events`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A server of the cluster, by host and peer port; each server shows the events that it saw itself
+    /// Peer address of a server; each server reports only the events that it observed
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     server: String,
     /// Print JSON instead of a table
@@ -28,7 +28,7 @@ pub(crate) async fn report(admin: &Admin, args: &Args) -> Result<String> {
 
 fn table(events: &[TimelineEvent]) -> String {
     if events.is_empty() {
-        return "nothing happened since this server was started\n".to_owned();
+        return "no events since this server started\n".to_owned();
     }
     let mut text = String::new();
     let rows = events.iter().map(|event| {
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn a_row_for_each_event() {
-        assert_eq!(table(&[]), "nothing happened since this server was started\n");
+        assert_eq!(table(&[]), "no events since this server started\n");
         let event = TimelineEvent {
             id: 1,
             at_ms: 0,

@@ -10,11 +10,11 @@ use std::time::SystemTime;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Health {
-    #[error("all is well")]
+    #[error("the cluster is healthy")]
     Well,
-    #[error("clients are served, but the cluster is at risk")]
+    #[error("the cluster is available but at risk")]
     Risk,
-    #[error("clients are not served in full")]
+    #[error("the cluster is partly or completely unavailable")]
     Bad,
 }
 

@@ -3,79 +3,128 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use kvorum_cluster::{ReplicaId, ShardId};
+use kvorum_cluster::{ReplicaId, ServerId, ShardId};
 
-use super::args::HandoverArgs;
+use super::args::{HandoverArgs, JoinArgs, LeaveArgs, RemoveArgs, ReplicasArgs, TrustLogArgs};
 use super::overview::{Overview, ServerRow, overview};
 use crate::cli::access::Admin;
+use crate::cli::output::print;
 
-/// An election ends within this time, and the other servers learn of its winner.
-const NAMING_TIME: Duration = Duration::from_secs(3);
+/// How long to wait for an election to finish and for its result to reach the other servers.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Transfers the leadership. Returns the address of the new leader.
-pub(super) async fn handover(admin: &Admin, args: &HandoverArgs) -> Result<String> {
-    let overview = overview_with_leader(admin, args, None).await?;
-    let shard = overview.shards.iter().find(|shard| shard.id == args.shard);
-    let shard = shard.with_context(|| format!("there is no shard {}", args.shard))?;
-    let target = shard.transfer_target(args.to.as_deref())?;
-    let leader = shard.leader_addr().with_context(|| format!("shard {} has no leader now", shard.id))?;
-    if target.addr == leader {
-        return Ok(target.addr.clone());
-    }
-    let hosts_leader = |row: &&ServerRow| shard.addr_on(row.id) == Some(leader);
-    let server = overview.servers.iter().find(hosts_leader).context("the leader is on no known server")?;
-    admin.connect(&server.peer).await?.transfer(ShardId(shard.id), ReplicaId(target.id)).await?;
-    // The next command asks the same server. The transfer is done even if that server does not answer.
-    let _ = overview_with_leader(admin, args, Some(&target.addr)).await;
-    Ok(target.addr.clone())
+pub(super) async fn join(admin: &Admin, args: &JoinArgs) -> Result<()> {
+    let JoinArgs { server, new, no_rebalance } = args;
+    let id = admin.connect(server).await?.join(new, !no_rebalance).await?;
+    warn_of_standalone(admin, server).await;
+    let rebalancing = if *no_rebalance { "" } else { "; rebalancing replicas" };
+    print(&format!(
+        "{new} joined as server {id}{rebalancing}; see `kvorum cluster status --server {server}`\n"
+    ))
 }
 
-/// The overview once the server names a leader of the shard, or the wanted one. Returns the last one after [`NAMING_TIME`].
-async fn overview_with_leader(admin: &Admin, args: &HandoverArgs, wanted: Option<&str>) -> Result<Overview> {
-    let deadline = Instant::now() + NAMING_TIME;
+/// Warns of members that could create a second cluster. The join has succeeded, so errors are ignored.
+async fn warn_of_standalone(admin: &Admin, peer: &str) {
+    let Ok(mut client) = admin.connect(peer).await else { return };
+    let Ok(status) = client.status().await else { return };
+    for server in status.servers.iter().filter(|server| server.standalone) {
+        eprintln!(
+            "kvorum: warning: server {} runs with `standalone` and would create a second cluster if it lost \
+             its disk during a network partition; set `standalone = false` on it",
+            server.id
+        );
+    }
+}
+
+pub(super) async fn leave(admin: &Admin, args: &LeaveArgs) -> Result<()> {
+    let LeaveArgs { server, id, fewer_replicas } = args;
+    admin.connect(server).await?.leave(ServerId(*id), *fewer_replicas).await?;
+    print(&format!(
+        "server {id} is leaving; stop it once `kvorum cluster status --server {server}` no longer lists it\n"
+    ))
+}
+
+pub(super) async fn remove(admin: &Admin, RemoveArgs { server, id }: &RemoveArgs) -> Result<()> {
+    admin.connect(server).await?.remove(ServerId(*id)).await?;
+    print(&format!(
+        "removing server {id}; its replicas will be rebuilt on servers with free capacity; see \
+         `kvorum cluster status --server {server}`\n"
+    ))
+}
+
+pub(super) async fn rebalance(admin: &Admin, server: &str) -> Result<()> {
+    admin.connect(server).await?.rebalance().await?;
+    print("rebalancing replicas and preferred leaders\n")
+}
+
+pub(super) async fn set_replicas(admin: &Admin, args: &ReplicasArgs) -> Result<()> {
+    admin.connect(&args.server).await?.want_replicas(args.count).await?;
+    match args.count {
+        0 => print("keeping the current number of replicas\n"),
+        count => print(&format!("replicas per shard set to {count}, subject to server capacity\n")),
+    }
+}
+
+pub(super) async fn handover(admin: &Admin, args: &HandoverArgs) -> Result<()> {
+    let overview = wait_for_leader(admin, args, None).await?;
+    let shard = overview.shard(args.shard)?;
+    let target = shard.transfer_target(args.to.as_deref())?;
+    let leader = shard.leader_addr().with_context(|| format!("shard {} has no leader", shard.id))?;
+    if target.addr != leader {
+        let hosts_leader = |row: &&ServerRow| shard.addr_on(row.id) == Some(leader);
+        let server = overview.servers.iter().find(hosts_leader).context("the leader's server is unknown")?;
+        admin.connect(&server.peer).await?.transfer(ShardId(shard.id), ReplicaId(target.id)).await?;
+        // The user's next command should see the new leader. The transfer has succeeded either way.
+        let _ = wait_for_leader(admin, args, Some(&target.addr)).await;
+    }
+    print(&format!("{} is now the leader of shard {}\n", target.addr, shard.id))
+}
+
+/// Polls until the shard has a leader, which must be `wanted` if given, or [`LEADER_TIMEOUT`] has passed.
+async fn wait_for_leader(admin: &Admin, args: &HandoverArgs, wanted: Option<&str>) -> Result<Overview> {
+    let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {
         let overview = overview(admin, &args.server).await?;
-        let is_named = overview.shards.iter().filter(|shard| shard.id == args.shard).all(|shard| {
-            shard.leader_addr().is_some_and(|leader| wanted.is_none_or(|wanted| wanted == leader))
-        });
-        if is_named || Instant::now() > deadline {
+        let leader = overview.shard(args.shard)?.leader_addr();
+        let is_elected = leader.is_some_and(|leader| wanted.is_none_or(|wanted| wanted == leader));
+        if is_elected || Instant::now() > deadline {
             return Ok(overview);
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Sets the preferred leader. Returns its address.
-pub(super) async fn prefer(admin: &Admin, args: &HandoverArgs) -> Result<String> {
+pub(super) async fn prefer(admin: &Admin, args: &HandoverArgs) -> Result<()> {
     let overview = overview(admin, &args.server).await?;
-    let shard = overview.shards.iter().find(|shard| shard.id == args.shard);
-    let shard = shard.with_context(|| format!("there is no shard {}", args.shard))?;
+    let shard = overview.shard(args.shard)?;
     let target = shard.transfer_target(args.to.as_deref())?;
     admin.connect(&args.server).await?.prefer(ShardId(shard.id), ReplicaId(target.id)).await?;
-    Ok(target.addr.clone())
+    print(&format!(
+        "{} is the preferred leader of shard {} and will take over once the cluster is stable\n",
+        target.addr, shard.id
+    ))
 }
 
 pub(super) async fn secure(admin: &Admin, server: &str) -> Result<()> {
-    // A connection without TLS would end before the answer.
-    admin.0.as_ref().context("name the cluster's secret with --cluster-secret-file")?.require();
+    require_peer_tls(admin, server).await?;
+    print("all servers require TLS on their peer ports\n")
+}
+
+pub(super) async fn require_peer_tls(admin: &Admin, server: &str) -> Result<()> {
+    // The server would close a plaintext connection before replying.
+    admin.0.as_ref().context("specify the cluster secret with --cluster-secret-file")?.require();
     Ok(admin.connect(server).await?.secure().await?)
 }
 
-pub(super) async fn trust_log(admin: &Admin, server: &str, shard: Option<ShardId>) -> Result<Vec<ShardId>> {
-    let who = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
-    let by = who.unwrap_or_else(|_| "somebody unnamed".to_owned());
-    Ok(admin.connect(server).await?.trust_log(shard, &by).await?)
-}
-
-/// Warns of members that could create a second cluster. The join has succeeded, so errors are ignored.
-pub(super) async fn warn_of_standalone(admin: &Admin, peer: &str) {
-    let Ok(mut client) = admin.connect(peer).await else { return };
-    let Ok(status) = client.status().await else { return };
-    for server in status.servers.iter().filter(|server| server.standalone) {
-        eprintln!(
-            "kvorum: warning: server {} runs with `standalone`, and creates a second cluster if it loses its \
-             disk while the others cannot reach it; set `standalone = false` there",
-            server.id
-        );
+pub(super) async fn trust_log(admin: &Admin, args: &TrustLogArgs) -> Result<()> {
+    let shard = match args.shard.as_str() {
+        "all" => None,
+        number => Some(ShardId(number.parse().with_context(|| format!("--shard {number:?}"))?)),
+    };
+    let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
+    let user = user.as_deref().unwrap_or("unknown user");
+    for shard in admin.connect(&args.server).await?.trust_log(shard, user).await? {
+        print(&format!("trusted the log of shard {shard} on {} and started its replica\n", args.server))?;
     }
+    Ok(())
 }

@@ -25,13 +25,13 @@ pub(crate) struct Overview {
     pub(crate) servers: Vec<ServerRow>,
     /// The shards, by id.
     pub(crate) shards: Vec<ShardRow>,
-    /// Replicas that are being added or removed, or are still to be removed, as text; empty when nothing is left to do.
+    /// Descriptions of the pending replica changes.
     pub(crate) to_do: Vec<String>,
     /// The active feature level.
     pub(crate) level: u16,
-    /// Says that an upgrade is under way or waits to be finished.
+    /// Describes an unfinished upgrade.
     pub(crate) upgrade: Option<String>,
-    /// `well`, `risk` or `bad`, as the exit code without `--json` tells it.
+    /// `well`, `risk` or `bad`. Determines the exit code without `--json`.
     pub(crate) health: Health,
     /// The problems, as in the console's JSON.
     pub(crate) problems: Vec<serde_json::Value>,
@@ -50,12 +50,12 @@ pub(crate) struct ServerRow {
     pub(crate) peer: String,
     /// Whether it answers.
     pub(crate) up: bool,
-    /// `settled`; `settling` while it gets its share of replicas; `leaving` or `leaving-with-fewer`; `away` when it has been down so long that its
-    /// replicas are replaced on other servers; `gone` when an operator removed it.
+    /// Membership state: `settled`, `settling` (receiving replicas), `leaving`, `leaving-with-fewer`, `away`
+    /// (down for so long that its replicas are being replaced) or `gone` (removed by an operator).
     pub(crate) tenure: ServerState,
     /// Whether its disk is full, so that its data cannot grow.
     pub(crate) disk_full: bool,
-    /// The program that it runs, or ran last; `None` when that is not known.
+    /// Its last known version.
     pub(crate) build: Option<Build>,
     /// Its zone.
     pub(crate) zone: Option<String>,
@@ -84,9 +84,8 @@ pub(crate) struct ReplicaRow {
     pub(crate) id: u64,
     /// `host:port` of its client port.
     pub(crate) addr: String,
-    /// `leader`, `follower`, `candidate`, `learner`; `deposed` for a former leader that does not know yet that another
-    /// replica leads; `failed` for a replica that stopped; `distrusted` for a replica that is not opened because its log
-    /// may have lost its end; `unreachable` when its server does not answer.
+    /// `leader`, `follower`, `candidate`, `learner`, `deposed` (a stale leader), `failed`, `distrusted` (not
+    /// started because its log may be truncated) or `unreachable`.
     pub(crate) role: String,
     /// Index of the last log entry it has applied.
     pub(crate) applied: Option<u64>,
@@ -111,10 +110,14 @@ pub(crate) async fn first_overview(admin: &Admin, peers: &[String]) -> Result<Ov
             Err(e) => last = Some(e),
         }
     }
-    Err(last.unwrap_or_else(|| anyhow::anyhow!("no server was named")))
+    Err(last.unwrap_or_else(|| anyhow::anyhow!("no server specified")))
 }
 
 impl Overview {
+    pub(super) fn shard(&self, id: u16) -> Result<&ShardRow> {
+        self.shards.iter().find(|shard| shard.id == id).with_context(|| format!("unknown shard {id}"))
+    }
+
     /// Whether the server with this peer address answers.
     pub(crate) fn is_up(&self, peer_addr: &str) -> bool {
         self.servers.iter().any(|s| s.up && s.peer == peer_addr)
@@ -138,12 +141,12 @@ impl ShardRow {
             Some(addr) => {
                 let wanted = addr.parse::<Address>().context("--to")?.to_string();
                 let replica = self.replicas.iter().find(|replica| replica.addr == wanted);
-                replica.with_context(|| format!("--to {addr}: no replica of shard {} is there", self.id))
+                replica.with_context(|| format!("--to {addr}: not a replica of shard {}", self.id))
             }
             None => {
                 let followers = self.replicas.iter().filter(|replica| replica.role == "follower");
                 let transfer_target = followers.min_by_key(|replica| replica.lag.unwrap_or(u64::MAX));
-                transfer_target.with_context(|| format!("shard {} has no follower that could lead", self.id))
+                transfer_target.with_context(|| format!("shard {} has no eligible follower", self.id))
             }
         }
     }
@@ -192,7 +195,8 @@ impl From<ClusterStatus> for Overview {
 fn shard_row(shard: ShardStatus, servers: &[ServerRow]) -> ShardRow {
     // Only a replica that reports itself as leader, and was also announced last, counts as the leader.
     let leader = shard.replicas.iter().find(|r| Some(r.replica) == shard.leader && r.role == "leader");
-    let (leader, committed) = (leader.map(|r| r.replica), leader.map(|r| r.committed));
+    let committed = leader.map(|r| r.committed);
+    let leader = leader.map(|r| r.replica);
     let replicas = shard.replicas.iter().map(|replica| {
         let answers = replica.role != "unreachable" && replica.role != "distrusted";
         let role = match replica.role.as_str() {
@@ -219,7 +223,7 @@ fn shard_row(shard: ShardStatus, servers: &[ServerRow]) -> ShardRow {
     ShardRow { id: shard.id, slots: shard.slots, term: shard.term, replicas }
 }
 
-/// The health by the roles of the replicas, for a server that names no problems.
+/// Derives the health from the replica roles, for responses that have no problem list.
 fn health_of_shards(shards: &[ShardRow]) -> Health {
     let levels = shards.iter().map(|shard| match shard.leader_addr() {
         None => Health::Bad,

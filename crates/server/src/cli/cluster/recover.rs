@@ -20,20 +20,21 @@ use crate::cli::process::lock;
 /// Arguments of `kvorum cluster recover`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A data directory of the lost cluster, or a copy of one. Name all that are left, each with its own --data. Their servers must be
-    /// stopped. The directories are not changed
+    /// Data directory of a stopped server, or a copy of one; it is not modified. Repeat for every surviving
+    /// directory
     #[arg(long, value_name = "DIR", required = true)]
     data: Vec<PathBuf>,
-    /// Make the new cluster. Writes that are in none of the directories are lost. Without this flag nothing is changed
+    /// Create the new cluster, losing any writes missing from all directories. Without this flag, only a
+    /// report is printed
     #[arg(long)]
     accept_data_loss: bool,
-    /// Configuration of the new cluster's first server. Its `dir` must name a new data directory
+    /// Configuration file of the new cluster's first server; its `dir` must not contain data
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Leave out this entry of a shard's log and all later ones. Without SHARD it is shard 0
+    /// Discard this log entry and all later ones. SHARD defaults to 0
     #[arg(long, value_name = "[SHARD:]INDEX", value_parser = entry)]
     until_index: Vec<(ShardId, u64)>,
-    /// Leave out this entry only, such as one that ends the servers at every start. All commands in it are lost
+    /// Discard a single log entry and all its commands, such as an entry that crashes the servers on startup
     #[arg(long, value_name = "[SHARD:]INDEX", value_parser = entry)]
     skip_entry: Vec<(ShardId, u64)>,
 }
@@ -42,7 +43,7 @@ fn entry(text: &str) -> Result<(ShardId, u64), String> {
     let (shard, index) = text.split_once(':').unwrap_or(("0", text));
     match (shard.parse(), index.parse()) {
         (Ok(shard), Ok(index @ 1..)) => Ok((ShardId(shard), index)),
-        _ => Err("expected the index of an entry, after the number of its shard and a colon".to_owned()),
+        _ => Err("expected INDEX or SHARD:INDEX, with an index of at least 1".to_owned()),
     }
 }
 
@@ -73,12 +74,12 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
     }
     let env = |name: &str| std::env::var(name).ok();
     let config = Config::load(args.config.as_deref(), &env, Source::default())
-        .context("the configuration of the new cluster's first server")?;
+        .context("loading the configuration of the new cluster's first server")?;
     let dir = config.dir.display();
     ensure!(
         lock::is_vacant(&config.dir),
-        "{dir} has data of a server already. The new cluster needs a new data directory: name one as `dir` in the \
-         configuration. (What an interrupted `recover` left can be removed.)"
+        "{dir} already contains server data; set `dir` to a new directory. Files left by an interrupted \
+         recovery can be deleted"
     );
     let _lock = lock::take_new(&config.dir)?;
     let made = kvorum_node::recover(&args.data, &cuts, Some(&config.node())).await?;
@@ -93,7 +94,7 @@ fn now_ms() -> u64 {
 
 fn report(found: &Recovery, now_ms: u64) -> String {
     let Recovery { old_cluster, mode, durability, absent, shards, .. } = found;
-    let mut text = format!("What is left of cluster {old_cluster} ({mode} mode, {durability}):\n\n");
+    let mut text = format!("Recoverable data of cluster {old_cluster} ({mode} mode, {durability}):\n\n");
     let rows = shards.iter().map(|shard| {
         let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let last_ms = Some(shard.clock_ms).filter(|clock_ms| *clock_ms > 0);
@@ -118,7 +119,7 @@ fn report(found: &Recovery, now_ms: u64) -> String {
     }
     if !absent.is_empty() {
         let servers = absent.iter().map(|(server, address)| format!("server {server} ({address})"));
-        let _ = writeln!(text, "\nNo data directory was named of {}.", listed(servers));
+        let _ = writeln!(text, "\nNo data directory was given for {}.", listed(servers));
     }
     text
 }
@@ -127,22 +128,23 @@ fn report(found: &Recovery, now_ms: u64) -> String {
 fn verdict(shard: &RecoveredShard) -> String {
     let id = shard.id;
     if shard.from.is_none() {
-        return format!("Shard {id} is LOST: there is no copy of it here. It would begin empty.");
+        return format!("Shard {id} is LOST: no replica was found. It would start empty.");
     }
     if shard.is_complete {
-        return format!("Shard {id} is complete: a majority of its replicas is here.");
+        return format!("Shard {id} is complete: a majority of its replicas was found.");
     }
     if shard.loses_writes {
         return format!("Shard {id} LOSES acknowledged writes:");
     }
     let others = listed(shard.absent.iter().map(|server| format!("server {server}")));
-    let others = if others.is_empty() { "a copy named below".to_owned() } else { others };
-    format!("Shard {id} may lack the last acknowledged writes: {others} may have had newer ones.")
+    let others = if others.is_empty() { "a replica listed below".to_owned() } else { others };
+    format!("Shard {id} may be missing acknowledged writes: {others} may have had newer data.")
 }
 
 fn next_step(found: &Recovery, args: &Args) -> String {
     if found.shards.iter().all(|shard| shard.is_complete) {
-        return "\nNothing was changed. These servers are a majority: start them, and the old cluster goes on without loss.\n"
+        return "\nNothing was changed. These servers form a quorum: start them to resume the existing cluster \
+             without data loss.\n"
             .to_owned();
     }
     let mut flags: String = args.data.iter().map(|dir| format!(" --data {}", dir.display())).collect();
@@ -150,22 +152,23 @@ fn next_step(found: &Recovery, args: &Args) -> String {
         let _ = write!(flags, " --{} {shard}:{index}", if is_end { "until-index" } else { "skip-entry" });
     }
     let advice = match found.absent.is_empty() {
-        true => "To go on with these data",
-        false => "Look for the missing data directories first. To go on without them",
+        true => "To create a new cluster from this data",
+        false => "Try to find the missing data directories first. To create a new cluster without them",
     };
     format!(
-        "\nNothing was changed. {advice}, in a new cluster:\n  kvorum cluster recover{flags} --config FILE --accept-data-loss\n"
+        "\nNothing was changed. {advice}:\n  \
+         kvorum cluster recover{flags} --config FILE --accept-data-loss\n"
     )
 }
 
 fn what_now(made: &Recovery, dir: &Path, peer: &Address) -> String {
     let id = made.new_cluster.as_deref().unwrap_or_default();
     format!(
-        "\nThe new cluster {id} is in {}. It has one server so far.\n\
+        "\nThe new cluster {id} was created in {} with a single server.\n\
          1. Start that server as usual.\n\
-         2. Start others with empty data directories, and let each join:\n   \
+         2. Start the other servers with empty data directories, and add each one:\n   \
          kvorum cluster join --server {peer} --new HOST:PEERPORT\n\
-         3. Do not start servers of the old cluster any more. Keep the old directories until nothing is missed.\n",
+         3. Never restart the old cluster. Keep its directories until you have verified the data.\n",
         dir.display()
     )
 }
@@ -225,18 +228,18 @@ mod tests {
         assert_eq!(
             report(&found, 1_000_000 + 7 * 60_000),
             "\
-What is left of cluster c0ffee (cluster mode, quorum-fsync):
+Recoverable data of cluster c0ffee (cluster mode, quorum-fsync):
 
 shard  slots   keys  last entry (UTC)         age        term.index  newest copy
 0      0-5460  12    1970-01-01 00:16:40.000  7 minutes  -           /old/1
 1      0-5460  12    1970-01-01 00:16:40.000  7 minutes  -           /old/1
 2      0-5460  0     -                        -          -           -
 
-Shard 0 may lack the last acknowledged writes: server 2 and server 3 may have had newer ones.
-Shard 1 is complete: a majority of its replicas is here.
-Shard 2 is LOST: there is no copy of it here. It would begin empty.
+Shard 0 may be missing acknowledged writes: server 2 and server 3 may have had newer data.
+Shard 1 is complete: a majority of its replicas was found.
+Shard 2 is LOST: no replica was found. It would start empty.
 
-No data directory was named of server 2 ([::1]:7200) and server 3 (c:7300).
+No data directory was given for server 2 ([::1]:7200) and server 3 (c:7300).
 "
         );
     }

@@ -28,19 +28,19 @@ const RANGES: usize = 6;
 /// The flags of all commands that move slots.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MoveArgs {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     pub(super) server: String,
-    /// Most bytes per second for the copies, such as 20mb; at least 10k [default: no limit]
+    /// Migration bandwidth limit in bytes per second, such as 20mb; at least 10k [default: unlimited]
     #[arg(long, value_name = "BYTES", value_parser = bandwidth)]
     bandwidth: Option<u64>,
-    /// Evict keys by maxmemory-policy if the slots do not fit otherwise
+    /// Evict keys according to maxmemory-policy if the slots would not fit otherwise
     #[arg(long)]
     allow_eviction: bool,
-    /// Show the plan, and change nothing
+    /// Show the plan without applying it
     #[arg(long)]
     dry_run: bool,
-    /// Return when the moves have begun; `kvorum cluster moves` shows them
+    /// Exit once the migrations have started; follow them with `kvorum cluster moves`
     #[arg(long)]
     no_wait: bool,
 }
@@ -48,7 +48,7 @@ pub(crate) struct MoveArgs {
 /// The flags of the commands that choose slots.
 #[derive(Debug, clap::Args)]
 pub(crate) struct PlanArgs {
-    /// Even out the bytes of the shards, or their commands of the next two seconds [default: bytes]
+    /// Balance by data size, or by command rate sampled for two seconds [default: bytes]
     #[arg(long, value_name = "bytes|load", value_parser = weight)]
     by: Option<Weight>,
     #[command(flatten)]
@@ -61,7 +61,7 @@ pub(crate) struct AddArgs {
     /// Number of new shards
     #[arg(long, value_name = "N", default_value_t = 1)]
     count: u16,
-    /// Give them no slots
+    /// Do not migrate slots to the new shards
     #[arg(long)]
     empty: bool,
     #[command(flatten)]
@@ -71,7 +71,7 @@ pub(crate) struct AddArgs {
 /// Arguments of `kvorum cluster remove-shard`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RemoveArgs {
-    /// Number of the shard
+    /// ID of the shard to remove
     #[arg(long, value_name = "N")]
     shard: u16,
     #[command(flatten)]
@@ -81,10 +81,10 @@ pub(crate) struct RemoveArgs {
 /// Arguments of `kvorum cluster move-slots`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SlotsArgs {
-    /// The slots, such as 0-999,1200
+    /// Slot ranges, such as 0-999,1200
     #[arg(long, value_name = "RANGES", value_parser = slots)]
     slots: SlotSet,
-    /// Number of the shard that gets them
+    /// ID of the target shard
     #[arg(long, value_name = "N")]
     to: u16,
     #[command(flatten)]
@@ -95,7 +95,7 @@ pub(crate) struct SlotsArgs {
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("plan").args(["by", "bandwidth", "allow_eviction", "dry_run", "no_wait"]).multiple(true).requires("slots"))]
 pub(crate) struct RebalanceArgs {
-    /// Move slots until the shards are even, instead of replicas
+    /// Rebalance slots across shards instead of replicas across servers
     #[arg(long)]
     pub(super) slots: bool,
     #[command(flatten)]
@@ -105,33 +105,33 @@ pub(crate) struct RebalanceArgs {
 /// Arguments of `kvorum cluster moves`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchArgs {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     server: String,
-    /// Return when the moves have ended
+    /// Wait for the migrations to finish
     #[arg(long)]
     wait: bool,
-    /// Undo the moves that have not finished, and wait for that
+    /// Cancel unfinished migrations and wait for their rollback
     #[arg(long)]
     cancel: bool,
 }
 
 fn bandwidth(text: &str) -> Result<u64, String> {
     let bytes = text.parse::<Bytes>().ok().map(|bytes| bytes.0).filter(|bytes| *bytes >= LEAST_BANDWIDTH);
-    bytes.ok_or_else(|| "a number of bytes from 10k on, such as 20mb".to_owned())
+    bytes.ok_or_else(|| "expected a size of at least 10k, such as 20mb".to_owned())
 }
 
 fn weight(text: &str) -> Result<Weight, &'static str> {
     match text {
         "bytes" => Ok(Weight::Bytes),
         "load" => Ok(Weight::Load),
-        _ => Err("'bytes' or 'load'"),
+        _ => Err("expected 'bytes' or 'load'"),
     }
 }
 
 fn slots(text: &str) -> Result<SlotSet, String> {
     let slots = text.replace(',', " ").parse::<SlotSet>().map_err(|error| error.to_string())?;
-    if slots.is_empty() { Err("at least one slot".to_owned()) } else { Ok(slots) }
+    if slots.is_empty() { Err("expected at least one slot".to_owned()) } else { Ok(slots) }
 }
 
 pub(super) async fn add(admin: &Admin, args: AddArgs) -> Result<()> {
@@ -168,12 +168,13 @@ pub(super) async fn run(
     let plan = admin.connect(&args.server).await?.reshard(request).await?;
     print(&describe(&plan, leaving, by == Some(Weight::Load)))?;
     if args.dry_run {
-        return print("dry run: nothing has changed\n");
+        return print("dry run: no changes made\n");
     }
     if !plan.moves.is_empty() {
         let server = &args.server;
         print(&format!(
-            "the moves go on if this command ends; `kvorum cluster moves --server {server}` shows them, and --cancel undoes the rest\n"
+            "slot migration continues in the background if you interrupt this command; follow it with \
+             `kvorum cluster moves --server {server}`, or add --cancel to stop it\n"
         ))?;
     }
     if args.no_wait {
@@ -191,7 +192,7 @@ pub(super) async fn run(
     };
     let status = watch.wait(is_ready).await?;
     watch.report(&status, false)?;
-    leaving.map_or(Ok(()), |id| print(&format!("shard {id} is removed\n")))
+    leaving.map_or(Ok(()), |id| print(&format!("removed shard {id}\n")))
 }
 
 pub(super) async fn moves(admin: &Admin, args: WatchArgs) -> Result<()> {
@@ -225,16 +226,17 @@ fn describe(plan: &ReshardPlan, leaving: Option<ShardId>, has_commands: bool) ->
     let mut text = String::new();
     for (id, servers) in &plan.added {
         let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
-        let _ = writeln!(text, "new shard {id}, on the servers {}", servers.join(", "));
+        let _ = writeln!(text, "new shard {id} on servers {}", servers.join(", "));
     }
     if let Some((slot, percent)) = plan.heavy {
         let _ = writeln!(
             text,
-            "the shards stay uneven: slot {slot} alone has {percent} % of the weight, and cannot be divided"
+            "the shards will remain unbalanced: slot {slot} accounts for {percent}% of the total and cannot \
+             be split"
         );
     }
     if plan.moves.is_empty() {
-        return text + "no slot has to move\n";
+        return text + "no slots need to be migrated\n";
     }
     let rows = plan.moves.iter().map(|it| {
         let Transfer { slots, source, target } = &it.transfer;
@@ -291,9 +293,9 @@ fn list(status: &MovesStatus) -> String {
     });
     let queued = status.moves.queue.iter().map(|it| {
         let state = match status.progress.get(&it.id) {
-            _ if it.cancelled => "being cancelled".to_owned(),
+            _ if it.cancelled => "cancelling".to_owned(),
             _ if status.moves.running_on(it.transfer.source).is_none_or(|running| running.id != it.id) => {
-                "waits".to_owned()
+                "queued".to_owned()
             }
             Some(progress) => format!(
                 "{} of {} copied{}",
@@ -301,15 +303,15 @@ fn list(status: &MovesStatus) -> String {
                 bytes(progress.total),
                 backlog(progress.backlog)
             ),
-            None => "waits for a leader".to_owned(),
+            None => "waiting for a leader".to_owned(),
         };
         row(it.id, &it.transfer, state)
     });
     let (mut text, rows): (_, Vec<_>) = (String::new(), ended.chain(queued).collect());
     if !rows.is_empty() {
-        columns(&mut text, &["move", "from shard", "to shard", "slots", "state"], rows);
+        columns(&mut text, &["migration", "from shard", "to shard", "slots", "state"], rows);
     }
-    text + if status.moves.queue.is_empty() { "no slots are moving\n" } else { "" }
+    text + if status.moves.queue.is_empty() { "no slot migrations in progress\n" } else { "" }
 }
 
 /// A move that is waited for.
@@ -347,7 +349,9 @@ impl<'a> Watch<'a> {
             match async { self.admin.connect(&self.servers[0]).await?.moves(false).await }.await {
                 Ok(status) => return Ok(status),
                 Err(error) if began.elapsed() > SILENCE => {
-                    return Err(error).context("no server answers; the moves go on when they are back");
+                    return Err(error).context(
+                        "no server is reachable; slot migration will resume when the servers are back",
+                    );
                 }
                 Err(_) => self.servers.rotate_left(1),
             }
@@ -395,7 +399,7 @@ impl<'a> Watch<'a> {
                     None => time_left(total - copied, copied.saturating_sub(before), since.elapsed()),
                 };
                 print(&format!(
-                    "{ended} of {} moves, {} of {}{}, {left}\n",
+                    "{ended} of {} migrations, {} of {}{}, {left}\n",
                     self.moves.len(),
                     bytes(copied),
                     bytes(total),
@@ -421,7 +425,7 @@ impl<'a> Watch<'a> {
         };
         let (moved, stayed) = (count(true), count(false));
         if moved > 0 {
-            print(&format!("{moved} slots have moved in {:.1} s\n", self.began.elapsed().as_secs_f64()))?;
+            print(&format!("migrated {moved} slots in {:.1} s\n", self.began.elapsed().as_secs_f64()))?;
         }
         let failure = self.moves.keys().find_map(|id| match status.moves.end_of(*id) {
             Some(MoveEnd::Failed(why)) => Some(why.as_str()),
@@ -429,10 +433,10 @@ impl<'a> Watch<'a> {
         });
         match stayed {
             0 => Ok(()),
-            _ if was_cancelled => print(&format!("{stayed} slots stay where they were\n")),
+            _ if was_cancelled => print(&format!("{stayed} slots were not migrated\n")),
             _ => bail!(
-                "{stayed} slots stay where they were, with all their keys: {}",
-                failure.unwrap_or("their moves were cancelled")
+                "{stayed} slots were not migrated, and their keys remain on the source shard: {}",
+                failure.unwrap_or("the migration was cancelled")
             ),
         }
     }
@@ -446,7 +450,7 @@ fn backlog(backlog_bytes: u64) -> String {
 /// The time for `left` bytes, when `done` bytes have taken `elapsed`.
 fn time_left(left: u64, done: u64, elapsed: Duration) -> String {
     if done == 0 {
-        return "time left not known yet".to_owned();
+        return "estimating time left".to_owned();
     }
     let rate = done as f64 / elapsed.as_secs_f64();
     let time = match (left as f64 / rate).ceil() as u64 {
@@ -469,6 +473,6 @@ mod tests {
     fn the_time_left_follows_the_rate_so_far() {
         assert_eq!(time_left(90_000_000, 20_000_000, Duration::from_secs(2)), "10 MB/s, 9 s left");
         assert_eq!(time_left(3_000_000, 20_000, Duration::from_secs(2)), "10 kB/s, 5 min left");
-        assert_eq!(time_left(5, 0, Duration::from_secs(2)), "time left not known yet");
+        assert_eq!(time_left(5, 0, Duration::from_secs(2)), "estimating time left");
     }
 }

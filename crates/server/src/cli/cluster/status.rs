@@ -36,11 +36,11 @@ fn table(overview: &Overview) -> String {
         };
         let state = match s.tenure {
             ServerState::Settled => up.to_owned(),
-            ServerState::Settling => format!("{up}, gets its share"),
-            ServerState::Leaving => format!("{up}, leaves"),
-            ServerState::LeavingWithFewer => format!("{up}, leaves with fewer replicas"),
-            ServerState::Away => format!("{up}, away: its replicas are replaced elsewhere"),
-            ServerState::Gone => format!("{up}, gone for good"),
+            ServerState::Settling => format!("{up}, rebalancing"),
+            ServerState::Leaving => format!("{up}, leaving"),
+            ServerState::LeavingWithFewer => format!("{up}, leaving with fewer replicas"),
+            ServerState::Away => format!("{up}, replacing its replicas"),
+            ServerState::Gone => format!("{up}, removed"),
         };
         let version = s.build.as_ref().map_or("-".to_owned(), Build::to_string);
         let zone = s.zone.clone().unwrap_or_else(|| "-".to_owned());
@@ -76,7 +76,7 @@ fn table(overview: &Overview) -> String {
     for shard in shards {
         for replica in &shard.replicas {
             if let Some(why) = &replica.failed {
-                let what = if replica.role == "distrusted" { "is not opened" } else { "stopped" };
+                let what = if replica.role == "distrusted" { "was not started" } else { "stopped" };
                 let _ = write!(text, "\n{} of shard {} {what}: {why}\n", replica.addr, shard.id);
             }
         }
@@ -181,7 +181,7 @@ shard  slots       term  replica        role         applied  lag
         status.servers[1].disk_full = true;
         status.to_do = vec!["replica 1 of shard 1 is still to leave server 1".to_owned()];
         let text = table(&Overview::from(status));
-        assert!(text.contains("1       10.0.0.1:7100  up, leaves  "), "{text}");
+        assert!(text.contains("1       10.0.0.1:7100  up, leaving  "), "{text}");
         assert!(text.contains("2       10.0.0.2:7100  up, disk full  "), "{text}");
         assert!(text.ends_with("\n\nreplica 1 of shard 1 is still to leave server 1\n"), "{text}");
     }
@@ -215,7 +215,7 @@ shard  slots       term  replica        role         applied  lag
         let text = table(&Overview::from(status));
         assert!(text.contains("distrusted"), "{text}");
         assert!(
-            text.ends_with("\n10.0.0.1:7101 of shard 1 is not opened: the machine went down\n"),
+            text.ends_with("\n10.0.0.1:7101 of shard 1 was not started: the machine went down\n"),
             "{text}"
         );
     }

@@ -22,10 +22,10 @@ const POLL: Duration = Duration::from_millis(100);
 /// Arguments of `kvorum cluster upgrade`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A server of the cluster, by host and peer port
+    /// Peer address of any server in the cluster
     #[arg(long, value_name = "HOST:PEERPORT", default_value = "127.0.0.1:7198")]
     server: String,
-    /// Use what the new version brings; afterwards no server can go back to the version before
+    /// Enable the new version's features; rollback is no longer possible afterwards
     #[arg(long)]
     finish: bool,
     /// Finish even if the new memory accounting makes the cluster evict keys or reject writes
@@ -39,9 +39,9 @@ pub(crate) async fn run(admin: &Admin, args: &Args) -> Result<String> {
         return Ok(report(&status(admin, &args.server).await?, &args.server));
     }
     Ok(match finish(admin, &args.server, args.allow_over_limit).await? {
-        (before, level) if before == level => format!("the cluster is at level {level} already\n"),
+        (before, level) if before == level => format!("the cluster is already at feature level {level}\n"),
         (_, level) => {
-            format!("the upgrade to {} is finished: the cluster is at level {level}\n", VersionOf(level))
+            format!("the upgrade to {} is finished (feature level {level})\n", VersionOf(level))
         }
     })
 }
@@ -53,7 +53,7 @@ pub(crate) async fn finish(admin: &Admin, server: &str, allow_over_limit: bool) 
     let newest = newest_level(&before);
     // A server of Kvorum 0.1 would not understand the request.
     if let Some((id, build)) = builds.find(|(_, build)| build.level <= before.level && build.level < newest) {
-        bail!("server {id} runs version {build}: start it with {} first", VersionOf(newest));
+        bail!("server {id} runs version {build}; upgrade it to {} first", VersionOf(newest));
     }
     let mut client = admin.connect(server).await?;
     if newest > before.level {
@@ -75,7 +75,8 @@ pub(crate) async fn finish(admin: &Admin, server: &str, allow_over_limit: bool) 
         };
         ensure!(
             Instant::now() < deadline,
-            "the upgrade is finished, but {waits_for} has not got the new level yet; see `kvorum cluster status`"
+            "the upgrade is committed, but {waits_for} has not applied it yet; see `kvorum cluster status \
+             --server {server}`"
         );
         sleep(POLL).await;
     }
@@ -116,7 +117,7 @@ fn newest_level(status: &ClusterStatus) -> u16 {
 fn report(status: &ClusterStatus, server: &str) -> String {
     let ClusterStatus { cluster_id, level, servers, .. } = status;
     let mut text =
-        format!("cluster {cluster_id} is at level {level}: it works as {} does\n\n", VersionOf(*level));
+        format!("cluster {cluster_id} is compatible with {} (feature level {level})\n\n", VersionOf(*level));
     let rows = servers.iter().map(|row| {
         let version = row.build.as_ref().map_or("-".to_owned(), ToString::to_string);
         let state = if row.up { "up" } else { "down" };
@@ -125,12 +126,12 @@ fn report(status: &ClusterStatus, server: &str) -> String {
     columns(&mut text, &["server", "address", "state", "version"], rows.collect());
     let newest = newest_level(status).max(FEATURE_LEVEL);
     if newest == *level {
-        return text + "\nThere is nothing to finish.\n";
+        return text + "\nNo upgrade is pending.\n";
     }
-    let _ = writeln!(text, "\nFinishing the upgrade to {} brings:", VersionOf(newest));
+    let _ = writeln!(text, "\nFinishing the upgrade to {} enables:", VersionOf(newest));
     changes_between(*level, newest).for_each(|change| _ = writeln!(text, "  - {change}"));
     if newest > FEATURE_LEVEL {
-        text.push_str("  - more, which this command lists when you run it with that version\n");
+        text.push_str("  - further changes; run this command with the newer binary to list them\n");
     }
     let waiting =
         servers.iter().filter(|row| !row.up || row.build.as_ref().is_none_or(|build| build.level < newest));
@@ -138,14 +139,14 @@ fn report(status: &ClusterStatus, server: &str) -> String {
     if !waiting.is_empty() {
         let _ = writeln!(
             text,
-            "\nStart with {}, one after the other: {}.",
+            "\nUpgrade these servers to {}, one at a time: {}.",
             VersionOf(newest),
             waiting.join(", ")
         );
     }
     let _ = writeln!(
         text,
-        "\nEach server can go back until you run: kvorum cluster upgrade --finish --server {server}"
+        "\nRollback is possible until you run: kvorum cluster upgrade --finish --server {server}"
     );
     text
 }

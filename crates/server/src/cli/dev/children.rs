@@ -65,7 +65,7 @@ impl Children {
     /// Starts every server with the program of this process. Must be called from the main thread, because the children
     /// watch the thread that started them.
     pub(crate) fn start(servers: &[PlannedServer]) -> Result<Children> {
-        let program = std::env::current_exe().context("finding this program's file")?;
+        let program = std::env::current_exe().context("locating the kvorum binary")?;
         let (report, ended) = mpsc::channel(servers.len());
         let mut children = Children { running: Vec::new(), ended };
         for server in servers {
@@ -81,7 +81,7 @@ impl Children {
                     return Err(e);
                 }
             };
-            let pid = child.id().context("a server ended while it was started")?;
+            let pid = child.id().context("a server exited during startup")?;
             children.running.push((server.number, pid));
             let (number, report) = (server.number, report.clone());
             tokio::spawn(async move {
@@ -159,7 +159,7 @@ fn command(program: &Path, server: &PlannedServer, count: usize, log: File) -> R
     if config.is_ok_and(|config| config.server_memory == ServerMemory::default()) && count > 1 {
         command.env("KVORUM_SERVER_MEMORY", ServerMemory::share_bytes(count as u64).to_string());
     }
-    let errors = log.try_clone().context("opening the log twice")?;
+    let errors = log.try_clone().context("duplicating the log file handle")?;
     command.stdin(Stdio::null()).stdout(log).stderr(errors).kill_on_drop(true);
     // Its own process group, so that Ctrl-C reaches only this process, which then stops the servers cleanly.
     command.process_group(0);
@@ -174,8 +174,8 @@ fn describe(status: io::Result<ExitStatus>) -> String {
         Ok(status) => match (status.code(), status.signal()) {
             (Some(code), _) => format!("exited with code {code}"),
             (None, Some(signal)) => format!("was killed by signal {signal}"),
-            (None, None) => format!("ended: {status}"),
+            (None, None) => format!("exited: {status}"),
         },
-        Err(e) => format!("cannot be watched any more: {e}"),
+        Err(e) => format!("can no longer be monitored: {e}"),
     }
 }

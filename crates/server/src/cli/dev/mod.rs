@@ -53,39 +53,41 @@ pub(crate) struct Args {
     /// Number of servers [default: 3]
     #[arg(long, value_name = "N")]
     servers: Option<u16>,
-    /// Number of shards; every shard has a replica on up to three of the servers [default: 3]
+    /// Initial number of shards, each with up to three replicas [default: 3, or 1 in standalone mode]
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
-    /// First port: server n uses the ports from P + 100·(n-1) to P + 100·(n-1) + 99 [default: 7100]
+    /// Base port of the first server; each server uses the next block of 100 ports [default: 7100]
     #[arg(long, value_name = "P")]
     base_port: Option<u16>,
-    /// First port for clients of Redis Sentinel: server n uses P + n - 1; 0 for none [default: 26379]
+    /// Sentinel port of the first server; server n uses P + n - 1; 0 disables it [default: 26379]
     #[arg(long, value_name = "P")]
     sentinel_port: Option<u16>,
-    /// In standalone mode, the first of the ports that always reach the leader: server n uses P + n - 1; 0 for none [default: 6379, as far as
-    /// the ports are free]
+    /// Leader port of the first server, which forwards to the current leader in standalone mode; server n
+    /// uses P + n - 1; 0 disables it [default: 6379, if available]
     #[arg(long, value_name = "P")]
     leader_port: Option<u16>,
-    /// Directory of the playground; an existing playground continues with its data and settings
+    /// Directory for configuration and data; an existing cluster in it is restarted
     #[arg(long, value_name = "DIR", default_value = "./kvorum-data")]
     data: PathBuf,
-    /// When a write is acknowledged: when a majority has it on disk (quorum-fsync) or in the kernel's memory
-    /// (quorum-memory); none is for one server only [default: quorum-fsync]
+    /// Acknowledge a write once a majority has it on disk (quorum-fsync) or in the page cache
+    /// (quorum-memory); none requires a single server [default: quorum-fsync]
     #[arg(long, value_name = "quorum-fsync|quorum-memory|none")]
     durability: Option<Durability>,
-    /// Interface for clients: Redis Cluster (cluster), or one plain Redis with one shard (standalone) [default: cluster]
+    /// Whether clients see a Redis Cluster or a standalone Redis server [default: cluster]
     #[arg(long, value_name = "cluster|standalone")]
     mode: Option<Mode>,
-    /// Require TLS of clients and between the servers, with a certificate and a secret in DIR/tls; later starts keep it
+    /// Require TLS for clients and peers, with credentials generated in DIR/tls; persists across restarts
     #[arg(long)]
     tls: bool,
-    /// Begin a new playground with the data of this backup, or of the newest one in this place; mode and shards default to the backup's
+    /// Create the cluster from a backup, or from the latest one in a directory; --mode and --shards default
+    /// to the backup's values
     #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
     restore: Option<String>,
-    /// Write the configurations and print the commands that start the servers, but start nothing
+    /// Write the configuration files and print the start commands without running them
     #[arg(long)]
     prepare: bool,
-    /// Memory of each server: bytes such as 512mb, or a percentage of the machine [default: an equal share]
+    /// Memory limit per server, as a size such as 512mb or a percentage of system memory [default: an equal
+    /// share]
     #[arg(long, value_name = "BYTES|PERCENT")]
     server_memory: Option<kvorum::ServerMemory>,
     #[command(flatten)]
@@ -133,8 +135,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
     plan.write(&dir)?;
     tls.iter().try_for_each(TlsFolder::write)?;
     // Only this thread, because the servers watch the thread that starts them.
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
+    let runtime = super::process::runtime()?;
     runtime.block_on(play(&plan, &servers, &dir))
 }
 
@@ -146,7 +147,7 @@ fn choose_leader_ports(
     usual: Option<u16>,
 ) -> Result<()> {
     let Some(first) = wished.or(usual).filter(|port| *port > 0) else { return Ok(()) };
-    ensure!(mode == Mode::Standalone, "--leader-port needs --mode standalone");
+    ensure!(mode == Mode::Standalone, "--leader-port requires --mode standalone");
     let own: BTreeSet<u16> = servers.iter().flat_map(PlannedServer::ports).collect();
     for server in servers {
         let port = first.checked_add(server.number - 1).filter(|port| !own.contains(port));
@@ -179,9 +180,9 @@ async fn play(plan: &Plan, servers: &[PlannedServer], dir: &Path) -> Result<()> 
     if children.all_ended() {
         return outcome;
     }
-    say("kvorum: stopping; once more to kill the servers at once\n");
+    say("kvorum: stopping; press Ctrl-C again to kill the servers\n");
     for Ended { server, how } in children.stop(stop.received()).await {
-        say(format!("kvorum: server-{server} {how} while it was stopped\n"));
+        say(format!("kvorum: server-{server} {how} during shutdown\n"));
     }
     say("kvorum: stopped\n");
     outcome
@@ -218,14 +219,14 @@ async fn watch(
                 let Ended { server, how } = &end;
                 ended.borrow_mut().insert(*server);
                 if !exists.get() || children.all_ended() {
-                    let rest = if servers.len() > 1 && children.all_ended() { "; no server is left" } else { "" };
+                    let rest = if servers.len() > 1 && children.all_ended() { "; all servers started by this command have exited" } else { "" };
                     let planned = &servers[usize::from(*server) - 1];
-                    bail!("server-{server} {how}{rest}. Its log ends so:\n{}", end.last_lines(planned));
+                    bail!("server-{server} {how}{rest}. Last lines of its log:\n{}", end.last_lines(planned));
                 }
                 let arguments = servers[usize::from(*server) - 1].arguments();
                 say(format!(
-                    "kvorum: server-{server} {how}; the others go on. To start it again: \
-                     {} {arguments}\n",
+                    "kvorum: server-{server} {how}; the other servers are still running. To restart it: {} \
+                     {arguments}\n",
                     program()?
                 ));
             }
@@ -285,7 +286,7 @@ async fn bring_up(
                 let complete_by = *complete_by.get_or_insert_with(|| Instant::now() + COMPLETE_TIMEOUT);
                 match missing {
                     Some(server) if Instant::now() < complete_by => {
-                        waiting_for(&format!("server {} is not in the cluster yet", server.number));
+                        waiting_for(&format!("server {} has not joined the cluster yet", server.number));
                     }
                     _ => {
                         finish_upgrade(admin, &overview).await;
@@ -316,10 +317,10 @@ async fn finish_upgrade(admin: &Admin, overview: &Overview) {
         finished = upgrade::finish(admin, &server.peer, false).await;
     }
     match finished {
-        Ok((_, level)) => say(format!("kvorum: the playground is upgraded to {}\n", VersionOf(level))),
-        Err(e) => say(format!(
-            "kvorum: the upgrade of the playground is not finished: {e:#}; the next start tries again\n"
-        )),
+        Ok((_, level)) => say(format!("kvorum: upgraded the cluster to {}\n", VersionOf(level))),
+        Err(e) => {
+            say(format!("kvorum: cannot finish the cluster upgrade: {e:#}; will retry on the next start\n"))
+        }
     }
 }
 
@@ -361,8 +362,8 @@ async fn ready(admin: &Admin, servers: &[PlannedServer], peers: &[String]) -> Re
 async fn answers(addr: &str) -> Result<()> {
     match timeout(Duration::from_secs(1), RespClient::ping(addr)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(e)) => bail!("does not answer clients yet: {e:#}"),
-        Err(_) => bail!("does not answer clients yet"),
+        Ok(Err(e)) => bail!("not accepting clients yet: {e:#}"),
+        Err(_) => bail!("not accepting clients yet"),
     }
 }
 
@@ -374,7 +375,8 @@ fn refuse_busy_ports(servers: &[PlannedServer]) -> Result<()> {
         return Ok(());
     }
     bail!(
-        "{}; nothing was started (a new directory can have other ports: --base-port, --sentinel-port)",
+        "{}; nothing was started (to use other ports, pass --base-port and --sentinel-port with a new \
+         --data directory)",
         ports::joined(busy)
     )
 }
@@ -429,17 +431,21 @@ fn how_to_connect(
         secret_flag(dir)
     );
     if let Some(file) = authority {
-        let _ = writeln!(text, "  tls       required; clients and browsers have to trust {file}");
+        let _ = writeln!(text, "  tls       required; clients and browsers must trust {file}");
     }
     for shard in &overview.shards {
-        let leader = shard.leader_addr().unwrap_or("nobody");
+        let leader = shard.leader_addr().unwrap_or("none");
         let followers = shard.follower_addrs().join(" ");
         let followers = if followers.is_empty() { String::new() } else { format!(", followers {followers}") };
         let slots = if shard.slots.is_empty() { "none" } else { &shard.slots };
         let _ = writeln!(text, "  shard {:<3} slots {slots}: leader {leader}{followers}", shard.id);
     }
     for server in servers.iter().filter(|server| !overview.is_up(&server.peer_addr())) {
-        let _ = writeln!(text, "  missing   server {} is not in the cluster now: see status", server.number);
+        let _ = writeln!(
+            text,
+            "  missing   server {} is down; run the status command for details",
+            server.number
+        );
     }
     let http: Vec<String> =
         servers.iter().map(|server| format!("{http}://{}/metrics", server.http_addr())).collect();
@@ -461,7 +467,7 @@ fn how_to_connect(
     let _ = writeln!(text, "  pids      {}", pids.join(", "));
     let _ = writeln!(text, "  data      {}", dir.display());
     let _ = writeln!(text, "  logs      {}", dir.join("server-*").join("log").display());
-    let _ = writeln!(text, "  stop      Ctrl-C; the next start continues with this data\n");
+    let _ = writeln!(text, "  stop      Ctrl-C; the data is kept for the next start\n");
     Ok(text)
 }
 
@@ -473,7 +479,7 @@ fn start_commands(plan: &Plan, servers: &[PlannedServer], dir: &Path) -> Result<
         let _ = writeln!(text, "{program} {}", server.arguments());
     }
     let peers: Vec<String> = servers.iter().map(PlannedServer::peer_addr).collect();
-    let _ = writeln!(text, "# Then, once, make a cluster of them:");
+    let _ = writeln!(text, "# Then create the cluster (first start only):");
     let _ = writeln!(
         text,
         "{program} cluster create --servers {} --shards {} --durability {} --mode {}{}",

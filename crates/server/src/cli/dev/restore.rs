@@ -17,7 +17,8 @@ use crate::cli::cluster::upgrade;
 pub(super) fn restore(from: &str, dir: &Path, wishes: &Wishes, flags: &Config) -> Result<()> {
     ensure!(
         !dir.join(RECORD).exists(),
-        "{} is a playground already, and a restore overwrites nothing: name another directory with --data, or leave --restore out",
+        "{} already contains a cluster, which a restore never overwrites; choose another directory with \
+         --data, or omit --restore",
         dir.display()
     );
     let store = Store::open(from)?;

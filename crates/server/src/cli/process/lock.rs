@@ -93,7 +93,7 @@ pub(crate) fn is_vacant(dir: &Path) -> bool {
 /// Locks the directory of a server that begins with the data and users of another cluster.
 pub(crate) fn take_new(dir: &Path) -> anyhow::Result<DirLock> {
     let lock = DirLock::take(dir, "server")?;
-    anyhow::ensure!(is_vacant(dir), "a server has started in {} meanwhile", dir.display());
+    anyhow::ensure!(is_vacant(dir), "another server has just started in {}", dir.display());
     anyhow::Context::with_context(kvorum::offer_password_in(dir), || dir.display().to_string())?;
     Ok(lock)
 }

@@ -25,7 +25,7 @@ impl fmt::Display for PortError {
             PortError::Busy(addr, Some(holder)) => {
                 write!(f, "port {} is in use by {} (pid {})", addr.port(), holder.program, holder.pid)
             }
-            PortError::Busy(addr, None) => write!(f, "port {} is in use by another program", addr.port()),
+            PortError::Busy(addr, None) => write!(f, "port {} is in use by another process", addr.port()),
             PortError::Refused(addr, e) => write!(f, "cannot listen on {addr}: {e}"),
         }
     }
@@ -82,7 +82,7 @@ mod tests {
         let addr = listener.local_addr().unwrap();
         let holder = match port_holder(addr) {
             Some(holder) => format!("{} (pid {})", holder.program, std::process::id()),
-            None => "another program".to_owned(),
+            None => "another process".to_owned(),
         };
         let error = check_free(addr).unwrap_err();
         assert_eq!(error.to_string(), format!("port {} is in use by {holder}", addr.port()));

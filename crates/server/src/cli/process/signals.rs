@@ -13,7 +13,7 @@ pub(crate) struct StopSignals {
 impl StopSignals {
     /// Starts to catch the signals; must be called on a tokio runtime.
     pub(crate) fn new() -> Result<StopSignals> {
-        let catch = |kind| signal(kind).context("catching signals");
+        let catch = |kind| signal(kind).context("installing signal handlers");
         Ok(StopSignals {
             interrupt: catch(SignalKind::interrupt())?,
             terminate: catch(SignalKind::terminate())?,

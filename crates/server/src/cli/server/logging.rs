@@ -27,7 +27,11 @@ pub(crate) fn start(config: &Config) -> Result<Log> {
         }
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    Registry::default().with(filter).with(lines).try_init().map_err(|e| anyhow!("starting the log: {e}"))?;
+    Registry::default()
+        .with(filter)
+        .with(lines)
+        .try_init()
+        .map_err(|e| anyhow!("cannot initialize logging: {e}"))?;
     Ok(Log(handle))
 }
 

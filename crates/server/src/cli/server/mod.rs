@@ -39,7 +39,7 @@ const TEST_VARIABLES: [&str; 3] = ["KVORUM_BOOT_ID", "KVORUM_CLOCK_OFFSET_MS", P
 /// Arguments of `kvorum server`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Stop when this process, which must be the parent, ends
+    /// Exit when the parent process, which must have this PID, exits
     #[arg(long, value_name = "PID", hide = true)]
     exit_with_parent: Option<u32>,
     #[command(flatten)]
@@ -59,7 +59,10 @@ pub(crate) fn run(args: Args) -> Result<()> {
     // The program of the tests always runs with them.
     if !cfg!(feature = "simulation") {
         for variable in TEST_VARIABLES.into_iter().filter(|name| std::env::var_os(name).is_some()) {
-            warn!(variable, "this variable is for tests, and can lose data or expire keys early; unset it");
+            warn!(
+                variable,
+                "this variable is for testing only and can cause data loss or early key expiration; unset it"
+            );
         }
     }
     match run_once(config, args.sources, log)? {
@@ -77,11 +80,11 @@ enum Ended {
 /// Replaces this process by a new run of the program with the same arguments. The process id stays the same, so a service manager or a parent
 /// process does not notice. The kernel closes files and ports and releases locks.
 fn start_again() -> Result<()> {
-    let program = process::executable().context("finding the path of this binary")?;
+    let program = process::executable().context("locating the kvorum binary")?;
     info!("starting again");
     let mut args = super::process::ARGUMENTS.iter().cloned();
     let error = std::process::Command::new(&program).arg0(args.next().unwrap_or_default()).args(args).exec();
-    Err(error).with_context(|| format!("starting {} again", program.display()))
+    Err(error).with_context(|| format!("restarting {}", program.display()))
 }
 
 fn run_once(config: Config, sources: Sources, log: Log) -> Result<Ended> {
@@ -99,8 +102,7 @@ fn run_once(config: Config, sources: Sources, log: Log) -> Result<Ended> {
     // If this fails, clients are refused earlier, and the log says so.
     let _ = process::raise_open_file_limit();
     // This thread only waits for signals. The node has its own threads.
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting tokio")?;
+    let runtime = super::process::runtime()?;
     runtime.spawn(log.follow(settings.log_level()));
     runtime.block_on(serve(config, sources, settings))
 }
@@ -150,7 +152,7 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
             }
             why = node.failure() => Some(why.into()),
             ended = &mut clients => Some(match ended {
-                Ok(Ok(())) => anyhow!("the client ports closed"),
+                Ok(Ok(())) => anyhow!("the client listeners closed unexpectedly"),
                 Ok(Err(e)) => explain(e),
                 Err(e) => e.into(),
             }),
@@ -166,11 +168,11 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
             _ = &mut clients => break (None, true),
             () = control.withdrawn(), if asked => {}
             () = stop.received() => {
-                warn!("stopped at once");
+                warn!("received a second signal; exiting immediately");
                 return Ok(Ended::Stopped);
             }
         }
-        info!("not stopping after all: SHUTDOWN ABORT");
+        info!("shutdown cancelled by SHUTDOWN ABORT");
     };
     control.commit(false);
     reloading.abort();
@@ -185,7 +187,7 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
         if !std::mem::replace(&mut ended, true)
             && let Err(e) = clients.as_mut().await
         {
-            warn!(error = %e, "the client ports did not close in order");
+            warn!(error = %e, "the client listeners did not shut down cleanly");
         }
         node.shutdown().await;
     };
@@ -193,12 +195,12 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
     tokio::select! {
         done = timeout(STOP_TIMEOUT, stopped) => {
             if done.is_err() {
-                warn!(after_s = STOP_TIMEOUT.as_secs(), "stopping takes too long; the next start reads the log");
+                warn!(after_s = STOP_TIMEOUT.as_secs(), "graceful shutdown timed out; the next start will recover from the log");
             }
         }
         // A second signal stops the server at once. This loses no acknowledged write.
         () = stop.received() => {
-            warn!("stopped at once");
+            warn!("received a second signal; exiting immediately");
             asked_twice = true;
         }
     }
@@ -224,7 +226,7 @@ fn exit_with_parent(parent: u32) -> Result<()> {
     process::terminate_with_parent().context("watching the parent process")?;
     // The parent may have ended before this call.
     if parent_id() != parent {
-        bail!("the process that started this server has ended");
+        bail!("the parent process has exited");
     }
     Ok(())
 }
@@ -235,7 +237,7 @@ fn overwrite_in_place(dir: &Path) {
     let _ = std::fs::create_dir_all(dir);
     for dir in [dir.to_owned(), dir.join("wal")].iter().filter(|dir| dir.exists()) {
         if let Err(error) = kvorum_platform::fs::disable_copy_on_write(dir) {
-            warn!(%error, dir = %dir.display(), "copy-on-write cannot be turned off, so a full disk will stop the server");
+            warn!(%error, dir = %dir.display(), "cannot disable copy-on-write; the server will stop if the disk fills up");
         }
     }
 }

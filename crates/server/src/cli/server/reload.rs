@@ -17,7 +17,10 @@ pub(super) struct Reloads {
 impl Reloads {
     /// Must be called on a tokio runtime.
     pub(super) fn new(sources: Sources) -> Result<Reloads> {
-        Ok(Reloads { signal: signal(SignalKind::hangup()).context("catching signals")?, sources })
+        Ok(Reloads {
+            signal: signal(SignalKind::hangup()).context("installing the SIGHUP handler")?,
+            sources,
+        })
     }
 
     /// Reloads after each signal.
@@ -25,7 +28,7 @@ impl Reloads {
         while self.signal.recv().await.is_some() {
             systemd::reloading();
             if let Err(error) = reload(&self.sources, &mut settings) {
-                error!(%error, "the configuration cannot be used, so nothing has changed");
+                error!(%error, "reload failed; keeping the current configuration");
             }
             systemd::ready();
         }
@@ -37,12 +40,13 @@ fn reload(sources: &Sources, settings: &mut LiveSettings) -> Result<()> {
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
     let Reloaded { changed, need_restart, kept } = settings.reload(config)?;
     if !need_restart.is_empty() {
-        warn!(settings = need_restart.join(", "), "these settings change at the next start");
+        warn!(settings = need_restart.join(", "), "these settings require a restart to take effect");
     }
     if !kept.is_empty() {
         warn!(
             settings = kept.join(", "),
-            "these settings are gone from the configuration, but keep their values until CONFIG SET changes them"
+            "these settings were removed from the configuration, but keep their values until changed with \
+             CONFIG SET"
         );
     }
     info!(changed = changed.join(", "), "configuration reloaded");

@@ -20,6 +20,6 @@ pub(super) fn stopping() {
 
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        warn!(%error, "the service manager at NOTIFY_SOCKET cannot be told the state of this server");
+        warn!(%error, "cannot notify the service manager at NOTIFY_SOCKET");
     }
 }
