@@ -3,11 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
+use std::process::Command;
 
 use anyhow::{Context, Result};
 use kvorum_testkit::cluster::dev::{Playground, kvorum};
+use kvorum_testkit::cluster::succeed;
+use kvorum_testkit::os::binary;
 use kvorum_testkit::os::ports::PortBlock;
-use kvorum_testkit::{Client, Outcome, Value};
+use kvorum_testkit::{Client, Outcome, Value, wait};
+use rustix::process::{Pid, Signal, kill_process};
 
 struct Place {
     dir: tempfile::TempDir,
@@ -35,6 +39,12 @@ impl Place {
         assert_eq!(code, 1, "{said}");
         assert!(said.starts_with("kvorum: "), "{said}");
         Ok(said)
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(binary::kvorum());
+        command.args(line.split(' ')).current_dir(self.dir.path());
+        command
     }
 
     fn client(&self) -> Client {
@@ -84,6 +94,28 @@ async fn a_second_start_continues_with_the_data() -> Result<()> {
         }
     }
     assert!(!pids.is_empty());
+    Ok(())
+}
+
+#[test]
+fn ctrl_c_also_stops_a_server_that_the_user_restarted() -> Result<()> {
+    let place = Place::new()?;
+    let playground = place.start(&[])?;
+    let pid = std::fs::read_to_string(place.dir.path().join("data/server-1/pid"))?;
+    kill_process(Pid::from_raw(pid.trim().parse()?).context("a process ID")?, Signal::KILL)?;
+    let restart = "server --config data/server-1/kvorum.toml";
+    wait::blocking("the restart command is printed", || playground.said().contains(restart))?;
+    let mut restarted =
+        place.command(&format!("{restart} --exit-with-parent {}", std::process::id())).spawn()?;
+    wait::blocking("server 1 is back", || {
+        succeed(&mut place.command("healthcheck --ready --config data/server-1/kvorum.toml"))
+    })?;
+
+    let (status, said) = playground.interrupt()?;
+    assert!(status.success() && !said.contains("during shutdown"), "{said}");
+    let status = wait::blocking("server 1 exits", || restarted.try_wait()?.context("still running"))?;
+    assert!(status.success(), "{status}");
+    assert!(place.start(&[])?.interrupt()?.0.success());
     Ok(())
 }
 

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use super::plan::PlannedServer;
 
 /// How long the servers may take to stop before they are killed.
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Log lines that are shown of a server that failed.
 const LAST_LINES: usize = 5;
 /// Environment variables that are not passed on to the servers, because these settings differ between servers on one machine.

@@ -6,6 +6,7 @@
 
 mod children;
 mod plan;
+mod restarted;
 mod restore;
 mod tls;
 
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use futures::FutureExt as _;
 use kvorum::{Config, Source};
 use kvorum_cluster::{Durability, Mode, VersionOf};
 use kvorum_node::CreateCluster;
@@ -25,6 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::children::{Children, Ended};
 use self::plan::{Plan, PlannedServer, Wishes};
+use self::restarted::RestartedServer;
 use self::tls::TlsFolder;
 use super::access::Admin;
 use super::cluster::upgrade;
@@ -181,11 +184,31 @@ async fn play(plan: &Plan, servers: &[PlannedServer], dir: &Path) -> Result<()> 
         return outcome;
     }
     say("kvorum: stopping; press Ctrl-C again to kill the servers\n");
-    for Ended { server, how } in children.stop(stop.received()).await {
-        say(format!("kvorum: server-{server} {how} during shutdown\n"));
-    }
+    stop_all(servers, children, &mut stop).await;
     say("kvorum: stopped\n");
     outcome
+}
+
+/// Stops all servers, including those that the user restarted. Another signal kills them.
+async fn stop_all(servers: &[PlannedServer], children: Children, signals: &mut StopSignals) {
+    let restarted: Vec<RestartedServer> = servers
+        .iter()
+        .filter(|server| children.running().all(|(number, _)| number != server.number))
+        .filter_map(RestartedServer::terminate)
+        .collect();
+    let second_signal = signals.received().shared();
+    for Ended { server, how } in children.stop(second_signal.clone()).await {
+        say(format!("kvorum: server-{server} {how} during shutdown\n"));
+    }
+    for server in restarted {
+        tokio::select! {
+            () = server.wait() => {}
+            () = second_signal.clone() => {}
+        }
+        if server.kill() {
+            say(format!("kvorum: server-{} was killed during shutdown\n", server.number));
+        }
+    }
 }
 
 /// Brings the cluster up and then reports servers that end. Returns only with an error, for example when a server ends before
