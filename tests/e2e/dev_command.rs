@@ -120,6 +120,17 @@ fn ctrl_c_also_stops_a_server_that_the_user_restarted() -> Result<()> {
 }
 
 #[test]
+fn the_banner_counts_shards_that_were_added_later() -> Result<()> {
+    let place = Place::new()?;
+    let playground = place.start(&["--servers", "1", "--shards", "1"])?;
+    succeed(&mut place.command(&format!("cluster add-shard --server 127.0.0.1:{}", place.base() + 98)))?;
+    playground.interrupt()?;
+    let (_, said) = place.start(&[])?.interrupt()?;
+    assert!(said.contains("1 server, 2 shards,"), "{said}");
+    Ok(())
+}
+
+#[test]
 fn a_busy_port_is_named_with_its_holder() -> Result<()> {
     let place = Place::new()?;
     let busy = place.base() + 101;

@@ -414,7 +414,7 @@ fn how_to_connect(
     let mut text = String::new();
     let running = children.running().next().map_or(0, |(number, _)| usize::from(number) - 1);
     let running = &servers[running];
-    let Plan { servers: n, shards, durability, mode, base_port, .. } = plan;
+    let Plan { durability, mode, base_port, .. } = plan;
     let port = match mode {
         Mode::Cluster => running.base_port,
         // A plain Redis client does not follow redirects, so it must connect to the leader.
@@ -439,8 +439,8 @@ fn how_to_connect(
     let _ = writeln!(
         text,
         "  cluster   {}, {}, {durability}, {mode} mode",
-        count(*n, "server"),
-        count(*shards, "shard")
+        count(overview.servers.len(), "server"),
+        count(overview.shards.len(), "shard")
     );
     let _ = writeln!(text, "  connect   {cli}");
     if *mode == Mode::Cluster {
@@ -497,7 +497,7 @@ fn how_to_connect(
 fn start_commands(plan: &Plan, servers: &[PlannedServer], dir: &Path) -> Result<String> {
     let program = program()?;
     let mut text = String::new();
-    let _ = writeln!(text, "# {} prepared in {}. Start each:", count(plan.servers, "server"), dir.display());
+    let _ = writeln!(text, "# {} prepared in {}. Start each:", count(servers.len(), "server"), dir.display());
     for server in servers {
         let _ = writeln!(text, "{program} {}", server.arguments());
     }
@@ -515,6 +515,6 @@ fn start_commands(plan: &Plan, servers: &[PlannedServer], dir: &Path) -> Result<
     Ok(text)
 }
 
-fn count(n: u16, what: &str) -> String {
+fn count(n: usize, what: &str) -> String {
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
 }
