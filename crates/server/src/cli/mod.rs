@@ -169,7 +169,29 @@ fn with_causes(error: &anyhow::Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::cluster::Health;
     use super::*;
+
+    #[test]
+    fn the_help_of_status_explains_each_exit_code() {
+        let help = Cli::try_parse_from(["kvorum", "cluster", "status", "--help"]).unwrap_err().to_string();
+        for (code, health) in [(0, Health::Well), (3, Health::Bad), (4, Health::Risk)] {
+            assert_eq!(health.exit_code(), ExitCode::from(code));
+            assert!(help.contains(&format!("{code}  {health}")), "{help}");
+        }
+    }
+
+    #[test]
+    fn command_summaries_name_no_commit_or_feature_level() {
+        let is_commit = |word: &str| word.len() >= 7 && word.chars().all(|c| c.is_ascii_hexdigit());
+        for line in ["kvorum --help", "kvorum cluster --help"] {
+            let help = Cli::try_parse_from(line.split(' ')).unwrap_err().to_string();
+            assert!(
+                !help.split(|c: char| !c.is_alphanumeric()).any(|word| is_commit(word) || word == "level"),
+                "{help}"
+            );
+        }
+    }
 
     #[test]
     fn no_cause_is_told_twice() {

@@ -6,6 +6,17 @@ use serde_json::Value;
 use std::process::ExitCode;
 use std::time::SystemTime;
 
+/// The exit codes, for `kvorum cluster status --help`.
+pub(super) const EXIT_CODES: &str = "\
+Exit codes:
+  0  the cluster is healthy
+  1  the server could not be queried
+  2  the arguments are invalid
+  3  the cluster is partly or completely unavailable
+  4  the cluster is available but at risk
+
+With --json, the exit code is 0 whenever the query succeeds; check the `health` field instead.";
+
 /// The level of the worst problem. Advice does not count.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
@@ -28,7 +39,7 @@ impl Health {
         levels.max().unwrap_or(Health::Well)
     }
 
-    /// 1 and 2 are taken: the server could not be asked, or the arguments are wrong.
+    /// See [`EXIT_CODES`].
     pub(crate) fn exit_code(self) -> ExitCode {
         ExitCode::from(match self {
             Health::Well => 0,

@@ -31,6 +31,7 @@ pub(crate) enum Command {
     /// Create a cluster from running servers that are not yet members of one
     Create(CreateArgs),
     /// Show servers, shards, leaders, replication lag and problems
+    #[command(after_help = health::EXIT_CODES)]
     Status(StatusArgs),
     /// Transfer a shard's leadership to another replica; clients pause briefly and no writes are lost
     #[command(visible_alias = "failover")]

@@ -44,11 +44,12 @@ fn table(overview: &Overview) -> String {
         };
         let version = s.build.as_ref().map_or("-".to_owned(), Build::to_string);
         let zone = s.zone.clone().unwrap_or_else(|| "-".to_owned());
-        [s.id.to_string(), Address::new(&s.host, s.base_port).into(), state, version, zone].to_vec()
+        [s.id.to_string(), Address::new(&s.host, s.base_port).into(), state, version, s.peer.clone(), zone]
+            .to_vec()
     });
     let has_zones = servers.iter().any(|server| server.zone.is_some());
-    let headings = ["server", "address", "state", "version", "zone"];
-    columns(&mut text, &headings[..4 + usize::from(has_zones)], rows.collect());
+    let headings = ["server", "address", "state", "version", "peer address", "zone"];
+    columns(&mut text, &headings[..5 + usize::from(has_zones)], rows.collect());
     text.push('\n');
     let number = |n: Option<u64>| n.map_or("-".to_owned(), |n| n.to_string());
     let mut rows = Vec::new();
@@ -152,10 +153,10 @@ mod tests {
             "\
 cluster c0ffee: cluster mode, quorum-fsync, topology version 7
 
-server  address        state  version
-1       10.0.0.1:7100  up     0.2.0 (0a1b2c3)
-2       10.0.0.2:7100  up     0.2.0 (0a1b2c3)
-3       10.0.0.3:7100  down   -
+server  address        state  version          peer address
+1       10.0.0.1:7100  up     0.2.0 (0a1b2c3)  inner-1:7198
+2       10.0.0.2:7100  up     0.2.0 (0a1b2c3)  inner-2:7198
+3       10.0.0.3:7100  down   -                inner-3:7198
 
 shard  slots       term  replica        role         applied  lag
 1      5461-10922  4     10.0.0.1:7101  follower     95       5
