@@ -108,3 +108,13 @@ async fn status_and_metrics_report_a_shortage_of_replicas() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_rejected_leave_suggests_fewer_replicas_only_where_that_helps() -> Result<()> {
+    let cluster = start(Shape::standalone(3, "quorum-fsync")).await?;
+    let rejection = |id| format!("{:#}", admin(&cluster, &format!("cluster leave --id {id}")).unwrap_err());
+    let remedy = format!("kvorum cluster leave --server {} --id 3 --fewer-replicas", cluster.peer_addr(1));
+    wait::until("the rejection has a remedy", async || rejection(3).contains(&remedy)).await?;
+    assert!(!rejection(9).contains("--fewer-replicas"));
+    Ok(())
+}

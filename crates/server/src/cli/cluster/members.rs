@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use kvorum_cluster::{ReplicaId, ServerId, ShardId};
+use kvorum_node::AdminError;
 
 use super::args::{HandoverArgs, JoinArgs, LeaveArgs, RemoveArgs, ReplicasArgs, TrustLogArgs};
 use super::overview::{Overview, ServerRow, overview};
@@ -38,10 +39,27 @@ async fn warn_of_standalone(admin: &Admin, peer: &str) {
 
 pub(super) async fn leave(admin: &Admin, args: &LeaveArgs) -> Result<()> {
     let LeaveArgs { server, id, fewer_replicas } = args;
-    admin.connect(server).await?.leave(ServerId(*id), *fewer_replicas).await?;
+    match admin.connect(server).await?.leave(ServerId(*id), *fewer_replicas).await {
+        Err(error @ AdminError::Refused { .. })
+            if !fewer_replicas && can_drop_replicas(admin, args).await =>
+        {
+            bail!(
+                "{error}. If no other server can host its replicas, add one, or accept reduced redundancy with \
+             `kvorum cluster leave --server {server} --id {id} --fewer-replicas`"
+            )
+        }
+        result => result?,
+    }
     print(&format!(
         "server {id} is leaving; stop it once `kvorum cluster status --server {server}` no longer lists it\n"
     ))
+}
+
+/// Whether `--fewer-replicas` could help: the server is up and hosts a shard that has other replicas.
+async fn can_drop_replicas(admin: &Admin, args: &LeaveArgs) -> bool {
+    let Ok(Overview { servers, shards, .. }) = overview(admin, &args.server).await else { return false };
+    servers.iter().any(|server| server.id == args.id && server.up)
+        && shards.iter().any(|shard| shard.replicas.len() > 1 && shard.addr_on(args.id).is_some())
 }
 
 pub(super) async fn remove(admin: &Admin, RemoveArgs { server, id }: &RemoveArgs) -> Result<()> {

@@ -14,7 +14,7 @@ use kvorum_node::{Cut, Interrupted, RecoveredShard, Recovery};
 
 use super::events::utc;
 use super::upgrade;
-use crate::cli::output::columns;
+use crate::cli::output::{columns, quoted};
 use crate::cli::process::lock;
 
 /// Arguments of `kvorum cluster recover`.
@@ -147,7 +147,8 @@ fn next_step(found: &Recovery, args: &Args) -> String {
              without data loss.\n"
             .to_owned();
     }
-    let mut flags: String = args.data.iter().map(|dir| format!(" --data {}", dir.display())).collect();
+    let mut flags: String =
+        args.data.iter().map(|dir| format!(" --data {}", quoted(&dir.display().to_string()))).collect();
     for Cut { shard, index, is_end } in args.cuts() {
         let _ = write!(flags, " --{} {shard}:{index}", if is_end { "until-index" } else { "skip-entry" });
     }

@@ -130,7 +130,10 @@ fn weight(text: &str) -> Result<Weight, &'static str> {
 }
 
 fn slots(text: &str) -> Result<SlotSet, String> {
-    let slots = text.replace(',', " ").parse::<SlotSet>().map_err(|error| error.to_string())?;
+    let slots = text
+        .replace(',', " ")
+        .parse::<SlotSet>()
+        .map_err(|_| format!("invalid slot range '{text}': expected 0-16383"))?;
     if slots.is_empty() { Err("expected at least one slot".to_owned()) } else { Ok(slots) }
 }
 
@@ -463,6 +466,11 @@ fn time_left(left: u64, done: u64, elapsed: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_invalid_slot_range_names_the_valid_one() {
+        assert_eq!(slots("99999").unwrap_err(), "invalid slot range '99999': expected 0-16383");
+    }
 
     #[test]
     fn a_backlog_is_shown_if_there_is_one() {
