@@ -3,7 +3,7 @@
     pip install redis pygal
     python examples/campaigns/campaigns.py 127.0.0.1:7100 clicks.svg
 
-It makes up six hours of traffic, and replaces the series of an earlier run.
+It simulates six hours of traffic, and replaces the series of an earlier run.
 """
 
 import argparse
@@ -21,6 +21,18 @@ DAY = 24 * HOUR
 HOURS = 6
 # Impressions in ten seconds, and the share of them that is clicked.
 CAMPAIGNS = {"boots": (900, 0.04), "coats": (1500, 0.012), "scarves": (300, 0.025)}
+
+
+def connect(node: str) -> Any:
+    """Returns a cluster client, or in standalone mode a client of the leader."""
+    options: dict[str, Any] = {"protocol": 3, "decode_responses": True}
+    client: Any = redis.Redis.from_url(f"redis://{node}", **options)
+    info = client.info()
+    if info["cluster_enabled"]:
+        return redis.RedisCluster.from_url(f"redis://{node}", **options)
+    if info["role"] == "master":
+        return client
+    return redis.Redis(info["master_host"], info["master_port"], **options)
 
 
 def create(client: Any, campaign: str, event: str) -> None:
@@ -55,10 +67,10 @@ def query(client: Any, event: str, per: str) -> dict[str, list[tuple[int, float]
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Clicks and impressions as time series")
-    parser.add_argument("node", help="HOST:PORT of any node of the cluster")
+    parser.add_argument("node", help="HOST:PORT of any node, in cluster or standalone mode")
     parser.add_argument("plot", help="the SVG file to write")
     args = parser.parse_args()
-    client = redis.RedisCluster.from_url(f"redis://{args.node}", protocol=3, decode_responses=True)
+    client = connect(args.node)
     start, sent = (int(time.time() * 1000) // HOUR - HOURS) * HOUR, 0
     for campaign in CAMPAIGNS:
         create(client, campaign, "clicks")
@@ -71,7 +83,7 @@ def main() -> None:
             print(f"{campaign:8} {time.strftime('%H:%M', time.gmtime(hour // 1000))} {clicked:6.0f} clicks {shown:7.0f} impressions")
     print(f"{sum(value for rows in clicks.values() for _, value in rows):.0f} of {sent} clicks are in the hourly sums")
 
-    plot = pygal.XY(title="Clicks a minute", x_title="hours", show_dots=False, height=320, js=[])
+    plot = pygal.XY(title="Clicks per minute", x_title="hours", show_dots=False, height=320, js=[])
     for campaign, rows in query(client, "clicks", "minute").items():
         plot.add(campaign, [((minute - start) / HOUR, value) for minute, value in rows])
     plot.render_to_file(args.plot)

@@ -78,14 +78,27 @@ async fn redis_py_and_users_work_in_both_modes() -> Result<()> {
     Ok(())
 }
 
+/// Runs the example through one server, and checks its totals and its plot.
+fn run_campaigns(cluster: &Cluster, server: u16) -> Result<()> {
+    let plot = cluster.dir().join("clicks.svg");
+    let said =
+        python("examples/campaigns/campaigns.py", [&cluster.addr(server, 0), &plot.to_string_lossy()])?;
+    let sums: Vec<&str> = said.lines().last().unwrap_or_default().split(' ').collect();
+    ensure!(sums[0] == sums[2] && std::fs::read_to_string(plot)?.contains("scarves"), "{said}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_example_works_through_any_server_in_standalone_mode() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(3, "quorum-fsync")).await?;
+    cluster.numbers().try_for_each(|server| run_campaigns(&cluster, server))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn series_and_rules_outlive_a_move_a_restart_and_a_restore() -> Result<()> {
     const ALL: &str = "TS.MRANGE - + LATEST WITHLABELS FILTER per=(minute,hour)";
     let (mut cluster, mut source) = filled(Shape::default()).await?;
-    let plot = cluster.dir().join("clicks.svg");
-    let said = python("examples/campaigns/campaigns.py", [&cluster.addr(1, 0), &plot.to_string_lossy()])?;
-    let sums: Vec<&str> = said.lines().last().unwrap_or_default().split(' ').collect();
-    ensure!(sums[0] == sums[2] && std::fs::read_to_string(plot)?.contains("scarves"), "{said}");
+    run_campaigns(&cluster, 1)?;
 
     say(&mut source, "TS.CREATE {b}sum LABELS per hour; TS.CREATERULE b {b}sum AGGREGATION sum 10; DEBUG POPULATE 4000 {b} 100").await?;
     operate(&cluster, "move-slots --slots 0-5000 --to 1 --bandwidth 150k --no-wait")?;
