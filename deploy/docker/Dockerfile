@@ -1,4 +1,4 @@
-# A Kvorum server. The image contains only the static program and an empty data directory. From the root of the checkout:
+# A Kvorum server. The image contains only the static binary and an empty data directory. From the root of the checkout:
 #
 #   docker build -f deploy/docker/Dockerfile -t kvorum .
 
@@ -14,14 +14,14 @@ ARG PROFILE=release
 ARG KVORUM_BUILD_COMMIT
 WORKDIR /source
 COPY . .
-# /kvorum is where the compose file of version 0.1 expects the program. Backups in S3 and imports need the authorities.
+# /kvorum is where the compose file of version 0.1 expects the binary. S3 backups and imports need the CA certificates.
 RUN cargo rustc --locked --package kvorum --bin kvorum --profile "$PROFILE" -- -C target-feature=+crt-static -C strip=debuginfo \
     && install -D target/*/kvorum /image/usr/local/bin/kvorum \
     && ln -s usr/local/bin/kvorum /image/kvorum \
     && find /etc -path /etc/ssl/certs/ca-certificates.crt -exec cp --parents {} /image \; \
     && mkdir /data
 
-# `cargo xtask image` and the tests use this stage with a program that is built already.
+# `cargo xtask image` and the tests use this stage with a prebuilt binary.
 FROM ${BASE}
 
 COPY --from=build /image/ /

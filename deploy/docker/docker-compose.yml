@@ -7,8 +7,8 @@
 # `down` keeps the data, `down -v` removes it. "Containers" in docs/install.md lists the variables that this file reads.
 #
 # Cluster-aware clients connect to each server at the address that the server announces. So each server has different ports,
-# and they are published under the same numbers. The servers reach each other by name on their own network, prove themselves
-# with a secret that the first start makes, and create the cluster when all three run.
+# and they are published under the same numbers. The servers reach each other by name on a private network, authenticate
+# with a secret generated on first start, and create the cluster once all three are running.
 
 x-container: &container
   image: ${KVORUM_IMAGE:-kvorum:latest}
@@ -38,7 +38,7 @@ x-environment: &environment
   KVORUM_BOOTSTRAP: ${KVORUM_MODE:-cluster}
   KVORUM_CLUSTER_SECRET_FILE: /etc/kvorum/secret
   KVORUM_LAUNCHER: compose
-  # A variable without a value is passed on if it is set where compose runs.
+  # Variables without a value are passed through from the host environment.
   KVORUM_REQUIREPASS:
   KVORUM_HTTP_AUTH:
   KVORUM_ANNOUNCE_CHECK:
@@ -48,7 +48,7 @@ x-environment: &environment
   KVORUM_LOG_LEVEL:
 
 services:
-  # Writes the cluster's secret, unless its volume has one.
+  # Generates the cluster secret on first start.
   secret:
     <<: *container
     build:

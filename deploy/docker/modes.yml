@@ -1,5 +1,5 @@
-# What KVORUM_MODE adds to each server of docker-compose.yml. Only standalone mode publishes 6379, which a Redis on this
-# machine may use.
+# Per-server overrides selected by KVORUM_MODE. Only standalone mode publishes port 6379, which could conflict
+# with a local Redis server.
 
 x-cluster: &cluster
   environment: {KVORUM_LEADER_PORT: "0"}

@@ -1,6 +1,6 @@
 # Alerts for one or more Kvorum clusters. Each cluster has its own `job`, whose name begins with kvorum.
 #
-# `page` is for alerts that cannot wait: clients are not served, or soon will not be. `ticket` can wait until the morning.
+# Severity `page` means a current or imminent outage. `ticket` can wait until working hours.
 
 groups:
   - name: kvorum
@@ -11,22 +11,22 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Shard {{ $labels.shard }} has no leader
-          description: Its commands wait for some seconds and then get an error. Most of its replicas are down or cut off. The web console of any server names them.
+          description: Commands block for a few seconds and then fail. A majority of the replicas is down or partitioned; the web console lists them.
 
       - alert: KvorumServerDown
         expr: up{job=~"kvorum.*"} == 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: Server {{ $labels.instance }} does not answer
-          description: Clients are served while a majority of each shard is up. One more failure may stop shards. Start the server again; it catches up by itself.
+          summary: Server {{ $labels.instance }} is unreachable
+          description: Shards remain available while they have a quorum, but another failure may cause an outage. Restart the server; it catches up automatically.
 
       - alert: KvorumDiskFull
         expr: kvorum_disk_full == 1
         labels: {severity: page}
         annotations:
           summary: The disk of {{ $labels.instance }} is full
-          description: Its data cannot grow. When half of the servers have full disks, writes are refused. Free space; writes continue by themselves.
+          description: The server cannot store more data. Writes are rejected once half of the servers have full disks, and resume automatically when space is freed.
 
       - alert: KvorumOutOfMemory
         expr: max by (job, shard) (kvorum_memory_full) == 1
@@ -34,22 +34,22 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Shard {{ $labels.shard }} rejects commands with OOM
-          description: Reads and deletions work. `kvorum cluster status` names the limit that was reached, and how to raise it.
+          description: Reads and deletions still work. `kvorum cluster status` shows which limit was reached and how to raise it.
 
       - alert: KvorumCommandsRejected
         expr: sum by (job, shard, cause) (increase(kvorum_memory_rejections_total[5m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: Shard {{ $labels.shard }} rejected commands with OOM (cause {{ $labels.cause }})
-          description: For ten minutes, `kvorum cluster status` names the limit and a remedy. The server's log has the sizes.
+          description: For the next ten minutes, `kvorum cluster status` shows the limit and how to fix it. The server log has the sizes.
 
       - alert: KvorumMemoryRunsOut
         expr: max by (job, shard) (kvorum_memory_used_bytes / kvorum_memory_limit_bytes unless kvorum_memory_can_evict == 1) > 0.9
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: Shard {{ $labels.shard }} has {{ $value | humanizePercentage }} of its memory, and few keys or none may be evicted
-          description: At the limit, writes that may grow the data get OOM.
+          summary: Shard {{ $labels.shard }} is at {{ $value | humanizePercentage }} of its memory limit, with few or no evictable keys
+          description: At the limit, writes that need more memory fail with OOM.
 
       - alert: KvorumReplicaStopped
         expr: kvorum_raft_failed == 1
@@ -57,15 +57,15 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The replica of shard {{ $labels.shard }} on {{ $labels.instance }} stopped
-          description: The cluster replaces it by itself if it can. `kvorum cluster status` and the log of the server show the reason.
+          description: The cluster replaces the replica automatically if possible. See `kvorum cluster status` and the server log for the cause.
 
       - alert: KvorumReplicasMissing
         expr: max by (job, shard) (kvorum_replicas_missing) > 0
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: Shard {{ $labels.shard }} lacks {{ $value }} of its replicas
-          description: It tolerates fewer failures than wanted. `kvorum cluster status` names the cause.
+          summary: Shard {{ $labels.shard }} is missing {{ $value }} of its replicas
+          description: Fault tolerance is reduced. See `kvorum cluster status` for the cause.
 
       - alert: KvorumReplicaBehind
         expr: kvorum_replica_data_age_seconds > 30
@@ -73,7 +73,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The replica of shard {{ $labels.shard }} on {{ $labels.instance }} is {{ $value | humanizeDuration }} behind
-          description: It cannot take over until it has caught up. Look at the disk and the network of its server.
+          description: The replica cannot become leader until it catches up. Check its server's disk and network.
 
       - alert: KvorumDiskFillsUp
         expr: predict_linear(kvorum_disk_free_bytes[6h], 24 * 3600) < 0
@@ -87,31 +87,31 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Shard {{ $labels.shard }} has changed its leader {{ $value | humanize }} times in 15 minutes
-          description: Each change holds clients for a moment. The events in the web console have the reasons. Often a disk or a machine is overloaded.
+          description: Each election pauses clients briefly. A common cause is an overloaded disk or host; see the events in the web console.
 
       - alert: KvorumSlowDisk
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(kvorum_wal_sync_duration_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: Syncs of the log on {{ $labels.instance }} take {{ $value | humanizeDuration }} (p99)
-          description: Writes wait for the disks of a majority.
+          summary: WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }} (p99)
+          description: Write latency depends on the fsync latency of a majority of replicas.
 
       - alert: KvorumConnectionsRunOut
         expr: kvorum_connected_clients / kvorum_max_clients > 0.9
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: Port {{ $labels.shard }} of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its connections
-          description: When none is left, clients are turned away. `kvorum clients` finds clients that leak connections.
+          summary: Port {{ $labels.shard }} of {{ $labels.instance }} is at {{ $value | humanizePercentage }} of its connection limit
+          description: At the limit, new connections are refused. Run `kvorum clients` to find connection leaks.
 
       - alert: KvorumUnknownOutcomes
         expr: sum by (job) (rate(kvorum_unknown_outcomes_total[5m])) > 0
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: Writes are answered with UNKNOWN for ten minutes
-          description: These writes may or may not have run. No majority confirms entries in time. Look at the disks and the network between the servers.
+          summary: Writes have been returning UNKNOWN for ten minutes
+          description: These writes were not confirmed by a quorum in time, and may or may not have been applied. Check the disks and the network between the servers.
 
       - alert: KvorumBackupIsOld
         expr: >-
@@ -121,4 +121,4 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old
-          description: A restore would lack all later writes. The web console and the log of the server that leads the meta group have the reason.
+          description: A restore would lose all writes since then. See the web console, or the log of the meta group leader, for the cause.

@@ -24,8 +24,8 @@ while (true)
     }
     catch (Exception error) when (error is RedisException or RedisTimeoutException)
     {
-        // After a time-out, a lost connection or UNKNOWN, the visit may have been counted. A repetition could count it twice.
-        Console.WriteLine($"perhaps not counted: {error.Message}");
+        // After a timeout, a lost connection or UNKNOWN, the visit may have been counted. A retry could count it twice.
+        Console.WriteLine($"outcome unknown: {error.Message}");
     }
     await Task.Delay(TimeSpan.FromMilliseconds(200));
 }

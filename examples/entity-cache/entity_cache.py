@@ -4,7 +4,7 @@
     entity_cache.py --url redis://127.0.0.1:6379
 
 A worker that misses takes a short lock, so that only one of them asks the database for an entity; the others wait for its result. When the
-cache does not answer, workers go to the database. It ends with Ctrl-C or SIGTERM, and fails if an entity was wrong.
+cache is unavailable, workers fall back to the database. Stop it with Ctrl-C or SIGTERM; it fails if it read a stale or wrong entity.
 """
 
 import argparse
@@ -77,7 +77,7 @@ class Entities:
                 time.sleep(DATABASE_SECONDS / 2)
             return entity, source
         except redis.RedisError:
-            return self.database.load(number), "without the cache"
+            return self.database.load(number), "cache errors"
 
     def update(self, number: int) -> int:
         """Changes an entity, and returns its version. DEL may be repeated, so it is, until it is acknowledged."""
@@ -111,7 +111,7 @@ def main() -> int:
     stopped = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: stopped.set())
-    counters = [collections.Counter(dict.fromkeys(("hits", "loads", "waits", "without the cache", "wrong"), 0)) for _ in range(options.workers)]
+    counters = [collections.Counter(dict.fromkeys(("hits", "loads", "waits", "cache errors", "wrong"), 0)) for _ in range(options.workers)]
     workers = [threading.Thread(target=work, args=(entities, counts, stopped)) for counts in counters]
     for worker in workers:
         worker.start()

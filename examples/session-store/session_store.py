@@ -148,7 +148,7 @@ class Farm:
                     self.counts["scripts sent in full"] += 1
                     return self.client.eval(script, *arguments_with_keys), again
             except ERRORS as error:
-                self.counts[f"commands repeated after {type(error).__name__}"] += 1
+                self.counts[f"retries after {type(error).__name__}"] += 1
                 if time.monotonic() > began + RETRY:
                     raise
             time.sleep(pause)
@@ -171,14 +171,14 @@ class Farm:
             (holder, data, _, is_locked), _ = self.run(session.layout.take, session, owner, self.execution_timeout)
             if not is_locked:
                 break
-            self.counts["waits for a lock"] += 1
+            self.counts["lock waits"] += 1
             if age(holder) > self.execution_timeout:
                 self.run(session.layout.release, session, holder, SESSION_TIMEOUT)
             else:
                 time.sleep(POLL)
         visits = self.visits_of(session, data)
         with session.mutex:
-            assert time.monotonic() >= session.held_until, f"{session.name}: two requests at once"
+            assert time.monotonic() >= session.held_until, f"{session.name}: locked by two requests"
             assert visits in session.visits, f"{session.name}: {visits} visits, not {session.visits}"
             session.locks += 1
             session.held_until, session.visits = now + self.execution_timeout, {visits}
@@ -193,7 +193,7 @@ class Farm:
         else:
             data = json.loads(data)
         # Every second visit puts an item into the session, and the next one removes it.
-        assert ("basket" in data) == (data["visits"] % 2 == 1), f"{session.name}: half of a change: {data}"
+        assert ("basket" in data) == (data["visits"] % 2 == 1), f"{session.name}: partial update: {data}"
         return data["visits"]
 
     def change(self, session):
@@ -223,7 +223,7 @@ class Farm:
             if reply is None and session.locks == lock:
                 session.visits = {visits + 1}
         if reply is not None and not again:
-            self.counts["requests that took too long"] += 1
+            self.counts["requests timed out"] += 1
 
     def look(self, session):
         """A request that only reads its session, and does not lock it."""
@@ -261,7 +261,7 @@ class Farm:
         for session in self.sessions:
             owner, _, _ = self.take(session)
             self.run(session.layout.remove, session, owner)
-            assert not any(self.client.exists(key) for key in session.keys), f"{session.name} is still there"
+            assert not any(self.client.exists(key) for key in session.keys), f"{session.name} was not deleted"
 
 
 def connect(arguments, to_follower=False):
@@ -293,10 +293,10 @@ def main():
     parser.add_argument("--workers", type=int, default=16)
     parser.add_argument("--sessions", type=int, default=12)
     parser.add_argument("--seconds", type=float, default=3600)
-    parser.add_argument("--execution-timeout", type=int, default=3, help="seconds that a request may take")
+    parser.add_argument("--execution-timeout", type=int, default=3, help="request timeout in seconds")
     arguments = parser.parse_args()
     if arguments.misroute and not arguments.sentinels:
-        parser.error("--misroute needs --sentinels")
+        parser.error("--misroute requires --sentinels")
     # Service managers end a program with SIGTERM.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
@@ -323,8 +323,8 @@ def main():
         farm.end()
     print(", ".join(f"{count} {what}" for what, count in farm.counts.items()))
     if farm.fault:
-        sys.exit(f"wrong: {farm.fault}")
-    print("no session was shared, no saved change is missing: ok")
+        sys.exit(f"check failed: {farm.fault}")
+    print("no lock violations, no lost updates: ok")
 
 
 main()

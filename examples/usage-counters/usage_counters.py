@@ -1,4 +1,4 @@
-"""Counts how often each page is used, exactly, while leaders come and go.
+"""Counts page views exactly once, even across failovers.
 
     usage_counters.py 127.0.0.1:7100,127.0.0.1:7200,127.0.0.1:7300    # nodes of a cluster: kvorum dev
 
@@ -121,10 +121,10 @@ def main():
     for writer in writers:
         counted += writer.counted
         errors += writer.errors
-    print(f"{counted.total()} uses of {len(counted)} pages; commands repeated by the application: {dict(errors) or 'none'}")
+    print(f"{counted.total()} views of {len(counted)} pages; application retries: {dict(errors) or 'none'}")
     if dict(by_scan(cluster, day)) != counted or dict(by_rank(cluster, day)) != counted:
-        sys.exit(f"wrong: counted {counted}, SCAN finds {by_scan(cluster, day)}, ZREVRANGE {by_rank(cluster, day)}")
-    print("INCR with SCAN, and ZINCRBY, both agree with what was counted: ok")
+        sys.exit(f"check failed: counted {counted}, SCAN finds {by_scan(cluster, day)}, ZREVRANGE {by_rank(cluster, day)}")
+    print("the INCR and ZINCRBY totals match the expected counts: ok")
 
 
 main()

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains how to install, grow and shrink a cluster.
+# See docs/kubernetes.md for how to install and scale a cluster.
 
 image:
   # No image is published. Build one with deploy/docker/Dockerfile, and push it to your registry.
@@ -8,46 +8,49 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The number of pods. Further servers join by themselves. Before you lower it, let the last servers leave.
+# Number of pods. New servers join automatically. Before scaling down, run `kvorum cluster leave` for the
+# servers in the highest-numbered pods.
 servers: 3
 
-# These count when the cluster is created.
+# These values apply only when the cluster is created.
 cluster:
   # `standalone` for plain Redis clients, or `cluster` for Redis Cluster clients.
   mode: standalone
-  # Only in cluster mode.
+  # Initial number of shards, in cluster mode only.
   shards: 3
-  # The replicas of each shard. This many pods, from number 0 on, create the cluster and are the seeds of the others.
+  # Replicas per shard. This many pods, starting at ordinal 0, create the cluster and act as seeds.
   replicas: 3
   durability: quorum-fsync
 
-# A Secret of yours with the keys `password` and `cluster-secret`. Without it, the chart makes one and keeps it.
+# An existing Secret with the keys `password` and `cluster-secret`. If empty, the chart creates one and
+# keeps it on uninstall.
 existingSecret: ""
-# The password in the chart's Secret. The default is a random one.
+# Password for the generated Secret. Random if empty.
 password: ""
 
 tls:
-  # A Secret of the type kubernetes.io/tls. With it, the ports for clients speak TLS.
+  # An existing Secret of type kubernetes.io/tls. Enables TLS on the client ports.
   existingSecret: ""
   # `required` or `optional`.
   mode: required
 
-# Further settings of docs/configuration.md, such as `maxmemory-policy: allkeys-lru`.
+# Additional settings from docs/configuration.md, such as `maxmemory-policy: allkeys-lru`.
 settings: {}
 
 persistence:
   size: 8Gi
-  # The default is the cluster's default class.
+  # If empty, the default StorageClass is used.
   storageClass: ""
 
-# 2Gi hold 1504 MiB of data; see docs/production.md#memory. A CPU limit would delay heartbeats, and so cause elections.
+# 2Gi holds 1504 MiB of data; see docs/production.md#memory. Avoid a CPU limit: throttling delays heartbeats
+# and triggers elections.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 2Gi}
 
-# `DoNotSchedule` keeps a pod waiting rather than spread the pods unevenly; `ScheduleAnyway` only prefers an even spread.
+# Topology spread constraints. `DoNotSchedule` enforces an even spread; `ScheduleAnyway` only prefers it.
 spread:
-  # With `DoNotSchedule`, nodes without the label topology.kubernetes.io/zone get no pod.
+  # `DoNotSchedule` excludes nodes without the label topology.kubernetes.io/zone.
   zones: ScheduleAnyway
   nodes: DoNotSchedule
 

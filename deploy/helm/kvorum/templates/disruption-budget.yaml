@@ -1,4 +1,4 @@
-# Any two servers may be the majority of a shard, so a drain takes one server at a time.
+# Any two servers may form a shard's quorum, so evict only one at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

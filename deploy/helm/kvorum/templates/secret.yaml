@@ -7,7 +7,7 @@ metadata:
   name: {{ include "kvorum.name" . }}
   labels: {{- include "kvorum.labels" . | nindent 4 }}
   annotations:
-    # The volumes outlive the release, and their data need this password.
+    # The volumes outlive the release, and their data requires this password.
     helm.sh/resource-policy: keep
 data:
   password: {{ .Values.password | toString | b64enc | default (get $installed "password") | default (randAlphaNum 32 | b64enc) | quote }}

@@ -1,4 +1,4 @@
-# Gives each pod a name. Servers must find each other before they are ready.
+# Headless Service that gives each pod a DNS name. Servers must resolve each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-# The one address for clients: the leader ports of the ready servers, or their base ports in cluster mode.
+# The client endpoint: the leader ports of the ready servers, or their base ports in cluster mode.
 apiVersion: v1
 kind: Service
 metadata:

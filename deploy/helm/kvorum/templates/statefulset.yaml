@@ -9,7 +9,7 @@ metadata:
 spec:
   serviceName: {{ include "kvorum.name" . }}-servers
   replicas: {{ .Values.servers }}
-  # A server is ready only with a majority, so the first pod cannot wait for its own readiness. Updates still go one by one.
+  # Readiness requires a quorum, so the pods must start in parallel. Updates still roll one pod at a time.
   podManagementPolicy: Parallel
   minReadySeconds: 5
   selector:
@@ -35,7 +35,7 @@ spec:
         - topologyKey: {{ $label }}
           maxSkew: 1
           whenUnsatisfiable: {{ get $.Values.spread $level }}
-          # Otherwise a node that takes no pods, such as one of the control plane, would limit all others to one pod.
+          # Otherwise a tainted node, such as a control plane node, would limit all others to one pod.
           nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {{- include "kvorum.selector" $ | nindent 14 }}
@@ -59,7 +59,7 @@ spec:
             - {name: peer, containerPort: 7198}
             - {name: http, containerPort: 7199}
             - {name: sentinel, containerPort: 26379}
-          # A start reads the whole log, and may take 15 minutes.
+          # Allow 15 minutes for replaying the write-ahead log.
           startupProbe:
             tcpSocket: {port: http}
             periodSeconds: 2
@@ -67,7 +67,7 @@ spec:
           {{- /* The kubelet has no client certificate, and does not check that of the server. */}}
           {{- $needsCertificate := or (hasKey .Values.settings "tls-ca-cert-file") (hasKey .Values.settings "tls-ca-cert-dir") }}
           {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.existingSecret) }}
-          # It asks only whether the process answers, because a restart does not bring a majority back.
+          # Checks only that the process responds, because a restart cannot restore a lost quorum.
           livenessProbe:
             {{- if $needsCertificate }}
             tcpSocket: {port: http}
