@@ -1,10 +1,12 @@
-//! RESP, the protocol of Redis: requests in ([`RequestDecoder`]), replies out ([`RespSink`]).
+//! RESP, the Redis protocol.
 //!
-//! Contract: no IO. The decoder takes any bytes without a panic and answers malformed requests with Redis's own error
-//! texts. The sink writes RESP2 or RESP3 into one buffer that is reused.
+//! The server side performs no I/O. [`RequestDecoder`] accepts arbitrary bytes and reports malformed requests
+//! with Redis's error messages. [`RespSink`] encodes RESP2 or RESP3 replies into a reusable buffer.
+//! [`client`] is the other side, used by the command-line tools and by MIGRATE.
 //!
-//! Left out: RESP3 requests (clients send RESP2 arrays in both protocols) and RESP3's attributes.
+//! Not supported: RESP3 attributes and RESP3 requests (clients send RESP2 arrays in both protocols).
 
+pub mod client;
 mod inline;
 mod reply;
 mod request;
