@@ -118,7 +118,7 @@ async fn series_and_rules_outlive_a_move_a_restart_and_a_restore() -> Result<()>
     let file = cluster.dir().join("dump.rdb");
     let export = cluster.kvorum(&["export", "--from", &cluster.addr(1, 0), "--to"]).arg(&file).output()?;
     ensure!(String::from_utf8(export.stderr)?.contains("{boots}:clicks:hour"));
-    ensure!(String::from_utf8(export.stdout)?.contains("Left out 22 keys"));
+    ensure!(String::from_utf8(export.stdout)?.contains("Skipped 22 keys"));
     ensure!(succeed(Command::new("redis-check-rdb").arg(file))?.contains("4000 keys read"));
 
     let (place, mut restored) = (cluster.dir().join("backups"), prepare(Shape::default())?);

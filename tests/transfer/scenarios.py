@@ -27,7 +27,7 @@ from processes import TIMEOUT_SECONDS, Kvorum, Process, Redis, World, connect, w
 
 KEYS = int(os.environ.get("KVORUM_KEYS", "20000"))
 IN_STEP = "The target is in step"
-EQUAL = "both sides are equal"
+EQUAL = "source and target match"
 MOST_MEMORY_BYTES = 200_000_000
 
 noise = random.Random(1).randbytes
@@ -123,7 +123,7 @@ def refusals(world: World) -> None:
     increment.unlink()
     world.importer(aof, target).finish(str(increment), code=1)
     damaged.write_bytes(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n*3\r\n$6\r\nRENAME\r\n$1\r\na\r\n$1\r\nb\r\n")
-    world.importer(damaged, target).finish("RENAME with keys of several slots", code=1)
+    world.importer(damaged, target).finish("RENAME with cross-slot keys", code=1)
     assert target.keys() == 0
 
     world.importer(unsupported, target, "--skip-unsupported").finish("Imported 2 keys")
@@ -155,7 +155,7 @@ def export(world: World) -> None:
     def write(target: Kvorum, *flags: str) -> Process:
         return world.kvorum("export", "--from", target.address, "--to", file, *flags)
 
-    write(cluster).finish("1 library", "format of Redis 7.0")
+    write(cluster).finish("1 library", "Redis 7.0 format")
     written = file.read_bytes()
     write(cluster).finish("exists", code=1)
     assert list(folder.iterdir()) == [file] and file.read_bytes() == written
@@ -164,7 +164,7 @@ def export(world: World) -> None:
     assert loaded.client.fcall("price", 0) == 42
 
     world.importer(DATA / "valkey-9.1/dump.rdb", cluster, "--flush").finish()
-    write(cluster, "--replace").finish("format of Redis 7.4")
+    write(cluster, "--replace").finish("Redis 7.4 format")
     world.importer(file, standalone).finish()
     assert_same(describe(standalone.leaders()), describe(cluster.leaders()))
 
@@ -188,7 +188,7 @@ def survive(world: World, source: Redis, target: Kvorum, *texts: str) -> None:
     writer.write_more()
 
     importer = world.importer(source.url, target)
-    importer.expect("Continuing")
+    importer.expect("Resuming")
     wait("more keys", lambda: importer.check_alive() and target.keys() > KEYS // 2)
     target.kill_leader()
     importer.expect(IN_STEP)
@@ -223,7 +223,7 @@ def scan(world: World) -> None:
     source, target = Redis(world, "--rename-command", "PSYNC", "", "--rename-command", "SYNC", ""), Kvorum(world, 3)
     world.importer(source.url, target).finish("notify-keyspace-events", code=1)
     send(source.client, "CONFIG SET notify-keyspace-events EA")
-    survive(world, source, target, "followed by SCAN")
+    survive(world, source, target, "falling back to SCAN")
 
     # Without CONFIG nothing shows that notifications are off, so the comparison has to find the changes.
     old = Redis(world, *[word for name in ("CONFIG", "PEXPIRETIME") for word in ("--rename-command", name, "")])
@@ -232,7 +232,7 @@ def scan(world: World) -> None:
     importer.expect(IN_STEP)
     send(old.client, "INCR changed", "DEL deleted", "SET new 1")
     importer.press_enter()
-    importer.finish("does not show notify-keyspace-events", EQUAL)
+    importer.finish("cannot read notify-keyspace-events", EQUAL)
     assert 99_000 < target.ask("TTL", "session") <= 100_001
     assert_cut_over(world, [old], target)
 
@@ -264,7 +264,7 @@ def late_requests(world: World) -> None:
     relay.hold(b"DECR")
     wait("the first half", lambda: target.ask("GET", "up"))
     importer.kill()
-    world.importer(aof, target).finish("Continuing", "Imported")
+    world.importer(aof, target).finish("Resuming", "Imported")
     relay.release()
     assert (target.ask("MGET", "up", "down"), target.keys()) == ([b"20000", b"-20000"], 2)
 
@@ -287,7 +287,7 @@ def cutover(world: World) -> None:
     # The last increment may still be on its way to the source.
     wait("the end of the load", lambda: b"cmd=incr" not in source.client.execute_command("CLIENT", "LIST"))
     importer.press_enter()
-    importer.finish("still gets writes", '"surplus" in database 0 differs', "differ in 5 keys", code=1)
+    importer.finish("still receiving writes", '"surplus" in database 0 differs', "differ in 5 keys", code=1)
 
     send(source.client, "CONFIG SET repl-backlog-size 16kb")
     for _ in range(40):
@@ -296,7 +296,7 @@ def cutover(world: World) -> None:
     importer = world.importer(source.url, target, "--flush")
     importer.expect(IN_STEP)
     send(source.client, "RENAME a b")
-    importer.finish("RENAME with keys of several slots", code=1)
+    importer.finish("RENAME with cross-slot keys", code=1)
     world.importer(source.url, target, "--flush", "--once").finish(EQUAL)
     assert_cut_over(world, [source], target)
 
@@ -339,7 +339,7 @@ def cluster(world: World) -> None:
     importer.expect(IN_STEP)
     receiver = masters[1].client.execute_command("CLUSTER", "MYID")
     masters[0].client.execute_command("CLUSTER", "SETSLOT", 7, "MIGRATING", receiver)
-    importer.finish("moves slots", code=1)
+    importer.finish("slot migration", code=1)
 
 
 def secured(world: World) -> None:

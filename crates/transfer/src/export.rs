@@ -9,9 +9,8 @@ use std::fs::File;
 use std::io::{BufWriter, Seek};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, ensure};
-
 use crate::destination::{Leader, Target};
+use crate::error::{Context, Error, FileError, Result, SourceError, TransferError};
 use crate::format::CRC;
 use crate::format::input::Input;
 use crate::format::rdb::{self, Record};
@@ -27,13 +26,13 @@ const VERSION_7_0: u16 = 10;
 /// Arguments of `kvorum export`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A client port of Kvorum; several, with commas, in case one is down
+    /// Kvorum client address, or a comma-separated list to try in order
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     from: Vec<Address>,
-    /// The RDB file to write
+    /// Output RDB file
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
-    /// Replace the file if it exists
+    /// Overwrite the file if it exists
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -44,62 +43,70 @@ pub struct Args {
 ///
 /// # Errors
 /// When the file exists, a shard stays out of reach, or the disk fails. No file is left behind then.
-pub fn run(args: &Args) -> Result<()> {
-    let name = args.to.display();
+pub fn run(args: &Args) -> Result<(), TransferError> {
+    export(args).map_err(TransferError)
+}
+
+fn export(args: &Args) -> Result<()> {
     let exists = args.to.symlink_metadata().is_ok();
-    ensure!(args.replace || !exists, "{name} exists; --replace overwrites it");
-    ensure!(!exists || args.to.is_file(), "{name} is not a regular file");
+    if exists && !args.replace {
+        return Err(FileError::Exists).in_file(&args.to);
+    }
+    if exists && !args.to.is_file() {
+        return Err(FileError::NotRegular).in_file(&args.to);
+    }
     let dir = args.to.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let unfinished = tempfile::Builder::new().prefix(".kvorum-export-").tempfile_in(dir);
-    let unfinished = unfinished.with_context(|| format!("writing {name}"))?;
+    let unfinished = unfinished.in_file(&args.to)?;
 
     let target = Target::discover(&args.from, args.credentials.load()?)?;
     let parts = std::thread::scope(|scope| {
         let threads: Vec<_> =
             target.leaders().into_iter().map(|leader| scope.spawn(|| download(leader, dir))).collect();
-        let joined =
-            threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a thread failed"))?);
+        let joined = threads.into_iter().map(|thread| thread.join().map_err(|_| Error::Panicked)?);
         joined.collect::<Result<Vec<_>>>()
     })?;
     for mut leader in target.leaders() {
         let now = leader.run(Slots::read)?.fingerprint();
-        ensure!(now == target.slots.fingerprint(), "slots have moved during the export: run it again");
+        if now != target.slots.fingerprint() {
+            return Err(SourceError::SlotMigration.into());
+        }
     }
-    let merged = merge(parts, unfinished.as_file()).with_context(|| format!("writing {name}"))?;
+    let merged = merge(parts, unfinished.as_file()).in_file(&args.to)?;
 
     let publish = || {
         unfinished.as_file().sync_all()?;
         if args.replace { unfinished.persist(&args.to) } else { unfinished.persist_noclobber(&args.to) }?;
         File::open(dir)?.sync_all()
     };
-    publish().with_context(|| format!("writing {name}"))?;
+    publish().in_file(&args.to)?;
     let (keys, libraries) = (counted(merged.keys, "key"), counted(merged.libraries, "library"));
-    say(format_args!("Wrote {keys} and {libraries} to {name}."));
+    say(format_args!("Wrote {keys} and {libraries} to {}.", args.to.display()));
     if merged.left_out > 0 {
         say(format_args!(
-            "Left out {}, named above; `kvorum backup` keeps all.",
+            "Skipped {}, listed above. Use `kvorum backup` for a complete copy.",
             counted(merged.left_out, "key")
         ));
     }
     say(match merged.version {
-        VERSION_7_0 => "The file has the format of Redis 7.0.".to_owned(),
-        12 => "Fields of hashes have deadlines, so the file has the format of Redis 7.4. \
+        VERSION_7_0 => "The file uses the Redis 7.0 format.".to_owned(),
+        12 => "The file uses the Redis 7.4 format because some hash fields have a TTL. \
                Earlier versions cannot load it."
             .to_owned(),
-        version => format!("The file has version {version} of the RDB format, which Redis 7.0 cannot load."),
+        version => format!("The file uses RDB version {version}, which Redis 7.0 cannot load."),
     });
     Ok(())
 }
 
 /// The snapshot of a shard, in a file without a name.
 fn download(mut leader: Leader, dir: &Path) -> Result<File> {
-    let mut file = tempfile::tempfile_in(dir).with_context(|| format!("writing to {}", dir.display()))?;
+    let mut file = tempfile::tempfile_in(dir).in_file(dir)?;
     leader.run(|connection| {
-        file.set_len(0).and_then(|()| file.rewind())?;
+        file.set_len(0).and_then(|()| file.rewind()).map_err(FileError::SnapshotWrite)?;
         snapshot::announce(connection, "capa", "eof")?;
         snapshot::announce(connection, "rdb-only", "1")?;
-        connection.queue(&["SYNC"])?;
-        snapshot::receive(connection, &file, drop).with_context(|| format!("SYNC at {}", connection.address))
+        connection.client.queue(&["SYNC"]);
+        snapshot::receive(connection, &file, drop).on_server("SYNC", &connection.address)
     })?;
     Ok(file)
 }
@@ -117,20 +124,22 @@ fn merge(parts: Vec<File>, out: &File) -> Result<Merged> {
         part.rewind()?;
         merged.version = merged.version.max(rdb::Reader::open(&mut Input::new(part), Values::Skip)?.version);
     }
-    ensure!(merged.version != rdb::OF_VALKEY, "the server sends the format of Valkey, so it is not Kvorum");
+    if merged.version == rdb::OF_VALKEY {
+        return Err(SourceError::NotKvorum.into());
+    }
     let mut writer = rdb::Writer::open(BufWriter::with_capacity(1 << 20, out), merged.version)?;
     let mut libraries = HashMap::new();
     for (shard, mut part) in parts.into_iter().enumerate() {
-        let context = || format!("the snapshot of shard {shard}");
+        let in_snapshot = |cause| Error::InSnapshot { shard, cause };
         part.rewind()?;
         let mut input = Input::with_checksum(part);
-        let mut reader = rdb::Reader::open(&mut input, Values::Verbatim).with_context(context)?;
-        while let Some(record) = reader.next().with_context(context)? {
+        let mut reader = rdb::Reader::open(&mut input, Values::Verbatim).map_err(in_snapshot)?;
+        while let Some(record) = reader.next().map_err(in_snapshot)? {
             match record {
                 Record::Key(rdb::Entry { db, key, value: Value::Unsupported(kind), .. }) => {
                     merged.left_out += 1;
                     warn(format_args!(
-                        "left out {} of database {db}: Redis cannot load {kind}",
+                        "skipping {} in database {db}: Redis cannot load {kind}",
                         quoted(&key)
                     ));
                 }
@@ -146,7 +155,7 @@ fn merge(parts: Vec<File>, out: &File) -> Result<Merged> {
                     Entry::Occupied(first) if *first.get() != CRC.checksum(&source) => {
                         let name = quoted(first.key());
                         warn(format_args!(
-                            "shard {shard} has other code in the library {name}; the first is kept"
+                            "function library {name} differs on shard {shard}; keeping the first version"
                         ));
                     }
                     Entry::Occupied(_) => {}

@@ -1,4 +1,4 @@
-//! `kvorum import` and `kvorum export`: data move from Redis into Kvorum, and out again.
+//! `kvorum import` and `kvorum export`: data migration between Redis and Kvorum.
 //!
 //! Both commands are ordinary clients, so this crate knows nothing of the server's insides.
 //!
@@ -13,10 +13,12 @@
 //! Each source and each shard has threads of its own. A command that fails leaves them behind, because the process ends with it.
 
 mod destination;
+mod error;
 pub mod export;
 mod format;
 pub mod import;
 mod net;
 mod report;
 
-pub use format::{ReadError, check_aof, check_rdb};
+pub use error::TransferError;
+pub use format::{FormatError, ReadError, check_aof, check_rdb};

@@ -86,7 +86,7 @@ impl Batch {
         let version = dump.version.to_le_bytes();
         let mut checksum = CRC.digest();
         checksum.update(&[dump.kind]);
-        dump.body.pass(|piece| {
+        dump.body.pass::<io::Error>(|piece| {
             checksum.update(piece);
             Ok(())
         })?;

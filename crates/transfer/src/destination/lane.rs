@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use anyhow::{Context, Result, bail};
 use parking_lot::{Condvar, Mutex};
 
 use super::Leader;
 use super::batch::Request;
-use crate::net::failure::{Fatal, Retry};
+use crate::error::{Context, Error, Result};
+use crate::net::retry::Retry;
 
 /// Requests that are sent before the first is answered.
 const WINDOW: usize = 8;
@@ -27,7 +27,7 @@ pub(super) struct Backlog {
 #[derive(Default)]
 struct State {
     bytes: u64,
-    failure: Option<String>,
+    failure: Option<Arc<Error>>,
 }
 
 impl Backlog {
@@ -36,7 +36,7 @@ impl Backlog {
         let mut state = self.state.lock();
         self.changed.wait_while(&mut state, |state| state.bytes > most_bytes && state.failure.is_none());
         match &state.failure {
-            Some(failure) => bail!(Fatal(failure.clone())),
+            Some(failure) => Err(Error::Delivery(Arc::clone(failure))),
             None => Ok(()),
         }
     }
@@ -59,10 +59,10 @@ impl Lane {
         let shared = Arc::clone(backlog);
         let work = move || {
             if let Err(error) = deliver(leader, &receiver, &shared) {
-                shared.change(|state| state.failure = Some(format!("{error:#}")));
+                shared.change(|state| state.failure = Some(Arc::new(error)));
             }
         };
-        std::thread::Builder::new().name("lane".to_owned()).spawn(work).context("starting a thread")?;
+        std::thread::Builder::new().name("lane".to_owned()).spawn(work)?;
         Ok(Lane { requests, backlog: Arc::clone(backlog) })
     }
 
@@ -83,12 +83,11 @@ fn deliver(mut leader: Leader, requests: &Receiver<Request>, backlog: &Backlog) 
         window.extend(requests.try_iter().take(WINDOW - window.len()));
         let outcome = leader.attempt(|connection| {
             let mut parts = window.range(sent..).flat_map(|request| &request.parts);
-            let written = parts.try_for_each(|part| part.pass(|piece| connection.send(piece)));
+            let written: Result<()> =
+                parts.try_for_each(|part| part.pass(|piece| Ok(connection.client.send_encoded(piece)?)));
             // A server that closes the connection may have said why.
-            let answered = (0..window[0].replies).try_for_each(|_| connection.acknowledgement());
-            answered
-                .and(written.context("sending"))
-                .with_context(|| format!("writing to {}", connection.address))
+            let answered = (0..window[0].replies).try_for_each(|_| connection.client.read_reply().map(drop));
+            answered.map_err(Error::from).and(written).on_server("write", &connection.address)
         });
         match outcome {
             Ok(()) => {

@@ -8,12 +8,11 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
-
 use super::Target;
-use crate::net::failure::is_refusal;
+use crate::error::{Result, TargetError};
+use crate::net::connection::integer;
 use crate::net::keyspace;
-use crate::report::{counted, warn};
+use crate::report::warn;
 
 const PREFIX: &str = "kvorum-import:{";
 const CLAIM: &str = include_str!("claim.lua");
@@ -75,10 +74,10 @@ impl Inspection {
             // These tags reach every slot.
             let mut names = (0..1 << 20).map(|tag| format!("{PREFIX}{tag}}}"));
             let marker = names.find(|name| target.slots.shard_of(name.as_bytes()) == shard);
-            let marker = marker.context("a shard has no slot")?;
+            let marker = marker.ok_or(TargetError::NoSlots(shard))?;
             shards.push(leader.run(|connection| {
-                let fields = connection.ask(&["HMGET", &marker, "owner", "source", "failure"])?;
-                let [owner, source, failure] = [0, 1, 2].map(|index| fields.part(index).text());
+                let fields = connection.call(&["HMGET", &marker, "owner", "source", "failure"])?;
+                let [owner, source, failure] = [0, 1, 2].map(|index| fields.element(index).text());
                 let keys = keyspace::sizes(connection)?.values().sum();
                 Ok(Found { marker: marker.clone(), owner, source, failure, keys })
             })?);
@@ -94,28 +93,21 @@ impl Inspection {
 
     /// Makes sure that an import from this source overwrites nothing unasked.
     pub(crate) fn admit(&self, source: &str) -> Result<()> {
-        const FLUSH: &str = "--flush deletes all keys of the target and begins again";
         if self.existing == Existing::Flush {
             return Ok(());
         }
         for found in self.shards.iter().filter(|found| !found.owner.is_empty()) {
             if found.source != source {
-                bail!(
-                    "the target has an unfinished import from another source, or with another --spool ({}); {FLUSH}",
-                    found.source
-                );
+                return Err(TargetError::OtherImport { source_id: found.source.clone() }.into());
             }
             if !found.failure.is_empty() {
-                bail!("the target has an import that cannot continue, because of {}; {FLUSH}", found.failure);
+                return Err(TargetError::FailedImport { recorded_reply: found.failure.clone() }.into());
             }
         }
         let keys: u64 =
             self.shards.iter().filter(|found| found.owner.is_empty()).map(|found| found.keys).sum();
         if keys > 0 && self.existing == Existing::Refuse {
-            let keys = counted(keys, "key");
-            bail!(
-                "the target has {keys}; --flush deletes all of them first, and --replace adds an RDB file to them"
-            );
+            return Err(TargetError::NotEmpty(keys).into());
         }
         Ok(())
     }
@@ -128,10 +120,10 @@ impl Inspection {
         let (mut markers, mut places) = (Vec::new(), Vec::new());
         for (found, mut leader) in self.shards.into_iter().zip(self.target.leaders()) {
             let command = ["EVAL", CLAIM, "1", &found.marker, &owner, source, &found.owner, &streams, flush];
-            let reply = leader.run(|connection| connection.ask(&command))?;
-            let of_shard = reply
-                .parts()
-                .map(|place| Ok(Place { position: place.part(0).number()?, db: place.part(1).number()? }));
+            let reply = leader.run(|connection| connection.call(&command))?;
+            let of_shard = reply.elements().iter().map(|place| {
+                Ok(Place { position: integer(place.element(0))?, db: integer(place.element(1))? })
+            });
             places.push(of_shard.collect::<Result<_>>()?);
             markers.push(found.marker);
         }
@@ -153,20 +145,20 @@ impl Claim {
     /// Stops expiry and eviction, and waits until every shard has the setting. Returns false when the target refuses it.
     pub(crate) fn enter_import_mode(&self) -> Result<bool> {
         if let Err(error) = self.set_import_mode("yes") {
-            if !is_refusal(&error) {
+            if !error.is_permanent_rejection() {
                 return Err(error);
             }
             warn(format_args!(
-                "the target refuses import-mode ({error:#}), so a key may expire there before its new deadline arrives"
+                "cannot enable import-mode ({error}); keys may expire on the target before a TTL update arrives"
             ));
             return Ok(false);
         }
         let started = Instant::now();
         for (marker, mut leader) in self.markers.iter().zip(self.target.leaders()) {
             let probe = ["EVAL", PROBE, "1", &format!("{marker}:probe")];
-            while leader.run(|connection| connection.ask(&probe)?.number::<u64>())? == 0 {
+            while leader.run(|connection| integer::<u64>(&connection.call(&probe)?))? == 0 {
                 if started.elapsed() > SETTING_TIMEOUT {
-                    bail!("import-mode has not reached every shard after {} s", SETTING_TIMEOUT.as_secs());
+                    return Err(TargetError::ImportModeTimeout(SETTING_TIMEOUT).into());
                 }
                 std::thread::sleep(Duration::from_millis(20));
             }
@@ -180,7 +172,7 @@ impl Claim {
             self.set_import_mode("no")?;
         }
         for (marker, mut leader) in self.markers.iter().zip(self.target.leaders()) {
-            leader.run(|connection| connection.ask(&["EVAL", RELEASE, "1", marker, &self.owner]))?;
+            leader.run(|connection| connection.call(&["EVAL", RELEASE, "1", marker, &self.owner]))?;
         }
         Ok(())
     }
@@ -188,7 +180,7 @@ impl Claim {
     fn set_import_mode(&self, value: &str) -> Result<()> {
         self.target
             .leader(0)
-            .run(|connection| connection.ask(&["CONFIG", "SET", "import-mode", value]))
+            .run(|connection| connection.call(&["CONFIG", "SET", "import-mode", value]))
             .map(drop)
     }
 }

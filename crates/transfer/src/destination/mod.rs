@@ -11,11 +11,10 @@ pub(crate) mod sink;
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result, anyhow};
-
+use crate::error::{Error, Result, ServerError, TargetError};
 use crate::net::access::{Access, Address};
 use crate::net::connection::Connection;
-use crate::net::failure::{Refusal, Retry, is_transient, moved_to};
+use crate::net::retry::Retry;
 use crate::net::slots::{self, Slots};
 
 /// Most addresses that are remembered for a shard.
@@ -31,14 +30,14 @@ impl Target {
     pub(crate) fn discover(seeds: &[Address], access: Access) -> Result<Arc<Target>> {
         let mut retry = Retry::default();
         let mut slots = loop {
-            let mut connection = Err(anyhow!("no address is given"));
+            let mut connection = Err(Error::from(TargetError::NoAddress));
             for seed in seeds {
                 connection = connection.or_else(|_| Connection::open(seed, &access));
             }
             // An election is worth waiting for; a wrong address or a missing --tls is not.
-            let connection = connection.and_then(|mut open| open.ask(&["PING"]).map(|_| open));
+            let connection = connection.and_then(|mut open| open.call(&["PING"]).map(|_| open));
             let read = match connection {
-                Err(error) if !error.is::<Refusal>() => return Err(error),
+                Err(error) if error.reply().is_none() => return Err(error),
                 connection => connection.and_then(|mut connection| Slots::read(&mut connection)),
             };
             match read {
@@ -96,7 +95,7 @@ impl Leader {
         let outcome = work(&mut connection);
         match &outcome {
             Ok(_) => self.connection = Some(connection),
-            Err(error) => match moved_to(error) {
+            Err(error) => match error.reply().and_then(|reply| reply.moved_to()?.parse().ok()) {
                 Some(address) => self.prefer(address),
                 None => self.nodes.rotate_left(1),
             },
@@ -105,32 +104,32 @@ impl Leader {
     }
 
     fn find(&mut self) -> Result<Connection> {
-        let mut failure = anyhow!("a shard has no leader");
+        let mut failure = ServerError::NoLeader(self.nodes[0].clone()).into();
         for _ in 0..=self.nodes.len() {
             match self.ask_first_node() {
                 Ok(Some(connection)) => return Ok(connection),
                 Ok(None) => {}
-                Err(error) if is_transient(&error) => {
+                Err(error) if error.is_transient() => {
                     failure = error;
                     self.nodes.rotate_left(1);
                 }
                 Err(error) => return Err(error),
             }
         }
-        Err(failure).context("looking for a shard's leader")
+        Err(failure)
     }
 
     /// Returns a connection if the first node leads. Otherwise the leader that it names becomes the first node.
     fn ask_first_node(&mut self) -> Result<Option<Connection>> {
         let mut connection = Connection::open(&self.nodes[0], &self.access)?;
-        let role = connection.ask(&["ROLE"])?;
-        if role.part(0).bytes() != b"master" {
+        let role = connection.call(&["ROLE"])?;
+        if role.element(0).bytes() != b"master" {
             let leader = slots::address(&role, 1, &connection.address).ok().filter(|leader| leader.port != 0);
-            self.prefer(leader.with_context(|| format!("{} knows no leader", connection.address))?);
+            self.prefer(leader.ok_or(ServerError::NoLeader(connection.address))?);
             return Ok(None);
         }
-        for follower in role.part(2).parts() {
-            self.prefer(slots::address(&follower, 0, &connection.address)?);
+        for follower in role.element(2).elements() {
+            self.prefer(slots::address(follower, 0, &connection.address)?);
         }
         self.prefer(connection.address.clone());
         Ok(Some(connection))

@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 
-use anyhow::Result;
 use redis_protocol::redis_keyslot;
 
 use super::Target;
+use crate::error::Result;
 use crate::format::number;
-use crate::net::failure::is_refusal;
+use crate::net::connection::integer;
 use crate::net::slots::Slots;
 
 /// Most words of a command. Lua passes at most 8,000 values to a function.
@@ -51,14 +51,15 @@ impl Router {
     pub(crate) fn of(target: &Target) -> Result<Router> {
         let (slots, mut leader) = (target.slots.clone(), target.leader(0));
         let mut commands = HashMap::new();
-        for row in leader.run(|connection| connection.ask(&["COMMAND"]))?.parts() {
-            let (first, last, step) = (row.part(3).number()?, row.part(4).number()?, row.part(5).number()?);
-            commands.insert(row.part(0).bytes().to_ascii_uppercase(), KeyRange { first, last, step });
+        for row in leader.run(|connection| connection.call(&["COMMAND"]))?.elements() {
+            let (first, last, step) =
+                (integer(row.element(3))?, integer(row.element(4))?, integer(row.element(5))?);
+            commands.insert(row.element(0).bytes().to_ascii_uppercase(), KeyRange { first, last, step });
         }
-        let databases = match leader.run(|connection| connection.ask(&["CONFIG", "GET", "databases"])) {
-            Err(error) if !is_refusal(&error) => return Err(error),
+        let databases = match leader.run(|connection| connection.call(&["CONFIG", "GET", "databases"])) {
+            Err(error) if !error.is_permanent_rejection() => return Err(error),
             _ if slots.is_cluster => 1,
-            reply => reply.and_then(|reply| reply.part(1).number()).unwrap_or(USUAL_DATABASES),
+            reply => reply.and_then(|reply| integer(reply.element(1))).unwrap_or(USUAL_DATABASES),
         };
         Ok(Router { slots, databases, commands })
     }
@@ -70,8 +71,8 @@ impl Router {
     /// The reason why the target cannot take keys of this database.
     pub(crate) fn refuses_database(&self, db: u32) -> Option<String> {
         (db >= self.databases).then(|| match self.slots.is_cluster {
-            true => format!("data in database {db}, which only a target in standalone mode has"),
-            false => format!("data in database {db}, which the target does not have"),
+            true => format!("data in database {db} (requires standalone mode)"),
+            false => format!("data in database {db} (out of range on the target)"),
         })
     }
 
@@ -93,19 +94,17 @@ impl Router {
             return Route::Unsupported(reason);
         }
         let Some(range) = self.commands.get(words[0]) else {
-            return unsupported("commands, which the target does not know");
+            return unsupported("commands (unknown to the target)");
         };
         let keys = keys(&words, *range);
         let shard = match keys[..] {
             [] if name == b"SWAPDB" && !self.slots.is_cluster => 0,
-            [] => return unsupported("commands, which an import cannot repeat"),
+            [] => return unsupported("commands (cannot be replayed)"),
             [key, ref others @ ..] => {
                 let is_apart = |other: &&[u8]| redis_keyslot(other) != redis_keyslot(key);
                 if self.slots.is_cluster && others.iter().any(is_apart) {
                     let Some(commands) = by_key(&words) else {
-                        return unsupported(
-                            "with keys of several slots, which only a target in standalone mode runs",
-                        );
+                        return unsupported("with cross-slot keys (requires standalone mode)");
                     };
                     let routed = commands.into_iter().map(|words| (self.slots.shard_of(words[1]), words));
                     return Route::Shards(routed.collect());
@@ -262,7 +261,7 @@ mod tests {
         assert_eq!(routed(true, 0, "RENAME {a}1 {a}2"), "1: RENAME {a}1 {a}2");
         assert_eq!(routed(true, 0, "XGROUP CREATE b a 0"), "0: XGROUP CREATE b a 0");
         for command in ["RENAME a b", "SORT a store b", "ZUNIONSTORE a 2 a b"] {
-            assert!(routed(true, 0, command).contains("several slots"));
+            assert!(routed(true, 0, command).contains("cross-slot"));
             assert_eq!(routed(false, 0, command), format!("0: {command}"));
         }
     }
@@ -275,7 +274,7 @@ mod tests {
         }
         assert!(routed(false, 16, "SET a 1").contains("database 16"));
         assert!(routed(false, 0, "JSON.SET a $ 1").contains("JSON.SET commands"));
-        assert!(routed(false, 0, "EVAL return 0").contains("cannot repeat"));
+        assert!(routed(false, 0, "EVAL return 0").contains("cannot be replayed"));
         assert_eq!(routed(true, 5, "PING"), "Nowhere");
     }
 

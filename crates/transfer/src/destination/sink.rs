@@ -5,15 +5,13 @@
 
 use std::sync::Arc;
 
-use anyhow::Result;
-
 use super::batch::Batch;
 pub(crate) use super::batch::Delivery;
 use super::lane::{Backlog, Lane};
 use super::marker::{Claim, Place, is_marker};
+use crate::error::Result;
 use crate::format::rdb::{Entry, Usage};
 use crate::format::value::{Dump, Value};
-use crate::net::failure::{Fatal, is_refusal};
 
 /// Most bytes that all streams together have on their way.
 const BACKLOG_BYTES: u64 = 16 << 20;
@@ -126,7 +124,7 @@ impl Sink {
             Some(Usage::Frequency(uses)) => &[b"REPLACE", b"ABSTTL", b"FREQ", digits.format(uses).as_bytes()],
             None => &[b"REPLACE", b"ABSTTL"],
         };
-        batch.with_dump(db, &[b"RESTORE", &key, deadline], dump, options).map_err(Fatal::of)
+        Ok(batch.with_dump(db, &[b"RESTORE", &key, deadline], dump, options)?)
     }
 
     /// Runs a subcommand of FUNCTION on every shard. No script can do that, so the command must bear repetition.
@@ -135,9 +133,9 @@ impl Sink {
             if self.batch(shard).is_none() {
                 continue;
             }
-            match self.claim.target.leader(shard).run(|connection| connection.ask(words)) {
-                Err(error) if is_refusal(&error) && words[1].eq_ignore_ascii_case(b"DELETE") => {}
-                outcome => drop(outcome.map_err(Fatal::of)?),
+            match self.claim.target.leader(shard).run(|connection| connection.call(words)) {
+                Err(error) if error.is_permanent_rejection() && words[1].eq_ignore_ascii_case(b"DELETE") => {}
+                outcome => drop(outcome?),
             }
         }
         Ok(())

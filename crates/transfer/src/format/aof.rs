@@ -2,8 +2,8 @@
 
 use std::io::Read;
 
-use super::input::{Input, ReadError};
-use super::number;
+use super::input::Input;
+use super::{FormatError, ReadError, number};
 
 /// Most memory of a command or a transaction.
 const MAX_UNIT_BYTES: u64 = 32 << 20;
@@ -48,10 +48,10 @@ pub(crate) fn read_unit<R: Read>(
             match (command.name(), is_in_transaction) {
                 (b"MULTI", false) => is_in_transaction = true,
                 (b"EXEC", true) => is_in_transaction = false,
-                (b"MULTI" | b"EXEC", _) => return Err(input.malformed("MULTI and EXEC do not match")),
+                (b"MULTI" | b"EXEC", _) => return Err(input.malformed(FormatError::UnbalancedTransaction)),
                 (b"SELECT", _) => {
                     let selected = command.words().get(1).and_then(|word| number(word));
-                    *db = selected.ok_or_else(|| input.malformed("SELECT names no database"))?;
+                    *db = selected.ok_or_else(|| input.malformed(FormatError::InvalidDatabase))?;
                 }
                 _ => commands.push(command),
             }
@@ -70,14 +70,14 @@ fn read_command<R: Read>(
     room: &mut u64,
 ) -> Result<Command, ReadError> {
     let count = line.strip_prefix(b"*").and_then(number::<u32>).filter(|count| *count > 0);
-    let count = count.ok_or_else(|| input.malformed("no command begins in this line"))?;
+    let count = count.ok_or_else(|| input.malformed(FormatError::ExpectedCommand))?;
     let mut command = Command { db, bytes: Vec::new(), ends: Vec::new() };
     for _ in 0..count {
         input.line(line)?;
         let len = line.strip_prefix(b"$").and_then(number::<u64>);
-        let len = len.ok_or_else(|| input.malformed("no argument begins in this line"))?;
+        let len = len.ok_or_else(|| input.malformed(FormatError::ExpectedArgument))?;
         let left = room.checked_sub(len.saturating_add(WORD_BYTES));
-        *room = left.ok_or_else(|| input.malformed("a command or a transaction is larger than 32 MiB"))?;
+        *room = left.ok_or_else(|| input.malformed(FormatError::CommandTooLarge))?;
         input.append(len, &mut command.bytes)?;
         input.line_end()?;
         command.ends.push(command.bytes.len() as u32);

@@ -2,38 +2,11 @@
 
 use std::io::{self, Read};
 
-use super::{CRC, Checksum};
+use super::{CRC, Checksum, FormatError, ReadError};
 
-const BUFFER_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: u64 = 64 << 10;
 /// The longest line of the protocol.
 const MAX_LINE_BYTES: usize = 64 << 10;
-
-/// The reason why a file cannot be read. Offsets count bytes from the beginning of the file.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    /// The bytes end too early.
-    #[error("truncated at offset {offset}")]
-    Truncated {
-        /// The end of the bytes.
-        offset: u64,
-    },
-    /// The bytes break the format or a limit.
-    #[error("cannot be read at offset {offset}: {problem}")]
-    Malformed {
-        /// The place where the problem was noticed.
-        offset: u64,
-        /// The problem, for a user.
-        problem: String,
-    },
-    /// The system has failed.
-    #[error("at offset {offset}: {source}")]
-    Io {
-        /// The place up to which the bytes were read.
-        offset: u64,
-        /// The system's error.
-        source: io::Error,
-    },
-}
 
 pub(crate) struct Input<R> {
     source: R,
@@ -49,15 +22,17 @@ pub(crate) struct Input<R> {
 
 impl<R: Read> Input<R> {
     pub(crate) fn new(source: R) -> Input<R> {
-        Input { source, buffer: vec![0; BUFFER_BYTES].into(), start: 0, end: 0, base: 0, checksum: None }
+        Input::with_len(source, u64::MAX)
+    }
+
+    /// Like [`new`](Self::new), with a smaller buffer if the source has only `len` bytes.
+    pub(crate) fn with_len(source: R, len: u64) -> Input<R> {
+        let buffer = vec![0; len.min(BUFFER_BYTES) as usize].into();
+        Input { source, buffer, start: 0, end: 0, base: 0, checksum: None }
     }
 
     pub(crate) fn with_checksum(source: R) -> Input<R> {
         Input { checksum: Some(CRC.digest()), ..Input::new(source) }
-    }
-
-    pub(crate) fn source(&mut self) -> &mut R {
-        &mut self.source
     }
 
     /// The number of bytes that were taken.
@@ -73,8 +48,8 @@ impl<R: Read> Input<R> {
         })
     }
 
-    pub(crate) fn malformed(&self, problem: impl Into<String>) -> ReadError {
-        ReadError::Malformed { offset: self.offset(), problem: problem.into() }
+    pub(crate) fn malformed(&self, problem: FormatError) -> ReadError {
+        ReadError::Malformed { offset: self.offset(), problem }
     }
 
     /// The next bytes, without taking them. They are empty only at the end.
@@ -155,11 +130,11 @@ impl<R: Read> Input<R> {
             let end = self.peek()?.iter().position(|byte| *byte == b'\n');
             line.extend_from_slice(self.take(end.map_or(u64::MAX, |end| end as u64 + 1))?);
             if line.len() > MAX_LINE_BYTES {
-                return Err(self.malformed("a line is longer than 64 KiB"));
+                return Err(self.malformed(FormatError::LineTooLong));
             }
         }
         if !line.ends_with(b"\r\n") {
-            return Err(self.malformed("a line does not end with CR and LF"));
+            return Err(self.malformed(FormatError::ExpectedCrlf));
         }
         line.truncate(line.len() - 2);
         Ok(())
@@ -169,7 +144,7 @@ impl<R: Read> Input<R> {
     pub(crate) fn line_end(&mut self) -> Result<(), ReadError> {
         match &self.array()? {
             b"\r\n" => Ok(()),
-            _ => Err(self.malformed("a string does not end where its length says")),
+            _ => Err(self.malformed(FormatError::ExpectedCrlf)),
         }
     }
 }

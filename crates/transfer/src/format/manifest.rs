@@ -1,44 +1,63 @@
 //! The manifest of an AOF directory: one line for each file, with pairs of a name and a value.
 
-use anyhow::{Context, Result, bail, ensure};
+use super::{FormatError, ReadError};
 
 /// The longest manifest.
 pub(crate) const MAX_BYTES: u64 = 1 << 20;
 
 /// The names of the files with the data, in their order: the base, then the increments.
-pub(crate) fn files(manifest: &str) -> Result<Vec<String>> {
-    ensure!(manifest.ends_with('\n'), "truncated at offset {}", manifest.len());
-    let (mut base, mut increments, mut offset) = (None, Vec::<(u64, String)>::new(), 0);
-    for line in manifest.split_inclusive('\n') {
-        let mut add = || {
-            let words = words(line).context("a quote is not closed")?;
-            let value = |name: &str| {
-                let pair = words.as_chunks().0.iter().find(|[key, _]| key == name);
-                pair.map(|[_, value]| value.clone()).with_context(|| format!("the line has no `{name}`"))
-            };
-            let (name, sequence) = (value("file")?, value("seq")?.parse().context("`seq` is no number")?);
-            ensure!(!name.contains('/'), "a file is outside of the directory");
-            match value("type")?.as_str() {
-                "b" => ensure!(base.replace(name).is_none(), "there are two base files"),
-                "i" => {
-                    let follows = increments.last().is_none_or(|(last, _)| *last < sequence);
-                    ensure!(follows, "the files are out of order");
-                    increments.push((sequence, name));
-                }
-                // A file that a rewrite has replaced.
-                "h" => {}
-                _ => bail!("the type of a file is unknown"),
-            }
-            Ok(())
-        };
-        if !line.starts_with('#') {
-            add().with_context(|| format!("cannot be read at offset {offset}"))?;
-        }
-        offset += line.len();
+pub(crate) fn files(manifest: &str) -> Result<Vec<String>, ReadError> {
+    if !manifest.ends_with('\n') {
+        return Err(ReadError::Truncated { offset: manifest.len() as u64 });
     }
-    let files: Vec<_> = base.into_iter().chain(increments.into_iter().map(|(_, name)| name)).collect();
-    ensure!(!files.is_empty(), "it names no file");
+    let mut listing = Listing::default();
+    let mut offset = 0;
+    for line in manifest.split_inclusive('\n') {
+        if !line.starts_with('#') {
+            listing.add(line).map_err(|problem| ReadError::Malformed { offset, problem })?;
+        }
+        offset += line.len() as u64;
+    }
+    let files: Vec<_> = listing.base.into_iter().chain(listing.increments).collect();
+    if files.is_empty() {
+        return Err(ReadError::Malformed { offset, problem: FormatError::NoFiles });
+    }
     Ok(files)
+}
+
+#[derive(Default)]
+struct Listing {
+    base: Option<String>,
+    increments: Vec<String>,
+    last_sequence: Option<u64>,
+}
+
+impl Listing {
+    fn add(&mut self, line: &str) -> Result<(), FormatError> {
+        let words = words(line).ok_or(FormatError::InvalidQuoting)?;
+        let field = |name: &'static str| {
+            let pair = words.as_chunks().0.iter().find(|[key, _]| key == name);
+            pair.map(|[_, value]| value.as_str()).ok_or(FormatError::InvalidField(name))
+        };
+        let name = field("file")?.to_owned();
+        let sequence = field("seq")?.parse().map_err(|_| FormatError::InvalidField("seq"))?;
+        if name.contains('/') {
+            return Err(FormatError::PathInFileName);
+        }
+        match field("type")? {
+            "b" if self.base.is_some() => return Err(FormatError::DuplicateBase),
+            "b" => self.base = Some(name),
+            "i" if self.last_sequence >= Some(sequence) => return Err(FormatError::OutOfOrder),
+            "i" => {
+                self.last_sequence = Some(sequence);
+                self.increments.push(name);
+            }
+            // A file that a rewrite has replaced.
+            "h" => {}
+            _ => return Err(FormatError::InvalidField("type")),
+        }
+        Ok(())
+    }
 }
 
 /// Redis puts a name with blanks or unusual bytes in quotes, and escapes these bytes.

@@ -4,6 +4,7 @@
 //! Left out: the insides of packed collections. The checksum covers them, and RESTORE checks each element.
 
 pub(crate) mod aof;
+mod error;
 pub(crate) mod input;
 mod lzf;
 pub(crate) mod manifest;
@@ -12,8 +13,8 @@ pub(crate) mod rdb;
 pub(crate) mod value;
 
 use crc::{CRC_64_REDIS, Crc, Table};
+pub use error::{FormatError, ReadError};
 use input::Input;
-pub use input::ReadError;
 
 /// The checksum of RDB files and dumps.
 pub(crate) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);

@@ -8,6 +8,10 @@ use std::os::unix::fs::FileExt;
 const MEMORY_BYTES: usize = 1 << 20;
 const PIECE_BYTES: u64 = 256 << 10;
 
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write a large value to a temporary file: {0}")]
+struct SpillError(io::Error);
+
 #[derive(Debug, Default)]
 pub(crate) struct Payload {
     /// The beginning of the bytes, and its length.
@@ -34,7 +38,7 @@ impl Payload {
     pub(crate) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.tail.extend_from_slice(bytes);
         if self.tail.len() > MEMORY_BYTES {
-            let explain = |error| io::Error::other(format!("a temporary file for a large value: {error}"));
+            let explain = |error| io::Error::other(SpillError(error));
             let (file, len) = match &mut self.file {
                 Some(open) => open,
                 none => none.insert((tempfile::tempfile().map_err(explain)?, 0)),
@@ -47,7 +51,10 @@ impl Payload {
     }
 
     /// Hands all bytes over, in pieces.
-    pub(crate) fn pass(&self, mut to: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+    pub(crate) fn pass<E: From<io::Error>>(
+        &self,
+        mut to: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
         if let Some((file, len)) = &self.file {
             let mut buffer = vec![0; PIECE_BYTES as usize];
             for offset in (0..*len).step_by(buffer.len()) {

@@ -2,10 +2,9 @@
 
 use std::io::{self, Read, Write};
 
-use super::input::{Input, ReadError};
-use super::value::{self, Dump, HASH_OF_VALKEY, KEY_METADATA, Value, Values, Walker};
-use super::{CRC, Checksum, number};
-use crate::report::quoted;
+use super::input::Input;
+use super::value::{self, Dump, HASH_OF_VALKEY, KEY_META, Value, Values, Walker};
+use super::{CRC, Checksum, FormatError, ReadError, number};
 
 /// The version of Redis 8.8.
 const NEWEST_OF_REDIS: u16 = 14;
@@ -13,17 +12,18 @@ const NEWEST_OF_REDIS: u16 = 14;
 pub(crate) const OF_VALKEY: u16 = 80;
 const FIRST_WITH_CHECKSUM: u16 = 5;
 
-const SLOT_SIZES: u8 = 244;
-const LIBRARY: u8 = 245;
-const MODULE_DATA: u8 = 247;
+// Opcodes, named as in the RDB format.
+const SLOT_INFO: u8 = 244;
+const FUNCTION2: u8 = 245;
+const MODULE_AUX: u8 = 247;
 const IDLE: u8 = 248;
-const FREQUENCY: u8 = 249;
-const PROPERTY: u8 = 250;
-const DATABASE_SIZES: u8 = 251;
-const DEADLINE_MS: u8 = 252;
-const DEADLINE_SECONDS: u8 = 253;
-const DATABASE: u8 = 254;
-const END: u8 = 255;
+const FREQ: u8 = 249;
+const AUX: u8 = 250;
+const RESIZEDB: u8 = 251;
+const EXPIRETIME_MS: u8 = 252;
+const EXPIRETIME: u8 = 253;
+const SELECTDB: u8 = 254;
+const EOF: u8 = 255;
 
 #[derive(Debug)]
 pub(crate) enum Record {
@@ -81,11 +81,7 @@ impl<'a, R: Read> Reader<'a, R> {
             Some(digits) => number(digits).filter(|version| (1..=NEWEST_OF_REDIS).contains(version)),
             None => (&header == b"VALKEY080").then_some(OF_VALKEY),
         };
-        let unknown = || {
-            let header = header.escape_ascii();
-            input.malformed(format!("{header} is not the header of Redis up to 8.8 or of Valkey up to 9"))
-        };
-        let version = version.ok_or_else(unknown)?;
+        let version = version.ok_or_else(|| input.malformed(FormatError::UnsupportedHeader(header)))?;
         Ok(Reader { input, values, db: 0, version, ending: Ending::default() })
     }
 
@@ -102,20 +98,20 @@ impl<'a, R: Read> Reader<'a, R> {
             let kind = self.input.byte()?;
             let mut walker = Walker::skipping(self.input);
             match kind {
-                END => return self.finish().map(|()| None),
-                DATABASE => {
+                EOF => return self.finish().map(|()| None),
+                SELECTDB => {
                     let db = u32::try_from(walker.len()?);
-                    self.db = db.map_err(|_| self.input.malformed("the number of a database is damaged"))?;
+                    self.db = db.map_err(|_| self.input.malformed(FormatError::InvalidDatabase))?;
                 }
-                DEADLINE_MS => deadline_ms = Some(i64::from_le_bytes(self.input.array()?)),
-                DEADLINE_SECONDS => {
+                EXPIRETIME_MS => deadline_ms = Some(i64::from_le_bytes(self.input.array()?)),
+                EXPIRETIME => {
                     deadline_ms = Some(i64::from(i32::from_le_bytes(self.input.array()?)) * 1000);
                 }
                 IDLE => usage = Some(Usage::IdleSeconds(walker.len()?)),
-                FREQUENCY => usage = Some(Usage::Frequency(self.input.byte()?)),
-                DATABASE_SIZES => walker.lens(2)?,
-                SLOT_SIZES => walker.lens(3)?,
-                PROPERTY => {
+                FREQ => usage = Some(Usage::Frequency(self.input.byte()?)),
+                RESIZEDB => walker.lens(2)?,
+                SLOT_INFO => walker.lens(3)?,
+                AUX => {
                     let (name, value) = (walker.name()?, walker.name()?);
                     if name == b"kvorum-series" {
                         let (key, value) = (value, Value::Unsupported("time series".to_owned()));
@@ -125,13 +121,13 @@ impl<'a, R: Read> Reader<'a, R> {
                         self.ending.stream_db = number(&value).unwrap_or(0);
                     }
                 }
-                MODULE_DATA => walker.lens(1).and_then(|()| walker.module_data())?,
-                LIBRARY => return Ok(Some(Record::Library(walker.name()?))),
+                MODULE_AUX => walker.lens(1).and_then(|()| walker.module_data())?,
+                FUNCTION2 => return Ok(Some(Record::Library(walker.name()?))),
                 // Valkey gives this number to a slot migration in progress.
-                KEY_METADATA if is_valkey => {
-                    return Err(self.input.malformed("the file was written while slots were moving"));
+                KEY_META if is_valkey => {
+                    return Err(self.input.malformed(FormatError::SlotMigration));
                 }
-                KEY_METADATA => walker.key_metadata()?,
+                KEY_META => walker.key_metadata()?,
                 _ => {
                     let offset = self.input.offset() - 1;
                     let key = Walker::skipping(self.input).name()?;
@@ -139,8 +135,7 @@ impl<'a, R: Read> Reader<'a, R> {
                         HASH_OF_VALKEY if !is_valkey => None,
                         _ => value::read(self.input, kind, self.version, self.values)?,
                     };
-                    let unknown =
-                        || ReadError::Malformed { offset, problem: format!("{kind} is no known type") };
+                    let unknown = || ReadError::Malformed { offset, problem: FormatError::UnknownType(kind) };
                     let value = value.ok_or_else(unknown)?;
                     return Ok(Some(Record::Key(Entry { db: self.db, key, value, deadline_ms, usage })));
                 }
@@ -156,8 +151,7 @@ impl<'a, R: Read> Reader<'a, R> {
         };
         (self.ending.checksum, self.ending.lacks_checksum) = (computed, stored == 0);
         if stored != 0 && stored != computed {
-            let problem = "the checksum is wrong, so the bytes before it are damaged".to_owned();
-            return Err(ReadError::Malformed { offset, problem });
+            return Err(ReadError::Malformed { offset, problem: FormatError::ChecksumMismatch });
         }
         Ok(())
     }
@@ -178,29 +172,25 @@ impl<W: Write> Writer<W> {
     }
 
     pub(crate) fn library(&mut self, source: &[u8]) -> io::Result<()> {
-        let mut bytes = vec![LIBRARY];
+        let mut bytes = vec![FUNCTION2];
         value::write_string(source, &mut bytes);
         self.put(&bytes)
     }
 
+    /// Writes a key. The caller must skip unsupported values.
     pub(crate) fn key(&mut self, entry: Entry) -> io::Result<()> {
         let dump = match entry.value {
             Value::Text(text) => Dump::of_text(&text),
             Value::Dump(dump) => dump,
-            Value::Unsupported(kind) => {
-                return Err(io::Error::other(format!(
-                    "the key {}: {kind} cannot be exported",
-                    quoted(&entry.key)
-                )));
-            }
+            Value::Unsupported(_) => return Err(io::ErrorKind::Unsupported.into()),
         };
         let mut head = Vec::new();
         if self.db.replace(entry.db) != Some(entry.db) {
-            head.push(DATABASE);
+            head.push(SELECTDB);
             value::write_len(entry.db.into(), &mut head);
         }
         if let Some(deadline_ms) = entry.deadline_ms {
-            head.push(DEADLINE_MS);
+            head.push(EXPIRETIME_MS);
             head.extend(deadline_ms.to_le_bytes());
         }
         match entry.usage {
@@ -208,7 +198,7 @@ impl<W: Write> Writer<W> {
                 head.push(IDLE);
                 value::write_len(seconds, &mut head);
             }
-            Some(Usage::Frequency(frequency)) => head.extend([FREQUENCY, frequency]),
+            Some(Usage::Frequency(frequency)) => head.extend([FREQ, frequency]),
             None => {}
         }
         head.push(dump.kind);
@@ -218,7 +208,7 @@ impl<W: Write> Writer<W> {
     }
 
     pub(crate) fn finish(mut self) -> io::Result<()> {
-        self.put(&[END])?;
+        self.put(&[EOF])?;
         self.out.write_all(&self.checksum.finalize().to_le_bytes())?;
         self.out.flush()
     }

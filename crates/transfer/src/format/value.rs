@@ -5,9 +5,10 @@
 
 use std::io::Read;
 
-use super::input::{Input, ReadError};
+use super::input::Input;
 use super::lzf;
 use super::payload::Payload;
+use super::{FormatError, ReadError};
 
 /// The longest key, and the longest library of functions.
 const MAX_NAME_BYTES: u64 = 8 << 20;
@@ -29,7 +30,7 @@ const STREAM_8_6: u8 = 26;
 const STREAM_8_8: u8 = 27;
 const ARRAY: u8 = 28;
 /// Precedes a type when modules have attached data to the key.
-pub(super) const KEY_METADATA: u8 = 243;
+pub(super) const KEY_META: u8 = 243;
 
 /// Whether a reader keeps the bytes of values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,7 +86,7 @@ pub(crate) fn write_string(text: &[u8], out: &mut Vec<u8>) {
 pub(crate) fn read_dump<R: Read>(input: &mut Input<R>, len: u64) -> Result<Value, ReadError> {
     let end = input.offset().saturating_add(len);
     let mut kind = input.byte()?;
-    if kind == KEY_METADATA {
+    if kind == KEY_META {
         Walker::skipping(input).key_metadata()?;
         kind = input.byte()?;
     }
@@ -93,7 +94,7 @@ pub(crate) fn read_dump<R: Read>(input: &mut Input<R>, len: u64) -> Result<Value
         Some(value) => value,
         None => {
             input.skip(end.saturating_sub(input.offset() + 10))?;
-            Value::Unsupported(format!("values of the unknown type {kind}"))
+            Value::Unsupported(format!("values of unknown type {kind}"))
         }
     };
     let version = u16::from_le_bytes(input.array()?);
@@ -101,7 +102,7 @@ pub(crate) fn read_dump<R: Read>(input: &mut Input<R>, len: u64) -> Result<Value
     if let Value::Dump(dump) = &mut value {
         dump.version = version;
     }
-    if input.offset() == end { Ok(value) } else { Err(input.malformed("a dump does not end with its value")) }
+    if input.offset() == end { Ok(value) } else { Err(input.malformed(FormatError::TrailingBytes)) }
 }
 
 /// Reads a value of this type. Returns `None`, and takes nothing, when the type is unknown.
@@ -147,24 +148,24 @@ pub(super) fn read<R: Read>(
         25 => walker.bytes(8).and_then(|()| walker.string())?,
         STREAM_5_0 | STREAM_7_0 | STREAM_7_2 | STREAM_8_6 | STREAM_8_8 => {
             if walker.stream(kind)? > 0 {
-                return unsupported("streams with entries that XNACK has released".to_owned());
+                return unsupported("streams with entries released by XNACK".to_owned());
             }
         }
         MODULE => {
             walker.is_keeping = false;
             let id = walker.len()?;
             walker.module_data()?;
-            return unsupported(format!("values of the module type {}", module_name(id)));
+            return unsupported(format!("values of module type {}", module_name(id)));
         }
         ARRAY => {
             walker.is_keeping = false;
             walker.array()?;
-            return unsupported("values of the type array".to_owned());
+            return unsupported("values of type array".to_owned());
         }
         _ => return Ok(None),
     }
     if walker.input.offset() - start > MAX_VALUE_BYTES {
-        return unsupported("values of more than 512 MiB".to_owned());
+        return unsupported("values larger than 512 MiB".to_owned());
     }
     let kind = if matches!(kind, STREAM_8_6 | STREAM_8_8) { STREAM_7_2 } else { kind };
     Ok(Some(Value::Dump(Dump { kind, body: walker.kept, version })))
@@ -202,7 +203,7 @@ impl<'a, R: Read> Walker<'a, R> {
         let head = self.head()?;
         let (stored, len) = self.lengths(head)?;
         if stored.max(len) > MAX_NAME_BYTES {
-            return Err(self.input.malformed("a key or a library is longer than 8 MiB"));
+            return Err(self.input.malformed(FormatError::NameTooLong));
         }
         self.decode(head, stored, len)
     }
@@ -230,7 +231,7 @@ impl<'a, R: Read> Walker<'a, R> {
                 } else {
                     Some(bytes)
                 };
-                return text.ok_or_else(|| self.input.malformed("a compressed string is damaged"));
+                return text.ok_or_else(|| self.input.malformed(FormatError::InvalidLzf));
             }
         };
         Ok(number.to_string().into_bytes())
@@ -254,7 +255,7 @@ impl<'a, R: Read> Walker<'a, R> {
                 3 => self.bytes(4)?,
                 4 => self.bytes(8)?,
                 5 => self.string()?,
-                _ => return Err(self.input.malformed("the data of a module are damaged")),
+                _ => return Err(self.input.malformed(FormatError::InvalidModuleData)),
             }
         }
     }
@@ -305,7 +306,7 @@ impl<'a, R: Read> Walker<'a, R> {
         (0..elements).try_for_each(|_| match (self.len()?, self.len()?) {
             (_, 0 | 3) => self.string(),
             (_, 1 | 2) => self.bytes(8),
-            _ => Err(self.input.malformed("an element of an array is damaged")),
+            _ => Err(self.input.malformed(FormatError::InvalidArrayElement)),
         })
     }
 
@@ -345,7 +346,7 @@ impl<'a, R: Read> Walker<'a, R> {
     fn read_len(&mut self) -> Result<u64, ReadError> {
         match self.head()? {
             Head::Plain(len) => Ok(len),
-            _ => Err(self.input.malformed("a length is damaged")),
+            _ => Err(self.input.malformed(FormatError::InvalidLength)),
         }
     }
 
@@ -357,7 +358,7 @@ impl<'a, R: Read> Walker<'a, R> {
             0x81 => Head::Plain(u64::from_be_bytes(self.input.array()?)),
             first @ 0xc0..=0xc2 => Head::Integer(1 << (first & 3)),
             0xc3 => Head::Compressed,
-            _ => return Err(self.input.malformed("a length is damaged")),
+            _ => return Err(self.input.malformed(FormatError::InvalidLength)),
         })
     }
 

@@ -7,20 +7,19 @@ use std::io::{Read, Seek};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail, ensure};
-
 use super::findings::Findings;
 use super::progress::{Gauge, Phase, Progress};
 use super::replay::{self, Replay};
-use super::{Args, Plan, unfinished};
+use super::{Args, Plan};
 use crate::destination::marker::Place;
 use crate::destination::route::{Route, Router};
 use crate::destination::sink::{Delivery, Sink};
+use crate::error::{Context, Error, FileError, Result, SourceError};
 use crate::format::aof::{self, Command};
 use crate::format::input::Input;
 use crate::format::rdb::{self, Record};
 use crate::format::value::Values;
-use crate::format::{CRC, manifest};
+use crate::format::{CRC, ReadError, manifest};
 use crate::report::{counted, say, warn};
 
 /// The shards record the position at least once in this number of bytes.
@@ -34,10 +33,10 @@ pub(super) fn import(path: &Path, args: &Args) -> Result<()> {
     let (router, gauge, mut findings) = (plan.router.clone(), &progress.gauges[0], Findings::default());
     let checksum = files.check(&router, gauge, &mut findings)?;
     let has_commands = findings.commands > 0;
-    ensure!(
-        !has_commands || !args.replace,
-        "--replace is for RDB files: the commands of an AOF need an empty target"
-    );
+    if has_commands && args.replace {
+        return Err(SourceError::ReplaceNeedsRdb.into());
+    }
+    // Stored in the target's markers: an import resumes only if this text is identical.
     let source = format!("files of {} bytes with the checksum {checksum:016x}", files.len());
     if !plan.approve(&findings, &source)? {
         return Ok(());
@@ -51,10 +50,12 @@ pub(super) fn import(path: &Path, args: &Args) -> Result<()> {
         let delivery = if has_commands { Delivery::ExactlyOnce } else { Delivery::AtLeastOnce };
         let sink = Sink::open(&claim, 0, delivery)?;
         let copied = files.copy(&mut Replay::new(sink, &router, gauge, args.skip_unsupported))?;
-        ensure!(copied == checksum, "{} has changed since it was checked", path.display());
+        if copied != checksum {
+            return Err(FileError::Modified).in_file(path);
+        }
         claim.release(has_import_mode)
     };
-    copy().map_err(|error| unfinished(&error))?;
+    copy().map_err(|error| Error::Unfinished(error.into()))?;
     let (keys, commands) = (counted(gauge.keys.get(), "key"), counted(gauge.commands.get(), "command"));
     let time = started.elapsed().as_secs_f64();
     say(format_args!("Imported {keys} and {commands} in {time:.1} s."));
@@ -77,18 +78,23 @@ impl Files {
         let path = if path.is_dir() { manifest_in(path)? } else { path.to_owned() };
         let (path, file, len) = open_file(path)?;
         if !is_manifest(&path) {
-            ensure!(len > 0, "{}: truncated at offset 0", path.display());
+            if len == 0 {
+                return Err(ReadError::Truncated { offset: 0 }).in_file(&path);
+            }
             return Ok(Files(vec![(path, file, len)]));
         }
-        ensure!(len <= manifest::MAX_BYTES, "{}: a manifest has at most 1 MiB", path.display());
-        let names = std::io::read_to_string(file.take(len)).map_err(anyhow::Error::from);
-        let names =
-            names.and_then(|text| manifest::files(&text)).with_context(|| path.display().to_string())?;
+        if len > manifest::MAX_BYTES {
+            return Err(FileError::ManifestTooLarge).in_file(&path);
+        }
+        let text = std::io::read_to_string(file.take(len)).in_file(&path)?;
+        let names = manifest::files(&text).in_file(&path)?;
         let files =
             Files(names.iter().map(|name| open_file(path.with_file_name(name))).collect::<Result<_>>()?);
         for (path, _, len) in &files.0 {
             let is_snapshot = path.extension().is_some_and(|extension| extension == "rdb");
-            ensure!(*len > 0 || !is_snapshot, "{}: truncated at offset 0", path.display());
+            if *len == 0 && is_snapshot {
+                return Err(ReadError::Truncated { offset: 0 }).in_file(path);
+            }
         }
         Ok(files)
     }
@@ -117,7 +123,7 @@ impl Files {
                     }
                 }
                 Unit::Ending(ending) if ending.lacks_checksum => {
-                    warn("the snapshot has no checksum, so damage within a value may go unnoticed");
+                    warn("the snapshot has no checksum, so corrupt values may go undetected");
                 }
                 Unit::Ending(_) => {}
             }
@@ -160,17 +166,16 @@ impl Files {
         gauge.total.set(self.len());
         let (mut base, mut checksum) = (0, CRC.digest());
         for (path, file, len) in &self.0 {
-            let name = || path.display().to_string();
             let mut visit = |offset: u64, db: u32, unit: Unit| {
                 gauge.done.set(base + offset);
                 visit(Place { position: base + offset, db }, unit)
             };
             let mut file = file;
-            file.rewind().with_context(name)?;
+            file.rewind().in_file(path)?;
             let mut input = Input::with_checksum(file.take(*len));
-            if rdb::begins(input.peek().with_context(name)?) {
-                let mut reader = rdb::Reader::open(&mut input, values).with_context(name)?;
-                while let Some(record) = reader.next().with_context(name)? {
+            if rdb::begins(input.peek().in_file(path)?) {
+                let mut reader = rdb::Reader::open(&mut input, values).in_file(path)?;
+                while let Some(record) = reader.next().in_file(path)? {
                     visit(reader.offset(), 0, Unit::Record(record))?;
                 }
                 visit(reader.offset(), reader.ending.stream_db, Unit::Ending(reader.ending))?;
@@ -178,10 +183,12 @@ impl Files {
                 checksum.update(&reader.ending.checksum.to_le_bytes());
             }
             let mut db = 0;
-            while let Some(commands) = aof::read_unit(&mut input, &mut db).with_context(name)? {
+            while let Some(commands) = aof::read_unit(&mut input, &mut db).in_file(path)? {
                 visit(input.offset(), db, Unit::Commands(commands))?;
             }
-            ensure!(input.offset() == *len, "{}: truncated at offset {}", name(), input.offset());
+            if input.offset() != *len {
+                return Err(ReadError::Truncated { offset: input.offset() }).in_file(path);
+            }
             checksum.update(&input.checksum().to_le_bytes());
             base += len;
         }
@@ -190,11 +197,12 @@ impl Files {
 }
 
 fn open_file(path: PathBuf) -> Result<(PathBuf, File, u64)> {
-    let name = || path.display().to_string();
     // Opening a pipe would wait for its writer.
-    ensure!(path.metadata().with_context(name)?.is_file(), "{} is not a regular file", name());
-    let file = File::open(&path).with_context(name)?;
-    let len = file.metadata().with_context(name)?.len();
+    if !path.metadata().in_file(&path)?.is_file() {
+        return Err(FileError::NotRegular).in_file(&path);
+    }
+    let file = File::open(&path).in_file(&path)?;
+    let len = file.metadata().in_file(&path)?.len();
     Ok((path, file, len))
 }
 
@@ -203,11 +211,11 @@ fn is_manifest(path: &Path) -> bool {
 }
 
 fn manifest_in(dir: &Path) -> Result<PathBuf> {
-    let entries = dir.read_dir().with_context(|| dir.display().to_string())?;
+    let entries = dir.read_dir().in_file(dir)?;
     let mut manifests = entries.flatten().map(|entry| entry.path()).filter(|path| is_manifest(path));
     match (manifests.next(), manifests.next()) {
         (Some(manifest), None) => Ok(manifest),
-        (None, _) => bail!("{} has no manifest; name an RDB file, or Redis's appendonlydir", dir.display()),
-        _ => bail!("{} has several manifests; name one of them", dir.display()),
+        (None, _) => Err(FileError::NoManifest).in_file(dir),
+        _ => Err(FileError::MultipleManifests).in_file(dir),
     }
 }

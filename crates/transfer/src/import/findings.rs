@@ -38,10 +38,10 @@ impl fmt::Display for Findings {
         let (keys, commands) = (counted(self.keys, "key"), counted(self.commands, "command"));
         write!(out, "The source has {keys}, {} and {commands}.", counted(self.libraries, "library"))?;
         if !self.is_clean() {
-            write!(out, "\nThe target cannot take:")?;
+            write!(out, "\nUnsupported data:")?;
         }
         for (reason, (cases, key)) in &self.unsupported {
-            write!(out, "\n  {reason}: {}, the first at {key}", grouped(*cases))?;
+            write!(out, "\n  {reason}: {} (first key: {key})", grouped(*cases))?;
         }
         Ok(())
     }

@@ -12,11 +12,10 @@ mod replay;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Result, anyhow, ensure};
-
 use crate::destination::Target;
 use crate::destination::marker::{Existing, Inspection};
 use crate::destination::route::Router;
+use crate::error::{Result, SourceError, TransferError};
 use crate::net::access::{Address, KvorumArgs, Secret, SourceArgs, Url};
 use crate::report::{note, say};
 use findings::Findings;
@@ -24,23 +23,23 @@ use findings::Findings;
 /// Arguments of `kvorum import`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// An RDB file, an AOF file or directory, or a running server: redis://USER:PASSWORD@HOST:PORT, or rediss:// for TLS. An empty password
-    /// is taken from KVORUM_SOURCE_PASSWORD in the environment
+    /// RDB file, AOF file or directory, or URL of a live server: redis://USER:PASSWORD@HOST:PORT (rediss://
+    /// for TLS). The password defaults to KVORUM_SOURCE_PASSWORD in the environment
     #[arg(long, value_name = "SOURCE")]
     from: Secret,
-    /// A client port of Kvorum; several, with commas, in case one is down
+    /// Kvorum client address, or a comma-separated list to try in order
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     to: Vec<Address>,
-    /// Check the source and name the data that cannot be taken, but write nothing
+    /// Validate the source and report unsupported data without writing anything
     #[arg(long)]
     dry_run: bool,
-    /// Delete all keys of the target first, also those of an unfinished import
+    /// Delete all keys in the target first, discarding any unfinished import
     #[arg(long)]
     flush: bool,
-    /// Add an RDB file to the keys of the target, and replace keys with the same names
+    /// Merge an RDB file into a non-empty target, overwriting keys with the same name
     #[arg(long, conflicts_with = "flush")]
     replace: bool,
-    /// Leave out the data that cannot be taken, instead of stopping
+    /// Skip unsupported data instead of failing
     #[arg(long)]
     skip_unsupported: bool,
     #[command(flatten)]
@@ -52,47 +51,51 @@ pub struct Args {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "A running source")]
+#[command(next_help_heading = "Live migration")]
 struct LiveArgs {
-    /// How the source is followed
+    /// How to replicate the source
     #[arg(long, value_enum, default_value_t = Method::Auto)]
     method: Method,
-    /// Directory for the source's snapshot and the writes after it; needed to continue, and removed at the cut-over
+    /// Directory that buffers the snapshot and replication stream; required to resume, removed at cutover
     #[arg(long, value_name = "DIR", default_value = "./kvorum-import")]
     spool: PathBuf,
-    /// Which keys are compared at the cut-over, while the writers wait [default: sample with PSYNC, all with SCAN]
+    /// Keys to compare at cutover, while writes are stopped [default: sample with PSYNC, all with SCAN]
     #[arg(long, value_enum)]
     compare: Option<Compare>,
-    /// Cut over as soon as the target has everything, without asking; for a source whose writers have stopped
+    /// Cut over without prompting once the target has caught up; stop writes to the source first
     #[arg(long)]
     once: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 enum Method {
-    /// As a replica, or by SCAN if the source refuses that
+    /// Use PSYNC, and fall back to SCAN if the source rejects it
     Auto,
-    /// As a replica
+    /// Connect as a replica
     Psync,
-    /// By SCAN, DUMP and keyspace notifications
+    /// Use SCAN, DUMP and keyspace notifications
     Scan,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 enum Compare {
-    /// Every key
+    /// Compare all keys
     All,
-    /// The numbers of keys, and 10,000 keys of each master; every key if the numbers differ
+    /// Compare key counts and 10,000 keys per master, or all keys if the counts differ
     Sample,
-    /// No key
+    /// Skip the comparison
     None,
 }
 
 /// Runs the import to its end, which for a running source is the cut-over.
 ///
 /// # Errors
-/// When the source is damaged or has data that the target cannot take, the target has keys, or a server stays out of reach.
-pub fn run(args: &Args) -> Result<()> {
+/// If the source is corrupt or has unsupported data, the target is not empty, or a server stays unreachable.
+pub fn run(args: &Args) -> Result<(), TransferError> {
+    import(args).map_err(TransferError)
+}
+
+fn import(args: &Args) -> Result<()> {
     match Url::parse(&args.from.0)? {
         Some(url) => live::import(&url, args),
         None => files::import(Path::new(&args.from.0), args),
@@ -129,26 +132,17 @@ impl<'a> Plan<'a> {
         if findings.keys + findings.commands > 0 || self.inspection.unfinished().is_none() {
             say(findings);
         }
-        ensure!(
-            findings.is_clean() || self.args.skip_unsupported,
-            "nothing was written, because the target cannot take everything; --skip-unsupported leaves that out"
-        );
+        if !findings.is_clean() && !self.args.skip_unsupported {
+            return Err(SourceError::CheckFailed.into());
+        }
         self.inspection.admit(source)?;
         if self.args.dry_run {
-            say("The import can run. Nothing was written.");
+            say("Dry run succeeded. Nothing was written.");
             return Ok(false);
         }
         if self.inspection.unfinished().is_some() {
-            note("Continuing the unfinished import.");
+            note("Resuming the unfinished import.");
         }
         Ok(true)
     }
-}
-
-/// Adds the user's choices to an error that came after the first write.
-fn unfinished(error: &anyhow::Error) -> anyhow::Error {
-    anyhow!(
-        "{error:#}. The import is unfinished: the same command continues it if it can, and with --flush begins again. \
-         To give it up, send FLUSHALL to each shard, and CONFIG SET import-mode no"
-    )
 }

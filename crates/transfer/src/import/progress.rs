@@ -120,12 +120,12 @@ fn line(before: &Sample, now: &Sample) -> String {
     match now.total {
         _ if now.phase == Phase::Following => {}
         0 => parts.push(format!("{} MiB", grouped(now.done >> 20))),
-        total => parts.push(format!("{} %", now.done.min(total) * 100 / total)),
+        total => parts.push(format!("{}%", now.done.min(total) * 100 / total)),
     }
     if matches!(now.phase, Phase::Copying | Phase::Following) {
         let rate = (now.keys + now.commands - before.keys - before.commands) as f64 / seconds;
         parts.extend([counted(now.keys, "key"), counted(now.commands, "command")]);
-        parts.push(format!("{} a second", grouped(rate as u64)));
+        parts.push(format!("{} per second", grouped(rate as u64)));
         parts.extend(now.lag.map(|lag| match lag.as_secs() {
             0 => "lag below 1 s".to_owned(),
             lag => format!("lag {lag} s"),
@@ -148,8 +148,8 @@ mod tests {
         let (phase, at) = (Phase::Copying, Instant::now());
         let before = Sample { phase, at, done: 100, total: 1000, keys: 0, commands: 0, lag: None };
         let now = Sample { at: at + INTERVAL, done: 400, keys: 5000, ..before };
-        assert_eq!(line(&before, &now), "Copying: 40 %, 5,000 keys, 0 commands, 2,500 a second, 4 s left");
+        assert_eq!(line(&before, &now), "Copying: 40%, 5,000 keys, 0 commands, 2,500 per second, 4 s left");
         let now = Sample { phase: Phase::Following, lag: Some(Duration::from_secs(3)), ..now };
-        assert_eq!(line(&before, &now), "Following: 5,000 keys, 0 commands, 2,500 a second, lag 3 s");
+        assert_eq!(line(&before, &now), "Following: 5,000 keys, 0 commands, 2,500 per second, lag 3 s");
     }
 }

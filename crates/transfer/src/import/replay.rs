@@ -2,16 +2,14 @@
 
 use std::sync::Arc;
 
-use anyhow::{Result, bail};
-
 use super::findings::Findings;
 use super::progress::Gauge;
 use crate::destination::route::{Route, Router};
 use crate::destination::sink::Sink;
+use crate::error::{Result, SourceError};
 use crate::format::aof::Command;
 use crate::format::rdb::{Entry, Record};
 use crate::format::value::Value;
-use crate::net::failure::Fatal;
 use crate::report::{quoted, warn};
 
 pub(super) struct Replay {
@@ -87,13 +85,10 @@ impl Replay {
 
     fn skip(&mut self, reason: String, key: &[u8]) -> Result<()> {
         let Some(skipped) = &mut self.skipped else {
-            let key = quoted(key);
-            bail!(Fatal(format!(
-                "the target cannot take {reason} (at {key}); --skip-unsupported leaves that out"
-            )));
+            return Err(SourceError::Unsupported { reason, key: key.to_vec() }.into());
         };
         if skipped.add(reason.clone(), key) {
-            warn(format_args!("leaving out {reason}, the first at {}", quoted(key)));
+            warn(format_args!("skipping {reason}; first key: {}", quoted(key)));
         }
         Ok(())
     }

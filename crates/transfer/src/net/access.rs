@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use anyhow::{Context, Result, ensure};
 use kvorum_tls::Dialer;
+
+use crate::error::Result;
 
 /// A host and a port.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,13 +16,21 @@ pub(crate) struct Address {
     pub(crate) port: u16,
 }
 
-impl FromStr for Address {
-    type Err = &'static str;
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AddressError {
+    #[error("expected HOST:PORT")]
+    Syntax,
+    #[error("invalid port: expected 0-65535")]
+    Port,
+}
 
-    fn from_str(text: &str) -> Result<Address, &'static str> {
+impl FromStr for Address {
+    type Err = AddressError;
+
+    fn from_str(text: &str) -> Result<Address, AddressError> {
         let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty() && !host.contains(['/', '@']));
-        let (host, port) = parts.ok_or("an address is HOST:PORT")?;
-        let port = port.parse().map_err(|_| "a port is a number up to 65535")?;
+        let (host, port) = parts.ok_or(AddressError::Syntax)?;
+        let port = port.parse().map_err(|_| AddressError::Port)?;
         Ok(Address { host: host.trim_start_matches('[').trim_end_matches(']').to_owned(), port })
     }
 }
@@ -71,22 +80,22 @@ impl Access {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Credentials for Kvorum")]
 pub(crate) struct KvorumArgs {
-    /// The user [default: default]
+    /// ACL user name [default: default]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Its password [default: KVORUM_REQUIREPASS or REDISCLI_AUTH in the environment]
+    /// Password [default: KVORUM_REQUIREPASS or REDISCLI_AUTH in the environment]
     #[arg(long, value_name = "PASSWORD")]
     pass: Option<Secret>,
     /// Connect with TLS
     #[arg(long)]
     tls: bool,
-    /// The authority of the servers' certificates; implies --tls [default: those of the system]
+    /// CA certificate for verifying the servers; implies --tls [default: system trust store]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// The client's certificate; implies --tls
+    /// Client certificate for mTLS; implies --tls
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// The key of that certificate
+    /// Private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
 }
@@ -108,13 +117,13 @@ impl KvorumArgs {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "TLS for a rediss:// source")]
 pub(crate) struct SourceArgs {
-    /// The authority of the source's certificates [default: those of the system]
+    /// CA certificate for verifying the source [default: system trust store]
     #[arg(long, value_name = "FILE")]
     source_cacert: Option<PathBuf>,
-    /// The client's certificate for the source
+    /// Client certificate for mTLS with the source
     #[arg(long, value_name = "FILE", requires = "source_key")]
     source_cert: Option<PathBuf>,
-    /// The key of that certificate
+    /// Private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "source_cert")]
     source_key: Option<PathBuf>,
 }
@@ -122,7 +131,9 @@ pub(crate) struct SourceArgs {
 impl SourceArgs {
     pub(crate) fn load(&self, url: &Url) -> Result<Access> {
         let has_files = self.source_cacert.is_some() || self.source_cert.is_some();
-        ensure!(url.has_tls || !has_files, "certificates for the source need a URL with rediss://");
+        if has_files && !url.has_tls {
+            return Err(UrlError::TlsRequired.into());
+        }
         let identity = self.source_cert.as_deref().zip(self.source_key.as_deref());
         Ok(Access {
             user: url.user.clone(),
@@ -147,19 +158,38 @@ pub(crate) struct Url {
     password: Option<Secret>,
 }
 
+/// No variant holds a part of the URL, which may contain a password.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UrlError {
+    #[error("expected redis:// or rediss://")]
+    Scheme,
+    #[error("--source-cacert and --source-cert require rediss://")]
+    TlsRequired,
+    #[error("a database cannot be selected, because all databases are imported")]
+    Path,
+    #[error("malformed percent-encoding; write a literal % as %25")]
+    PercentEncoding,
+    #[error(transparent)]
+    Address(#[from] AddressError),
+}
+
 impl Url {
     /// Returns `None` for a text without a scheme.
-    pub(crate) fn parse(text: &str) -> Result<Option<Url>> {
+    pub(crate) fn parse(text: &str) -> Result<Option<Url>, UrlError> {
         let Some((scheme, rest)) = text.split_once("://") else { return Ok(None) };
-        ensure!(matches!(scheme, "redis" | "rediss"), "a source's URL begins with redis:// or rediss://");
+        if !matches!(scheme, "redis" | "rediss") {
+            return Err(UrlError::Scheme);
+        }
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
         let (place, path) = rest.split_once('/').unwrap_or((rest, ""));
-        ensure!(matches!(path, "" | "0"), "a source's URL has no path, because all databases are imported");
+        if !matches!(path, "" | "0") {
+            return Err(UrlError::Path);
+        }
         let has_port = place.contains(':') && !place.ends_with(']');
         let address = if has_port { place.parse() } else { format!("{place}:6379").parse() };
         Ok(Some(Url {
-            address: address.map_err(anyhow::Error::msg).context("the source's URL")?,
+            address: address?,
             has_tls: scheme == "rediss",
             user: Some(unescaped(user)?).filter(|user| !user.is_empty()),
             password: Some(Secret(unescaped(password)?)),
@@ -167,16 +197,16 @@ impl Url {
     }
 }
 
-fn unescaped(text: &str) -> Result<String> {
-    const WRONG: &str = "a % in the source's URL is not the escape of a character; write %25 for it";
+/// Unlike standard percent-decoding, rejects a stray `%`, which is usually an unescaped password.
+fn unescaped(text: &str) -> Result<String, UrlError> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        let (digits, rest) = part.split_at_checked(2).context(WRONG)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok().context(WRONG)?);
+        let (digits, rest) = part.split_at_checked(2).ok_or(UrlError::PercentEncoding)?;
+        bytes.push(u8::from_str_radix(digits, 16).map_err(|_| UrlError::PercentEncoding)?);
         bytes.extend_from_slice(rest.as_bytes());
     }
-    String::from_utf8(bytes).ok().context(WRONG)
+    String::from_utf8(bytes).map_err(|_| UrlError::PercentEncoding)
 }
 
 #[cfg(test)]

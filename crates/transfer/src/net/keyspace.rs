@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result};
+use kvorum_resp::client::Reply;
 
-use super::connection::Connection;
-use super::failure::is_refusal;
+use super::connection::{Connection, integer};
+use crate::error::{Context, Result};
 
 /// Keys that one step of SCAN asks for, and that one pipeline reads.
 pub(crate) const PAGE_KEYS: usize = 256;
@@ -28,7 +28,7 @@ fn count(connection: &mut Connection, of: fn(u64, u64) -> u64) -> Result<BTreeMa
         let keys = of(field("keys=")?, field("expires=").unwrap_or(0));
         Some((db.parse().ok()?, keys)).filter(|_| keys > 0)
     };
-    Ok(connection.ask(&["INFO", "keyspace"])?.text().lines().filter_map(size).collect())
+    Ok(connection.call(&["INFO", "keyspace"])?.text().lines().filter_map(size).collect())
 }
 
 /// A walk over the keys of a database.
@@ -47,10 +47,10 @@ impl Scan {
     pub(crate) fn page(&mut self, connection: &mut Connection) -> Result<Option<Vec<Vec<u8>>>> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
         connection.select(self.db)?;
-        let reply = connection.ask(&[b"SCAN", &cursor[..], b"COUNT", PAGE_KEYS.to_string().as_bytes()])?;
+        let reply = connection.call(&[b"SCAN", &cursor[..], b"COUNT", PAGE_KEYS.to_string().as_bytes()])?;
         self.cursor =
-            Some(reply.part(0).bytes().to_vec()).filter(|cursor| cursor != b"0" && !cursor.is_empty());
-        Ok(Some(reply.part(1).parts().map(|key| key.bytes().to_vec()).collect()))
+            Some(reply.element(0).bytes().to_vec()).filter(|cursor| cursor != b"0" && !cursor.is_empty());
+        Ok(Some(reply.element(1).elements().iter().map(|key| key.bytes().to_vec()).collect()))
     }
 }
 
@@ -59,15 +59,17 @@ pub(crate) fn for_each<T>(
     connection: &mut Connection,
     name: &str,
     keys: &[Vec<u8>],
-    mut read: impl FnMut(&mut Connection) -> Result<T>,
+    parse: impl Fn(&Reply) -> Result<T>,
 ) -> Result<Vec<T>> {
-    keys.iter().try_for_each(|key| connection.queue(&[name.as_bytes(), key]))?;
-    let replies: Result<_> = keys.iter().map(|_| read(connection)).collect();
-    replies.with_context(|| format!("{name} at {}", connection.address))
+    for key in keys {
+        connection.client.queue(&[name.as_bytes(), key]);
+    }
+    let replies: Result<_> = keys.iter().map(|_| parse(&connection.client.read_reply()?)).collect();
+    replies.on_server(name, &connection.address)
 }
 
 pub(crate) fn types(connection: &mut Connection, keys: &[Vec<u8>]) -> Result<Vec<String>> {
-    for_each(connection, "TYPE", keys, |connection| Ok(connection.reply()?.text()))
+    for_each(connection, "TYPE", keys, |reply| Ok(reply.text()))
 }
 
 /// The way in which a server tells deadlines.
@@ -81,9 +83,9 @@ pub(crate) enum Deadlines {
 impl Deadlines {
     pub(crate) fn of(connection: &mut Connection) -> Result<Deadlines> {
         // A node of a cluster may redirect the question, which also shows that it knows the command.
-        match connection.ask(&["PEXPIRETIME", "key"]) {
-            Err(error) if is_refusal(&error) => Ok(Deadlines::Computed),
-            Err(error) if !error.is::<super::failure::Refusal>() => Err(error),
+        match connection.call(&["PEXPIRETIME", "key"]) {
+            Err(error) if error.is_permanent_rejection() => Ok(Deadlines::Computed),
+            Err(error) if error.reply().is_none() => Err(error),
             _ => Ok(Deadlines::Exact),
         }
     }
@@ -91,11 +93,12 @@ impl Deadlines {
     /// The deadline of each key in milliseconds since 1970; -1 for a key without one, and -2 for a missing key.
     pub(crate) fn read(self, connection: &mut Connection, keys: &[Vec<u8>]) -> Result<Vec<i64>> {
         if self == Deadlines::Exact {
-            return for_each(connection, "PEXPIRETIME", keys, Connection::integer);
+            return for_each(connection, "PEXPIRETIME", keys, integer);
         }
-        let time = connection.ask(&["TIME"])?;
-        let now_ms = i64::from(time.part(0).number::<u32>()?) * 1000 + time.part(1).number::<i64>()? / 1000;
+        let time = connection.call(&["TIME"])?;
+        let now_ms =
+            i64::from(integer::<u32>(time.element(0))?) * 1000 + integer::<i64>(time.element(1))? / 1000;
         let deadline = |left: i64| if left < 0 { left } else { now_ms.saturating_add(left) };
-        for_each(connection, "PTTL", keys, |connection| connection.integer().map(deadline))
+        for_each(connection, "PTTL", keys, |reply| integer(reply).map(deadline))
     }
 }

@@ -2,8 +2,8 @@
 
 pub(crate) mod access;
 pub(crate) mod connection;
-pub(crate) mod failure;
 pub(crate) mod keyspace;
+pub(crate) mod retry;
 pub(crate) mod slots;
 pub(crate) mod snapshot;
 
@@ -16,5 +16,5 @@ use tokio::runtime::{Builder, Runtime};
 pub(crate) fn runtime() -> io::Result<&'static Runtime> {
     static RUNTIME: LazyLock<io::Result<Runtime>> =
         LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build());
-    RUNTIME.as_ref().map_err(|error| io::Error::other(format!("starting tokio: {error}")))
+    RUNTIME.as_ref().map_err(|error| io::Error::other(format!("cannot start the I/O runtime: {error}")))
 }

@@ -2,11 +2,12 @@
 
 use std::ops::RangeInclusive;
 
-use anyhow::{Context, Result, ensure};
+use kvorum_resp::client::Reply;
 use redis_protocol::redis_keyslot;
 
 use super::access::Address;
-use super::connection::{Connection, Reply};
+use super::connection::{Connection, integer};
+use crate::error::{Context, Result, ServerError};
 
 const SLOTS: usize = 16_384;
 
@@ -26,27 +27,31 @@ impl Slots {
             return Ok(Slots { is_cluster: false, nodes: vec![vec![asked]], owners: vec![0; SLOTS] });
         }
         let mut ranges = Vec::new();
-        for range in connection.ask(&["CLUSTER", "SLOTS"])?.parts() {
-            let nodes: Result<_> = range.parts().skip(2).map(|node| address(&node, 0, &asked)).collect();
-            ranges.push((range.part(0).number()?..=range.part(1).number()?, nodes?));
+        for range in connection.call(&["CLUSTER", "SLOTS"])?.elements() {
+            let nodes: Result<_> =
+                range.elements().iter().skip(2).map(|node| address(node, 0, &asked)).collect();
+            ranges.push((integer(range.element(0))?..=integer(range.element(1))?, nodes?));
         }
-        Slots::of_ranges(ranges).with_context(|| format!("CLUSTER SLOTS at {asked}"))
+        Slots::of_ranges(ranges).on_server("CLUSTER SLOTS", &asked)
     }
 
     pub(crate) fn of_ranges(mut ranges: Vec<(RangeInclusive<u16>, Vec<Address>)>) -> Result<Slots> {
-        const UNSERVED: &str = "not every slot has one master";
         ranges.sort_by_key(|(range, _)| *range.start());
         let mut slots = Slots { is_cluster: true, nodes: Vec::new(), owners: Vec::new() };
         for (range, nodes) in ranges {
             let follows = usize::from(*range.start()) == slots.owners.len();
-            ensure!(follows && !range.is_empty() && !nodes.is_empty(), UNSERVED);
+            if !follows || range.is_empty() || nodes.is_empty() {
+                return Err(ServerError::SlotsNotCovered.into());
+            }
             let shard = slots.nodes.iter().position(|known| known[0] == nodes[0]).unwrap_or_else(|| {
                 slots.nodes.push(nodes);
                 slots.nodes.len() - 1
             });
             slots.owners.extend(range.map(|_| shard as u16));
         }
-        ensure!(slots.owners.len() == SLOTS, UNSERVED);
+        if slots.owners.len() != SLOTS {
+            return Err(ServerError::SlotsNotCovered.into());
+        }
         Ok(slots)
     }
 
@@ -67,6 +72,6 @@ impl Slots {
 
 /// The host and port that begin at this index of a reply. An empty host is the one that was asked.
 pub(crate) fn address(reply: &Reply, index: usize, asked: &Address) -> Result<Address> {
-    let host = Some(reply.part(index).text()).filter(|host| !host.is_empty());
-    Ok(Address { host: host.unwrap_or_else(|| asked.host.clone()), port: reply.part(index + 1).number()? })
+    let host = Some(reply.element(index).text()).filter(|host| !host.is_empty());
+    Ok(Address { host: host.unwrap_or_else(|| asked.host.clone()), port: integer(reply.element(index + 1))? })
 }

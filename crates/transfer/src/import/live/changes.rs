@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 
 use super::Threads;
 use super::source::Source;
+use crate::error::{Context, Result, ServerError, SourceError};
 use crate::format::number;
 use crate::import::progress::Gauge;
 use crate::net::connection::{Connection, TIMEOUT};
-use crate::net::failure::{Retry, is_refusal};
+use crate::net::retry::Retry;
 use crate::report::warn;
 
 /// Most memory of the changed keys of all masters.
@@ -60,7 +60,7 @@ impl Changes {
                 let outcome = connection.and_then(|mut connection| {
                     retry = Retry::default();
                     let received = listener.receive(&mut connection, &gauge, threads);
-                    received.with_context(|| format!("the notifications of {}", connection.address))
+                    received.on_server("reading keyspace notifications", &connection.address)
                 });
                 outcome.or_else(|error| retry.after(error))?;
             }
@@ -104,7 +104,7 @@ impl Changes {
 
     fn subscribe(&self, source: &Source, master: usize) -> Result<Connection> {
         let mut connection = source.connect(master)?;
-        connection.ask(&["PSUBSCRIBE", "__key*@*__:*"])?;
+        connection.call(&["PSUBSCRIBE", "__key*@*__:*"])?;
         self.add_all_keys();
         Ok(connection)
     }
@@ -115,18 +115,20 @@ impl Changes {
         while !threads.is_stopping() {
             if is_answered && pinged.elapsed() >= PING_INTERVAL {
                 (pinged, is_answered) = (Instant::now(), false);
-                connection.queue(&["PING"])?;
+                connection.client.queue(&["PING"]);
             }
-            if !connection.has_bytes(PING_INTERVAL)? {
-                ensure!(pinged.elapsed() < TIMEOUT, "no answer for {} s", TIMEOUT.as_secs());
+            if !connection.client.wait_for_input(PING_INTERVAL)? {
+                if pinged.elapsed() >= TIMEOUT {
+                    return Err(ServerError::Silent(TIMEOUT).into());
+                }
                 continue;
             }
-            let message = connection.reply()?;
-            if message.part(0).bytes() != b"pmessage" {
+            let message = connection.client.read_reply()?;
+            if message.element(0).bytes() != b"pmessage" {
                 self.pending.lock().complete_at = Some(pinged);
                 is_answered = true;
             } else if let Some((db, key, event)) =
-                notification(message.part(2).bytes(), message.part(3).bytes())
+                notification(message.element(2).bytes(), message.element(3).bytes())
             {
                 let may_be_expiry = matches!(event, b"del" | b"expired" | b"hexpired" | b"evicted");
                 gauge.writes.add((!may_be_expiry).into());
@@ -152,21 +154,21 @@ fn notification<'a>(channel: &'a [u8], message: &'a [u8]) -> Option<(u32, &'a [u
 /// The importer changes no setting of the source.
 fn check_setting(connection: &mut Connection) -> Result<()> {
     const SETTING: &str = "notify-keyspace-events";
-    let reply = match connection.ask(&["CONFIG", "GET", SETTING]) {
-        Err(error) if is_refusal(&error) => None,
-        reply => Some(reply?).filter(|reply| reply.parts().count() == 2),
+    let reply = match connection.call(&["CONFIG", "GET", SETTING]) {
+        Err(error) if error.is_permanent_rejection() => None,
+        reply => Some(reply?).filter(|reply| reply.elements().len() == 2),
     };
     let address = &connection.address;
-    let Some(flags) = reply.map(|reply| reply.part(1).text()) else {
+    let Some(flags) = reply.map(|reply| reply.element(1).text()) else {
         warn(format_args!(
-            "{address} does not show {SETTING}; unless it has the flags E and A, only the comparison at the cut-over finds changes"
+            "cannot read {SETTING} on {address}; unless it includes E and A, changes are detected only by \
+             the comparison at cutover"
         ));
         return Ok(());
     };
-    ensure!(
-        flags.contains('A') && flags.contains(['E', 'K']),
-        "{address} does not announce its changes: add the flags E and A to its setting {SETTING}, which is \"{flags}\""
-    );
+    if !flags.contains('A') || !flags.contains(['E', 'K']) {
+        return Err(SourceError::NotificationsDisabled { address: address.clone(), flags }.into());
+    }
     Ok(())
 }
 

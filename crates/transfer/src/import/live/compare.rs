@@ -6,16 +6,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use anyhow::Result;
-
 use super::changes::Changes;
 use super::fingerprint;
 use super::source::Source;
 use crate::destination::marker::is_marker;
 use crate::destination::route::Router;
 use crate::destination::{Leader, Target};
+use crate::error::Result;
 use crate::import::progress::Gauge;
-use crate::net::connection::Connection;
+use crate::net::connection::{Connection, integer};
 use crate::net::keyspace::{self, Deadlines, PAGE_KEYS, Scan};
 
 /// The keys of each master that a sample has.
@@ -163,8 +162,7 @@ impl<'a> Comparison<'a> {
             }
             for (master, keys) in by_master {
                 self.masters[master].select(db)?;
-                let exists =
-                    keyspace::for_each(&mut self.masters[master], "EXISTS", &keys, Connection::integer)?;
+                let exists = keyspace::for_each(&mut self.masters[master], "EXISTS", &keys, integer::<i64>)?;
                 let missing = keys.iter().zip(exists).filter(|(_, exists)| *exists == 0);
                 missing.for_each(|(key, _)| found.add(master, db, key));
             }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::Threads;
@@ -16,9 +15,9 @@ use super::compare::{Comparison, Differences};
 use super::source::Source;
 use crate::destination::Target;
 use crate::destination::route::Router;
+use crate::error::{Result, SourceError, TargetError};
 use crate::import::progress::{Phase, Progress};
 use crate::import::{Compare, LiveArgs};
-use crate::net::failure::is_transient;
 use crate::net::runtime;
 use crate::report::{counted, quoted, say};
 
@@ -68,8 +67,7 @@ impl Cutover<'_> {
     pub(super) fn guide(&self, requests: &Receiver<()>) -> Result<()> {
         self.wait(|| self.progress.current_at().is_some_and(|at| at.elapsed() < IN_STEP_LAG))?;
         if self.args.once {
-            ensure!(self.attempt()?, "the source still gets writes");
-            return Ok(());
+            return if self.attempt()? { Ok(()) } else { Err(SourceError::StillWritten.into()) };
         }
         loop {
             self.progress.enter(Phase::Following);
@@ -83,7 +81,7 @@ impl Cutover<'_> {
             if self.attempt()? {
                 return Ok(());
             }
-            say("The source still gets writes, so the import goes on.");
+            say("The source is still receiving writes. Cutover postponed; replication continues.");
         }
     }
 
@@ -110,10 +108,10 @@ impl Cutover<'_> {
             for (db, key) in keys.take(SHOWN_DIFFERENCES) {
                 say(format_args!("  {} in database {db} differs", quoted(key)));
             }
-            bail!("source and target differ in {}", counted(differences.count, "key"));
+            return Err(TargetError::Differs(differences.count).into());
         }
         say(format_args!(
-            "Compared {}: both sides are equal.",
+            "Compared {}: source and target match.",
             counted(self.progress.comparison.done.get(), "key")
         ));
         Ok(true)
@@ -173,7 +171,7 @@ impl Cutover<'_> {
                 // The threads report a master that is out of reach.
                 self.source
                     .check_slots()
-                    .or_else(|error| if is_transient(&error) { Ok(()) } else { Err(error) })?;
+                    .or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })?;
                 checked = Instant::now();
             }
             self.threads.check()?;

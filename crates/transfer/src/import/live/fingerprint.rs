@@ -3,13 +3,15 @@
 //! It comes from ordinary reads, because managed services have no DEBUG DIGEST, and dumps of equal values differ. A reply is hashed while it
 //! arrives. Left out: the deadlines of fields, and the consumer groups of streams.
 
-use std::hash::{DefaultHasher, Hasher};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
-use anyhow::{Result, bail, ensure};
+use kvorum_resp::client::{
+    BlockingClient, ClientError, DecodeError, ErrorCode, MAX_REPLY_DEPTH, ReplyHeader,
+};
 
+use crate::error::Result;
 use crate::format::number;
-use crate::net::connection::{Connection, MAX_DEPTH, Token, broken};
-use crate::net::failure::Refusal;
+use crate::net::connection::Connection;
 
 /// For each type: the command that reads a value, and the words behind the key.
 const READS: [(&str, &str, &[&str]); 6] = [
@@ -35,18 +37,18 @@ pub(super) fn read(connection: &mut Connection, keys: &[Vec<u8>], kinds: &[Strin
     for (key, kind) in keys.iter().zip(kinds) {
         let (_, name, rest) = READS.iter().find(|(name, ..)| name == kind).unwrap_or(&READS[0]);
         let words = [name.as_bytes(), key].into_iter().chain(rest.iter().map(|word| word.as_bytes()));
-        connection.queue(&words.collect::<Vec<_>>())?;
+        connection.client.queue(&words.collect::<Vec<_>>());
     }
-    kinds.iter().map(|kind| of_reply(connection, kind)).collect()
+    kinds.iter().map(|kind| of_reply(&mut connection.client, kind)).collect()
 }
 
-fn of_reply(connection: &mut Connection, kind: &str) -> Result<u64> {
-    let (parts, width) = match (connection.token()?, kind) {
-        (Token::Array(parts), "set") => (parts, 1),
-        (Token::Array(parts), "hash" | "zset") => (parts, 2),
-        (token, _) => {
+fn of_reply(client: &mut BlockingClient, kind: &str) -> Result<u64> {
+    let (parts, width) = match (client.read_header()?, kind) {
+        (ReplyHeader::Array(parts), "set") => (parts, 1),
+        (ReplyHeader::Array(parts), "hash" | "zset") => (parts, 2),
+        (header, _) => {
             let mut hasher = DefaultHasher::new();
-            return add(connection, token, 0, &mut hasher).map(|()| hasher.finish());
+            return add(client, header, 0, &mut hasher).map(|()| hasher.finish());
         }
     };
     // A sum does not depend on the order of the members.
@@ -54,11 +56,11 @@ fn of_reply(connection: &mut Connection, kind: &str) -> Result<u64> {
     for _ in 0..parts / width {
         let mut hasher = DefaultHasher::new();
         for index in 0..width {
-            match connection.token()? {
-                Token::String(len @ ..=MAX_SCORE_BYTES) if kind == "zset" && index == 1 => {
-                    hasher.write_u64(score(connection, len)?);
+            match client.read_header()? {
+                ReplyHeader::Bulk(len @ ..=MAX_SCORE_BYTES) if kind == "zset" && index == 1 => {
+                    hasher.write_u64(score(client, len)?);
                 }
-                token => add(connection, token, 1, &mut hasher)?,
+                header => add(client, header, 1, &mut hasher)?,
             }
         }
         sum = sum.wrapping_add(hasher.finish());
@@ -67,40 +69,45 @@ fn of_reply(connection: &mut Connection, kind: &str) -> Result<u64> {
 }
 
 /// Versions of Redis print the same score with different digits.
-fn score(connection: &mut Connection, len: u64) -> Result<u64> {
+fn score(client: &mut BlockingClient, len: u64) -> Result<u64> {
     let mut digits = Vec::new();
-    connection.input.append(len, &mut digits).and_then(|()| connection.input.line_end()).map_err(broken)?;
+    client.read_chunks(len, |chunk| digits.extend_from_slice(chunk))?;
+    client.read_bulk_end()?;
     // The addition makes both zeros equal.
     Ok((number::<f64>(&digits).unwrap_or(f64::NAN) + 0.0).to_bits())
 }
 
-fn add(connection: &mut Connection, token: Token, depth: usize, hasher: &mut DefaultHasher) -> Result<()> {
-    ensure!(depth <= MAX_DEPTH, Refusal("a reply is nested too deeply".to_owned()));
-    match token {
-        Token::Error(text) if !text.starts_with("WRONGTYPE") => bail!(Refusal(text)),
-        Token::String(len) => {
-            let (input, mut header) = (&mut connection.input, Vec::new());
-            let header_len = if depth == 0 { len.min(HYPERLOGLOG_HEADER_BYTES) } else { 0 };
-            input.append(header_len, &mut header).map_err(broken)?;
-            if header.starts_with(b"HYLL") {
-                header.truncate(8);
+fn add(
+    client: &mut BlockingClient,
+    header: ReplyHeader,
+    depth: usize,
+    hasher: &mut DefaultHasher,
+) -> Result<()> {
+    if depth > MAX_REPLY_DEPTH {
+        return Err(ClientError::from(DecodeError::TooDeep).into());
+    }
+    match header {
+        ReplyHeader::Error(error) if error.code() != ErrorCode::WrongType => return Err(error.into()),
+        ReplyHeader::Bulk(len) => {
+            let mut prefix = Vec::new();
+            let prefix_len = if depth == 0 { len.min(HYPERLOGLOG_HEADER_BYTES) } else { 0 };
+            client.read_chunks(prefix_len, |chunk| prefix.extend_from_slice(chunk))?;
+            if prefix.starts_with(b"HYLL") {
+                prefix.truncate(8);
             }
             hasher.write_u64(len);
-            hasher.write(&header);
-            let rest = input.pass(len - header_len, |piece| {
-                hasher.write(piece);
-                Ok(())
-            });
-            rest.and_then(|()| input.line_end()).map_err(broken)?;
+            hasher.write(&prefix);
+            client.read_chunks(len - prefix_len, |chunk| hasher.write(chunk))?;
+            client.read_bulk_end()?;
         }
-        Token::Array(parts) => {
+        ReplyHeader::Array(parts) => {
             hasher.write_u64(!parts);
             for _ in 0..parts {
-                let part = connection.token()?;
-                add(connection, part, depth + 1, hasher)?;
+                let part = client.read_header()?;
+                add(client, part, depth + 1, hasher)?;
             }
         }
-        _ => hasher.write(connection.line()),
+        other => other.hash(hasher),
     }
     Ok(())
 }

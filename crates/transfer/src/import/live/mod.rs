@@ -13,16 +13,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::JoinHandle;
 
-use anyhow::{Result, anyhow, ensure};
 use parking_lot::Mutex;
 
 use super::findings::Findings;
 use super::progress::{Phase, Progress};
 use super::replay::Replay;
-use super::{Args, Method, Plan, unfinished};
+use super::{Args, Method, Plan};
 use crate::destination::sink::{Delivery, Sink};
+use crate::error::{Error, Result, SourceError};
 use crate::net::access::Url;
-use crate::net::failure::is_refusal;
 use crate::report::{note, say};
 use changes::Changes;
 use cutover::Cutover;
@@ -36,7 +35,9 @@ enum Feed {
 }
 
 pub(super) fn import(url: &Url, args: &Args) -> Result<()> {
-    ensure!(!args.replace, "--replace is for RDB files: a running source needs an empty target");
+    if args.replace {
+        return Err(SourceError::ReplaceNeedsRdb.into());
+    }
     let requests = cutover::requests(!args.live.once && !args.dry_run)?;
     let source = Arc::new(Source::discover(&url.address, args.source_credentials.load(url)?)?);
     let plan = Plan::new(args)?;
@@ -90,7 +91,7 @@ pub(super) fn import(url: &Url, args: &Args) -> Result<()> {
         threads.stop()?;
         claim.release(has_import_mode)
     };
-    follow().map_err(|error| unfinished(&error))?;
+    follow().map_err(|error| Error::Unfinished(error.into()))?;
     if let Feed::Psync(spool, _) = feed {
         spool.discard();
     }
@@ -99,6 +100,7 @@ pub(super) fn import(url: &Url, args: &Args) -> Result<()> {
 }
 
 /// Begins to receive the source's writes. Also returns the name by which the target knows this source.
+/// The name is stored in the target's markers, so its wording must not change.
 fn open(
     source: &Arc<Source>,
     plan: &Plan<'_>,
@@ -125,8 +127,8 @@ fn open(
         let name = named(&spool);
         match psync::open(source, &spool, progress, threads) {
             Ok(streams) => return Ok((Feed::Psync(spool, streams), name)),
-            Err(error) if method == Method::Auto && is_refusal(&error) => {
-                note(format_args!("The source refuses a replica ({error:#}), so it is followed by SCAN."));
+            Err(error) if method == Method::Auto && error.is_permanent_rejection() => {
+                note(format_args!("The source rejected replication ({error}); falling back to SCAN."));
             }
             Err(error) => return Err(error),
         }
@@ -141,7 +143,7 @@ fn open(
 #[derive(Default)]
 struct Threads {
     is_stopping: AtomicBool,
-    failure: Mutex<Option<anyhow::Error>>,
+    failure: Mutex<Option<Error>>,
     handles: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -150,7 +152,7 @@ impl Threads {
         let threads = Arc::clone(self);
         let handle = std::thread::spawn(move || {
             let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| work(&threads)));
-            if let Err(error) = outcome.unwrap_or_else(|_| Err(anyhow!("a thread has panicked")))
+            if let Err(error) = outcome.unwrap_or_else(|_| Err(Error::Panicked))
                 && !threads.is_stopping()
             {
                 threads.failure.lock().get_or_insert(error);

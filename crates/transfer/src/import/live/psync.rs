@@ -8,21 +8,20 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-
 use super::Threads;
-use super::source::{SLOTS_MOVE, Source};
+use super::source::Source;
 use super::spool::{Origin, Part, Spool};
 use crate::destination::marker::Place;
 use crate::destination::route::Router;
+use crate::error::{Context, Error, FileError, Result, ServerError, SourceError};
 use crate::format::aof::{self, Command};
 use crate::format::input::Input;
 use crate::import::files::Files;
 use crate::import::findings::Findings;
 use crate::import::progress::{Gauge, Progress};
 use crate::import::replay::Replay;
-use crate::net::connection::{Connection, TIMEOUT, broken};
-use crate::net::failure::{Fatal, Retry};
+use crate::net::connection::{Connection, TIMEOUT};
+use crate::net::retry::Retry;
 use crate::net::snapshot;
 use crate::report::warn;
 
@@ -67,17 +66,14 @@ pub(super) fn open(
     };
     let outcomes: Vec<Result<Stream>> = std::thread::scope(|scope| {
         let handles: Vec<_> = (0..source.masters()).map(|master| scope.spawn(move || open(master))).collect();
-        handles
-            .into_iter()
-            .map(|handle| handle.join().map_err(|_| anyhow!("a thread has panicked"))?)
-            .collect()
+        handles.into_iter().map(|handle| handle.join().map_err(|_| Error::Panicked)?).collect()
     });
     // Another method is an option only while no master sends a stream.
     let has_begun = outcomes.iter().any(Result::is_ok);
     outcomes
         .into_iter()
         .collect::<Result<_>>()
-        .map_err(|error| if has_begun { Fatal::of(error) } else { error })
+        .map_err(|error| if has_begun { Error::PartialReplication(error.into()) } else { error })
 }
 
 /// Sends PSYNC, and returns the words of the answer.
@@ -86,7 +82,7 @@ fn psync(connection: &mut Connection, id: &str, offset: &str) -> Result<Vec<Stri
     snapshot::announce(connection, "capa", "psync2")?;
     // Valkey sends deadlines of fields only to replicas of version 9.
     snapshot::announce(connection, "version", "9.0.0")?;
-    Ok(connection.ask(&["PSYNC", id, offset])?.text().split(' ').map(str::to_owned).collect())
+    Ok(connection.call(&["PSYNC", id, offset])?.text().split(' ').map(str::to_owned).collect())
 }
 
 fn download(mut connection: Connection, part: &Part, gauge: &Gauge) -> Result<(Origin, Connection)> {
@@ -95,19 +91,20 @@ fn download(mut connection: Connection, part: &Part, gauge: &Gauge) -> Result<(O
     let answer = psync(&mut connection, "?", "-1")?;
     let address = connection.address.clone();
     let [_, replication_id, offset] = &answer[..] else {
-        bail!("{address} answers PSYNC without a snapshot")
+        return Err(ServerError::ExpectedSnapshot).on_server("PSYNC", &address);
     };
     if backlog.is_some_and(|backlog| backlog < ADVISED_BACKLOG_BYTES) {
         warn(format_args!(
-            "repl-backlog-size of {address} is below 64 MiB; an interrupted import continues only while the backlog has the missed writes"
+            "repl-backlog-size on {address} is below 64 MiB; an interrupted import can resume only while \
+             the backlog holds the missed writes"
         ));
     }
-    let offset = offset.parse().with_context(|| format!("{address} answers PSYNC without an offset"))?;
-    let file = File::create(part.snapshot()).with_context(|| part.snapshot().display().to_string())?;
+    let offset = offset.parse().map_err(|_| ServerError::ExpectedInteger).on_server("PSYNC", &address)?;
+    let file = File::create(part.snapshot()).in_file(&part.snapshot())?;
     let received = snapshot::receive(&mut connection, &file, |bytes| gauge.done.add(bytes));
-    let snapshot_bytes = received.with_context(|| format!("the snapshot of {address}"))?;
+    let snapshot_bytes = received.on_server("snapshot download", &address)?;
     let origin = Origin { replication_id: replication_id.clone(), offset, snapshot_bytes };
-    part.set_origin(&origin).context("writing the spool")?;
+    part.set_origin(&origin).in_file(part.dir())?;
     Ok((origin, connection))
 }
 
@@ -136,8 +133,7 @@ impl Stream {
             let outcome =
                 connection.take().map_or_else(|| self.reconnect(), Ok).and_then(|mut connection| {
                     retry = Retry::default();
-                    self.spool(&mut connection, threads)
-                        .with_context(|| format!("following {}", connection.address))
+                    self.spool(&mut connection, threads).on_server("replication", &connection.address)
                 });
             outcome.or_else(|error| retry.after(error))?;
         }
@@ -149,15 +145,12 @@ impl Stream {
         let next = self.origin.offset + self.part.received() + 1;
         let answer = psync(&mut connection, &self.origin.replication_id, &next.to_string())?;
         if answer[0] != "CONTINUE" {
-            bail!(Fatal(format!(
-                "{} no longer has the writes that the importer missed, because it has restarted or its repl-backlog-size is too small",
-                connection.address
-            )));
+            return Err(SourceError::BacklogLost(connection.address).into());
         }
         // The history has another id after a failover.
         if let Some(id) = answer.get(1).filter(|id| **id != self.origin.replication_id) {
             self.origin.replication_id.clone_from(id);
-            self.part.set_origin(&self.origin).context("writing the spool").map_err(Fatal::of)?;
+            self.part.set_origin(&self.origin).in_file(self.part.dir())?;
         }
         Ok(connection)
     }
@@ -167,16 +160,18 @@ impl Stream {
         while !threads.is_stopping() {
             if acknowledged.is_none_or(|at| at.elapsed() > ACK_INTERVAL) {
                 let offset = self.origin.offset + self.part.received();
-                connection.queue(&["REPLCONF", "ACK", &offset.to_string()])?;
+                connection.client.queue(&["REPLCONF", "ACK", &offset.to_string()]);
                 acknowledged = Some(Instant::now());
             }
-            if connection.has_bytes(POLL)? {
-                let appended = self.part.append(connection.input.peek().map_err(broken)?, &mut segment);
-                let len = appended.context("writing the spool").map_err(Fatal::of)?;
-                connection.input.skip(len as u64).map_err(broken)?;
+            if connection.client.wait_for_input(POLL)? {
+                let appended = self.part.append(connection.client.peek(u64::MAX)?, &mut segment);
+                let len = appended.in_file(self.part.dir())?;
+                connection.client.advance(len);
                 heard = Instant::now();
             }
-            ensure!(heard.elapsed() < TIMEOUT, "the master has been silent for {} s", TIMEOUT.as_secs());
+            if heard.elapsed() >= TIMEOUT {
+                return Err(ServerError::Silent(TIMEOUT).into());
+            }
         }
         Ok(())
     }
@@ -184,13 +179,15 @@ impl Stream {
     fn replay(&self, replay: &mut Replay, threads: &Threads) -> Result<()> {
         let (Place { position, mut db }, base) = (replay.sink.place(), self.origin.snapshot_bytes);
         let start = position - base;
-        ensure!(start <= self.part.received(), "the spool has lost a part of the replication stream");
+        if start > self.part.received() {
+            return Err(FileError::SpoolTruncated).in_file(self.part.dir());
+        }
         let mut input = Input::new(Tail { part: &self.part, at: start, segment: None, threads });
         let mut lag = Lag { stream: self, connection: None, goal: None };
         while !threads.is_stopping() {
             let (end, began) = (self.part.received(), Instant::now());
             while start + input.offset() < end && began.elapsed() < SETTLE_INTERVAL {
-                let unit = aof::read_unit(&mut input, &mut db).context("the replication stream")?;
+                let unit = aof::read_unit(&mut input, &mut db).map_err(SourceError::Stream)?;
                 replay.sink.begin(Place { position: position + input.offset(), db })?;
                 for command in &unit.unwrap_or_default() {
                     self.admit(command)?;
@@ -214,8 +211,8 @@ impl Stream {
     fn admit(&self, command: &Command) -> Result<()> {
         match command.name() {
             _ if self.source.masters() == 1 => Ok(()),
-            b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS" => bail!(SLOTS_MOVE),
-            b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" => bail!("a master of the source was flushed"),
+            b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS" => Err(SourceError::SlotMigration.into()),
+            b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" => Err(SourceError::MasterFlushed.into()),
             _ => Ok(()),
         }
     }
@@ -239,21 +236,23 @@ impl Lag<'_> {
         };
         reach(&mut self.goal);
         if self.goal.is_none() {
-            self.goal = self.ask().ok();
+            self.goal = self.master_offset();
             reach(&mut self.goal);
         }
     }
 
-    fn ask(&mut self) -> Result<(Instant, u64)> {
+    fn master_offset(&mut self) -> Option<(Instant, u64)> {
         let (now, Stream { source, master, .. }) = (Instant::now(), self.stream);
-        let mut connection = self.connection.take().map_or_else(|| source.connect(*master), Ok)?;
-        let text = connection.ask(&["INFO", "replication"])?.text();
+        let mut connection = self.connection.take().or_else(|| source.connect(*master).ok())?;
+        let text = connection.call(&["INFO", "replication"]).ok()?.text();
         self.connection = Some(connection);
         let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         // A master that has restarted has small offsets again, which say nothing about this stream.
-        let id = self.stream.part.origin()?.map(|origin| origin.replication_id);
-        ensure!(field("master_replid") == id.as_deref(), "the master has another history");
-        Ok((now, field("master_repl_offset").context("INFO lacks the offset")?.parse()?))
+        let id = self.stream.part.origin().ok()?.map(|origin| origin.replication_id);
+        if field("master_replid") != id.as_deref() {
+            return None;
+        }
+        Some((now, field("master_repl_offset")?.parse().ok()?))
     }
 }
 
@@ -269,7 +268,7 @@ impl Read for Tail<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.at >= self.part.received() {
             if self.threads.is_stopping() {
-                return Err(io::Error::other("the import has ended"));
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
             std::thread::sleep(Duration::from_millis(2));
         }

@@ -3,10 +3,11 @@
 //! A key is always read after the notification of its change, and written in the order of reading. So the last write has its last value.
 
 use std::collections::BTreeSet;
+use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use kvorum_resp::client::{BlockingClient, ErrorCode, ReplyHeader};
 
 use super::Threads;
 use super::changes::Changes;
@@ -15,14 +16,16 @@ use super::source::Source;
 use crate::destination::Target;
 use crate::destination::marker::is_marker;
 use crate::destination::route::Router;
+use crate::error::{Context, Result, ServerError, SourceError};
+use crate::format::input::Input;
 use crate::format::rdb::{Entry, Record};
 use crate::format::value;
 use crate::import::findings::Findings;
 use crate::import::progress::Gauge;
 use crate::import::replay::Replay;
-use crate::net::connection::{Connection, Token, broken};
-use crate::net::failure::{Refusal, Retry, is_refusal};
+use crate::net::connection::{Connection, integer};
 use crate::net::keyspace::{self, PAGE_KEYS, Scan};
+use crate::net::retry::Retry;
 use crate::report::warn;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -43,7 +46,7 @@ pub(super) fn check(
         while let Some(keys) = scan.page(&mut connection)? {
             for (key, kind) in keys.iter().zip(keyspace::types(&mut connection, &keys)?) {
                 let is_foreign = kind != "none" && !fingerprint::knows(&kind);
-                let reason = is_foreign.then(|| format!("values of the type {}", kind.escape_debug()));
+                let reason = is_foreign.then(|| format!("values of type {}", kind.escape_debug()));
                 if let Some(reason) = router.refuses_database(db).or(reason) {
                     findings.add(reason, key);
                 }
@@ -52,11 +55,13 @@ pub(super) fn check(
             gauge.done.add(keys.len() as u64);
         }
     }
-    match connection.ask(&["FUNCTION", "LIST"]) {
-        Ok(libraries) => findings.libraries = findings.libraries.max(libraries.parts().count() as u64),
+    match connection.call(&["FUNCTION", "LIST"]) {
+        Ok(libraries) => findings.libraries = findings.libraries.max(libraries.elements().len() as u64),
         // Redis before 7.0 has no functions.
-        Err(error) if format!("{error:#}").contains("unknown command") => {}
-        Err(error) if is_refusal(&error) => warn(format_args!("functions are not copied: {error:#}")),
+        Err(error) if error.code() == Some(ErrorCode::UnknownCommand) => {}
+        Err(error) if error.is_permanent_rejection() => {
+            warn(format_args!("functions will not be imported: {error}"))
+        }
         Err(error) => return Err(error),
     }
     Ok(())
@@ -115,9 +120,9 @@ impl Copier {
     }
 
     fn copy_functions(&mut self, connection: &mut Connection) -> Result<()> {
-        let dump = match connection.ask(&["FUNCTION", "DUMP"]) {
+        let dump = match connection.call(&["FUNCTION", "DUMP"]) {
             // The check has warned of it.
-            Err(error) if is_refusal(&error) => return Ok(()),
+            Err(error) if error.is_permanent_rejection() => return Ok(()),
             dump => dump?,
         };
         self.replay.sink.begin_next()?;
@@ -133,7 +138,7 @@ impl Copier {
                 while let Some(mut keys) = leader.run(|connection| scan.page(connection))? {
                     keys.retain(|key| self.source.slots.shard_of(key) == self.master && !is_marker(key));
                     connection.select(db)?;
-                    let found = keyspace::for_each(connection, "EXISTS", &keys, Connection::integer)?;
+                    let found = keyspace::for_each(connection, "EXISTS", &keys, integer::<i64>)?;
                     for (key, _) in keys.iter().zip(found).filter(|(_, found)| *found == 0) {
                         self.replay.sink.begin_next()?;
                         self.replay.delete(db, key)?;
@@ -173,9 +178,11 @@ impl Copier {
     fn copy(&mut self, connection: &mut Connection, db: u32, keys: &[Vec<u8>]) -> Result<()> {
         connection.select(db)?;
         let deadlines = self.source.deadlines.read(connection, keys)?;
-        keys.iter().try_for_each(|key| connection.queue(&[b"DUMP", &key[..]]))?;
+        for key in keys {
+            connection.client.queue(&[b"DUMP", &key[..]]);
+        }
         for (key, deadline_ms) in keys.iter().zip(deadlines) {
-            let value = read_dump(connection).with_context(|| format!("DUMP at {}", connection.address))?;
+            let value = read_dump(&mut connection.client).on_server("DUMP", &connection.address)?;
             self.replay.sink.begin_next()?;
             match value {
                 Some(value) => {
@@ -195,14 +202,16 @@ impl Copier {
     }
 }
 
-fn read_dump(connection: &mut Connection) -> Result<Option<value::Value>> {
-    match connection.token()? {
-        Token::Null => Ok(None),
-        Token::String(len) => {
-            let value = value::read_dump(&mut connection.input, len).map_err(broken)?;
-            connection.input.line_end().map(|()| Some(value)).map_err(broken)
+fn read_dump(client: &mut BlockingClient) -> Result<Option<value::Value>> {
+    match client.read_header()? {
+        ReplyHeader::Null => Ok(None),
+        ReplyHeader::Bulk(len) => {
+            let mut input = Input::with_len(client.by_ref().take(len), len);
+            let value = value::read_dump(&mut input, len).map_err(ServerError::UnreadableDump)?;
+            client.read_bulk_end()?;
+            Ok(Some(value))
         }
-        Token::Error(text) => bail!(Refusal(text)),
-        _ => bail!(Refusal("the reply is no dump".to_owned())),
+        ReplyHeader::Error(error) => Err(error.into()),
+        _ => Err(SourceError::ExpectedDump.into()),
     }
 }

@@ -1,17 +1,11 @@
 //! A running source and its masters.
 
-use anyhow::{Result, bail, ensure};
-
 use crate::destination::Target;
+use crate::error::{Result, SourceError};
 use crate::net::access::{Access, Address};
 use crate::net::connection::Connection;
-use crate::net::failure::{Fatal, is_refusal};
 use crate::net::keyspace::Deadlines;
 use crate::net::slots::Slots;
-
-/// The error when a key may have gone from one stream to another, whose order is not known.
-pub(super) const SLOTS_MOVE: &str =
-    "the source moves slots between its masters; let it finish, and begin the import again";
 
 pub(super) struct Source {
     seed: Address,
@@ -52,23 +46,27 @@ impl Source {
     /// Refuses a source that is a port of the target, because --flush would delete its data.
     pub(super) fn check_apart_from(&self, target: &Target) -> Result<()> {
         let id = self.connect(0)?.info("server", "run_id")?;
-        ensure!(id.is_none_or(|id| !target.run_ids().contains(&id)), "the source is the target");
+        if id.is_some_and(|id| target.run_ids().contains(&id)) {
+            return Err(SourceError::IsTarget.into());
+        }
         Ok(())
     }
 
-    /// Fails with [`Fatal`] when slots have moved or are moving.
+    /// Fails with [`SourceError::SlotMigration`] when slots have moved or are moving.
     pub(super) fn check_slots(&self) -> Result<()> {
         for master in (0..self.masters()).filter(|_| self.slots.is_cluster) {
             let mut connection = self.connect(master)?;
             let has_moved = Slots::read(&mut connection)?.fingerprint() != self.slots.fingerprint();
-            ensure!(!has_moved, Fatal(SLOTS_MOVE.to_owned()));
+            if has_moved {
+                return Err(SourceError::SlotMigration.into());
+            }
             // Only the two nodes of a migration show it.
-            let nodes = match connection.ask(&["CLUSTER", "NODES"]) {
-                Err(error) if is_refusal(&error) => continue,
+            let nodes = match connection.call(&["CLUSTER", "NODES"]) {
+                Err(error) if error.is_permanent_rejection() => continue,
                 nodes => nodes?.text(),
             };
             if nodes.contains("->-") || nodes.contains("-<-") {
-                bail!(Fatal(SLOTS_MOVE.to_owned()));
+                return Err(SourceError::SlotMigration.into());
             }
         }
         Ok(())

@@ -16,9 +16,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
-use anyhow::{Context, Result, anyhow, ensure};
-
 use crate::destination::marker::unique_id;
+use crate::error::{Context, FileError, Result};
 
 const PREFIX: &str = "spool-";
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -33,15 +32,12 @@ pub(super) struct Spool {
 
 impl Spool {
     pub(super) fn open(dir: &Path) -> Result<Spool> {
-        let context = || format!("the spool {}", dir.display());
-        fs::create_dir_all(dir).with_context(context)?;
+        fs::create_dir_all(dir).in_file(dir)?;
         let id_file =
             File::options().read(true).append(true).create(true).open(dir.join(format!("{PREFIX}id")));
-        let id_file = id_file.with_context(context)?;
-        id_file
-            .try_lock()
-            .map_err(|_| anyhow!("another import uses {}; choose another with --spool", context()))?;
-        let id = io::read_to_string((&id_file).take(64)).with_context(context)?;
+        let id_file = id_file.in_file(dir)?;
+        id_file.try_lock().map_err(|_| FileError::SpoolLocked).in_file(dir)?;
+        let id = io::read_to_string((&id_file).take(64)).in_file(dir)?;
         Ok(Spool { dir: dir.to_owned(), id_file, is_needed: AtomicBool::new(!id.is_empty()), id })
     }
 
@@ -51,15 +47,13 @@ impl Spool {
 
     /// Prepares the spool for a new import. Files that an import has come to rely on are removed only if `may_clear`.
     pub(super) fn renew(&mut self, may_clear: bool) -> Result<()> {
-        ensure!(
-            may_clear || self.id.is_empty(),
-            "{} belongs to another unfinished import; remove it, or choose another directory with --spool",
-            self.dir.display()
-        );
+        if !may_clear && !self.id.is_empty() {
+            return Err(FileError::SpoolOfOtherImport).in_file(&self.dir);
+        }
         *self.is_needed.get_mut() = false;
         self.id = unique_id();
         let cleared = self.id_file.set_len(0).and_then(|()| self.remove(|name| name != "id"));
-        cleared.with_context(|| format!("the spool {}", self.dir.display()))
+        cleared.in_file(&self.dir)
     }
 
     /// Makes the files outlast this importer, before the target names them.
@@ -67,7 +61,7 @@ impl Spool {
         if !self.is_needed.swap(true, SeqCst) {
             let written =
                 (&self.id_file).write_all(self.id.as_bytes()).and_then(|()| self.id_file.sync_all());
-            written.with_context(|| format!("the spool {}", self.dir.display()))?;
+            written.in_file(&self.dir)?;
         }
         Ok(())
     }
@@ -124,6 +118,10 @@ pub(super) struct Part {
 }
 
 impl Part {
+    pub(super) fn dir(&self) -> &Path {
+        self.stem.parent().unwrap_or(&self.stem)
+    }
+
     pub(super) fn snapshot(&self) -> PathBuf {
         self.path("snapshot")
     }
@@ -132,7 +130,7 @@ impl Part {
         let path = self.path("origin");
         let text = match File::open(&path).and_then(|file| io::read_to_string(file.take(1024))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            text => text.with_context(|| path.display().to_string())?,
+            text => text.in_file(&path)?,
         };
         let mut words = text.split(' ');
         let mut parse = || {
@@ -140,7 +138,7 @@ impl Part {
             let (offset, snapshot_bytes) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
             Some(Origin { replication_id, offset, snapshot_bytes })
         };
-        parse().map(Some).with_context(|| format!("{} is damaged", path.display()))
+        parse().map(Some).ok_or(FileError::SpoolCorrupt).in_file(&path)
     }
 
     pub(super) fn set_origin(&self, origin: &Origin) -> io::Result<()> {

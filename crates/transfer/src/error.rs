@@ -1,0 +1,298 @@
+//! The errors of import and export, and which of them are worth retrying.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_resp::client::{ClientError, DecodeError, ErrorCode, ErrorReply, Interruption};
+use kvorum_tls::TlsError;
+
+use crate::format::ReadError;
+use crate::net::access::{Address, UrlError};
+use crate::report::{counted, quoted};
+
+const FLUSH_HINT: &str = "use --flush to delete all keys in the target and start over";
+const SKIP_HINT: &str = "use --skip-unsupported to import the rest";
+
+/// Why an import or export failed. The message includes the cause and, where there is one, the remedy.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct TransferError(pub(crate) Error);
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error(transparent)]
+    Server(#[from] ServerError),
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error(transparent)]
+    Target(#[from] TargetError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error("invalid source URL: {0}")]
+    Url(#[from] UrlError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// A local failure. Socket errors are [`Error::Client`].
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("a worker thread panicked")]
+    Panicked,
+
+    /// Adds the server's address, and is classified like its cause.
+    #[error("{operation} failed on {address}: {cause}{}", cause.password_hint())]
+    OnServer { operation: String, address: Address, cause: Box<Error> },
+    #[error("{}: {cause}", path.display())]
+    InFile { path: PathBuf, cause: Box<Error> },
+    #[error("snapshot of shard {shard}: {cause}")]
+    InSnapshot { shard: usize, cause: ReadError },
+    #[error("giving up after {timeout:?}: {cause}")]
+    RetriesExhausted { timeout: Duration, cause: Box<Error> },
+    /// The thread that writes to a shard has stopped.
+    #[error(transparent)]
+    Delivery(Arc<Error>),
+    /// Other masters are already streaming, so it is too late to fall back to SCAN.
+    #[error("cannot replicate every master: {0}")]
+    PartialReplication(Box<Error>),
+    /// The import failed after its first write.
+    #[error(
+        "{0}. The import is unfinished: rerun the command to try to resume it, or add --flush to start over. \
+         To abandon it, run FLUSHALL on each shard, then CONFIG SET import-mode no"
+    )]
+    Unfinished(Box<Error>),
+}
+
+/// A problem with a server on either side that a later attempt may not have.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ServerError {
+    #[error("the shard of {0} has no leader")]
+    NoLeader(Address),
+    #[error("not every slot has exactly one master")]
+    SlotsNotCovered,
+    #[error("no data received for {0:?}")]
+    Silent(Duration),
+    #[error("expected an integer in the reply")]
+    ExpectedInteger,
+    #[error("expected a snapshot in the reply")]
+    ExpectedSnapshot,
+    #[error("cannot read the payload: {0}")]
+    UnreadableDump(ReadError),
+}
+
+/// A permanent problem with the side that is being read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SourceError {
+    #[error("the source is the target")]
+    IsTarget,
+    #[error("--replace works only with RDB files; an AOF or a live source requires an empty target")]
+    ReplaceNeedsRdb,
+    #[error("the source contains unsupported data, so nothing was written; {SKIP_HINT}")]
+    CheckFailed,
+    #[error("cannot import {reason} (key {}); {SKIP_HINT}", quoted(key))]
+    Unsupported { reason: String, key: Vec<u8> },
+    #[error("notify-keyspace-events on {address} is \"{flags}\"; add the flags E and A")]
+    NotificationsDisabled { address: Address, flags: String },
+    #[error("expected a bulk string in the reply")]
+    ExpectedDump,
+    #[error("replication stream: {0}")]
+    Stream(ReadError),
+    #[error(
+        "{0} no longer has the writes that the importer missed: it restarted, or its repl-backlog-size is \
+         too small"
+    )]
+    BacklogLost(Address),
+    /// A key may have moved between two streams or snapshots, which are not ordered relative to each other.
+    #[error("slot migration detected on the source; wait for it to finish, then start over")]
+    SlotMigration,
+    #[error("a master of the source cluster was flushed")]
+    MasterFlushed,
+    #[error("the source is still receiving writes")]
+    StillWritten,
+    #[error("the server sent a Valkey snapshot; only Kvorum can be exported")]
+    NotKvorum,
+}
+
+/// A permanent problem with the Kvorum cluster.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TargetError {
+    #[error("no server address given")]
+    NoAddress,
+    #[error("shard {0} has no slots")]
+    NoSlots(usize),
+    #[error(
+        "the target has {}; use --flush to empty it first, or --replace to merge an RDB file into it",
+        counted(*.0, "key")
+    )]
+    NotEmpty(u64),
+    #[error("the target has an unfinished import from another source or --spool ({source_id}); {FLUSH_HINT}")]
+    OtherImport { source_id: String },
+    #[error("the previous import failed and cannot continue ({recorded_reply}); {FLUSH_HINT}")]
+    FailedImport { recorded_reply: String },
+    #[error("import-mode did not take effect on every shard within {0:?}")]
+    ImportModeTimeout(Duration),
+    #[error("source and target differ in {}", counted(*.0, "key"))]
+    Differs(u64),
+}
+
+/// A problem with a local file or directory, whose path [`Context::in_file`] adds.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FileError {
+    #[error("not a regular file")]
+    NotRegular,
+    #[error("file exists; use --replace to overwrite it")]
+    Exists,
+    #[error("modified during the import")]
+    Modified,
+    #[error("no AOF manifest found; specify an RDB file or Redis's appendonlydir")]
+    NoManifest,
+    #[error("multiple AOF manifests found; specify one of them")]
+    MultipleManifests,
+    #[error("manifest exceeds 1 MiB")]
+    ManifestTooLarge,
+    #[error("in use by another import; choose a different directory with --spool")]
+    SpoolLocked,
+    #[error("belongs to another unfinished import; remove it, or choose a different directory with --spool")]
+    SpoolOfOtherImport,
+    #[error("corrupt spool file")]
+    SpoolCorrupt,
+    #[error("part of the replication stream is missing from the spool")]
+    SpoolTruncated,
+    #[error("cannot write the snapshot to disk: {0}")]
+    SnapshotWrite(io::Error),
+}
+
+impl Error {
+    /// Whether another attempt on a new connection may succeed. The command may have run, so callers retry
+    /// only what is idempotent.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Error::OnServer { cause, .. } => cause.is_transient(),
+            Error::Server(_) | Error::Client(ClientError::NotSent(_)) => true,
+            Error::Client(ClientError::UnknownOutcome(cause)) => {
+                !matches!(cause, Interruption::Decode(DecodeError::TooLarge(_) | DecodeError::TooDeep))
+            }
+            Error::Client(ClientError::Rejected(reply)) => matches!(
+                reply.code(),
+                ErrorCode::Busy
+                    | ErrorCode::ClusterDown
+                    | ErrorCode::Loading
+                    | ErrorCode::MasterDown
+                    | ErrorCode::Moved
+                    | ErrorCode::NoMasterLink
+                    | ErrorCode::ReadOnly
+                    | ErrorCode::TryAgain
+                    // From apply.lua: an earlier batch must be resent first.
+                    | ErrorCode::Other(b"IMPORTGAP")
+            ),
+            _ => false,
+        }
+    }
+
+    /// Whether the server rejected the command and would do so again, for example because it is disabled.
+    pub(crate) fn is_permanent_rejection(&self) -> bool {
+        self.reply().is_some() && !self.is_transient()
+    }
+
+    /// The server's error reply, if it sent one.
+    pub(crate) fn reply(&self) -> Option<&ErrorReply> {
+        match self {
+            Error::OnServer { cause, .. } => cause.reply(),
+            Error::Client(error) => error.reply(),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn code(&self) -> Option<ErrorCode<'_>> {
+        self.reply().map(ErrorReply::code)
+    }
+
+    fn password_hint(&self) -> &'static str {
+        match self.code() {
+            Some(ErrorCode::NoAuth) => {
+                " (set KVORUM_SOURCE_PASSWORD for the source, or KVORUM_REQUIREPASS for Kvorum)"
+            }
+            _ => "",
+        }
+    }
+}
+
+impl From<ErrorReply> for Error {
+    fn from(reply: ErrorReply) -> Error {
+        Error::Client(reply.into())
+    }
+}
+
+/// Records where an error occurred.
+pub(crate) trait Context<T> {
+    fn on_server(self, operation: &str, address: &Address) -> Result<T>;
+    fn in_file(self, path: &Path) -> Result<T>;
+}
+
+impl<T, E: Into<Error>> Context<T> for Result<T, E> {
+    fn on_server(self, operation: &str, address: &Address) -> Result<T> {
+        self.map_err(|cause| Error::OnServer {
+            operation: operation.to_owned(),
+            address: address.clone(),
+            cause: Box::new(cause.into()),
+        })
+    }
+
+    fn in_file(self, path: &Path) -> Result<T> {
+        self.map_err(|cause| Error::InFile { path: path.to_owned(), cause: Box::new(cause.into()) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn on_server(cause: impl Into<Error>) -> Error {
+        Err::<(), _>(cause).on_server("PSYNC", &"db:1".parse().unwrap()).unwrap_err()
+    }
+
+    fn replied(message: &str) -> Error {
+        on_server(ErrorReply::new(message.as_bytes()))
+    }
+
+    #[test]
+    fn failovers_and_lost_connections_are_retried() {
+        let replies = ["MOVED 1 db:2", "UNKNOWN timeout", "LOADING", "IMPORTGAP x"].map(replied);
+        let lost = [ClientError::NotSent(io::ErrorKind::TimedOut.into()), Interruption::Closed.into()];
+        for error in replies.into_iter().chain(lost.map(on_server)) {
+            assert!(error.is_transient() && !error.is_permanent_rejection(), "{error}");
+        }
+    }
+
+    #[test]
+    fn other_error_replies_are_permanent() {
+        for error in ["ERR unknown command", "BUSYKEY x", "IMPORTLOST x"].map(replied) {
+            assert!(error.is_permanent_rejection(), "{error}");
+        }
+    }
+
+    #[test]
+    fn fatal_errors_allow_neither_a_retry_nor_a_fallback() {
+        for error in [
+            on_server(FileError::SnapshotWrite(io::ErrorKind::StorageFull.into())),
+            on_server(ClientError::from(DecodeError::TooLarge(1))),
+            Error::RetriesExhausted { timeout: Duration::ZERO, cause: replied("LOADING").into() },
+            Error::PartialReplication(replied("NOPERM").into()),
+            Error::Delivery(replied("OOM").into()),
+        ] {
+            assert!(!error.is_transient() && !error.is_permanent_rejection(), "{error}");
+        }
+    }
+
+    #[test]
+    fn messages_name_the_server_and_the_remedy() {
+        assert_eq!(replied("ERR no").to_string(), "PSYNC failed on db:1: ERR no");
+        assert!(replied("NOAUTH x").to_string().contains("KVORUM_SOURCE_PASSWORD"));
+    }
+}

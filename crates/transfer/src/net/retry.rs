@@ -1,0 +1,37 @@
+//! Paces and bounds the retries after transient errors.
+
+use std::time::{Duration, Instant};
+
+use crate::error::{Error, Result};
+use crate::report::warn;
+
+/// How long a server may be unreachable. An election takes seconds, a restart longer.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A shorter interruption is not worth a warning.
+const WARNING_DELAY: Duration = Duration::from_secs(5);
+
+/// A series of failed attempts.
+#[derive(Default)]
+pub(crate) struct Retry {
+    since: Option<Instant>,
+    has_warned: bool,
+}
+
+impl Retry {
+    /// Pauses before the next attempt, or returns the error if it is permanent or has lasted too long.
+    pub(crate) fn after(&mut self, error: Error) -> Result<()> {
+        let waited = self.since.get_or_insert_with(Instant::now).elapsed();
+        if !error.is_transient() {
+            return Err(error);
+        }
+        if waited > RETRY_TIMEOUT {
+            return Err(Error::RetriesExhausted { timeout: RETRY_TIMEOUT, cause: error.into() });
+        }
+        if waited > WARNING_DELAY && !std::mem::replace(&mut self.has_warned, true) {
+            warn(format_args!("{error}; retrying"));
+        }
+        std::thread::sleep(RETRY_PAUSE);
+        Ok(())
+    }
+}
