@@ -5,6 +5,9 @@ use std::path::Path;
 /// The command for a server that was started by hand, with an unknown file.
 pub(super) const BY_HAND: &str = "kvorum server --config FILE";
 
+/// Reported by a server without a configuration file. It is a placeholder, not a command that can be run.
+pub(super) const FLAGS_ONLY: &str = "kvorum server FLAGS";
+
 /// The command that starts this server again. It has no other flags, because a password may be among them.
 pub(super) fn start_command(env: &dyn Fn(&str) -> Option<String>, pid: u32, file: Option<&Path>) -> String {
     let host = || env("HOSTNAME").unwrap_or_else(|| "NAME".to_owned());
@@ -20,7 +23,7 @@ pub(super) fn start_command(env: &dyn Fn(&str) -> Option<String>, pid: u32, file
     } else {
         let file = file.and_then(|file| std::path::absolute(file).ok());
         file.map_or_else(
-            || "kvorum server FLAGS".to_owned(),
+            || FLAGS_ONLY.to_owned(),
             |file| format!("kvorum server --config '{}'", file.display().to_string().replace('\'', r"'\''")),
         )
     }

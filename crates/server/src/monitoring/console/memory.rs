@@ -2,7 +2,7 @@
 
 use super::incidents::several;
 use super::overview::{ServerRow, ShardRow};
-use super::problems::{Found, Level, Remedy, found, remedy};
+use super::problems::{Found, Level, Remedy, found, redis_cli, remedy};
 use crate::memory::budget::{MIB, memory_for, setting_for};
 use crate::memory::rejections::{OomCause, RECENT};
 use kvorum_node::Occupancy;
@@ -162,8 +162,7 @@ fn raised(bytes: u64) -> u64 {
 }
 
 fn config_set(server: &ServerRow, setting: &str) -> String {
-    let (host, port) = server.address.rsplit_once(':').unwrap_or_default();
-    format!("redis-cli -h {} -p {port} CONFIG SET {setting}", host.trim_matches(['[', ']']))
+    redis_cli(&server.address, &format!("CONFIG SET {setting}"))
 }
 
 #[cfg(test)]

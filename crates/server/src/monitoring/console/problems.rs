@@ -4,6 +4,7 @@
 //! helps, if there is one.
 
 use super::incidents::several;
+use super::launcher::FLAGS_ONLY;
 use super::overview::{ServerRow, ShardRow};
 use crate::settings::cluster::show;
 use kvorum_cluster::{SETTINGS, ServerId, Topology};
@@ -162,7 +163,7 @@ fn leaderless(scene: &Observations<'_>) -> Vec<Found> {
     } else if missing.is_empty() {
         remedies.push(remedy("The replicas elect a leader now. This takes about half a second.", None));
     } else {
-        remedies.push(remedy(
+        remedies.push(restart_remedy(
             format!("A majority of its replicas is missing. Start {} again; it is enough when most replicas are back.", several("server", &missing)),
             scene.servers.iter().find(|server| missing.contains(&server.id)).map(|server| server.start_command.clone()),
         ));
@@ -213,7 +214,7 @@ fn down(scene: &Observations<'_>) -> Vec<Found> {
         } else {
             format!("If it runs, check the machine {host} and its network. If not, start it again. It catches up by itself:")
         };
-        let mut remedies = vec![remedy(text, Some(server.start_command.clone()))];
+        let mut remedies = vec![restart_remedy(text, Some(server.start_command.clone()))];
         if is_served && !was_stopped {
             remedies.push(remedy(
                 "Only if its machine is gone for good, add a new server and remove this one:",
@@ -258,7 +259,7 @@ fn servers(scene: &Observations<'_>) -> Vec<Found> {
                 format!("In ten seconds, {count} took 10 ms or longer. Other commands of the same shard wait for them."),
                 vec![remedy(
                     "See which commands they are, and who sends them:",
-                    Some(format!("redis-cli -p {} slowlog get 10", port_of(port))),
+                    Some(redis_cli(port, "SLOWLOG GET 10")),
                 )],
             ));
         }
@@ -371,7 +372,9 @@ fn transfers(scene: &Observations<'_>) -> Vec<Found> {
     });
     let import = scene.is_importing.then(|| {
         let text = "Finish the cut-over with `kvorum import`. Only if the import is given up:";
-        let remedies = vec![remedy(text, Some("redis-cli CONFIG SET import-mode no".to_owned()))];
+        let local = scene.servers.iter().find(|server| server.id == scene.me);
+        let command = local.map(|server| redis_cli(&server.address, "CONFIG SET import-mode no"));
+        let remedies = vec![remedy(text, command)];
         found(
             Level::Advice,
             "An import is under way".to_owned(),
@@ -386,8 +389,19 @@ fn transfers(scene: &Observations<'_>) -> Vec<Found> {
 /// With fewer slow commands in ten seconds, nothing is wrong.
 const MANY_SLOW: u64 = 10;
 
-fn port_of(address: &str) -> &str {
-    address.rsplit_once(':').map_or("", |(_, port)| port)
+/// The redis-cli invocation that sends `command` to a client address.
+pub(super) fn redis_cli(address: &str, command: &str) -> String {
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    format!("redis-cli -h {} -p {port} {command}", host.trim_matches(['[', ']']))
+}
+
+/// A remedy that restarts a server. Servers do not report their flags, which may contain passwords.
+fn restart_remedy(text: String, command: Option<String>) -> Remedy {
+    if command.as_deref() == Some(FLAGS_ONLY) {
+        remedy(format!("{}. Use the original command line.", text.trim_end_matches([':', '.'])), None)
+    } else {
+        remedy(text, command)
+    }
 }
 
 fn replicas(scene: &Observations<'_>) -> Vec<Found> {
@@ -621,5 +635,13 @@ mod tests {
         assert_eq!(look(&cluster, 200), [(lag.to_owned(), 100)]);
         cluster.0[0].disk_full = true;
         assert_eq!(look(&cluster, 300)[0], (disk.to_owned(), 300));
+    }
+
+    #[test]
+    fn remedies_show_only_commands_that_can_be_pasted() {
+        assert_eq!(redis_cli("[::1]:7101", "PING"), "redis-cli -h ::1 -p 7101 PING");
+        let restart = |command: &str| restart_remedy("Restart it:".to_owned(), Some(command.to_owned()));
+        assert_eq!(restart("systemctl start kvorum").command.as_deref(), Some("systemctl start kvorum"));
+        assert_eq!(restart(FLAGS_ONLY), remedy("Restart it. Use the original command line.", None));
     }
 }
