@@ -123,8 +123,8 @@ pub(crate) fn run() -> ExitCode {
         Command::Clients(args) => clients::run(&args),
         Command::Top(args) => top::run(&args),
         Command::Healthcheck(args) => healthcheck::run(&args),
-        Command::Import(args) => kvorum_transfer::import::run(&args),
-        Command::Export(args) => kvorum_transfer::export::run(&args),
+        Command::Import(args) => kvorum_transfer::import::run(&args).map_err(Into::into),
+        Command::Export(args) => kvorum_transfer::export::run(&args).map_err(Into::into),
         Command::Migrate(args) => migrate::run(&args),
     };
     match done {
