@@ -12,6 +12,7 @@
 
 mod admin;
 mod config;
+mod control;
 mod copies;
 mod data_dir;
 mod defrag;

@@ -3,6 +3,7 @@
 
 use super::STEP_TIMEOUT;
 use crate::config::DOWN_AFTER;
+use crate::control::wire::{NO_LEADER, NOT_LEADER};
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
@@ -34,10 +35,6 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause before such a request is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
-
-/// The definite answers during an election.
-const NO_LEADER: &str = "the meta group has no leader";
-const NOT_LEADER: &str = "this server does not lead the meta group";
 
 const NO_MAJORITY: &str = "no majority of the meta group answered in time";
 

@@ -2,6 +2,7 @@
 //! checksums of its replicas. Announcements and their replies also show that a server is alive.
 
 use crate::config::ANNOUNCE_INTERVAL;
+use crate::control::wire::LEFT;
 use crate::data_dir::running::Running;
 use crate::health::budget::Budgets;
 use crate::health::capacity::{Capacity, Resources, Room};
@@ -33,9 +34,6 @@ const LAST_WORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time-out of an announcement.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(400);
-
-/// The reply to a server that does not belong to the cluster any more.
-const LEFT: &str = "this server has left the cluster";
 
 /// Sends the announcements of this server, and answers those of the others.
 pub(crate) struct Announcements {

@@ -1,0 +1,3 @@
+//! Errors of control-plane requests, and their encoding between servers.
+
+pub(crate) mod wire;
