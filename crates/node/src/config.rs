@@ -3,7 +3,7 @@
 use crate::defrag::Heap;
 use crate::health::budget::DataLimit;
 use crate::health::pool::PoolLimits;
-use crate::peer::versions::Build;
+use crate::version::Build;
 use kvorum_cluster::{Address, Location, Server};
 use kvorum_raft::{AddressBook, Connector, SnapshotConfig, wal::WalConfig};
 use kvorum_tls::PeerTls;

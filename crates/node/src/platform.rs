@@ -4,7 +4,7 @@
 use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::peer::rpc::{GrpcPeerRpc, PeerRpc};
-use crate::shard::clock::{SystemTimeSource, TimeSource};
+use crate::time::{SystemTimeSource, TimeSource};
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, ShardId, ShardMachine};
 use kvorum_raft::disk::{Disk, StdDisk};

@@ -6,7 +6,7 @@ use crate::admin::status::{ClusterStatus, Description};
 use crate::leadership::timeline::TimelineEvent;
 use crate::moves::{MovesStatus, Question, ReshardPlan, ReshardRequest};
 use crate::peer::endpoint::endpoint;
-use crate::peer::versions::Build;
+use crate::version::Build;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;

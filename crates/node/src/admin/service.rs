@@ -7,7 +7,7 @@ use crate::admin::status::{ClusterStatus, cluster_status};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
 use crate::node::Node;
 use crate::peer::rpc::{Answer, Call};
-use crate::peer::versions::Build;
+use crate::version::Build;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
     BASE_LEVEL, Create, Durability, Feature, FeatureLevel, MetaCommand, MetaMachine, Mode, ServerId, ShardId,

@@ -4,7 +4,7 @@ use crate::admin::client::AdminClient;
 use crate::data_dir::set_aside::FormerPlace;
 use crate::local::REMOVED;
 use crate::node::Node;
-use crate::peer::versions::{Build, level_from, upgrade_notice};
+use crate::version::{Build, level_from, upgrade_notice};
 use kvorum_cluster::level::base_level;
 use kvorum_cluster::{
     Address, BASE_LEVEL, Durability, Location, Mode, NewServer, ParseAddressError, ServerId, ServerState,

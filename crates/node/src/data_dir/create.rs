@@ -6,11 +6,12 @@
 
 use crate::data_dir::atomic_file::write_durably;
 use crate::data_dir::identity::{Identity, Membership};
+use crate::data_dir::layout::META_GROUP;
 use crate::data_dir::running::Running;
 use crate::data_dir::secured;
 use crate::data_dir::topology::TopologyFile;
 use crate::membership::members;
-use crate::membership::meta::{self, META_GROUP};
+use crate::membership::meta;
 use crate::platform::boot_id;
 use crate::shard::state;
 use futures::future::BoxFuture;

@@ -4,6 +4,7 @@ pub(crate) mod applying;
 mod atomic_file;
 pub(crate) mod create;
 pub(crate) mod identity;
+pub(crate) mod layout;
 pub(crate) mod old_formats;
 pub(crate) mod running;
 pub(crate) mod secured;

@@ -1,7 +1,7 @@
 //! Follows the Raft status of each replica on this server: publishes the shard's leader in the view, and requests a new
 //! replica for one that has failed.
 
-use crate::admin::recover::DIVERGED;
+use crate::data_dir::layout::DIVERGED;
 use crate::local::LocalServer;
 use crate::local::lifecycle::Lifecycle;
 use crate::local::shards::Shards;

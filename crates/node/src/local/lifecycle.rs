@@ -1,11 +1,11 @@
 //! Spawns the background tasks of a server, and ends the server: on request, after a failure, or because its data
 //! directory cannot be trusted.
 
+use crate::data_dir::layout::META_GROUP;
 use crate::data_dir::running::Running;
 use crate::data_dir::set_aside::{self, FormerPlace, Rejoin};
 use crate::error::Failure;
 use crate::local::LocalServer;
-use crate::membership::meta::META_GROUP;
 use kvorum_raft::wal::Wal;
 use kvorum_raft::{GroupId, Host};
 use parking_lot::Mutex;

@@ -18,9 +18,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tracing::{error, info, warn};
 
-/// The meta group's number. The groups of shards are numbered from 1.
-pub(crate) const META_GROUP: u64 = 0;
-
 /// Size limit of a snapshot, far above the size of the largest topology.
 const SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
 

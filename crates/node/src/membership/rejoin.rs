@@ -19,7 +19,7 @@ use crate::membership::changes::MetaChanges;
 use crate::membership::serving::Serving;
 use crate::peer::liveness::Peers;
 use crate::peer::rpc::{ANY_SERVER, Answer, Call, PeerRpc};
-use crate::peer::versions::Build;
+use crate::version::Build;
 use kvorum_cluster::spread::{self, Step};
 use kvorum_cluster::{MetaCommand, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;

@@ -7,7 +7,7 @@ use crate::health::budget::Budgets;
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::peer::rpc::{Answer, Call, PeerRpc};
-use crate::peer::versions::Build;
+use crate::version::Build;
 use kvorum_cluster::recount::{self, Recount};
 use kvorum_cluster::{BASE_LEVEL, MAX_MEMORY, Server, ServerId, Shard, Topology};
 use kvorum_proto::admin as rpc;

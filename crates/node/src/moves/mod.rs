@@ -27,6 +27,7 @@ use crate::membership::changes::MetaChanges;
 use crate::peer::liveness::Peers;
 use crate::peer::rpc::{Answer, Call};
 use crate::shard::Shard;
+use crate::shard::load::Load;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{AbortHandle, BoxFuture, abortable};
@@ -56,22 +57,6 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long a server waits for a topology that another one has.
 const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The load of some slots.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub struct Load {
-    /// Their number.
-    pub slots: u64,
-    /// Their keys.
-    pub keys: u64,
-    /// Accounted bytes.
-    pub bytes: u64,
-    /// Commands that the leader has run; in a plan, per second.
-    pub commands: u64,
-    /// The part of `bytes` that the policy may evict, estimated from the share of such keys in each slot.
-    #[serde(default)]
-    pub evictable: u64,
-}
 
 /// How far a move is, in accounted bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]

@@ -124,20 +124,6 @@ pub struct MovesStatus {
     pub leaderless: Vec<ShardId>,
 }
 
-impl std::ops::Add for Load {
-    type Output = Load;
-
-    fn add(self, other: Load) -> Load {
-        Load {
-            slots: self.slots + other.slots,
-            keys: self.keys + other.keys,
-            bytes: self.bytes + other.bytes,
-            commands: self.commands + other.commands,
-            evictable: self.evictable + other.evictable,
-        }
-    }
-}
-
 impl Moves {
     pub(crate) async fn reshard(self: &Arc<Self>, request: ReshardRequest) -> Result<ReshardPlan, String> {
         let moves = Arc::clone(self);

@@ -2,6 +2,7 @@
 
 use super::Node;
 use crate::config::NodeConfig;
+use crate::data_dir::layout::META_GROUP;
 use crate::defrag::DefragStats;
 use crate::error::Failure;
 use crate::health::budget::{DataLimit, MeasuredMemory};
@@ -10,7 +11,6 @@ use crate::health::{metrics, redundancy};
 use crate::leadership::timeline::{Peer, TimelineEvent};
 use crate::leadership::transfer::{LeaderTransferError, TransferReason};
 use crate::local::ServerIdentity;
-use crate::membership::meta::META_GROUP;
 use crate::membership::users::UsersError;
 use crate::moves::{ReshardPlan, ReshardRequest};
 use crate::peer::console::AnswersConsole;
@@ -18,9 +18,9 @@ use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, Runs
 use crate::peer::publish::Publication;
 use crate::peer::relay::ClientAddresses;
 use crate::peer::rpc::CallError;
-use crate::peer::versions::Build;
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
+use crate::version::Build;
 use futures::future::BoxFuture;
 use kvorum_cluster::spread::{self, BlockedLeave};
 use kvorum_cluster::{ReplicaId, ServerId, ShardId, Shortage, Topology, UserChanges, View};

@@ -2,6 +2,7 @@
 
 use super::Node;
 use crate::data_dir::identity::{IdentityError, Membership};
+use crate::data_dir::layout::META_GROUP;
 use crate::data_dir::secured;
 use crate::error::StartError;
 use crate::health::log::LogWatcher;
@@ -10,7 +11,7 @@ use crate::leadership::follow::LeaderFollower;
 use crate::leadership::full_disk::FullDiskTransfers;
 use crate::membership::creation::{Creation, found};
 use crate::membership::groups::GroupMembers;
-use crate::membership::meta::{META_GROUP, MetaDriver, MetaReplica};
+use crate::membership::meta::{MetaDriver, MetaReplica};
 use crate::membership::rejoin::Rejoins;
 use crate::membership::replicas::LocalReplicas;
 use crate::membership::servers::ServerSteps;

@@ -11,5 +11,4 @@ pub(crate) mod liveness;
 pub(crate) mod publish;
 pub(crate) mod relay;
 pub(crate) mod rpc;
-pub(crate) mod versions;
 pub(crate) mod wait;

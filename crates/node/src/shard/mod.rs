@@ -6,6 +6,7 @@ pub(crate) mod clock;
 pub(crate) mod copy;
 pub(crate) mod follower_reads;
 pub(crate) mod large_writes;
+pub(crate) mod load;
 pub(crate) mod lock;
 pub(crate) mod memory;
 mod moves;

@@ -3,7 +3,7 @@
 use super::Shard;
 use super::proposer::steps::{Control, Pause, StepError, Steps};
 use crate::health::staging::Handovers;
-use crate::moves::Load;
+use crate::shard::load::Load;
 use bytes::Bytes;
 use kvorum_cluster::{MoveState, SlotSet, Step};
 use kvorum_keyspace::{Keyspace, Slot};

@@ -12,10 +12,11 @@
 use crate::config::NodeConfig;
 use crate::data_dir::create::{NewDirectory, WriteError};
 use crate::data_dir::identity::{Identity, random_hex};
+use crate::data_dir::layout::{DIVERGED, META_GROUP};
 use crate::data_dir::old_formats::OldData;
 use crate::data_dir::running::LastNotes;
 use crate::data_dir::set_aside::ASIDE;
-use crate::membership::meta::{self, META_GROUP};
+use crate::membership::meta;
 use futures::future::BoxFuture;
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
@@ -34,10 +35,6 @@ use std::sync::Arc;
 mod copies;
 #[cfg(test)]
 mod tests;
-
-/// Folder in a data directory for copies of replicas that have acknowledged writes which their shards lack. It has the layout of a data
-/// directory, and no server removes it.
-pub(crate) const DIVERGED: &str = "diverged";
 
 /// An entry of a shard's log that the new cluster does not get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

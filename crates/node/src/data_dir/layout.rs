@@ -1,0 +1,8 @@
+//! Names and numbers that are fixed by the layout of a data directory.
+
+/// The meta group's number. The groups of shards are numbered from 1.
+pub(crate) const META_GROUP: u64 = 0;
+
+/// The subdirectory for copies of replicas with acknowledged writes that their shards lack. It has the layout
+/// of a data directory, and no server deletes it.
+pub(crate) const DIVERGED: &str = "diverged";
