@@ -61,7 +61,7 @@ pub struct ShardCut {
 
 /// The parts of a server that a backup uses.
 #[derive(Clone)]
-pub(super) struct Here {
+pub(super) struct BackupContext {
     pub(super) local: Arc<LocalServer>,
     pub(super) views: Arc<Views>,
     pub(super) shards: Arc<Shards>,
@@ -103,16 +103,16 @@ fn unavailable(why: impl ToString) -> Status {
 }
 
 /// Makes one attempt at a backup.
-pub(super) fn backup(here: Here) -> Parts {
+pub(super) fn backup(context: BackupContext) -> Parts {
     parts_of(async move |parts| {
-        let view = here
+        let view = context
             .views
             .current()
             .ok_or_else(|| Status::failed_precondition("this server belongs to no cluster"))?;
-        let opening = view.topology.shards.iter().map(|shard| Leader::open(&here, &view, shard));
+        let opening = view.topology.shards.iter().map(|shard| Leader::open(&context, &view, shard));
         let mut leaders = try_join_all(opening).await?;
         try_join_all(leaders.iter_mut().map(Leader::step)).await?;
-        let at_ms = here.local.wall_ms();
+        let at_ms = context.local.wall_ms();
         let cuts = try_join_all(leaders.iter_mut().map(Leader::step)).await?;
         let shards = cuts.iter().map(|cut| serde_json::from_slice(cut)).collect::<Result<_, _>>();
         let shards: Vec<ShardCut> = shards.map_err(|error| Status::internal(error.to_string()))?;
@@ -152,7 +152,7 @@ struct Leader {
 
 impl Leader {
     /// Takes the first step, so that no connection has to be made while shards are held.
-    async fn open(here: &Here, view: &View, shard: &Shard) -> Result<Leader, Status> {
+    async fn open(context: &BackupContext, view: &View, shard: &Shard) -> Result<Leader, Status> {
         let server = view.leader(shard).and_then(|leader| view.topology.server(leader.server));
         let server = server.ok_or_else(|| unavailable(format!("shard {} has no leader", shard.id)))?;
         let (steps, requests) = mpsc::channel(1);
@@ -160,10 +160,10 @@ impl Leader {
             rpc::CopyRequest { cluster_id: view.topology.cluster_id.clone(), shard: shard.id.0.into() };
         let _ = steps.send(first).await;
         let requests = ReceiverStream::new(requests);
-        let parts = if here.local.identity().server_id == Some(server.id) {
-            copy(here.clone(), requests.boxed())
+        let parts = if context.local.identity().server_id == Some(server.id) {
+            copy(context.clone(), requests.boxed())
         } else {
-            let config = here.local.config();
+            let config = context.local.config();
             let opening = async {
                 let client =
                     AdminClient::connect_by(&config.connector(CALL_TIMEOUT), &config.address_of(server))
@@ -210,13 +210,13 @@ fn failure(shard: ShardId, server: ServerId, status: &Status) -> Status {
 }
 
 /// Takes the steps of a leader, one for each request.
-pub(super) fn copy(here: Here, mut requests: BoxStream<'static, rpc::CopyRequest>) -> Parts {
+pub(super) fn copy(context: BackupContext, mut requests: BoxStream<'static, rpc::CopyRequest>) -> Parts {
     parts_of(async move |parts| {
         let given_up = || unavailable("the backup was given up");
         let first = requests.next().await.ok_or_else(given_up)?;
-        let is_own = here.local.cluster_id().as_deref() == Some(&*first.cluster_id);
+        let is_own = context.local.cluster_id().as_deref() == Some(&*first.cluster_id);
         let shard =
-            u16::try_from(first.shard).ok().filter(|_| is_own).and_then(|id| here.shards.get(ShardId(id)));
+            u16::try_from(first.shard).ok().filter(|_| is_own).and_then(|id| context.shards.get(ShardId(id)));
         let shard =
             shard.filter(|shard| shard.serves()).ok_or_else(|| unavailable("the server does not lead it"))?;
         send(&parts, Bytes::new()).await?;

@@ -4,7 +4,7 @@ use super::backup::Parts;
 use super::{CALL_TIMEOUT, CreateCluster, Created};
 use crate::admin::status::{ClusterStatus, Description};
 use crate::leadership::timeline::TimelineEvent;
-use crate::moves::{MovesStatus, Question, ReshardPlan, ReshardRequest};
+use crate::moves::{MigrationRequest, MovesStatus, ReshardPlan, ReshardRequest};
 use crate::peer::endpoint::endpoint;
 use crate::version::Build;
 use bytes::Bytes;
@@ -263,7 +263,7 @@ impl AdminClient {
     /// # Errors
     /// [`AdminError::Refused`] with the reason.
     pub fn reshard(&mut self, request: ReshardRequest) -> BoxFuture<'_, Result<ReshardPlan, AdminError>> {
-        Box::pin(self.ask_moves(Question::Reshard(request)))
+        Box::pin(self.ask_moves(MigrationRequest::Reshard(request)))
     }
 
     /// The moves of slots, and how far they are. With `cancels`, all of them are cancelled first.
@@ -271,12 +271,12 @@ impl AdminClient {
     /// # Errors
     /// [`AdminError::Refused`] with the reason.
     pub fn moves(&mut self, cancels: bool) -> BoxFuture<'_, Result<MovesStatus, AdminError>> {
-        Box::pin(self.ask_moves(Question::Status { cancels }))
+        Box::pin(self.ask_moves(MigrationRequest::Status { cancels }))
     }
 
     async fn ask_moves<T: serde::de::DeserializeOwned>(
         &mut self,
-        question: Question,
+        question: MigrationRequest,
     ) -> Result<T, AdminError> {
         let reply =
             self.client.r#move(question.request(String::new(), Bytes::new())).await.map_err(|status| {

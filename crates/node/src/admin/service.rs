@@ -1,7 +1,7 @@
 //! The admin service: answers the requests of operators and of other servers, creates a cluster, and takes new servers in.
 
 use super::CALL_TIMEOUT;
-use super::backup::{self, Here, Parts};
+use super::backup::{self, BackupContext, Parts};
 use crate::admin::client::AdminClient;
 use crate::admin::status::{ClusterStatus, cluster_status};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
@@ -38,9 +38,9 @@ impl AdminService {
         AdminServer::new(self).max_decoding_message_size(kvorum_cluster::CHUNKED_BYTES_MAX as usize)
     }
 
-    fn here(&self) -> Here {
+    fn backup_context(&self) -> BackupContext {
         let parts = &self.node.0;
-        Here { local: parts.local.clone(), views: parts.views.clone(), shards: parts.shards.clone() }
+        BackupContext { local: parts.local.clone(), views: parts.views.clone(), shards: parts.shards.clone() }
     }
 
     /// Opens connections to other servers.
@@ -160,7 +160,7 @@ impl AdminService {
 
     /// Adds a new server to the cluster. Every step can be repeated, because the topology recognises the server by the
     /// identity of its data directory.
-    async fn take_in(&self, request: rpc::JoinRequest) -> Result<ServerId, String> {
+    async fn add_server(&self, request: rpc::JoinRequest) -> Result<ServerId, String> {
         let view = self.node.view().ok_or("this server belongs to no cluster")?;
         let cluster_id = view.topology.cluster_id.clone();
         let mut client = AdminClient::connect_by(&self.connector(), &request.addr)
@@ -212,13 +212,13 @@ impl Admin for AdminService {
     type CopyStream = Parts;
 
     async fn backup(&self, request: Request<rpc::BackupRequest>) -> Result<Response<Parts>, Status> {
-        log_act(&request);
-        Ok(Response::new(backup::backup(self.here())))
+        log_request(&request);
+        Ok(Response::new(backup::backup(self.backup_context())))
     }
 
     async fn copy(&self, requests: Request<Streaming<rpc::CopyRequest>>) -> Result<Response<Parts>, Status> {
         let requests = tokio_stream::StreamExt::map_while(requests.into_inner(), Result::ok);
-        Ok(Response::new(backup::copy(self.here(), Box::pin(requests))))
+        Ok(Response::new(backup::copy(self.backup_context(), Box::pin(requests))))
     }
 
     async fn describe(
@@ -232,7 +232,7 @@ impl Admin for AdminService {
         &self,
         request: Request<rpc::CreateRequest>,
     ) -> Result<Response<rpc::CreateReply>, Status> {
-        log_act(&request);
+        log_request(&request);
         let reply = self.form_cluster(request.into_inner()).await;
         Ok(Response::new(reply.map_err(Status::failed_precondition)?))
     }
@@ -270,7 +270,7 @@ impl Admin for AdminService {
         request: Request<rpc::TransferRequest>,
     ) -> Result<Response<rpc::TransferReply>, Status> {
         if request.get_ref().cluster_id.is_empty() {
-            log_act(&request);
+            log_request(&request);
         }
         let reply = self.node.0.transfers.answer_transfer(request.into_inner()).await;
         Ok(Response::new(reply.map_err(|error| Status::failed_precondition(error.to_string()))?))
@@ -329,7 +329,7 @@ impl Admin for AdminService {
         &self,
         request: Request<rpc::TrustLogRequest>,
     ) -> Result<Response<rpc::TrustLogReply>, Status> {
-        log_act(&request);
+        log_request(&request);
         let rpc::TrustLogRequest { shard, by } = request.into_inner();
         let shard = shard.map(u16::try_from).transpose();
         let shard = shard.map_err(|_| Status::invalid_argument("there is no such shard"))?.map(ShardId);
@@ -342,7 +342,7 @@ impl Admin for AdminService {
         request: Request<rpc::ChangeRequest>,
     ) -> Result<Response<rpc::ChangeReply>, Status> {
         if request.get_ref().from_server == 0 {
-            log_act(&request);
+            log_request(&request);
         }
         let request = request.into_inner();
         let reply = match request.change {
@@ -354,8 +354,8 @@ impl Admin for AdminService {
     }
 
     async fn join(&self, request: Request<rpc::JoinRequest>) -> Result<Response<rpc::JoinReply>, Status> {
-        log_act(&request);
-        let server = self.take_in(request.into_inner()).await.map_err(Status::failed_precondition)?;
+        log_request(&request);
+        let server = self.add_server(request.into_inner()).await.map_err(Status::failed_precondition)?;
         Ok(Response::new(rpc::JoinReply { server: server.0 }))
     }
 
@@ -365,7 +365,7 @@ impl Admin for AdminService {
     ) -> Result<Response<rpc::SecureReply>, Status> {
         let step = request.get_ref().step();
         if step == rpc::secure_request::Step::Unspecified {
-            log_act(&request);
+            log_request(&request);
         }
         super::secure::secure(self.node.config(), &self.node.0.views, step)
             .await
@@ -457,7 +457,7 @@ impl Node {
 }
 
 /// Logs the request of an operator. The peer port knows no users, so the address stands for one.
-fn log_act(request: &Request<impl std::fmt::Debug>) {
+fn log_request(request: &Request<impl std::fmt::Debug>) {
     let from = request.remote_addr().map(tracing::field::display);
     info!(from, request = ?request.get_ref(), "administrative request");
 }

@@ -4,7 +4,7 @@
 //! from their announcements, so it misses what was written there since the last one.
 
 use super::room::{NoRoom, Room};
-use super::stream::Stop;
+use super::stream::AttemptError;
 use super::{Moves, TURN};
 use crate::shard::Shard;
 use kvorum_cluster::{Feature, FeatureLevel, SlotMove};
@@ -35,7 +35,7 @@ impl Moves {
     }
 
     /// Returns when the slots do not fit any more.
-    pub(super) async fn watch_room(&self, source: &Shard, wanted: &SlotMove) -> Stop {
+    pub(super) async fn watch_room(&self, source: &Shard, wanted: &SlotMove) -> AttemptError {
         loop {
             sleep(TURN).await;
             if let Err(error) = self.check_room(source, wanted) {

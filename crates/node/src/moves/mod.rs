@@ -73,7 +73,7 @@ pub struct Progress {
 /// The content of a `MoveRequest`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Question {
+pub(crate) enum MigrationRequest {
     /// To a target's leader. The answer is its last move after the steps, or why it has no room.
     Steps { shard: ShardId, steps: Vec<Step> },
     /// To a leader. The answer has keys, bytes and commands per second of each slot. Commands are counted for `window`.
@@ -93,10 +93,10 @@ pub(crate) enum Question {
     Status { cancels: bool },
 }
 
-/// The answer to [`Question::Steps`].
-type Stepped = Result<Option<MoveState>, String>;
+/// The answer to [`MigrationRequest::Steps`].
+type StepResponse = Result<Option<MoveState>, String>;
 
-impl Question {
+impl MigrationRequest {
     pub(crate) fn request(&self, cluster_id: String, piece: Bytes) -> rpc::MoveRequest {
         rpc::MoveRequest { cluster_id, json: json(self), piece }
     }
@@ -119,7 +119,7 @@ pub(crate) struct Moves {
 
 /// The work of a leader for a move.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Duty {
+struct MigrationTask {
     shard: ShardId,
     term: u64,
     id: u64,
@@ -128,26 +128,27 @@ struct Duty {
 }
 
 impl Moves {
-    /// Runs the duties of the shards that this server leads. One ends with its term.
+    /// Runs the tasks of the shards that this server leads. One ends with its term.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut views = self.views.subscribe();
-        let (mut running, mut work) = (BTreeMap::<Duty, AbortHandle>::new(), FuturesUnordered::new());
+        let (mut running, mut work) =
+            (BTreeMap::<MigrationTask, AbortHandle>::new(), FuturesUnordered::new());
         loop {
             let view = views.borrow_and_update().clone();
             let moves = view.as_ref().map(|view| &view.topology.moves).filter(|moves| moves.last > 0);
             let led = moves
                 .into_iter()
                 .flat_map(|moves| self.shards.led().into_iter().map(move |shard| (moves, shard)));
-            let duties: BTreeMap<Duty, Shard> =
-                led.filter_map(|(moves, shard)| Some((duty(moves, &shard)?, shard))).collect();
+            let tasks: BTreeMap<MigrationTask, Shard> =
+                led.filter_map(|(moves, shard)| Some((task_of(moves, &shard)?, shard))).collect();
             running
-                .extract_if(.., |duty, _| !duties.contains_key(duty))
+                .extract_if(.., |task, _| !tasks.contains_key(task))
                 .for_each(|(_, handle)| handle.abort());
             // The work of a shard must be dropped before its next one begins.
             if work.len() == running.len() {
-                for (duty, shard) in duties {
-                    running.entry(duty).or_insert_with(|| {
-                        let (future, handle) = abortable(self.fulfil(duty, shard));
+                for (task, shard) in tasks {
+                    running.entry(task).or_insert_with(|| {
+                        let (future, handle) = abortable(self.run_task(task, shard));
                         work.push(future);
                         handle
                     });
@@ -156,23 +157,23 @@ impl Moves {
             let is_quiet = moves.is_none_or(|moves| moves.queue.is_empty());
             tokio::select! {
                 biased;
-                Some(ended) = work.next() => ended.into_iter().for_each(|duty| _ = running.remove(&duty)),
+                Some(ended) = work.next() => ended.into_iter().for_each(|task| _ = running.remove(&task)),
                 _ = views.changed() => {}
                 () = sleep(if is_quiet { QUIET_TURN } else { TURN }) => {}
             }
         }
     }
 
-    fn fulfil(self: &Arc<Self>, duty: Duty, shard: Shard) -> BoxFuture<'static, Duty> {
+    fn run_task(self: &Arc<Self>, task: MigrationTask, shard: Shard) -> BoxFuture<'static, MigrationTask> {
         let moves = Arc::clone(self);
         Box::pin(async move {
-            if duty.is_source {
-                moves.drive(&shard, duty.id).await;
+            if task.is_source {
+                moves.drive(&shard, task.id).await;
             } else {
-                let _ = shard.take_steps(vec![Step::Discard { id: duty.id }], Bytes::new()).await;
+                let _ = shard.take_steps(vec![Step::Discard { id: task.id }], Bytes::new()).await;
             }
             sleep(RETRY_PAUSE).await;
-            duty
+            task
         })
     }
 
@@ -192,16 +193,16 @@ impl Moves {
                     .ok_or_else(|| format!("shard {id} has no leader"))
             };
             let json = match question {
-                Question::Steps { shard, steps } => {
+                MigrationRequest::Steps { shard, steps } => {
                     json(&self.receive(&led(shard)?, steps, request.piece).await?)
                 }
-                Question::Loads { shard, slots, window, with_evictable } => {
+                MigrationRequest::Loads { shard, slots, window, with_evictable } => {
                     let loads = loads(&led(shard)?, &slots, window).await;
                     json(&Vec::from_iter(loads.iter().map(|load| &load[..3 + usize::from(with_evictable)])))
                 }
-                Question::Progress { shard } => json(&self.progress_of(&led(shard)?)?),
-                Question::Reshard(request) => json(&self.reshard(request).await?),
-                Question::Status { cancels } => json(&self.status(cancels).await?),
+                MigrationRequest::Progress { shard } => json(&self.progress_of(&led(shard)?)?),
+                MigrationRequest::Reshard(request) => json(&self.reshard(request).await?),
+                MigrationRequest::Status { cancels } => json(&self.status(cancels).await?),
             };
             Ok(rpc::MoveReply { json })
         })
@@ -226,7 +227,7 @@ impl Moves {
     async fn ask<T: DeserializeOwned>(
         self: &Arc<Self>,
         shard: ShardId,
-        question: &Question,
+        question: &MigrationRequest,
         piece: Bytes,
     ) -> Result<T, String> {
         let view = self.view()?;
@@ -238,7 +239,11 @@ impl Moves {
             self.answer(request).await?
         } else {
             let limit = ASK_TIMEOUT
-                + if let Question::Loads { window, .. } = question { *window } else { Duration::ZERO };
+                + if let MigrationRequest::Loads { window, .. } = question {
+                    *window
+                } else {
+                    Duration::ZERO
+                };
             match self.peers.rpc().call(server.id, &server.peer_addr(), Call::Move(request), limit).await? {
                 Answer::Move(reply) => reply,
                 _ => return Err("an answer to another question".to_owned()),
@@ -270,14 +275,14 @@ impl Moves {
     }
 }
 
-fn duty(moves: &kvorum_cluster::Moves, shard: &Shard) -> Option<Duty> {
-    let duty = |id, is_source| Duty { shard: shard.id(), term: shard.status().term, id, is_source };
+fn task_of(moves: &kvorum_cluster::Moves, shard: &Shard) -> Option<MigrationTask> {
+    let task = |id, is_source| MigrationTask { shard: shard.id(), term: shard.status().term, id, is_source };
     if let Some(running) = moves.running_on(shard.id()) {
-        return (running.transfer.source == shard.id()).then(|| duty(running.id, true));
+        return (running.transfer.source == shard.id()).then(|| task(running.id, true));
     }
     // The meta group has recorded the end, so the source's log has decided it.
     let last = shard.last_move().filter(|last| matches!(last.phase, Phase::Receiving { .. }))?;
-    (last.id <= moves.last && moves.queued(last.id).is_none()).then(|| duty(last.id, false))
+    (last.id <= moves.last && moves.queued(last.id).is_none()).then(|| task(last.id, false))
 }
 
 async fn loads(shard: &Shard, slots: &SlotSet, window: Duration) -> Vec<[u64; 4]> {

@@ -3,7 +3,7 @@
 //! Contract: a request that is refused has changed nothing. Once its moves are queued, no part of it depends on the one who asked.
 
 use super::planner::{Draft, Loads, Planner};
-use super::{Load, Moves, Progress, Question, RETRY_PAUSE};
+use super::{Load, MigrationRequest, Moves, Progress, RETRY_PAUSE};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use kvorum_cluster::{
@@ -171,7 +171,8 @@ impl Moves {
         let deadline = Instant::now() + ELECTION_TIMEOUT;
         let parts = topology.shards.iter().map(|shard| (shard.id, slots.within(&shard.slots)));
         let asking = parts.filter(|(_, slots)| !slots.is_empty()).map(async |(shard, slots)| {
-            let question = Question::Loads { shard, slots: slots.clone(), window, with_evictable: true };
+            let question =
+                MigrationRequest::Loads { shard, slots: slots.clone(), window, with_evictable: true };
             loop {
                 match self.ask::<Vec<Vec<u64>>>(shard, &question, Bytes::new()).await {
                     Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
@@ -209,7 +210,11 @@ impl Moves {
         let asking = sources.into_iter().map(async |shard| {
             timeout(
                 PROGRESS_TIMEOUT,
-                self.ask::<BTreeMap<u64, Progress>>(shard, &Question::Progress { shard }, Bytes::new()),
+                self.ask::<BTreeMap<u64, Progress>>(
+                    shard,
+                    &MigrationRequest::Progress { shard },
+                    Bytes::new(),
+                ),
             )
             .await
         });

@@ -4,10 +4,10 @@
 //! ignores a piece that is not its next one.
 
 use super::backlog::BacklogMemory;
-use super::stream::Stop;
+use super::stream::AttemptError;
 use super::throttle::{MAX_HOLD, RedoOffsets, Throttle};
 use super::window::{MAX_PIECES, Window};
-use super::{Moves, Question, RETRY_PAUSE, Stepped, TURN};
+use super::{MigrationRequest, Moves, RETRY_PAUSE, StepResponse, TURN};
 use crate::shard::Shard;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -80,7 +80,7 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Sends pieces until the attempt fails.
-    pub(super) async fn run(&self, mut pieces: mpsc::Receiver<Outgoing>) -> Stop {
+    pub(super) async fn run(&self, mut pieces: mpsc::Receiver<Outgoing>) -> AttemptError {
         let mut unconfirmed = VecDeque::<Outgoing>::new();
         let mut requests = FuturesOrdered::new();
         let mut stalled_at = None;
@@ -174,23 +174,27 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Sends a piece once. Returns whether the target has it. The result is valid if it has all earlier ones.
-    async fn deliver(&self, Outgoing { bytes, end }: Outgoing) -> Result<bool, Stop> {
+    async fn deliver(&self, Outgoing { bytes, end }: Outgoing) -> Result<bool, AttemptError> {
         let id = self.wanted.id;
         let attempt = self.attempt;
         let shard = self.wanted.transfer.target;
         let piece = end.pieces - 1;
         let mut steps = Vec::from_iter((piece == 0).then(|| self.begin.clone()));
         steps.push(Step::Stage { id, attempt, piece });
-        let stepped = match self.moves.ask::<Stepped>(shard, &Question::Steps { shard, steps }, bytes).await {
+        let stepped = match self
+            .moves
+            .ask::<StepResponse>(shard, &MigrationRequest::Steps { shard, steps }, bytes)
+            .await
+        {
             Ok(stepped) => stepped,
             Err(why) => {
                 debug!(id, why, "a piece is sent again");
                 return Ok(false);
             }
         };
-        match stepped.map_err(Stop::Refused)? {
+        match stepped.map_err(AttemptError::Refused)? {
             Some(last) if (last.id, last.attempt) > (id, attempt) => {
-                Err(Stop::Displaced("a later attempt has begun".to_owned()))
+                Err(AttemptError::Displaced("a later attempt has begun".to_owned()))
             }
             Some(MoveState {
                 phase: Phase::Receiving { pieces, .. },
@@ -199,9 +203,9 @@ impl<'a> Pipeline<'a> {
                 ..
             }) if (its_id, its_attempt) == (id, attempt) => Ok(pieces > piece),
             Some(MoveState { phase: Phase::Refused(why), id: its_id, .. }) if its_id == id => {
-                Err(Stop::rejected(why))
+                Err(AttemptError::rejected(why))
             }
-            last => Err(Stop::Interrupted(format!("the target expects something else: {last:?}"))),
+            last => Err(AttemptError::Interrupted(format!("the target expects something else: {last:?}"))),
         }
     }
 }

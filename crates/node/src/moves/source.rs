@@ -1,7 +1,7 @@
 //! The leader of a source: takes a move from the state that the log has to its end.
 
-use super::stream::{Stop, Stream};
-use super::{Moves, Question, RETRY_PAUSE, Stepped};
+use super::stream::{AttemptError, Stream};
+use super::{MigrationRequest, Moves, RETRY_PAUSE, StepResponse};
 use crate::shard::Shard;
 use bytes::Bytes;
 use kvorum_cluster::{MetaCommand, MoveEnd, MoveState, Phase, SlotMove, Step, Topology};
@@ -56,22 +56,26 @@ impl Moves {
                         () = self.until(is_cancelled) => Ok(()),
                         sent = Stream::send(self, shard, &wanted) => sent,
                     };
-                    interruptions +=
-                        usize::from(matches!(sent, Err(Stop::Interrupted(_) | Stop::Conflict(_))));
+                    interruptions += usize::from(matches!(
+                        sent,
+                        Err(AttemptError::Interrupted(_) | AttemptError::Conflict(_))
+                    ));
                     match sent {
                         Ok(()) => Ok(()),
-                        Err(Stop::Interrupted(why)) if interruptions < ATTEMPTS => {
+                        Err(AttemptError::Interrupted(why)) if interruptions < ATTEMPTS => {
                             info!(id, why, "a move of slots begins again");
                             Ok(())
                         }
-                        Err(Stop::Conflict(why)) if interruptions < ATTEMPTS => {
+                        Err(AttemptError::Conflict(why)) if interruptions < ATTEMPTS => {
                             sleep(DEPLOYMENT_PAUSE).await;
                             Err(why)
                         }
-                        Err(Stop::Refused(why) | Stop::Conflict(why) | Stop::Interrupted(why)) => {
-                            undo(MoveEnd::Failed(why)).await
-                        }
-                        Err(Stop::Displaced(why)) => Err(why),
+                        Err(
+                            AttemptError::Refused(why)
+                            | AttemptError::Conflict(why)
+                            | AttemptError::Interrupted(why),
+                        ) => undo(MoveEnd::Failed(why)).await,
+                        Err(AttemptError::Displaced(why)) => Err(why),
                     }
                 }
             };
@@ -85,8 +89,8 @@ impl Moves {
     /// Has the target take the slots, which are released.
     async fn finish(self: &Arc<Self>, wanted: &SlotMove, activate: Step) -> Result<(), String> {
         let (id, shard) = (wanted.id, wanted.transfer.target);
-        let stepped: Stepped =
-            self.ask(shard, &Question::Steps { shard, steps: vec![activate] }, Bytes::new()).await?;
+        let stepped: StepResponse =
+            self.ask(shard, &MigrationRequest::Steps { shard, steps: vec![activate] }, Bytes::new()).await?;
         match stepped? {
             Some(last) if last.id > id || last.id == id && last.phase == Phase::Arrived => {}
             last => {

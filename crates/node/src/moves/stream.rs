@@ -33,7 +33,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(1600);
 
 /// Why an attempt ends without a release.
 #[derive(Debug)]
-pub(super) enum Stop {
+pub(super) enum AttemptError {
     /// No attempt can succeed.
     Refused(String),
     /// The shards have different libraries, as they do for a moment in every deployment.
@@ -44,16 +44,20 @@ pub(super) enum Stop {
     Displaced(String),
 }
 
-impl From<NoRoom> for Stop {
-    fn from(error: NoRoom) -> Stop {
-        Stop::Refused(error.to_string())
+impl From<NoRoom> for AttemptError {
+    fn from(error: NoRoom) -> AttemptError {
+        AttemptError::Refused(error.to_string())
     }
 }
 
-impl Stop {
+impl AttemptError {
     /// Classifies the reason that the target's state machine has recorded.
-    pub(super) fn rejected(why: String) -> Stop {
-        if why.starts_with(LIBRARY_CONFLICT) { Stop::Conflict(why) } else { Stop::Refused(why) }
+    pub(super) fn rejected(why: String) -> AttemptError {
+        if why.starts_with(LIBRARY_CONFLICT) {
+            AttemptError::Conflict(why)
+        } else {
+            AttemptError::Refused(why)
+        }
     }
 }
 
@@ -69,7 +73,11 @@ pub(super) struct Stream<'a> {
 
 impl Stream<'_> {
     /// Makes an attempt. Without an error, the log has decided the move.
-    pub(super) async fn send(moves: &Arc<Moves>, shard: &Shard, wanted: &SlotMove) -> Result<(), Stop> {
+    pub(super) async fn send(
+        moves: &Arc<Moves>,
+        shard: &Shard,
+        wanted: &SlotMove,
+    ) -> Result<(), AttemptError> {
         moves.await_room(shard, wanted).await?;
         let attempt = step(shard, Step::Open { id: wanted.id, slots: wanted.transfer.slots.clone() }).await?;
         if !is_open(shard, attempt) {
@@ -91,7 +99,7 @@ impl Stream<'_> {
         }
     }
 
-    async fn copy(&mut self) -> Result<(), Stop> {
+    async fn copy(&mut self) -> Result<(), AttemptError> {
         let pipeline = self.pipeline;
         let slots: Vec<Slot> = pipeline.wanted.transfer.slots.iter().collect();
         let mut rest = slots.as_slice();
@@ -107,7 +115,7 @@ impl Stream<'_> {
                 }
                 (changes, export, lease, bytes)
             });
-            let failed = |error: std::io::Error| Stop::Interrupted(error.to_string());
+            let failed = |error: std::io::Error| AttemptError::Interrupted(error.to_string());
             let mut pieces = ExportPieces::start(export, lease).map_err(failed)?;
             self.add_changes(changes).await?;
             pipeline.adjust_throttle(|throttle| throttle.group_bytes = bytes);
@@ -131,7 +139,7 @@ impl Stream<'_> {
     }
 
     /// Sends changes until few are left, and then the rest and the release during a pause.
-    async fn catch_up(&mut self) -> Result<(), Stop> {
+    async fn catch_up(&mut self) -> Result<(), AttemptError> {
         let pipeline = self.pipeline;
         let mut limit = PAUSE;
         while is_open(pipeline.shard, pipeline.attempt) {
@@ -150,7 +158,7 @@ impl Stream<'_> {
 
     /// Sends changes in rounds. If a round does not halve the backlog, writes are throttled, unless the
     /// backlog fits into one round trip.
-    async fn reduce_backlog(&mut self) -> Result<(), Stop> {
+    async fn reduce_backlog(&mut self) -> Result<(), AttemptError> {
         let pipeline = self.pipeline;
         // The simulation has tiny chunks, and so goes through the rounds with few keys.
         let last_bytes = LAST_BYTES.min(pipeline.moves.local.config().chunk_bytes) as u64;
@@ -171,7 +179,7 @@ impl Stream<'_> {
     }
 
     /// Sends the last changes, and proposes the release. That counts only if no other change has come since.
-    async fn release(&mut self) -> Result<(), Stop> {
+    async fn release(&mut self) -> Result<(), AttemptError> {
         let Pipeline { shard, attempt, .. } = *self.pipeline;
         let (changes, sequence) = shard.with_outlet(|keyspace| (keyspace.take_redo(), keyspace.sequence()));
         self.add_changes(changes).await?;
@@ -184,15 +192,19 @@ impl Stream<'_> {
             let steps = vec![Step::Activate { id: wanted.id, attempt, clock_ms: 0 }];
             let shard = wanted.transfer.target;
             let _ = moves
-                .ask::<super::Stepped>(shard, &super::Question::Steps { shard, steps }, Bytes::new())
+                .ask::<super::StepResponse>(
+                    shard,
+                    &super::MigrationRequest::Steps { shard, steps },
+                    Bytes::new(),
+                )
                 .await;
         }
         self.pipeline.moves.check_room(shard, self.pipeline.wanted)?;
         step(shard, Step::Release { attempt, sequence, pieces }).await.map(drop)
     }
 
-    async fn add_changes(&mut self, changes: Result<VecDeque<Piece>, &str>) -> Result<(), Stop> {
-        for piece in changes.map_err(|why| Stop::Interrupted(why.to_owned()))? {
+    async fn add_changes(&mut self, changes: Result<VecDeque<Piece>, &str>) -> Result<(), AttemptError> {
+        for piece in changes.map_err(|why| AttemptError::Interrupted(why.to_owned()))? {
             let len = piece.bytes.len() as u64;
             self.add(piece).await;
             self.position.changes += len;
@@ -230,8 +242,11 @@ fn is_open(shard: &Shard, attempt: u64) -> bool {
     shard.last_move().is_some_and(|last| last.attempt == attempt && last.phase == Phase::Sending)
 }
 
-async fn step(shard: &Shard, step: Step) -> Result<u64, Stop> {
-    shard.take_steps(vec![step], Bytes::new()).await.map_err(|error| Stop::Displaced(error.to_string()))
+async fn step(shard: &Shard, step: Step) -> Result<u64, AttemptError> {
+    shard
+        .take_steps(vec![step], Bytes::new())
+        .await
+        .map_err(|error| AttemptError::Displaced(error.to_string()))
 }
 
 /// Takes the slots for the next copy off the front. Returns them with their bytes.

@@ -3,7 +3,7 @@
 //! Pieces travel in concurrent requests, so they are put back in order here. Only throughput depends on that:
 //! the state machine ignores a piece that is not the next one.
 
-use super::{Moves, Stepped};
+use super::{Moves, StepResponse};
 use crate::shard::Shard;
 use crate::shard::proposer::steps::StepError;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ impl Moves {
         shard: &Shard,
         steps: Vec<Step>,
         data: Bytes,
-    ) -> Result<Stepped, String> {
+    ) -> Result<StepResponse, String> {
         // A server that does not know the move would send clients back to the source.
         if let Some(Step::Begin { id, .. }) = steps.first() {
             let topology = self.topology_with(|topology| topology.moves.last >= *id).await?;

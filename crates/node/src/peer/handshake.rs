@@ -111,7 +111,7 @@ impl Handshake for WeakGreetings {
         }
     }
 
-    fn told(&self, forgot: &str) {
+    fn on_data_loss(&self, forgot: &str) {
         let Some(greetings) = self.0.upgrade() else { return };
         if let Err(why) = greetings.lifecycle.distrust(forgot) {
             warn!(forgot, why, "another server says that this one forgot something");

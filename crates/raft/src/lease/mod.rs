@@ -107,8 +107,8 @@ struct Facts {
     /// For each other replica: when this leader sent the last request that the replica acknowledged.
     acknowledged: BTreeMap<u64, Duration>,
     promises: Promises,
-    /// The standing that was last reported for the vote above.
-    standing: Option<Standing>,
+    /// The state that was last reported for the vote above.
+    leader_state: Option<LeaderState>,
 }
 
 impl Facts {
@@ -123,7 +123,7 @@ impl Facts {
 
 /// The state of a leader at one moment.
 #[derive(Clone, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct LeaderState {
     pub(crate) term: u64,
     /// Term of the last applied entry.
     pub(crate) applied_term: Option<u64>,
@@ -247,7 +247,7 @@ impl Lease {
         if facts.vote != Some(vote) {
             facts.vote = Some(vote);
             facts.granted = false;
-            facts.standing = None;
+            facts.leader_state = None;
             self.end();
         }
     }
@@ -318,12 +318,12 @@ impl Lease {
         self.answered.notify_waiters();
     }
 
-    /// Rule 5. `standing` may be out of date: it counts only when its term is that of the stored vote, and only acknowledgements
+    /// Rule 5. `leader_state` may be out of date: it counts only when its term is that of the stored vote, and only acknowledgements
     /// extend the lease.
-    pub(crate) fn renew(&self, standing: Standing) {
+    pub(crate) fn renew(&self, leader_state: LeaderState) {
         let mut facts = self.facts.lock();
-        if self.is_led_by_me(&facts, standing.term) {
-            facts.standing = Some(standing);
+        if self.is_led_by_me(&facts, leader_state.term) {
+            facts.leader_state = Some(leader_state);
             self.extend(&mut facts);
         }
     }
@@ -335,12 +335,12 @@ impl Lease {
 
     /// Extends the lease as far as the known facts allow.
     fn extend(&self, facts: &mut Facts) {
-        let Some(standing) = &facts.standing else { return };
-        let given_up = facts.given_up >= Some(standing.term);
-        let own_entry_applied = standing.applied_term == Some(standing.term);
+        let Some(leader_state) = &facts.leader_state else { return };
+        let given_up = facts.given_up >= Some(leader_state.term);
+        let own_entry_applied = leader_state.applied_term == Some(leader_state.term);
         #[cfg(feature = "bugs")]
         let own_entry_applied = own_entry_applied || kvorum_bugs::has(kvorum_bugs::Bug::NoReadBarrier);
-        let membership_current = standing.membership >= facts.membership;
+        let membership_current = leader_state.membership >= facts.membership;
         if given_up || !own_entry_applied || !membership_current {
             return;
         }
@@ -362,17 +362,17 @@ impl Lease {
         let is_short = is_short && !kvorum_bugs::has(kvorum_bugs::Bug::ReadsOutlastPromise);
         // With acknowledgements of another term, only a sole voter gets here.
         let promised =
-            if is_short { nanos(facts.promises.until(self.me, &standing.members)) } else { u64::MAX };
+            if is_short { nanos(facts.promises.until(self.me, &leader_state.members)) } else { u64::MAX };
         self.reads_until_ns.store(until_ns.min(promised), Ordering::Release);
     }
 
     fn quorum_sent(&self, facts: &Facts) -> Option<Duration> {
-        let standing = facts.standing.as_ref()?;
+        let leader_state = facts.leader_state.as_ref()?;
         // Acknowledgements of another term do not count in this one.
-        if standing.term == facts.term {
-            facts.quorum(self.me, &standing.members)
+        if leader_state.term == facts.term {
+            facts.quorum(self.me, &leader_state.members)
         } else {
-            Facts::default().quorum(self.me, &standing.members)
+            Facts::default().quorum(self.me, &leader_state.members)
         }
     }
 
@@ -414,10 +414,9 @@ impl Lease {
         if !self.is_led_by_me(&facts, term) {
             return None;
         }
-        let of_term = facts
-            .standing
-            .as_ref()
-            .is_some_and(|standing| standing.term == term && standing.membership >= facts.membership);
+        let of_term = facts.leader_state.as_ref().is_some_and(|leader_state| {
+            leader_state.term == term && leader_state.membership >= facts.membership
+        });
         Some(of_term && self.quorum_sent(&facts).is_some_and(|sent| sent >= since))
     }
 
@@ -459,8 +458,8 @@ mod tests {
         (clock, lease)
     }
 
-    fn standing() -> Standing {
-        Standing { term: 5, applied_term: Some(5), members: voters(&[&[1, 2, 3]]), membership: 0 }
+    fn leader_state() -> LeaderState {
+        LeaderState { term: 5, applied_term: Some(5), members: voters(&[&[1, 2, 3]]), membership: 0 }
     }
 
     fn vote(term: u64, replica: u64, committed: bool) -> Vote {
@@ -480,7 +479,7 @@ mod tests {
     #[test]
     fn lease_is_used_up_to_its_margin_from_the_time_of_sending() {
         let (clock, lease) = leader();
-        lease.renew(standing());
+        lease.renew(leader_state());
         assert_eq!(lease.check(), Err(NotLeased::NotReady));
         acknowledged(&lease, 1000);
         clock.0.store(1479, Ordering::Relaxed);
@@ -498,7 +497,7 @@ mod tests {
     #[test]
     fn reads_rely_only_on_short_promises_once_they_are_asked_for() {
         let ((clock, lease), ms) = (leader(), Duration::from_millis);
-        lease.renew(standing());
+        lease.renew(leader_state());
         acknowledged(&lease, 1000);
         assert_eq!((lease.check_read(), lease.promise_to_ask(2, ms(40))), (Ok(()), None));
         lease.shorten(&Arc::default());
@@ -521,7 +520,7 @@ mod tests {
     fn a_new_leader_asks_for_short_promises_at_once() {
         let ((_, lease), heartbeats) = (leader(), Arc::new(Notify::new()));
         lease.shorten(&heartbeats);
-        lease.renew(standing());
+        lease.renew(leader_state());
         acknowledged(&lease, 1000);
         assert!(futures::FutureExt::now_or_never(heartbeats.notified()).is_some());
         assert!(lease.is_in_demand(Duration::from_millis(1000)));
@@ -534,7 +533,7 @@ mod tests {
         assert_eq!(lease.leads(), Some(5));
         acknowledged(&lease, 1500);
         assert_eq!(lease.confirmed(5, ms(1500)), Some(false), "nothing is known of the voters");
-        lease.renew(standing());
+        lease.renew(leader_state());
         assert_eq!(
             lease.confirmed(5, ms(1501)),
             Some(false),
@@ -543,7 +542,7 @@ mod tests {
         assert_eq!(lease.confirmed(5, ms(1500)), Some(true));
         lease.membership_appended(9);
         assert_eq!(lease.confirmed(5, ms(1500)), Some(false), "the old membership counted");
-        lease.renew(Standing { membership: 9, ..standing() });
+        lease.renew(LeaderState { membership: 9, ..leader_state() });
         assert_eq!(lease.confirmed(5, ms(1500)), Some(true));
         // A transfer ends the lease, but not yet the leadership.
         lease.give_up(5);
@@ -584,13 +583,13 @@ mod tests {
     #[test]
     fn acknowledgements_of_another_term_do_not_count() {
         let (_, lease) = leader();
-        lease.renew(standing());
+        lease.renew(leader_state());
         lease.acknowledged(4, 2, Duration::from_millis(1000));
         assert_eq!(lease.check(), Err(NotLeased::NotReady));
         lease.acknowledged(5, 2, Duration::from_millis(1000));
         assert_eq!(lease.check(), Ok(()));
         lease.vote_saved(vote(6, 1, true));
-        lease.renew(Standing { term: 6, applied_term: Some(6), ..standing() });
+        lease.renew(LeaderState { term: 6, applied_term: Some(6), ..leader_state() });
         assert_eq!(lease.check(), Err(NotLeased::NotReady));
         lease.acknowledged(5, 3, Duration::from_millis(1000));
         assert_eq!(lease.check(), Err(NotLeased::NotReady));
@@ -603,11 +602,11 @@ mod tests {
         let (_, lease) = leader();
         acknowledged(&lease, 1000);
         assert_eq!(lease.check(), Err(NotLeased::NotReady), "nothing is known of where it stands");
-        lease.renew(Standing { applied_term: Some(4), ..standing() });
+        lease.renew(LeaderState { applied_term: Some(4), ..leader_state() });
         assert_eq!(lease.check(), Err(NotLeased::NotReady));
-        lease.renew(Standing { applied_term: None, ..standing() });
+        lease.renew(LeaderState { applied_term: None, ..leader_state() });
         assert_eq!(lease.check(), Err(NotLeased::NotReady));
-        lease.renew(standing());
+        lease.renew(leader_state());
         assert_eq!(lease.check(), Ok(()));
     }
 
@@ -615,12 +614,12 @@ mod tests {
     fn a_vote_for_another_ends_the_lease_despite_later_reports() {
         for other in [vote(6, 2, false), vote(6, 2, true), vote(6, 1, false)] {
             let (_, lease) = leader();
-            lease.renew(standing());
+            lease.renew(leader_state());
             acknowledged(&lease, 1000);
             assert_eq!(lease.check(), Ok(()));
             lease.vote_saved(other);
             assert_eq!(lease.check(), Err(NotLeased::NotLeader));
-            lease.renew(standing());
+            lease.renew(leader_state());
             acknowledged(&lease, 1001);
             assert_eq!(lease.check(), Err(NotLeased::NotLeader), "a late report brought the lease back");
             assert_eq!((lease.quorum_age(), lease.ages()), (None, BTreeMap::new()));
@@ -630,15 +629,15 @@ mod tests {
     #[test]
     fn a_transfer_ends_the_lease_for_the_term_but_not_for_the_next() {
         let (_, lease) = leader();
-        lease.renew(standing());
+        lease.renew(leader_state());
         acknowledged(&lease, 1000);
         lease.give_up(5);
         assert_eq!(lease.check(), Err(NotLeased::GivenUp));
-        lease.renew(standing());
+        lease.renew(leader_state());
         acknowledged(&lease, 1001);
         assert_eq!(lease.check(), Err(NotLeased::GivenUp));
         lease.vote_saved(vote(7, 1, true));
-        lease.renew(Standing { term: 7, applied_term: Some(7), ..standing() });
+        lease.renew(LeaderState { term: 7, applied_term: Some(7), ..leader_state() });
         lease.acknowledged(7, 2, Duration::from_millis(1002));
         assert_eq!(lease.check(), Ok(()));
     }
@@ -646,7 +645,7 @@ mod tests {
     #[test]
     fn a_sole_voter_leases_to_itself_until_another_member_is_in_the_log() {
         let (clock, lease) = leader();
-        let alone = || Standing { members: voters(&[&[1]]), ..standing() };
+        let alone = || LeaderState { members: voters(&[&[1]]), ..leader_state() };
         lease.renew(alone());
         clock.0.store(1_000_000, Ordering::Relaxed);
         assert_eq!(lease.check(), Ok(()));
@@ -656,7 +655,7 @@ mod tests {
         lease.renew(alone());
         acknowledged(&lease, 1_000_000);
         assert!(lease.check().is_err(), "the old membership counted");
-        lease.renew(Standing { membership: 9, ..standing() });
+        lease.renew(LeaderState { membership: 9, ..leader_state() });
         assert_eq!(lease.check(), Ok(()));
     }
 }

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// A pause is remembered for at least this long, and for at most twice as long.
-const MEMORY: Duration = Duration::from_secs(60);
+const PAUSE_WINDOW: Duration = Duration::from_secs(60);
 
 /// A wake-up that is later than this shows that this machine is busy, so messages of the leader may have arrived and not been
 /// read yet.
@@ -85,7 +85,7 @@ impl LeaderContact {
         // The pause between two leaders belongs to neither of them.
         let pause =
             heard.last.filter(|_| term == heard.term).map_or(Duration::ZERO, |last| now.saturating_sub(last));
-        if now.saturating_sub(heard.since) >= MEMORY {
+        if now.saturating_sub(heard.since) >= PAUSE_WINDOW {
             heard.longest = [Duration::ZERO, heard.longest[0]];
             heard.since = now;
         }

@@ -15,7 +15,7 @@ use std::{
 use super::Parts;
 use crate::{
     group::proposal::Exclusion,
-    lease::Standing,
+    lease::LeaderState,
     types::{
         Membership, Payload, StoredMembership, Vote, admits, is_membership,
         status::{GroupStats, ProposeError, Role, Status},
@@ -400,7 +400,12 @@ impl State {
         if self.stood != Some(stands) {
             self.stood = Some(stands);
             let members = stored.membership.clone();
-            self.parts.lease.renew(Standing { term, applied_term: self.applied_term, members, membership });
+            self.parts.lease.renew(LeaderState {
+                term,
+                applied_term: self.applied_term,
+                members,
+                membership,
+            });
         }
     }
 

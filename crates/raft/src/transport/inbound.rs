@@ -116,7 +116,7 @@ pub trait Handshake: Send + Sync + 'static {
     fn meet(&self, server: u64, greeting: &Bytes) -> Result<(), MeetError>;
 
     /// Another server has found out that this one lost data it had acknowledged.
-    fn told(&self, forgot: &str);
+    fn on_data_loss(&self, forgot: &str);
 
     /// A server of `cluster` has connected, and expects a member of that cluster at this address. This server
     /// belongs to another cluster, or to none.
@@ -246,9 +246,9 @@ impl Inbound {
     }
 
     /// See [`Handshake::told`].
-    pub(crate) fn told(&self, forgot: &str) {
+    pub(crate) fn on_data_loss(&self, forgot: &str) {
         if let Some(handshake) = self.handshake.get() {
-            handshake.told(forgot);
+            handshake.on_data_loss(forgot);
         }
     }
 

@@ -286,7 +286,7 @@ impl NetworkState {
         let (asks, answers) = (here.greeting(), there.greeting());
         if let Err(error) = there.meet(from, &asks) {
             if let MeetError::Forgot(what) = &error {
-                here.told(what);
+                here.on_data_loss(what);
             }
             return Err(LinkError::unreachable(error.to_string()));
         }

@@ -188,7 +188,7 @@ impl Target {
         let (connection, opened) = framed::open(stream, &self.open(lane, place)).await?;
         let peer::Opened { refused, greeting, forgot } = opened;
         if !forgot.is_empty() {
-            self.inbound.told(&forgot);
+            self.inbound.on_data_loss(&forgot);
         }
         if !refused.is_empty() {
             return Err(refused);
