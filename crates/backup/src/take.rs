@@ -90,9 +90,7 @@ fn attempt(
     origin: Origin,
 ) -> Result<CompletedBackup> {
     let mut parts = runtime.block_on(client.backup())?;
-    let cut = runtime.block_on(parts.part(PART_TIMEOUT))?;
-    let cut: BackupCut =
-        serde_json::from_slice(&cut).context("version mismatch between the server and this binary")?;
+    let cut = runtime.block_on(parts.cut(PART_TIMEOUT))?;
     let folder = formatted(cut.at_ms, TIME) + &suffix(&cut.topology.cluster_id, origin);
     let held = cut.shards.iter().map(|shard| shard.held).max().unwrap_or_default();
     match write(runtime, &mut parts, &cut, store, &folder) {
@@ -126,11 +124,7 @@ fn write(
         };
         let name = format!("{folder}/{}", file.name());
         let mut out = store.create(&name).with_context(|| writing(&name))?;
-        loop {
-            let piece = runtime.block_on(parts.part(PART_TIMEOUT))?;
-            if piece.is_empty() {
-                break;
-            }
+        while let Some(piece) = runtime.block_on(parts.next_chunk(PART_TIMEOUT))? {
             file.add(&piece);
             out.write(&piece).with_context(|| writing(&name))?;
         }

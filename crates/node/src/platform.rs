@@ -3,7 +3,8 @@
 
 use crate::config::NodeConfig;
 use crate::error::StartError;
-use crate::peer::rpc::{GrpcPeerRpc, PeerRpc};
+use crate::peer::grpc::GrpcPeerRpc;
+use crate::peer::rpc::PeerRpc;
 use crate::time::{SystemTimeSource, TimeSource};
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, ShardId, ShardMachine};

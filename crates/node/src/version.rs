@@ -44,15 +44,43 @@ impl Build {
 
     /// Checks that the server `name`, which runs this build, can be in a cluster of this active level, beside one that
     /// runs `other`.
-    pub(crate) fn fits(&self, name: &str, active: u16, other: &Build) -> Result<(), String> {
+    pub(crate) fn fits(
+        &self,
+        name: &str,
+        active: u16,
+        other: &Build,
+    ) -> Result<(), Box<IncompatibleVersion>> {
         if self.level >= active {
             return Ok(());
         }
-        let remedy = match self.level {
-            0 => "start it with a later version; `kvorum migrate` converts the directories of a stopped cluster".to_owned(),
-            _ => format!("the cluster is at level {active}, so start it with {} or later", VersionOf(active)),
-        };
-        Err(format!("{name} runs version {self}, which cannot work with version {other}: {remedy}"))
+        Err(Box::new(IncompatibleVersion {
+            server: name.to_owned(),
+            build: self.clone(),
+            other: other.clone(),
+            active,
+        }))
+    }
+}
+
+/// A server's version does not support the active feature level of its cluster.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{server} runs version {build}, which is incompatible with version {other}: {}", self.remedy())]
+pub struct IncompatibleVersion {
+    server: String,
+    build: Build,
+    other: Build,
+    active: u16,
+}
+
+impl IncompatibleVersion {
+    fn remedy(&self) -> String {
+        let active = self.active;
+        if self.build.level == 0 {
+            "start it with a later version; `kvorum migrate` converts the directories of a stopped cluster"
+                .to_owned()
+        } else {
+            format!("the cluster is at level {active}, so start it with {} or later", VersionOf(active))
+        }
     }
 }
 

@@ -45,11 +45,12 @@ pub use host::{Host, HostConfig, HostError};
 pub use lease::{LEASE_MARGIN_PERCENT, NotLeased};
 pub use replica::visibility::{EAGER_COMMITS, LeaderCheck};
 pub use snapshot::{SnapshotConfig, SnapshotError, SnapshotStats};
-pub use state_machine::{Committed, Fatal, Image, Machine};
+pub use state_machine::{ApplyError, Committed, Fatal, Image, Machine, MachineError};
 pub use transport::{
     AddressBook, Answer, Append, Connector, Departure, ENTRY_BYTES, FRAME_BYTES, GrpcStream, Handshake,
-    Identity, Inbound, Link, LinkError, LocalNetwork, LocalTransport, MeetError, NetworkFaults, NoteTaker,
-    PeerIncoming, PeerService, RELAY_TAKEN, TcpConfig, TcpTransport, Transport, open_relay, peer_port_files,
+    Identity, Inbound, Link, LinkError, LocalNetwork, LocalTransport, MeetError, NetworkFaults, NoteError,
+    NoteTaker, PeerIncoming, PeerService, RELAY_TAKEN, TcpConfig, TcpTransport, Transport, WrongServer,
+    open_relay, peer_port_files,
 };
 pub use types::Member;
 pub use types::status::{GroupStats, Position, ProposeError, Role, Status};

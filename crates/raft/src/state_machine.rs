@@ -8,6 +8,7 @@ use std::{
     any::Any,
     io,
     panic::{AssertUnwindSafe, catch_unwind},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -39,6 +40,31 @@ pub struct Committed<'a> {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Fatal(pub String);
+
+/// Why an entry or a snapshot did not become the state of a [`Machine`].
+#[derive(Debug, thiserror::Error)]
+pub enum ApplyError {
+    /// The entry with this index could not be applied.
+    #[error("entry {0}: {1}")]
+    Entry(u64, MachineError),
+    /// The snapshot in this file could not be restored.
+    #[error("snapshot {path}: {1}", path = .0.display())]
+    Snapshot(PathBuf, MachineError),
+    /// The log or a snapshot file is incomplete or inaccessible.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Why a call to a [`Machine`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum MachineError {
+    /// The input is invalid.
+    #[error(transparent)]
+    Fatal(#[from] Fatal),
+    /// The machine panicked with this message.
+    #[error("panicked: {0}")]
+    Panicked(String),
+}
 
 /// The state that a group replicates.
 pub trait Machine: Send + Sync + 'static {
@@ -167,8 +193,8 @@ impl Applier {
     ///
     /// # Errors
     /// Why the group has to stop on this server.
-    pub(crate) async fn apply(&mut self, record: &Record) -> Result<(), String> {
-        let began = self.begin(record).map_err(|error| error.to_string())?;
+    pub(crate) async fn apply(&mut self, record: &Record) -> Result<(), ApplyError> {
+        let began = self.begin(record)?;
         let outcome = if self.machine.passing_bytes() < HEAVY_BYTES {
             run(&*self.machine, record)
         } else {
@@ -190,10 +216,10 @@ impl Applier {
     fn settle(
         &mut self,
         record: &Record,
-        outcome: Result<usize, String>,
+        outcome: Result<usize, ApplyError>,
         began: Duration,
-    ) -> Result<(), String> {
-        let bytes = outcome.map_err(|reason| format!("entry {}: {reason}", record.index))?;
+    ) -> Result<(), ApplyError> {
+        let bytes = outcome?;
         if is_membership(&record.payload)
             && let Ok(Payload::Members(membership)) = Payload::decode(&record.payload)
         {
@@ -220,13 +246,12 @@ impl Applier {
 
     /// Replaces the state by that of a snapshot, if it is complete, valid for the machine and durable. After an error, the replica
     /// must not go on.
-    pub(crate) async fn install(&mut self, file: Arc<SnapshotFile>) -> Result<(), String> {
+    pub(crate) async fn install(&mut self, file: Arc<SnapshotFile>) -> Result<(), ApplyError> {
         let (machine, store, header) = (self.machine.clone(), self.store.clone(), file.header.clone());
         let installing = blocking(self.store.environment(), move || {
-            file.verify().map_err(|error| error.to_string())?;
-            restore(&file, &*machine)
-                .map_err(|reason| format!("snapshot {}: {reason}", file.path.display()))?;
-            store.adopt(&file).map_err(|error| error.to_string())
+            file.verify().map_err(io::Error::other)?;
+            restore(&file, &*machine)?;
+            store.adopt(&file).map_err(ApplyError::Io)
         });
         installing.await?;
         self.store.peak.reset(self.machine.snapshot_bytes());
@@ -248,35 +273,34 @@ pub(crate) fn missing(index: u64) -> io::Error {
 }
 
 /// Applies one entry. Returns its size in bytes, or the reason why the group has to stop on this server.
-pub(crate) fn run(machine: &dyn Machine, record: &Record) -> Result<usize, String> {
+pub(crate) fn run(machine: &dyn Machine, record: &Record) -> Result<usize, ApplyError> {
     let Record { index, term, .. } = *record;
-    let payload = Payload::decode(&record.payload).map_err(|error| error.to_string())?;
-    // A panic would end the task without telling the group, which would wait for ever.
-    let outcome = catch_unwind(AssertUnwindSafe(|| match payload {
-        Payload::Data(data) => {
-            machine.apply(Committed { index, term, data: &data, local: record.local.as_ref() })?;
-            Ok(data.len())
-        }
-        Payload::Blank | Payload::Members(_) => {
-            machine.blank(index, term);
-            Ok(0)
-        }
-    }));
-    match outcome {
-        Ok(Ok(bytes)) => Ok(bytes),
-        Ok(Err(Fatal(reason))) => Err(reason),
-        Err(panic) => Err(format!("panicked: {}", panic_text(&*panic))),
-    }
+    let outcome =
+        catching(|| match Payload::decode(&record.payload).map_err(|error| Fatal(error.to_string()))? {
+            Payload::Data(data) => {
+                machine.apply(Committed { index, term, data: &data, local: record.local.as_ref() })?;
+                Ok(data.len())
+            }
+            Payload::Blank | Payload::Members(_) => {
+                machine.blank(index, term);
+                Ok(0)
+            }
+        });
+    outcome.map_err(|error| ApplyError::Entry(index, error))
 }
 
 /// Puts a machine into the state that a snapshot holds. The snapshot was verified before, and is checked once more while it is
 /// read.
-pub(crate) fn restore(file: &SnapshotFile, machine: &dyn Machine) -> Result<(), String> {
-    let mut content = file.content().map_err(|error| error.to_string())?;
-    match catch_unwind(AssertUnwindSafe(|| machine.restore(&mut content))) {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(fatal)) => Err(fatal.to_string()),
-        Err(panic) => Err(format!("panicked: {}", panic_text(&*panic))),
+pub(crate) fn restore(file: &SnapshotFile, machine: &dyn Machine) -> Result<(), ApplyError> {
+    let mut content = file.content().map_err(io::Error::other)?;
+    catching(|| machine.restore(&mut content)).map_err(|error| ApplyError::Snapshot(file.path.clone(), error))
+}
+
+/// Turns a panic into an error. It would otherwise end the task without telling the group.
+fn catching<T>(call: impl FnOnce() -> Result<T, Fatal>) -> Result<T, MachineError> {
+    match catch_unwind(AssertUnwindSafe(call)) {
+        Ok(outcome) => Ok(outcome?),
+        Err(panic) => Err(MachineError::Panicked(panic_text(&*panic).to_owned())),
     }
 }
 

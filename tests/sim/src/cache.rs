@@ -65,7 +65,7 @@ async fn simulate(seed: u64) -> Result<Seen, String> {
     let settings = settings.map(|(name, value)| (name.to_owned(), value)).into();
     process
         .environment
-        .spawn(async move { node.change_settings(settings).await })
+        .spawn(async move { node.change_settings(settings).await.map_err(|error| error.to_string()) })
         .await
         .map_err(|error| error.to_string())??;
     drop(process);

@@ -11,7 +11,7 @@ use kvorum_cluster::{Durability, Server, ServerState, ShardId, spread};
 use kvorum_jepsen::lifecycle::{
     self, ClusterMember, ClusterStatus, Deployment, Length, MACHINES, OperatorCommand, SHARDS,
 };
-use kvorum_node::{Call, Node, ReadMode, Reshard};
+use kvorum_node::{Node, PeerCall, ReadMode, Reshard};
 use kvorum_proto::admin::{self as rpc, change_request::Change};
 use kvorum_raft::NetworkFaults;
 use kvorum_raft::disk::MemoryDisk;
@@ -85,7 +85,7 @@ impl Deployment for Machines {
             if may_found && node.may_found_cluster().await {
                 for request in requests {
                     // The status shows whether it has worked.
-                    let _ = node.answer(Call::Adopt(request)).await;
+                    let _ = node.answer(PeerCall::one_way(request)).await;
                 }
             }
         });
@@ -124,8 +124,11 @@ impl Deployment for Machines {
             self.process(machine).expect("commands go to running servers");
         let directory = self.nemesis.directory.clone();
         environment.spawn(async move {
-            let change = async |change| node.change(change).await.map(drop);
-            let reshard = async |reshard: Reshard| node.reshard(reshard.into()).await.map(drop);
+            let change =
+                async |change| node.change(change).await.map(drop).map_err(|error| error.to_string());
+            let reshard = async |reshard: Reshard| {
+                node.reshard(reshard.into()).await.map(drop).map_err(|error| error.to_string())
+            };
             match command {
                 OperatorCommand::Join { machine } => {
                     join(&node, directory.get(machine.into()).ok_or("the new server does not run")?).await
@@ -189,6 +192,7 @@ impl Deployment for Machines {
 
 /// Runs `kvorum cluster join` once.
 async fn join(member: &Node, new: Process) -> Result<(), String> {
-    let server_id = member.change(crate::operator::addition(&new)).await?.server;
+    let server_id =
+        member.change(crate::operator::addition(&new)).await.map_err(|error| error.to_string())?.server;
     crate::operator::adopt(new, server_id).await
 }

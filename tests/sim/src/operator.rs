@@ -3,7 +3,7 @@
 use crate::server::{Directory, Process};
 use crate::trace::{Trace, say};
 use kvorum_cluster::{ServerId, Topology};
-use kvorum_node::{Call, Node, Reshard};
+use kvorum_node::{Node, PeerCall, Reshard};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_testkit::random::Random;
@@ -33,7 +33,8 @@ pub(crate) struct Operator {
 impl Operator {
     /// Sends a change to a random server.
     async fn ask(&mut self, change: Change) -> Result<u64, String> {
-        self.on_a_server(|node| async move { node.change(change).await }).await?.map(|reply| reply.server)
+        let reply = self.on_a_server(|node| async move { node.change(change).await }).await?;
+        reply.map(|reply| reply.server).map_err(|error| error.to_string())
     }
 
     /// Runs a request in the process of a random server.
@@ -145,8 +146,8 @@ pub(crate) async fn adopt(new: Process, server_id: u64) -> Result<(), String> {
     let cluster_id = "simulated".to_owned();
     let request = rpc::AdoptRequest { cluster_id, server_id, joins: true, ..Default::default() };
     let Process { node, environment, .. } = new;
-    let adopting = environment.spawn(async move { node.answer(Call::Adopt(request)).await });
-    adopting.await.map_err(|error| error.to_string())?.map(drop)
+    let adopting = environment.spawn(async move { node.answer(PeerCall::one_way(request)).await });
+    adopting.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 /// The newest topology that any server knows.

@@ -16,7 +16,7 @@ use crate::trace::{Trace, say};
 use kvorum_cluster::{
     Create, Durability, MetaCommand, Mode, NewServer, ReplicaId, ServerId, ServerState, ShardId,
 };
-use kvorum_node::{Call, ReadMode};
+use kvorum_node::{PeerCall, ReadMode};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::disk::MemoryDisk;
 use kvorum_raft::{LocalNetwork, NetworkFaults};
@@ -246,8 +246,9 @@ pub(crate) async fn found(
     for request in founding_requests("simulated", &founders, shape, replicas, random) {
         let process = nemesis.directory.get(request.server_id).ok_or("a server did not start")?;
         let node = process.node.clone();
-        let adopting = process.environment.spawn(async move { node.answer(Call::Adopt(request)).await });
-        adopting.await.map_err(|error| error.to_string())??;
+        let adopting =
+            process.environment.spawn(async move { node.answer(PeerCall::one_way(request)).await });
+        adopting.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     }
     Ok(())
 }

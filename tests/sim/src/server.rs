@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use kvorum::simulation::ClientPorts;
 use kvorum_cluster::ServerId;
 use kvorum_node::{
-    Answer, Call, CallError, FollowerReads, Node, NodeConfig, PeerRpc, Platform, ReadMode, SnapshotConfig,
-    TimeSource, WalConfig,
+    ControlError, FollowerReads, Indefinite, Node, NodeConfig, PeerCall, PeerRpc, Platform, ReadMode,
+    SnapshotConfig, TimeSource, WalConfig,
 };
 use kvorum_raft::disk::MemoryDisk;
 use kvorum_raft::{Clock, Environment, LocalNetwork, Threads};
@@ -93,27 +93,27 @@ struct SimPeerRpc {
 }
 
 impl PeerRpc for SimPeerRpc {
-    fn call(
+    fn send(
         &self,
         to: ServerId,
         addr: &str,
-        call: Call,
+        call: PeerCall,
         timeout: Duration,
-    ) -> BoxFuture<'static, Result<Answer, CallError>> {
+    ) -> BoxFuture<'static, Result<(), ControlError>> {
         let (from, network, directory) = (self.from, self.network.clone(), self.directory.clone());
         let to = addr.split(':').next().and_then(machine_at).unwrap_or(to.0);
         let exchange = async move {
-            network.travel(from, to).await.map_err(|error| CallError::NotSent(error.to_string()))?;
-            let process = directory.get(to).ok_or(CallError::NotSent("nobody listens".to_owned()))?;
+            network.travel(from, to).await.map_err(|error| ControlError::NotSent(error.to_string()))?;
+            let process = directory.get(to).ok_or(ControlError::NotSent("nobody listens".to_owned()))?;
             let node = process.node.clone();
             let answer = process.environment.spawn(async move { node.answer(call).await });
-            let answer = answer.await.map_err(|_| "the process has ended".to_owned())??;
-            network.travel(to, from).await.map_err(|error| error.to_string())?;
-            Ok(answer)
+            answer.await.map_err(|_| Indefinite::ShuttingDown)??;
+            network.travel(to, from).await.map_err(|error| Indefinite::Connection(error.to_string()))?;
+            Ok(())
         };
         async move {
             let outcome = tokio::time::timeout(timeout, exchange).await;
-            outcome.unwrap_or_else(|_| Err("no answer in time".into()))
+            outcome.unwrap_or_else(|_| Err(Indefinite::TimedOut.into()))
         }
         .boxed()
     }

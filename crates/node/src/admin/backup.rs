@@ -9,10 +9,11 @@
 
 use super::CALL_TIMEOUT;
 use super::client::AdminClient;
+use crate::control::Rejection;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
-use crate::shard::copy::ShardCopy;
+use crate::shard::copy::{CopyError, ShardCopy};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, StreamExt};
@@ -67,21 +68,72 @@ pub(super) struct BackupContext {
     pub(super) shards: Arc<Shards>,
 }
 
+/// Why a backup attempt failed.
+#[derive(Debug, thiserror::Error)]
+enum BackupError {
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    #[error(
+        "server {server} leads shard {shard}, but its version does not support backups: upgrade it, or \
+         transfer the leadership with `kvorum cluster handover --shard {shard}`"
+    )]
+    Unsupported { shard: ShardId, server: ServerId },
+    #[error("shard {0} has no leader")]
+    NoLeader(ShardId),
+    #[error("shard {shard} on server {server}: {message}")]
+    Leader { shard: ShardId, server: ServerId, message: String },
+    #[error("the server is not the shard's leader")]
+    NotLeader,
+    #[error("slots were changing owner")]
+    SlotsInTransit,
+    #[error("the receiver read no data for {RECEIVER_TIMEOUT:?}")]
+    ReceiverStalled,
+    #[error("the backup was cancelled")]
+    Cancelled,
+    #[error(transparent)]
+    InvalidCut(#[from] serde_json::Error),
+    #[error(transparent)]
+    Copy(#[from] CopyError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
+impl BackupError {
+    fn from_leader(shard: ShardId, server: ServerId, status: &Status) -> BackupError {
+        match status.code() {
+            Code::Unimplemented => BackupError::Unsupported { shard, server },
+            _ => BackupError::Leader { shard, server, message: status.message().to_owned() },
+        }
+    }
+}
+
+/// Clients of all releases retry unless the code is `FAILED_PRECONDITION`.
+impl From<BackupError> for Status {
+    fn from(error: BackupError) -> Status {
+        let code = match error {
+            BackupError::Rejected(_) | BackupError::Unsupported { .. } => Code::FailedPrecondition,
+            BackupError::InvalidCut(_) => Code::Internal,
+            _ => Code::Unavailable,
+        };
+        Status::new(code, error.to_string())
+    }
+}
+
 /// A stream of parts, as gRPC carries it.
 pub(super) type Parts = BoxStream<'static, Result<rpc::BackupPart, Status>>;
 
 type PartSender = mpsc::Sender<Result<rpc::BackupPart, Status>>;
 
 /// Runs `work` in a task, which ends when the receiver leaves. Its error is the last item.
-fn parts_of<F: Future<Output = Result<(), Status>> + Send + 'static>(
+fn parts_of<F: Future<Output = Result<(), BackupError>> + Send + 'static>(
     work: impl FnOnce(PartSender) -> F,
 ) -> Parts {
     let (parts, received) = mpsc::channel(2);
     let work = work(parts.clone());
     tokio::spawn(async move {
         tokio::select! {
-            done = work => if let Err(status) = done {
-                let _ = parts.send(Err(status)).await;
+            done = work => if let Err(error) = done {
+                let _ = parts.send(Err(error.into())).await;
             },
             () = parts.closed() => {}
         }
@@ -89,46 +141,29 @@ fn parts_of<F: Future<Output = Result<(), Status>> + Send + 'static>(
     ReceiverStream::new(received).boxed()
 }
 
-async fn send(parts: &PartSender, data: Bytes) -> Result<(), Status> {
+async fn send(parts: &PartSender, data: Bytes) -> Result<(), BackupError> {
     let sent = parts.send_timeout(Ok(rpc::BackupPart { data }), RECEIVER_TIMEOUT).await;
-    sent.map_err(|_| Status::unavailable(format!("the receiver took no data for {RECEIVER_TIMEOUT:?}")))
+    sent.map_err(|_| BackupError::ReceiverStalled)
 }
 
 fn json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("numbers and texts have a JSON form").into()
 }
 
-fn unavailable(why: impl ToString) -> Status {
-    Status::unavailable(why.to_string())
-}
-
 /// Makes one attempt at a backup.
 pub(super) fn backup(context: BackupContext) -> Parts {
     parts_of(async move |parts| {
-        let view = context
-            .views
-            .current()
-            .ok_or_else(|| Status::failed_precondition("this server belongs to no cluster"))?;
-        let opening = view.topology.shards.iter().map(|shard| Leader::open(&context, &view, shard));
-        let mut leaders = try_join_all(opening).await?;
-        try_join_all(leaders.iter_mut().map(Leader::step)).await?;
+        let view = context.views.current().ok_or(Rejection::NoCluster)?;
+        let opening = view.topology.shards.iter().map(|shard| CopySession::open(&context, &view, shard));
+        let leaders = try_join_all(opening).await?;
+        let held = try_join_all(leaders.into_iter().map(CopySession::hold)).await?;
         let at_ms = context.local.wall_ms();
-        let cuts = try_join_all(leaders.iter_mut().map(Leader::step)).await?;
-        let shards = cuts.iter().map(|cut| serde_json::from_slice(cut)).collect::<Result<_, _>>();
-        let shards: Vec<ShardCut> = shards.map_err(|error| Status::internal(error.to_string()))?;
-        let topology = with_slots(&view.topology, &shards)
-            .ok_or_else(|| unavailable("slots were between two shards"))?;
+        let released = try_join_all(held.into_iter().map(HeldShard::release)).await?;
+        let (shards, copies): (Vec<ShardCut>, Vec<ReleasedShard>) = released.into_iter().unzip();
+        let topology = with_slots(&view.topology, &shards).ok_or(BackupError::SlotsInTransit)?;
         send(&parts, json(&BackupCut { at_ms, topology, shards })).await?;
-        for mut leader in leaders {
-            leader.begin_step().await;
-            loop {
-                let piece = leader.next(PIECE_TIMEOUT).await?;
-                let is_end = piece.is_empty();
-                send(&parts, piece).await?;
-                if is_end {
-                    break;
-                }
-            }
+        for copy in copies {
+            copy.stream_to(&parts).await?;
         }
         Ok(())
     })
@@ -142,19 +177,22 @@ fn with_slots(topology: &Topology, cuts: &[ShardCut]) -> Option<Topology> {
     Topology::new(layout).ok().filter(|_| owned == SlotSet::all().len())
 }
 
-/// The leader of a shard, while it takes the steps of [`copy`].
-struct Leader {
+/// A connection to the leader of a shard, which runs [`copy`].
+///
+/// On the wire, hold, release and stream are the same empty request, and only their order tells them apart.
+/// Each step therefore consumes its value and returns the type that offers the next one.
+struct CopySession {
     shard: ShardId,
     server: ServerId,
     steps: mpsc::Sender<rpc::CopyRequest>,
     parts: Parts,
 }
 
-impl Leader {
+impl CopySession {
     /// Takes the first step, so that no connection has to be made while shards are held.
-    async fn open(context: &BackupContext, view: &View, shard: &Shard) -> Result<Leader, Status> {
+    async fn open(context: &BackupContext, view: &View, shard: &Shard) -> Result<CopySession, BackupError> {
         let server = view.leader(shard).and_then(|leader| view.topology.server(leader.server));
-        let server = server.ok_or_else(|| unavailable(format!("shard {} has no leader", shard.id)))?;
+        let server = server.ok_or(BackupError::NoLeader(shard.id))?;
         let (steps, requests) = mpsc::channel(1);
         let first =
             rpc::CopyRequest { cluster_id: view.topology.cluster_id.clone(), shard: shard.id.0.into() };
@@ -168,15 +206,22 @@ impl Leader {
                 let client =
                     AdminClient::connect_by(&config.connector(CALL_TIMEOUT), &config.address_of(server))
                         .await;
-                client.map_err(unavailable)?.copy(requests).await
+                client.map_err(|error| Status::unavailable(error.to_string()))?.copy(requests).await
             };
-            let opened =
-                timeout(STEP_TIMEOUT, opening).await.unwrap_or_else(|_| Err(unavailable("no answer")));
-            opened.map_err(|status| failure(shard.id, server.id, &status))?
+            let opened = timeout(STEP_TIMEOUT, opening)
+                .await
+                .unwrap_or_else(|_| Err(Status::unavailable("timed out")));
+            opened.map_err(|status| BackupError::from_leader(shard.id, server.id, &status))?
         };
-        let mut leader = Leader { shard: shard.id, server: server.id, steps, parts };
+        let mut leader = CopySession { shard: shard.id, server: server.id, steps, parts };
         leader.next(STEP_TIMEOUT).await?;
         Ok(leader)
+    }
+
+    /// Has the leader copy its data and pause writes.
+    async fn hold(mut self) -> Result<HeldShard, BackupError> {
+        self.step().await?;
+        Ok(HeldShard(self))
     }
 
     async fn begin_step(&mut self) {
@@ -184,54 +229,72 @@ impl Leader {
         let _ = self.steps.send(rpc::CopyRequest::default()).await;
     }
 
-    async fn step(&mut self) -> Result<Bytes, Status> {
+    async fn step(&mut self) -> Result<Bytes, BackupError> {
         self.begin_step().await;
         self.next(STEP_TIMEOUT).await
     }
 
-    async fn next(&mut self, limit: Duration) -> Result<Bytes, Status> {
+    async fn next(&mut self, limit: Duration) -> Result<Bytes, BackupError> {
         let part = timeout(limit, self.parts.next())
             .await
             .ok()
             .flatten()
-            .unwrap_or_else(|| Err(unavailable("no answer")));
-        part.map(|part| part.data).map_err(|status| failure(self.shard, self.server, &status))
+            .unwrap_or_else(|| Err(Status::unavailable("timed out")));
+        part.map(|part| part.data)
+            .map_err(|status| BackupError::from_leader(self.shard, self.server, &status))
     }
 }
 
-fn failure(shard: ShardId, server: ServerId, status: &Status) -> Status {
-    match status.code() {
-        Code::Unimplemented => Status::failed_precondition(format!(
-            "server {server} leads shard {shard}, and its version makes no backups: upgrade it, or move the leadership with \
-             `kvorum cluster handover --shard {shard}`"
-        )),
-        _ => unavailable(format!("shard {shard} on server {server}: {}", status.message())),
+/// A shard whose writes are paused.
+struct HeldShard(CopySession);
+
+impl HeldShard {
+    /// Resumes writes. Fails if the hold has already ended.
+    async fn release(mut self) -> Result<(ShardCut, ReleasedShard), BackupError> {
+        let cut = serde_json::from_slice(&self.0.step().await?)?;
+        Ok((cut, ReleasedShard(self.0)))
     }
 }
 
-/// Takes the steps of a leader, one for each request.
+/// A shard that accepts writes again, and whose leader keeps the copy.
+struct ReleasedShard(CopySession);
+
+impl ReleasedShard {
+    /// Forwards the chunks of the copy, including the empty one that ends it.
+    async fn stream_to(mut self, parts: &PartSender) -> Result<(), BackupError> {
+        self.0.begin_step().await;
+        loop {
+            let chunk = self.0.next(PIECE_TIMEOUT).await?;
+            let is_end = chunk.is_empty();
+            send(parts, chunk).await?;
+            if is_end {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The leader's side: four requests open, hold, release and stream the shard, in that order.
 pub(super) fn copy(context: BackupContext, mut requests: BoxStream<'static, rpc::CopyRequest>) -> Parts {
     parts_of(async move |parts| {
-        let given_up = || unavailable("the backup was given up");
-        let first = requests.next().await.ok_or_else(given_up)?;
+        let first = requests.next().await.ok_or(BackupError::Cancelled)?;
         let is_own = context.local.cluster_id().as_deref() == Some(&*first.cluster_id);
         let shard =
             u16::try_from(first.shard).ok().filter(|_| is_own).and_then(|id| context.shards.get(ShardId(id)));
-        let shard =
-            shard.filter(|shard| shard.serves()).ok_or_else(|| unavailable("the server does not lead it"))?;
+        let shard = shard.filter(|shard| shard.serves()).ok_or(BackupError::NotLeader)?;
         send(&parts, Bytes::new()).await?;
 
-        requests.next().await.ok_or_else(given_up)?;
-        let hold = shard.hold().await.map_err(unavailable)?;
+        requests.next().await.ok_or(BackupError::Cancelled)?;
+        let hold = shard.hold().await?;
         send(&parts, Bytes::new()).await?;
 
-        requests.next().await.ok_or_else(given_up)?;
-        let (copy, held) = hold.release().await.map_err(unavailable)?;
+        requests.next().await.ok_or(BackupError::Cancelled)?;
+        let (copy, held) = hold.release().await?;
         let ShardCopy { index, slots, keys, mut content, .. } = copy;
         send(&parts, json(&ShardCut { slots, index, keys, held })).await?;
 
-        requests.next().await.ok_or_else(given_up)?;
-        while let Some(piece) = content.next_piece().await.map_err(unavailable)? {
+        requests.next().await.ok_or(BackupError::Cancelled)?;
+        while let Some(piece) = content.next_piece().await? {
             send(&parts, piece).await?;
         }
         send(&parts, Bytes::new()).await

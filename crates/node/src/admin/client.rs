@@ -1,8 +1,9 @@
 //! The client of the admin service, for the command line and for servers that create or extend a cluster.
 
-use super::backup::Parts;
+use super::backup::{BackupCut, Parts};
 use super::{CALL_TIMEOUT, CreateCluster, Created};
 use crate::admin::status::{ClusterStatus, Description};
+use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::leadership::timeline::TimelineEvent;
 use crate::moves::{MigrationRequest, MovesStatus, ReshardPlan, ReshardRequest};
 use crate::peer::endpoint::endpoint;
@@ -25,6 +26,10 @@ use tonic::{Code, Status, Streaming};
 
 /// Most bytes of the first part of a backup. JSON takes up to six for each byte of the users' rules.
 const CUT_BYTES: usize = 16 * kvorum_cluster::USERS_BYTES;
+
+/// The usual causes when a connection without TLS breaks.
+const PLAINTEXT_HINT: &str =
+    "is this a peer port (base-port + 98)? If the cluster has a secret, pass it with --cluster-secret-file";
 
 /// A connection to the admin service of one server.
 pub struct AdminClient {
@@ -55,27 +60,35 @@ impl AdminClient {
         })
     }
 
-    fn refused(&self, status: &Status) -> AdminError {
-        let reason = match std::error::Error::source(status) {
+    /// Classifies the status of a failed request.
+    fn error(&self, status: &Status) -> AdminError {
+        let error = match std::error::Error::source(status) {
             // The server has sent this status.
-            None => status.message().to_owned(),
-            Some(cause) if self.has_tls => root_cause(cause),
-            Some(cause) => format!(
-                "{}; is this a peer port (base-port + 98)? If the cluster has a secret, name it with --cluster-secret-file",
-                root_cause(cause)
-            ),
+            None => ControlError::from(status),
+            Some(cause) if self.has_tls => Indefinite::Connection(root_cause(cause)).into(),
+            Some(cause) => Indefinite::Connection(format!("{}; {PLAINTEXT_HINT}", root_cause(cause))).into(),
         };
-        AdminError::Refused { addr: self.addr.clone(), reason }
+        AdminError::new(&self.addr, &error)
+    }
+
+    /// Like [`error`](Self::error), with advice for a server whose version lacks the request.
+    fn error_or_advice(&self, status: &Status, advice: &str) -> AdminError {
+        match status.code() {
+            Code::Unimplemented => {
+                AdminError::Rejected { addr: self.addr.clone(), reason: advice.to_owned() }
+            }
+            _ => self.error(status),
+        }
     }
 
     /// Asks for the server's description.
     ///
     /// # Errors
-    /// [`AdminError::Refused`].
+    /// See [`AdminError`].
     pub fn describe(&mut self) -> BoxFuture<'_, Result<Description, AdminError>> {
         Box::pin(async move {
             let reply = self.client.describe(rpc::DescribeRequest::default()).await;
-            Ok(Description::from(reply.map_err(|status| self.refused(&status))?.into_inner()))
+            Ok(Description::from(reply.map_err(|status| self.error(&status))?.into_inner()))
         })
     }
 
@@ -94,7 +107,7 @@ impl AdminClient {
     /// Creates a cluster of new servers, one of which must be this server. The shards elect their leaders after this returns.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub fn create_cluster<'a>(
         &'a mut self,
         create: &'a CreateCluster,
@@ -113,7 +126,7 @@ impl AdminClient {
             };
             let reply = self.client.create(request).await;
             let rpc::CreateReply { cluster_id, late } =
-                reply.map_err(|status| self.refused(&status))?.into_inner();
+                reply.map_err(|status| self.error(&status))?.into_inner();
             Ok(Created { cluster_id, late })
         })
     }
@@ -121,7 +134,7 @@ impl AdminClient {
     /// Asks for the status of the cluster, as the server sees it.
     ///
     /// # Errors
-    /// [`AdminError::Refused`], also while the server belongs to no cluster.
+    /// See [`AdminError`]. Also fails while the server belongs to no cluster.
     pub fn status(&mut self) -> BoxFuture<'_, Result<ClusterStatus, AdminError>> {
         self.ask_status(rpc::StatusRequest { with_problems: false })
     }
@@ -140,35 +153,35 @@ impl AdminClient {
     ) -> BoxFuture<'_, Result<ClusterStatus, AdminError>> {
         Box::pin(async move {
             let reply = self.client.status(request).await;
-            let json = reply.map_err(|status| self.refused(&status))?.into_inner().json;
+            let json = reply.map_err(|status| self.error(&status))?.into_inner().json;
             serde_json::from_str(&json)
-                .map_err(|error| AdminError::Refused { addr: self.addr.clone(), reason: error.to_string() })
+                .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
         })
     }
 
     /// Transfers a shard's leadership to another of its replicas. Has to be sent to the leader's server.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub fn transfer(&mut self, shard: ShardId, to: ReplicaId) -> BoxFuture<'_, Result<(), AdminError>> {
         Box::pin(async move {
             let request =
                 rpc::TransferRequest { shard: shard.0.into(), to_replica: to.0, ..Default::default() };
             let reply = self.client.transfer(request).await;
-            reply.map(|_| ()).map_err(|status| self.refused(&status))
+            reply.map(|_| ()).map_err(|status| self.error(&status))
         })
     }
 
     /// Asks for the failover timeline of the server, with the oldest event first.
     ///
     /// # Errors
-    /// [`AdminError::Refused`].
+    /// See [`AdminError`].
     pub fn failover_events(&mut self) -> BoxFuture<'_, Result<Vec<TimelineEvent>, AdminError>> {
         Box::pin(async move {
             let reply = self.client.failover_events(rpc::FailoverEventsRequest {}).await;
-            let json = reply.map_err(|status| self.refused(&status))?.into_inner().json;
+            let json = reply.map_err(|status| self.error(&status))?.into_inner().json;
             serde_json::from_str(&json)
-                .map_err(|error| AdminError::Refused { addr: self.addr.clone(), reason: error.to_string() })
+                .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
         })
     }
 
@@ -177,7 +190,7 @@ impl AdminClient {
     /// Returns the shards.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] when nothing is in doubt.
+    /// [`AdminError::Rejected`] when nothing is in doubt.
     pub fn trust_log<'a>(
         &'a mut self,
         shard: Option<ShardId>,
@@ -186,7 +199,7 @@ impl AdminClient {
         Box::pin(async move {
             let request =
                 rpc::TrustLogRequest { shard: shard.map(|shard| shard.0.into()), by: by.to_owned() };
-            let reply = self.client.trust_log(request).await.map_err(|status| self.refused(&status))?;
+            let reply = self.client.trust_log(request).await.map_err(|status| self.error(&status))?;
             Ok(reply.into_inner().shards.into_iter().map(|shard| ShardId(shard as u16)).collect())
         })
     }
@@ -195,7 +208,7 @@ impl AdminClient {
     /// `rebalance`, replicas move to the new server afterwards.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub fn join<'a>(
         &'a mut self,
         new: &'a str,
@@ -203,7 +216,7 @@ impl AdminClient {
     ) -> BoxFuture<'a, Result<ServerId, AdminError>> {
         Box::pin(async move {
             let request = rpc::JoinRequest { addr: new.to_owned(), rebalance };
-            let reply = self.client.join(request).await.map_err(|status| self.refused(&status))?;
+            let reply = self.client.join(request).await.map_err(|status| self.error(&status))?;
             Ok(ServerId(reply.into_inner().server))
         })
     }
@@ -212,7 +225,7 @@ impl AdminClient {
     /// `fewer_replicas`, replicas for which no other server is left are given up.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub async fn leave(&mut self, server: ServerId, fewer_replicas: bool) -> Result<(), AdminError> {
         self.change(Change::Leave(rpc::Leave { server: server.0, fewer_replicas })).await
     }
@@ -220,7 +233,7 @@ impl AdminClient {
     /// Removes a server that is down for good. Its replicas are rebuilt on other servers, if there are enough.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub async fn remove(&mut self, server: ServerId) -> Result<(), AdminError> {
         self.change(Change::Remove(rpc::Remove { server: server.0 })).await
     }
@@ -228,7 +241,7 @@ impl AdminClient {
     /// Makes a replica the preferred leader of its shard.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub async fn prefer(&mut self, shard: ShardId, replica: ReplicaId) -> Result<(), AdminError> {
         self.change(Change::Prefer(rpc::Prefer { shard: shard.0.into(), replica: replica.0 })).await
     }
@@ -236,7 +249,7 @@ impl AdminClient {
     /// Spreads replicas and preferred leaders evenly over the servers.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub async fn rebalance(&mut self) -> Result<(), AdminError> {
         self.change(Change::Rebalance(rpc::Rebalance {})).await
     }
@@ -244,7 +257,7 @@ impl AdminClient {
     /// Sets the number of replicas of each shard, as far as there are enough servers; 0 for the number that it has.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub async fn want_replicas(&mut self, replicas: u16) -> Result<(), AdminError> {
         self.change(Change::Want(rpc::WantReplicas { replicas: replicas.into() })).await
     }
@@ -253,7 +266,7 @@ impl AdminClient {
     /// With `allow_over_limit`, the new level may evict keys or reject writes.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub async fn finish_upgrade(&mut self, allow_over_limit: bool) -> Result<(), AdminError> {
         self.change(Change::Finish(rpc::FinishUpgrade { allow_over_limit })).await
     }
@@ -261,7 +274,7 @@ impl AdminClient {
     /// Plans a change of shards or slots and, unless it is a dry run, begins it.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub fn reshard(&mut self, request: ReshardRequest) -> BoxFuture<'_, Result<ReshardPlan, AdminError>> {
         Box::pin(self.ask_moves(MigrationRequest::Reshard(request)))
     }
@@ -269,41 +282,33 @@ impl AdminClient {
     /// The moves of slots, and how far they are. With `cancels`, all of them are cancelled first.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub fn moves(&mut self, cancels: bool) -> BoxFuture<'_, Result<MovesStatus, AdminError>> {
         Box::pin(self.ask_moves(MigrationRequest::Status { cancels }))
     }
 
     async fn ask_moves<T: serde::de::DeserializeOwned>(
         &mut self,
-        question: MigrationRequest,
+        request: MigrationRequest,
     ) -> Result<T, AdminError> {
-        let reply =
-            self.client.r#move(question.request(String::new(), Bytes::new())).await.map_err(|status| {
-                match status.code() {
-                    Code::Unimplemented => self.refused(&Status::unimplemented(
-                        "its version moves no slots: upgrade the cluster first",
-                    )),
-                    _ => self.refused(&status),
-                }
-            })?;
+        let advice = "its version does not support slot migration: upgrade the cluster first";
+        let reply = self.client.r#move(request.encode(String::new(), Bytes::new())).await;
+        let reply = reply.map_err(|status| self.error_or_advice(&status, advice))?;
         serde_json::from_slice(&reply.into_inner().json)
-            .map_err(|error| AdminError::Refused { addr: self.addr.clone(), reason: error.to_string() })
+            .map_err(|error| AdminError::new(&self.addr, &Indefinite::invalid_response(error).into()))
     }
 
     /// Begins an attempt at a backup of the cluster.
     ///
     /// # Errors
-    /// [`AdminError::Refused`].
+    /// See [`AdminError`].
     pub fn backup(&mut self) -> BoxFuture<'_, Result<BackupParts, AdminError>> {
         Box::pin(async move {
-            match self.client.clone().max_decoding_message_size(CUT_BYTES).backup(rpc::BackupRequest {}).await
-            {
-                Ok(parts) => Ok(BackupParts { addr: self.addr.clone(), parts: parts.into_inner() }),
-                Err(status) if status.code() == Code::Unimplemented => Err(self
-                    .refused(&Status::unimplemented("its version makes no backups: ask an upgraded server"))),
-                Err(status) => Err(self.refused(&status)),
-            }
+            let advice = "its version does not support backups: connect to an upgraded server";
+            let mut client = self.client.clone().max_decoding_message_size(CUT_BYTES);
+            let reply = client.backup(rpc::BackupRequest {}).await;
+            let parts = reply.map_err(|status| self.error_or_advice(&status, advice))?.into_inner();
+            Ok(BackupParts { addr: self.addr.clone(), parts })
         })
     }
 
@@ -314,7 +319,7 @@ impl AdminClient {
     /// Records that the backup with this cut is whole.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with the reason.
+    /// See [`AdminError`].
     pub async fn record_backup(&mut self, at_ms: u64, scheduled: bool) -> Result<(), AdminError> {
         self.change(Change::BackedUp(rpc::BackedUp { at_ms, scheduled })).await
     }
@@ -322,42 +327,60 @@ impl AdminClient {
     /// Makes all servers require TLS on their peer ports.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] when a server cannot reach another one with TLS.
+    /// [`AdminError::Rejected`] when a server cannot reach another one with TLS.
     pub fn secure(&mut self) -> BoxFuture<'_, Result<(), AdminError>> {
         Box::pin(self.secure_step(rpc::secure_request::Step::Unspecified))
     }
 
     pub(super) async fn secure_step(&mut self, step: rpc::secure_request::Step) -> Result<(), AdminError> {
         let reply = self.client.secure(rpc::SecureRequest { step: step.into() }).await;
-        reply.map(|_| ()).map_err(|status| self.refused(&status))
+        reply.map(|_| ()).map_err(|status| self.error(&status))
     }
 
     fn change(&mut self, change: Change) -> BoxFuture<'_, Result<(), AdminError>> {
         Box::pin(async move {
             let request = rpc::ChangeRequest { change: Some(change), ..Default::default() };
             let reply = self.client.change(request).await;
-            reply.map(|_| ()).map_err(|status| self.refused(&status))
+            reply.map(|_| ()).map_err(|status| self.error(&status))
         })
     }
 
     pub(super) async fn adopt(&mut self, request: rpc::AdoptRequest) -> Result<(), AdminError> {
         let reply = self.client.adopt(request).await;
-        reply.map(|_| ()).map_err(|status| self.refused(&status))
+        reply.map(|_| ()).map_err(|status| self.error(&status))
     }
 }
 
-/// An attempt at a backup: a [`BackupCut`](crate::BackupCut) in JSON, and then the snapshot of each shard in pieces. An empty piece ends a shard.
+/// The stream of one backup attempt: the [`BackupCut`], then the snapshot of each shard in chunks.
 pub struct BackupParts {
     addr: String,
     parts: Streaming<rpc::BackupPart>,
 }
 
 impl BackupParts {
-    /// The next part, if it comes within `limit`.
+    /// Receives the cut, within `limit`. Call this first, and once.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] when no attempt can succeed, and otherwise [`AdminError::Interrupted`].
-    pub fn part(&mut self, limit: Duration) -> BoxFuture<'_, Result<Bytes, AdminError>> {
+    /// [`AdminError::Interrupted`] if another attempt may succeed.
+    pub fn cut(&mut self, limit: Duration) -> BoxFuture<'_, Result<BackupCut, AdminError>> {
+        Box::pin(async move {
+            let json = self.part(limit).await?;
+            serde_json::from_slice(&json).map_err(|error| {
+                let hint = format!("{error}; does the server run another version than this binary?");
+                AdminError::new(&self.addr, &Indefinite::InvalidResponse(hint).into())
+            })
+        })
+    }
+
+    /// Receives the next chunk, within `limit`. `None` ends the current shard, and the next one follows.
+    ///
+    /// # Errors
+    /// [`AdminError::Interrupted`] if another attempt may succeed.
+    pub async fn next_chunk(&mut self, limit: Duration) -> Result<Option<Bytes>, AdminError> {
+        Ok(Some(self.part(limit).await?).filter(|chunk| !chunk.is_empty()))
+    }
+
+    fn part(&mut self, limit: Duration) -> BoxFuture<'_, Result<Bytes, AdminError>> {
         Box::pin(async move {
             let addr = self.addr.clone();
             let part = tokio::time::timeout(limit, self.parts.message()).await;
@@ -367,7 +390,7 @@ impl BackupParts {
                     Err(AdminError::Interrupted { addr, reason: "the data end too early".to_owned() })
                 }
                 Err(status) if status.code() == Code::FailedPrecondition => {
-                    Err(AdminError::Refused { addr, reason: status.message().to_owned() })
+                    Err(AdminError::Rejected { addr, reason: status.message().to_owned() })
                 }
                 Err(status) => Err(AdminError::Interrupted { addr, reason: status.message().to_owned() }),
             }
@@ -381,7 +404,7 @@ pub enum AdminError {
     /// The address is malformed.
     #[error(transparent)]
     Address(#[from] ParseAddressError),
-    /// The server does not answer.
+    /// The request was not sent, because no connection could be made.
     #[error("server {addr} does not answer: {reason}")]
     Unreachable {
         /// The server's peer address.
@@ -397,14 +420,48 @@ pub enum AdminError {
         /// The server's reason, or the error of the connection.
         reason: String,
     },
-    /// The server refused the request.
+    /// The server rejected the request, which had no effect.
+
     #[error("server {addr}: {reason}")]
-    Refused {
+    Rejected {
         /// The server's peer address.
         addr: String,
         /// The server's reason.
         reason: String,
     },
+    /// The outcome is unknown: the request may have taken effect.
+    #[error("server {addr}: {reason}")]
+    Indefinite {
+        /// The server's peer address.
+        addr: String,
+        /// The server's reason, or the error of the connection.
+        reason: String,
+    },
+}
+
+impl AdminError {
+    fn new(addr: &str, error: &ControlError) -> AdminError {
+        let addr = addr.to_owned();
+        let reason = error.to_string();
+        match error {
+            ControlError::Indefinite(_) => AdminError::Indefinite { addr, reason },
+            error if error.is_transient() => AdminError::Interrupted { addr, reason },
+            _ => AdminError::Rejected { addr, reason },
+        }
+    }
+}
+
+/// For a server that calls another one on behalf of an operator.
+impl From<AdminError> for ControlError {
+    fn from(error: AdminError) -> ControlError {
+        match error {
+            AdminError::Address(error) => Rejection::Address(error).into(),
+            AdminError::Unreachable { .. } => ControlError::NotSent(error.to_string()),
+            AdminError::Interrupted { .. } => Unavailable::Remote(error.to_string()).into(),
+            AdminError::Rejected { .. } => Rejection::Remote(error.to_string()).into(),
+            AdminError::Indefinite { .. } => Indefinite::Remote(error.to_string()).into(),
+        }
+    }
 }
 
 /// The innermost error of a chain, such as "connection refused" instead of "transport error".

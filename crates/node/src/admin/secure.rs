@@ -5,28 +5,29 @@
 use super::CALL_TIMEOUT;
 use super::client::AdminClient;
 use crate::config::NodeConfig;
+use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::secured;
 use crate::local::views::Views;
 use kvorum_proto::admin::secure_request::Step;
 use tracing::info;
 
 /// Takes a step on this server, or both steps on all servers.
-pub(super) async fn secure(config: &NodeConfig, views: &Views, step: Step) -> Result<(), String> {
+pub(super) async fn secure(config: &NodeConfig, views: &Views, step: Step) -> Result<(), ControlError> {
     match step {
         Step::Unspecified => {
             for step in [Step::Check, Step::Require] {
                 for mut server in all_servers(config, views).await? {
-                    server.secure_step(step).await.map_err(|error| error.to_string())?;
+                    server.secure_step(step).await?;
                 }
             }
         }
         Step::Check => {
             for mut server in all_servers(config, views).await? {
-                server.describe().await.map_err(|error| error.to_string())?;
+                server.describe().await?;
             }
         }
         Step::Require => {
-            secured::mark(config).map_err(|error| error.to_string())?;
+            secured::mark(config).map_err(Indefinite::storage)?;
             info!("the peer port requires TLS from now on");
         }
     }
@@ -34,13 +35,13 @@ pub(super) async fn secure(config: &NodeConfig, views: &Views, step: Step) -> Re
 }
 
 /// Connects to every server of the cluster with TLS.
-async fn all_servers(config: &NodeConfig, views: &Views) -> Result<Vec<AdminClient>, String> {
-    let view = views.current().ok_or("this server belongs to no cluster")?;
-    let tls = config.peer_tls.clone().ok_or("this server has no cluster secret")?;
+async fn all_servers(config: &NodeConfig, views: &Views) -> Result<Vec<AdminClient>, ControlError> {
+    let view = views.current().ok_or(Rejection::NoCluster)?;
+    let tls = config.peer_tls.clone().ok_or(Rejection::NoSecret)?;
     let connector = config.connector(CALL_TIMEOUT).requiring(tls);
     let connecting = view.topology.servers.values().map(async |server| {
         let connected = AdminClient::connect_by(&connector, &config.address_of(server)).await;
-        connected.map_err(|error| format!("{error}; all servers must run with the cluster's secret"))
+        connected.map_err(|error| Rejection::TlsUnreachable(error.to_string()).into())
     });
     futures::future::try_join_all(connecting).await
 }

@@ -4,18 +4,22 @@ use super::CALL_TIMEOUT;
 use super::backup::{self, BackupContext, Parts};
 use crate::admin::client::AdminClient;
 use crate::admin::status::{ClusterStatus, cluster_status};
+use crate::control::wire::to_u16;
+use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
 use crate::node::Node;
-use crate::peer::rpc::{Answer, Call};
+use crate::peer::rpc::PeerCall;
 use crate::version::Build;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    BASE_LEVEL, Create, Durability, Feature, FeatureLevel, MetaCommand, MetaMachine, Mode, ServerId, ShardId,
+    BASE_LEVEL, Create, Durability, Feature, FeatureLevel, MetaCommand, MetaError, MetaMachine, Mode,
+    ServerId, ShardId,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::admin_server::{Admin, AdminServer};
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::{Connector, Environment};
+use std::future::ready;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::info;
@@ -50,21 +54,17 @@ impl AdminService {
 
     /// A request is dropped when its caller stops waiting. So an adoption runs in its own task: a server that has recorded its membership
     /// is never adopted again, and must also open the meta group.
-    async fn adopt_to_the_end(&self, request: rpc::AdoptRequest) -> Result<rpc::AdoptReply, String> {
+    async fn adopt_to_the_end(&self, request: rpc::AdoptRequest) -> Result<rpc::AdoptReply, ControlError> {
         let (node, (tell, adopted)) = (self.node.clone(), tokio::sync::oneshot::channel());
         self.node.0.lifecycle.spawn(async move { _ = tell.send(node.answer_adopt(request).await) });
-        adopted.await.map_err(|_| "the server stops")?
+        adopted.await.map_err(|_| Indefinite::ShuttingDown)?
     }
 
-    async fn form_cluster(&self, request: rpc::CreateRequest) -> Result<rpc::CreateReply, String> {
-        let mode: Mode =
-            request.mode.parse().map_err(|error: kvorum_cluster::ParseModeError| error.to_string())?;
-        let durability: Durability = request
-            .durability
-            .parse()
-            .map_err(|error: kvorum_cluster::ParseDurabilityError| error.to_string())?;
+    async fn form_cluster(&self, request: rpc::CreateRequest) -> Result<rpc::CreateReply, ControlError> {
+        let mode: Mode = request.mode.parse().map_err(Rejection::Mode)?;
+        let durability: Durability = request.durability.parse().map_err(Rejection::Durability)?;
         if request.servers.is_empty() {
-            return Err("a cluster needs at least one server".to_owned());
+            return Err(Rejection::NoServers.into());
         }
         let cluster_id = random_hex::<16>(self.node.0.local.environment());
         let connector = self.connector();
@@ -75,29 +75,22 @@ impl AdminService {
         let own = &self.node.config().build;
         let mut level = own.level;
         for (n, server) in (1..).zip(&request.servers) {
-            let mut client =
-                AdminClient::connect_by(&connector, &server.addr).await.map_err(|error| error.to_string())?;
-            let description = client.describe_new().await.map_err(|error| error.to_string())?;
-            description.build.fits(&format!("server {}", server.addr), BASE_LEVEL, own)?;
+            let mut client = AdminClient::connect_by(&connector, &server.addr).await?;
+            let description = client.describe_new().await?;
+            let name = format!("server {}", server.addr);
+            description.build.fits(&name, BASE_LEVEL, own).map_err(Rejection::Version)?;
             level = level.min(description.build.level);
             if let Some(other) = description.cluster_id {
-                return Err(format!("server {} already belongs to cluster {other}", server.addr));
+                return Err(Rejection::AlreadyMember { server: name, cluster: other }.into());
             }
             if let Some(was) = description.was {
-                return Err(format!(
-                    "server {} waits to be taken in again by cluster {}; for another one it needs an empty data directory",
-                    server.addr, was.cluster_id
-                ));
+                return Err(Rejection::AwaitingRejoin { server: name, cluster: was.cluster_id }.into());
             }
             if let Some(other) = description.claimed_by {
-                return Err(format!(
-                    "cluster {other} has a member at {}; to create a new cluster there, stop that cluster or \
-                     remove the member, then restart this server",
-                    server.addr
-                ));
+                return Err(Rejection::AddressClaimed { addr: server.addr.clone(), cluster: other }.into());
             }
             if seen.contains(&description.server_hex) {
-                return Err(format!("server {} is named twice", server.addr));
+                return Err(Rejection::DuplicateServer { addr: server.addr.clone() }.into());
             }
             seen.push(description.server_hex.clone());
             let server_hex = description.server_hex.clone();
@@ -107,11 +100,11 @@ impl AdminService {
                 addr: description.peer.clone(),
                 server_hex,
             });
-            servers.push(description.new_server(ServerId(n))?);
+            servers.push(description.new_server(ServerId(n)).map_err(Rejection::Address)?);
             clients.push(client);
         }
         if !seen.contains(&self.node.server().server_hex) {
-            return Err("the server that is asked must be one of the new cluster's".to_owned());
+            return Err(Rejection::CreatorNotListed.into());
         }
         if !level.supports(Feature::Zones) {
             servers.iter_mut().for_each(|server| server.zone = None);
@@ -120,18 +113,21 @@ impl AdminService {
         let create = MetaCommand::Create(Create {
             cluster_id: cluster_id.clone(),
             servers,
-            shards: small(request.shards, "shards")?,
-            replicas: if is_default { 0 } else { small(request.replicas, "replicas")? },
+            shards: to_u16("shard count", request.shards)?,
+            replicas: if is_default { 0 } else { to_u16("replica count", request.replicas)? },
             mode,
             durability,
-            databases: small(request.databases, "databases")?,
+            databases: to_u16("database count", request.databases)?,
             hash_seed: hash_seed(self.node.0.local.environment()),
             id_seed: self.node.0.local.environment().draw(),
             level,
         });
         // Check the command first, so that a command that every server would refuse changes no server.
-        MetaMachine::new().apply(0, &create.encode()).map_err(|refusal| refusal.to_string())?;
-        let create = serde_json::to_vec(&create).map_err(|error| error.to_string())?;
+        MetaMachine::new().apply(0, &create.encode()).map_err(|error| match error {
+            MetaError::Refused(refusal) => Rejection::Topology(refusal),
+            MetaError::Fault(fault) => Rejection::malformed(fault),
+        })?;
+        let create = serde_json::to_vec(&create).map_err(Rejection::malformed)?;
         let adopt = |n: u64| rpc::AdoptRequest {
             cluster_id: cluster_id.clone(),
             server_id: n,
@@ -160,27 +156,21 @@ impl AdminService {
 
     /// Adds a new server to the cluster. Every step can be repeated, because the topology recognises the server by the
     /// identity of its data directory.
-    async fn add_server(&self, request: rpc::JoinRequest) -> Result<ServerId, String> {
-        let view = self.node.view().ok_or("this server belongs to no cluster")?;
+    async fn add_server(&self, request: rpc::JoinRequest) -> Result<ServerId, ControlError> {
+        let view = self.node.view().ok_or(Rejection::NoCluster)?;
         let cluster_id = view.topology.cluster_id.clone();
-        let mut client = AdminClient::connect_by(&self.connector(), &request.addr)
-            .await
-            .map_err(|error| error.to_string())?;
-        let new = client.describe_new().await.map_err(|error| error.to_string())?;
-        new.build.fits(
-            &format!("server {}", request.addr),
-            view.topology.level,
-            &self.node.config().build,
-        )?;
+        let mut client = AdminClient::connect_by(&self.connector(), &request.addr).await?;
+        let new = client.describe_new().await?;
+        let name = format!("server {}", request.addr);
+        new.build.fits(&name, view.topology.level, &self.node.config().build).map_err(Rejection::Version)?;
         match &new.cluster_id {
             Some(other) if *other != cluster_id => {
-                return Err(format!("server {} already belongs to cluster {other}", request.addr));
+                return Err(Rejection::AlreadyMember { server: name, cluster: other.clone() }.into());
             }
             Some(_) if view.topology.server(ServerId(new.server_id)).is_none() => {
-                return Err(format!(
-                    "server {} was server {} of this cluster and has left it; to come again it needs an empty data directory",
-                    request.addr, new.server_id
-                ));
+                return Err(
+                    Rejection::FormerMember { addr: request.addr, id: ServerId(new.server_id) }.into()
+                );
             }
             Some(_) => {
                 // It may have a new address.
@@ -190,7 +180,8 @@ impl AdminService {
             None => {}
         }
         let server_hex = new.server_hex.clone();
-        let kvorum_cluster::NewServer { host, base_port, peer, .. } = new.new_server(ServerId(0))?;
+        let kvorum_cluster::NewServer { host, base_port, peer, .. } =
+            new.new_server(ServerId(0)).map_err(Rejection::Address)?;
         let add = rpc::AddServer {
             server_hex,
             host,
@@ -200,7 +191,7 @@ impl AdminService {
         };
         let server_id = self.node.change(Change::Add(add)).await?.server;
         let adopt = rpc::AdoptRequest { cluster_id, server_id, joins: true, ..Default::default() };
-        client.adopt(adopt).await.map_err(|error| error.to_string())?;
+        client.adopt(adopt).await?;
         info!(server = server_id, addr = request.addr, "server taken into the cluster");
         Ok(ServerId(server_id))
     }
@@ -233,8 +224,7 @@ impl Admin for AdminService {
         request: Request<rpc::CreateRequest>,
     ) -> Result<Response<rpc::CreateReply>, Status> {
         log_request(&request);
-        let reply = self.form_cluster(request.into_inner()).await;
-        Ok(Response::new(reply.map_err(Status::failed_precondition)?))
+        Ok(Response::new(self.form_cluster(request.into_inner()).await?))
     }
 
     async fn adopt(&self, request: Request<rpc::AdoptRequest>) -> Result<Response<rpc::AdoptReply>, Status> {
@@ -243,10 +233,9 @@ impl Admin for AdminService {
         if request.meta_members.iter().any(|member| member.server_hex.is_empty()) {
             let fits =
                 Build::first_release().fits("the creating server", BASE_LEVEL, &self.node.config().build);
-            fits.map_err(Status::failed_precondition)?;
+            fits.map_err(|error| ControlError::Rejected(error.into()))?;
         }
-        let reply = self.adopt_to_the_end(request).await;
-        Ok(Response::new(reply.map_err(Status::failed_precondition)?))
+        Ok(Response::new(self.adopt_to_the_end(request).await?))
     }
 
     async fn status(
@@ -272,8 +261,7 @@ impl Admin for AdminService {
         if request.get_ref().cluster_id.is_empty() {
             log_request(&request);
         }
-        let reply = self.node.0.transfers.answer_transfer(request.into_inner()).await;
-        Ok(Response::new(reply.map_err(|error| Status::failed_precondition(error.to_string()))?))
+        Ok(Response::new(self.node.0.transfers.answer_transfer(request.into_inner()).await?))
     }
 
     async fn publish(
@@ -287,42 +275,36 @@ impl Admin for AdminService {
         &self,
         request: Request<rpc::ForwardRequest>,
     ) -> Result<Response<rpc::ForwardReply>, Status> {
-        let reply = self.node.0.forwarder.answer_forward(request.into_inner()).await;
-        Ok(Response::new(reply.map_err(Status::failed_precondition)?))
+        Ok(Response::new(self.node.0.forwarder.answer_forward(request.into_inner()).await?))
     }
 
     async fn console(
         &self,
         request: Request<rpc::ConsoleRequest>,
     ) -> Result<Response<rpc::ConsoleReply>, Status> {
-        let reply = self.node.0.console.answer_console_request(&request.into_inner());
-        Ok(Response::new(reply.map_err(Status::failed_precondition)?))
+        Ok(Response::new(self.node.0.console.answer_console_request(&request.into_inner())?))
     }
 
     async fn r#move(&self, request: Request<rpc::MoveRequest>) -> Result<Response<rpc::MoveReply>, Status> {
-        let reply = self.node.0.moves.answer(request.into_inner()).await;
-        Ok(Response::new(reply.map_err(Status::failed_precondition)?))
+        Ok(Response::new(self.node.0.moves.answer(request.into_inner()).await?))
     }
 
     async fn renew(&self, request: Request<rpc::RenewRequest>) -> Result<Response<rpc::RenewReply>, Status> {
-        let reply = self.node.answer_rejoin(&request.into_inner());
-        Ok(Response::new(reply.map_err(Status::failed_precondition)?))
+        Ok(Response::new(self.node.answer_rejoin(&request.into_inner())?))
     }
 
     async fn replace(
         &self,
         request: Request<rpc::ReplaceRequest>,
     ) -> Result<Response<rpc::ReplaceReply>, Status> {
-        let reply = self.node.0.changes.answer_replace(request.into_inner()).await;
-        Ok(Response::new(reply.map_err(Status::failed_precondition)?))
+        Ok(Response::new(self.node.0.changes.answer_replace(request.into_inner()).await?))
     }
 
     async fn joined(
         &self,
         request: Request<rpc::JoinedRequest>,
     ) -> Result<Response<rpc::JoinedReply>, Status> {
-        let reply = self.node.0.changes.answer_joined(request.into_inner()).await;
-        Ok(Response::new(reply.map_err(Status::failed_precondition)?))
+        Ok(Response::new(self.node.0.changes.answer_joined(request.into_inner()).await?))
     }
 
     async fn trust_log(
@@ -333,7 +315,7 @@ impl Admin for AdminService {
         let rpc::TrustLogRequest { shard, by } = request.into_inner();
         let shard = shard.map(u16::try_from).transpose();
         let shard = shard.map_err(|_| Status::invalid_argument("there is no such shard"))?.map(ShardId);
-        let trusted = self.node.0.replacements.trust_logs(shard, &by).map_err(Status::failed_precondition)?;
+        let trusted = self.node.0.replacements.trust_logs(shard, &by)?;
         Ok(Response::new(rpc::TrustLogReply { shards: trusted.iter().map(|shard| shard.0.into()).collect() }))
     }
 
@@ -350,12 +332,12 @@ impl Admin for AdminService {
             Some(change) if request.from_server == 0 => self.node.change(change).await,
             _ => self.node.0.changes.answer_change(request).await,
         };
-        Ok(Response::new(reply.map_err(Status::failed_precondition)?))
+        Ok(Response::new(reply?))
     }
 
     async fn join(&self, request: Request<rpc::JoinRequest>) -> Result<Response<rpc::JoinReply>, Status> {
         log_request(&request);
-        let server = self.add_server(request.into_inner()).await.map_err(Status::failed_precondition)?;
+        let server = self.add_server(request.into_inner()).await?;
         Ok(Response::new(rpc::JoinReply { server: server.0 }))
     }
 
@@ -367,9 +349,7 @@ impl Admin for AdminService {
         if step == rpc::secure_request::Step::Unspecified {
             log_request(&request);
         }
-        super::secure::secure(self.node.config(), &self.node.0.views, step)
-            .await
-            .map_err(Status::failed_precondition)?;
+        super::secure::secure(self.node.config(), &self.node.0.views, step).await?;
         Ok(Response::new(rpc::SecureReply {}))
     }
 
@@ -388,46 +368,42 @@ impl Node {
         rpc::DescribeReply { recount, capacity, ..self.describe().into() }
     }
 
-    /// Answers a request that another server sent through its [`PeerRpc`](crate::PeerRpc).
+    /// Completes a call that another server sent through its [`PeerRpc`](crate::PeerRpc).
     ///
     /// # Errors
-    /// The reason, for the other server's log.
-    pub fn answer(&self, call: Call) -> BoxFuture<'_, Result<Answer, String>> {
+    /// See [`ControlError`].
+    pub fn answer(&self, call: PeerCall) -> BoxFuture<'_, Result<(), ControlError>> {
+        let node = &self.0;
         Box::pin(async move {
             match call {
-                Call::Describe(request) => Ok(Answer::Describe(self.answer_describe(request))),
-                Call::Renew(request) => self.answer_rejoin(&request).map(Answer::Renew),
-                Call::Adopt(request) => self.answer_adopt(request).await.map(Answer::Adopt),
-                Call::Replace(request) => self.0.changes.answer_replace(request).await.map(Answer::Replace),
-                Call::Joined(request) => self.0.changes.answer_joined(request).await.map(Answer::Joined),
-                Call::Change(request) => self.0.changes.answer_change(request).await.map(Answer::Change),
-                Call::Transfer(request) => self
-                    .0
-                    .transfers
-                    .answer_transfer(request)
-                    .await
-                    .map(Answer::Transfer)
-                    .map_err(|error| error.to_string()),
-                Call::Forward(request) => self.0.forwarder.answer_forward(request).await.map(Answer::Forward),
-                Call::Publish(request) => Ok(Answer::Publish(self.0.publisher.answer_publish(request))),
-                Call::Move(request) => self.0.moves.answer(request).await.map(Answer::Move),
-                Call::Console(request) => {
-                    self.0.console.answer_console_request(&request).map(Answer::Console)
+                PeerCall::Describe(call) => call.complete(|it| ready(Ok(self.answer_describe(it)))).await,
+                PeerCall::Renew(call) => call.complete(|it| ready(self.answer_rejoin(&it))).await,
+                PeerCall::Adopt(call) => call.complete(|it| self.answer_adopt(it)).await,
+                PeerCall::Replace(call) => call.complete(|it| node.changes.answer_replace(it)).await,
+                PeerCall::Joined(call) => call.complete(|it| node.changes.answer_joined(it)).await,
+                PeerCall::Change(call) => call.complete(|it| node.changes.answer_change(it)).await,
+                PeerCall::Transfer(call) => call.complete(|it| node.transfers.answer_transfer(it)).await,
+                PeerCall::Forward(call) => call.complete(|it| node.forwarder.answer_forward(it)).await,
+                PeerCall::Publish(call) => {
+                    call.complete(|it| ready(Ok(node.publisher.answer_publish(it)))).await
+                }
+                PeerCall::Move(call) => call.complete(|it| node.moves.answer(it)).await,
+                PeerCall::Console(call) => {
+                    call.complete(|it| ready(node.console.answer_console_request(&it))).await
                 }
             }
         })
     }
 
-    async fn answer_adopt(&self, request: rpc::AdoptRequest) -> Result<rpc::AdoptReply, String> {
+    async fn answer_adopt(&self, request: rpc::AdoptRequest) -> Result<rpc::AdoptReply, ControlError> {
         let hex = self.server().server_hex;
         if !request.server_hex.is_empty() && request.server_hex != hex {
-            return Err(format!("this is server {hex}, not {}", request.server_hex));
+            return Err(Rejection::WrongServer.into());
         }
         let create = if request.joins {
             serde_json::Value::Null
         } else {
-            serde_json::from_slice(&request.create)
-                .map_err(|error| format!("no usable first entry: {error}"))?
+            serde_json::from_slice(&request.create).map_err(Rejection::malformed)?
         };
         let members = request.meta_members.into_iter();
         let membership = Membership {
@@ -439,17 +415,17 @@ impl Node {
             create,
             joined: request.joins,
         };
-        self.adopt(membership).await.map_err(|error| error.to_string())?;
+        self.adopt(membership).await?;
         Ok(rpc::AdoptReply {})
     }
 
     /// Handles the message that the cluster does not trust this server's data any more.
-    fn answer_rejoin(&self, request: &rpc::RenewRequest) -> Result<rpc::RenewReply, String> {
+    fn answer_rejoin(&self, request: &rpc::RenewRequest) -> Result<rpc::RenewReply, ControlError> {
         let identity = self.server();
         let meant = identity.cluster_id.as_deref() == Some(&*request.cluster_id)
             && identity.server_id == Some(ServerId(request.server_id));
         if !meant {
-            return Err("this is another server".to_owned());
+            return Err(Rejection::WrongServer.into());
         }
         self.0.lifecycle.distrust(&request.why)?;
         Ok(rpc::RenewReply {})
@@ -467,8 +443,4 @@ fn hash_seed(environment: &Environment) -> [u8; 16] {
     seed[..8].copy_from_slice(&environment.draw().to_le_bytes());
     seed[8..].copy_from_slice(&environment.draw().to_le_bytes());
     seed
-}
-
-fn small(number: u32, what: &str) -> Result<u16, String> {
-    u16::try_from(number).map_err(|_| format!("{number} {what} are too many"))
 }

@@ -48,8 +48,8 @@ pub struct Description {
 
 impl Description {
     /// Converts the description into the entry of a new server in a cluster.
-    pub(super) fn new_server(self, id: ServerId) -> Result<NewServer, String> {
-        let peer: Address = self.peer.parse().map_err(|error: ParseAddressError| error.to_string())?;
+    pub(super) fn new_server(self, id: ServerId) -> Result<NewServer, ParseAddressError> {
+        let peer: Address = self.peer.parse()?;
         Ok(NewServer::at(id, Location { host: self.host, base_port: self.base_port, peer, zone: self.zone }))
     }
 }

@@ -3,13 +3,13 @@
 //! The transfer is Raft's own, so no acknowledged write is lost, and requests can safely be repeated. Only the leader's
 //! server can start a transfer; other servers ask it to.
 
+use crate::control::{ControlError, LeaderTransferError, Rejection};
 use crate::health::capacity::Resources;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::{Answer, Call};
 use crate::shard::Shard;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -139,12 +139,8 @@ impl LeaderTransfers {
             to_replica: to.map_or(0, |to| to.0),
             cluster_id: view.topology.cluster_id.clone(),
         };
-        let call = Call::Transfer(request);
-        match self.peers.rpc().call(server.id, &server.peer_addr(), call, ASK_TIMEOUT).await {
-            Ok(Answer::Transfer(reply)) => Ok(ReplicaId(reply.replica)),
-            Ok(_) => Err(LeaderTransferError::Failed("an answer to another question".to_owned())),
-            Err(error) => Err(LeaderTransferError::from_words(error.to_string())),
-        }
+        let reply = self.peers.rpc().call(server.id, &server.peer_addr(), request, ASK_TIMEOUT).await?;
+        Ok(ReplicaId(reply.replica))
     }
 
     /// The reason why a shard without a leader cannot be handed over.
@@ -163,10 +159,10 @@ impl LeaderTransfers {
     pub(crate) async fn answer_transfer(
         &self,
         request: rpc::TransferRequest,
-    ) -> Result<rpc::TransferReply, LeaderTransferError> {
+    ) -> Result<rpc::TransferReply, ControlError> {
         let own = self.local.identity().cluster_id;
         if !request.cluster_id.is_empty() && own.as_deref() != Some(&*request.cluster_id) {
-            return Err(LeaderTransferError::Failed("another cluster".to_owned()));
+            return Err(Rejection::WrongCluster.into());
         }
         let id = u16::try_from(request.shard).map_err(|_| LeaderTransferError::NoSuchShard)?;
         let shard = self.shards.get(ShardId(id)).ok_or(LeaderTransferError::NoSuchShard)?;
@@ -301,7 +297,7 @@ fn prefer(changes: Arc<MetaChanges>, shard: ShardId, replica: ReplicaId) -> BoxF
     let prefer = rpc::Prefer { shard: shard.0.into(), replica: replica.0 };
     async move {
         if let Err(reason) = changes.change(Change::Prefer(prefer)).await {
-            warn!(shard = shard.0, replica = replica.0, reason, "leads now, and is not the preferred leader");
+            warn!(shard = shard.0, replica = replica.0, %reason, "leads now, and is not the preferred leader");
         }
     }
     .boxed()
@@ -320,44 +316,6 @@ pub enum TransferReason {
     DiskFull,
     /// The replica leaves its shard.
     Leaves,
-}
-
-/// Why a leadership was not transferred. Servers send each other these texts, so the texts must not change.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum LeaderTransferError {
-    /// The cluster has no shard with this number.
-    #[error("there is no such shard")]
-    NoSuchShard,
-    /// The shard has no leader now: its replicas are electing one.
-    #[error("the shard has no leader now")]
-    NoLeader,
-    /// No other replica was heard lately and has enough of the log, or too few were heard to elect a leader.
-    #[error("no other replica can take over now")]
-    NoTarget,
-    /// The requested replica was not heard lately, lags, or is not a voter of the shard.
-    #[error("that replica cannot take over now")]
-    NotReady,
-    /// Another transfer of this shard is running.
-    #[error("the shard is being handed over already")]
-    InProgress,
-    /// The transfer started, but the requested replica did not become leader.
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl LeaderTransferError {
-    /// Converts the error text of another server back into the error.
-    fn from_words(words: String) -> LeaderTransferError {
-        let known = [
-            LeaderTransferError::NoSuchShard,
-            LeaderTransferError::NoLeader,
-            LeaderTransferError::NoTarget,
-            LeaderTransferError::NotReady,
-            LeaderTransferError::InProgress,
-        ];
-        let meant = known.into_iter().find(|error| error.to_string() == words);
-        meant.unwrap_or(LeaderTransferError::Failed(words))
-    }
 }
 
 /// The shards whose leadership is being transferred.
@@ -383,20 +341,6 @@ impl Drop for Begun<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn error_texts_of_another_server_keep_their_meaning() {
-        for error in [
-            LeaderTransferError::NoSuchShard,
-            LeaderTransferError::NoLeader,
-            LeaderTransferError::NoTarget,
-            LeaderTransferError::NotReady,
-            LeaderTransferError::InProgress,
-            LeaderTransferError::Failed("the disk is on fire".to_owned()),
-        ] {
-            assert_eq!(LeaderTransferError::from_words(error.to_string()), error);
-        }
-    }
 
     #[test]
     fn one_leader_transfer_of_a_shard_at_a_time() {

@@ -1,6 +1,7 @@
 //! Spawns the background tasks of a server, and ends the server: on request, after a failure, or because its data
 //! directory cannot be trusted.
 
+use crate::control::Rejection;
 use crate::data_dir::layout::META_GROUP;
 use crate::data_dir::running::Running;
 use crate::data_dir::set_aside::{self, FormerPlace, Rejoin};
@@ -96,10 +97,10 @@ impl Lifecycle {
     ///
     /// # Errors
     /// Why the server keeps its data directory.
-    pub(crate) fn distrust(&self, why: &str) -> Result<(), String> {
-        let membership = self.local.membership().ok_or("this server belongs to no cluster")?;
+    pub(crate) fn distrust(&self, why: &str) -> Result<(), Rejection> {
+        let membership = self.local.membership().ok_or(Rejection::NoCluster)?;
         if !set_aside::has_others(self.local.platform(), &self.local.config().dir, &membership) {
-            return Err("no other server could take this one in again".to_owned());
+            return Err(Rejection::LastServer);
         }
         // Several connections may report the same loss at once.
         let _alone = self.rejoin.lock();
@@ -136,12 +137,8 @@ impl Lifecycle {
         // Wait until logs that are synced late are on disk, too. Only then may `running.json` say that the server stopped cleanly.
         let settled = self.host.settle(GroupId(META_GROUP)).await;
         self.wal.close();
-        let noted = match settled {
-            Ok(()) => self.running.stopped().map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
-        };
-        if let Err(error) = noted {
-            warn!(error, "not stopped cleanly");
+        if let Err(error) = settled.and_then(|()| self.running.stopped().map_err(std::io::Error::other)) {
+            warn!(%error, "not stopped cleanly");
         }
         info!("stopped");
     }

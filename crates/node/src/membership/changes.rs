@@ -3,20 +3,21 @@
 
 use super::STEP_TIMEOUT;
 use crate::config::DOWN_AFTER;
-use crate::control::wire::{NO_LEADER, NOT_LEADER};
+use crate::control::wire::to_u16;
+use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::membership::meta;
 use crate::membership::serving::Serving;
-use crate::membership::upgrade::{NO_SIZE, check_recount, report};
+use crate::membership::upgrade::{check_recount, report};
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::{Answer, Call, CallError};
+use crate::peer::rpc::Rpc;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    ClusterSetting, Feature, FeatureLevel, IMPORT_MODE, MetaCommand, ParseAddressError, ReplicaId, ServerId,
-    ServerState, ShardId, Topology, VersionOf, View, needs_upgrade, spread,
+    ClusterSetting, Feature, FeatureLevel, IMPORT_MODE, MetaCommand, ReplicaId, ServerId, ServerState,
+    ShardId, Topology, View, spread,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
@@ -36,8 +37,6 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause before such a request is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
-const NO_MAJORITY: &str = "no majority of the meta group answered in time";
-
 /// Changes the topology through the meta group.
 pub(crate) struct MetaChanges {
     pub(crate) local: Arc<LocalServer>,
@@ -54,27 +53,28 @@ pub(crate) struct MetaChanges {
 
 impl MetaChanges {
     /// Asks the leader of the meta group to change the servers of the cluster, or the placement of replicas.
-    pub(crate) fn change(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, String>> {
+    pub(crate) fn change(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, ControlError>> {
         Box::pin(async move {
-            let view = self.views.current().ok_or("this server belongs to no cluster")?;
+            let view = self.views.current().ok_or(Rejection::NoCluster)?;
             let from_server = self.local.identity().server_id.map_or(0, |id| id.0);
             let cluster_id = view.topology.cluster_id.clone();
             let request = rpc::ChangeRequest { cluster_id, from_server, change: Some(change) };
-            match self.ask_meta(&view.topology, Call::Change(request)).await? {
-                Answer::Change(reply) => Ok(reply),
-                other => Err(format!("an answer to another question: {other:?}")),
-            }
+            self.ask_meta(&view.topology, request).await
         })
     }
 
     /// Like [`change`](Self::change), but waits while the meta group elects a leader, as it does after a start.
-    pub(crate) fn change_when_led(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, String>> {
+    pub(crate) fn change_when_led(
+        &self,
+        change: Change,
+    ) -> BoxFuture<'_, Result<rpc::ChangeReply, ControlError>> {
         Box::pin(async move {
             let deadline = Instant::now() + ELECTION_TIMEOUT;
-            let is_election = |why: &str| [NO_LEADER, NOT_LEADER, NO_SIZE].iter().any(|it| why.contains(it));
             loop {
                 match self.change(change.clone()).await {
-                    Err(why) if is_election(&why) && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+                    Err(error) if error.is_transient() && Instant::now() < deadline => {
+                        sleep(RETRY_PAUSE).await
+                    }
                     outcome => return outcome,
                 }
             }
@@ -82,7 +82,7 @@ impl MetaChanges {
     }
 
     /// Changes settings of the whole cluster (see [`kvorum_cluster::SETTINGS`]): all of them, or none. Returns when this server and its replicas have them.
-    pub(crate) async fn change_settings(&self, settings: BTreeMap<String, i64>) -> Result<(), String> {
+    pub(crate) async fn change_settings(&self, settings: BTreeMap<String, i64>) -> Result<(), ControlError> {
         let values = settings.clone().into_iter().collect();
         self.change_when_led(Change::Set(rpc::Settings { values })).await?;
         let mut views = self.views.subscribe();
@@ -105,19 +105,23 @@ impl MetaChanges {
     }
 
     /// Sends a request to the leader of the meta group, which may be this server.
-    pub(crate) async fn ask_meta(&self, topology: &Topology, call: Call) -> Result<Answer, String> {
+    pub(crate) async fn ask_meta<R: MetaRpc>(
+        &self,
+        topology: &Topology,
+        request: R,
+    ) -> Result<R::Response, ControlError> {
         let leader = self.shards.meta_group().and_then(|group| group.status().borrow().leader);
-        let leader = ServerId(leader.ok_or(NO_LEADER)?);
+        let leader = ServerId(leader.ok_or(ControlError::NoLeader)?);
         let timeout = self.serving.second_look() + ASK_TIMEOUT;
         if self.local.identity().server_id == Some(leader) {
-            let answer = tokio::time::timeout(timeout, self.answer(call)).await;
-            return answer.map_err(|_| NO_MAJORITY)?;
+            let answer = tokio::time::timeout(timeout, request.answer(self)).await;
+            return answer.map_err(|_| Indefinite::NoQuorum)?;
         }
-        let server = topology.server(leader).ok_or_else(|| format!("there is no server {leader}"))?;
-        let answer = self.peers.rpc().call(leader, &server.peer_addr(), call, timeout).await;
+        let server = topology.server(leader).ok_or(Rejection::UnknownServer(leader))?;
+        let answer = self.peers.rpc().call(leader, &server.peer_addr(), request, timeout).await;
         answer.map_err(|error| match error {
-            CallError::NotSent(why) => format!("{NO_LEADER} that answers: {why}"),
-            CallError::Unanswered(why) => why,
+            ControlError::NotSent(reason) => Unavailable::MetaLeaderUnreachable(reason).into(),
+            error => error,
         })
     }
 
@@ -125,8 +129,9 @@ impl MetaChanges {
     pub(crate) async fn answer_change(
         &self,
         request: rpc::ChangeRequest,
-    ) -> Result<rpc::ChangeReply, String> {
-        let change = request.change.ok_or("nothing is to be changed")?;
+    ) -> Result<rpc::ChangeReply, ControlError> {
+        // A change that was added in a later version decodes as `None`.
+        let change = request.change.ok_or(Rejection::Unsupported)?;
         let view = self.view_of(&request.cluster_id)?;
         let topology = &view.topology;
         match change {
@@ -136,14 +141,13 @@ impl MetaChanges {
             Change::Users(changes) => return self.answer_users(&changes).await,
             Change::Reshard(command) => return self.answer_reshard(&command).await,
             Change::ReadVersion(_) => {
-                let group = self.shards.meta_group().ok_or(NOT_LEADER)?;
-                group.read_index().await.map_err(|error| format!("meta group: {error}"))?;
+                let group = self.shards.meta_group().ok_or(ControlError::NotLeader)?;
+                group.read_index().await.map_err(Unavailable::MetaRead)?;
                 let version = self.view_of(&request.cluster_id)?.topology.version;
                 return Ok(rpc::ChangeReply { version, ..Default::default() });
             }
             Change::Want(rpc::WantReplicas { replicas }) => {
-                let replicas =
-                    u16::try_from(replicas).map_err(|_| format!("{replicas} replicas are too many"))?;
+                let replicas = to_u16("replica count", replicas)?;
                 let count = |now: &Topology| if replicas == 0 { now.present_replicas() } else { replicas };
                 return self.want_replicas(count).await.map(|()| rpc::ChangeReply::default());
             }
@@ -156,7 +160,7 @@ impl MetaChanges {
                     &voters,
                     &self.placement.fits(),
                 )
-                .map_err(|error| format!("server {server} cannot leave: {error}"))?;
+                .map_err(|error| Rejection::CannotLeave(ServerId(server), error))?;
             }
             Change::AwaitVersion(version) => {
                 self.await_version(version).await;
@@ -173,8 +177,10 @@ impl MetaChanges {
         }
         let command = command_for(topology, change, |server| self.peers.heard_within(server, DOWN_AFTER))?;
         let command = match command {
-            Asked::Command(command) => command,
-            Asked::KnownAs(server) => return Ok(rpc::ChangeReply { server: server.0, ..Default::default() }),
+            Translation::Command(command) => command,
+            Translation::KnownAs(server) => {
+                return Ok(rpc::ChangeReply { server: server.0, ..Default::default() });
+            }
         };
         self.change_topology(topology, &command).await?;
         if let MetaCommand::SetTenure { server, tenure } = command {
@@ -184,7 +190,7 @@ impl MetaChanges {
                 .current()
                 .and_then(|view| view.topology.server(server).map(|server| server.tenure));
             if now.is_some_and(|now| now != tenure) {
-                return Err("the topology has changed meanwhile; ask again".to_owned());
+                return Err(Indefinite::ConcurrentChange.into());
             }
         }
         let MetaCommand::AddServer { hex, .. } = command else { return Ok(rpc::ChangeReply::default()) };
@@ -192,35 +198,37 @@ impl MetaChanges {
             let mut servers = view.topology.servers.values();
             servers.find(|server| server.hex.as_ref() == Some(&hex)).map(|server| server.id.0)
         });
-        let server = added.ok_or("the server was not added: the topology has changed meanwhile")?;
+        let server = added.ok_or(Indefinite::ConcurrentChange)?;
         Ok(rpc::ChangeReply { server, ..Default::default() })
     }
 
     /// On the leader of the meta group: stores the replica count that `count` derives from the newest topology.
-    pub(crate) async fn want_replicas(&self, count: impl FnOnce(&Topology) -> u16) -> Result<(), String> {
+    pub(crate) async fn want_replicas(
+        &self,
+        count: impl FnOnce(&Topology) -> u16,
+    ) -> Result<(), ControlError> {
         let _alone = self.alone.lock().await;
-        let view = self.views.current().ok_or("there is no cluster")?;
+        let view = self.views.current().ok_or(Rejection::NoCluster)?;
         let command = MetaCommand::WantReplicas { replicas: count(&view.topology) };
         self.change_topology(&view.topology, &command).await
     }
 
     /// On the leader of the meta group: changes shards, or moves of slots.
-    async fn answer_reshard(&self, command: &[u8]) -> Result<rpc::ChangeReply, String> {
-        let command: MetaCommand =
-            serde_json::from_slice(command).map_err(|error| format!("no change of shards: {error}"))?;
+    async fn answer_reshard(&self, command: &[u8]) -> Result<rpc::ChangeReply, ControlError> {
+        let command: MetaCommand = serde_json::from_slice(command).map_err(Rejection::malformed)?;
         let queued = match &command {
             MetaCommand::MoveSlots { transfers, .. } => transfers.len() as u64,
             MetaCommand::AddShard { .. } | MetaCommand::CancelMoves { .. } | MetaCommand::EndMove { .. } => 0,
-            _ => return Err("no change of shards".to_owned()),
+            _ => return Err(Rejection::malformed("expected a resharding command").into()),
         };
         let _alone = self.alone.lock().await;
         let topology =
-            || self.views.current().map(|view| Arc::clone(&view.topology)).ok_or("there is no cluster");
+            || self.views.current().map(|view| Arc::clone(&view.topology)).ok_or(Rejection::NoCluster);
         let before = topology()?;
         self.change_topology(&before, &command).await?;
         let after = topology()?;
         if after.moves.last != before.moves.last + queued {
-            return Err("the topology has changed meanwhile; ask again".to_owned());
+            return Err(Indefinite::ConcurrentChange.into());
         }
         Ok(rpc::ChangeReply { version: after.version, last_move: after.moves.last, ..Default::default() })
     }
@@ -229,24 +237,24 @@ impl MetaChanges {
     pub(crate) async fn answer_replace(
         &self,
         request: rpc::ReplaceRequest,
-    ) -> Result<rpc::ReplaceReply, String> {
+    ) -> Result<rpc::ReplaceReply, ControlError> {
         let (shard, replica) = named(request.shard, request.replica)?;
         let from = ServerId(request.from_server);
         let view = self.view_of(&request.cluster_id)?;
-        let placed = view.topology.shard(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
+        let placed = view.topology.shard(shard).ok_or(Rejection::UnknownShard(shard))?;
         if placed.replica_on(from).is_some_and(|there| there.id > replica) {
             return Ok(rpc::ReplaceReply {});
         }
         if placed.replica_on(from).is_none_or(|there| there.id != replica) {
-            return Err(format!("replica {replica} of shard {shard} is not on server {from}"));
+            return Err(Rejection::ReplicaElsewhere { shard, replica, server: from }.into());
         }
         if placed.replicas.len() == 1 {
-            return Err("the shard has no other replica".to_owned());
+            return Err(Rejection::LastReplica.into());
         }
         // Replacing a replica gives up its log for good. Without a leader it is unknown whether that log is still
         // needed. The check is done twice, so a leader that died at the same moment does not count.
         if !self.serving.is_led_without(shard, replica).await {
-            return Err("the shard has no leader without it".to_owned());
+            return Err(Rejection::NoOtherLeader(shard).into());
         }
         let view = self.view_of(&request.cluster_id)?;
         let command = MetaCommand::ReplaceReplica {
@@ -270,7 +278,7 @@ impl MetaChanges {
     pub(crate) async fn answer_joined(
         &self,
         request: rpc::JoinedRequest,
-    ) -> Result<rpc::JoinedReply, String> {
+    ) -> Result<rpc::JoinedReply, ControlError> {
         let (shard, replica) = named(request.shard, request.replica)?;
         let view = self.view_of(&request.cluster_id)?;
         self.change_topology(&view.topology, &MetaCommand::ReplicaJoined { shard, replica }).await?;
@@ -278,7 +286,11 @@ impl MetaChanges {
     }
 
     /// On the leader of the meta group: raises the active level to the highest one that all servers know.
-    async fn finish_upgrade(&self, topology: &Topology, request: rpc::FinishUpgrade) -> Result<(), String> {
+    async fn finish_upgrade(
+        &self,
+        topology: &Topology,
+        request: rpc::FinishUpgrade,
+    ) -> Result<(), ControlError> {
         let asking = topology
             .servers
             .values()
@@ -291,10 +303,12 @@ impl MetaChanges {
             return Ok(());
         };
         if oldest.level <= topology.level && newest.level > topology.level {
-            return Err(format!(
-                "server {server} runs version {oldest}: start it with {} first",
-                VersionOf(newest.level)
-            ));
+            return Err(Rejection::NotUpgraded {
+                server: *server,
+                build: oldest.clone(),
+                level: newest.level,
+            }
+            .into());
         }
         let (level, servers) = (oldest.level, topology.servers.keys().copied().collect());
         let recounts =
@@ -305,7 +319,7 @@ impl MetaChanges {
         // Older versions cannot read this entry, even if applying it is rejected. To keep rollback possible
         // after a failure, it is checked against the very topology that it will be applied to.
         let _exclusive = self.proposing.write().await;
-        let group = self.shards.meta_group().ok_or(NOT_LEADER)?;
+        let group = self.shards.meta_group().ok_or(ControlError::NotLeader)?;
         // A request that timed out may have left an entry in the log.
         let last = group.status().borrow().last;
         let applied = async {
@@ -313,22 +327,20 @@ impl MetaChanges {
                 sleep(RETRY_PAUSE).await;
             }
         };
-        tokio::time::timeout(STEP_TIMEOUT, applied).await.map_err(|_| NO_MAJORITY)?;
+        tokio::time::timeout(STEP_TIMEOUT, applied).await.map_err(|_| Indefinite::NoQuorum)?;
         let view = self.view_of(&topology.cluster_id)?;
         self.propose(&view.topology, &MetaCommand::RaiseLevel { level, servers }).await?;
         match self.views.current() {
             Some(view) if view.topology.level >= level => Ok(()),
-            _ => {
-                Err("the topology has changed meanwhile; repeat the command, and do not roll back".to_owned())
-            }
+            _ => Err(Indefinite::ConcurrentUpgrade.into()),
         }
     }
 
-    fn view_of(&self, cluster_id: &str) -> Result<Arc<kvorum_cluster::View>, String> {
+    fn view_of(&self, cluster_id: &str) -> Result<Arc<kvorum_cluster::View>, Rejection> {
         self.views
             .current()
             .filter(|view| view.topology.cluster_id == cluster_id)
-            .ok_or("another cluster".to_owned())
+            .ok_or(Rejection::WrongCluster)
     }
 
     /// On the leader of the meta group: proposes a command, unless it would change nothing.
@@ -336,37 +348,49 @@ impl MetaChanges {
         &self,
         topology: &Topology,
         command: &MetaCommand,
-    ) -> Result<(), String> {
+    ) -> Result<(), ControlError> {
         let _shared = self.proposing.read().await;
         self.propose(topology, command).await
     }
 
-    async fn propose(&self, topology: &Topology, command: &MetaCommand) -> Result<(), String> {
+    async fn propose(&self, topology: &Topology, command: &MetaCommand) -> Result<(), ControlError> {
         let group = self.shards.meta_group().filter(|group| group.status().borrow().ready);
-        let group = group.ok_or(NOT_LEADER)?;
-        if command.applied_to(topology).map_err(|refusal| refusal.to_string())?.is_none() {
+        let group = group.ok_or(ControlError::NotLeader)?;
+        if command.applied_to(topology)?.is_none() {
             return Ok(());
         }
-        meta::propose(&group, command).await.map_err(|error| error.to_string())?;
+        meta::propose(&group, command).await?;
         debug!(command = meta::name(command), "proposed");
         Ok(())
     }
+}
 
-    /// Answers a request of this server itself, while it leads the meta group.
-    fn answer(&self, call: Call) -> BoxFuture<'_, Result<Answer, String>> {
-        Box::pin(async move {
-            match call {
-                Call::Replace(request) => self.answer_replace(request).await.map(Answer::Replace),
-                Call::Joined(request) => self.answer_joined(request).await.map(Answer::Joined),
-                Call::Change(request) => self.answer_change(request).await.map(Answer::Change),
-                _ => unreachable!("other requests are not sent to the leader of the meta group"),
-            }
-        })
+/// A request that the leader of the meta group answers.
+pub(crate) trait MetaRpc: Rpc {
+    /// Answers the request on this server.
+    fn answer(self, leader: &MetaChanges) -> BoxFuture<'_, Result<Self::Response, ControlError>>;
+}
+
+impl MetaRpc for rpc::ChangeRequest {
+    fn answer(self, leader: &MetaChanges) -> BoxFuture<'_, Result<Self::Response, ControlError>> {
+        Box::pin(leader.answer_change(self))
+    }
+}
+
+impl MetaRpc for rpc::ReplaceRequest {
+    fn answer(self, leader: &MetaChanges) -> BoxFuture<'_, Result<Self::Response, ControlError>> {
+        Box::pin(leader.answer_replace(self))
+    }
+}
+
+impl MetaRpc for rpc::JoinedRequest {
+    fn answer(self, leader: &MetaChanges) -> BoxFuture<'_, Result<Self::Response, ControlError>> {
+        Box::pin(leader.answer_joined(self))
     }
 }
 
 /// The result of translating a request.
-enum Asked {
+enum Translation {
     Command(MetaCommand),
     /// The server is a member already.
     KnownAs(ServerId),
@@ -377,17 +401,14 @@ fn command_for(
     topology: &Topology,
     change: Change,
     is_heard: impl Fn(ServerId) -> bool,
-) -> Result<Asked, String> {
-    let known = |id: u64| topology.server(ServerId(id)).ok_or_else(|| format!("there is no server {id}"));
+) -> Result<Translation, Rejection> {
+    let known = |id: u64| topology.server(ServerId(id)).ok_or(Rejection::UnknownServer(ServerId(id)));
     let command = match change {
         Change::Add(new) => return added(topology, new),
         Change::Leave(rpc::Leave { server, fewer_replicas }) => {
             let server = known(server)?;
             if !server.up {
-                return Err(format!(
-                    "server {} is down: it cannot hand anything over; see remove",
-                    server.id
-                ));
+                return Err(Rejection::ServerDown(server.id));
             }
             let tenure = if fewer_replicas { ServerState::LeavingWithFewer } else { ServerState::Leaving };
             MetaCommand::SetTenure { server: server.id, tenure }
@@ -395,10 +416,10 @@ fn command_for(
         Change::Remove(rpc::Remove { server }) => {
             let server = known(server)?;
             if server.up || is_heard(server.id) {
-                return Err(format!("server {} is up: let it leave", server.id));
+                return Err(Rejection::ServerUp(server.id));
             }
-            if let Some(why) = spread::cannot_remove(topology, server.id) {
-                return Err(format!("server {} cannot be removed: {why}", server.id));
+            if let Some(reason) = spread::cannot_remove(topology, server.id) {
+                return Err(Rejection::CannotRemove { server: server.id, reason });
             }
             MetaCommand::SetTenure { server: server.id, tenure: ServerState::Gone }
         }
@@ -413,15 +434,15 @@ fn command_for(
         Change::Set(rpc::Settings { values }) => {
             let level = values.keys().filter_map(|name| Some(ClusterSetting::named(name)?.level)).max();
             if let Some(level) = level.filter(|level| *level > topology.level) {
-                return Err(needs_upgrade(level).trim_start_matches("ERR ").to_owned());
+                return Err(Rejection::NeedsUpgrade { level });
             }
             if values.get(IMPORT_MODE).is_some_and(|value| *value != 0) && !topology.moves.queue.is_empty() {
-                return Err("slots are moving: wait with `kvorum cluster moves --wait`".to_owned());
+                return Err(Rejection::MigrationInProgress);
             }
             MetaCommand::Set { settings: values.into_iter().collect() }
         }
         Change::BackedUp(_) if !topology.level.supports(Feature::BackupTimes) => {
-            return Err("the cluster records backups when its upgrade is finished".to_owned());
+            return Err(Rejection::BackupTimesUnsupported);
         }
         Change::BackedUp(rpc::BackedUp { at_ms, scheduled }) => MetaCommand::BackedUp { at_ms, scheduled },
         Change::Rebalance(_)
@@ -431,37 +452,33 @@ fn command_for(
         | Change::Want(_)
         | Change::ReadVersion(_)
         | Change::AwaitVersion(_) => {
-            return Err("it is no single entry".to_owned());
+            return Err(Rejection::malformed("the change does not map to one log entry"));
         }
     };
-    Ok(Asked::Command(command))
+    Ok(Translation::Command(command))
 }
 
-fn added(topology: &Topology, new: rpc::AddServer) -> Result<Asked, String> {
+fn added(topology: &Topology, new: rpc::AddServer) -> Result<Translation, Rejection> {
     let rpc::AddServer { server_hex, host, base_port, peer, rebalance } = new;
-    let base_port = u16::try_from(base_port).map_err(|_| format!("{base_port} is no port"))?;
+    let base_port = to_u16("base port", base_port)?;
     let mut servers = topology.servers.values();
     if let Some(known) = servers.clone().find(|server| server.hex.as_ref() == Some(&server_hex)) {
-        return Ok(Asked::KnownAs(known.id));
+        return Ok(Translation::KnownAs(known.id));
     }
     if let Some(there) = servers.find(|server| server.host == host && server.base_port == base_port) {
         #[cfg(feature = "bugs")]
         if kvorum_bugs::has(kvorum_bugs::Bug::WipedServerVotes) {
-            return Ok(Asked::KnownAs(there.id));
+            return Ok(Translation::KnownAs(there.id));
         }
-        return Err(format!(
-            "server {} is at that address, and this is not it any more: it lost its data directory, or another took its \
-             place. When server {} is gone for good, remove it first",
-            there.id, there.id
-        ));
+        return Err(Rejection::AddressInUse(there.id));
     }
     let tenure = if rebalance { ServerState::Settling } else { ServerState::Settled };
     let peer = Some(peer).filter(|peer| !peer.is_empty()).map(|peer| peer.parse()).transpose();
-    let peer = peer.map_err(|error: ParseAddressError| error.to_string())?;
-    Ok(Asked::Command(MetaCommand::AddServer { hex: server_hex, host, base_port, peer, tenure }))
+    let peer = peer.map_err(Rejection::Address)?;
+    Ok(Translation::Command(MetaCommand::AddServer { hex: server_hex, host, base_port, peer, tenure }))
 }
 
-fn named(shard: u32, replica: u64) -> Result<(ShardId, ReplicaId), String> {
-    let shard = u16::try_from(shard).map_err(|_| format!("there is no shard {shard}"))?;
+fn named(shard: u32, replica: u64) -> Result<(ShardId, ReplicaId), Rejection> {
+    let shard = to_u16("shard", shard)?;
     Ok((ShardId(shard), ReplicaId(replica)))
 }

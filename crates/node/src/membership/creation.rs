@@ -5,7 +5,6 @@ use crate::config::ANNOUNCE_INTERVAL;
 use crate::data_dir::identity::Membership;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::Call;
 use kvorum_cluster::ServerId;
 use kvorum_raft::{Group, Member};
 use std::collections::BTreeMap;
@@ -46,12 +45,7 @@ impl Creation {
             }
             let adopting = others().map(|member| {
                 let request = membership.request_for(member);
-                self.peers.rpc().call(
-                    ServerId(member.server),
-                    &member.addr,
-                    Call::Adopt(request),
-                    CREATION_TURN,
-                )
+                self.peers.rpc().call(ServerId(member.server), &member.addr, request, CREATION_TURN)
             });
             futures::future::join_all(adopting).await;
         }

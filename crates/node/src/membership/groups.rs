@@ -1,7 +1,9 @@
 //! On the leader of a shard: adapts the members of its Raft group to the topology, and tells the meta group when a
 //! replica has joined or left.
 
+use super::error::DriverError;
 use super::{STEP_TIMEOUT, TURN, members};
+use crate::control::Rejection;
 use crate::leadership::transfer::{LeaderTransfers, TransferReason};
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
@@ -9,7 +11,6 @@ use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::membership::rejoin::report_lost_data;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::Call;
 use crate::shard::Shard;
 use kvorum_cluster::{Feature, FeatureLevel, ShardId, Stage, Topology};
 use kvorum_proto::admin as rpc;
@@ -33,7 +34,7 @@ impl GroupMembers {
     pub(crate) async fn run(self) {
         let mut turn = tokio::time::interval(TURN);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut told = BTreeMap::new();
+        let mut logged = BTreeMap::new();
         // Shards whose members need no change, with the topology version and the members for which that was found.
         let mut settled: BTreeMap<ShardId, (u64, Arc<BTreeMap<u64, Member>>)> = BTreeMap::new();
         loop {
@@ -41,7 +42,7 @@ impl GroupMembers {
             turn.reset_at(self.local.environment().next_turn(TURN));
             let Some(view) = self.views.current() else { continue };
             let mut led = self.shards.led();
-            told.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
+            logged.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
             let version = view.topology.version;
             led.retain(|shard| {
                 let status = shard.status();
@@ -58,16 +59,16 @@ impl GroupMembers {
             for (shard, (members, outcome)) in led.iter().map(Shard::id).zip(outcomes) {
                 match outcome {
                     Ok(is_settled) => {
-                        told.remove(&shard);
+                        logged.remove(&shard);
                         if is_settled {
                             settled.insert(shard, (version, members));
                         }
                     }
                     // Log each reason once.
-                    Err(reason) if told.get(&shard) == Some(&reason) => {}
+                    Err(reason) if logged.get(&shard) == Some(&reason) => {}
                     Err(reason) => {
-                        info!(shard = shard.0, reason, "members are not as the topology has them yet");
-                        told.insert(shard, reason);
+                        info!(shard = shard.0, %reason, "members are not as the topology has them yet");
+                        logged.insert(shard, reason);
                     }
                 }
             }
@@ -75,7 +76,7 @@ impl GroupMembers {
     }
 
     /// Takes the next steps towards the members that the topology lists. Returns `true` when no step was left.
-    async fn drive_group(&self, topology: &Topology, shard: &Shard) -> Result<bool, String> {
+    async fn drive_group(&self, topology: &Topology, shard: &Shard) -> Result<bool, DriverError> {
         let Some(placed) = topology.shard(shard.id()) else { return Ok(false) };
         let me = shard.replica();
         for (replica, why) in &shard.status().forgetful {
@@ -88,7 +89,7 @@ impl GroupMembers {
         let leaves =
             placed.replicas.iter().find(|replica| replica.id == me && replica.stage == Stage::Outgoing);
         if let Some(leaver) = leaves {
-            let server = topology.server(leaver.server).ok_or("it is on no server")?;
+            let server = topology.server(leaver.server).ok_or(Rejection::UnknownServer(leaver.server))?;
             target.insert(me.0, Member { server: server.id.0, addr: server.peer_addr() });
         }
         if !target.contains_key(&me.0) || self.is_outdated(topology, placed, shard).await? {
@@ -99,9 +100,9 @@ impl GroupMembers {
             // Another leader, or the next turn, continues.
             Err(MembershipError::NotLeader { .. } | MembershipError::InProgress) => return Ok(false),
             Err(MembershipError::Lagging { replica, .. }) => {
-                return Err(format!("replica {replica} does not have all data yet"));
+                return Err(DriverError::CatchingUp(replica));
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(DriverError::ShardMembers(error)),
         }
         if leaves.is_some() {
             return self.hand_on(placed, shard).await.map(|()| false);
@@ -110,21 +111,22 @@ impl GroupMembers {
         let (cluster_id, id) = (topology.cluster_id.clone(), u32::from(placed.id.0));
         let mut is_settled = true;
         for replica in &placed.replicas {
-            let call = match replica.stage {
+            match replica.stage {
                 Stage::Founder | Stage::Member => continue,
                 Stage::Joining | Stage::Incoming => {
                     info!(shard = id, replica = replica.id.0, "replica has all data and votes");
                     let (cluster_id, replica) = (cluster_id.clone(), replica.id.0);
-                    Call::Joined(rpc::JoinedRequest { cluster_id, from_server, shard: id, replica })
+                    let request = rpc::JoinedRequest { cluster_id, from_server, shard: id, replica };
+                    self.changes.ask_meta(topology, request).await?;
                 }
                 Stage::Outgoing => {
                     info!(shard = id, replica = replica.id.0, "replica votes no more");
                     let left = rpc::ReplicaLeft { shard: id, replica: replica.id.0 };
                     let change = Some(rpc::change_request::Change::Left(left));
-                    Call::Change(rpc::ChangeRequest { cluster_id: cluster_id.clone(), from_server, change })
+                    let request = rpc::ChangeRequest { cluster_id: cluster_id.clone(), from_server, change };
+                    self.changes.ask_meta(topology, request).await?;
                 }
-            };
-            self.changes.ask_meta(topology, call).await?;
+            }
             is_settled = false;
         }
         Ok(is_settled)
@@ -136,7 +138,7 @@ impl GroupMembers {
         topology: &Topology,
         placed: &kvorum_cluster::Shard,
         shard: &Shard,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, DriverError> {
         let known = shard.status().members.clone();
         let highest = known.keys().next_back().copied();
         // Replica ids only grow.
@@ -160,12 +162,11 @@ impl GroupMembers {
     }
 
     /// Transfers the leadership away from a replica that leaves its shard: to the preferred leader, if its server is present.
-    async fn hand_on(&self, placed: &kvorum_cluster::Shard, shard: &Shard) -> Result<(), String> {
+    async fn hand_on(&self, placed: &kvorum_cluster::Shard, shard: &Shard) -> Result<(), DriverError> {
         let mut transfer_targets = placed.members().filter(|replica| self.peers.is_present(replica.server));
-        let transfer_target =
-            transfer_targets.next().ok_or("nobody is there to lead in the place of one that leaves")?.id;
+        let transfer_target = transfer_targets.next().ok_or(DriverError::NoSuccessor)?.id;
         self.transfers.record_transfer(shard.id(), TransferReason::Leaves);
-        shard.transfer_leader(transfer_target.0).await.map_err(|error| error.to_string())?;
+        shard.transfer_leader(transfer_target.0).await?;
         info!(
             shard = placed.id.0,
             transfer_target = transfer_target.0,

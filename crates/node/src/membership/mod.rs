@@ -25,6 +25,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod creation;
+mod error;
 pub(crate) mod groups;
 pub(crate) mod meta;
 pub(crate) mod rejoin;

@@ -8,9 +8,11 @@
 //!
 //! Contract: a server is given up only while it is silent and, for each of its shards, another replica leads and holds
 //! its lease. Each step is an entry of the meta log or can be repeated, so any later leader can continue. If the old
-//! server returns to the address with its data, it is told to renew itself ([`Call::Renew`]) and sets its data aside.
+//! server returns to the address with its data, it is told to renew itself (`RenewRequest`) and sets its data aside.
 
+use super::error::DriverError;
 use crate::config::DOWN_AFTER;
+use crate::control::Rejection;
 use crate::health::budget::DataLimit;
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
@@ -18,7 +20,7 @@ use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::membership::serving::Serving;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::{ANY_SERVER, Answer, Call, PeerRpc};
+use crate::peer::rpc::{ANY_SERVER, PeerRpc};
 use crate::version::Build;
 use kvorum_cluster::spread::{self, Step};
 use kvorum_cluster::{MetaCommand, Server, ServerId, Topology};
@@ -54,7 +56,7 @@ impl Rejoins {
         let mut turn = tokio::time::interval(TURN);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut empty_since = BTreeMap::new();
-        let mut told = BTreeMap::new();
+        let mut logged = BTreeMap::new();
         loop {
             turn.tick().await;
             let Some(view) = self.views.current().filter(|_| group.status().borrow().ready) else {
@@ -67,7 +69,7 @@ impl Rejoins {
             };
             let silent: Vec<&Server> = topology.servers.values().filter(silent).collect();
             empty_since.retain(|id, _| silent.iter().any(|server| server.id == *id));
-            told.retain(|id, _| silent.iter().any(|server| server.id == *id));
+            logged.retain(|id, _| silent.iter().any(|server| server.id == *id));
             let found = silent.iter().map(|server| self.server_at(server));
             let found = futures::future::join_all(found).await;
             for (server, found) in silent.into_iter().zip(found) {
@@ -78,12 +80,12 @@ impl Rejoins {
                     continue;
                 }
                 match self.renew(topology, server, found).await {
-                    Ok(()) => _ = told.remove(&server.id),
+                    Ok(()) => _ = logged.remove(&server.id),
                     // Log each reason once.
-                    Err(reason) if told.get(&server.id) == Some(&reason) => {}
+                    Err(reason) if logged.get(&server.id) == Some(&reason) => {}
                     Err(reason) => {
-                        info!(server = server.id.0, reason, "a server cannot be taken in again yet");
-                        told.insert(server.id, reason);
+                        info!(server = server.id.0, %reason, "a server cannot be taken in again yet");
+                        logged.insert(server.id, reason);
                     }
                 }
             }
@@ -93,11 +95,8 @@ impl Rejoins {
     /// Asks the server at the address of `server` for its identity. That is the address in the topology, which a successor inherits. The
     /// address book may have another one, where the server was heard for a while.
     async fn server_at(&self, server: &Server) -> Option<rpc::DescribeReply> {
-        let asking = Call::Describe(rpc::DescribeRequest::default());
-        match self.peers.rpc().call(ANY_SERVER, &server.peer_addr(), asking, TIMEOUT).await {
-            Ok(Answer::Describe(found)) => Some(found),
-            _ => None,
-        }
+        let request = rpc::DescribeRequest::default();
+        self.peers.rpc().call(ANY_SERVER, &server.peer_addr(), request, TIMEOUT).await.ok()
     }
 
     /// Takes the next step for a silent server if another server answers at its address.
@@ -106,11 +105,11 @@ impl Rejoins {
         topology: &Topology,
         server: &Server,
         found: rpc::DescribeReply,
-    ) -> Result<(), String> {
+    ) -> Result<(), DriverError> {
         let cluster_id = topology.cluster_id.clone();
         let there = found.was.as_ref().map_or(&found.cluster_id, |was| &was.cluster_id);
         if !there.is_empty() && *there != cluster_id {
-            return Err(format!("at its address is a server of cluster {there}"));
+            return Err(DriverError::ForeignCluster(there.clone()));
         }
         if !found.cluster_id.is_empty() {
             let given_up = ServerId(found.server_id);
@@ -122,11 +121,9 @@ impl Rejoins {
             let why = format!("the cluster has given up server {given_up}: it is server {} now", server.id);
             return request_rejoin(self.peers.rpc(), topology, server, (given_up, why)).await;
         }
-        Build::reported(found.build.clone()).fits(
-            "the server at its address",
-            topology.level,
-            &self.local.config().build,
-        )?;
+        Build::reported(found.build.clone())
+            .fits("the server at its address", topology.level, &self.local.config().build)
+            .map_err(Rejection::Version)?;
         if server.hex.as_ref() == Some(&found.server_hex) {
             let adopt = rpc::AdoptRequest {
                 cluster_id,
@@ -135,7 +132,7 @@ impl Rejoins {
                 server_hex: found.server_hex,
                 ..Default::default()
             };
-            self.peers.rpc().call(server.id, &server.peer_addr(), Call::Adopt(adopt), TIMEOUT).await?;
+            self.peers.rpc().call(server.id, &server.peer_addr(), adopt, TIMEOUT).await?;
             info!(server = server.id.0, "server taken in again");
             return Ok(());
         }
@@ -145,10 +142,10 @@ impl Rejoins {
             id_seed: self.local.environment().draw(),
         };
         // If the log would refuse the command, the shards need not be checked.
-        command.applied_to(topology).map_err(|refusal| refusal.to_string())?;
+        command.applied_to(topology).map_err(Rejection::Topology)?;
         let replicas = topology.replicas_on(server.id).map(|(shard, replica)| async move {
             let led = self.serving.is_led_without(shard.id, replica.id).await;
-            led.then_some(()).ok_or_else(|| format!("shard {} has no leader without it", shard.id))
+            led.then_some(()).ok_or(Rejection::NoOtherLeader(shard.id))
         });
         futures::future::try_join_all(replicas).await?;
         // A shard that was added meanwhile may have no leader yet, and needs all its founders.
@@ -163,17 +160,17 @@ impl Rejoins {
                 ?step,
                 "a rejoining server lacks the memory or disk space for a replica"
             );
-            return self
-                .changes
-                .change_topology(topology, &step.command(self.local.environment().draw()))
-                .await;
+            let command = step.command(self.local.environment().draw());
+            self.changes.change_topology(topology, &command).await?;
+            return Ok(());
         }
         let why = found.was.map_or_else(|| "it has no data".to_owned(), |was| was.why);
         info!(
             server = server.id.0,
             why, "server given up: what is at its address is taken in under a new number"
         );
-        self.changes.change_topology(topology, &command).await
+        self.changes.change_topology(topology, &command).await?;
+        Ok(())
     }
 
     /// The next step that drops a replica of `old` for which its successor has no room.
@@ -207,7 +204,7 @@ pub(super) async fn report_lost_data(
     }
     let Some(server) = topology.server(server) else { return };
     if let Err(reason) = request_rejoin(peer_rpc, topology, server, (server.id, why.to_owned())).await {
-        debug!(server = server.id.0, why, reason, "a server that forgot something was not told yet");
+        debug!(server = server.id.0, why, %reason, "a server that forgot something was not told yet");
     }
 }
 
@@ -217,9 +214,9 @@ async fn request_rejoin(
     topology: &Topology,
     at: &Server,
     (meant, why): (ServerId, String),
-) -> Result<(), String> {
+) -> Result<(), DriverError> {
     let cluster_id = topology.cluster_id.clone();
-    let renew = Call::Renew(rpc::RenewRequest { cluster_id, server_id: meant.0, why });
+    let renew = rpc::RenewRequest { cluster_id, server_id: meant.0, why };
     peer_rpc.call(at.id, &at.peer_addr(), renew, TIMEOUT).await?;
     Ok(())
 }

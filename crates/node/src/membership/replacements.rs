@@ -1,12 +1,12 @@
 //! Requests new replicas in the place of those on this server that cannot be trusted, until the topology has them or
 //! an operator dismisses the doubt.
 
+use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::running::Running;
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
-use crate::peer::rpc::Call;
 use crate::shard::Shard;
 use kvorum_cluster::{ReplicaId, ServerId, ShardId};
 use kvorum_proto::admin as rpc;
@@ -71,7 +71,7 @@ impl Replacements {
                         replica: request.replica.0,
                         why: request.why.clone(),
                     };
-                    match self.changes.ask_meta(&view.topology, Call::Replace(ask)).await {
+                    match self.changes.ask_meta(&view.topology, ask).await {
                         // The new topology will arrive soon.
                         Ok(_) => continue,
                         Err(refusal) => Some(refusal),
@@ -85,7 +85,7 @@ impl Replacements {
                     None => _ = wanted.remove(&id),
                     Some(refusal) if known.refusal.as_ref() == Some(&refusal) => {}
                     Some(refusal) => {
-                        warn!(shard = id.0, replica = request.replica.0, refusal, "not replaced yet");
+                        warn!(shard = id.0, replica = request.replica.0, %refusal, "not replaced yet");
                         known.refusal = Some(refusal);
                     }
                 }
@@ -129,8 +129,8 @@ impl Replacements {
     }
 
     /// Dismisses the doubts about logs on this server. Their replicas are opened with the data that are left.
-    pub(crate) fn trust_logs(&self, shard: Option<ShardId>, by: &str) -> Result<Vec<ShardId>, String> {
-        let view = self.views.current().ok_or("this server belongs to no cluster")?;
+    pub(crate) fn trust_logs(&self, shard: Option<ShardId>, by: &str) -> Result<Vec<ShardId>, ControlError> {
+        let view = self.views.current().ok_or(Rejection::NoCluster)?;
         let mut trusted = Vec::new();
         for doubtful in self.unopened() {
             let placed = view
@@ -142,7 +142,7 @@ impl Replacements {
             if tenant.is_none_or(|tenant| tenant.replica != doubtful.replica || tenant.doubt.is_none()) {
                 continue;
             }
-            self.running.trust(group, by, self.local.wall_ms()).map_err(|error| error.to_string())?;
+            self.running.trust(group, by, self.local.wall_ms()).map_err(Indefinite::storage)?;
             self.wanted.lock().remove(&doubtful.shard);
             warn!(
                 shard = doubtful.shard.0,
@@ -154,10 +154,7 @@ impl Replacements {
             trusted.push(doubtful.shard);
         }
         if trusted.is_empty() {
-            return Err(match shard {
-                Some(shard) => format!("no log of shard {shard} is in doubt on this server"),
-                None => "no log is in doubt on this server".to_owned(),
-            });
+            return Err(shard.map_or(Rejection::NoLogInDoubt, Rejection::ShardLogNotInDoubt).into());
         }
         self.trusted.notify_one();
         Ok(trusted)
@@ -179,7 +176,7 @@ struct Request {
     replica: ReplicaId,
     why: String,
     /// Why the last request was refused.
-    refusal: Option<String>,
+    refusal: Option<ControlError>,
 }
 
 /// A replica that is not opened, because its log is in doubt or data are missing.

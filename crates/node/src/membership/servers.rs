@@ -12,8 +12,10 @@
 //! its server is up votes until the new one has all data. No more than [`AT_A_TIME`] replicas of the cluster, and one
 //! of a shard, move at a time.
 
+use super::error::DriverError;
 use super::{STEP_TIMEOUT, TURN};
 use crate::config::DOWN_AFTER;
+use crate::control::ControlError;
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::views::Views;
@@ -48,7 +50,7 @@ impl ServerSteps {
         let mut turn = tokio::time::interval(TURN);
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut down_since = BTreeMap::new();
-        let mut told = None;
+        let mut logged = None;
         loop {
             turn.tick().await;
             let Some(view) = self.views.current().filter(|_| group.status().borrow().ready) else {
@@ -62,21 +64,22 @@ impl ServerSteps {
                 self.record_absences(topology, &mut down_since).await?;
                 // A change of the meta group that has to wait must not hold up the shards.
                 let members = self.drive_meta_members(&group, topology, me).await;
-                self.take_step(&group, topology, me).await.and(members)
+                self.take_step(&group, topology, me).await?;
+                members
             };
             match outcome.await {
-                Ok(()) => told = None,
-                Err(reason) if told.as_ref() == Some(&reason) => {}
+                Ok(()) => logged = None,
+                Err(reason) if logged.as_ref() == Some(&reason) => {}
                 Err(reason) => {
-                    info!(reason, "servers are not as the topology has them yet");
-                    told = Some(reason);
+                    info!(%reason, "servers are not as the topology has them yet");
+                    logged = Some(reason);
                 }
             }
         }
     }
 
     /// Stores the present replica count in a cluster from an earlier version, before any step can lower it.
-    async fn store_replica_count(&self, topology: &Topology) -> Result<(), String> {
+    async fn store_replica_count(&self, topology: &Topology) -> Result<(), ControlError> {
         #[cfg(feature = "bugs")]
         if kvorum_bugs::has(kvorum_bugs::Bug::ReplicaCountForgotten) {
             return Ok(());
@@ -92,7 +95,7 @@ impl ServerSteps {
         &self,
         topology: &Topology,
         down_since: &mut BTreeMap<ServerId, Duration>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ControlError> {
         let (now, timeout) = (self.local.now(), self.local.config().server_replace_after);
         down_since.retain(|server, _| topology.server(*server).is_some_and(|server| !server.up));
         for server in topology.servers.values() {
@@ -125,7 +128,7 @@ impl ServerSteps {
         group: &Group,
         topology: &Topology,
         me: ServerId,
-    ) -> Result<(), String> {
+    ) -> Result<(), DriverError> {
         let status = group.status().borrow().clone();
         for (server, why) in &status.forgetful {
             report_lost_data(self.peers.rpc(), topology, ServerId(*server), why).await;
@@ -149,23 +152,19 @@ impl ServerSteps {
         let voting: BTreeSet<u64> =
             voters.iter().copied().chain(leaves.then_some(me)).map(|server| server.0).collect();
         if status.members.keys().ne(target.keys()) || *status.voters != voting {
-            group
-                .set_voters(&target, &voting, STEP_TIMEOUT)
-                .await
-                .map_err(|error| format!("meta group: {error}"))?;
+            group.set_voters(&target, &voting, STEP_TIMEOUT).await.map_err(DriverError::MetaMembers)?;
             debug!(?voting, members = target.len(), "members of the meta group are as the topology has them");
         }
         if leaves {
             let transfer_target = voters.iter().find(|server| self.peers.is_present(**server));
-            let transfer_target = transfer_target
-                .ok_or("nobody is there to lead the meta group in the place of one that leaves")?;
-            group.transfer_leader(transfer_target.0).await.map_err(|error| error.to_string())?;
+            let transfer_target = transfer_target.ok_or(DriverError::NoSuccessor)?;
+            group.transfer_leader(transfer_target.0).await?;
         }
         Ok(())
     }
 
     /// Takes the first step that is due and safe.
-    async fn take_step(&self, group: &Group, topology: &Topology, me: ServerId) -> Result<(), String> {
+    async fn take_step(&self, group: &Group, topology: &Topology, me: ServerId) -> Result<(), ControlError> {
         let steps = spread::due(topology, AT_A_TIME, &self.placement.fits());
         for step in steps {
             if !self.is_safe(group, step, me).await || !self.has_current_facts(topology, step, me) {

@@ -3,10 +3,11 @@
 //! Contract: the level is raised only to one that every server of the topology has just reported. A server that goes
 //! back between its report and the entry stops at that entry, and the others refuse it until it is upgraded again.
 
+use crate::control::{ControlError, Rejection, Unavailable};
 use crate::health::budget::Budgets;
 use crate::local::LocalServer;
 use crate::local::views::Views;
-use crate::peer::rpc::{Answer, Call, PeerRpc};
+use crate::peer::rpc::PeerRpc;
 use crate::version::Build;
 use kvorum_cluster::recount::{self, Recount};
 use kvorum_cluster::{BASE_LEVEL, MAX_MEMORY, Server, ServerId, Shard, Topology};
@@ -18,9 +19,6 @@ use tracing::{info, warn};
 
 /// Time-out for the version of a server.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The definite answer while a shard elects a leader.
-pub(super) const NO_SIZE: &str = "has no leader that reports its size";
 
 /// Pause after the identity could not be written.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -60,19 +58,17 @@ pub(super) async fn report(
     peer_rpc: &dyn PeerRpc,
     topology: &Topology,
     server: &Server,
-) -> Result<(ServerId, Build, rpc::Recount), String> {
+) -> Result<(ServerId, Build, rpc::Recount), ControlError> {
     let id = server.id;
     if local.identity().server_id == Some(id) {
         return Ok((id, local.config().build.clone(), budgets.recount()));
     }
-    let describe = Call::Describe(rpc::DescribeRequest { with_recount: true });
+    let describe = rpc::DescribeRequest { with_recount: true };
     match peer_rpc.call(id, &server.peer_addr(), describe, DESCRIBE_TIMEOUT).await {
-        Ok(Answer::Describe(found)) if found.cluster_id == topology.cluster_id && found.server_id == id.0 => {
+        Ok(found) if found.cluster_id == topology.cluster_id && found.server_id == id.0 => {
             Ok((id, Build::reported(found.build), *found.recount.unwrap_or_default()))
         }
-        _ => Err(format!(
-            "server {id} does not report its version: start it, or remove it with `kvorum cluster remove --id {id}`"
-        )),
+        _ => Err(Rejection::VersionUnknown(id).into()),
     }
 }
 
@@ -80,7 +76,7 @@ pub(super) async fn report(
 pub(super) fn check_recount(
     topology: &Topology,
     reports: &BTreeMap<ServerId, &rpc::Recount>,
-) -> Result<(), String> {
+) -> Result<(), ControlError> {
     let size = |shard: &Shard| {
         let id = u32::from(shard.id.0);
         reports
@@ -89,10 +85,8 @@ pub(super) fn check_recount(
     };
     let is_limited = topology.setting(MAX_MEMORY) > 0 || reports.values().any(|it| it.limit < u64::MAX);
     if let Some(shard) = topology.shards.iter().find(|shard| is_limited && size(shard).is_none()) {
-        return Err(format!("shard {} {NO_SIZE}", shard.id));
+        return Err(Unavailable::NoShardSize(shard.id).into());
     }
     recount::check(topology, |shard| size(shard).unwrap_or_default(), |server| reports[&server].limit)
-        .map_err(|error| {
-            format!("{error}. To accept that, run `kvorum cluster upgrade --finish --allow-over-limit`")
-        })
+        .map_err(|error| Rejection::OverLimit(error).into())
 }

@@ -4,7 +4,7 @@
 
 use super::changes::MetaChanges;
 use crate::config::DOWN_AFTER;
-use crate::peer::rpc::Call;
+use crate::control::{ControlError, Rejection, Unavailable};
 use kvorum_cluster::{
     Feature, FeatureLevel, MetaCommand, MetaRefusal, Topology, UserChanges, UsersRefusal, View, needs_upgrade,
 };
@@ -45,7 +45,7 @@ impl MetaChanges {
             if self.shards.meta_group().is_some_and(|group| group.status().borrow().leader.is_some()) {
                 match self.change(change.clone()).await {
                     Ok(reply) => break reply,
-                    Err(_) => may_have_run = true,
+                    Err(error) => may_have_run |= matches!(error, ControlError::Indefinite(_)),
                 }
             }
             if Instant::now() >= deadline {
@@ -87,19 +87,18 @@ impl MetaChanges {
     }
 
     /// On the leader of the meta group: changes users.
-    pub(super) async fn answer_users(&self, changes: &[u8]) -> Result<rpc::ChangeReply, String> {
-        let changes: UserChanges =
-            serde_json::from_slice(changes).map_err(|error| format!("no changes of users: {error}"))?;
+    pub(super) async fn answer_users(&self, changes: &[u8]) -> Result<rpc::ChangeReply, ControlError> {
+        let changes: UserChanges = serde_json::from_slice(changes).map_err(Rejection::malformed)?;
         if changes.is_empty() {
             // A leader that was paused may have a successor.
-            let group = self.shards.meta_group().ok_or("there is no cluster")?;
-            group.read_index().await.map_err(|error| error.to_string())?;
+            let group = self.shards.meta_group().ok_or(Rejection::NoCluster)?;
+            group.read_index().await.map_err(Unavailable::MetaRead)?;
         }
         let command = MetaCommand::SetUsers { changes };
         // One at a time, so that the topology after an entry shows the outcome of that entry.
         let _alone = self.alone.lock().await;
         let topology =
-            || self.views.current().map(|view| Arc::clone(&view.topology)).ok_or("there is no cluster");
+            || self.views.current().map(|view| Arc::clone(&view.topology)).ok_or(Rejection::NoCluster);
         let reply =
             |topology: &Topology| rpc::ChangeReply { version: topology.version, ..Default::default() };
         let before = topology()?;
@@ -143,12 +142,7 @@ impl MetaChanges {
             .values()
             .filter(|server| server.id != me && self.peers.heard_within(server.id, DOWN_AFTER));
         let asking = up.map(|server| {
-            self.peers.rpc().call(
-                server.id,
-                &server.peer_addr(),
-                Call::Change(request.clone()),
-                SPREAD_TIMEOUT,
-            )
+            self.peers.rpc().call(server.id, &server.peer_addr(), request.clone(), SPREAD_TIMEOUT)
         });
         futures::future::join_all(asking).await;
     }

@@ -3,9 +3,10 @@
 //! The source's leader decides, because only the source can undo a migration. It knows the sizes on other servers
 //! from their announcements, so it misses what was written there since the last one.
 
-use super::room::{NoRoom, Room};
-use super::stream::AttemptError;
+use super::error::AttemptError;
+use super::room::Room;
 use super::{Moves, TURN};
+use crate::control::NoRoom;
 use crate::shard::Shard;
 use kvorum_cluster::{Feature, FeatureLevel, SlotMove};
 use std::time::Duration;

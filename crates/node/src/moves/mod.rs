@@ -4,11 +4,13 @@
 //! stands. The leader of the target only answers. [`operator`] turns the requests of operators into moves.
 
 mod backlog;
+mod error;
 mod export;
 mod guard;
 mod operator;
 mod pipeline;
 mod planner;
+mod protocol;
 mod room;
 mod source;
 mod stream;
@@ -17,7 +19,9 @@ mod throttle;
 mod window;
 
 pub use operator::{MovesStatus, PlannedMove, Reshard, ReshardPlan, ReshardRequest, Weight};
+pub(crate) use protocol::MigrationRequest;
 
+use crate::control::{ControlError, Rejection};
 use crate::health::budget::Budgets;
 use crate::health::placement::Placement;
 use crate::local::LocalServer;
@@ -25,20 +29,17 @@ use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::membership::changes::MetaChanges;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::{Answer, Call};
 use crate::shard::Shard;
-use crate::shard::load::Load;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
-use kvorum_cluster::{MetaCommand, MoveState, Phase, ShardId, SlotSet, Step, Topology, View};
+use kvorum_cluster::{MetaCommand, Phase, ShardId, Step, Topology, View};
 use kvorum_keyspace::Keyspace;
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use parking_lot::Mutex;
 use pipeline::StreamPosition;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,8 +52,6 @@ use tokio::time::{sleep, timeout};
 const TURN: Duration = Duration::from_millis(50);
 /// The same while the cluster has no moves.
 const QUIET_TURN: Duration = Duration::from_secs(5);
-/// Time-out of a question to the leader of a shard, beside the time of its work.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a step is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long a server waits for a topology that another one has.
@@ -68,38 +67,6 @@ pub struct Progress {
     /// Bytes of the writes to copied slots that the target lacks. Kvorum 0.2 does not report them.
     #[serde(default)]
     pub backlog: u64,
-}
-
-/// The content of a `MoveRequest`.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum MigrationRequest {
-    /// To a target's leader. The answer is its last move after the steps, or why it has no room.
-    Steps { shard: ShardId, steps: Vec<Step> },
-    /// To a leader. The answer has keys, bytes and commands per second of each slot. Commands are counted for `window`.
-    /// `with_evictable` asks for a fourth number, which Kvorum 0.2 neither sends nor reads.
-    Loads {
-        shard: ShardId,
-        slots: SlotSet,
-        window: Duration,
-        #[serde(default)]
-        with_evictable: bool,
-    },
-    /// To a source's leader. The answer is the [`Progress`] of its moves by id.
-    Progress { shard: ShardId },
-    /// From an operator. The answer is a [`ReshardPlan`].
-    Reshard(ReshardRequest),
-    /// From an operator. The answer is a [`MovesStatus`].
-    Status { cancels: bool },
-}
-
-/// The answer to [`MigrationRequest::Steps`].
-type StepResponse = Result<Option<MoveState>, String>;
-
-impl MigrationRequest {
-    pub(crate) fn request(&self, cluster_id: String, piece: Bytes) -> rpc::MoveRequest {
-        rpc::MoveRequest { cluster_id, json: json(self), piece }
-    }
 }
 
 /// The moves of slots, as far as this server takes part in them.
@@ -177,38 +144,7 @@ impl Moves {
         })
     }
 
-    /// Answers a server or an operator.
-    pub(crate) fn answer(
-        self: &Arc<Self>,
-        request: rpc::MoveRequest,
-    ) -> BoxFuture<'_, Result<rpc::MoveReply, String>> {
-        Box::pin(async move {
-            let question = serde_json::from_slice(&request.json)
-                .map_err(|error| format!("no question about moves: {error}"))?;
-            let led = |id: ShardId| {
-                let is_own = self.local.cluster_id().as_deref() == Some(&*request.cluster_id);
-                self.shards
-                    .get(id)
-                    .filter(|shard| is_own && shard.serves())
-                    .ok_or_else(|| format!("shard {id} has no leader"))
-            };
-            let json = match question {
-                MigrationRequest::Steps { shard, steps } => {
-                    json(&self.receive(&led(shard)?, steps, request.piece).await?)
-                }
-                MigrationRequest::Loads { shard, slots, window, with_evictable } => {
-                    let loads = loads(&led(shard)?, &slots, window).await;
-                    json(&Vec::from_iter(loads.iter().map(|load| &load[..3 + usize::from(with_evictable)])))
-                }
-                MigrationRequest::Progress { shard } => json(&self.progress_of(&led(shard)?)?),
-                MigrationRequest::Reshard(request) => json(&self.reshard(request).await?),
-                MigrationRequest::Status { cancels } => json(&self.status(cancels).await?),
-            };
-            Ok(rpc::MoveReply { json })
-        })
-    }
-
-    fn progress_of(&self, shard: &Shard) -> Result<BTreeMap<u64, Progress>, String> {
+    fn progress_of(&self, shard: &Shard) -> Result<BTreeMap<u64, Progress>, ControlError> {
         let (view, driven) = (self.view()?, self.progress.lock().get(&shard.id()).copied());
         let own = view.topology.moves.queue.iter().filter(|it| it.transfer.source == shard.id());
         let progress = own.map(|it| {
@@ -223,45 +159,16 @@ impl Moves {
         Ok(progress.collect())
     }
 
-    /// Asks the leader of a shard, which may be on this server.
-    async fn ask<T: DeserializeOwned>(
-        self: &Arc<Self>,
-        shard: ShardId,
-        question: &MigrationRequest,
-        piece: Bytes,
-    ) -> Result<T, String> {
-        let view = self.view()?;
-        let leader = view.topology.shard(shard).and_then(|shard| view.leader(shard));
-        let server = leader.and_then(|leader| view.topology.server(leader.server));
-        let server = server.ok_or_else(|| format!("shard {shard} has no leader"))?;
-        let request = question.request(view.topology.cluster_id.clone(), piece);
-        let reply = if self.local.identity().server_id == Some(server.id) {
-            self.answer(request).await?
-        } else {
-            let limit = ASK_TIMEOUT
-                + if let MigrationRequest::Loads { window, .. } = question {
-                    *window
-                } else {
-                    Duration::ZERO
-                };
-            match self.peers.rpc().call(server.id, &server.peer_addr(), Call::Move(request), limit).await? {
-                Answer::Move(reply) => reply,
-                _ => return Err("an answer to another question".to_owned()),
-            }
-        };
-        serde_json::from_slice(&reply.json).map_err(|error| error.to_string())
+    async fn change(&self, command: &MetaCommand) -> Result<rpc::ChangeReply, ControlError> {
+        self.changes.change_when_led(Change::Reshard(protocol::to_json(command))).await
     }
 
-    async fn change(&self, command: &MetaCommand) -> Result<rpc::ChangeReply, String> {
-        self.changes.change_when_led(Change::Reshard(json(command))).await
-    }
-
-    fn view(&self) -> Result<Arc<View>, String> {
-        self.views.current().ok_or_else(|| "this server belongs to no cluster".to_owned())
+    fn view(&self) -> Result<Arc<View>, ControlError> {
+        self.views.current().ok_or(Rejection::NoCluster.into())
     }
 
     /// The topology as soon as it fits, or the last one after a time-out.
-    async fn topology_with(&self, fits: impl Fn(&Topology) -> bool) -> Result<Arc<Topology>, String> {
+    async fn topology_with(&self, fits: impl Fn(&Topology) -> bool) -> Result<Arc<Topology>, ControlError> {
         let _ = timeout(TOPOLOGY_TIMEOUT, self.until(fits)).await;
         Ok(Arc::clone(&self.view()?.topology))
     }
@@ -283,25 +190,4 @@ fn task_of(moves: &kvorum_cluster::Moves, shard: &Shard) -> Option<MigrationTask
     // The meta group has recorded the end, so the source's log has decided it.
     let last = shard.last_move().filter(|last| matches!(last.phase, Phase::Receiving { .. }))?;
     (last.id <= moves.last && moves.queued(last.id).is_none()).then(|| task(last.id, false))
-}
-
-async fn loads(shard: &Shard, slots: &SlotSet, window: Duration) -> Vec<[u64; 4]> {
-    let before = shard.loads(slots);
-    if window.is_zero() {
-        return before.iter().map(|load| [load.keys, load.bytes, 0, load.evictable]).collect();
-    }
-    sleep(window.min(ASK_TIMEOUT)).await;
-    let rate = |(before, now): (&Load, Load)| {
-        [
-            now.keys,
-            now.bytes,
-            (now.commands.saturating_sub(before.commands) as f64 / window.as_secs_f64()).round() as u64,
-            now.evictable,
-        ]
-    };
-    before.iter().zip(shard.loads(slots)).map(rate).collect()
-}
-
-fn json(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("numbers and texts have a JSON form").into()
 }

@@ -3,8 +3,9 @@
 //! Contract: a request that is refused has changed nothing. Once its moves are queued, no part of it depends on the one who asked.
 
 use super::planner::{Draft, Loads, Planner};
-use super::{Load, MigrationRequest, Moves, Progress, RETRY_PAUSE};
-use bytes::Bytes;
+use super::{Moves, Progress, RETRY_PAUSE};
+use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
+use crate::shard::load::Load;
 use futures::future::{join_all, try_join_all};
 use kvorum_cluster::{
     Feature, FeatureLevel, MAX_MEMORY, MetaCommand, ServerId, ShardId, SlotSet, Topology, Transfer,
@@ -125,26 +126,29 @@ pub struct MovesStatus {
 }
 
 impl Moves {
-    pub(crate) async fn reshard(self: &Arc<Self>, request: ReshardRequest) -> Result<ReshardPlan, String> {
+    pub(crate) async fn reshard(
+        self: &Arc<Self>,
+        request: ReshardRequest,
+    ) -> Result<ReshardPlan, ControlError> {
         let moves = Arc::clone(self);
         let (planned, plan) = tokio::sync::oneshot::channel();
         self.local.environment().spawn(async move { _ = planned.send(moves.plan_and_queue(request).await) });
-        plan.await.map_err(|_| "the server stops")?
+        plan.await.map_err(|_| Indefinite::ShuttingDown)?
     }
 
-    async fn plan_and_queue(self: &Arc<Self>, request: ReshardRequest) -> Result<ReshardPlan, String> {
+    async fn plan_and_queue(self: &Arc<Self>, request: ReshardRequest) -> Result<ReshardPlan, ControlError> {
         let now = Arc::clone(&self.view()?.topology);
         check(&now, &request.reshard)?;
         let loads = self.measure(&now, &measured_slots(&now, &request), request.window()).await?;
         let planner = Planner { now: &now, request: &request, loads: &loads, usage: &self.placement.usage() };
         let Draft { additions, topology, mut plan } =
-            planner.plan(&|| self.local.environment().draw()).map_err(|error| error.to_string())?;
+            planner.plan(&|| self.local.environment().draw()).map_err(Rejection::Plan)?;
         let leaving = if let Reshard::RemoveShard(id) = request.reshard { Some(id) } else { None };
         let transfers: Vec<Transfer> = plan.moves.iter().map(|planned| planned.transfer.clone()).collect();
         let queues = !transfers.is_empty() || leaving.is_some();
         let may_evict = request.allow_eviction && topology.level.supports(Feature::EvictingMigration);
         let queue = MetaCommand::MoveSlots { transfers, bandwidth: request.bandwidth, leaving, may_evict };
-        queue.applied_to(&topology).map_err(|refusal| refusal.to_string())?;
+        queue.applied_to(&topology)?;
         if request.dry_run {
             return Ok(plan);
         }
@@ -167,16 +171,14 @@ impl Moves {
         topology: &Topology,
         slots: &SlotSet,
         window: Duration,
-    ) -> Result<Loads, String> {
+    ) -> Result<Loads, ControlError> {
         let deadline = Instant::now() + ELECTION_TIMEOUT;
         let parts = topology.shards.iter().map(|shard| (shard.id, slots.within(&shard.slots)));
         let asking = parts.filter(|(_, slots)| !slots.is_empty()).map(async |(shard, slots)| {
-            let question =
-                MigrationRequest::Loads { shard, slots: slots.clone(), window, with_evictable: true };
             loop {
-                match self.ask::<Vec<Vec<u64>>>(shard, &question, Bytes::new()).await {
+                match self.fetch_loads(shard, slots.clone(), window).await {
                     Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-                    Err(why) => return Err(format!("the slots of shard {shard} cannot be measured: {why}")),
+                    Err(error) => return Err(Unavailable::NoSlotLoads(shard, Box::new(error))),
                     Ok(loads) => return Ok((slots, loads)),
                 }
             }
@@ -185,39 +187,29 @@ impl Moves {
         let mut all = vec![Load::default(); SLOTS.into()];
         for (slots, loads) in try_join_all(asking).await? {
             for (slot, load) in slots.iter().zip(loads) {
-                let [keys, bytes, commands, ..] = load[..] else { return Err("a malformed load".to_owned()) };
-                let evictable = load.get(3).copied().unwrap_or(if self.views.evicts() { bytes } else { 0 });
-                all[slot.index()] = Load { slots: 1, keys, bytes, commands, evictable };
+                all[slot.index()] = load;
             }
         }
         Ok(Loads(all))
     }
 
     /// Cancels the moves of a source, or all.
-    pub(crate) async fn cancel(&self, source: Option<ShardId>) -> Result<(), String> {
+    pub(crate) async fn cancel(&self, source: Option<ShardId>) -> Result<(), ControlError> {
         info!(source = source.map(|id| id.0), "administrative request: cancel moves of slots");
         let reply = self.change(&MetaCommand::CancelMoves { source }).await?;
         self.topology_with(|topology| topology.version >= reply.version).await.map(drop)
     }
 
-    pub(crate) async fn status(self: &Arc<Self>, cancels: bool) -> Result<MovesStatus, String> {
+    pub(crate) async fn status(self: &Arc<Self>, cancels: bool) -> Result<MovesStatus, ControlError> {
         if cancels {
             self.cancel(None).await?;
         }
         let view = self.view()?;
         let topology = &view.topology;
         let sources: BTreeSet<ShardId> = topology.moves.queue.iter().map(|it| it.transfer.source).collect();
-        let asking = sources.into_iter().map(async |shard| {
-            timeout(
-                PROGRESS_TIMEOUT,
-                self.ask::<BTreeMap<u64, Progress>>(
-                    shard,
-                    &MigrationRequest::Progress { shard },
-                    Bytes::new(),
-                ),
-            )
-            .await
-        });
+        let asking = sources
+            .into_iter()
+            .map(async |shard| timeout(PROGRESS_TIMEOUT, self.fetch_progress(shard)).await);
         let asking: Vec<_> = asking.collect();
         let progress = join_all(asking).await.into_iter().flatten().flatten().flatten().collect();
         let ids = |is: &dyn Fn(&kvorum_cluster::Shard) -> bool| {
@@ -257,12 +249,12 @@ fn measured_slots(topology: &Topology, request: &ReshardRequest) -> SlotSet {
 }
 
 /// The checks that need no measurement.
-fn check(topology: &Topology, reshard: &Reshard) -> Result<(), String> {
-    topology.may_reshard().map_err(|refusal| refusal.to_string())?;
+fn check(topology: &Topology, reshard: &Reshard) -> Result<(), Rejection> {
+    topology.may_reshard().map_err(|refusal| Rejection::Topology(refusal.into()))?;
     match reshard {
-        Reshard::AddShards { count: 0, .. } => Err("at least one shard has to be added".to_owned()),
+        Reshard::AddShards { count: 0, .. } => Err(Rejection::NoShardsToAdd),
         Reshard::AddShards { fills: false, .. } | Reshard::MoveSlots(_) => Ok(()),
         _ if topology.moves.queue.is_empty() => Ok(()),
-        _ => Err("slots are moving: wait with `kvorum cluster moves --wait`, or use `kvorum cluster moves --cancel`".to_owned()),
+        _ => Err(Rejection::MigrationInProgress),
     }
 }

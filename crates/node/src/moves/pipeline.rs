@@ -4,10 +4,12 @@
 //! ignores a piece that is not its next one.
 
 use super::backlog::BacklogMemory;
-use super::stream::AttemptError;
+use super::error::AttemptError;
+use super::protocol::StepResponse;
 use super::throttle::{MAX_HOLD, RedoOffsets, Throttle};
 use super::window::{MAX_PIECES, Window};
-use super::{MigrationRequest, Moves, RETRY_PAUSE, StepResponse, TURN};
+use super::{Moves, RETRY_PAUSE, TURN};
+use crate::control::ControlError;
 use crate::shard::Shard;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -19,7 +21,20 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
-use tracing::debug;
+use tracing::{debug, warn};
+
+/// A warning is logged when this many requests have failed in a row.
+const WARN_AFTER_FAILURES: u64 = 100;
+
+/// The result of sending a piece once, if the attempt can continue.
+enum Delivery {
+    Confirmed,
+    /// The target lacks an earlier piece, and has ignored this one.
+    Ignored,
+    /// The target is unavailable, or the outcome is unknown. Resending is safe, and has no limit, because a
+    /// migration waits for its target until an operator cancels it.
+    Failed(ControlError),
+}
 
 /// A position in the stream of an attempt.
 #[derive(Clone, Copy, Default, Debug)]
@@ -84,6 +99,7 @@ impl<'a> Pipeline<'a> {
         let mut unconfirmed = VecDeque::<Outgoing>::new();
         let mut requests = FuturesOrdered::new();
         let mut stalled_at = None;
+        let mut failures = 0;
         self.admit_writes(0);
         loop {
             // Each piece is also in the buffer of its request.
@@ -103,17 +119,22 @@ impl<'a> Pipeline<'a> {
                     self.adjust_throttle(Throttle::lift);
                 }
                 Some((delivered, ahead, latency)) = requests.next() => match delivered {
-                    Ok(true) => {
+                    Ok(Delivery::Confirmed) => {
+                        failures = 0;
                         self.window.lock().confirm(ahead, latency);
                         self.confirm(&unconfirmed.pop_front().expect("each request has its piece"));
                         stalled_at = (!unconfirmed.is_empty()).then(|| Instant::now() + MAX_HOLD);
                     }
-                    Ok(false) => {
+                    Ok(delivery) => {
+                        if let Delivery::Failed(error) = delivery {
+                            failures += 1;
+                            self.log_failure(&error, failures);
+                        }
                         requests = FuturesOrdered::new();
                         self.window.lock().pieces = 1;
                         sleep(RETRY_PAUSE).await;
                     }
-                    Err(stop) => return stop,
+                    Err(error) => return error,
                 },
                 piece = pieces.recv(), if unconfirmed.len() < window && in_flight < capacity / 8 => {
                     if unconfirmed.is_empty() {
@@ -173,39 +194,43 @@ impl<'a> Pipeline<'a> {
         self.adjust_throttle(|throttle| throttle.confirm(confirmed_bytes, redo, Instant::now()));
     }
 
-    /// Sends a piece once. Returns whether the target has it. The result is valid if it has all earlier ones.
-    async fn deliver(&self, Outgoing { bytes, end }: Outgoing) -> Result<bool, AttemptError> {
+    fn log_failure(&self, why: &ControlError, failures: u64) {
+        let id = self.wanted.id;
+        if failures == WARN_AFTER_FAILURES {
+            warn!(id, %why, "slot migration is stalled; retrying until the target is available");
+        } else {
+            debug!(id, %why, "resending a slot migration chunk");
+        }
+    }
+
+    /// Sends a piece once. The result is valid if the target has all earlier ones.
+    async fn deliver(&self, Outgoing { bytes, end }: Outgoing) -> Result<Delivery, AttemptError> {
         let id = self.wanted.id;
         let attempt = self.attempt;
         let shard = self.wanted.transfer.target;
         let piece = end.pieces - 1;
         let mut steps = Vec::from_iter((piece == 0).then(|| self.begin.clone()));
         steps.push(Step::Stage { id, attempt, piece });
-        let stepped = match self
-            .moves
-            .ask::<StepResponse>(shard, &MigrationRequest::Steps { shard, steps }, bytes)
-            .await
-        {
-            Ok(stepped) => stepped,
-            Err(why) => {
-                debug!(id, why, "a piece is sent again");
-                return Ok(false);
-            }
+        let state = match self.moves.send_steps(shard, steps, bytes).await {
+            Ok(StepResponse::Applied(state)) => state,
+            Ok(StepResponse::Full(message)) => return Err(AttemptError::TargetRejected(message)),
+            Err(ControlError::Rejected(rejection)) => return Err(AttemptError::ChunkRejected(rejection)),
+            Err(error) => return Ok(Delivery::Failed(error)),
         };
-        match stepped.map_err(AttemptError::Refused)? {
-            Some(last) if (last.id, last.attempt) > (id, attempt) => {
-                Err(AttemptError::Displaced("a later attempt has begun".to_owned()))
-            }
+        match state {
+            Some(last) if (last.id, last.attempt) > (id, attempt) => Err(AttemptError::Superseded),
             Some(MoveState {
                 phase: Phase::Receiving { pieces, .. },
                 id: its_id,
                 attempt: its_attempt,
                 ..
-            }) if (its_id, its_attempt) == (id, attempt) => Ok(pieces > piece),
-            Some(MoveState { phase: Phase::Refused(why), id: its_id, .. }) if its_id == id => {
-                Err(AttemptError::rejected(why))
+            }) if (its_id, its_attempt) == (id, attempt) => {
+                Ok(if pieces > piece { Delivery::Confirmed } else { Delivery::Ignored })
             }
-            last => Err(AttemptError::Interrupted(format!("the target expects something else: {last:?}"))),
+            Some(MoveState { phase: Phase::Refused(why), id: its_id, .. }) if its_id == id => {
+                Err(AttemptError::from_target(why))
+            }
+            last => Err(AttemptError::UnexpectedState(last.map(Box::new))),
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Turns the request of an operator into new shards and moves that fit. Pure.
 
-use super::room::{NoRoom, Room};
-use super::{Load, PlannedMove, Reshard, ReshardPlan, ReshardRequest, Weight};
+use super::room::Room;
+use super::{PlannedMove, Reshard, ReshardPlan, ReshardRequest, Weight};
+use crate::control::{NoRoom, PlanError};
 use crate::health::placement::Usage;
+use crate::shard::load::Load;
 use kvorum_cluster::plan::{self, Goal};
 use kvorum_cluster::{MetaCommand, MetaRefusal, MoveRefusal, ServerId, ShardId, SlotSet, Topology, Transfer};
 use kvorum_keyspace::SLOTS;
@@ -26,19 +28,6 @@ pub(super) struct Draft {
     pub(super) additions: Vec<MetaCommand>,
     pub(super) topology: Topology,
     pub(super) plan: ReshardPlan,
-}
-
-/// Why there is no plan.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum PlanError {
-    #[error(transparent)]
-    Rejected(#[from] MetaRefusal),
-    #[error("only {0} more shards fit. After them, {1}")]
-    TooManyShards(usize, MetaRefusal),
-    #[error(transparent)]
-    NoRoom(#[from] NoRoom),
-    #[error("{0}. To evict keys instead, repeat the command with --allow-eviction")]
-    WouldEvict(NoRoom),
 }
 
 impl Planner<'_> {

@@ -3,6 +3,7 @@
 //! A server that also holds the source has the same data afterwards, so it may be full. It only needs room for
 //! the [staged keys](crate::health::staging).
 
+use crate::control::NoRoom;
 use crate::health::placement::Usage;
 use crate::health::{budget, staging};
 use kvorum_cluster::{MAX_MEMORY, ServerId, ShardId, Topology, Transfer};
@@ -10,35 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The largest planned move, because a move begins again after a failover.
 const MOVE_BYTES: u64 = 256 << 20;
-
-/// Why slots do not fit.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum NoRoom {
-    #[error(
-        "shard {shard} would have {bytes} bytes of data, and maxmemory is {limit}: raise it, or add a shard"
-    )]
-    Shard { shard: ShardId, bytes: u64, limit: u64 },
-    #[error(
-        "server {server} would hold {bytes} bytes of data, and its limit is {limit}: raise its server-memory, \
-         add servers, or move fewer slots"
-    )]
-    Memory { server: ServerId, bytes: u64, limit: u64 },
-    #[error("server {server} needs {bytes} bytes of disk space for the slots, and has {free}")]
-    Disk { server: ServerId, bytes: u64, free: u64 },
-    #[error("the disk or the memory of server {server} is full, and shard {shard} has a replica there")]
-    Exhausted { server: ServerId, shard: ShardId },
-}
-
-impl NoRoom {
-    pub(super) fn server(self) -> Option<ServerId> {
-        match self {
-            NoRoom::Shard { .. } => None,
-            NoRoom::Memory { server, .. }
-            | NoRoom::Disk { server, .. }
-            | NoRoom::Exhausted { server, .. } => Some(server),
-        }
-    }
-}
 
 /// The sizes of the shards, and the limits of their servers.
 pub(super) struct Room<'a> {

@@ -1,7 +1,9 @@
 //! The leader of a source: takes a move from the state that the log has to its end.
 
-use super::stream::{AttemptError, Stream};
-use super::{MigrationRequest, Moves, RETRY_PAUSE, StepResponse};
+use super::error::{AttemptError, Remedy};
+use super::protocol::StepResponse;
+use super::stream::Stream;
+use super::{Moves, RETRY_PAUSE};
 use crate::shard::Shard;
 use bytes::Bytes;
 use kvorum_cluster::{MetaCommand, MoveEnd, MoveState, Phase, SlotMove, Step, Topology};
@@ -38,7 +40,7 @@ impl Moves {
                     .take_steps(vec![Step::Undo { id, end }], Bytes::new())
                     .await
                     .map(drop)
-                    .map_err(|error| error.to_string())
+                    .map_err(AttemptError::Step)
             };
             let outcome = match last {
                 // The topology here is behind.
@@ -56,42 +58,40 @@ impl Moves {
                         () = self.until(is_cancelled) => Ok(()),
                         sent = Stream::send(self, shard, &wanted) => sent,
                     };
-                    interruptions += usize::from(matches!(
-                        sent,
-                        Err(AttemptError::Interrupted(_) | AttemptError::Conflict(_))
-                    ));
-                    match sent {
-                        Ok(()) => Ok(()),
-                        Err(AttemptError::Interrupted(why)) if interruptions < ATTEMPTS => {
-                            info!(id, why, "a move of slots begins again");
+                    let Err(error) = sent else { continue };
+                    let remedy = error.remedy();
+                    interruptions += usize::from(matches!(remedy, Remedy::Restart | Remedy::RestartLater));
+                    match remedy {
+                        Remedy::Restart if interruptions < ATTEMPTS => {
+                            info!(id, why = %error, "restarting slot migration");
                             Ok(())
                         }
-                        Err(AttemptError::Conflict(why)) if interruptions < ATTEMPTS => {
+                        Remedy::RestartLater if interruptions < ATTEMPTS => {
                             sleep(DEPLOYMENT_PAUSE).await;
-                            Err(why)
+                            Err(error)
                         }
-                        Err(
-                            AttemptError::Refused(why)
-                            | AttemptError::Conflict(why)
-                            | AttemptError::Interrupted(why),
-                        ) => undo(MoveEnd::Failed(why)).await,
-                        Err(AttemptError::Displaced(why)) => Err(why),
+                        Remedy::Abort | Remedy::Restart | Remedy::RestartLater => {
+                            undo(MoveEnd::Failed(error.to_string())).await
+                        }
+                        Remedy::Resume => Err(error),
                     }
                 }
             };
             if let Err(why) = outcome {
-                debug!(id, why, "a step of a move is repeated");
+                debug!(id, %why, "a step of a move is repeated");
                 sleep(RETRY_PAUSE).await;
             }
         }
     }
 
     /// Has the target take the slots, which are released.
-    async fn finish(self: &Arc<Self>, wanted: &SlotMove, activate: Step) -> Result<(), String> {
+    async fn finish(self: &Arc<Self>, wanted: &SlotMove, activate: Step) -> Result<(), AttemptError> {
         let (id, shard) = (wanted.id, wanted.transfer.target);
-        let stepped: StepResponse =
-            self.ask(shard, &MigrationRequest::Steps { shard, steps: vec![activate] }, Bytes::new()).await?;
-        match stepped? {
+        let state = match self.send_steps(shard, vec![activate], Bytes::new()).await? {
+            StepResponse::Applied(state) => state,
+            StepResponse::Full(message) => return Err(AttemptError::TargetRejected(message)),
+        };
+        match state {
             Some(last) if last.id > id || last.id == id && last.phase == Phase::Arrived => {}
             last => {
                 error!(
@@ -101,14 +101,18 @@ impl Moves {
                     "the target of a move lacks the keys that it had confirmed"
                 );
                 sleep(super::QUIET_TURN).await;
-                return Err("the target lacks the keys".to_owned());
+                return Err(AttemptError::UnexpectedState(last.map(Box::new)));
             }
         }
         self.views.learn_arrival(id);
         self.record_end(wanted, MoveEnd::Finished).await
     }
 
-    async fn record_end(&self, SlotMove { id, transfer, .. }: &SlotMove, end: MoveEnd) -> Result<(), String> {
+    async fn record_end(
+        &self,
+        SlotMove { id, transfer, .. }: &SlotMove,
+        end: MoveEnd,
+    ) -> Result<(), AttemptError> {
         let (slots, source, target) = (transfer.slots.len(), transfer.source.0, transfer.target.0);
         // This server may learn of the end, and drop this work, before the meta group answers.
         match &end {
@@ -116,6 +120,7 @@ impl Moves {
             end => info!(id, slots, source, target, ?end, "a move of slots ends"),
         }
         self.change(&MetaCommand::EndMove { id: *id, end }).await?;
-        self.topology_with(|topology| topology.moves.queued(*id).is_none()).await.map(drop)
+        self.topology_with(|topology| topology.moves.queued(*id).is_none()).await?;
+        Ok(())
     }
 }

@@ -3,15 +3,15 @@
 //! Slots are copied a few at a time, so that few changes wait and few values exist twice. Writes are
 //! throttled while the target falls behind, and pause only for the last pieces.
 
+use super::error::AttemptError;
 use super::export::ExportPieces;
 use super::pipeline::{Outgoing, Pipeline, StreamPosition};
-use super::room::NoRoom;
 use super::{Moves, TURN};
 use crate::copies::CopyKind;
 use crate::shard::Shard;
 use bytes::Bytes;
 use kvorum_cluster::{Phase, SlotMove, Step};
-use kvorum_keyspace::{Keyspace, LIBRARY_CONFLICT, Piece, Slot};
+use kvorum_keyspace::{Keyspace, Piece, Slot};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,36 +30,6 @@ const ROUNDS: usize = 16;
 const PAUSE: Duration = Duration::from_millis(50);
 /// The longest pause of all; far below the write time-out.
 const PAUSE_MAX: Duration = Duration::from_millis(1600);
-
-/// Why an attempt ends without a release.
-#[derive(Debug)]
-pub(super) enum AttemptError {
-    /// No attempt can succeed.
-    Refused(String),
-    /// The shards have different libraries, as they do for a moment in every deployment.
-    Conflict(String),
-    /// The stream has a gap.
-    Interrupted(String),
-    /// The replica may not lead any more.
-    Displaced(String),
-}
-
-impl From<NoRoom> for AttemptError {
-    fn from(error: NoRoom) -> AttemptError {
-        AttemptError::Refused(error.to_string())
-    }
-}
-
-impl AttemptError {
-    /// Classifies the reason that the target's state machine has recorded.
-    pub(super) fn rejected(why: String) -> AttemptError {
-        if why.starts_with(LIBRARY_CONFLICT) {
-            AttemptError::Conflict(why)
-        } else {
-            AttemptError::Refused(why)
-        }
-    }
-}
 
 /// An attempt.
 pub(super) struct Stream<'a> {
@@ -115,12 +85,11 @@ impl Stream<'_> {
                 }
                 (changes, export, lease, bytes)
             });
-            let failed = |error: std::io::Error| AttemptError::Interrupted(error.to_string());
-            let mut pieces = ExportPieces::start(export, lease).map_err(failed)?;
+            let mut pieces = ExportPieces::start(export, lease)?;
             self.add_changes(changes).await?;
             pipeline.adjust_throttle(|throttle| throttle.group_bytes = bytes);
             let end = self.position.copied + bytes;
-            while let Some(piece) = pieces.next().await.map_err(failed)? {
+            while let Some(piece) = pieces.next().await? {
                 let len = piece.bytes.len();
                 let due = Instant::now() + self.time_of(len);
                 self.add(piece).await;
@@ -190,21 +159,14 @@ impl Stream<'_> {
         if kvorum_bugs::has(kvorum_bugs::Bug::ActivatedEarly) {
             let Pipeline { moves, wanted, .. } = *self.pipeline;
             let steps = vec![Step::Activate { id: wanted.id, attempt, clock_ms: 0 }];
-            let shard = wanted.transfer.target;
-            let _ = moves
-                .ask::<super::StepResponse>(
-                    shard,
-                    &super::MigrationRequest::Steps { shard, steps },
-                    Bytes::new(),
-                )
-                .await;
+            let _ = moves.send_steps(wanted.transfer.target, steps, Bytes::new()).await;
         }
         self.pipeline.moves.check_room(shard, self.pipeline.wanted)?;
         step(shard, Step::Release { attempt, sequence, pieces }).await.map(drop)
     }
 
     async fn add_changes(&mut self, changes: Result<VecDeque<Piece>, &str>) -> Result<(), AttemptError> {
-        for piece in changes.map_err(|why| AttemptError::Interrupted(why.to_owned()))? {
+        for piece in changes.map_err(|why| AttemptError::RedoGap(why.to_owned()))? {
             let len = piece.bytes.len() as u64;
             self.add(piece).await;
             self.position.changes += len;
@@ -243,10 +205,7 @@ fn is_open(shard: &Shard, attempt: u64) -> bool {
 }
 
 async fn step(shard: &Shard, step: Step) -> Result<u64, AttemptError> {
-    shard
-        .take_steps(vec![step], Bytes::new())
-        .await
-        .map_err(|error| AttemptError::Displaced(error.to_string()))
+    shard.take_steps(vec![step], Bytes::new()).await.map_err(AttemptError::Step)
 }
 
 /// Takes the slots for the next copy off the front. Returns them with their bytes.

@@ -3,7 +3,9 @@
 //! Pieces travel in concurrent requests, so they are put back in order here. Only throughput depends on that:
 //! the state machine ignores a piece that is not the next one.
 
-use super::{Moves, StepResponse};
+use super::Moves;
+use super::protocol::StepResponse;
+use crate::control::{ControlError, Indefinite, Unavailable};
 use crate::shard::Shard;
 use crate::shard::proposer::steps::StepError;
 use bytes::Bytes;
@@ -28,30 +30,30 @@ impl Moves {
         shard: &Shard,
         steps: Vec<Step>,
         data: Bytes,
-    ) -> Result<StepResponse, String> {
+    ) -> Result<StepResponse, ControlError> {
         // A server that does not know the move would send clients back to the source.
         if let Some(Step::Begin { id, .. }) = steps.first() {
             let topology = self.topology_with(|topology| topology.moves.last >= *id).await?;
-            topology.moves.queued(*id).ok_or("the topology of the target does not have the move")?;
+            topology.moves.queued(*id).ok_or(Unavailable::UnknownMigration)?;
         }
         let mut next = None;
         if let Some(&Step::Stage { id, attempt, piece }) = steps.last() {
             let turn = self.await_turn(shard, PieceId { id, attempt, piece });
-            timeout(REORDER_TIMEOUT, turn).await.map_err(|_| "an earlier piece is missing")?;
+            timeout(REORDER_TIMEOUT, turn).await.map_err(|_| Unavailable::ChunkMissing)?;
             next = Some(PieceId { id, attempt, piece: piece.saturating_add(1) });
         }
         // A source of Kvorum 0.2 does not watch the room of its target.
         if !data.is_empty() && self.budgets.is_overcommitted() {
-            return Ok(Err(StepError::Full.to_string()));
+            return Ok(StepResponse::Full(StepError::Full.to_string()));
         }
         let applied = shard.take_steps(steps, data);
         if let Some(next) = next {
             self.next_pieces.send_modify(|pieces| _ = pieces.insert(shard.id(), next));
         }
         match applied.await {
-            Ok(_) => Ok(Ok(shard.last_move())),
-            Err(error @ StepError::Full) => Ok(Err(error.to_string())),
-            Err(error) => Err(error.to_string()),
+            Ok(_) => Ok(StepResponse::Applied(shard.last_move())),
+            Err(error @ StepError::Full) => Ok(StepResponse::Full(error.to_string())),
+            Err(StepError::NotLeader) => Err(Indefinite::ProposalLost.into()),
         }
     }
 

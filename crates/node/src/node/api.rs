@@ -2,6 +2,7 @@
 
 use super::Node;
 use crate::config::NodeConfig;
+use crate::control::{ControlError, LeaderTransferError};
 use crate::data_dir::layout::META_GROUP;
 use crate::defrag::DefragStats;
 use crate::error::Failure;
@@ -9,7 +10,7 @@ use crate::health::budget::{DataLimit, MeasuredMemory};
 use crate::health::pool::MemoryPool;
 use crate::health::{metrics, redundancy};
 use crate::leadership::timeline::{Peer, TimelineEvent};
-use crate::leadership::transfer::{LeaderTransferError, TransferReason};
+use crate::leadership::transfer::TransferReason;
 use crate::local::ServerIdentity;
 use crate::membership::users::UsersError;
 use crate::moves::{ReshardPlan, ReshardRequest};
@@ -17,7 +18,6 @@ use crate::peer::console::AnswersConsole;
 use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 use crate::peer::publish::Publication;
 use crate::peer::relay::ClientAddresses;
-use crate::peer::rpc::CallError;
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use crate::version::Build;
@@ -204,7 +204,7 @@ impl Node {
         server: ServerId,
         question: String,
         timeout: Duration,
-    ) -> Result<String, CallError> {
+    ) -> Result<String, ControlError> {
         self.0.console.ask_console(server, question, timeout).await
     }
 
@@ -412,24 +412,24 @@ impl Node {
     /// Asks the leader of the meta group to change the servers of the cluster, or the placement of replicas. Waits for an election.
     ///
     /// # Errors
-    /// The reason, for the operator who asked.
-    pub fn change(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, String>> {
+    /// See [`ControlError`].
+    pub fn change(&self, change: Change) -> BoxFuture<'_, Result<rpc::ChangeReply, ControlError>> {
         self.0.changes.change_when_led(change)
     }
 
     /// Plans a change of shards or slots and, unless it is a dry run, begins it. Dropping the future does not stop that.
     ///
     /// # Errors
-    /// The reason, for the operator who asked.
-    pub fn reshard(&self, request: ReshardRequest) -> BoxFuture<'_, Result<ReshardPlan, String>> {
+    /// See [`ControlError`].
+    pub fn reshard(&self, request: ReshardRequest) -> BoxFuture<'_, Result<ReshardPlan, ControlError>> {
         Box::pin(self.0.moves.reshard(request))
     }
 
     /// Cancels the moves of slots from a source, or all of them. One whose source has released the slots still finishes.
     ///
     /// # Errors
-    /// The reason, for the operator who asked.
-    pub fn cancel_moves(&self, source: Option<ShardId>) -> BoxFuture<'_, Result<(), String>> {
+    /// See [`ControlError`].
+    pub fn cancel_moves(&self, source: Option<ShardId>) -> BoxFuture<'_, Result<(), ControlError>> {
         Box::pin(self.0.moves.cancel(source))
     }
 
@@ -453,8 +453,8 @@ impl Node {
     /// Changes settings of the whole cluster (see [`kvorum_cluster::SETTINGS`]): all of them, or none. Returns when this server and its replicas have them.
     ///
     /// # Errors
-    /// The reason, for the client that asked.
-    pub async fn change_settings(&self, settings: BTreeMap<String, i64>) -> Result<(), String> {
+    /// See [`ControlError`].
+    pub async fn change_settings(&self, settings: BTreeMap<String, i64>) -> Result<(), ControlError> {
         self.0.changes.change_settings(settings).await
     }
 }

@@ -1,7 +1,8 @@
 //! Joins a cluster, after a start or when the cluster adopts this server, and starts the background jobs.
 
 use super::Node;
-use crate::data_dir::identity::{IdentityError, Membership};
+use crate::control::{ControlError, Indefinite, Rejection};
+use crate::data_dir::identity::Membership;
 use crate::data_dir::layout::META_GROUP;
 use crate::data_dir::secured;
 use crate::error::StartError;
@@ -47,22 +48,31 @@ impl Node {
     }
 
     /// Makes this new server a member of a cluster, durably. Does nothing when the server already has this membership.
-    pub(crate) async fn adopt(&self, membership: Membership) -> Result<(), AdoptError> {
+    pub(crate) async fn adopt(&self, membership: Membership) -> Result<(), ControlError> {
         if let Some(was) =
             self.0.lifecycle.former_place().filter(|was| was.cluster_id != membership.cluster_id)
         {
-            return Err(AdoptError::Waits { cluster_id: was.cluster_id });
+            return Err(Rejection::AwaitingRejoin {
+                server: "this server".to_owned(),
+                cluster: was.cluster_id,
+            }
+            .into());
         }
         if self.config().peer_tls.as_ref().is_some_and(|tls| tls.is_required()) {
-            secured::mark(self.config()).map_err(AdoptError::Mark)?;
+            secured::mark(self.config()).map_err(|error| {
+                Indefinite::Storage(format!("cannot record the TLS requirement: {error}"))
+            })?;
         }
-        match self.0.local.record_membership(&membership)? {
+        match self.0.local.record_membership(&membership).map_err(Indefinite::storage)? {
             Some(current) if current == membership => return Ok(()),
-            Some(current) => return Err(AdoptError::Taken { cluster_id: current.cluster_id }),
+            Some(current) => {
+                let server = "this server".to_owned();
+                return Err(Rejection::AlreadyMember { server, cluster: current.cluster_id }.into());
+            }
             None => {}
         }
         self.0.lifecycle.finish_rejoin();
-        self.join(membership).await.map_err(AdoptError::Host)
+        self.join(membership).await.map_err(|error| Indefinite::storage(error).into())
     }
 
     /// Joins the meta group and starts all background tasks that depend on the topology.
@@ -183,21 +193,4 @@ impl Node {
         lifecycle.spawn(members.run());
         lifecycle.spawn(Arc::clone(&inner.replacements).run(me));
     }
-}
-
-/// Why a server cannot be adopted by a cluster.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum AdoptError {
-    #[error("this server already belongs to cluster {cluster_id}")]
-    Taken { cluster_id: String },
-    #[error(
-        "this server waits to be taken in again by cluster {cluster_id}; for another cluster it needs an empty data directory"
-    )]
-    Waits { cluster_id: String },
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    #[error(transparent)]
-    Host(HostError),
-    #[error("recording that the peer port requires TLS: {0}")]
-    Mark(std::io::Error),
 }

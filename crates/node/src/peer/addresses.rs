@@ -10,7 +10,7 @@ use crate::config::DOWN_AFTER;
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::{ANY_SERVER, Answer, Call};
+use crate::peer::rpc::ANY_SERVER;
 use kvorum_cluster::{Address, Feature, FeatureLevel, Location, MetaCommand, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
@@ -176,13 +176,8 @@ impl Addresses {
 
     /// The server of this cluster that answers at an address, and the peer address that it announces.
     async fn server_at(&self, addr: &str) -> Option<(ServerId, String)> {
-        let asking = self.peers.rpc().call(
-            ANY_SERVER,
-            addr,
-            Call::Describe(rpc::DescribeRequest::default()),
-            ASK_TIMEOUT,
-        );
-        let Ok(Answer::Describe(found)) = asking.await else { return None };
+        let asking = self.peers.rpc().call(ANY_SERVER, addr, rpc::DescribeRequest::default(), ASK_TIMEOUT);
+        let Ok(found) = asking.await else { return None };
         (self.local.cluster_id()? == found.cluster_id).then_some((ServerId(found.server_id), found.peer))
     }
 

@@ -2,7 +2,7 @@
 //! checksums of its replicas. Announcements and their replies also show that a server is alive.
 
 use crate::config::ANNOUNCE_INTERVAL;
-use crate::control::wire::LEFT;
+use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::running::Running;
 use crate::health::budget::Budgets;
 use crate::health::capacity::{Capacity, Resources, Room};
@@ -121,8 +121,8 @@ impl Announcements {
             }
             let (asked, asked_us) = (self.local.now(), self.clocks.monotonic_us());
             let note = self.host.note(to.0, &addr, request.encode_to_vec().into(), ANNOUNCE_TIMEOUT).await;
-            let reply = note.and_then(|note| {
-                rpc::AnnounceReply::decode(note).map_err(|error| format!("malformed: {error}"))
+            let reply = note.map_err(ControlError::from).and_then(|note| {
+                rpc::AnnounceReply::decode(note).map_err(|error| Indefinite::invalid_response(error).into())
             });
             match reply {
                 Ok(reply) => {
@@ -135,12 +135,12 @@ impl Announcements {
                     let (disk_full, memory_short) = (reply.disk_full, reply.memory_short);
                     self.capacity.learn(to, Room { disk_full, memory_short }, self.local.now());
                 }
-                Err(error) if error == LEFT => {
+                Err(ControlError::Removed) => {
                     if self.local.mark_removed() {
                         warn!(server = me.0, by = to.0, "{REMOVED}");
                     }
                 }
-                Err(error) => debug!(to = to.0, error, "announcement not answered"),
+                Err(error) => debug!(to = to.0, %error, "announcement not answered"),
             }
         }
     }
@@ -179,7 +179,7 @@ impl Announcements {
             let (host, addr, note) = (&self.host, server.peer_addr(), note.clone().into());
             async move {
                 if let Err(error) = host.note(server.id.0, &addr, note, LAST_WORD_TIMEOUT).await {
-                    warn!(server = server.id.0, error, "a server was not told that the log here failed");
+                    warn!(server = server.id.0, %error, "a server was not told that the log here failed");
                 }
             }
         });
@@ -191,24 +191,24 @@ impl Announcements {
         // Weak, because a cycle through the host would keep the log of a stopped server open.
         let announcements = Arc::downgrade(self);
         self.host.take_notes(Arc::new(move |note| {
-            let announcements = announcements.upgrade().ok_or("stopped")?;
-            let request = rpc::AnnounceRequest::decode(note).map_err(|error| error.to_string())?;
-            announcements.answer_announce(&request).map(|reply| reply.encode_to_vec().into())
+            let announcements = announcements.upgrade().ok_or(Indefinite::ShuttingDown)?;
+            let request = rpc::AnnounceRequest::decode(note)?;
+            Ok(announcements.answer_announce(&request)?.encode_to_vec().into())
         }));
     }
 
-    fn answer_announce(&self, request: &rpc::AnnounceRequest) -> Result<rpc::AnnounceReply, String> {
+    fn answer_announce(&self, request: &rpc::AnnounceRequest) -> Result<rpc::AnnounceReply, ControlError> {
         if self.local.cluster_id().as_deref() != Some(&*request.cluster_id) {
-            return Err("another cluster".to_owned());
+            return Err(Rejection::WrongCluster.into());
         }
         let from = ServerId(request.from_server);
         let left = |topology: &Topology| topology.server(from).is_none() && from <= topology.last_server();
         if self.views.current().is_some_and(|view| left(&view.topology)) {
-            return Err(LEFT.to_owned());
+            return Err(ControlError::Removed);
         }
         if let Some(last_life) = &request.last_life {
             warn!(server = from.0, "the log of a server failed");
-            self.running.meet(from.0, last_life.clone()).map_err(|error| error.to_string())?;
+            self.running.meet(from.0, last_life.clone()).map_err(Indefinite::storage)?;
         }
         request.location.iter().for_each(|claim| self.addresses.learn(from, claim));
         self.peers.hear(from);

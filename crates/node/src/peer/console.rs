@@ -1,9 +1,9 @@
 //! Carries the questions and answers of the web console between servers, over the peer port. It does not read them.
 
+use crate::control::{ControlError, Rejection, Unavailable};
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::{Answer, Call, CallError};
 use futures::future::BoxFuture;
 use kvorum_cluster::ServerId;
 use kvorum_proto::admin as rpc;
@@ -48,24 +48,21 @@ impl Console {
         server: ServerId,
         question: String,
         timeout: Duration,
-    ) -> Result<String, CallError> {
-        let view = self.views.current().ok_or("this server belongs to no cluster")?;
-        let addr = view.topology.server(server).ok_or("there is no such server")?.peer_addr();
+    ) -> Result<String, ControlError> {
+        let view = self.views.current().ok_or(Rejection::NoCluster)?;
+        let addr = view.topology.server(server).ok_or(Rejection::UnknownServer(server))?.peer_addr();
         let request = rpc::ConsoleRequest { cluster_id: view.topology.cluster_id.clone(), question };
-        match self.peers.rpc().call(server, &addr, Call::Console(request), timeout).await? {
-            Answer::Console(reply) => Ok(reply.answer),
-            _ => Err("an answer to another question".into()),
-        }
+        Ok(self.peers.rpc().call(server, &addr, request, timeout).await?.answer)
     }
 
     pub(crate) fn answer_console_request(
         &self,
         request: &rpc::ConsoleRequest,
-    ) -> Result<rpc::ConsoleReply, String> {
+    ) -> Result<rpc::ConsoleReply, ControlError> {
         if self.local.identity().cluster_id.as_deref() != Some(&*request.cluster_id) {
-            return Err("another cluster".to_owned());
+            return Err(Rejection::WrongCluster.into());
         }
-        let host = self.handler.get().ok_or("this server has no console yet")?;
+        let host = self.handler.get().ok_or(Unavailable::NoConsole)?;
         Ok(rpc::ConsoleReply { answer: host.answer(&request.question) })
     }
 }

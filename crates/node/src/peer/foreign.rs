@@ -11,7 +11,7 @@ use crate::config::DOWN_AFTER;
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::{ANY_SERVER, Answer, Call};
+use crate::peer::rpc::ANY_SERVER;
 use futures::future::join_all;
 use kvorum_cluster::{Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;
@@ -119,9 +119,9 @@ impl ForeignClusters {
 
 /// The member's ID and the cluster that answers at its address, if that is another one.
 async fn probe(peers: &Peers, topology: &Topology, server: &Server) -> Option<(ServerId, String)> {
-    let describe = Call::Describe(rpc::DescribeRequest::default());
+    let describe = rpc::DescribeRequest::default();
     let answer = peers.rpc().call(ANY_SERVER, &server.peer_addr(), describe, PROBE_INTERVAL).await;
-    let Ok(Answer::Describe(found)) = answer else { return None };
+    let Ok(found) = answer else { return None };
     let is_foreign = !found.cluster_id.is_empty() && found.cluster_id != topology.cluster_id;
     is_foreign.then_some((server.id, found.cluster_id))
 }

@@ -5,12 +5,13 @@
 //! connection is idle and can be closed. A batch is never forwarded twice: a server that receives one and does not lead
 //! refuses it, and the former leader looks up the leader again.
 
+use crate::control::wire::to_u16;
+use crate::control::{ControlError, Rejection};
 use crate::local::LocalServer;
 use crate::local::shards::Shards;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use crate::peer::publish::Publication;
-use crate::peer::rpc::{Answer, Call, CallError};
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use bytes::Bytes;
@@ -89,14 +90,13 @@ impl Forwarder {
         // A script, and applying its writes.
         let script = if batch.runs_lua() { 2 * view.topology.script_time() } else { Duration::ZERO };
         let timeout = self.local.config().write_timeout + script + TRAVEL;
-        let answer = match is_here {
-            true => self.answer_forward(request).await.map(Answer::Forward).map_err(CallError::from),
-            false => {
-                self.peers.rpc().call(server.id, &server.peer_addr(), Call::Forward(request), timeout).await
-            }
+        let answer = if is_here {
+            self.answer_forward(request).await
+        } else {
+            self.peers.rpc().call(server.id, &server.peer_addr(), request, timeout).await
         };
         match answer {
-            Ok(Answer::Forward(reply)) => match reply.outcome {
+            Ok(reply) => match reply.outcome {
                 Some(Outcome::Replies(replies)) if replies.count as usize == batch.len() => {
                     Ok(replies.into())
                 }
@@ -108,7 +108,8 @@ impl Forwarder {
                 }
             },
             // The request was not sent, so no command ran. The client is held until the server answers or another one leads.
-            Err(CallError::NotSent(_)) => Err(ForwardError::NotLeader(batch)),
+            Err(ControlError::NotSent(_)) => Err(ForwardError::NotLeader(batch)),
+            Err(ControlError::Rejected(_)) => Err(ForwardError::NotTaken(batch)),
             // The request may have arrived. Reads can safely run twice.
             _ if batch.writes() == 0 => Err(ForwardError::NotLeader(batch)),
             _ => Err(ForwardError::Unknown),
@@ -119,7 +120,7 @@ impl Forwarder {
     pub(crate) async fn answer_forward(
         &self,
         request: rpc::ForwardRequest,
-    ) -> Result<rpc::ForwardReply, String> {
+    ) -> Result<rpc::ForwardReply, ControlError> {
         let not_leader = || rpc::ForwardReply { outcome: Some(Outcome::NotLeader(true)) };
         if self.local.identity().cluster_id.as_deref() != Some(&*request.cluster_id) {
             return Ok(not_leader());
@@ -133,11 +134,11 @@ impl Forwarder {
         let (Some(shard), Some(host)) = (shard, self.handler.get()) else {
             return Ok(not_leader());
         };
-        let database = u16::try_from(request.database).map_err(|_| "no such database".to_owned())?;
+        let database = to_u16("database", request.database)?;
         if self.views.current().is_none_or(|view| database >= view.topology.databases) {
-            return Err("no such database".to_owned());
+            return Err(Rejection::OutOfRange { name: "database", value: request.database }.into());
         }
-        let mut batch = Batch::unpack(&request.commands, database).map_err(|error| error.to_string())?;
+        let mut batch = Batch::unpack(&request.commands, database).map_err(Rejection::malformed)?;
         let may_write = batch.writes() > 0 || batch.runs_lua();
         if may_write && request.users.is_some_and(|theirs| self.views.has_newer_users(theirs)) {
             // The sender holds the batch while it catches up, and drops it if its user was deleted.

@@ -7,7 +7,7 @@ use crate::local::LocalServer;
 use crate::local::lifecycle::Lifecycle;
 use crate::local::views::Views;
 use crate::peer::foreign::ForeignClusters;
-use crate::version::{Build, Builds, level_from, upgrade_notice};
+use crate::version::{Build, Builds, IncompatibleVersion, level_from, upgrade_notice};
 use bytes::Bytes;
 use kvorum_cluster::{BASE_LEVEL, ServerId};
 use kvorum_proto::admin as rpc;
@@ -61,7 +61,7 @@ impl Greetings {
         &self,
         server: ServerId,
         greeting: Option<&rpc::Greeting>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Box<IncompatibleVersion>> {
         let build =
             greeting.map_or_else(Build::first_release, |greeting| Build::reported(greeting.build.clone()));
         let theirs = greeting.map_or(BASE_LEVEL, |greeting| level_from(greeting.active_level));
@@ -72,7 +72,7 @@ impl Greetings {
         if self.builds.learn(server, build)
             && let Err(why) = &fit
         {
-            warn!(why, "a server is refused");
+            warn!(%why, "a server is refused");
         }
         fit
     }
@@ -101,7 +101,9 @@ impl Handshake for WeakGreetings {
         let greetings = self.0.upgrade().ok_or_else(|| MeetError::Failed("stopped".to_owned()))?;
         let greeting = (!greeting.is_empty()).then(|| rpc::Greeting::decode(&greeting[..]));
         let greeting = greeting.transpose().map_err(|error| MeetError::Failed(error.to_string()))?;
-        greetings.check_version(ServerId(server), greeting.as_ref()).map_err(MeetError::Incompatible)?;
+        greetings
+            .check_version(ServerId(server), greeting.as_ref())
+            .map_err(|error| MeetError::Incompatible(error.to_string()))?;
         greetings.running.meet(server, greeting.unwrap_or_default())
     }
 
@@ -114,7 +116,7 @@ impl Handshake for WeakGreetings {
     fn on_data_loss(&self, forgot: &str) {
         let Some(greetings) = self.0.upgrade() else { return };
         if let Err(why) = greetings.lifecycle.distrust(forgot) {
-            warn!(forgot, why, "another server says that this one forgot something");
+            warn!(forgot, %why, "another server says that this one forgot something");
         }
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod console;
 pub(crate) mod endpoint;
 pub(crate) mod foreign;
 pub(crate) mod forward;
+pub(crate) mod grpc;
 pub(crate) mod handshake;
 pub(crate) mod liveness;
 pub(crate) mod publish;

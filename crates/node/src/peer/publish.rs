@@ -4,12 +4,12 @@
 //! published them, each at most once. While a server answers, no message for it is dropped: publishers wait when its lane is long. When it does not
 //! answer, its lane fills up, and further messages for it are lost, because pub/sub keeps nothing. Every loss is counted.
 
+use crate::control::ControlError;
 use crate::data_dir::running::Running;
 use crate::health::pool::{MemoryUse, Reservation};
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::peer::liveness::Peers;
-use crate::peer::rpc::Call;
 use bytes::Bytes;
 use kvorum_cluster::ServerId;
 use kvorum_proto::admin as rpc;
@@ -182,7 +182,7 @@ impl Publisher {
                     if !own.is_failing.load(Ordering::Relaxed) {
                         warn!(
                             server = to.0,
-                            error, "messages to subscribers are lost until this server answers again"
+                            %error, "messages to subscribers are lost until this server answers again"
                         );
                     }
                 }
@@ -199,7 +199,7 @@ impl Publisher {
         to: ServerId,
         publications: Vec<Publication>,
         bytes: usize,
-    ) -> Result<(), String> {
+    ) -> Result<(), ControlError> {
         let Some(view) = self.views.current() else { return Ok(()) };
         let Some(server) = view.topology.server(to) else { return Ok(()) };
         let mut encoded = self.local.memory_pool().reservation(MemoryUse::Clients);
@@ -213,7 +213,7 @@ impl Publisher {
             number: self.sent.fetch_add(1, Ordering::Relaxed) + 1,
         };
         let timeout = TIMEOUT * (1 + bytes / QUEUE_BYTES) as u32;
-        self.peers.rpc().call(to, &server.peer_addr(), Call::Publish(request), timeout).await?;
+        self.peers.rpc().call(to, &server.peer_addr(), request, timeout).await?;
         Ok(())
     }
 

@@ -3,7 +3,6 @@
 //! Contract: a count is never too high. Without an answer from the leader it is zero.
 
 use crate::peer::forward::{Forwarder, TRAVEL};
-use crate::peer::rpc::{Answer, Call};
 use crate::shard::Shard;
 use kvorum_cluster::ShardId;
 use kvorum_proto::admin as rpc;
@@ -89,13 +88,8 @@ impl Forwarder {
             wait: Some(wait),
             ..Default::default()
         };
-        match self
-            .peers
-            .rpc()
-            .call(server.id, &server.peer_addr(), Call::Forward(request), timeout + TRAVEL)
-            .await
-        {
-            Ok(Answer::Forward(rpc::ForwardReply { outcome: Some(Outcome::Count(count)) })) => Some(count),
+        match self.peers.rpc().call(server.id, &server.peer_addr(), request, timeout + TRAVEL).await {
+            Ok(rpc::ForwardReply { outcome: Some(Outcome::Count(count)) }) => Some(count),
             _ => None,
         }
     }

@@ -27,6 +27,18 @@ use crate::{replica::ReplicaContext, types::timing::RaftTiming};
 /// openraft's handle of one replica.
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 
+/// The error with which openraft has ended.
+pub(crate) type EngineFailure = openraft::errors::RaftError<Types>;
+
+/// Why openraft did not start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EngineStartError {
+    #[error(transparent)]
+    Config(#[from] openraft::ConfigError),
+    #[error(transparent)]
+    Failed(Box<openraft::errors::RaftError<Types, openraft::ConfigError>>),
+}
+
 /// Most entries in one request to a follower. The bytes of a request are limited, too.
 const REQUEST_ENTRIES: u64 = 1024;
 
@@ -37,11 +49,11 @@ const APPLY_QUEUE: u64 = 1 << 20;
 ///
 /// # Errors
 /// Why openraft refuses the log.
-pub(crate) async fn start(shared: &Arc<ReplicaContext>) -> Result<Raft, String> {
-    let config = Arc::new(config(&shared.timing).validate().map_err(|error| error.to_string())?);
+pub(crate) async fn start(shared: &Arc<ReplicaContext>) -> Result<Raft, EngineStartError> {
+    let config = Arc::new(config(&shared.timing).validate()?);
     let (log, machine) = (GuardedLog::new(shared.clone()), StateMachine(shared.clone()));
     let starting = Raft::new(shared.me, config, Network::new(shared.clone()), log, machine);
-    shared.scope.run(starting).await.map_err(|error| error.to_string())
+    shared.scope.run(starting).await.map_err(|error| EngineStartError::Failed(Box::new(error)))
 }
 
 fn config(timing: &RaftTiming) -> Config {

@@ -75,7 +75,7 @@ impl RaftStateMachine<Types> for StateMachine {
             if shared.follower_lease.has_ended() {
                 return Err(io::Error::other("the replica has stopped"));
             }
-            let applied = applier.apply(&record).await;
+            let applied = applier.apply(&record).await.map_err(|error| Arc::new(error).into());
             shared.checked(|state| applied.map(|()| state.applied(record.position())))?;
             shared.progress.notify_waiters();
             if let Some(responder) = responder {
@@ -100,7 +100,7 @@ impl RaftStateMachine<Types> for StateMachine {
         };
         let _ = shared.until_stopped(tokio::time::timeout(MEMORY_TIMEOUT, has_memory)).await?;
         let mut applier = shared.applier.lock().await;
-        let installed = applier.install(file).await;
+        let installed = applier.install(file).await.map_err(|error| Arc::new(error).into());
         shared.checked(|state| installed.map(|()| state.installed(header.last, header.membership)))?;
         shared.progress.notify_waiters();
         Ok(())

@@ -3,7 +3,7 @@
 use kvorum_proto::peer::{self, control_reply::Reply, control_request::Request};
 
 use super::Group;
-use crate::replica::visibility::{LeaderCheck, is_unsupported};
+use crate::replica::{error::is_unsupported, visibility::LeaderCheck};
 
 /// Why a replica has not caught up with its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

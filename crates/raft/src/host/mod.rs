@@ -22,7 +22,7 @@ use crate::{
     },
     snapshot::{self, Managed, SnapshotConfig, SnapshotStore, Snapshots},
     state_machine::{Applier, Machine},
-    transport::{Handshake, Inbound, NoteTaker, PeerIncoming, PeerService, Transport},
+    transport::{Handshake, Inbound, LinkError, NoteError, NoteTaker, PeerIncoming, PeerService, Transport},
     types::{Payload, is_membership, saved_committed, saved_vote},
     wal::{GroupId, GroupLog, SyncMode, Wal},
 };
@@ -216,15 +216,15 @@ impl Host {
         addr: &'a str,
         note: Bytes,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<Bytes, String>> {
+    ) -> BoxFuture<'a, Result<Bytes, NoteError>> {
         Box::pin(async move {
             use peer::{control_reply::Reply, control_request::Request};
             let request = peer::ControlRequest { group: 0, to: 0, request: Some(Request::Note(note)) };
             let reply = self.shared.transport.link(server, addr).control(request, timeout).await;
-            match reply.map_err(|error| error.to_string())?.reply {
+            match reply?.reply {
                 Some(Reply::Note(note)) => Ok(note),
-                Some(Reply::Silent(reason)) => Err(reason),
-                _ => Err("an answer to another question".to_owned()),
+                Some(Reply::Silent(reason)) => Err(NoteError::Rejected(reason)),
+                _ => Err(LinkError::interrupted("malformed control reply").into()),
             }
         })
     }
@@ -331,7 +331,9 @@ impl Host {
             mailbox: Default::default(),
             committed: Default::default(),
         };
-        let (replica, tasks) = RaftNode::start(parts, begin, applier, receiver).await.map_err(refused)?;
+        let (replica, tasks) = RaftNode::start(parts, begin, applier, receiver)
+            .await
+            .map_err(|error| refused(error.to_string()))?;
         let managed = Arc::new(Managed::new(replica.clone(), snapshot_config.clone()));
         self.shared.snapshots.insert(&managed);
         inbound.insert(replica.clone());

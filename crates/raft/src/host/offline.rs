@@ -18,7 +18,7 @@ use std::{
 use crate::{
     env::{clock::Environment, disk::Disk},
     snapshot::{Header, SnapshotConfig, SnapshotFile, SnapshotStore},
-    state_machine::{Image, Machine, restore, run},
+    state_machine::{ApplyError, Image, Machine, restore, run},
     types::{Member, Membership, Payload, StoredMembership, is_membership},
     wal::{GroupId, GroupLog, OfflineLog, Position, Record, Wal, WalError, finish},
 };
@@ -153,7 +153,7 @@ impl GroupCopy {
     ///
     /// # Errors
     /// When the machine refuses the data.
-    pub fn replay(&self, machine: &dyn Machine) -> Result<Option<Replayed>, String> {
+    pub fn replay(&self, machine: &dyn Machine) -> Result<Option<Replayed>, ApplyError> {
         self.replay_before(machine, u64::MAX)
     }
 
@@ -161,7 +161,7 @@ impl GroupCopy {
     ///
     /// # Errors
     /// When the machine refuses the data.
-    pub fn replay_before(&self, machine: &dyn Machine, end: u64) -> Result<Option<Replayed>, String> {
+    pub fn replay_before(&self, machine: &dyn Machine, end: u64) -> Result<Option<Replayed>, ApplyError> {
         let (mut reached, mut voters) = (None, Vec::new());
         if let Some(file) = &self.snapshot {
             restore(file, machine)?;
@@ -179,7 +179,7 @@ impl GroupCopy {
                 }
             };
             for record in records {
-                run(machine, &record).map_err(|reason| format!("entry {}: {reason}", record.index))?;
+                run(machine, &record)?;
                 if is_membership(&record.payload)
                     && let Ok(Payload::Members(membership)) = Payload::decode(&record.payload)
                 {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use openraft_rt::WatchReceiver;
 
-use super::{Event, RaftNode, leader::Resignation};
+use super::{Event, RaftNode, error::StopReason, leader::Resignation};
 use crate::env::runtime::Alarm;
 
 /// openraft ignores a wish for a snapshot while it handles an earlier one. So the wish is repeated after this time.
@@ -29,7 +29,8 @@ impl RaftNode {
                 () = alarm.rings() => {}
                 changed = engine.changed() => if changed.is_err() {
                     let fatal = self.raft.is_initialized().await.err();
-                    shared.update(|state| state.fail(fatal.map_or_else(|| "stopped".to_owned(), |fatal| fatal.to_string())));
+                    let reason = fatal.map_or(StopReason::Shutdown, |fatal| self.failure(fatal));
+                    shared.update(|state| state.fail(reason));
                 },
             }
         }
@@ -57,7 +58,7 @@ impl RaftNode {
             }
             Event::Asked(_) => {}
             Event::Purge(upto) => _ = shared.environment.spawn(self.clone().purge(upto)),
-            Event::Failed(reason) => shared.update(|state| state.fail(reason)),
+            Event::Failed(message) => shared.update(|state| state.fail(StopReason::Log(message))),
         }
     }
 

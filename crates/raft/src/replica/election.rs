@@ -24,11 +24,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::info;
 
+use super::error::RequestError;
 use super::{Parts, RaftNode};
 use crate::{
     engine::types::{Types, from_engine, log_id, position, to_engine},
     env::{clock::Environment, runtime::sleep_until},
-    types::{from_log_id, log_order, status::Role, timing::RaftTiming, to_log_id},
+    types::{from_log_id, log_order, malformed, status::Role, timing::RaftTiming, to_log_id},
 };
 
 /// A pause is remembered for at least this long, and for at most twice as long.
@@ -272,7 +273,7 @@ impl RaftNode {
     ///
     /// # Errors
     /// Why there is no answer.
-    pub(crate) async fn vote(&self, request: wire::VoteRequest) -> Result<wire::VoteReply, String> {
+    pub(crate) async fn vote(&self, request: wire::VoteRequest) -> Result<wire::VoteReply, RequestError> {
         // Rule 1 of the lease. An election that the leader itself asked for does not break the promise to that leader.
         let is_transfer = request.transfer
             && request.vote.is_some_and(|vote| self.shared.follower_lease.release_for(vote.term));
@@ -283,21 +284,21 @@ impl RaftNode {
         let leader = self.shared.read(super::State::last_vote).filter(|_| is_transfer);
         let request =
             VoteRequest { leadership_transfer_from: leader.map(to_engine), ..self.question(&request)? };
-        self.raft.vote(request).await.map(reply).map_err(|error| self.failure(error))
+        self.raft.vote(request).await.map(reply).map_err(|error| self.failure(error).into())
     }
 
     /// Says whether a candidate would get this replica's vote.
     ///
     /// # Errors
     /// Why there is no answer.
-    pub(crate) async fn pre_vote(&self, request: wire::VoteRequest) -> Result<wire::VoteReply, String> {
+    pub(crate) async fn pre_vote(&self, request: wire::VoteRequest) -> Result<wire::VoteReply, RequestError> {
         self.may_vote().await?;
         if log_order(request.last.map(from_log_id)) < log_order(self.shared.log.last()) {
             self.shared.leader_contact.skip_turn();
         }
         if self.shared.ballots.is_saving() {
             // openraft would answer when the vote is saved, and so let the next election overturn this one.
-            return Err("it is saving a vote".to_owned());
+            return Err(RequestError::SavingVote);
         }
         let question = self.question(&request)?;
         let term = question.vote.leader_id.term;
@@ -308,7 +309,7 @@ impl RaftNode {
         Ok(reply(answer))
     }
 
-    fn question(&self, request: &wire::VoteRequest) -> Result<VoteRequest<Types>, String> {
+    fn question(&self, request: &wire::VoteRequest) -> Result<VoteRequest<Types>, RequestError> {
         let vote = request.vote.filter(|vote| !vote.committed && vote.replica != self.shared.me);
         let last = request.last.map(from_log_id);
         #[cfg(feature = "bugs")]
@@ -316,14 +317,14 @@ impl RaftNode {
             true => Some(crate::wal::Position { index: 0, term: u64::MAX, leader: 0 }),
             false => last,
         };
-        Ok(VoteRequest::new(to_engine(vote.ok_or("malformed vote request")?), last.map(log_id)))
+        Ok(VoteRequest::new(to_engine(vote.ok_or(malformed("vote request"))?), last.map(log_id)))
     }
 
     /// Waits until this replica may vote, or returns the reason why it may not.
-    async fn may_vote(&self) -> Result<(), String> {
+    async fn may_vote(&self) -> Result<(), RequestError> {
         let Parts { lease, follower_lease, .. } = &**self.shared;
         if lease.quorum_age().is_some_and(|age| age < lease.length()) {
-            return Err("it leads, and a majority follows".to_owned());
+            return Err(RequestError::HasQuorum);
         }
         if follower_lease.closed_for() <= NEARLY_OVER {
             // A leader that is back prolongs the promise.
@@ -331,7 +332,7 @@ impl RaftNode {
         }
         match follower_lease.closed_for() {
             Duration::ZERO => self.shared.scope.end_leases(),
-            left => return Err(format!("promised: no vote for another one for {} ms", left.as_millis())),
+            left => return Err(RequestError::LeaseActive(left)),
         }
         Ok(())
     }
@@ -340,23 +341,23 @@ impl RaftNode {
     ///
     /// # Errors
     /// Why this replica does not stand.
-    pub(crate) fn take_over(self: &Arc<Self>, request: &wire::TransferRequest) -> Result<(), String> {
+    pub(crate) fn take_over(self: &Arc<Self>, request: &wire::TransferRequest) -> Result<(), RequestError> {
         let Some(from) = request.from.filter(|from| from.committed) else {
-            return Err("malformed transfer request".to_owned());
+            return Err(malformed("transfer request").into());
         };
         if request.stalled {
             self.shared.reports.gave_way(from.replica);
         }
         let shared = &self.shared;
         if request.to != shared.me || !shared.read(super::State::is_voter) {
-            return Err("another replica is to lead".to_owned());
+            return Err(RequestError::NotTransferTarget);
         }
         if shared.read(super::State::last_vote) != Some(from) {
-            return Err("this replica follows another leader".to_owned());
+            return Err(RequestError::OtherLeader);
         }
         let last = request.last.map(from_log_id).filter(|_| !request.stalled);
         if log_order(shared.log.last()) < log_order(last) {
-            return Err("this replica does not have all entries".to_owned());
+            return Err(RequestError::LogBehind);
         }
         shared.follower_lease.release_for(from.term.saturating_add(1));
         let (raft, request) =

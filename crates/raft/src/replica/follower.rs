@@ -11,7 +11,7 @@ use kvorum_proto::raft::{self as wire, append_reply::Outcome};
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::mpsc;
 
-use super::RaftNode;
+use super::{RaftNode, error::RequestError};
 use crate::{
     engine::types::{entry, from_engine, log_id, position, snapshot, to_engine},
     snapshot::SnapshotFile,
@@ -38,7 +38,7 @@ impl RaftNode {
         // Before openraft can accept it. For a new leader, that happens when its vote is saved.
         self.shared.follower_lease.accept(&request.vote);
         if let Err(mpsc::error::SendError((_, to))) = self.appends.send((request, to)) {
-            to.answer(refused(self.failure("stopped")));
+            to.answer(refused(self.failure(openraft::errors::Fatal::Stopped)));
         }
     }
 
@@ -69,7 +69,7 @@ impl RaftNode {
     }
 
     /// Checks a request while `waiting` others are not answered.
-    fn admit(&self, request: &Append, waiting: usize) -> Result<(), String> {
+    fn admit(&self, request: &Append, waiting: usize) -> Result<(), RequestError> {
         let log = &self.shared.log;
         self.check_history(
             &request.vote,
@@ -79,19 +79,19 @@ impl RaftNode {
         let new_bytes =
             || request.entries.iter().filter(is_new).map(|entry| entry.payload.len() as u64).sum();
         if log.is_disk_full() && new_bytes() > 0 && !log.can_follow(new_bytes()) {
-            return Err("no room on the disk".to_owned());
+            return Err(RequestError::DiskFull);
         }
         if waiting >= ANSWERS || !log.has_room() && new_bytes() > 0 {
-            return Err("the disk is slow".to_owned());
+            return Err(RequestError::Backpressure);
         }
         Ok(())
     }
 
     /// Checks the places of entries that the leader with this vote has, in their order.
-    fn check_history(&self, vote: &Vote, there: impl Iterator<Item = Position>) -> Result<(), String> {
+    fn check_history(&self, vote: &Vote, there: impl Iterator<Item = Position>) -> Result<(), RequestError> {
         let shared = &self.shared;
         if !vote.committed || vote.replica == shared.me {
-            return Err("only a leader may send this, and not to itself".to_owned());
+            return Err(RequestError::InvalidSender);
         }
         let (failed, is_admitted, committed) =
             shared.read(|state| (state.failed().cloned(), state.admits(vote), state.committed()));
@@ -99,28 +99,23 @@ impl RaftNode {
         let differs = |there: &Position| shared.log.position(there.index).is_some_and(|here| here != *there);
         // A former leader may have entries that were never committed. openraft refuses it.
         match there.take_while(|there| is_admitted && there.index < committed).find(differs) {
-            Some(there) => Err(self.contradicted(vote, there)),
+            Some(there) => Err(self.contradicted(vote, there.index)),
             None => Ok(()),
         }
     }
 
     /// Stops this replica, and returns the reason.
-    fn contradicted(&self, leader: &Vote, Position { index, term, .. }: Position) -> String {
-        let reason = format!(
-            "entry {index} was committed here, and the leader of term {} has another one of term {term} in its place",
-            leader.term
-        );
+    fn contradicted(&self, leader: &Vote, index: u64) -> RequestError {
         self.shared.update(|state| {
-            let reason = state.contradicted(&reason);
+            let reason = state.contradicted(index, leader.term);
             state.fail(reason.clone());
-            reason
+            reason.into()
         })
     }
 
-    pub(super) async fn answer(&self, request: Append) -> Result<wire::AppendReply, String> {
+    pub(super) async fn answer(&self, request: Append) -> Result<wire::AppendReply, RequestError> {
         let (last, Append { vote, previous, entries, committed }) = (request.last(), request);
-        let entries =
-            entries.into_iter().map(entry).collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+        let entries = entries.into_iter().map(entry).collect::<Result<_, _>>()?;
         let request = AppendEntriesRequest {
             vote: to_engine(vote),
             prev_log_id: previous.map(log_id),
@@ -143,7 +138,7 @@ impl RaftNode {
     }
 
     /// Follows the elected leader with this vote. Returns this replica's own vote if that does not admit the leader.
-    pub(super) async fn follow(&self, vote: Vote) -> Result<Option<Vote>, String> {
+    pub(super) async fn follow(&self, vote: Vote) -> Result<Option<Vote>, RequestError> {
         self.check_history(&vote, std::iter::empty())?;
         let reply =
             self.answer(Append { vote, previous: None, entries: Vec::new(), committed: None }).await?;
@@ -155,12 +150,12 @@ impl RaftNode {
         &self,
         vote: &Vote,
         last: Position,
-    ) -> Result<Option<SnapshotVerdict>, String> {
+    ) -> Result<Option<SnapshotVerdict>, RequestError> {
         if last.term > vote.term
             || last.term == vote.term && last.leader > vote.election
             || last.index == u64::MAX
         {
-            return Err("the snapshot is newer than its leader".to_owned());
+            return Err(RequestError::SnapshotTooNew);
         }
         if let Some(own) = self.follow(*vote).await? {
             return Ok(Some(SnapshotVerdict::HigherVote(own)));
@@ -173,7 +168,7 @@ impl RaftNode {
         match committed.checked_sub(1).and_then(|index| self.shared.log.position(index)) {
             // The terms of a log never fall.
             Some(here) if log_order(Some(last)) < log_order(Some(here)) => {
-                Err(self.contradicted(vote, Position { index: here.index, ..last }))
+                Err(self.contradicted(vote, here.index))
             }
             _ => Ok(None),
         }
@@ -184,16 +179,16 @@ impl RaftNode {
     ///
     /// # Errors
     /// Why the snapshot was not installed.
-    pub(crate) async fn install(&self, vote: &Vote, file: Arc<SnapshotFile>) -> Result<Vote, String> {
+    pub(crate) async fn install(&self, vote: &Vote, file: Arc<SnapshotFile>) -> Result<Vote, RequestError> {
         // The replica's state may have changed while the snapshot arrived.
         let own = match self.check_snapshot(vote, file.header.last).await? {
             Some(SnapshotVerdict::Contained(own) | SnapshotVerdict::HigherVote(own)) => own,
             None => {
-                let snapshot = snapshot(file).map_err(|error| error.to_string())?;
+                let snapshot = snapshot(file)?;
                 let answer = self.raft.install_full_snapshot(to_engine(*vote), snapshot).await;
                 from_engine(&answer.map_err(|error| self.failure(error))?.vote)
             }
         };
-        if own == *vote { Ok(own) } else { Err("the leader was deposed".to_owned()) }
+        if own == *vote { Ok(own) } else { Err(RequestError::OtherLeader) }
     }
 }

@@ -60,7 +60,7 @@ impl RaftNode {
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(_)) => Err(InitializeError::NotMember),
-            Err(RaftError::Fatal(fatal)) => Err(InitializeError::Failed(self.failure(fatal))),
+            Err(RaftError::Fatal(fatal)) => Err(InitializeError::Failed(self.failure(fatal).to_string())),
         }
     }
 
@@ -77,7 +77,7 @@ impl RaftNode {
             vec![Record { index: 0, term: 0, leader: 0, payload: members_payload(&first), local: None }];
         let append =
             Append { vote: Vote { committed: true, ..vote }, previous: None, entries, committed: None };
-        self.answer(append).await.map(drop).map_err(InitializeError::Failed)
+        self.answer(append).await.map(drop).map_err(|error| InitializeError::Failed(error.to_string()))
     }
 
     /// Proposes an entry.

@@ -14,6 +14,7 @@
 pub(crate) mod ballots;
 mod drive;
 pub(crate) mod election;
+pub(crate) mod error;
 mod follower;
 pub(crate) mod heartbeats;
 mod leader;
@@ -37,7 +38,7 @@ pub(crate) use self::follower::SnapshotVerdict;
 pub(crate) use self::leader::{Outcome, outcome};
 pub(crate) use self::state::{Begin, Memberships, State};
 use crate::{
-    engine::{self, Raft, Scope},
+    engine::{self, EngineFailure, EngineStartError, Raft, Scope},
     env::clock::Environment,
     lease::{Lease, follower::FollowerLease},
     replica::{progress::Followers, reports::Reports},
@@ -53,6 +54,7 @@ use crate::{
 };
 use ballots::Ballots;
 use election::LeaderContact;
+use error::{RequestError, StopReason};
 
 /// A longer sync was a stall, and says little about the next one.
 const SYNC_TIME_MAX: Duration = Duration::from_secs(3);
@@ -129,7 +131,10 @@ impl ReplicaContext {
     }
 
     /// Like [`ReplicaContext::update`], unless the replica has stopped. It stops if the change fails.
-    pub(crate) fn checked<R>(&self, change: impl FnOnce(&mut State) -> Result<R, String>) -> io::Result<R> {
+    pub(crate) fn checked<R>(
+        &self,
+        change: impl FnOnce(&mut State) -> Result<R, StopReason>,
+    ) -> io::Result<R> {
         let result = self.update(|state| match state.failed().cloned() {
             Some(reason) => Err(reason),
             None => change(state).inspect_err(|reason| state.fail(reason.clone())),
@@ -182,7 +187,7 @@ impl ReplicaContext {
     ///
     /// # Errors
     /// The member follows another leader of the same term.
-    pub(crate) fn outvoted(&self, own: &Vote, theirs: Vote) -> Result<Vote, &'static str> {
+    pub(crate) fn outvoted(&self, own: &Vote, theirs: Vote) -> Result<Vote, RequestError> {
         if theirs.term > own.term {
             return Ok(theirs);
         }
@@ -190,7 +195,7 @@ impl ReplicaContext {
             self.followers.follows_another(own.term);
             self.mailbox.work.notify_one();
         }
-        Err("it follows another leader")
+        Err(RequestError::OtherLeader)
     }
 }
 
@@ -253,7 +258,7 @@ impl RaftNode {
         begin: Begin,
         applier: Applier,
         receiver: Arc<Receiver>,
-    ) -> Result<(Arc<RaftNode>, Vec<tokio::task::AbortHandle>), String> {
+    ) -> Result<(Arc<RaftNode>, Vec<tokio::task::AbortHandle>), EngineStartError> {
         let (environment, parts) = (parts.environment.clone(), Arc::new(parts));
         let shared = Arc::new(ReplicaContext {
             scope: Scope::new(environment.clone()),
@@ -293,13 +298,15 @@ impl RaftNode {
 
     /// Stops the replica and keeps its log, which it does not change after this. Proposals in flight end as lost.
     pub(crate) async fn stop(&self) {
-        self.shared.update(|state| state.fail("stopped".to_owned()));
+        self.shared.update(|state| state.fail(StopReason::Shutdown));
         // The error is that of a task that has ended already.
         let _ = self.raft.shutdown().await;
     }
 
     /// Why openraft does not answer.
-    fn failure(&self, error: impl ToString) -> String {
-        self.shared.read(|state| state.failed().cloned()).unwrap_or_else(|| error.to_string())
+    fn failure(&self, error: impl Into<EngineFailure>) -> StopReason {
+        self.shared
+            .read(|state| state.failed().cloned())
+            .unwrap_or_else(|| StopReason::Engine(Arc::new(error.into())))
     }
 }

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use super::Parts;
+use super::{Parts, error::StopReason};
 use crate::{
     group::proposal::Exclusion,
     lease::LeaderState,
@@ -48,7 +48,7 @@ pub(crate) struct State {
     matched: BTreeMap<u64, u64>,
     /// Followers that lost entries which they had acknowledged.
     forgetful: BTreeMap<u64, String>,
-    failed: Option<String>,
+    failed: Option<StopReason>,
     stats: GroupStats,
     /// The last known leader.
     leader: Option<u64>,
@@ -152,7 +152,7 @@ impl State {
         self.committed
     }
 
-    pub(super) fn failed(&self) -> Option<&String> {
+    pub(super) fn failed(&self) -> Option<&StopReason> {
         self.failed.as_ref()
     }
 
@@ -233,7 +233,7 @@ impl State {
     }
 
     /// Stops for good: nothing of this replica counts from now on.
-    pub(super) fn fail(&mut self, reason: String) {
+    pub(super) fn fail(&mut self, reason: StopReason) {
         if self.failed.is_none() {
             self.parts.follower_lease.end();
             self.parts.lease.give_up(self.term());
@@ -244,11 +244,11 @@ impl State {
     }
 
     /// The group has another history than this replica. Returns the reason to stop with.
-    pub(super) fn contradicted(&self, sign: &str) -> String {
-        let reason = format!("{sign}: voters have forgotten what they acknowledged");
+    pub(super) fn contradicted(&self, index: u64, term: u64) -> StopReason {
+        let reason = StopReason::Diverged { index, term };
         tracing::error!(
             group = self.parts.group.0,
-            reason,
+            %reason,
             "this replica stops: its group has another history"
         );
         self.parts.machine.contradicted();
@@ -256,9 +256,9 @@ impl State {
     }
 
     /// This vote is about to be saved.
-    pub(crate) fn vote(&mut self, vote: Vote) -> Result<(), String> {
+    pub(crate) fn vote(&mut self, vote: Vote) -> Result<(), StopReason> {
         if vote.term < self.term() {
-            return Err(format!("a vote in term {} follows one in term {}", vote.term, self.term()));
+            return Err(StopReason::TermRegressed { current: self.term(), new: vote.term });
         }
         (self.vote, self.voted, self.stood) = (Some(vote), Some(self.parts.environment.now()), None);
         self.forgetful.clear();
@@ -271,15 +271,13 @@ impl State {
     }
 
     /// These entries are about to be appended. Returns whether this replica leads.
-    pub(crate) fn append(&mut self, records: &[Record]) -> Result<bool, String> {
+    pub(crate) fn append(&mut self, records: &[Record]) -> Result<bool, StopReason> {
         if let Some(first) = records.first().filter(|first| first.index != self.next) {
-            return Err(format!("entry {} comes in the place of entry {}", first.index, self.next));
+            return Err(StopReason::OutOfOrder { expected: self.next, got: first.index });
         }
         self.next += records.len() as u64;
         for record in records.iter().filter(|record| is_membership(&record.payload)) {
-            if let Payload::Members(membership) =
-                Payload::decode(&record.payload).map_err(|error| error.to_string())?
-            {
+            if let Payload::Members(membership) = Payload::decode(&record.payload)? {
                 self.parts.lease.membership_appended(record.index);
                 self.memberships.push(record.position(), membership);
                 self.track_members();
@@ -289,12 +287,10 @@ impl State {
     }
 
     /// The entries behind `last` are about to be removed.
-    pub(crate) fn truncate(&mut self, last: Option<Position>) -> Result<(), String> {
+    pub(crate) fn truncate(&mut self, last: Option<Position>) -> Result<(), StopReason> {
         let from = last.map_or(0, |last| last.index + 1);
         if from < self.committed {
-            return Err(self.contradicted(&format!(
-                "entry {from} was committed here, and a leader has another one in its place"
-            )));
+            return Err(self.contradicted(from, self.term()));
         }
         self.next = self.next.min(from);
         self.memberships.truncate(from);
@@ -303,20 +299,17 @@ impl State {
     }
 
     /// The entries up to `last` are about to be removed.
-    pub(crate) fn purge(&mut self, last: Position) -> Result<(), String> {
+    pub(crate) fn purge(&mut self, last: Position) -> Result<(), StopReason> {
         if self.parts.snapshots.current().is_none_or(|file| file.header.last.index < last.index) {
-            return Err(format!("entry {} is to be purged, and no snapshot has it", last.index));
+            return Err(StopReason::PurgeBeyondSnapshot(last.index));
         }
         Ok(())
     }
 
     /// All entries before `next` are committed.
-    pub(crate) fn commit(&mut self, next: u64) -> Result<(), String> {
+    pub(crate) fn commit(&mut self, next: u64) -> Result<(), StopReason> {
         if next < self.committed || next > self.next {
-            return Err(format!(
-                "{next} of {} entries are said to be committed, after {}",
-                self.next, self.committed
-            ));
+            return Err(StopReason::InvalidCommit { next, committed: self.committed, appended: self.next });
         }
         self.committed = next;
         self.parts.committed.store(next, Ordering::Release);
@@ -462,13 +455,13 @@ impl State {
         let members = self.membership();
         let is_news = (status.role, status.term, status.leader, status.ready) != standing
             || status.recovered != recovered
-            || status.failed != self.failed
+            || status.failed.is_some() != self.failed.is_some()
             || status.forgetful != self.forgetful
             || !Arc::ptr_eq(&status.members, &members.members);
         if is_news {
             (status.role, status.term, status.leader, status.ready) = standing;
             status.recovered = recovered;
-            status.failed.clone_from(&self.failed);
+            status.failed = self.failed.as_ref().map(StopReason::to_string);
             status.forgetful.clone_from(&self.forgetful);
         }
         if !Arc::ptr_eq(&status.members, &members.members) {

@@ -17,6 +17,7 @@ use kvorum_proto::peer::{self, control_reply::Reply, control_request::Request};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::error::is_unsupported;
 use super::{RaftNode, ReplicaContext, heartbeats};
 use crate::transport::LinkError;
 
@@ -118,11 +119,11 @@ impl ReplicaContext {
     /// Sends a control request to another member.
     pub(crate) async fn ask(&self, to: u64, request: Request) -> Result<Reply, LinkError> {
         let members = self.status.borrow().members.clone();
-        let member = members.get(&to).ok_or_else(|| LinkError::unreachable("not a member"))?;
+        let member = members.get(&to).ok_or_else(|| LinkError::not_sent("not a member"))?;
         let request = peer::ControlRequest { group: self.group.0, to, request: Some(request) };
         let link = self.transport.link(member.server, &member.addr);
         let answer = link.control(request, 2 * self.timing.lease()).await?;
-        answer.reply.ok_or_else(|| LinkError::unreachable("malformed control reply"))
+        answer.reply.ok_or_else(|| LinkError::interrupted("malformed control reply"))
     }
 }
 
@@ -162,9 +163,4 @@ impl RaftNode {
             shared.visibility.set_polled(follower, false);
         });
     }
-}
-
-/// Whether the peer's version does not know the request.
-pub(crate) fn is_unsupported(reply: &Reply) -> bool {
-    matches!(reply, Reply::Silent(reason) if reason == crate::transport::UNKNOWN_REQUEST)
 }

@@ -24,8 +24,8 @@ use crate::{
         disk::is_full,
         runtime::{block_in_place, blocking},
     },
-    replica::{RaftNode, SnapshotVerdict},
-    types::{Vote, from_log_id},
+    replica::{RaftNode, SnapshotVerdict, error::RequestError},
+    types::{Vote, from_log_id, malformed},
     wal::{Position, finish},
 };
 
@@ -57,7 +57,7 @@ struct Installing {
 }
 
 /// The vote of this replica, or why the snapshot was not installed.
-type Outcome = Result<wire::Vote, Arc<str>>;
+type Outcome = Result<wire::Vote, Arc<RequestError>>;
 
 impl Receiver {
     pub(super) fn new(store: Arc<SnapshotStore>, partial: Option<Partial>) -> Receiver {
@@ -85,14 +85,14 @@ impl Receiver {
             // The leader counts all entries in the snapshot as acknowledged. If this replica had them already, they may still be
             // on their way to the disk.
             let settled = finish(|done| replica.shared.log.settle(done)).await;
-            reply = settled.map_err(|error| error.to_string()).and(reply);
+            reply = settled.map_err(RequestError::Io).and(reply);
         }
-        peer::SnapshotReply { reply: Some(reply.unwrap_or_else(Reply::Refused)) }
+        peer::SnapshotReply { reply: Some(reply.unwrap_or_else(|error| Reply::Refused(error.to_string()))) }
     }
 
-    async fn offer(&self, replica: &RaftNode, offer: peer::SnapshotOffer) -> Result<Reply, String> {
+    async fn offer(&self, replica: &RaftNode, offer: peer::SnapshotOffer) -> Result<Reply, RequestError> {
         let peer::SnapshotOffer { vote: Some(vote), last: Some(last), id, length } = offer else {
-            return Err("malformed offer".to_owned());
+            return Err(malformed("offer").into());
         };
         let last = from_log_id(last);
         let mut state = self.state.lock().await;
@@ -100,14 +100,14 @@ impl Receiver {
             return Ok(reply);
         }
         if !SnapshotStore::is_plausible(length) {
-            return Err(format!("no snapshot has {length} bytes"));
+            return Err(RequestError::SnapshotLength(length));
         }
         if let Some(installing) = &state.installing {
             if installing.outcome.borrow().is_none() {
                 return if installing.id == id {
                     Ok(Reply::Installing(true))
                 } else {
-                    Err("another snapshot is being installed".to_owned())
+                    Err(RequestError::InstallInProgress)
                 };
             }
             state.installing = None;
@@ -115,7 +115,7 @@ impl Receiver {
         let held = match &mut state.partial {
             Some(partial) if (partial.id, partial.last) == (id, last) && partial.held <= length => {
                 if let Err(error) = block_in_place(|| self.store.resume_partial(partial, length)) {
-                    return declined(&error);
+                    return declined(error);
                 }
                 partial.held
             }
@@ -125,7 +125,7 @@ impl Receiver {
                     blocking(self.store.environment(), move || store.begin_partial(old, last, id, length));
                 match begun.await {
                     Ok(partial) => state.partial = Some(partial),
-                    Err(error) => return declined(&error),
+                    Err(error) => return declined(error),
                 }
                 0
             }
@@ -134,33 +134,29 @@ impl Receiver {
         Ok(Reply::Held(held))
     }
 
-    async fn chunk(&self, chunk: peer::SnapshotChunk) -> Result<Reply, String> {
+    async fn chunk(&self, chunk: peer::SnapshotChunk) -> Result<Reply, RequestError> {
         let peer::SnapshotChunk { id, offset, content, crc } = chunk;
         if content.len() > CHUNK_BYTES_MAX {
-            return Err(format!("{} bytes in one chunk", content.len()));
+            return Err(RequestError::ChunkTooLarge(content.len()));
         }
         if is_wrong(salted_crc(id, offset, &content) != crc) {
-            return Err("the chunk does not have its checksum".to_owned());
+            return Err(RequestError::ChunkChecksum);
         }
         let mut state = self.lock_in_order(id, offset).await;
         let offered = state.vote.is_some();
         let Some(partial) = state.partial.take_if(|partial| offered && partial.id == id) else {
-            return Err("this snapshot was not offered".to_owned());
+            return Err(RequestError::NotOffered);
         };
         // A chunk that arrives again or too early changes nothing: the reply says where to continue.
         if offset != partial.held || partial.held + content.len() as u64 > partial.length {
             let held = partial.held;
             state.partial = Some(partial);
-            return if offset == held {
-                Err("more bytes than were offered".to_owned())
-            } else {
-                Ok(Reply::Held(held))
-            };
+            return if offset == held { Err(RequestError::ExcessBytes) } else { Ok(Reply::Held(held)) };
         }
         let (partial, result) = append(&self.store, partial, content).await;
         let held = partial.held;
         state.partial = Some(partial);
-        result.map_err(|error| error.to_string())?;
+        result?;
         self.written.notify_waiters();
         self.store.counters.received_bytes.fetch_add(held - offset, std::sync::atomic::Ordering::Relaxed);
         Ok(Reply::Held(held))
@@ -184,13 +180,13 @@ impl Receiver {
         }
     }
 
-    async fn finish(&self, replica: &Arc<RaftNode>, id: u64) -> Result<Reply, String> {
+    async fn finish(&self, replica: &Arc<RaftNode>, id: u64) -> Result<Reply, RequestError> {
         let mut outcome = {
             let mut state = self.state.lock().await;
             match &state.installing {
                 Some(installing) if installing.id == id => installing.outcome.clone(),
                 Some(installing) if installing.outcome.borrow().is_none() => {
-                    return Err("another snapshot is being installed".to_owned());
+                    return Err(RequestError::InstallInProgress);
                 }
                 _ => self.begin_install(&mut state, replica, id)?,
             }
@@ -199,10 +195,10 @@ impl Receiver {
         match tokio::time::timeout(FINISH_WAIT, ended).await {
             Ok(Ok(outcome)) => match &*outcome {
                 Some(Ok(vote)) => Ok(Reply::Installed(*vote)),
-                Some(Err(reason)) => Err(reason.to_string()),
+                Some(Err(error)) => Err(RequestError::InstallFailed(error.clone())),
                 None => Ok(Reply::Installing(true)),
             },
-            Ok(Err(_)) => Err("the installation was broken off".to_owned()),
+            Ok(Err(_)) => Err(RequestError::InstallAborted),
             Err(_) => Ok(Reply::Installing(true)),
         }
     }
@@ -213,26 +209,26 @@ impl Receiver {
         state: &mut State,
         replica: &Arc<RaftNode>,
         id: u64,
-    ) -> Result<watch::Receiver<Option<Outcome>>, String> {
-        let vote = state.vote.ok_or("this snapshot was not offered")?;
+    ) -> Result<watch::Receiver<Option<Outcome>>, RequestError> {
+        let vote = state.vote.ok_or(RequestError::NotOffered)?;
         let whole = |partial: &mut Partial| partial.id == id && partial.held == partial.length;
         let Some(partial) = state.partial.take_if(whole) else {
-            return Err("this snapshot is not whole".to_owned());
+            return Err(RequestError::SnapshotIncomplete);
         };
         let (sender, outcome) = watch::channel(None);
         state.installing = Some(Installing { id, outcome: outcome.clone() });
         let (store, replica) = (self.store.clone(), replica.clone());
         replica.shared.environment.clone().spawn(async move {
             let result = install(store, &replica, vote, partial).await;
-            sender.send_replace(Some(result.map_err(Arc::from)));
+            sender.send_replace(Some(result.map_err(Arc::new)));
         });
         Ok(outcome)
     }
 }
 
 /// The reply to an offer for which the disk has no room, or which failed on the disk.
-fn declined(error: &io::Error) -> Result<Reply, String> {
-    if is_full(error) { Ok(Reply::NoRoom(true)) } else { Err(error.to_string()) }
+fn declined(error: io::Error) -> Result<Reply, RequestError> {
+    if is_full(&error) { Ok(Reply::NoRoom(true)) } else { Err(error.into()) }
 }
 
 async fn append(store: &SnapshotStore, mut partial: Partial, content: Bytes) -> (Partial, io::Result<()>) {
@@ -244,7 +240,7 @@ async fn append(store: &SnapshotStore, mut partial: Partial, content: Bytes) -> 
 }
 
 /// Checks an offered snapshot before any of it is here. Returns a reply when the snapshot is not needed, and `None` when it is.
-async fn evaluate(replica: &RaftNode, vote: &Vote, last: Position) -> Result<Option<Reply>, String> {
+async fn evaluate(replica: &RaftNode, vote: &Vote, last: Position) -> Result<Option<Reply>, RequestError> {
     let judged = replica.check_snapshot(vote, last).await?;
     Ok(judged.map(|judged| match judged {
         SnapshotVerdict::Contained(own) => Reply::Installed(own),
@@ -257,16 +253,16 @@ async fn install(
     replica: &RaftNode,
     vote: Vote,
     partial: Partial,
-) -> Result<wire::Vote, String> {
+) -> Result<wire::Vote, RequestError> {
     // The leader's vote has to be on disk before the snapshot is. Otherwise a new replica that starts again finds a snapshot and an empty
     // log, as if the log had been lost.
-    finish(|done| replica.shared.log.settle(done)).await.map_err(|error| error.to_string())?;
+    finish(|done| replica.shared.log.settle(done)).await?;
     let checking = store.clone();
     let checked = blocking(store.environment(), move || {
         // A damaged snapshot has to be sent again from the beginning.
         checking.complete_partial(&partial).inspect_err(|_| checking.remove_partial(&partial))
     });
-    let file: Arc<SnapshotFile> = checked.await.map_err(|error| error.to_string())?;
+    let file: Arc<SnapshotFile> = checked.await?;
     let installed = replica.install(&vote, file.clone()).await;
     // If the replica did not need the snapshot, its file is still there.
     store.remove_received(&file);

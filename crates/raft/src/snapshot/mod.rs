@@ -37,6 +37,7 @@ use crate::env::disk::DiskFile;
 pub(crate) use driver::{Managed, Snapshots};
 pub use driver::{SnapshotError, SnapshotStats};
 pub(crate) use format::Header;
+pub(crate) use format::ReadError as SnapshotReadError;
 pub(crate) use incoming::Receiver;
 pub(crate) use outgoing::{SendError, SnapshotSender};
 pub(crate) use start::start;

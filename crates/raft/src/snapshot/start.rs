@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     env::runtime::blocking,
-    state_machine::{Machine, restore},
+    state_machine::{ApplyError, Machine, restore},
     wal::{GroupLog, GroupState, finish},
 };
 
@@ -32,8 +32,8 @@ pub(crate) enum StartError {
     Gap { purged: u64, last: u64, file: PathBuf },
     #[error("there is {}, but nothing in the log: the log was lost, and with it the votes", file.display())]
     LogLost { file: PathBuf },
-    #[error("{}: {reason}", file.display())]
-    Refused { file: PathBuf, reason: String },
+    #[error(transparent)]
+    Restore(#[from] ApplyError),
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
@@ -119,7 +119,7 @@ fn read(store: &SnapshotStore, machine: &dyn Machine, log: &GroupState) -> Resul
         tracing::warn!(%damage, group = store.group(), "a damaged snapshot is passed over: the log has what is in it");
     }
     if let Some(file) = &current {
-        restore(file, machine).map_err(|reason| StartError::Refused { file: file.path.clone(), reason })?;
+        restore(file, machine)?;
     }
     let partial = store.settle(current.clone()).map_err(io)?;
     Ok((current, partial))

@@ -21,7 +21,7 @@ use tokio::{
 };
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
-use super::{FRAME_BYTES, relay};
+use super::{FRAME_BYTES, error::ConnectionError, relay};
 
 /// The first bytes of a connection; the last byte is the version. HTTP/2 begins with `PRI`.
 const MAGIC: [u8; 8] = *b"KVORUM\x00\x01";
@@ -81,10 +81,10 @@ struct Sending {
 }
 
 /// Opens a connection on a stream: sends the greeting and waits for the server's answer.
-pub(super) async fn open(mut stream: Stream, open: &Open) -> Result<(Connection, Opened), String> {
+pub(super) async fn open(mut stream: Stream, open: &Open) -> Result<(Connection, Opened), ConnectionError> {
     let mut greeting = BytesMut::from(&MAGIC[..]);
     put(open, &mut greeting);
-    stream.write_all(&greeting).await.map_err(|error| error.to_string())?;
+    stream.write_all(&greeting).await?;
     Connection::new(stream).greeted().await
 }
 
@@ -124,12 +124,12 @@ pub(super) async fn kind_of(stream: &mut Stream) -> io::Result<Kind> {
 pub(super) async fn accept(
     mut stream: Stream,
     evaluate: impl FnOnce(&Open) -> Opened,
-) -> Result<(Connection, Open), String> {
+) -> Result<(Connection, Open), ConnectionError> {
     let mut magic = [0; MAGIC.len()];
     let reading = tokio::time::timeout(GREETING_TIMEOUT, stream.read_exact(&mut magic));
-    reading.await.map_err(|_| "no greeting".to_owned())?.map_err(|error| error.to_string())?;
+    reading.await.map_err(|_| ConnectionError::HandshakeTimeout)??;
     if magic != MAGIC {
-        return Err("another version".to_owned());
+        return Err(ConnectionError::UnsupportedProtocol);
     }
     let (connection, open) = Connection::new(stream).greeted::<Open>().await?;
     let opened = match open.lane() {
@@ -139,7 +139,11 @@ pub(super) async fn accept(
         _ => evaluate(&open),
     };
     connection.outbox.push(&opened);
-    if opened.refused.is_empty() { Ok((connection, open)) } else { Err(opened.refused) }
+    if opened.refused.is_empty() {
+        Ok((connection, open))
+    } else {
+        Err(ConnectionError::Refused(opened.refused))
+    }
 }
 
 impl Connection {
@@ -159,15 +163,15 @@ impl Connection {
     }
 
     /// Waits for the first message.
-    async fn greeted<M: Message + Default>(mut self) -> Result<(Connection, M), String> {
+    async fn greeted<M: Message + Default>(mut self) -> Result<(Connection, M), ConnectionError> {
         match tokio::time::timeout(GREETING_TIMEOUT, self.reader.next()).await {
             Ok(Some(Ok(message))) => {
-                let message = M::decode(message).map_err(|error| error.to_string())?;
+                let message = M::decode(message)?;
                 Ok((self, message))
             }
-            Ok(Some(Err(error))) => Err(error.to_string()),
-            Ok(None) => Err("closed by the peer".to_owned()),
-            Err(_) => Err("no greeting".to_owned()),
+            Ok(Some(Err(error))) => Err(error.into()),
+            Ok(None) => Err(ConnectionError::Closed),
+            Err(_) => Err(ConnectionError::HandshakeTimeout),
         }
     }
 
@@ -191,7 +195,10 @@ impl Connection {
 
     /// Passes each message that arrives to `take` until the connection is over. An error of `take` ends the connection,
     /// and so does dropping this future. Returns the reason for the end.
-    pub(super) async fn run(mut self, mut take: impl FnMut(Bytes) -> Result<(), String>) -> String {
+    pub(super) async fn run(
+        mut self,
+        mut take: impl FnMut(Bytes) -> Result<(), ConnectionError>,
+    ) -> ConnectionError {
         let _ends = Ends(self.outbox.clone());
         let outbox = self.outbox.clone();
         let mut times = tokio::time::interval_at(Instant::now() + SIGN_OF_LIFE, SIGN_OF_LIFE);
@@ -210,14 +217,14 @@ impl Connection {
                             return reason;
                         }
                     }
-                    Some(Err(error)) => return error.to_string(),
-                    None => return "closed by the peer".to_owned(),
+                    Some(Err(error)) => return error.into(),
+                    None => return ConnectionError::Closed,
                 },
                 reason = &mut writing => return reason,
                 _ = times.tick() => {
                     silent += 1;
                     if silent > SILENT_TIMES {
-                        return "the peer is silent".to_owned();
+                        return ConnectionError::KeepaliveTimeout;
                     }
                     outbox.say_alive();
                 }
@@ -298,20 +305,20 @@ impl Outbox {
 
     /// The part of the connection's task that sends. Returns when the connection is over. It may be dropped at any
     /// time.
-    async fn write_what_waits(&self) -> String {
+    async fn write_what_waits(&self) -> ConnectionError {
         loop {
             let (full, over) = {
                 let sending = self.0.sending.lock();
                 (sending.full, sending.over)
             };
             if over {
-                return "the peer takes nothing".to_owned();
+                return ConnectionError::WriteFailed;
             }
             if !full {
                 self.0.work.notified().await;
                 tokio::task::yield_now().await;
             } else if let Err(error) = self.0.socket.tcp().writable().await {
-                return error.to_string();
+                return error.into();
             }
             let mut sending = self.0.sending.lock();
             sending.full = false;
@@ -437,7 +444,7 @@ mod tests {
         let long = SIGN_OF_LIFE * (SILENT_TIMES + 2);
         assert!(tokio::time::timeout(long, &mut one).await.is_err(), "nobody was silent");
         other.abort();
-        assert!(!one.await.unwrap().is_empty());
+        assert!(!one.await.unwrap().to_string().is_empty());
     }
 
     #[tokio::test]
@@ -447,14 +454,14 @@ mod tests {
         tokio::time::pause();
         let long = SIGN_OF_LIFE * (SILENT_TIMES + 2);
         let reason = tokio::time::timeout(long, one.run(|_| Ok(()))).await.unwrap();
-        assert_eq!(reason, "the peer is silent");
+        assert!(matches!(reason, ConnectionError::KeepaliveTimeout), "{reason}");
     }
 
     #[tokio::test]
     async fn a_message_that_is_too_long_ends_the_connection() {
         let (one, other) = pair().await;
         other.outbox.push(&frame(0, MESSAGE_BYTES));
-        let reason = one.run(|_| Ok(())).await;
+        let reason = one.run(|_| Ok(())).await.to_string();
         assert!(reason.contains("too big") || reason.contains("frame size"), "{reason}");
     }
 }

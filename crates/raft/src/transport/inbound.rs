@@ -11,12 +11,13 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::{Notify, watch};
 
+use super::error::{ConnectionError, MeetError, WrongServer};
 use super::replies::Replies;
 use crate::{
     env::threads::Threads,
-    replica::RaftNode,
+    replica::{RaftNode, error::RequestError},
     transport::{APPEND_BYTES, Asker},
-    types::{Append, refused},
+    types::{Append, malformed, refused},
 };
 
 /// Requests of one connection that may be incomplete at one time.
@@ -49,20 +50,23 @@ impl Identity {
     /// fits.
     ///
     /// # Errors
-    /// The reason, as a text for the peer.
-    pub fn check(&self, server: u64, cluster: &str) -> Result<(), String> {
+    /// When the server or the cluster differs.
+    pub fn check(&self, server: u64, cluster: &str) -> Result<(), WrongServer> {
         if self.accepts(server, cluster) {
             return Ok(());
         }
-        let (me, here) = self.get();
-        Err(format!("this is server {me} of cluster {here}, not server {server} of cluster {cluster}"))
+        Err(self.mismatch(server, cluster))
+    }
+
+    fn mismatch(&self, server: u64, cluster: &str) -> WrongServer {
+        WrongServer { own: self.get(), addressed: (server, cluster.into()) }
     }
 
     /// Waits until requests for `server` of `cluster` are no longer meant for this server, because its identity has
     /// changed. Returns the reason for refusing them.
-    pub(crate) async fn refuses(&self, server: u64, cluster: &str) -> String {
+    pub(crate) async fn refuses(&self, server: u64, cluster: &str) -> WrongServer {
         self.until(|| !self.accepts(server, cluster)).await;
-        self.check(server, cluster).err().unwrap_or_default()
+        self.mismatch(server, cluster)
     }
 
     /// Waits until a condition holds, and looks at it again after each change of the identity.
@@ -87,21 +91,8 @@ impl Identity {
 type Replicas = HashMap<(u64, u64), Arc<RaftNode>>;
 
 /// Answers a message from another server, or returns the reason for refusing it.
-pub type NoteTaker = Arc<dyn Fn(Bytes) -> Result<Bytes, String> + Send + Sync>;
-
-/// Why another server is not trusted.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum MeetError {
-    /// The server lost data that it had acknowledged.
-    #[error("{0}")]
-    Forgot(String),
-    /// The versions of the two servers cannot work together.
-    #[error("{0}")]
-    Incompatible(String),
-    /// The server cannot be judged now.
-    #[error("a server cannot be judged now: {0}")]
-    Failed(String),
-}
+pub type NoteTaker =
+    Arc<dyn Fn(Bytes) -> Result<Bytes, Box<dyn std::error::Error + Send + Sync>> + Send + Sync>;
 
 /// Exchange of greetings between servers. Each server judges the other before any other message counts.
 pub trait Handshake: Send + Sync + 'static {
@@ -227,8 +218,8 @@ impl Inbound {
     /// The answer to a server that connects.
     pub(crate) fn evaluate(&self, open: &peer::Open) -> peer::Opened {
         self.record_contact(&open.cluster);
-        if let Err(refused) = self.identity.check(open.to, &open.cluster) {
-            return peer::Opened { refused, ..Default::default() };
+        if let Err(error) = self.identity.check(open.to, &open.cluster) {
+            return peer::Opened { refused: error.to_string(), ..Default::default() };
         }
         match self.meet(open.from, &open.greeting) {
             Ok(()) => peer::Opened { greeting: self.greeting(), ..Default::default() },
@@ -297,33 +288,34 @@ impl Inbound {
         use peer::{control_reply::Reply, control_request::Request};
         let reply = match (self.find(group, to), request) {
             (_, Some(Request::Note(note))) => match self.note_taker.get() {
-                Some(taker) => taker(note).map(Reply::Note),
-                None => Err("nobody takes notes here".to_owned()),
+                Some(taker) => taker(note).map(Reply::Note).map_err(RequestError::Note),
+                None => Err(RequestError::NoNoteTaker),
             },
             (_, Some(Request::Beats(beats))) => Ok(Reply::Beats(self.answer_beats(beats))),
             (Some(replica), Some(request)) => answer(&replica, request).await,
-            (None, _) => Err(format!("replica {to} of group {group} is not here")),
-            (_, None) => Err(super::UNKNOWN_REQUEST.to_owned()),
+            (None, _) => Err(RequestError::NoReplica { group, replica: to }),
+            (_, None) => Err(RequestError::UnknownRequest),
         };
-        let reply = reply.unwrap_or_else(Reply::Silent);
+        let reply = reply.unwrap_or_else(|error| Reply::Silent(error.to_string()));
         peer::ControlReply { reply: Some(reply) }
     }
 
     /// Answers a request about a snapshot.
     pub async fn snapshot(&self, request: peer::SnapshotRequest) -> peer::SnapshotReply {
         let peer::SnapshotRequest { group, to, request } = request;
-        let refused =
-            |reason| peer::SnapshotReply { reply: Some(peer::snapshot_reply::Reply::Refused(reason)) };
+        let refused = |error: RequestError| peer::SnapshotReply {
+            reply: Some(peer::snapshot_reply::Reply::Refused(error.to_string())),
+        };
         match (self.find(group, to), request) {
             (Some(replica), Some(request)) => {
                 // A request that has arrived is processed even if the sender no longer waits.
                 let environment = replica.shared.environment.clone();
                 let answering =
                     environment.spawn(async move { replica.receiver.answer(&replica, request).await });
-                answering.await.unwrap_or_else(|_| refused("the receiver is gone".to_owned()))
+                answering.await.unwrap_or_else(|_| refused(RequestError::InstallAborted))
             }
-            (None, _) => refused(format!("replica {to} of group {group} is not here")),
-            (_, None) => refused("malformed snapshot request".to_owned()),
+            (None, _) => refused(RequestError::NoReplica { group, replica: to }),
+            (_, None) => refused(malformed("snapshot request").into()),
         }
     }
 
@@ -336,34 +328,22 @@ impl Inbound {
 async fn answer(
     replica: &Arc<RaftNode>,
     request: peer::control_request::Request,
-) -> Result<peer::control_reply::Reply, String> {
+) -> Result<peer::control_reply::Reply, RequestError> {
     use peer::{control_reply::Reply, control_request::Request};
     match request {
         Request::Vote(request) => replica.vote(request).await.map(Reply::Vote),
         Request::PreVote(request) => replica.pre_vote(request).await.map(Reply::PreVote),
         Request::Transfer(request) => {
-            let refused = replica.take_over(&request).err().unwrap_or_default();
+            let refused =
+                replica.take_over(&request).err().map(|error| error.to_string()).unwrap_or_default();
             Ok(Reply::Transfer(wire::TransferReply { refused }))
         }
-        Request::ReadIndex(request) => replica
-            .grant_read_index(request)
-            .await
-            .map(Reply::ReadIndex)
-            .ok_or_else(|| "not the leader".to_owned()),
+        Request::ReadIndex(request) => {
+            replica.grant_read_index(request).await.map(Reply::ReadIndex).ok_or(RequestError::NotLeader)
+        }
         Request::AwaitApplied(index) => Ok(Reply::Applied(replica.report_applied(index).await)),
-        Request::Note(_) | Request::Beats(_) => Err("not for one group".to_owned()),
+        Request::Note(_) | Request::Beats(_) => Err(malformed("group request").into()),
     }
-}
-
-/// A violation of the protocol by a peer. It ends the connection.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SessionError {
-    /// The bytes are not a request.
-    #[error("malformed frame: {0}")]
-    Malformed(String),
-    /// The peer has more in flight than a correct sender ever has.
-    #[error("too much in flight")]
-    Overrun,
 }
 
 /// The receiving end of one connection's appends.
@@ -384,7 +364,7 @@ struct Partial {
 
 impl AppendSession {
     /// Passes a request to its replica. Does not wait for the disk.
-    pub(crate) fn feed(&mut self, frame: peer::Frame) -> Result<(), SessionError> {
+    pub(crate) fn feed(&mut self, frame: peer::Frame) -> Result<(), ConnectionError> {
         use peer::frame::Content;
         let peer::Frame { group, to, stream, request, content } = frame;
         let append = match content {
@@ -393,17 +373,14 @@ impl AppendSession {
             Some(Content::LastPart(part)) => {
                 self.collect((group, to, stream), request, &part)?;
                 let whole = self.partial.remove(&request).map(|partial| partial.bytes.freeze());
-                wire::AppendRequest::decode(whole.unwrap_or_default())
-                    .map_err(|error| SessionError::Malformed(error.to_string()))?
+                wire::AppendRequest::decode(whole.unwrap_or_default())?
             }
-            None => return Err(SessionError::Malformed("no content".to_owned())),
+            None => return Err(malformed("frame").into()),
         };
-        let append = Append::from_wire(append).map_err(|error| SessionError::Malformed(error.to_string()))?;
+        let append = Append::from_wire(append)?;
         match self.inbound.find(group, to) {
             Some(replica) => replica.append(append, Asker { replies: self.replies.clone(), request }),
-            None => {
-                self.replies.send(request, refused(format_args!("replica {to} of group {group} is not here")))
-            }
+            None => self.replies.send(request, refused(RequestError::NoReplica { group, replica: to })),
         }
         Ok(())
     }
@@ -413,18 +390,18 @@ impl AppendSession {
         (group, to, stream): (u64, u64, u64),
         number: u64,
         part: &Bytes,
-    ) -> Result<(), SessionError> {
+    ) -> Result<(), ConnectionError> {
         if !self.partial.contains_key(&number) {
             // Incomplete requests of an earlier stream are never continued.
             self.partial.retain(|_, other| (other.group, other.to) != (group, to) || other.stream == stream);
             if self.partial.len() >= PARTIAL_REQUESTS {
-                return Err(SessionError::Overrun);
+                return Err(ConnectionError::Overrun);
             }
         }
         let begun = || Partial { group, to, stream, bytes: BytesMut::new() };
         let whole = &mut self.partial.entry(number).or_insert_with(begun).bytes;
         if whole.len() + part.len() > APPEND_BYTES {
-            return Err(SessionError::Overrun);
+            return Err(ConnectionError::Overrun);
         }
         whole.extend_from_slice(part);
         Ok(())

@@ -199,7 +199,7 @@ async fn greet(tcp: TcpStream, tls: Option<Arc<PeerTls>>, inbound: Inbound) -> O
     match framed::accept(stream, |open| inbound.evaluate(open)).await {
         Ok((connection, open)) => Some(Greeted::Stream { connection, open, unknown }),
         Err(reason) => {
-            tracing::debug!(reason, "a connection of a peer was refused");
+            tracing::debug!(%reason, "a connection of a peer was refused");
             None
         }
     }

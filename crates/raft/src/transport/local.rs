@@ -235,7 +235,7 @@ impl NetworkState {
 
     fn passes(&self, from: u64, to: u64) -> Result<(), LinkError> {
         if self.cuts.lock().contains(&(from, to)) {
-            return Err(LinkError::unreachable("cut off"));
+            return Err(LinkError::not_sent("cut off"));
         }
         Ok(())
     }
@@ -265,7 +265,7 @@ impl NetworkState {
     fn reach(&self, from: u64, to: u64) -> Result<(Inbound, u64), LinkError> {
         self.passes(from, to)?;
         let (host, start) =
-            self.hosts.lock().get(&to).cloned().ok_or_else(|| LinkError::unreachable("not there"))?;
+            self.hosts.lock().get(&to).cloned().ok_or_else(|| LinkError::not_sent("not there"))?;
         self.introduce(from, (&host, start))?;
         Ok((host, start))
     }
@@ -275,7 +275,7 @@ impl NetworkState {
         let Some((here, from_start)) = self.hosts.lock().get(&from).cloned() else { return Ok(()) };
         let (from, cluster) = here.identity().get();
         there.record_contact(&cluster);
-        there.identity().check(0, &cluster).map_err(LinkError::unreachable)?;
+        there.identity().check(0, &cluster)?;
         if there.has_disconnected(from) {
             there.connection_opened(from);
         }
@@ -288,9 +288,9 @@ impl NetworkState {
             if let MeetError::Forgot(what) = &error {
                 here.on_data_loss(what);
             }
-            return Err(LinkError::unreachable(error.to_string()));
+            return Err(LinkError::not_sent(error.to_string()));
         }
-        here.meet(to, &answers).map_err(|error| LinkError::unreachable(error.to_string()))?;
+        here.meet(to, &answers).map_err(|error| LinkError::not_sent(error.to_string()))?;
         if !asks.is_empty() && !answers.is_empty() {
             self.met.lock().insert((from_start, start));
         }
@@ -303,7 +303,7 @@ impl NetworkState {
         let identity = |number: u64| hosts.get(&number).map(|(host, _)| host.identity());
         let cluster = identity(from).map(|identity| identity.get().1);
         let checked = identity(to).map(|identity| identity.check(meant, cluster.as_deref().unwrap_or("")));
-        checked.unwrap_or(Ok(())).map_err(LinkError::unreachable)
+        checked.unwrap_or(Ok(())).map_err(LinkError::from)
     }
 
     async fn travel(&self, from: u64, to: u64) -> Result<(), LinkError> {
@@ -530,8 +530,8 @@ impl Link for LocalLink {
             }
             // A request that has arrived is processed even if the sender no longer waits.
             let answering = tokio::spawn(async move { inbound.control(request).await });
-            let reply = answering.await.map_err(|_| LinkError::unreachable("the receiver is gone"))?;
-            shared.travel(to, from).await?;
+            let reply = answering.await.map_err(|_| LinkError::interrupted("the receiver is gone"))?;
+            shared.travel(to, from).await.map_err(|_| LinkError::interrupted("reply lost"))?;
             shared.count(&reply);
             Ok(reply)
         };
@@ -554,7 +554,7 @@ impl Link for LocalLink {
             shared.check(from, to, meant)?;
             let request = shared.garble(request);
             let reply = inbound.snapshot(request).await;
-            shared.travel(to, from).await?;
+            shared.travel(to, from).await.map_err(|_| LinkError::interrupted("reply lost"))?;
             Ok(reply)
         };
         within(timeout, exchange).boxed()
@@ -567,7 +567,7 @@ impl Link for LocalLink {
                 Ok(()) => Ok(None),
                 Err(TrySendError::Full((_, answer)) | TrySendError::Closed((_, answer))) => {
                     answer.cancel();
-                    Err(LinkError::unreachable("no room"))
+                    Err(LinkError::not_sent("no room"))
                 }
             },
             Err(error) => {

@@ -18,6 +18,7 @@
 
 mod book;
 mod connect;
+mod error;
 mod framed;
 mod inbound;
 mod listener;
@@ -33,7 +34,8 @@ use kvorum_proto::{peer, raft};
 
 pub use book::AddressBook;
 pub use connect::Connector;
-pub use inbound::{Handshake, Identity, Inbound, MeetError, NoteTaker};
+pub use error::{LinkError, MeetError, NoteError, WrongServer};
+pub use inbound::{Handshake, Identity, Inbound, NoteTaker};
 pub use listener::{GrpcStream, PeerIncoming, peer_port_files};
 pub use local::{LocalNetwork, LocalTransport, NetworkFaults};
 pub use relay::{RELAY_TAKEN, open_relay};
@@ -49,9 +51,6 @@ pub const ENTRY_BYTES: usize = 8 << 20;
 
 /// Largest append request, bytes: one entry of the largest size, or several that are smaller together.
 pub(crate) const APPEND_BYTES: usize = ENTRY_BYTES + FRAME_BYTES;
-
-/// The answer to a control request of an unknown kind. Frozen: it tells later versions what a peer lacks.
-pub(crate) const UNKNOWN_REQUEST: &str = "malformed control request";
 
 /// Makes links to peers.
 pub trait Transport: Send + Sync + 'static {
@@ -109,23 +108,6 @@ pub struct Append {
     pub request: raft::AppendRequest,
 }
 
-/// Why a request got no answer. The request may have arrived nevertheless.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum LinkError {
-    /// There is no connection, or it broke.
-    #[error("not connected: {0}")]
-    Unreachable(Arc<str>),
-    /// No answer in time.
-    #[error("no answer within {0:?}")]
-    TimedOut(Duration),
-}
-
-impl LinkError {
-    pub(crate) fn unreachable(reason: impl Into<Arc<str>>) -> LinkError {
-        LinkError::Unreachable(reason.into())
-    }
-}
-
 type OnAnswer = Box<dyn FnOnce(Result<raft::AppendReply, LinkError>) + Send>;
 
 /// A function that gets the answer to an [`Append`]. It is called once, on any thread, and must not wait. If this value is dropped,
@@ -155,7 +137,7 @@ impl Answer {
 impl Drop for Answer {
     fn drop(&mut self) {
         if let Some(function) = self.0.take() {
-            function(Err(LinkError::unreachable("connection lost")));
+            function(Err(LinkError::interrupted("connection lost")));
         }
     }
 }

@@ -42,6 +42,7 @@ use tonic::{
 use super::{
     AddressBook, Answer, Append, Connector, Departure, FRAME_BYTES, Inbound, Link, LinkError, Replies,
     Transport,
+    error::ConnectionError,
     framed::{self, Outbox},
 };
 
@@ -183,22 +184,22 @@ impl Target {
             .keep_alive_timeout(timeout))
     }
 
-    async fn connect(&self, lane: LaneKind, place: u32) -> Result<framed::Connection, String> {
-        let stream = self.connector.connect(&self.current_addr()).await.map_err(|error| error.to_string())?;
+    async fn connect(&self, lane: LaneKind, place: u32) -> Result<framed::Connection, ConnectionError> {
+        let stream = self.connector.connect(&self.current_addr()).await?;
         let (connection, opened) = framed::open(stream, &self.open(lane, place)).await?;
         let peer::Opened { refused, greeting, forgot } = opened;
         if !forgot.is_empty() {
             self.inbound.on_data_loss(&forgot);
         }
         if !refused.is_empty() {
-            return Err(refused);
+            return Err(ConnectionError::Refused(refused));
         }
         if greeting.is_empty() && !self.inbound.greeting().is_empty() {
-            return Err("it belongs to no cluster yet, or its version sends no greeting".to_owned());
+            return Err(ConnectionError::NoGreeting);
         }
         // A peer that is not trusted learns the reason when it connects to this server itself.
-        self.inbound.meet(self.server, &greeting).map_err(|error| error.to_string())?;
-        connection.on(runtime(&self.inbound, lane, place)).map_err(|error| error.to_string())
+        self.inbound.meet(self.server, &greeting)?;
+        Ok(connection.on(runtime(&self.inbound, lane, place))?)
     }
 
     /// The greeting on a byte stream. It names this server and the server that is meant.
@@ -233,14 +234,14 @@ fn runtime(inbound: &Inbound, lane: LaneKind, place: u32) -> Option<&Handle> {
 /// Runs a connection until it is over, or until this future is dropped. Returns the reason for the end.
 async fn run_on(
     runtime: Option<&Handle>,
-    connection: impl Future<Output = String> + Send + 'static,
-) -> String {
+    connection: impl Future<Output = ConnectionError> + Send + 'static,
+) -> ConnectionError {
     let Some(runtime) = runtime else { return connection.await };
     let mut there = JoinSet::new();
     there.spawn_on(connection, runtime);
     match there.join_next().await {
         Some(Ok(reason)) => reason,
-        _ => "it was ended".to_owned(),
+        _ => ConnectionError::Shutdown,
     }
 }
 
@@ -339,7 +340,7 @@ impl<A: Answered> StreamSender<A> {
     fn connection(&self) -> Result<Outbox, LinkError> {
         match &*self.state.borrow() {
             State::Up(outbox) => Ok(outbox.clone()),
-            State::Connecting | State::Down => Err(LinkError::unreachable("connecting")),
+            State::Connecting | State::Down => Err(LinkError::not_sent("connecting")),
         }
     }
 
@@ -373,7 +374,7 @@ impl<A: Answered> StreamSender<A> {
                     let reason = run_on(runtime, running).await;
                     // Requests that wait for an answer fail now.
                     self.close();
-                    tracing::info!(server, addr, lane, reason, "lost the connection to peer");
+                    tracing::info!(server, addr, lane, %reason, "lost the connection to peer");
                     // At once, or the peer takes this server for dead.
                     if began.elapsed() > longest_pause {
                         continue;
@@ -383,7 +384,7 @@ impl<A: Answered> StreamSender<A> {
                     self.state.send_replace(State::Down);
                     // Warn once per outage, because a peer that is down would fill the log.
                     if !warned {
-                        tracing::warn!(server, addr, lane, reason, "cannot connect to peer");
+                        tracing::warn!(server, addr, lane, %reason, "cannot connect to peer");
                         warned = true;
                     }
                 }
@@ -402,8 +403,8 @@ impl<A: Answered> StreamSender<A> {
     }
 
     /// Passes an answer to the request that waits for it.
-    fn deliver(&self, message: Bytes) -> Result<(), String> {
-        let answer = A::decode(message).map_err(|error| error.to_string())?;
+    fn deliver(&self, message: Bytes) -> Result<(), ConnectionError> {
+        let answer = A::decode(message)?;
         if let Some(waiting) = self.forget(answer.number()) {
             answer.give(waiting);
         }
@@ -463,12 +464,13 @@ impl Link for TcpLink {
             let number = lane.expect(sender);
             let _forget = Forget { lane: lane.clone(), number: Some(number) };
             // A control request that does not leave at once would be late.
-            if !connection.has_room()
-                || !connection.push(&Question { request: number, control: Some(request) })
-            {
-                return Err(LinkError::unreachable("connection lost"));
+            if !connection.has_room() {
+                return Err(LinkError::not_sent("the send queue is full"));
             }
-            reply.await.map_err(|_| LinkError::unreachable("connection lost"))
+            if !connection.push(&Question { request: number, control: Some(request) }) {
+                return Err(LinkError::interrupted("connection lost"));
+            }
+            reply.await.map_err(|_| LinkError::interrupted("connection lost"))
         };
         async move { tokio::time::timeout(timeout, asking).await.unwrap_or(Err(LinkError::TimedOut(timeout))) }
             .boxed()
@@ -482,11 +484,11 @@ impl Link for TcpLink {
         let channel = self.snapshot_channel();
         let request = self.target.address(request);
         async move {
-            let channel = channel.ok_or_else(|| LinkError::unreachable("not a peer address"))?;
+            let channel = channel.ok_or_else(|| LinkError::not_sent("not a peer address"))?;
             let mut client = PeerClient::new(channel);
             match tokio::time::timeout(timeout, client.snapshot(request)).await {
                 Ok(Ok(reply)) => Ok(reply.into_inner()),
-                Ok(Err(status)) => Err(LinkError::unreachable(status_text(&status))),
+                Ok(Err(status)) => Err(LinkError::interrupted(status_text(&status))),
                 Err(_) => Err(LinkError::TimedOut(timeout)),
             }
         }
@@ -519,7 +521,7 @@ impl Link for TcpLink {
             return Ok(None);
         }
         match lane.forget(number) {
-            Some(answer) => refuse(answer, LinkError::unreachable("connection lost")),
+            Some(answer) => refuse(answer, LinkError::interrupted("connection lost")),
             // The connection has just told the sender.
             None => Ok(None),
         }
@@ -592,42 +594,45 @@ pub(super) async fn receive(
                 run_on(runtime, serve_appends(connection, inbound.clone())).await
             }
             Ok(connection) => run_on(runtime, serve_control(connection, inbound.clone())).await,
-            Err(error) => error.to_string(),
+            Err(error) => error.into(),
         }
     };
     inbound.connection_opened(open.from);
     let reason = tokio::select! {
         reason = serving => reason,
-        reason = identity.refuses(open.to, &open.cluster) => reason,
+        reason = identity.refuses(open.to, &open.cluster) => reason.into(),
         // This server has a greeting now. The peer must see it before anything else counts, so the peer has to
         // connect again.
-        () = inbound.introduces_itself(), if unknown => "belongs to a cluster now".to_owned(),
-        () = inbound.closed() => "closing".to_owned(),
+        () = inbound.introduces_itself(), if unknown => ConnectionError::IdentityChanged,
+        () = inbound.closed() => ConnectionError::Shutdown,
     };
     inbound.connection_closed(open.from);
-    tracing::debug!(reason, "a connection of a peer ended");
+    tracing::debug!(%reason, "a connection of a peer ended");
 }
 
-async fn serve_appends(connection: framed::Connection, inbound: Inbound) -> String {
+async fn serve_appends(connection: framed::Connection, inbound: Inbound) -> ConnectionError {
     let mut session = inbound.session(Arc::new(connection.outbox()));
     let outbox = connection.outbox();
     let take = |message: Bytes| {
         // Entries stay in memory. Without this copy, a small one would keep the whole buffer that it was read into.
         let message =
             if message.len() < framed::READ_BYTES { Bytes::copy_from_slice(&message) } else { message };
-        let frame = Frame::decode(message).map_err(|error| error.to_string())?;
+        let frame = Frame::decode(message)?;
         outbox.carries(frame.group);
-        session.feed(frame).map_err(|error| error.to_string())
+        session.feed(frame)
     };
     connection.run(take).await
 }
 
 /// Answers heartbeats at once. All other requests run on the current runtime, `home`, because they may take longer.
-fn serve_control(connection: framed::Connection, inbound: Inbound) -> impl Future<Output = String> + Send {
+fn serve_control(
+    connection: framed::Connection,
+    inbound: Inbound,
+) -> impl Future<Output = ConnectionError> + Send {
     let (home, outbox) = (Handle::current(), connection.outbox());
     let under_way = Arc::new(AtomicUsize::new(0));
     let take = move |message| {
-        let Question { request, control } = Question::decode(message).map_err(|error| error.to_string())?;
+        let Question { request, control } = Question::decode(message)?;
         let control = control.unwrap_or_default();
         if let Some(peer::control_request::Request::Beats(beats)) = control.request {
             let reply = Some(peer::control_reply::Reply::Beats(inbound.answer_beats(beats)));
@@ -673,7 +678,8 @@ impl PeerService {
     fn check(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let text = |key| metadata.get(key).and_then(|value| value.to_str().ok()).unwrap_or("");
         let to = text(TO_KEY).parse().unwrap_or(0);
-        self.inbound.identity().check(to, text(CLUSTER_KEY)).map_err(Status::failed_precondition)
+        let checked = self.inbound.identity().check(to, text(CLUSTER_KEY));
+        checked.map_err(|error| Status::failed_precondition(error.to_string()))
     }
 }
 

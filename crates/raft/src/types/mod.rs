@@ -143,7 +143,7 @@ pub(crate) enum Payload {
 }
 
 /// Bytes from a peer or from the disk that cannot be decoded.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("malformed {what}")]
 pub(crate) struct Malformed {
     what: &'static str,

@@ -41,7 +41,7 @@ async fn fork_and_meet(same_term: bool) {
 
     cluster.network.heal();
     let reason = eventually("the old leader stops", || cluster.server(leader).status().failed.clone()).await;
-    assert!(reason.contains("have forgotten"), "{reason}");
+    assert!(reason.contains("voters lost acknowledged data"), "{reason}");
     let expected: Vec<_> = (0..20).map(text).collect();
     assert_eq!(cluster.server(leader).machine().contents(), expected, "nothing was replaced or added");
     let other = cluster.leader_among(&[forgetful, third]).await;

@@ -89,7 +89,7 @@ async fn a_restarted_voter_is_silent_for_one_lease_unless_the_leader_asks() {
         let vote = cluster.ask(1, Request::Vote(candidate(term + 1, last, false))).await;
         let pre_vote = cluster.ask(1, Request::PreVote(candidate(term + 1, last, false))).await;
         assert!(started.elapsed() < RaftTiming::default().lease());
-        assert!(matches!(&vote, Reply::Silent(reason) if reason.contains("promised")), "{vote:?}");
+        assert!(matches!(&vote, Reply::Silent(reason) if reason.contains("lease is active")), "{vote:?}");
         assert!(matches!(pre_vote, Reply::Silent(_)), "{pre_vote:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -64,7 +64,9 @@ fn is(word: &[u8], name: &str) -> bool {
 }
 
 /// Replies `OK`, or the reason.
-fn later(work: impl Future<Output = Result<(), String>> + Send + 'static) -> Answer {
+fn later<E: std::fmt::Display + Send + 'static>(
+    work: impl Future<Output = Result<(), E>> + Send + 'static,
+) -> Answer {
     Later::of_change(async move {
         let outcome = work.await;
         reply(move |out| match outcome {
@@ -131,8 +133,8 @@ async fn move_slot(Here { node, shard, .. }: Here, slot: Slot, target: ShardId) 
     let id = match known.ok().flatten() {
         Some(topology) => queued(&topology),
         None => {
-            let plan =
-                node.reshard(Reshard::MoveSlots(vec![(SlotSet::from(slot..=slot), target)]).into()).await?;
+            let request = Reshard::MoveSlots(vec![(SlotSet::from(slot..=slot), target)]);
+            let plan = node.reshard(request.into()).await.map_err(|error| error.to_string())?;
             plan.moves.first().map(|planned| planned.id)
         }
     };

@@ -478,7 +478,7 @@ impl Backend for NodeBackend {
 
     fn change_settings(&self, settings: BTreeMap<String, i64>) -> BoxFuture<'static, Result<(), String>> {
         let node = self.node.clone();
-        async move { node.change_settings(settings).await }.boxed()
+        async move { node.change_settings(settings).await.map_err(|error| error.to_string()) }.boxed()
     }
 
     fn user_store(&self) -> UserStore {

@@ -54,7 +54,7 @@ pub(crate) async fn offer(node: Node, ClusterValues(own): ClusterValues, is_new:
             let (changes, record) = plan(&own, &last, arrival, &view.topology);
             if !changes.is_empty() {
                 if let Err(error) = node.change_settings(changes.clone()).await {
-                    debug!(error, "the cluster has not taken this server's settings yet");
+                    debug!(%error, "the cluster has not taken this server's settings yet");
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 }

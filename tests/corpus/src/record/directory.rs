@@ -1,7 +1,7 @@
 //! Reads the log and the snapshots of a group from the data directory of a server.
 
 use crate::recording::Entry;
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use kvorum_cluster::Layout;
 use kvorum_raft::disk::ReadOnlyDisk;
 use kvorum_raft::{Committed, Environment, Fatal, GroupId, Image, Machine, OfflineGroups};
@@ -47,7 +47,7 @@ fn capture(wal: PathBuf, snapshots: PathBuf, group: u64) -> Result<Capture> {
     let groups = OfflineGroups::open(&Environment::real(), Arc::new(ReadOnlyDisk), wal, snapshots)?;
     let copy = groups.group(GroupId(group)).context("the log does not begin with its first entry")?;
     let capture = Capture::default();
-    copy.replay(&capture).map_err(|reason| anyhow!(reason))?;
+    copy.replay(&capture)?;
     Ok(capture)
 }
 

@@ -10,7 +10,7 @@ use crate::shard::state::Frozen;
 use kvorum_cluster::{Configure, Loading, ReplicaId, ServerId, Shard, ShardMachine, Topology, Unobserved};
 use kvorum_keyspace::Purpose;
 use kvorum_raft::wal::GroupId;
-use kvorum_raft::{Committed, Fatal, GroupCopy, Image, Machine, Reached, Replayed};
+use kvorum_raft::{ApplyError, Committed, Fatal, GroupCopy, Image, Machine, Reached, Replayed};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -36,6 +36,17 @@ struct Loaded {
     left_out: Vec<(u16, Vec<u8>)>,
     /// It ends where the operator wants it to.
     is_cut: bool,
+}
+
+/// Why the state of a copy cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+enum UnusableCopy {
+    #[error(transparent)]
+    Replay(#[from] ApplyError),
+    #[error("no readable data")]
+    Empty,
+    #[error("it belongs to another cluster")]
+    WrongCluster,
 }
 
 /// Describes what is left of a shard, and returns the state of its best copy.
@@ -136,7 +147,7 @@ impl<'a> Candidate<'a> {
 fn best(
     copies: &mut [Candidate<'_>],
     with: Option<Reached>,
-    replay: impl Fn(&GroupCopy) -> Result<Loaded, String>,
+    replay: impl Fn(&GroupCopy) -> Result<Loaded, UnusableCopy>,
 ) -> Option<Loaded> {
     let worth = |loaded: &Loaded| (loaded.replayed.reached, loaded.left_out.is_empty());
     let mut best: Option<Loaded> = None;
@@ -182,15 +193,20 @@ fn longer_history(copies: &[Candidate<'_>], chosen: &Loaded) -> Option<Reached> 
 }
 
 /// Reads the state of a copy. Fails if the copy is of another shard or cluster.
-fn replay(copy: &GroupCopy, topology: &Topology, shard: &Shard, cuts: &[Cut]) -> Result<Loaded, String> {
+fn replay(
+    copy: &GroupCopy,
+    topology: &Topology,
+    shard: &Shard,
+    cuts: &[Cut],
+) -> Result<Loaded, UnusableCopy> {
     let end = cuts.iter().filter(|cut| cut.is_end).map(|cut| cut.index).min().unwrap_or(u64::MAX);
     let skipped = cuts.iter().map(|cut| cut.index).collect();
     let old = OldShard { machine: Mutex::default(), skipped, left_out: Mutex::default() };
-    let replayed = copy.replay_before(&old, end)?.ok_or("nothing can be read")?;
+    let replayed = copy.replay_before(&old, end)?.ok_or(UnusableCopy::Empty)?;
     let machine = old.machine.into_inner();
     let is_other = |is: &Configure| is.shard != shard.id || is.hash_seed != topology.hash_seed;
     if machine.configured().is_some_and(is_other) {
-        return Err("it is of another cluster".to_owned());
+        return Err(UnusableCopy::WrongCluster);
     }
     let is_cut = replayed.reached.index + 1 == end;
     Ok(Loaded { at: 0, replayed, machine, left_out: old.left_out.into_inner(), is_cut })

@@ -250,7 +250,7 @@ impl OldDirectory {
         let replayed = match self.groups.group(GroupId(META_GROUP))?.replay(&machine) {
             Ok(replayed) => replayed?,
             Err(error) => {
-                tracing::warn!(error, dir = %self.path.display(), "the topology cannot be read here");
+                tracing::warn!(%error, dir = %self.path.display(), "the topology cannot be read here");
                 return None;
             }
         };

@@ -21,8 +21,8 @@ mod users;
 
 use crate::shard::testing::{Text, batch};
 use crate::{
-    Answer, Call, CallError, LeaderTransferError, Node, NodeConfig, PeerRpc, Platform, Role, Shard,
-    TimeSource, WalConfig,
+    ControlError, Indefinite, LeaderTransferError, Node, NodeConfig, PeerCall, PeerRpc, Platform, Role,
+    Shard, TimeSource, WalConfig,
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -66,27 +66,29 @@ struct LocalPeerRpc {
 }
 
 impl PeerRpc for LocalPeerRpc {
-    fn call(
+    fn send(
         &self,
         to: ServerId,
         addr: &str,
-        call: Call,
+        call: PeerCall,
         time_limit: Duration,
-    ) -> BoxFuture<'static, Result<Answer, CallError>> {
+    ) -> BoxFuture<'static, Result<(), ControlError>> {
         let (from, network, nodes) = (self.from, self.network.clone(), Arc::clone(&self.nodes));
         // The address decides which server answers.
         let number = addr.strip_prefix("10.0.0.").and_then(|rest| rest.split(':').next()?.parse().ok());
         let to = number.unwrap_or(to.0);
         let exchange = async move {
-            network.travel(from, to).await.map_err(|error| CallError::NotSent(error.to_string()))?;
+            network.travel(from, to).await.map_err(|error| ControlError::NotSent(error.to_string()))?;
             let process = nodes.lock().get(&to).cloned();
-            let (node, environment) = process.ok_or(CallError::NotSent("nobody listens".into()))?;
+            let (node, environment) = process.ok_or(ControlError::NotSent("nobody listens".into()))?;
             let answer = environment.spawn(async move { node.answer(call).await });
-            let answer = answer.await.map_err(|_| "the process has ended")??;
-            network.travel(to, from).await.map_err(|error| error.to_string())?;
-            Ok(answer)
+            answer.await.map_err(|_| Indefinite::ShuttingDown)??;
+            network.travel(to, from).await.map_err(|error| Indefinite::Connection(error.to_string()))?;
+            Ok(())
         };
-        timeout(time_limit, exchange).map(|answer| answer.unwrap_or_else(|_| Err("no answer".into()))).boxed()
+        timeout(time_limit, exchange)
+            .map(|answer| answer.unwrap_or_else(|_| Err(Indefinite::TimedOut.into())))
+            .boxed()
     }
 }
 
@@ -179,7 +181,11 @@ impl Town {
                 server_hex: String::new(),
             };
             let (node, environment) = self.process(server);
-            environment.spawn(async move { node.answer(Call::Adopt(request)).await }).await.unwrap().unwrap();
+            environment
+                .spawn(async move { node.answer(PeerCall::one_way(request)).await })
+                .await
+                .unwrap()
+                .unwrap();
         }
     }
 

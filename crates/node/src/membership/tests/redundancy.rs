@@ -93,7 +93,7 @@ async fn a_leave_does_not_stop_groups_that_have_a_dead_voter() {
     // Nobody knows yet that server 3 is dead.
     town.leave(1, 2, true).await.unwrap();
     sleep(Duration::from_secs(4)).await;
-    assert!(town.leave(1, 2, true).await.unwrap_err().contains("would lose its majority"));
+    assert!(town.leave(1, 2, true).await.unwrap_err().to_string().contains("would lose its majority"));
     town.must_set(1).await;
     town.configure("maxmemory-samples", 7).await;
     town.start(3).await;

@@ -237,8 +237,9 @@ async fn a_server_that_waits_is_taken_in_by_its_own_cluster_only() {
     let adopt =
         rpc::AdoptRequest { cluster_id: "other".to_owned(), server_id: 1, joins: true, ..Default::default() };
     let (node, environment) = town.process(2);
-    let refused = environment.spawn(async move { node.answer(Call::Adopt(adopt)).await }).await.unwrap();
-    assert!(refused.unwrap_err().contains("waits to be taken in again by cluster test"));
+    let refused =
+        environment.spawn(async move { node.answer(PeerCall::one_way(adopt)).await }).await.unwrap();
+    assert!(refused.unwrap_err().to_string().contains("is waiting to rejoin cluster test"));
     for server in [1, 3] {
         town.start(server).await;
     }

@@ -56,7 +56,7 @@ impl Town {
         sleep(ANNOUNCED).await;
     }
 
-    async fn plan(&self, reshard: Reshard, allow_eviction: bool) -> Result<ReshardPlan, String> {
+    async fn plan(&self, reshard: Reshard, allow_eviction: bool) -> Result<ReshardPlan, ControlError> {
         self.node(1).reshard(ReshardRequest { allow_eviction, ..reshard.into() }).await
     }
 
@@ -93,10 +93,10 @@ async fn a_merge_beyond_maxmemory_needs_evictable_keys_and_consent() {
     for level in [2, FEATURE_LEVEL] {
         let town = Town::filled(level, "volatile-lru").await;
         town.limit_shards(town.bytes() * 3 / 4).await;
-        let why = town.plan(REMOVE, true).await.unwrap_err();
+        let why = town.plan(REMOVE, true).await.unwrap_err().to_string();
         assert!(why.contains("maxmemory is") && !why.contains("--allow-eviction"), "{why}");
         town.set_policy("allkeys-lru").await;
-        assert!(town.plan(REMOVE, false).await.unwrap_err().contains("--allow-eviction"));
+        assert!(town.plan(REMOVE, false).await.unwrap_err().to_string().contains("--allow-eviction"));
         assert_eq!(town.keys(), KEYS);
         assert_eq!(town.plan(REMOVE, true).await.unwrap().evicts, Some(true));
         assert_eq!(town.failure().await, None);
@@ -176,11 +176,11 @@ async fn an_upgrade_that_would_exceed_a_limit_needs_consent() {
         town.change(1, Change::Finish(rpc::FinishUpgrade { allow_over_limit })).await
     };
     town.limit_servers(&[3], town.bytes()).await;
-    let why = finish(false).await.unwrap_err();
+    let why = finish(false).await.unwrap_err().to_string();
     assert!(why.contains("on server 3") && why.contains(&format!("instead of {}", town.bytes())), "{why}");
     town.limit_servers(&[3], u64::MAX).await;
     town.limit_shards(town.bytes() * 55 / 100).await;
-    assert!(finish(false).await.unwrap_err().contains("Raise maxmemory"));
+    assert!(finish(false).await.unwrap_err().to_string().contains("Raise maxmemory"));
     assert_eq!(town.topology().level, 2);
     finish(true).await.unwrap();
     eventually("the new level", || town.topology().level == FEATURE_LEVEL).await;

@@ -24,18 +24,18 @@ impl Town {
         self.start(number).await;
     }
 
-    pub(super) async fn change(&self, asked: u64, change: Change) -> Result<u64, String> {
+    pub(super) async fn change(&self, asked: u64, change: Change) -> Result<u64, ControlError> {
         let (node, environment) = self.process(asked);
         let asking = environment.spawn(async move { node.change(change).await });
         asking.await.unwrap().map(|reply| reply.server)
     }
 
     /// Does the same as `kvorum cluster join`. Returns the number that the machine's server gets.
-    pub(super) async fn join(&self, asked: u64, number: u64, rebalance: bool) -> Result<u64, String> {
+    pub(super) async fn join(&self, asked: u64, number: u64, rebalance: bool) -> Result<u64, ControlError> {
         let adopt = self.add_server(asked, number, rebalance).await?;
         let server_id = adopt.server_id;
         let (node, environment) = self.process(number);
-        environment.spawn(async move { node.answer(Call::Adopt(adopt)).await }).await.unwrap()?;
+        environment.spawn(async move { node.answer(PeerCall::one_way(adopt)).await }).await.unwrap()?;
         Ok(server_id)
     }
 
@@ -45,7 +45,7 @@ impl Town {
         asked: u64,
         number: u64,
         rebalance: bool,
-    ) -> Result<rpc::AdoptRequest, String> {
+    ) -> Result<rpc::AdoptRequest, ControlError> {
         let described = self.node(number).describe();
         let add = rpc::AddServer {
             server_hex: described.server_hex,
@@ -58,11 +58,16 @@ impl Town {
         Ok(rpc::AdoptRequest { cluster_id: "test".to_owned(), server_id, joins: true, ..Default::default() })
     }
 
-    pub(super) async fn leave(&self, asked: u64, server: u64, fewer_replicas: bool) -> Result<u64, String> {
+    pub(super) async fn leave(
+        &self,
+        asked: u64,
+        server: u64,
+        fewer_replicas: bool,
+    ) -> Result<u64, ControlError> {
         self.change(asked, Change::Leave(rpc::Leave { server, fewer_replicas })).await
     }
 
-    pub(super) async fn remove(&self, asked: u64, server: u64) -> Result<u64, String> {
+    pub(super) async fn remove(&self, asked: u64, server: u64) -> Result<u64, ControlError> {
         self.change(asked, Change::Remove(rpc::Remove { server })).await
     }
 
@@ -159,7 +164,7 @@ async fn a_server_joins_gets_its_share_and_another_leaves() {
     town.all_are_there(0..30).await;
 
     for server in [0, 9] {
-        assert!(town.leave(1, server, false).await.unwrap_err().contains("there is no server"));
+        assert!(town.leave(1, server, false).await.unwrap_err().to_string().contains("there is no server"));
     }
     assert_eq!(town.leave(2, 1, false).await, Ok(0));
     town.settled(&[2, 3, 4], 3).await;
@@ -174,7 +179,7 @@ async fn a_server_joins_gets_its_share_and_another_leaves() {
         town.must_set(key).await;
     }
     town.all_are_there(0..40).await;
-    assert!(town.leave(2, 2, false).await.unwrap_err().contains("every other server has one"));
+    assert!(town.leave(2, 2, false).await.unwrap_err().to_string().contains("every other server has one"));
     assert_eq!(town.leave(2, 2, true).await, Ok(0));
     town.settled(&[3, 4], 2).await;
     town.all_are_there(0..40).await;
@@ -275,10 +280,10 @@ async fn a_server_that_is_gone_for_good_is_removed() {
     town.add_machine(4).await;
     assert_eq!(town.join(1, 4, false).await, Ok(4));
     town.settled(&[1, 2, 3, 4], 3).await;
-    assert!(town.remove(1, 2).await.unwrap_err().contains("is up"));
+    assert!(town.remove(1, 2).await.unwrap_err().to_string().contains("is up"));
     town.kill(2);
     eventually("server 2 is down", || !town.topology().server(ServerId(2)).unwrap().up).await;
-    assert!(town.leave(1, 2, false).await.unwrap_err().contains("is down"));
+    assert!(town.leave(1, 2, false).await.unwrap_err().to_string().contains("is down"));
     assert_eq!(town.remove(1, 2).await, Ok(0));
     town.settled(&[1, 3, 4], 3).await;
     town.all_are_there(0..20).await;
@@ -365,7 +370,7 @@ async fn a_wiped_server_is_another_server() {
     town.must_set(20).await;
     // The meta group elects a leader, too.
     sleep(Duration::from_secs(2)).await;
-    let refused = town.join(other, wiped, true).await.unwrap_err();
+    let refused = town.join(other, wiped, true).await.unwrap_err().to_string();
     assert!(refused.contains("lost its data directory"), "{refused}");
     eventually("the old one is down", || !town.topology().server(ServerId(wiped)).unwrap().up).await;
     assert_eq!(town.remove(other, wiped).await, Ok(0));
@@ -434,7 +439,7 @@ async fn a_shard_over_its_memory_refuses_commands_that_may_grow_it() {
     assert_eq!(run("STRLEN key").await, "5");
     assert_eq!(run("DEL key").await, "1");
     assert_eq!(run("APPEND key 6").await, "1");
-    assert!(limit(-1).await.unwrap_err().contains("maxmemory cannot be -1"));
+    assert!(limit(-1).await.unwrap_err().to_string().contains("maxmemory cannot be -1"));
     limit(0).await.unwrap();
 }
 

@@ -24,7 +24,7 @@ impl Town {
         sleep(Duration::from_secs(3)).await;
     }
 
-    async fn finish(&self) -> Result<u64, String> {
+    async fn finish(&self) -> Result<u64, ControlError> {
         self.change(1, Change::Finish(rpc::FinishUpgrade::default())).await
     }
 
@@ -45,14 +45,14 @@ async fn the_level_rises_only_when_an_operator_finishes_and_all_servers_report_i
     town.restart_with(1, None).await;
     town.restart_with(2, None).await;
     assert!(town.node(1).upgrade_notice().unwrap().ends_with("server 3 has not reported it yet"));
-    assert!(town.finish().await.unwrap_err().contains("server 3 runs version"));
+    assert!(town.finish().await.unwrap_err().to_string().contains("server 3 runs version"));
 
     town.restart_with(3, None).await;
     assert!(town.node(1).upgrade_notice().unwrap().contains("waits to be finished"));
     town.kill(3);
     sleep(Duration::from_secs(3)).await;
     assert!(
-        town.finish().await.unwrap_err().contains("server 3 does not report its version"),
+        town.finish().await.unwrap_err().to_string().contains("server 3 does not report its version"),
         "it may go back"
     );
     town.restart_with(3, Some(BASE_LEVEL)).await;
@@ -81,7 +81,7 @@ async fn a_cluster_of_two_later_versions_rises_to_the_level_of_the_older_one() {
     town.finish().await.unwrap();
     sleep(Duration::from_secs(1)).await;
     assert_eq!(town.levels(&[1, 2, 3]), [2].into());
-    assert!(town.finish().await.unwrap_err().contains("server 3 runs version"));
+    assert!(town.finish().await.unwrap_err().to_string().contains("server 3 runs version"));
 
     town.restart_with(3, None).await;
     town.finish().await.unwrap();
@@ -111,7 +111,7 @@ async fn a_finish_that_loses_a_race_with_a_slot_migration_is_rejected_before_it_
         town.change(leader, Change::Reshard(serde_json::to_vec(&migration).unwrap().into())),
     );
     started.unwrap();
-    assert_eq!(finished.unwrap_err(), MetaRefusal::MigrationInProgress.to_string());
+    assert_eq!(finished.unwrap_err().to_string(), MetaRefusal::MigrationInProgress.to_string());
     assert_eq!(town.topology().level, 2);
 }
 
@@ -138,7 +138,8 @@ async fn a_server_that_missed_the_finish_and_went_back_is_refused_until_it_is_up
     assert_eq!(town.node(3).0.greetings.active_level(), BASE_LEVEL, "it gets no entry");
     assert!(!town.topology().server(ServerId(3)).unwrap().up);
     let greeting = rpc::Greeting::default();
-    let refused = town.node(1).0.greetings.check_version(ServerId(3), Some(&greeting)).unwrap_err();
+    let refused =
+        town.node(1).0.greetings.check_version(ServerId(3), Some(&greeting)).unwrap_err().to_string();
     assert!(
         refused.starts_with("server 3 runs version 0.1.0 (b194e70), which cannot work with version 0."),
         "{refused}"
@@ -152,7 +153,7 @@ async fn a_server_that_missed_the_finish_and_went_back_is_refused_until_it_is_up
 #[tokio::test(start_paused = true)]
 async fn the_first_release_is_refused_at_every_level() {
     let town = Town::of_level_1().await;
-    let refused = town.node(1).0.greetings.check_version(ServerId(2), None).unwrap_err();
+    let refused = town.node(1).0.greetings.check_version(ServerId(2), None).unwrap_err().to_string();
     assert!(refused.contains("0.1.0 (ae6f4dd)") && refused.contains("kvorum migrate"), "{refused}");
     town.node(1)
         .0

@@ -40,7 +40,7 @@ async fn warn_of_standalone(admin: &Admin, peer: &str) {
 pub(super) async fn leave(admin: &Admin, args: &LeaveArgs) -> Result<()> {
     let LeaveArgs { server, id, fewer_replicas } = args;
     match admin.connect(server).await?.leave(ServerId(*id), *fewer_replicas).await {
-        Err(error @ AdminError::Refused { .. })
+        Err(error @ AdminError::Rejected { .. })
             if !fewer_replicas && can_drop_replicas(admin, args).await =>
         {
             bail!(

@@ -1,0 +1,184 @@
+//! The requests of slot migration: typed calls, their handlers, and their encoding.
+//!
+//! All requests share the `Move` RPC and travel as JSON. That encoding is released, and must not change.
+
+use super::{Moves, Progress, ReshardRequest};
+use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
+use crate::shard::Shard;
+use crate::shard::load::Load;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use kvorum_cluster::{MoveState, ShardId, SlotSet, Step};
+use kvorum_proto::admin as rpc;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout of a request to a shard's leader, in addition to its measurement window.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The content of a `MoveRequest`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum MigrationRequest {
+    /// To the target's leader, which returns a [`StepResponse`].
+    Steps { shard: ShardId, steps: Vec<Step> },
+    /// To a leader, which returns the keys, bytes and commands per second of each slot. `with_evictable` asks
+    /// for a fourth number, which Kvorum 0.2 neither sends nor reads.
+    Loads {
+        shard: ShardId,
+        slots: SlotSet,
+        window: Duration,
+        #[serde(default)]
+        with_evictable: bool,
+    },
+    /// To the source's leader, which returns the [`Progress`] of its migrations by ID.
+    Progress { shard: ShardId },
+    /// From an operator. Returns a [`ReshardPlan`](super::ReshardPlan).
+    Reshard(ReshardRequest),
+    /// From an operator. Returns a [`MovesStatus`](super::MovesStatus).
+    Status { cancels: bool },
+}
+
+impl MigrationRequest {
+    pub(crate) fn encode(&self, cluster_id: String, chunk: Bytes) -> rpc::MoveRequest {
+        rpc::MoveRequest { cluster_id, json: to_json(self), piece: chunk }
+    }
+}
+
+/// The target's response to [`MigrationRequest::Steps`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum StepResponse {
+    /// The state of the target's latest migration after the steps.
+    #[serde(rename = "Ok")]
+    Applied(Option<MoveState>),
+    /// The target is out of memory or disk space. Holds its message for the operator.
+    #[serde(rename = "Err")]
+    Full(String),
+}
+
+impl Moves {
+    /// Has the target's leader apply `steps`, which may stage `chunk`.
+    pub(super) async fn send_steps(
+        self: &Arc<Self>,
+        target: ShardId,
+        steps: Vec<Step>,
+        chunk: Bytes,
+    ) -> Result<StepResponse, ControlError> {
+        self.call_leader(target, MigrationRequest::Steps { shard: target, steps }, chunk).await
+    }
+
+    /// Returns the load of each of the slots, in order. Commands are counted for `window`.
+    pub(super) async fn fetch_loads(
+        self: &Arc<Self>,
+        shard: ShardId,
+        slots: SlotSet,
+        window: Duration,
+    ) -> Result<Vec<Load>, ControlError> {
+        let request = MigrationRequest::Loads { shard, slots, window, with_evictable: true };
+        let rows: Vec<Vec<u64>> = self.call_leader(shard, request, Bytes::new()).await?;
+        let evicts = self.views.evicts();
+        let decode = |row: Vec<u64>| {
+            let [keys, bytes, commands, ..] = row[..] else {
+                return Err(Indefinite::invalid_response("incomplete slot load").into());
+            };
+            let evictable = row.get(3).copied().unwrap_or(if evicts { bytes } else { 0 });
+            Ok(Load { slots: 1, keys, bytes, commands, evictable })
+        };
+        rows.into_iter().map(decode).collect()
+    }
+
+    /// Returns the progress of the migrations from `source`, by ID.
+    pub(super) async fn fetch_progress(
+        self: &Arc<Self>,
+        source: ShardId,
+    ) -> Result<BTreeMap<u64, Progress>, ControlError> {
+        self.call_leader(source, MigrationRequest::Progress { shard: source }, Bytes::new()).await
+    }
+
+    /// Calls the leader of a shard, which may be on this server.
+    async fn call_leader<T: DeserializeOwned>(
+        self: &Arc<Self>,
+        shard: ShardId,
+        request: MigrationRequest,
+        chunk: Bytes,
+    ) -> Result<T, ControlError> {
+        let view = self.view()?;
+        let leader = view.topology.shard(shard).and_then(|shard| view.leader(shard));
+        let server = leader.and_then(|leader| view.topology.server(leader.server));
+        let server = server.ok_or(Unavailable::NoShardLeader(shard))?;
+        let timeout = match request {
+            MigrationRequest::Loads { window, .. } => REQUEST_TIMEOUT + window,
+            _ => REQUEST_TIMEOUT,
+        };
+        let request = request.encode(view.topology.cluster_id.clone(), chunk);
+        let reply = if self.local.identity().server_id == Some(server.id) {
+            self.answer(request).await?
+        } else {
+            self.peers.rpc().call(server.id, &server.peer_addr(), request, timeout).await?
+        };
+        serde_json::from_slice(&reply.json).map_err(|error| Indefinite::invalid_response(error).into())
+    }
+
+    /// Answers a server or an operator.
+    pub(crate) fn answer(
+        self: &Arc<Self>,
+        request: rpc::MoveRequest,
+    ) -> BoxFuture<'_, Result<rpc::MoveReply, ControlError>> {
+        Box::pin(async move {
+            let led = |id: ShardId| {
+                let is_own = self.local.cluster_id().as_deref() == Some(&*request.cluster_id);
+                let shard = self.shards.get(id).filter(|shard| is_own && shard.serves());
+                shard.ok_or(Unavailable::NoShardLeader(id))
+            };
+            let json = match serde_json::from_slice(&request.json).map_err(Rejection::malformed)? {
+                MigrationRequest::Steps { shard, steps } => {
+                    to_json(&self.receive(&led(shard)?, steps, request.piece).await?)
+                }
+                MigrationRequest::Loads { shard, slots, window, with_evictable } => {
+                    let rows = measure_loads(&led(shard)?, &slots, window).await;
+                    to_json(&Vec::from_iter(rows.iter().map(|row| &row[..3 + usize::from(with_evictable)])))
+                }
+                MigrationRequest::Progress { shard } => to_json(&self.progress_of(&led(shard)?)?),
+                MigrationRequest::Reshard(request) => to_json(&self.reshard(request).await?),
+                MigrationRequest::Status { cancels } => to_json(&self.status(cancels).await?),
+            };
+            Ok(rpc::MoveReply { json })
+        })
+    }
+}
+
+async fn measure_loads(shard: &Shard, slots: &SlotSet, window: Duration) -> Vec<[u64; 4]> {
+    let before = shard.loads(slots);
+    if window.is_zero() {
+        return before.iter().map(|load| [load.keys, load.bytes, 0, load.evictable]).collect();
+    }
+    tokio::time::sleep(window.min(REQUEST_TIMEOUT)).await;
+    let row = |(before, now): (&Load, Load)| {
+        let rate = now.commands.saturating_sub(before.commands) as f64 / window.as_secs_f64();
+        [now.keys, now.bytes, rate.round() as u64, now.evictable]
+    };
+    before.iter().zip(shard.loads(slots)).map(row).collect()
+}
+
+pub(super) fn to_json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("numbers and strings serialize to JSON").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_released_encoding_is_frozen() {
+        let shard = ShardId(2);
+        let steps = MigrationRequest::Steps { shard, steps: Vec::new() };
+        assert_eq!(to_json(&steps), r#"{"steps":{"shard":2,"steps":[]}}"#);
+        assert_eq!(to_json(&MigrationRequest::Progress { shard }), r#"{"progress":{"shard":2}}"#);
+        assert_eq!(to_json(&MigrationRequest::Status { cancels: true }), r#"{"status":{"cancels":true}}"#);
+        assert_eq!(to_json(&StepResponse::Applied(None)), r#"{"Ok":null}"#);
+        assert_eq!(to_json(&StepResponse::Full("full".to_owned())), r#"{"Err":"full"}"#);
+    }
+}
