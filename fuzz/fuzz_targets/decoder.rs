@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| kvorum::fuzzing::decode(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| kvorum_frontend::fuzzing::decode(bytes));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| drop(kvorum::fuzzing::converse(bytes)));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| drop(kvorum_frontend::fuzzing::converse(bytes)));

@@ -1,6 +1,6 @@
 //! The values of the settings that limit clients, and their forms as text.
 
-use crate::settings::units::{debug_as_display, parse_bytes};
+use crate::units::{debug_as_display, parse_bytes};
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
@@ -17,7 +17,8 @@ pub enum Quota {
 }
 
 impl Quota {
-    pub(crate) fn of(self, maxclients: u64) -> u64 {
+    /// The number of connections that the quota allows out of `maxclients`.
+    pub fn of(self, maxclients: u64) -> u64 {
         match self {
             Quota::None => u64::MAX,
             Quota::Count(count) => count.into(),
@@ -61,11 +62,13 @@ pub struct Networks(Vec<(IpAddr, u8)>);
 
 impl Networks {
     /// The loopback addresses of this machine.
-    pub(crate) fn loopback() -> Networks {
+    /// The loopback addresses of IPv4 and IPv6.
+    pub fn loopback() -> Networks {
         Networks(vec![(IpAddr::from([127, 0, 0, 1]), 32), (IpAddr::V6(Ipv6Addr::LOCALHOST), 128)])
     }
 
-    pub(crate) fn contain(&self, address: IpAddr) -> bool {
+    /// Whether one of the networks contains this address.
+    pub fn contain(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.0.iter().any(|&(network, bits)| match (network, address) {
             (IpAddr::V4(network), IpAddr::V4(address)) => {
@@ -211,7 +214,7 @@ pub enum MemoryLimit {
 
 impl MemoryLimit {
     /// The limit; `None` when there is none.
-    pub(crate) fn bytes(self, usable: impl FnOnce() -> u64) -> Option<u64> {
+    pub fn bytes(self, usable: impl FnOnce() -> u64) -> Option<u64> {
         match self {
             MemoryLimit::Bytes(0) | MemoryLimit::Percent(0) => None,
             MemoryLimit::Bytes(bytes) => Some(bytes),

@@ -36,7 +36,7 @@ impl FromStr for Bytes {
 debug_as_display!(Bytes);
 
 /// A number of bytes: `100`, `64k`, `64kb`, `1gb`, …; kilobytes are 1,000 bytes with a `k` and 1,024 with `kb`.
-pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let factor = match unit.to_ascii_lowercase().as_str() {

@@ -2,9 +2,10 @@
 //!
 //! Contract: it ends within [`HANDSHAKE_TIMEOUT`]. With `tls = optional`, a client that is silent for that long counts as one without TLS.
 
-use crate::settings::{Settings, TlsMode};
+use kvorum_config::{Settings, TlsMode};
 use kvorum_tls::{Acceptor, FileStamps, Stream, begins_handshake};
 use parking_lot::{Mutex, RwLock};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -23,12 +24,13 @@ pub(crate) const NEEDS_TLS: &[u8] =
     b"-DENIED This server requires TLS. Connect with rediss://, ssl=true or redis-cli --tls.\r\n";
 
 /// The server's end of TLS for the clients of all its ports.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ClientTls {
+    settings: Arc<Settings>,
     /// `None` until TLS was on.
     acceptor: RwLock<Option<Acceptor>>,
     /// Held while the settings change or the files are read.
-    pub(crate) loading: Mutex<()>,
+    loading: Mutex<()>,
     /// Handshakes that succeeded.
     pub(crate) handshakes: AtomicU64,
     /// Handshakes that failed, and connections without TLS where it is required.
@@ -37,8 +39,21 @@ pub(crate) struct ClientTls {
 }
 
 impl ClientTls {
-    pub(crate) fn set(&self, acceptor: Acceptor) {
-        *self.acceptor.write() = Some(acceptor);
+    pub(crate) fn new(settings: Arc<Settings>) -> ClientTls {
+        ClientTls {
+            settings,
+            acceptor: RwLock::default(),
+            loading: Mutex::default(),
+            handshakes: AtomicU64::new(0),
+            refusals: AtomicU64::new(0),
+            warned: Mutex::default(),
+        }
+    }
+
+    /// Changes these TLS settings and reloads the files. On an error, nothing has changed.
+    pub(crate) fn reconfigure(&self, values: &[(&str, &[u8])]) -> Result<(), String> {
+        let _exclusive = self.loading.lock();
+        self.settings.change_tls(values, &|acceptor| *self.acceptor.write() = Some(acceptor))
     }
 
     /// The state of the certificate files when they were last loaded.
@@ -48,8 +63,8 @@ impl ClientTls {
 }
 
 /// The stream of an accepted connection, or `None` when it is refused or closed. `refusal` is sent to a client that lacks TLS.
-pub(crate) async fn negotiate(mut tcp: TcpStream, settings: &Settings, refusal: &[u8]) -> Option<Stream> {
-    let (mode, state) = (settings.tls.get(), &settings.client_tls);
+pub(crate) async fn negotiate(mut tcp: TcpStream, state: &ClientTls, refusal: &[u8]) -> Option<Stream> {
+    let mode = state.settings.tls.get();
     if mode == TlsMode::Off {
         return Some(Stream::plain(tcp));
     }

@@ -1,5 +1,16 @@
-//! Monitoring for operators: the HTTP port, and the web console and the metrics behind it.
+//! Monitoring for operators: the HTTP port with its probes and Prometheus metrics, and the web console.
+//!
+//! Contract: it changes nothing in the cluster, and no command waits for it. It reads the node, and the
+//! snapshots of [`ServerStatus`](kvorum_frontend::ServerStatus).
 
-pub(crate) mod console;
-pub(crate) mod http;
-pub(crate) mod metrics;
+mod console;
+mod details;
+mod events;
+mod health;
+mod history;
+mod http;
+mod metrics;
+mod samples;
+
+pub use console::Console;
+pub use http::{HttpServer, serve_http};

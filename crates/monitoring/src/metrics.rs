@@ -6,15 +6,15 @@
 //!
 //! CONFIG RESETSTAT resets the counters of a port; to Prometheus that looks like a restart.
 
-use crate::port::backend::KeyspaceFacts;
-use crate::port::{Port, REDIS_VERSION};
-use crate::stats::PortStats;
-use crate::stats::process;
-use kvorum_node::{Buckets, Metrics};
+use kvorum_config::Config;
+use kvorum_frontend::{
+    MemoryReport, OomCause, PortSnapshot, PortStatus, REDIS_VERSION, ServerSnapshot, ServerStatus,
+    process_start,
+};
+use kvorum_node::{Buckets, Metrics, Node, Shard};
 use prometheus::TextEncoder;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Upper bounds of the buckets for command times, in seconds.
 const COMMAND_BOUNDS_S: [f64; 17] = [
@@ -60,9 +60,32 @@ const GETS: [&str; 7] = ["get", "hget", "hgetall", "hmget", "mget", "getbit", "g
 const SETS: [&str; 11] =
     ["set", "hset", "hmset", "hsetnx", "lset", "mset", "msetnx", "setbit", "setex", "setnx", "setrange"];
 
+/// All metrics of a server, in Prometheus's text format.
+pub(crate) fn render(node: &Node, status: &ServerStatus) -> String {
+    let mut out = Exposition::default();
+    let view = node.view();
+    for (id, data_port) in status.data_ports() {
+        if view.as_ref().is_none_or(|view| !view.topology.has_removed(id)) {
+            let label = id.0.to_string();
+            port(&label, &data_port, &mut out);
+            rejection_metrics(&label, node.shard(id), &data_port, &mut out);
+        }
+    }
+    if let Some(port) = status.sentinel_port() {
+        sentinel(&port, node.events_told(), &mut out);
+    }
+    node.metrics(&mut out);
+    let server = status.snapshot();
+    access(&server, &mut out);
+    backups(node, &status.settings().start, &mut out);
+    memory(&server.memory, &mut out);
+    process(&mut out);
+    out.text()
+}
+
 /// Collects metrics into Prometheus's families, sorted by name.
 #[derive(Default)]
-pub(crate) struct Exposition(BTreeMap<String, MetricFamily>);
+struct Exposition(BTreeMap<String, MetricFamily>);
 
 impl Exposition {
     fn add(
@@ -90,7 +113,7 @@ impl Exposition {
     }
 
     /// The text in Prometheus's format.
-    pub(crate) fn text(self) -> String {
+    fn text(self) -> String {
         let families: Vec<MetricFamily> = self.0.into_values().collect();
         TextEncoder::new().encode_to_string(&families).expect("every family has a name and a metric")
     }
@@ -147,14 +170,14 @@ fn set_gauge(metric: &mut Metric, value: f64) {
 }
 
 /// The metrics of a data port and of the keyspace behind it.
-pub(crate) fn port(shard: &str, port: &Port, keyspace: &KeyspaceFacts, out: &mut Exposition) {
+fn port(shard: &str, port: &PortStatus, out: &mut Exposition) {
     let labels = [("shard", shard)];
-    let stats = &port.stats;
-    let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
-    let counts = stats.since_reset(keyspace.counts);
-    clients(str::to_owned, &labels, port, out);
+    let stats = &port.snapshot();
+    let keyspace = port.keyspace();
+    let counts = keyspace.counts;
+    clients(str::to_owned, &labels, port, stats, out);
     let gauges: [(&'static str, &'static str, f64); 2] = [
-        ("kvorum_slowlog_entries", "Entries of the slow log.", port.slowlog.len() as f64),
+        ("kvorum_slowlog_entries", "Entries of the slow log.", stats.slowlog_entries as f64),
         ("kvorum_memory_used_bytes", "Bytes that the data count for.", keyspace.used_bytes as f64),
     ];
     gauges.into_iter().for_each(|(name, help, value)| out.gauge(name, help, &labels, value));
@@ -162,12 +185,12 @@ pub(crate) fn port(shard: &str, port: &Port, keyspace: &KeyspaceFacts, out: &mut
         (
             "kvorum_unknown_outcomes_total",
             "Commands answered UNKNOWN: nobody knows whether they ran.",
-            get(&stats.unknown_outcomes),
+            stats.unknown_outcomes as f64,
         ),
         (
             "kvorum_failover_holds_total",
             "Times that a client was held for want of a leader.",
-            get(&stats.holds),
+            stats.holds as f64,
         ),
         ("kvorum_keyspace_hits_total", "Reads that found their key.", counts.hits as f64),
         ("kvorum_keyspace_misses_total", "Reads that did not find their key.", counts.misses as f64),
@@ -193,14 +216,19 @@ pub(crate) fn port(shard: &str, port: &Port, keyspace: &KeyspaceFacts, out: &mut
 }
 
 /// The calls of GET and its kind, and those of SET and its kind.
-pub(super) fn gets_and_sets(stats: &PortStats) -> [u64; 2] {
+pub(crate) fn gets_and_sets(stats: &PortSnapshot) -> [u64; 2] {
     [&GETS[..], &SETS].map(|names| {
-        stats.commands().filter(|command| names.contains(&command.name)).map(|command| command.calls).sum()
+        stats
+            .commands
+            .iter()
+            .filter(|command| names.contains(&command.name))
+            .map(|command| command.calls)
+            .sum()
     })
 }
 
-fn commands(shard: &str, stats: &PortStats, out: &mut dyn Metrics) {
-    for command in stats.commands() {
+fn commands(shard: &str, stats: &PortSnapshot, out: &mut dyn Metrics) {
+    for command in &stats.commands {
         let labels = [("shard", shard), ("command", command.name)];
         out.counter("kvorum_commands_total", "Calls of commands.", &labels, command.calls as f64);
         out.counter(
@@ -216,7 +244,7 @@ fn commands(shard: &str, stats: &PortStats, out: &mut dyn Metrics) {
             command.rejected as f64,
         );
     }
-    for (name, latency) in stats.latencies().filter(|(_, latency)| latency.total() > 0) {
+    for (name, latency) in stats.latencies.iter().filter(|(_, latency)| latency.total() > 0) {
         let counts = latency.cumulative(COMMAND_BOUNDS_S.map(|seconds| (seconds * 1e9) as u64));
         out.histogram(
             "kvorum_command_duration_seconds",
@@ -238,9 +266,9 @@ fn commands(shard: &str, stats: &PortStats, out: &mut dyn Metrics) {
 }
 
 /// The metrics of the Sentinel port, with the number of events sent there.
-pub(crate) fn sentinel(port: &Port, events: u64, out: &mut Exposition) {
-    clients(|name| name.replacen("kvorum_", "kvorum_sentinel_", 1), &[], port, out);
-    let subscribers = port.clients.all().iter().filter(|client| client.is_subscriber()).count();
+fn sentinel(port: &PortStatus, events: u64, out: &mut Exposition) {
+    clients(|name| name.replacen("kvorum_", "kvorum_sentinel_", 1), &[], port, &port.snapshot(), out);
+    let subscribers = port.clients().iter().filter(|client| client.is_subscriber).count();
     out.gauge(
         "kvorum_sentinel_subscribers",
         "Clients of the Sentinel port that are told of events.",
@@ -259,16 +287,14 @@ pub(crate) fn sentinel(port: &Port, events: u64, out: &mut Exposition) {
 fn clients(
     named: impl Fn(&str) -> String,
     labels: &[(&'static str, &str)],
-    port: &Port,
+    port: &PortStatus,
+    stats: &PortSnapshot,
     out: &mut Exposition,
 ) {
-    let stats = &port.stats;
-    let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
-    let most = port.settings.maxclients.get();
     for (name, help, value) in [
-        ("kvorum_connected_clients", "Client connections.", port.clients.len() as f64),
-        ("kvorum_max_clients", "Most client connections at a time.", most as f64),
-        ("kvorum_port", "Number of the client port.", f64::from(port.number)),
+        ("kvorum_connected_clients", "Client connections.", port.connections() as f64),
+        ("kvorum_max_clients", "Most client connections at a time.", stats.maxclients as f64),
+        ("kvorum_port", "Number of the client port.", f64::from(port.number())),
     ] {
         out.add((&named(name), help, MetricType::GAUGE), labels, |metric| set_gauge(metric, value));
     }
@@ -279,42 +305,42 @@ fn clients(
         (
             "kvorum_client_connections_opened_total",
             "Client connections accepted.",
-            &stats.connections_received,
+            stats.connections_received,
         ),
-        ("kvorum_client_connections_closed_total", "Client connections ended.", &stats.connections_closed),
-        ("kvorum_commands_processed_total", "Commands run.", &stats.commands_processed),
-        ("kvorum_net_input_bytes_total", "Bytes read from clients.", &stats.input_bytes),
-        ("kvorum_net_output_bytes_total", "Bytes written to clients.", &stats.output_bytes),
-        ("kvorum_net_reads_total", "Reads from sockets of clients.", &stats.reads),
-        ("kvorum_net_writes_total", "Writes to sockets of clients.", &stats.writes),
+        ("kvorum_client_connections_closed_total", "Client connections ended.", stats.connections_closed),
+        ("kvorum_commands_processed_total", "Commands run.", stats.commands_processed),
+        ("kvorum_net_input_bytes_total", "Bytes read from clients.", stats.input_bytes),
+        ("kvorum_net_output_bytes_total", "Bytes written to clients.", stats.output_bytes),
+        ("kvorum_net_reads_total", "Reads from sockets of clients.", stats.reads),
+        ("kvorum_net_writes_total", "Writes to sockets of clients.", stats.writes),
         (
             "kvorum_query_buffer_limit_disconnections_total",
             "Clients disconnected because they sent more than a request may be.",
-            &stats.query_limit_disconnections,
+            stats.query_limit_disconnections,
         ),
         (
             "kvorum_evicted_clients_total",
             "Clients disconnected because the buffers of all of them took too much.",
-            &stats.evicted_clients,
+            stats.evicted_clients,
         ),
         (
             "kvorum_output_buffer_limit_disconnections_total",
             "Clients disconnected because too much waited for them.",
-            &stats.output_limit_disconnections,
+            stats.output_limit_disconnections,
         ),
-        ("kvorum_error_replies_total", "Error replies.", &stats.error_replies),
+        ("kvorum_error_replies_total", "Error replies.", stats.error_replies),
     ] {
-        count(name, help, labels, get(counter));
+        count(name, help, labels, counter as f64);
     }
-    for (refusal, refused) in port.limits.refused() {
-        let labels = [labels, &[("reason", refusal.word())]].concat();
+    for &(reason, refused) in &stats.refused_connections {
+        let labels = [labels, &[("reason", reason)]].concat();
         let name = "kvorum_client_connections_refused_total";
         count(name, "Client connections turned away.", &labels, refused as f64);
     }
     // A counter that begins with the first error would hide that one from `rate`.
     let mut errors: BTreeMap<&str, u64> =
         ERROR_CODES.into_iter().chain(["other"]).map(|code| (code, 0)).collect();
-    for (code, replies) in stats.errors() {
+    for (code, replies) in &stats.errors {
         let known = ERROR_CODES.iter().find(|known| **known == code).copied();
         *errors.entry(known.unwrap_or("other")).or_default() += replies;
     }
@@ -325,8 +351,8 @@ fn clients(
 }
 
 /// Refused logins, commands and handshakes of all ports.
-pub(crate) fn access(settings: &crate::settings::Settings, out: &mut dyn Metrics) {
-    for (reason, count) in crate::acl::Reason::WORDS.into_iter().zip(settings.users.denials.counts()) {
+fn access(server: &ServerSnapshot, out: &mut dyn Metrics) {
+    for &(reason, count) in &server.denials {
         out.counter(
             "kvorum_acl_denied_total",
             "Failed logins, and commands that their user may not run.",
@@ -334,24 +360,18 @@ pub(crate) fn access(settings: &crate::settings::Settings, out: &mut dyn Metrics
             count as f64,
         );
     }
-    let tls = &settings.client_tls;
-    for (outcome, count) in [("accepted", &tls.handshakes), ("refused", &tls.refusals)] {
+    for (outcome, count) in [("accepted", server.tls_handshakes), ("refused", server.tls_refusals)] {
         let help = "Connections of clients whose handshake succeeded, and those refused for a failed or missing one.";
-        out.counter(
-            "kvorum_tls_connections_total",
-            help,
-            &[("outcome", outcome)],
-            count.load(Ordering::Relaxed) as f64,
-        );
+        out.counter("kvorum_tls_connections_total", help, &[("outcome", outcome)], count as f64);
     }
 }
 
 /// The metrics of backups.
-pub(crate) fn backups(node: &kvorum_node::Node, settings: &crate::settings::Settings, out: &mut dyn Metrics) {
+fn backups(node: &Node, config: &Config, out: &mut dyn Metrics) {
     let last_ms = node.view().map_or(0, |view| view.topology.backups.last_ms);
     let help = "The cut of the cluster's last whole backup, in seconds since the Unix epoch; 0 for none.";
     out.gauge("kvorum_backup_timestamp_seconds", help, &[], last_ms as f64 / 1000.0);
-    let interval = settings.start.backup_schedule().map_or(0.0, |schedule| schedule.interval.as_secs_f64());
+    let interval = if config.backup_to.is_empty() { 0.0 } else { config.backup_interval as f64 };
     out.gauge(
         "kvorum_backup_interval_seconds",
         "The interval of this server's schedule of backups; 0 for none.",
@@ -361,7 +381,7 @@ pub(crate) fn backups(node: &kvorum_node::Node, settings: &crate::settings::Sett
 }
 
 /// The metrics of the process.
-pub(crate) fn process(out: &mut dyn Metrics) {
+fn process(out: &mut dyn Metrics) {
     let memory = kvorum_platform::memory::usage();
     out.counter(
         "process_cpu_seconds_total",
@@ -381,7 +401,7 @@ pub(crate) fn process(out: &mut dyn Metrics) {
         (
             "process_start_time_seconds",
             "When the process started, since the Unix epoch.",
-            process::start().as_secs_f64(),
+            process_start().as_secs_f64(),
         ),
     ];
     gauges.into_iter().for_each(|(name, help, value)| out.gauge(name, help, &[], value));
@@ -395,4 +415,44 @@ pub(crate) fn process(out: &mut dyn Metrics) {
         &build,
         1.0,
     );
+}
+
+/// The metrics about the rejections of one port.
+fn rejection_metrics(id: &str, shard: Option<Shard>, port: &PortStatus, out: &mut dyn Metrics) {
+    for cause in OomCause::ALL {
+        out.counter(
+            "kvorum_memory_rejections_total",
+            "Commands rejected for lack of memory.",
+            &[("shard", id), ("cause", cause.name())],
+            port.oom_count(cause) as f64,
+        );
+    }
+    let is_full = shard.is_some_and(|shard| shard.serves_for_sure() && shard.occupancy().is_full)
+        || OomCause::ALL.into_iter().any(|cause| port.has_recent_oom(cause));
+    out.gauge(
+        "kvorum_memory_full",
+        "1 while the replica leads a shard that is out of memory, and for 10 s after it rejected a command for lack of memory.",
+        &[("shard", id)],
+        f64::from(u8::from(is_full)),
+    );
+}
+
+/// The memory use and limits of the server.
+fn memory(report: &MemoryReport, out: &mut dyn Metrics) {
+    for (name, bytes) in report.uses() {
+        out.gauge(
+            "kvorum_server_memory_bytes",
+            "Memory of the server, by use.",
+            &[("use", name)],
+            bytes as f64,
+        );
+    }
+    for (name, bytes) in [("data", report.data_limit), ("shared", report.shared_limit)] {
+        out.gauge(
+                "kvorum_server_memory_limit_bytes",
+                "Limit for the data of all replicas, and the one that clients, tracking, scripts and migrations share; 0 for none.",
+                &[("use", name)],
+                bytes as f64,
+            );
+    }
 }

@@ -4,8 +4,8 @@
 //! server at an address that the cluster knows is left to the cluster, which takes it in for the server that lost its data.
 //! Before it creates a cluster, a server listens for one that knows its address ([`Node::may_found_cluster`]).
 
-use crate::settings::{Bootstrap, Config};
 use futures::future::join_all;
+use kvorum_config::{Bootstrap, Config};
 use kvorum_node::{AdminClient, Description, Node};
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -5,8 +5,8 @@ use crate::detour::Detour;
 use crate::judge::Checker;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kvorum::simulation::ClientPorts;
 use kvorum_cluster::ServerId;
+use kvorum_frontend::simulation::ClientPorts;
 use kvorum_node::{
     ControlError, FollowerReads, Indefinite, Node, NodeConfig, PeerCall, PeerRpc, Platform, ReadMode,
     SnapshotConfig, TimeSource, WalConfig,

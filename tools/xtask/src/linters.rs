@@ -156,7 +156,7 @@ mod tests {
         };
         assert_eq!(linters("examples/new.py"), ["ruff", "mypy"]);
         assert_eq!(linters("tests/compat/new.py"), ["ruff"]);
-        assert_eq!(linters("crates/server/assets/new.js"), ["eslint", "tsc"]);
+        assert_eq!(linters("crates/monitoring/assets/new.js"), ["eslint", "tsc"]);
         assert_eq!(linters(".ci/run"), ["shellcheck"]);
         assert_eq!(linters(".github/workflows/ci.yml"), ["actionlint"]);
         assert!(linters("tests/chaos/five.yml").is_empty());

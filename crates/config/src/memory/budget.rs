@@ -3,10 +3,11 @@
 //! The sizing rule is that data may take three quarters of the memory, less 32 MiB. `docs/internals/memory.md` says
 //! what the rest is for.
 
-use crate::settings::limits::MemoryLimit;
+use crate::limits::MemoryLimit;
 use kvorum_node::{DataLimit, PoolLimits, SnapshotConfig, WalConfig};
 
-pub(crate) const MIB: u64 = 1 << 20;
+/// Bytes in a mebibyte.
+pub const MIB: u64 = 1 << 20;
 
 /// The fixed part of the sizing rule.
 const FIXED_BYTES: u64 = 32 * MIB;
@@ -16,11 +17,13 @@ const UNUSED_ADDRESS_BYTES: u64 = 160 * MIB;
 
 /// The limits of the kernel in bytes; `u64::MAX` for none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct KernelLimits {
-    pub(crate) machine: u64,
-    pub(crate) cgroup: u64,
+pub struct KernelLimits {
+    /// The physical memory.
+    pub machine: u64,
+    /// The limit of the control group.
+    pub cgroup: u64,
     /// `ulimit -v`.
-    pub(crate) address_space: u64,
+    pub address_space: u64,
 }
 
 impl KernelLimits {
@@ -42,17 +45,18 @@ impl KernelLimits {
 
 /// The division of one server's memory, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct MemoryBudget {
+pub struct MemoryBudget {
     /// The memory that is divided.
-    pub(crate) memory: u64,
-    /// See [`KernelLimits::fatal`].
-    pub(crate) fatal: u64,
-    pub(crate) data: DataLimit,
+    pub memory: u64,
+    /// The resident memory at which the process is killed.
+    pub fatal: u64,
+    /// The limit for the data of all replicas.
+    pub data: DataLimit,
 }
 
 impl MemoryBudget {
     /// The budget for a value of `server-memory`; `None` stands for `auto`.
-    pub(crate) fn new(setting: Option<MemoryLimit>, kernel: KernelLimits) -> MemoryBudget {
+    pub fn new(setting: Option<MemoryLimit>, kernel: KernelLimits) -> MemoryBudget {
         let fatal = kernel.fatal();
         let Some(bytes) = setting.unwrap_or(MemoryLimit::Percent(75)).bytes(|| kernel.lowest()) else {
             return MemoryBudget { memory: fatal, fatal, data: u64::MAX.into() };
@@ -67,19 +71,19 @@ impl MemoryBudget {
     }
 
     /// Whether `server-memory` allows less data than the kernel's limit would.
-    pub(crate) fn is_below_kernel_limit(self) -> bool {
+    pub fn is_below_kernel_limit(self) -> bool {
         self.memory < self.fatal - self.fatal / 10
     }
 
     /// The limits of the pool beside this much data. The shared uses borrow what the data leaves.
-    pub(crate) fn pool(self, data_bytes: u64) -> PoolLimits {
+    pub fn pool(self, data_bytes: u64) -> PoolLimits {
         let data_limit = data_in(self.memory);
         let shared = (self.memory / 8).max(self.guaranteed_shared()) + data_limit.saturating_sub(data_bytes);
         PoolLimits { data: data_limit, copies: data_limit / 8, log: self.memory / 16, shared }
     }
 
     /// The part of the shared limit that does not depend on fragmentation.
-    pub(crate) fn guaranteed_shared(self) -> u64 {
+    pub fn guaranteed_shared(self) -> u64 {
         (self.memory / 16).max((self.fatal / 16).min(32 * MIB))
     }
 
@@ -114,26 +118,26 @@ fn data_in(memory: u64) -> u64 {
 }
 
 /// The memory that this much data needs.
-pub(crate) fn memory_for(data_bytes: u64) -> u64 {
+pub fn memory_for(data_bytes: u64) -> u64 {
     data_bytes.saturating_add(FIXED_BYTES).div_ceil(3).saturating_mul(4)
 }
 
 /// The explicit `server-memory` that allows this much data.
-pub(crate) fn setting_for(data_bytes: u64) -> u64 {
+pub fn setting_for(data_bytes: u64) -> u64 {
     data_bytes.saturating_add(data_bytes.div_ceil(3).min(64 * MIB))
 }
 
 /// What the process may allocate of this much memory. A cgroup also counts the binary, stacks, page tables, socket
 /// buffers and dirty page cache.
-pub(crate) fn less_margin(memory: u64) -> u64 {
+pub fn less_margin(memory: u64) -> u64 {
     memory.saturating_sub(16 * MIB + memory / 64)
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
 
-    pub(in crate::memory) fn container(mib: u64) -> KernelLimits {
+    fn container(mib: u64) -> KernelLimits {
         KernelLimits { machine: 1 << 40, cgroup: mib * MIB, address_space: u64::MAX }
     }
 

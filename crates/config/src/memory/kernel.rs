@@ -32,16 +32,17 @@ pub(crate) fn kernel_limits() -> KernelLimits {
 }
 
 /// Memory that the process may use, in bytes: that of the machine, of its control group or of `ulimit -v`, whichever is least.
-pub(crate) fn usable_memory_bytes() -> u64 {
+pub fn usable_memory_bytes() -> u64 {
     kernel_limits().lowest()
 }
 
 /// The kernel's view of this process, in bytes.
 #[derive(Debug, Default)]
-pub(crate) struct KernelMemory {
-    pub(crate) resident: u64,
+pub struct KernelMemory {
+    /// The resident set size.
+    pub resident: u64,
     /// Memory that the process could still take.
-    pub(crate) spare: u64,
+    pub spare: u64,
     cgroup: Option<Cgroup>,
     usage_due: Option<Instant>,
     limits_due: Option<Instant>,
@@ -49,7 +50,7 @@ pub(crate) struct KernelMemory {
 
 impl KernelMemory {
     /// Reads again what may have changed enough to matter.
-    pub(crate) fn refresh(&mut self) {
+    pub fn refresh(&mut self) {
         let now = Instant::now();
         if self.usage_due.is_some_and(|due| now < due) {
             return;

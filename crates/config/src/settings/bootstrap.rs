@@ -1,37 +1,13 @@
 //! The settings with which servers form a cluster by themselves: `seeds`, `bootstrap` and `standalone`.
 
-use super::sources::items;
-use super::{Bootstrap, Config, Value};
+use super::Config;
+use crate::values::Bootstrap;
+use crate::values::spelling::items;
 use kvorum_cluster::{Address, Durability, Mode, is_host};
 use kvorum_node::CreateCluster;
-use std::fmt;
-use std::str::FromStr;
 
 /// Most seeds. A server asks all of them at once.
 const MOST_SEEDS: usize = 100;
-
-/// `bootstrap-durability`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct BootstrapDurability(pub Durability);
-
-impl FromStr for BootstrapDurability {
-    type Err = <Durability as FromStr>::Err;
-    fn from_str(text: &str) -> Result<BootstrapDurability, Self::Err> {
-        text.parse().map(BootstrapDurability)
-    }
-}
-
-impl fmt::Debug for BootstrapDurability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
-impl Value for BootstrapDurability {
-    fn shown(&self) -> Vec<u8> {
-        self.0.to_string().into_bytes()
-    }
-}
 
 impl Config {
     /// The peer addresses in `seeds`, as `host:port`. A loaded configuration has only valid ones.
@@ -46,7 +22,7 @@ impl Config {
     }
 
     /// The cluster that `bootstrap` or `standalone` creates of these servers.
-    pub(crate) fn new_cluster(&self, servers: Vec<String>) -> CreateCluster {
+    pub fn new_cluster(&self, servers: Vec<String>) -> CreateCluster {
         let mode = if self.bootstrap == Bootstrap::Cluster { Mode::Cluster } else { Mode::Standalone };
         let [shards, replicas] =
             [self.bootstrap_shards, self.bootstrap_replicas].map(|set| (set > 0).then_some(set));
@@ -54,7 +30,7 @@ impl Config {
     }
 
     /// Returns the name of the setting that cannot work, with the reason.
-    pub(super) fn check_bootstrap(&self) -> Result<(), (&'static str, String)> {
+    pub(crate) fn check_bootstrap(&self) -> Result<(), (&'static str, String)> {
         if let Some(wrong) = items(&self.seeds).find(|seed| self.seed(seed).is_none()) {
             return Err((
                 "seeds",

@@ -1,12 +1,13 @@
 //! Checks the values of a configuration, each by itself and together. An error begins with the name of the setting.
 
-use super::{Config, ConfigError, HIGHEST_BASE_PORT, ROWS};
+use super::{Config, HIGHEST_BASE_PORT, ROWS};
+use crate::error::ConfigError;
 use kvorum_cluster::{is_host, is_zone};
 use std::net::IpAddr;
 
 impl Config {
     /// Checks each setting, and the settings that depend on each other.
-    pub(super) fn checked(self) -> Result<Config, ConfigError> {
+    pub(crate) fn checked(self) -> Result<Config, ConfigError> {
         let refuse = |key: &str, why: String| Err(ConfigError(format!("{key}: {why}")));
         for row in ROWS {
             if let (Some(range), Some(number)) = (&row.range, (row.number)(&self))

@@ -1,9 +1,10 @@
 //! Settings of the whole cluster as text: in CONFIG, and in a server's file, environment and flags.
 
-use super::live::{out_of_range, parse_number};
-use super::sources::Setting;
-use super::units::parse_bytes;
-use super::{Config, EventClasses};
+use super::Config;
+use super::name::Setting;
+use crate::units::parse_bytes;
+use crate::values::EventClasses;
+use crate::values::live::{out_of_range, parse_number};
 use clap::{Arg, ArgMatches};
 use kvorum_cluster::{ClusterSetting, SETTINGS, Unit};
 use std::collections::BTreeMap;
@@ -13,12 +14,12 @@ use std::collections::BTreeMap;
 pub struct ClusterValues(pub(crate) BTreeMap<String, i64>);
 
 /// Parses a value, or returns Redis's error text.
-pub(super) fn parse(setting: &ClusterSetting, text: &[u8]) -> Result<i64, String> {
+pub fn parse_cluster_value(setting: &ClusterSetting, text: &[u8]) -> Result<i64, String> {
     let words = String::from_utf8_lossy(text);
     let number = match setting.unit {
         Unit::Bytes => i64::try_from(parse_bytes(&words)?).unwrap_or(i64::MAX),
         Unit::Events => words.parse::<EventClasses>()?.0.into(),
-        Unit::Word(options) => super::redis::one_of(options, &words)?.cast_signed() as i64,
+        Unit::Word(options) => crate::values::live::one_of(options, &words)?.cast_signed() as i64,
         Unit::Count => parse_number(text)?,
     };
     let range = &setting.range;
@@ -26,7 +27,7 @@ pub(super) fn parse(setting: &ClusterSetting, text: &[u8]) -> Result<i64, String
 }
 
 /// A value as CONFIG GET shows it.
-pub(crate) fn show(setting: &ClusterSetting, value: i64) -> String {
+pub fn show_cluster_value(setting: &ClusterSetting, value: i64) -> String {
     match setting.unit {
         Unit::Bytes | Unit::Count => value.to_string(),
         Unit::Word(options) => {
@@ -45,7 +46,7 @@ impl ClusterValues {
     /// The values as flags of `kvorum server`.
     pub fn flags(&self) -> impl Iterator<Item = String> {
         let flag = |setting: &ClusterSetting| {
-            Some(format!("--{}={}", setting.name, show(setting, *self.0.get(setting.name)?)))
+            Some(format!("--{}={}", setting.name, show_cluster_value(setting, *self.0.get(setting.name)?)))
         };
         SETTINGS.iter().filter_map(flag)
     }
@@ -86,7 +87,7 @@ impl clap::FromArgMatches for ClusterValues {
 }
 
 /// Gives the flag of a setting its help.
-pub(super) fn described(flag: Arg, setting: &ClusterSetting) -> Arg {
-    flag.help(format!("{} [default: {}]", setting.about, show(setting, setting.default)))
+pub(crate) fn described(flag: Arg, setting: &ClusterSetting) -> Arg {
+    flag.help(format!("{} [default: {}]", setting.about, show_cluster_value(setting, setting.default)))
         .help_heading("Settings of the whole cluster")
 }

@@ -10,56 +10,28 @@
 mod bootstrap;
 mod check;
 pub(crate) mod cluster;
-mod commands;
-pub(crate) mod event_classes;
-mod exposure;
-mod file;
-pub(crate) mod limits;
-mod live;
-mod log_level;
-mod offer;
-pub(crate) mod password;
-mod redis;
-mod reload;
-mod sources;
+pub(crate) mod name;
+pub(crate) mod redis;
+pub(crate) mod reload;
 mod tls;
-mod types;
-pub(crate) mod units;
 
-pub use bootstrap::BootstrapDurability;
-pub use cluster::ClusterValues;
-pub(crate) use commands::{ClusterChanges, Extent, get, rewrite, set};
-pub(crate) use event_classes::EventClasses;
-pub use file::replace as replace_file;
-pub(crate) use live::{Live, Value};
-pub use log_level::LogLevel;
-pub use reload::{LiveSettings, Reloaded};
-pub use sources::{ConfigError, Source, unknown_variable};
-pub(crate) use tls::watch_files;
-pub use tls::{AuthClients, TlsMode};
-pub use types::{
-    Bootstrap, DebugCommand, FollowerReads, HttpPort, LogFormat, OwnBind, PeerAddresses, Percentiles,
-    ReadMode, SentinelPort, ServerMemory,
+use self::cluster::ClusterValues;
+use crate::limits::{MemoryLimit, Networks, OutputLimits, Quota};
+use crate::units::Bytes;
+use crate::values::live::Changeable;
+use crate::values::spelling::{Form, Spelled};
+use crate::values::{
+    AuthClients, Bootstrap, BootstrapDurability, DebugCommand, EventClasses, FollowerReads, HTTP_PORT_OFFSET,
+    HttpPort, Live, LogFormat, LogLevel, OwnBind, PEER_PORT_OFFSET, Password, PeerAddresses, Percentiles,
+    ReadMode, SentinelPort, ServerMemory, TlsMode, Value,
 };
-
-use self::limits::{MemoryLimit, Networks, OutputLimits, Quota};
-use crate::port::admission::Rules;
-use crate::settings::password::Password;
-use crate::settings::units::Bytes;
 use kvorum_cluster::{Address, Durability, NOTIFY_EVENTS, Topology};
 use kvorum_node::{Build, LEADER_CALM, NodeConfig, SnapshotConfig, Timing, WalConfig};
-use live::Changeable;
-use sources::{Form, Spelled};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
-
-/// Peer port of a server = base port + this.
-pub const PEER_PORT_OFFSET: u16 = 98;
-/// HTTP port of a server = base port + this, unless it is set.
-pub const HTTP_PORT_OFFSET: u16 = 99;
 
 /// The limits of numbers, which are compared as `i128`.
 const HIGHEST_BASE_PORT: i128 = (u16::MAX - HTTP_PORT_OFFSET) as i128;
@@ -67,14 +39,14 @@ const I32_MAX: i128 = i32::MAX as i128;
 const U32_MAX: i128 = u32::MAX as i128;
 const I64_MAX: i128 = i64::MAX as i128;
 
-/// One setting, for the code that treats all of them alike.
-struct Row {
+/// A row of the settings table: a setting that each server has its own value for.
+pub struct ServerSetting {
     /// The name of its field, with `_` instead of `-`.
-    field: &'static str,
+    pub(crate) field: &'static str,
     /// Its meaning and its default.
-    help: &'static str,
+    pub(crate) help: &'static str,
     /// The kind of its type.
-    form: Form,
+    pub(crate) form: Form,
     /// Gives it the value of this exact text.
     read: fn(&mut Config, &str) -> Result<(), String>,
     /// Whether two configurations have different values.
@@ -86,30 +58,52 @@ struct Row {
     /// Its value as CONFIG GET shows it.
     shown: fn(&Settings) -> Vec<u8>,
     /// Its functions for CONFIG SET, if that can change it.
-    live: Option<LiveRow>,
+    pub(crate) live: Option<LiveRow>,
 }
 
-impl Row {
+impl ServerSetting {
+    /// All rows of the table.
+    pub fn all() -> &'static [ServerSetting] {
+        ROWS
+    }
+
     /// The setting's name in the file and in CONFIG GET.
-    fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.field.replace('_', "-")
+    }
+
+    /// The current value, as CONFIG GET shows it.
+    pub fn value(&self, settings: &Settings) -> Vec<u8> {
+        (self.shown)(settings)
+    }
+
+    /// Parses a value for CONFIG SET. Returns `None` if the setting is immutable and already has this value.
+    ///
+    /// # Errors
+    /// Redis's error text, if the value is invalid or the setting is immutable.
+    pub fn change(&self, text: &[u8], settings: &Settings) -> Result<Option<SettingChange>, String> {
+        match &self.live {
+            Some(live) => (live.parse)(settings, text, self.range.as_ref()).map(Some),
+            None if text == self.value(settings) => Ok(None),
+            None => Err(redis::IMMUTABLE.to_owned()),
+        }
     }
 }
 
 /// A setting that CONFIG SET can change.
-struct LiveRow {
+pub(crate) struct LiveRow {
     parse: Parse,
     /// Takes over the value of a configuration.
     take: fn(&Settings, &Config),
     /// The value for the configuration file.
-    in_file: fn(&Settings) -> toml_edit::Value,
+    pub(crate) in_file: fn(&Settings) -> toml_edit::Value,
 }
 
 /// Parses a new value of a setting that has this range, or returns Redis's error text.
-type Parse = fn(&Settings, &[u8], Option<&RangeInclusive<i128>>) -> Result<Change, String>;
+type Parse = fn(&Settings, &[u8], Option<&RangeInclusive<i128>>) -> Result<SettingChange, String>;
 
 /// A checked change of a setting.
-type Change = Box<dyn FnOnce(&Settings)>;
+pub type SettingChange = Box<dyn FnOnce(&Settings)>;
 
 /// Makes three things of the list of settings: [`Config`], the values at the start of a server; [`Settings`], the current values; and the rows.
 macro_rules! settings {
@@ -142,43 +136,35 @@ macro_rules! settings {
 
         /// The settings of a running server, shared by its ports.
         #[derive(Debug)]
-        pub(crate) struct Settings {
+        #[allow(rustdoc::broken_intra_doc_links, reason = "`[default: ]` is no link")]
+        pub struct Settings {
             /// The values at the start. Settings without a field of their own below keep them.
-            pub(crate) start: Config,
+            pub start: Config,
             /// The server's configuration file, if it has one.
-            pub(crate) file: Option<PathBuf>,
-            $(pub(crate) $name: Live<$type>,)*
+            pub file: Option<PathBuf>,
+            $($(#[doc = $doc])* pub $name: Live<$type>,)*
             /// `notify-keyspace-events`: the cluster's value, and this server's own while the cluster has none.
-            pub(crate) notify_keyspace_events: Live<EventClasses>,
+            pub notify_keyspace_events: Live<EventClasses>,
             /// The values that clients have given to settings without an effect.
             stored: parking_lot::Mutex<BTreeMap<&'static str, String>>,
-            /// The values for the whole cluster in the configuration that was read last.
-            pub(crate) offered: tokio::sync::watch::Sender<reload::Offered>,
-            pub(crate) users: crate::acl::Users,
-            pub(crate) client_tls: crate::port::tls::ClientTls,
-            /// Why this server's last scheduled backup has failed.
-            pub(crate) backup_failure: tokio::sync::watch::Sender<Option<String>>,
         }
 
         impl Settings {
-            pub(crate) fn new(config: Config, file: Option<PathBuf>) -> Settings {
+            /// The settings of a server that starts with this configuration, which was read from `file`.
+            pub fn new(config: Config, file: Option<PathBuf>) -> Settings {
                 let events = EventClasses::of(config.cluster.0.get(NOTIFY_EVENTS).copied().unwrap_or(0));
                 Settings {
                     $($name: Live::new(config.$name.clone()),)*
                     notify_keyspace_events: Live::new(events),
                     stored: Default::default(),
-                    offered: tokio::sync::watch::Sender::new(reload::Offered::without_users(&config)),
-                    users: Default::default(),
-                    client_tls: Default::default(),
-                    backup_failure: tokio::sync::watch::Sender::new(None),
                     start: config,
                     file,
                 }
             }
         }
 
-        static ROWS: &[Row] = &[
-            $(Row {
+        pub(crate) static ROWS: &[ServerSetting] = &[
+            $(ServerSetting {
                 field: stringify!($start),
                 help: concat!($($start_doc),*),
                 form: <$start_type>::FORM,
@@ -189,7 +175,7 @@ macro_rules! settings {
                 shown: |settings| settings.start.$start.shown(),
                 live: None,
             },)*
-            $(Row {
+            $(ServerSetting {
                 field: stringify!($name),
                 help: concat!($($doc),*),
                 form: <$type>::FORM,
@@ -478,12 +464,12 @@ impl Config {
     }
 
     /// Further host names of the HTTP port.
-    pub(crate) fn http_hosts(&self) -> impl Iterator<Item = String> {
+    pub fn http_hosts(&self) -> impl Iterator<Item = String> {
         self.http_hosts.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned)
     }
 
     /// The permissions of the unix socket; `None` if they are not valid.
-    pub(crate) fn unix_socket_mode(&self) -> Option<u32> {
+    pub fn unix_socket_mode(&self) -> Option<u32> {
         u32::from_str_radix(&self.unixsocketperm, 8).ok().filter(|mode| *mode <= 0o777)
     }
 
@@ -494,7 +480,7 @@ impl Config {
     }
 
     /// Port at which clients of Redis Sentinel reach this server, if it is not the port that the server listens on.
-    pub(crate) fn announced_sentinel_port(&self) -> Option<u16> {
+    pub fn announced_sentinel_port(&self) -> Option<u16> {
         (self.sentinel_announce_port > 0).then_some(self.sentinel_announce_port)
     }
 
@@ -520,18 +506,8 @@ impl Config {
         }
     }
 
-    /// The schedule of backups, if there is one.
-    pub(crate) fn backup_schedule(&self) -> Option<kvorum_backup::Schedule> {
-        (!self.backup_to.is_empty()).then(|| kvorum_backup::Schedule {
-            to: self.backup_to.clone(),
-            interval: Duration::from_secs(self.backup_interval),
-            keep: self.backup_keep,
-            peer: self.local_peer(),
-        })
-    }
-
     /// The configuration of the node, the part of the server that stores and replicates data.
-    pub fn node(&self) -> NodeConfig {
+    pub fn node(&self, build: Build) -> NodeConfig {
         let budget = self.server_memory.budget();
         NodeConfig {
             bind: self.peer().ip().to_string(),
@@ -559,10 +535,9 @@ impl Config {
                 0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1),
                 threads => threads.into(),
             },
-            build: Build::own(crate::COMMIT),
+            build,
             data_memory: budget.data,
             pool_limits: budget.pool(0),
-            heap: crate::stats::process::heap(),
             announced_port: self.announced_port(),
             peer_host: self.peer_host().to_owned(),
             master_name: self.sentinel_master_name.clone(),
@@ -582,14 +557,14 @@ impl Config {
 
 impl Settings {
     /// Takes over the settings of the cluster that connections read with each command.
-    pub(crate) fn follow(&self, topology: &Topology) {
+    pub fn follow(&self, topology: &Topology) {
         if let Some(classes) = topology.settings.get(NOTIFY_EVENTS) {
             self.notify_keyspace_events.set(EventClasses::of(*classes));
         }
     }
 
     /// How long a connection may be idle.
-    pub(crate) fn idle_timeout(&self) -> Option<Duration> {
+    pub fn idle_timeout(&self) -> Option<Duration> {
         match self.timeout.get() {
             0 => None,
             seconds => Some(Duration::from_secs(seconds)),
@@ -597,7 +572,8 @@ impl Settings {
     }
 
     /// How long a script may run before other clients get BUSY.
-    pub(crate) fn busy_after(&self) -> Duration {
+    #[inline]
+    pub fn busy_after(&self) -> Duration {
         match self.busy_reply_threshold.get() {
             0 => Duration::MAX,
             ms => Duration::from_millis(ms),
@@ -605,22 +581,25 @@ impl Settings {
     }
 
     /// How long a client may be held.
-    pub(crate) fn failover_hold(&self) -> Duration {
+    #[inline]
+    pub fn failover_hold(&self) -> Duration {
         Duration::from_millis(self.failover_hold_ms.get())
     }
 
     /// Commands that run for at least this long enter the slow log.
-    pub(crate) fn slowlog_slower_than(&self) -> Option<Duration> {
+    #[inline]
+    pub fn slowlog_slower_than(&self) -> Option<Duration> {
         u64::try_from(self.slowlog_log_slower_than.get()).ok().map(Duration::from_micros)
     }
 
     /// Most entries of a slow log.
-    pub(crate) fn slowlog_max_len(&self) -> usize {
+    pub fn slowlog_max_len(&self) -> usize {
         usize::try_from(self.slowlog_max_len.get()).unwrap_or(usize::MAX)
     }
 
     /// Events that take at least this long are noted for LATENCY.
-    pub(crate) fn latency_threshold(&self) -> Option<Duration> {
+    #[inline]
+    pub fn latency_threshold(&self) -> Option<Duration> {
         match self.latency_monitor_threshold.get() {
             0 => None,
             ms => Some(Duration::from_millis(ms)),
@@ -628,23 +607,16 @@ impl Settings {
     }
 
     /// Commands that run for at least this long concern the slow log or LATENCY.
-    pub(crate) fn slow_after(&self) -> Option<Duration> {
+    #[inline]
+    pub fn slow_after(&self) -> Option<Duration> {
         [self.slowlog_slower_than(), self.latency_threshold()].into_iter().flatten().min()
     }
+}
 
-    /// Limits on connections, in addition to `maxclients`.
-    pub(crate) fn rules(&self) -> Rules {
-        Rules {
-            per_address: self.maxclients_per_address.get(),
-            per_name: self.maxclients_per_name.get(),
-            fair_reserve: self.maxclients_fair_reserve.get(),
-            spares_trusted: true,
-            reserve: self.maxclients_reserve.get(),
-            trusted: self.trusted_addresses.get(),
-            accept_rate: self.accept_rate.get(),
-            accept_rate_per_address: self.accept_rate_per_address.get(),
-        }
-    }
+/// Whether the value of this setting is a password, or the user name beside one.
+pub fn is_secret_setting(name: &[u8]) -> bool {
+    const SECRETS: [&[u8]; 4] = [b"requirepass", b"masterauth", b"masteruser", b"tls-key-file-pass"];
+    SECRETS.iter().any(|secret| name.eq_ignore_ascii_case(secret))
 }
 
 #[cfg(test)]
@@ -668,7 +640,7 @@ mod tests {
                 of_cluster,
                 "| `{}` | {} | {} |",
                 setting.name,
-                cluster::show(setting, setting.default),
+                cluster::show_cluster_value(setting, setting.default),
                 setting.about
             )
             .unwrap();
@@ -679,8 +651,7 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_the_settings() {
-        const BEGIN: &str =
-            "<!-- From the list of settings. UPDATE_DOCS=1 cargo test -p kvorum documentation_lists -->\n\n";
+        const BEGIN: &str = "<!-- From the list of settings. UPDATE_DOCS=1 cargo test -p kvorum-config documentation_lists -->\n\n";
         const END: &str = "\n<!-- End of the settings -->";
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
         let text = std::fs::read_to_string(path).unwrap();

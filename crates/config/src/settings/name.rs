@@ -1,7 +1,8 @@
 //! Finds a setting by a name as people write it, and gives it a value.
 
-use super::spelling::Form;
-use crate::settings::{Config, LogLevel, ROWS, Row, cluster};
+use crate::settings::{Config, ROWS, ServerSetting, cluster};
+use crate::values::LogLevel;
+use crate::values::spelling::Form;
 use kvorum_cluster::{ClusterSetting, SETTINGS, Unit};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -17,22 +18,22 @@ const ALIASES: [(&str, &str); 5] = [
 
 /// A setting of a server, or of the whole cluster.
 #[derive(Clone, Copy)]
-pub(in crate::settings) enum Setting {
-    Own(&'static Row),
+pub(crate) enum Setting {
+    Own(&'static ServerSetting),
     Cluster(&'static ClusterSetting),
 }
 
 /// A name in lower case and with hyphens.
-pub(super) fn normal(name: &str) -> String {
+pub(crate) fn normal(name: &str) -> String {
     name.to_ascii_lowercase().replace('_', "-")
 }
 
 impl Setting {
-    pub(in crate::settings) fn all() -> impl Iterator<Item = Setting> {
+    pub(crate) fn all() -> impl Iterator<Item = Setting> {
         ROWS.iter().map(Setting::Own).chain(SETTINGS.iter().map(Setting::Cluster))
     }
 
-    pub(in crate::settings) fn named(name: &str) -> Option<Setting> {
+    pub(crate) fn named(name: &str) -> Option<Setting> {
         let name = normal(name);
         let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name.as_str(), |(_, name)| name);
         let field = name.replace('-', "_");
@@ -43,21 +44,21 @@ impl Setting {
     }
 
     /// The setting whose name differs from this one by a typing error.
-    pub(super) fn similar_to(name: &str) -> Option<Setting> {
+    pub(crate) fn similar_to(name: &str) -> Option<Setting> {
         let name: String = normal(name).chars().take(64).collect();
         let distances = Setting::all().map(|setting| (strsim::osa_distance(&setting.name(), &name), setting));
         let near = distances.filter(|(distance, _)| *distance <= (name.len() / 4).min(2));
         near.min_by_key(|(distance, _)| *distance).map(|(_, setting)| setting)
     }
 
-    pub(in crate::settings) fn name(self) -> String {
+    pub(crate) fn name(self) -> String {
         match self {
             Setting::Own(row) => row.name(),
             Setting::Cluster(setting) => setting.name.to_owned(),
         }
     }
 
-    pub(super) fn form(self) -> Form {
+    pub(crate) fn form(self) -> Form {
         let of_type = match self {
             Setting::Own(row) => row.form,
             Setting::Cluster(setting) => match setting.unit {
@@ -71,16 +72,16 @@ impl Setting {
     }
 
     /// Gives the setting a value. Returns a warning if the value does not count as it is written.
-    pub(in crate::settings) fn set(
-        self,
-        config: &mut Config,
-        value: &[u8],
-    ) -> Result<Option<String>, String> {
+    pub(crate) fn set(self, config: &mut Config, value: &[u8]) -> Result<Option<String>, String> {
         match (self, std::str::from_utf8(value)) {
-            (Setting::Own(Row { field: "dir", .. }), Err(_)) => config.dir = OsStr::from_bytes(value).into(),
-            (Setting::Own(Row { field: "requirepass", .. }), Err(_)) => config.requirepass = value.into(),
+            (Setting::Own(ServerSetting { field: "dir", .. }), Err(_)) => {
+                config.dir = OsStr::from_bytes(value).into()
+            }
+            (Setting::Own(ServerSetting { field: "requirepass", .. }), Err(_)) => {
+                config.requirepass = value.into()
+            }
             (_, Err(_)) => return Err("the value is not UTF-8".to_owned()),
-            (Setting::Own(Row { field: "log_level", .. }), Ok(text)) => {
+            (Setting::Own(ServerSetting { field: "log_level", .. }), Ok(text)) => {
                 let (level, warning) = LogLevel::at_start(text)?;
                 config.log_level = level;
                 return Ok(warning);
@@ -88,10 +89,10 @@ impl Setting {
             (Setting::Own(row), Ok(text)) => return self.form().read(text, |text| (row.read)(config, text)),
             (Setting::Cluster(setting), Ok(text)) => {
                 return self.form().read(text, |text| {
-                    config
-                        .cluster
-                        .0
-                        .insert(setting.name.to_owned(), cluster::parse(setting, text.as_bytes())?);
+                    config.cluster.0.insert(
+                        setting.name.to_owned(),
+                        cluster::parse_cluster_value(setting, text.as_bytes())?,
+                    );
                     Ok(())
                 });
             }
@@ -101,7 +102,7 @@ impl Setting {
 }
 
 /// Why a name is refused that is no setting.
-pub(super) fn unknown(name: &str) -> String {
+pub(crate) fn unknown(name: &str) -> String {
     let advice = match Setting::similar_to(name) {
         Some(similar) => format!("did you mean `{}`?", similar.name()),
         None if ["mode", "shards", "replicas", "durability"].contains(&normal(name).as_str()) => {

@@ -3,24 +3,42 @@
 //! A setting that follows from the cluster shows a true value, and can only be set to that value. All those on which durability, consistency or
 //! access depend are of this kind, so that no program believes that it has changed one of them.
 
-use super::Change;
-use super::commands::IMMUTABLE;
-use super::live::{out_of_range, parse_flag, parse_number};
-use super::units::parse_bytes;
-use crate::port::PortContext;
+use super::{SettingChange, Settings};
+use crate::units::parse_bytes;
+use crate::values::live::{one_of, out_of_range, parse_flag, parse_number};
 use kvorum_cluster::{Durability, Mode};
 
 /// A setting of Redis.
-pub(super) struct Row {
+pub struct RedisSetting {
     name: &'static str,
     kind: Kind,
 }
 
+/// The properties of a client port and its cluster, from which the values of some settings are derived.
+#[derive(Clone, Copy)]
+pub struct PortProperties<'a> {
+    /// The settings of the server.
+    pub settings: &'a Settings,
+    /// The TCP port.
+    pub number: u16,
+    /// The mode that clients see.
+    pub mode: Mode,
+    /// The number of databases.
+    pub databases: u16,
+    /// `None` while the server belongs to no cluster.
+    pub durability: Option<Durability>,
+    /// The number of replicas of the port's shard.
+    pub replicas: usize,
+}
+
+/// Redis's error text for a setting that CONFIG SET cannot change.
+pub const IMMUTABLE: &str = "can't set immutable config";
+
 enum Kind {
     /// Redis cannot change it at run time either.
-    Fixed(fn(PortContext<'_>) -> String),
+    Fixed(fn(PortProperties<'_>) -> String),
     /// Another value is refused for this reason.
-    Kept(Form, fn(PortContext<'_>) -> String, &'static str),
+    Kept(Form, fn(PortProperties<'_>) -> String, &'static str),
     /// It is `log-level`, in the words of Redis.
     LogLevel,
     /// It has no effect, and this default.
@@ -46,24 +64,24 @@ const LARGE: Form = Form::Number(0, i64::MAX);
 /// Most bytes of a stored value.
 const TEXT_BYTES: usize = 4096;
 
-const fn fixed(name: &'static str, value: fn(PortContext<'_>) -> String) -> Row {
-    Row { name, kind: Kind::Fixed(value) }
+const fn fixed(name: &'static str, value: fn(PortProperties<'_>) -> String) -> RedisSetting {
+    RedisSetting { name, kind: Kind::Fixed(value) }
 }
 
 const fn kept(
     name: &'static str,
     form: Form,
     why: &'static str,
-    value: fn(PortContext<'_>) -> String,
-) -> Row {
-    Row { name, kind: Kind::Kept(form, value, why) }
+    value: fn(PortProperties<'_>) -> String,
+) -> RedisSetting {
+    RedisSetting { name, kind: Kind::Kept(form, value, why) }
 }
 
-const fn store(name: &'static str, form: Form, default: &'static str) -> Row {
-    Row { name, kind: Kind::Stored(form, default) }
+const fn store(name: &'static str, form: Form, default: &'static str) -> RedisSetting {
+    RedisSetting { name, kind: Kind::Stored(form, default) }
 }
 
-const fn flag(name: &'static str, default: bool) -> Row {
+const fn flag(name: &'static str, default: bool) -> RedisSetting {
     store(name, Form::Flag, if default { "yes" } else { "no" })
 }
 
@@ -72,18 +90,16 @@ const MAJORITY: &str = "a write needs a majority of the replicas";
 const PEERS: &str = "TLS between servers follows from cluster-secret-file";
 const STALE: &str = "stale-read-limit-ms says how old the data of a read may be";
 
-pub(super) static ROWS: &[Row] = &[
-    fixed("port", |place| place.port.number.to_string()),
-    fixed("databases", |place| place.databases().to_string()),
+static ROWS: &[RedisSetting] = &[
+    fixed("port", |port| port.number.to_string()),
+    fixed("databases", |port| port.databases.to_string()),
     fixed("daemonize", |_| no()),
     fixed("supervised", |_| no()),
     fixed("enable-module-command", |_| no()),
-    fixed("durability", |place| {
-        durability(place).map_or_else(String::new, |durability| durability.to_string())
-    }),
-    fixed("cluster-enabled", |place| if place.mode() == Mode::Cluster { yes() } else { no() }),
-    kept("tls-port", COUNT, "TLS uses the same ports; see the setting tls", |place| {
-        if place.port.settings.tls.get() == super::TlsMode::Off { 0 } else { place.port.number }.to_string()
+    fixed("durability", |port| port.durability.map_or_else(String::new, |durability| durability.to_string())),
+    fixed("cluster-enabled", |port| if port.mode == Mode::Cluster { yes() } else { no() }),
+    kept("tls-port", COUNT, "TLS uses the same ports; see the setting tls", |port| {
+        if port.settings.tls.get() == crate::values::TlsMode::Off { 0 } else { port.number }.to_string()
     }),
     kept("tls-cluster", Form::Flag, PEERS, has_peer_tls),
     kept("tls-replication", Form::Flag, PEERS, has_peer_tls),
@@ -97,8 +113,8 @@ pub(super) static ROWS: &[Row] = &[
         |_| "resetchannels".to_owned(),
     ),
     kept("appendonly", Form::Flag, DURABILITY, |_| yes()),
-    kept("appendfsync", Form::OneOf(&["everysec", "always", "no"]), DURABILITY, |place| {
-        match durability(place) {
+    kept("appendfsync", Form::OneOf(&["everysec", "always", "no"]), DURABILITY, |port| {
+        match port.durability {
             Some(Durability::QuorumMemory) => "everysec",
             Some(Durability::None) => "no",
             Some(Durability::QuorumFsync) | None => "always",
@@ -107,13 +123,13 @@ pub(super) static ROWS: &[Row] = &[
     }),
     kept("no-appendfsync-on-rewrite", Form::Flag, DURABILITY, |_| no()),
     kept("replica-read-only", Form::Flag, MAJORITY, |_| yes()),
-    kept("min-replicas-to-write", COUNT, MAJORITY, |place| (replicas(place) / 2).to_string()),
+    kept("min-replicas-to-write", COUNT, MAJORITY, |port| (port.replicas / 2).to_string()),
     kept("replica-serve-stale-data", Form::Flag, STALE, |_| no()),
     kept("cluster-allow-reads-when-down", Form::Flag, STALE, |_| no()),
-    kept("cluster-node-timeout", LARGE, "it is election-timeout-max-ms", |place| {
-        place.port.settings.start.election_timeout_max_ms.to_string()
+    kept("cluster-node-timeout", LARGE, "it is election-timeout-max-ms", |port| {
+        port.settings.start.election_timeout_max_ms.to_string()
     }),
-    Row { name: "loglevel", kind: Kind::LogLevel },
+    RedisSetting { name: "loglevel", kind: Kind::LogLevel },
     store("active-defrag-cycle-max", Form::Number(1, 99), "25"),
     store("active-defrag-cycle-min", Form::Number(1, 99), "1"),
     store("active-defrag-ignore-bytes", Form::Bytes, "104857600"),
@@ -195,7 +211,7 @@ const ONE_NAME: [&str; 4] = [
 
 /// The names of the settings without an effect.
 #[cfg(test)]
-pub(super) fn stored() -> impl Iterator<Item = &'static str> {
+pub(crate) fn stored() -> impl Iterator<Item = &'static str> {
     ROWS.iter().filter(|row| matches!(row.kind, Kind::Stored(..))).map(|row| row.name)
 }
 
@@ -207,49 +223,44 @@ fn no() -> String {
     "no".to_owned()
 }
 
-fn has_peer_tls(place: PortContext<'_>) -> String {
-    let config = &place.port.settings.start;
+fn has_peer_tls(port: PortProperties<'_>) -> String {
+    let config = &port.settings.start;
     if config.cluster_secret_file.is_empty() && config.tls_peer_cert_file.is_empty() { no() } else { yes() }
 }
 
-fn durability(place: PortContext<'_>) -> Option<Durability> {
-    place.replica.map(|replica| replica.view().topology.durability)
-}
+impl RedisSetting {
+    /// All of these settings.
+    pub fn all() -> &'static [RedisSetting] {
+        ROWS
+    }
 
-/// Replicas of the shard behind the port.
-fn replicas(place: PortContext<'_>) -> usize {
-    place.replica.map_or(0, |replica| {
-        replica.view().topology.replica(replica.id()).map_or(0, |(shard, _)| shard.replicas.len())
-    })
-}
-
-impl Row {
     /// Its name, and the one that it had in earlier versions of Redis.
-    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+    pub fn names(&self) -> impl Iterator<Item = String> {
         let has_old_name = self.name.contains("replica") && !ONE_NAME.contains(&self.name);
         has_old_name.then(|| self.name.replace("replica", "slave")).into_iter().chain([self.name.to_owned()])
     }
 
     /// Whether CONFIG SET refuses every value.
-    pub(super) fn is_fixed(&self) -> bool {
+    pub fn is_fixed(&self) -> bool {
         matches!(self.kind, Kind::Fixed(_))
     }
 
-    pub(super) fn value(&self, place: PortContext<'_>) -> String {
+    /// The current value, as CONFIG GET shows it.
+    pub fn value(&self, port: PortProperties<'_>) -> String {
         match self.kind {
-            Kind::Fixed(value) | Kind::Kept(_, value, _) => value(place),
-            Kind::LogLevel => place.port.settings.log_level.get().in_redis().to_owned(),
+            Kind::Fixed(value) | Kind::Kept(_, value, _) => value(port),
+            Kind::LogLevel => port.settings.log_level.get().in_redis().to_owned(),
             Kind::Stored(_, default) => {
-                place.port.settings.stored.lock().get(self.name).map_or(default, String::as_str).to_owned()
+                port.settings.stored.lock().get(self.name).map_or(default, String::as_str).to_owned()
             }
         }
     }
 
     /// The change for a new value, if there is any, or Redis's error text.
-    pub(super) fn change(&self, text: &[u8], place: PortContext<'_>) -> Result<Option<Change>, String> {
+    pub fn change(&self, text: &[u8], port: PortProperties<'_>) -> Result<Option<SettingChange>, String> {
         match self.kind {
             Kind::Fixed(_) => Err(IMMUTABLE.to_owned()),
-            Kind::Kept(form, value, _) if form.parse(text)? == value(place) => Ok(None),
+            Kind::Kept(form, value, _) if form.parse(text)? == value(port) => Ok(None),
             Kind::Kept(.., why) => Err(format!("{IMMUTABLE}: {why}")),
             Kind::LogLevel => {
                 let level = Form::OneOf(&["debug", "verbose", "notice", "warning", "nothing"])
@@ -289,10 +300,4 @@ impl Form {
             Form::Text => Ok(words.into_owned()),
         }
     }
-}
-
-/// The place of a word among the options, or Redis's error text.
-pub(super) fn one_of(options: &[&str], word: &str) -> Result<usize, String> {
-    let place = options.iter().position(|option| option.eq_ignore_ascii_case(word));
-    place.ok_or_else(|| format!("argument(s) must be one of the following: {}", options.join(", ")))
 }

@@ -1,67 +1,11 @@
-//! The settings of TLS: checks them together, loads their files, and loads those again when they change.
+//! Validates the TLS settings together, and loads their files.
 
-use super::redis::one_of;
-use super::{Config, ConfigError, ROWS, Settings};
+use super::{Config, ROWS, Settings};
+use crate::error::ConfigError;
+use crate::values::{AuthClients, TlsMode};
 use kvorum_tls::{Acceptor, AcceptorConfig, ClientProof, FileStamps, PeerFiles, PeerTls};
-use std::fmt;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
-use tracing::{info, warn};
-
-/// How often the files are looked at.
-const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Declares a setting that is one of some words.
-macro_rules! words {
-    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal,)* }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum $name {
-            $($(#[$variant_doc])* $variant,)*
-        }
-
-        impl FromStr for $name {
-            type Err = String;
-            fn from_str(text: &str) -> Result<$name, String> {
-                Ok([$($name::$variant),*][one_of(&[$($word),*], text)?])
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str([$($word),*][*self as usize])
-            }
-        }
-    };
-}
-
-words! {
-    /// Whether the ports for clients speak TLS.
-    TlsMode {
-        /// They do not.
-        Off = "off",
-        /// The first byte of a connection decides.
-        Optional = "optional",
-        /// Connections without it are refused.
-        Required = "required",
-    }
-}
-
-words! {
-    /// Whether clients with TLS need a certificate.
-    AuthClients {
-        /// They are not asked for one.
-        No = "no",
-        /// They need one.
-        Yes = "yes",
-        /// One that they show must be valid.
-        Optional = "optional",
-        /// They need one when an authority is set.
-        Auto = "auto",
-    }
-}
 
 impl Config {
     /// The credentials for the peer port, if there are any.
@@ -139,9 +83,12 @@ impl Settings {
         }))
     }
 
-    /// Gives settings of TLS new values, which are valid each by itself, and loads the files. On an error nothing has changed.
-    pub(crate) fn change_tls(&self, values: &[(&str, &[u8])]) -> Result<(), String> {
-        let _alone = self.client_tls.loading.lock();
+    /// Sets TLS settings to values that are individually valid, and loads the files. If TLS is on, `install`
+    /// receives the new acceptor before the values take effect. Calls must not overlap.
+    ///
+    /// # Errors
+    /// When the values contradict each other or a file is unusable. Nothing has changed then.
+    pub fn change_tls(&self, values: &[(&str, &[u8])], install: &dyn Fn(Acceptor)) -> Result<(), String> {
         let (trial, mut changes) = (Settings::new(Config::default(), None), Vec::new());
         for row in ROWS.iter().filter(|row| row.field.starts_with("tls")) {
             let Some(live) = &row.live else { continue };
@@ -151,14 +98,14 @@ impl Settings {
             changes.push((live.parse)(self, &value, None)?);
         }
         if let Some(config) = trial.acceptor_config()? {
-            self.client_tls.set(Acceptor::load(&config).map_err(|error| error.to_string())?);
+            install(Acceptor::load(&config).map_err(|error| error.to_string())?);
         }
         changes.into_iter().for_each(|change| change(self));
         Ok(())
     }
 
     /// Whether only clients with a certificate get in.
-    pub(super) fn needs_client_certificates(&self) -> bool {
+    pub fn needs_client_certificates(&self) -> bool {
         let has_authority =
             || !self.tls_ca_cert_file.get().is_empty() || !self.tls_ca_cert_dir.get().is_empty();
         self.tls.get() == TlsMode::Required
@@ -166,45 +113,8 @@ impl Settings {
             && has_authority()
     }
 
-    fn tls_stamps(&self) -> FileStamps {
+    /// The current state of the TLS files for clients, to detect changes.
+    pub fn tls_stamps(&self) -> FileStamps {
         self.acceptor_config().ok().flatten().map(|config| config.stamps()).unwrap_or_default()
-    }
-}
-
-/// Loads the files of TLS again when they change. While they cannot be used, the old ones stay in force.
-pub(crate) async fn watch_files(settings: Arc<Settings>, peers: Option<Arc<PeerTls>>) {
-    // Operators wait for the log line, so a change before the first check must be reported, too.
-    let mut seen = [
-        settings.client_tls.loaded_stamps(),
-        peers.as_deref().map(PeerTls::initial_stamps).unwrap_or_default(),
-    ];
-    loop {
-        tokio::time::sleep_until(kvorum_node::next_turn(WATCH_INTERVAL)).await;
-        if peers.is_none() && settings.tls.get() == TlsMode::Off {
-            continue;
-        }
-        let (settings, peers) = (Arc::clone(&settings), peers.clone());
-        let look = move || {
-            let reload_peers =
-                || peers.iter().try_for_each(|peers| peers.reload().map_err(|error| error.to_string()));
-            let sides: [(&str, _, &dyn Fn() -> _); 2] = [
-                ("clients", settings.tls_stamps(), &|| settings.change_tls(&[])),
-                ("peers", peers.as_deref().map(PeerTls::stamps).unwrap_or_default(), &reload_peers),
-            ];
-            for ((side, stamps, reload), seen) in sides.into_iter().zip(&mut seen) {
-                let before = std::mem::replace(seen, stamps);
-                match (before != *seen).then(reload) {
-                    Some(Ok(())) => {
-                        info!(side, "the files of TLS have changed, and count for new connections")
-                    }
-                    Some(Err(error)) => {
-                        warn!(side, error, "the files of TLS cannot be used; the old ones stay in force")
-                    }
-                    None => {}
-                }
-            }
-            seen
-        };
-        seen = tokio::task::spawn_blocking(look).await.unwrap_or_default();
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! Contract: a directive is refused when a server without it would be less protected, or would hold other data than its operator believes.
 
-use super::name::{Setting, unknown};
-use super::spelling::flag;
 use super::{ConfigError, Directive, Place};
-use crate::settings::redis;
+use crate::settings::name::{Setting, unknown};
+use crate::settings::redis::RedisSetting;
+use crate::values::spelling::flag;
 
 /// The port of a Redis that has no `port`.
 pub(super) const USUAL_PORT: u16 = 6379;
@@ -103,7 +103,8 @@ pub(super) fn is_of_redis(name: &str) -> bool {
         || IGNORED.contains(&name)
         || name.ends_with("-cpulist")
         || refusal(name, "yes").is_some()
-        || name != "durability" && redis::ROWS.iter().flat_map(redis::Row::names).any(|other| other == name)
+        || name != "durability"
+            && RedisSetting::all().iter().flat_map(RedisSetting::names).any(|other| other == name)
         || is_of_family()
 }
 

@@ -1,7 +1,7 @@
 //! Settings in the environment: `KVORUM_BASE_PORT` for `base-port`.
 
-use super::name::Setting;
 use super::{Directive, Env, Place};
+use crate::settings::name::Setting;
 
 /// Variables that the program reads, and that are no settings.
 const OTHER_VARIABLES: [&str; 7] =

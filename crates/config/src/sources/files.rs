@@ -15,14 +15,14 @@ const INCLUDED_FILES: usize = 100;
 
 /// The format of a configuration file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::settings) enum Format {
+pub(super) enum Format {
     Toml,
     Redis,
 }
 
 impl Format {
     /// Only a name that ends with `.toml` decides. Otherwise the first setting does: in TOML, it has a `=`.
-    pub(in crate::settings) fn of(path: &Path, text: &[u8]) -> Format {
+    pub(super) fn of(path: &Path, text: &[u8]) -> Format {
         let text = String::from_utf8_lossy(text);
         let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
         let is_redis = match lines.find(|line| !line.is_empty() && !line.starts_with('#')) {

@@ -2,10 +2,10 @@
 //!
 //! clap cannot know how many words such a flag has, so [`Source::normalize`] first makes one argument of each.
 
-use super::name::{Setting, normal};
-use super::spelling::{Form, flag};
 use super::{Directive, Place, directives};
+use crate::settings::name::{Setting, normal};
 use crate::settings::{Config, cluster};
+use crate::values::spelling::{Form, flag};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches};
 use std::ffi::{OsStr, OsString};
@@ -37,7 +37,7 @@ impl Source {
         let mut is_password = false;
         for arg in args {
             let (name, attached) = split(arg.as_bytes().strip_prefix(b"--").unwrap_or_default());
-            let is_secret = name == "pass" || crate::command::is_secret_setting(name.as_bytes());
+            let is_secret = name == "pass" || crate::settings::is_secret_setting(name.as_bytes());
             let hidden = match attached {
                 _ if is_password => arg.len(),
                 Some(value) if is_secret => value.len(),

@@ -6,22 +6,24 @@ mod directives;
 mod environment;
 mod files;
 mod flags;
-mod name;
+mod password_file;
 mod paths;
 mod redis_conf;
-mod spelling;
+pub(crate) mod rewrite;
 #[cfg(test)]
 mod tests;
 mod toml;
 
 pub use environment::unknown_variable;
-pub(super) use files::Format;
+
 pub use flags::Source;
-pub(super) use name::Setting;
-pub(super) use spelling::{Form, Spelled, items};
 
 use self::directives::{Translation, USUAL_PORT};
-use super::{Bootstrap, Config, HTTP_PORT_OFFSET};
+use self::files::Format;
+use crate::error::ConfigError;
+use crate::settings::Config;
+use crate::settings::name::Setting;
+use crate::values::{Bootstrap, HTTP_PORT_OFFSET};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -32,11 +34,6 @@ const STANDALONE_DIR: &str = "kvorum-standalone";
 
 /// A look-up of environment variables.
 type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
-
-/// An error in a configuration. The message names the setting, and the place where it was set.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct ConfigError(pub(super) String);
 
 /// A name and its value, as one source has them.
 #[derive(Clone)]

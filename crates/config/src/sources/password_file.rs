@@ -1,7 +1,8 @@
-//! Guards against a server that is open by mistake: reads the password file, and finds open ports.
+//! Reads the password from `requirepass-file`.
 
-use super::{Config, ConfigError, Password, Settings};
-use kvorum_node::NodeConfig;
+use crate::error::ConfigError;
+use crate::settings::Config;
+use crate::values::Password;
 use std::io::{BufRead, BufReader, Read};
 
 /// Most bytes of a password in a file.
@@ -33,29 +34,5 @@ impl Config {
         }
         self.requirepass = Password::from(line);
         Ok(())
-    }
-}
-
-impl Settings {
-    /// A sentence if clients on other machines get in without a password. None does while the cluster's users are unknown.
-    pub(crate) fn client_exposure(&self) -> Option<String> {
-        let bind = self.start.bind;
-        let is_open = !self.needs_login() && !self.protected_mode.get() && !self.needs_client_certificates();
-        (is_open && !bind.to_canonical().is_loopback())
-            .then(|| format!("clients on {bind} need no password; set requirepass or protected-mode"))
-    }
-
-    /// A sentence for each way in which other machines get in without a password or a secret.
-    pub(crate) fn exposures(&self, node: &NodeConfig) -> Vec<String> {
-        let peer = self.start.peer();
-        let remedy = match &node.peer_tls {
-            _ if peer.ip().to_canonical().is_loopback() => None,
-            Some(tls) if tls.is_required() => None,
-            Some(_) => Some("run `kvorum cluster secure` when all servers have the secret"),
-            None => Some("set cluster-secret-file"),
-        };
-        let peers =
-            remedy.map(|remedy| format!("any machine that reaches {peer} controls the cluster; {remedy}"));
-        self.client_exposure().into_iter().chain(peers).collect()
     }
 }

@@ -1,8 +1,8 @@
 //! The syntax of a redis.conf: a name and its words in each line, with Redis's rules for quotes.
 
 use super::files::{Format, trace_of_copying};
-use super::name::{Setting, normal};
 use super::{ConfigError, Directive, Place};
+use crate::settings::name::{Setting, normal};
 use kvorum_resp::split_words;
 use std::path::Path;
 

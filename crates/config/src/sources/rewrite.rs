@@ -1,6 +1,10 @@
 //! CONFIG REWRITE: writes the current settings to the server's configuration file. Its comments and other settings stay.
 
-use super::sources::{Format, Setting};
+use super::files::Format;
+use crate::settings::cluster::show_cluster_value;
+use crate::settings::name::Setting;
+use crate::settings::{Config, ROWS, Settings};
+use kvorum_cluster::{ClusterSetting, NOTIFY_EVENTS};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -8,7 +12,7 @@ use toml_edit::{DocumentMut, Item, Value};
 
 /// Why a file could not be rewritten.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RewriteError {
+pub enum RewriteError {
     /// The file system failed.
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -17,14 +21,57 @@ pub(super) enum RewriteError {
     Toml(#[from] toml_edit::TomlError),
 }
 
+/// Which settings CONFIG REWRITE writes, among those that CONFIG SET can change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RewriteScope {
+    /// Settings that the file already contains, and settings without their default value.
+    Changed,
+    /// All of them.
+    Everything,
+}
+
+impl Settings {
+    /// Writes the settings that CONFIG SET can change to the file at `path`. `cluster_values` has the current
+    /// cluster-wide settings. Without `with_password`, the file keeps its `requirepass`.
+    ///
+    /// # Errors
+    /// When the file cannot be read, parsed or replaced.
+    pub fn rewrite(
+        &self,
+        path: &Path,
+        scope: RewriteScope,
+        with_password: bool,
+        cluster_values: &[(&ClusterSetting, i64)],
+    ) -> Result<(), RewriteError> {
+        let defaults = Settings::new(Config::default(), None);
+        let mut lines = Vec::new();
+        for row in ROWS.iter().filter(|row| row.field != "requirepass" || with_password) {
+            let Some(live) = &row.live else { continue };
+            let value = (live.in_file)(self);
+            let is_default =
+                scope == RewriteScope::Changed && (live.in_file)(&defaults).to_string() == value.to_string();
+            lines.push(Line { name: row.name(), value, is_default });
+        }
+        for &(setting, value) in cluster_values {
+            // The cluster stores its own settings. Only this one is added, because it is per server at level 1.
+            let is_added = setting.name == NOTIFY_EVENTS
+                && (scope == RewriteScope::Everything || value != setting.default);
+            let text = show_cluster_value(setting, value);
+            let value = text.parse::<i64>().map_or_else(|_| text.into(), Into::into);
+            lines.push(Line { name: setting.name.to_owned(), value, is_default: !is_added });
+        }
+        rewrite(path, lines)
+    }
+}
+
 /// A setting for the file.
-pub(super) struct Line {
+struct Line {
     /// Its name.
-    pub(super) name: String,
+    name: String,
     /// Its value.
-    pub(super) value: Value,
+    value: Value,
     /// Whether this is the default value.
-    pub(super) is_default: bool,
+    is_default: bool,
 }
 
 /// Changes the values in a file's text. Settings with their default value are not added.
@@ -86,21 +133,21 @@ fn means(key: &str, name: &str) -> bool {
 }
 
 /// Rewrites the file as a whole or not at all.
-pub(super) fn rewrite(path: &Path, lines: Vec<Line>) -> Result<(), RewriteError> {
+fn rewrite(path: &Path, lines: Vec<Line>) -> Result<(), RewriteError> {
     let text = fs::read_to_string(path)?;
     let text = match Format::of(path, text.as_bytes()) {
         Format::Toml => rewritten(&text, lines)?,
         Format::Redis => rewritten_redis_conf(&text, lines),
     };
     // Replaces the target of a symbolic link, not the link.
-    Ok(replace(&fs::canonicalize(path)?, text.as_bytes())?)
+    Ok(replace_file(&fs::canonicalize(path)?, text.as_bytes())?)
 }
 
 /// Writes a file as a whole or not at all. An existing one keeps its permissions.
 ///
 /// # Errors
 /// An error of the file system.
-pub fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
+pub fn replace_file(path: &Path, text: &[u8]) -> io::Result<()> {
     let draft = PathBuf::from(format!("{}.rewrite", path.display()));
     let mut file = File::create(&draft)?;
     if let Ok(old) = fs::metadata(path) {

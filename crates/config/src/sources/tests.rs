@@ -1,7 +1,8 @@
 //! Configurations as people write them, from each source.
 
 use super::*;
-use crate::settings::{PeerAddresses, ROWS, ReadMode, TlsMode};
+use crate::settings::ROWS;
+use crate::values::{PeerAddresses, ReadMode, TlsMode};
 use clap::{Args as _, FromArgMatches as _};
 
 fn no_env(_: &str) -> Option<String> {

@@ -1,9 +1,9 @@
 //! The settings of a TOML file, as text.
 
 use super::files::{Format, trace_of_copying};
-use super::name::{Setting, normal, unknown};
-use super::spelling::Form;
 use super::{ConfigError, Directive, Place, directives};
+use crate::settings::name::{Setting, normal, unknown};
+use crate::values::spelling::Form;
 use std::ops::Range;
 use std::path::Path;
 use toml_edit::{Document, Item, Value};

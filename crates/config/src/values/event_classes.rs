@@ -9,15 +9,11 @@ const LETTERS: &[u8] = b"g$lshzxetdKEmn";
 /// `A` stands for these.
 const ALL: u32 = 0x3ff;
 
-pub(crate) fn bit(letter: u8) -> Option<u32> {
-    LETTERS.iter().position(|other| *other == letter).map(|place| 1 << place)
-}
-
 /// The classes of events in the setting's text.
 fn parse(text: &str) -> Result<u32, String> {
     const WRONG: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
     text.bytes().try_fold(0, |classes, letter| {
-        let class = if letter == b'A' { Some(ALL) } else { bit(letter) };
+        let class = if letter == b'A' { Some(ALL) } else { EventClasses::bit(letter) };
         Ok(classes | class.ok_or(WRONG)?)
     })
 }
@@ -35,7 +31,7 @@ fn show(classes: u32) -> String {
 
 /// The value of `notify-keyspace-events`: classes of events.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct EventClasses(pub(crate) u32);
+pub struct EventClasses(pub u32);
 
 impl fmt::Debug for EventClasses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -60,8 +56,14 @@ impl FromStr for EventClasses {
 }
 
 impl EventClasses {
+    /// The bit of the class with this letter.
+    #[inline]
+    pub fn bit(letter: u8) -> Option<u32> {
+        LETTERS.iter().position(|other| *other == letter).map(|index| 1 << index)
+    }
+
     /// The classes in the value of the cluster's setting.
-    pub(crate) fn of(value: i64) -> EventClasses {
+    pub fn of(value: i64) -> EventClasses {
         EventClasses(u32::try_from(value).unwrap_or(0))
     }
 }

@@ -3,16 +3,16 @@
 //! Connections read some settings with each command, so numbers are atomic and need no lock.
 
 use super::EventClasses;
-use crate::settings::limits::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
-use crate::settings::password::{Password, RequirePass};
-use crate::settings::units::{Bytes, parse_bytes};
+use crate::limits::{MemoryLimit, Networks, OutputLimit, OutputLimits, Quota};
+use crate::units::{Bytes, parse_bytes};
+use crate::values::password::{Password, RequirePass};
 use parking_lot::RwLock;
 use std::fmt;
 use std::ops::{Deref, RangeInclusive};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 /// The type of a setting.
-pub(crate) trait Value {
+pub trait Value {
     /// The value as CONFIG GET shows it.
     fn shown(&self) -> Vec<u8>;
 
@@ -28,7 +28,7 @@ pub(crate) trait Value {
 }
 
 /// The type of a setting that CONFIG SET can change.
-pub(crate) trait Changeable: Value + Sized {
+pub trait Changeable: Value + Sized {
     /// Holds the current value.
     type Cell: fmt::Debug;
 
@@ -48,18 +48,20 @@ pub(crate) trait Changeable: Value + Sized {
 
 /// The current value of a setting. It dereferences to its cell, which some types can read faster in part than as a whole.
 #[derive(Debug)]
-pub(crate) struct Live<T: Changeable>(T::Cell);
+pub struct Live<T: Changeable>(T::Cell);
 
 impl<T: Changeable> Live<T> {
     pub(crate) fn new(value: T) -> Live<T> {
         Live(value.cell())
     }
 
-    pub(crate) fn get(&self) -> T {
+    /// The current value.
+    pub fn get(&self) -> T {
         T::load(&self.0)
     }
 
-    pub(crate) fn set(&self, value: T) {
+    /// Replaces the value.
+    pub fn set(&self, value: T) {
         T::store(&self.0, value);
     }
 }
@@ -80,16 +82,16 @@ fn within<N: TryFrom<i128>>(number: i128, range: Option<&RangeInclusive<i128>>) 
 }
 
 /// Redis's error text for a number outside of its range.
-pub(super) fn out_of_range(least: impl fmt::Display, most: impl fmt::Display) -> String {
+pub(crate) fn out_of_range(least: impl fmt::Display, most: impl fmt::Display) -> String {
     format!("argument must be between {least} and {most} inclusive")
 }
 
-pub(super) fn parse_number(text: &[u8]) -> Result<i64, String> {
+pub(crate) fn parse_number(text: &[u8]) -> Result<i64, String> {
     kvorum_keyspace::command::integer(text)
         .map_err(|_| "argument couldn't be parsed into an integer".to_owned())
 }
 
-pub(super) fn parse_flag(text: &[u8]) -> Result<bool, String> {
+pub(crate) fn parse_flag(text: &[u8]) -> Result<bool, String> {
     if text.eq_ignore_ascii_case(b"yes") {
         Ok(true)
     } else if text.eq_ignore_ascii_case(b"no") {
@@ -167,6 +169,7 @@ macro_rules! atomic {
                 <$cell>::new($into(self))
             }
 
+            #[inline]
             fn load(cell: &$cell) -> $type {
                 $from(cell.load(Ordering::Relaxed))
             }
@@ -200,6 +203,7 @@ impl Changeable for bool {
         AtomicBool::new(self)
     }
 
+    #[inline]
     fn load(cell: &AtomicBool) -> bool {
         cell.load(Ordering::Relaxed)
     }
@@ -279,7 +283,7 @@ impl Changeable for Password {
 
 /// `client-output-buffer-limit`. Connections read it in every turn, so the limits of normal clients are kept without a lock.
 #[derive(Debug)]
-pub(crate) struct OutputSettings {
+pub struct OutputSettings {
     all: RwLock<OutputLimits>,
     hard_bytes: AtomicU64,
     soft_bytes: AtomicU64,
@@ -288,12 +292,13 @@ pub(crate) struct OutputSettings {
 
 impl OutputSettings {
     /// The limits of subscribers.
-    pub(crate) fn pubsub(&self) -> OutputLimit {
+    pub fn pubsub(&self) -> OutputLimit {
         self.all.read().pubsub()
     }
 
     /// The limits of all other clients.
-    pub(crate) fn normal(&self) -> OutputLimit {
+    #[inline]
+    pub fn normal(&self) -> OutputLimit {
         OutputLimit {
             hard_bytes: self.hard_bytes.load(Ordering::Relaxed),
             soft_bytes: self.soft_bytes.load(Ordering::Relaxed),
@@ -331,4 +336,10 @@ impl Changeable for OutputLimits {
     fn changed(&self, text: &[u8], _: Option<&RangeInclusive<i128>>) -> Result<OutputLimits, String> {
         self.with(&String::from_utf8_lossy(text))
     }
+}
+
+/// The place of a word among the options, or Redis's error text.
+pub(crate) fn one_of(options: &[&str], word: &str) -> Result<usize, String> {
+    let place = options.iter().position(|option| option.eq_ignore_ascii_case(word));
+    place.ok_or_else(|| format!("argument(s) must be one of the following: {}", options.join(", ")))
 }

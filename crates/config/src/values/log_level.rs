@@ -27,7 +27,7 @@ pub struct LogLevel(String);
 
 impl LogLevel {
     /// The level of a configuration. An unknown word is `info` with a warning, because releases started with it.
-    pub(super) fn at_start(text: &str) -> Result<(LogLevel, Option<String>), String> {
+    pub(crate) fn at_start(text: &str) -> Result<(LogLevel, Option<String>), String> {
         let (known, unknown): (Vec<&str>, Vec<&str>) = parts(text).partition(|part| is_known(part));
         if unknown.is_empty() {
             return Ok((text.parse()?, None));
@@ -54,8 +54,9 @@ impl LogLevel {
             _ => {
                 let parts =
                     parts(&self.0).map(|part| level(part).map_or(part.to_owned(), |level| level.to_string()));
+                let aliases = self::parts(&self.0).flat_map(super::log_targets::aliases);
                 let base = self.base().is_none().then(|| "warn".to_owned());
-                base.into_iter().chain(parts).collect::<Vec<_>>().join(",")
+                base.into_iter().chain(aliases).chain(parts).collect::<Vec<_>>().join(",")
             }
         };
         if directives.contains("openraft") { directives } else { format!("openraft=off,{directives}") }
@@ -67,7 +68,7 @@ impl LogLevel {
     }
 
     /// The nearest value of Redis's `loglevel`.
-    pub(super) fn in_redis(&self) -> &'static str {
+    pub(crate) fn in_redis(&self) -> &'static str {
         let base = self.base().unwrap_or(LevelFilter::WARN);
         let named = OF_REDIS.iter().find(|(name, _)| *name == self.0);
         named.or_else(|| OF_REDIS.iter().find(|(_, level)| *level >= base)).map_or("debug", |(name, _)| name)
@@ -115,7 +116,7 @@ impl fmt::Display for LogLevel {
     }
 }
 
-super::units::debug_as_display!(LogLevel);
+crate::units::debug_as_display!(LogLevel);
 
 /// The process follows the cell, because it owns the log.
 impl Changeable for LogLevel {
@@ -154,6 +155,7 @@ mod tests {
             ("nothing", "off", "nothing", false),
             ("notice, kvorum_raft=debug", "info,kvorum_raft=debug", "notice", false),
             ("kvorum_raft=debug", "warn,kvorum_raft=debug", "warning", false),
+            ("kvorum::acl=debug", "warn,kvorum_frontend::auth=debug,kvorum::acl=debug", "warning", false),
             ("eror", "warn,kvorum=info", "notice", true),
             ("inof,kvorum_raft=debug", "info,kvorum_raft=debug", "notice", true),
         ] {

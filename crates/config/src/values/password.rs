@@ -26,11 +26,6 @@ impl Password {
         &self.0
     }
 
-    /// Tells most passwords apart, and is too short to confirm a guess. Empty for no password.
-    pub(crate) fn mark(&self) -> String {
-        if self.is_empty() { String::new() } else { crate::acl::Hash::of(&self.0).text()[..3].to_owned() }
-    }
-
     /// Whether `given` is the password.
     fn matches(&self, given: &[u8]) -> bool {
         let mut difference = self.0.len() ^ given.len();
@@ -70,7 +65,7 @@ impl FromStr for Password {
 
 /// `requirepass` of a port, which CONFIG SET can change at any time.
 #[derive(Debug, Default)]
-pub(crate) struct RequirePass {
+pub struct RequirePass {
     password: RwLock<Password>,
     /// The same without the lock, because every request of an unauthenticated client needs it.
     is_set: AtomicBool,
@@ -83,12 +78,12 @@ impl RequirePass {
     }
 
     /// Whether clients must give a password.
-    pub(crate) fn is_set(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         self.is_set.load(Ordering::Acquire)
     }
 
     /// Whether `given` is the password, or none is required.
-    pub(crate) fn admits(&self, given: &[u8]) -> bool {
+    pub fn admits(&self, given: &[u8]) -> bool {
         let password = self.password.read();
         password.is_empty() || password.matches(given)
     }

@@ -3,16 +3,16 @@
 //! Contract: the type of a setting parses the exact text first, so a value that it knows never gets another meaning. Only then are other spellings
 //! tried. CONFIG SET does not come here, because it accepts what Redis accepts.
 
-use crate::settings as types;
-use crate::settings::limits::{MemoryLimit, Networks, OutputLimits, Quota};
-use crate::settings::password::Password;
-use crate::settings::units::Bytes;
+use crate::limits::{MemoryLimit, Networks, OutputLimits, Quota};
+use crate::units::Bytes;
+use crate::values as types;
+use crate::values::password::Password;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 /// The kind of a setting's value, which decides about its spellings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::settings) enum Form {
+pub(crate) enum Form {
     Flag,
     Number,
     /// A number of this unit of time, which is given by its symbol.
@@ -32,7 +32,7 @@ pub(in crate::settings) enum Form {
 }
 
 /// A type of settings.
-pub(in crate::settings) trait Spelled {
+pub(crate) trait Spelled {
     const FORM: Form;
 }
 
@@ -69,7 +69,7 @@ const TIME_UNITS: [(&[&str], u64); 6] = [
 
 impl Form {
     /// The form of a setting whose type has this form. Its name tells what the type does not.
-    pub(in crate::settings) fn of_setting(self, name: &str) -> Form {
+    pub(crate) fn of_setting(self, name: &str) -> Form {
         match name {
             "slowlog-log-slower-than" => Form::Time("us"),
             "busy-reply-threshold" | "latency-monitor-threshold" => Form::Time("ms"),
@@ -83,12 +83,12 @@ impl Form {
     }
 
     /// Whether a value may have several words.
-    pub(super) fn has_several_words(self) -> bool {
+    pub(crate) fn has_several_words(self) -> bool {
         matches!(self, Form::List | Form::Address)
     }
 
     /// Passes the text to `take`, and then its other spellings, until one is accepted. Returns a warning if a part of the text has no effect.
-    pub(super) fn read(
+    pub(crate) fn read(
         self,
         text: &str,
         mut take: impl FnMut(&str) -> Result<(), String>,
@@ -173,11 +173,11 @@ fn unquoted(text: &str) -> &str {
 }
 
 /// The items of a list, which commas or blanks separate.
-pub(in crate::settings) fn items(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter: char| letter == ',' || letter.is_whitespace()).filter(|item| !item.is_empty())
 }
 
-pub(super) fn flag(text: &str) -> Option<bool> {
+pub(crate) fn flag(text: &str) -> Option<bool> {
     match text.to_lowercase().as_str() {
         "yes" | "true" | "on" | "1" => Some(true),
         "no" | "false" | "off" | "0" => Some(false),

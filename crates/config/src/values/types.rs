@@ -1,11 +1,11 @@
 //! Types of settings that only the configuration has.
 
 use super::{HTTP_PORT_OFFSET, Value};
+use crate::limits::MemoryLimit;
 use crate::memory::budget::{MemoryBudget, less_margin};
-use crate::settings::limits::MemoryLimit;
-use crate::stats::process::{kernel_limits, usable_memory_bytes};
+use crate::memory::kernel::{kernel_limits, usable_memory_bytes};
 use clap::ValueEnum;
-use kvorum_cluster::{Address, ParseAddressError};
+use kvorum_cluster::{Address, Durability, ParseAddressError};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -96,7 +96,7 @@ impl ServerMemory {
     }
 
     /// How the memory is divided under the kernel's present limits.
-    pub(crate) fn budget(self) -> MemoryBudget {
+    pub fn budget(self) -> MemoryBudget {
         MemoryBudget::new(self.0, kernel_limits())
     }
 }
@@ -222,7 +222,7 @@ pub enum DebugCommand {
 
 impl DebugCommand {
     /// Whether a client may use DEBUG. `is_local` says that it runs on this machine.
-    pub(crate) fn allows(self, is_local: bool) -> bool {
+    pub fn allows(self, is_local: bool) -> bool {
         match self {
             DebugCommand::No => false,
             DebugCommand::Local => is_local,
@@ -343,5 +343,28 @@ impl Value for OwnBind {
 impl Value for SentinelPort {
     fn shown(&self) -> Vec<u8> {
         self.0.unwrap_or(SentinelPort::USUAL).to_string().into_bytes()
+    }
+}
+
+/// `bootstrap-durability`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct BootstrapDurability(pub Durability);
+
+impl FromStr for BootstrapDurability {
+    type Err = <Durability as FromStr>::Err;
+    fn from_str(text: &str) -> Result<BootstrapDurability, Self::Err> {
+        text.parse().map(BootstrapDurability)
+    }
+}
+
+impl fmt::Debug for BootstrapDurability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
+
+impl Value for BootstrapDurability {
+    fn shown(&self) -> Vec<u8> {
+        self.0.to_string().into_bytes()
     }
 }

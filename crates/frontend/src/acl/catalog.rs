@@ -2,9 +2,9 @@
 //!
 //! It follows from the command tables, so a new command has its categories and its keys here without further work.
 
-use kvorum_keyspace::command::ACL_CATEGORIES;
+use kvorum_keyspace::command::{ACL_CATEGORIES, Table};
 use kvorum_keyspace::{Args, Command, Run};
-use std::sync::LazyLock;
+use std::fmt;
 
 /// A command or a subcommand.
 pub(super) struct Entry {
@@ -13,22 +13,64 @@ pub(super) struct Entry {
     pub(super) categories: u32,
 }
 
-/// Sorted by the address of the row.
-static ENTRIES: LazyLock<Vec<Entry>> = LazyLock::new(|| {
-    let bits = |command: &Command| {
-        command.acl_categories().filter_map(|name| category(name.as_bytes())).sum::<u32>()
-    };
-    let tops =
-        [crate::command::table(), crate::sentinel::table()].into_iter().flat_map(|table| table.commands());
-    let rows = tops.flat_map(|&top| {
-        let all = std::iter::once(top).chain(top.shown_subcommands());
-        all.map(move |command| Entry { command, categories: bits(top) | bits(command) })
-    });
-    let mut entries: Vec<Entry> = rows.collect();
-    entries.sort_by_key(|entry| address(entry.command));
-    entries.dedup_by_key(|entry| address(entry.command));
-    entries
-});
+/// All commands and subcommands, with their ACL categories.
+pub(crate) struct Catalog {
+    data_table: &'static Table,
+    /// Sorted by the address of the row.
+    entries: Vec<Entry>,
+}
+
+impl Catalog {
+    pub(crate) fn new(data_table: &'static Table, sentinel_table: &Table) -> Catalog {
+        let bits = |command: &Command| {
+            command.acl_categories().filter_map(|name| category(name.as_bytes())).sum::<u32>()
+        };
+        let mut entries = Vec::new();
+        for &top in data_table.commands().iter().chain(sentinel_table.commands()) {
+            for command in std::iter::once(top).chain(top.shown_subcommands()) {
+                entries.push(Entry { command, categories: bits(top) | bits(command) });
+            }
+        }
+        entries.sort_by_key(|entry| address(entry.command));
+        entries.dedup_by_key(|entry| address(entry.command));
+        Catalog { data_table, entries }
+    }
+
+    pub(super) fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    /// The index of a row among the [`entries`](Self::entries).
+    #[inline]
+    pub(super) fn index(&self, command: &Command) -> Option<usize> {
+        self.entries.binary_search_by_key(&address(command), |entry| address(entry.command)).ok()
+    }
+
+    /// The command or subcommand with this full name, in upper or lower case.
+    pub(crate) fn find(&self, name: &[u8]) -> Option<&'static Command> {
+        let mut commands = self.entries.iter().map(|entry| entry.command).chain([&PSYNC]);
+        commands.find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
+    }
+
+    /// The top-level command of a data port with this name.
+    pub(crate) fn lookup(&self, name: &[u8]) -> Option<&'static Command> {
+        self.data_table.lookup(name)
+    }
+}
+
+impl PartialEq for Catalog {
+    fn eq(&self, other: &Catalog) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Eq for Catalog {}
+
+impl fmt::Debug for Catalog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Catalog({})", self.entries.len())
+    }
+}
 
 /// The command of Redis 7.0 that does not exist here. Rules that were written for Redis name it, without effect.
 static PSYNC: Command = Command::new("psync", -1, Run::Server(&()));
@@ -37,28 +79,9 @@ fn address(command: &Command) -> usize {
     std::ptr::from_ref(command).addr()
 }
 
-pub(super) fn entries() -> &'static [Entry] {
-    &ENTRIES
-}
-
-/// The index of a row among the [`entries`].
-#[inline]
-pub(super) fn index(command: &Command) -> Option<usize> {
-    ENTRIES.binary_search_by_key(&address(command), |entry| address(entry.command)).ok()
-}
-
 /// The bit of a category, in upper or lower case.
 pub(super) fn category(name: &[u8]) -> Option<u32> {
     ACL_CATEGORIES.iter().position(|known| known.as_bytes().eq_ignore_ascii_case(name)).map(|bit| 1 << bit)
-}
-
-/// The command or subcommand with this full name, in upper or lower case.
-pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
-    ENTRIES
-        .iter()
-        .map(|entry| entry.command)
-        .chain([&PSYNC])
-        .find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// The row that a request names. Rights belong to it, also when the request runs as another command, such as SORT as SORT_RO.

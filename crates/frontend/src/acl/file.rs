@@ -1,6 +1,6 @@
 //! `aclfile`: one line for each user, as ACL LIST shows it. Empty lines and lines that begin with `#` are skipped.
 
-use super::{Hash, User, UserMap};
+use super::{Catalog, Hash, User, UserMap};
 use kvorum_cluster::USERS_BYTES;
 use std::io::Read;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub(crate) struct AclFile {
 
 impl AclFile {
     /// Reads a file. The error names its line, and quotes no password.
-    pub(crate) fn read(path: &str) -> Result<AclFile, String> {
+    pub(crate) fn read(catalog: &'static Catalog, path: &str) -> Result<AclFile, String> {
         let mut text = Vec::new();
         let read = std::fs::File::open(path)
             .and_then(|file| file.take(FILE_BYTES as u64 + 1).read_to_end(&mut text));
@@ -33,9 +33,9 @@ impl AclFile {
                 [b"user", name, ..] if users.contains_key(name) => {
                     Err(format!("Duplicate user '{}' found", name.escape_ascii()))
                 }
-                [b"user", name, ref rules @ ..] => {
-                    User::new(name).with_rules(rules, 0).map_err(|error| without_passwords(error.text()))
-                }
+                [b"user", name, ref rules @ ..] => User::new(catalog, name)
+                    .with_rules(rules, 0)
+                    .map_err(|error| without_passwords(error.text())),
                 _ => Err("should start with user keyword followed by the username".to_owned()),
             };
             let user = user.map_err(|why| format!("{path}:{number}: {why}"))?;

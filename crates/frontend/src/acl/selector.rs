@@ -1,6 +1,6 @@
 //! A selector: commands, with the keys and channels that they may use. A user has one, and may have more in parentheses.
 
-use super::catalog;
+use super::catalog::{self, Catalog};
 use kvorum_keyspace::command::{ACL_CATEGORIES, Begin, Find, KeySpec};
 use kvorum_keyspace::{Args, Command, Flags, glob};
 
@@ -26,8 +26,9 @@ pub(crate) enum Denial {
     Sort(&'static str),
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Selector {
+    pub(super) catalog: &'static Catalog,
     /// Whether the rules on commands begin with `+@all` or with `-@all`.
     begins_with_all: bool,
     /// The rules on commands in their order, in lower case. A later one wins.
@@ -87,6 +88,19 @@ pub(super) fn has_blank(text: &[u8]) -> bool {
 }
 
 impl Selector {
+    /// A selector without permissions.
+    pub(super) fn new(catalog: &'static Catalog) -> Selector {
+        Selector {
+            catalog,
+            begins_with_all: false,
+            commands: Vec::new(),
+            allowed: Vec::new(),
+            first_arguments: Vec::new(),
+            keys: Patterns::default(),
+            channels: Patterns::default(),
+        }
+    }
+
     /// Applies a rule, or returns Redis's error text. [`settle`](Self::settle) must follow the last one.
     pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), &'static str> {
         match (rule.to_ascii_lowercase().as_slice(), rule) {
@@ -110,7 +124,7 @@ impl Selector {
             (_, [b'&', ..]) if self.channels.is_all => return Err(AFTER_ALL_CHANNELS),
             (_, [b'&', pattern @ ..]) => self.channels.add(pattern, READ | WRITE)?,
             ([sign @ (b'+' | b'-'), name @ ..], _) => {
-                let (allows, target) = (*sign == b'+', Target::parse(name, *sign == b'+')?);
+                let (allows, target) = (*sign == b'+', Target::parse(self.catalog, name, *sign == b'+')?);
                 self.commands.retain(|(_, earlier)| !target.replaces(earlier));
                 self.commands.push((allows, target));
             }
@@ -121,7 +135,7 @@ impl Selector {
 
     /// Works out the verdict for each command.
     pub(super) fn settle(&mut self) {
-        let entries = catalog::entries();
+        let entries = self.catalog.entries();
         (self.allowed, self.first_arguments) = (vec![self.begins_with_all; entries.len()], Vec::new());
         for (allows, target) in &self.commands {
             if let Target::FirstArgument(name, argument) = target {
@@ -170,7 +184,7 @@ impl Selector {
         let by_argument = |(name, argument): &(&str, Vec<u8>)| {
             *name == command.name && args.get(1).is_some_and(|first| first.eq_ignore_ascii_case(argument))
         };
-        let is_allowed = catalog::index(command).is_some_and(|index| self.allowed[index])
+        let is_allowed = self.catalog.index(command).is_some_and(|index| self.allowed[index])
             || command.flags.has(Flags::NO_AUTH)
             || self.first_arguments.iter().any(by_argument);
         if !is_allowed {
@@ -242,15 +256,15 @@ impl Selector {
 }
 
 impl Target {
-    fn parse(name: &[u8], allows: bool) -> Result<Target, &'static str> {
+    fn parse(catalog: &Catalog, name: &[u8], allows: bool) -> Result<Target, &'static str> {
         if let Some(category) = name.strip_prefix(b"@") {
             return catalog::category(category).map(Target::Category).ok_or(UNKNOWN_NAME);
         }
-        if let Some(command) = catalog::find(name) {
+        if let Some(command) = catalog.find(name) {
             return Ok(Target::Command(command.name));
         }
         let bar = name.iter().rposition(|byte| *byte == b'|').filter(|_| allows).ok_or(UNKNOWN_NAME)?;
-        match (catalog::find(&name[..bar]).ok_or(UNKNOWN_NAME)?, &name[bar + 1..]) {
+        match (catalog.find(&name[..bar]).ok_or(UNKNOWN_NAME)?, &name[bar + 1..]) {
             (command, _) if command.name.contains('|') => Err(FIRST_ARGUMENT),
             (_, argument) if argument.is_empty() || has_blank(argument) => Err(SYNTAX),
             (command, _) if !command.shown_subcommands().is_empty() => Err(UNKNOWN_NAME),

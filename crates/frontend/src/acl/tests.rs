@@ -2,17 +2,16 @@
 
 use super::file::AclFile;
 use super::*;
-use crate::testing::port;
+use crate::serve::COMMANDS;
 use kvorum_keyspace::Flags;
 use proptest::prelude::*;
-use std::time::Duration;
 
-fn split(line: &str) -> Vec<&[u8]> {
+pub(crate) fn split(line: &str) -> Vec<&[u8]> {
     line.split(' ').map(str::as_bytes).collect()
 }
 
-fn user(rules: &str) -> User {
-    User::new(b"ann").with_rules(&split(rules), 1).unwrap()
+pub(crate) fn user(rules: &str) -> User {
+    User::new(&COMMANDS.acl, b"ann").with_rules(&split(rules), 1).unwrap()
 }
 
 fn check(user: &User, line: &str) -> Result<(), Denial> {
@@ -23,7 +22,7 @@ fn check(user: &User, line: &str) -> Result<(), Denial> {
 #[test]
 fn every_command_of_every_port_needs_a_right() {
     let (nothing, no_keys) = (user("on allkeys allchannels"), user("on +@all"));
-    for entry in catalog::entries() {
+    for entry in COMMANDS.acl.entries() {
         let (command, name) = (entry.command, entry.command.name);
         assert_eq!(nothing.check(command, &[b"x"]).is_ok(), command.flags.has(Flags::NO_AUTH), "{name}");
         assert_eq!(user(&format!("+{name}")).check(command, &[b"x"]), Ok(()), "{name}");
@@ -41,7 +40,10 @@ fn every_command_of_every_port_needs_a_right() {
             assert!(forms.iter().any(|line| no_keys.check(command, &split(line)).is_err()), "{name}");
         }
     }
-    assert_eq!(catalog::entries().iter().filter(|entry| entry.command.flags.has(Flags::NO_AUTH)).count(), 4);
+    assert_eq!(
+        COMMANDS.acl.entries().iter().filter(|entry| entry.command.flags.has(Flags::NO_AUTH)).count(),
+        4
+    );
 }
 
 #[test]
@@ -61,7 +63,7 @@ fn no_option_reaches_a_key_that_the_user_may_not_use() {
 fn rules_of_a_later_version_never_give_more() {
     let stored = |rules: &str| {
         let rules = rules.split(' ').map(str::to_owned).collect();
-        User::from_stored("ann", &kvorum_cluster::StoredUser { rules, credentials_ms: 0 })
+        User::from_stored(&COMMANDS.acl, "ann", &kvorum_cluster::StoredUser { rules, credentials_ms: 0 })
     };
     assert_eq!(check(&stored("on ~* +@all -later +@later"), "GET a"), Ok(()));
     for rules in ["on ~* +@all -@later", "on ~* +@all databases=1"] {
@@ -80,11 +82,11 @@ proptest! {
         )
     ) {
         let rules: Vec<&[u8]> = rules.iter().map(String::as_bytes).collect();
-        let Ok(user) = User::new("änn".as_bytes()).with_rules(&rules, 0) else { return Ok(()) };
-        prop_assert_eq!(&User::from_stored(&to_text(&user.name), &user.stored()), &user);
+        let Ok(user) = User::new(&COMMANDS.acl, "änn".as_bytes()).with_rules(&rules, 0) else { return Ok(()) };
+        prop_assert_eq!(&User::from_stored(&COMMANDS.acl, &to_text(&user.name), &user.stored()), &user);
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, user.line()).unwrap();
-        prop_assert_eq!(&*AclFile::read(file.path().to_str().unwrap()).unwrap().users[&user.name], &user);
+        prop_assert_eq!(&*AclFile::read(&COMMANDS.acl, file.path().to_str().unwrap()).unwrap().users[&user.name], &user);
     }
 }
 
@@ -94,71 +96,13 @@ fn a_file_is_read_as_people_write_it_and_its_errors_quote_no_password() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, text).unwrap();
         let path = file.path().to_str().unwrap();
-        AclFile::read(path).map(|file| file.users.len()).map_err(|why| why.replace(path, ""))
+        AclFile::read(&COMMANDS.acl, path).map(|file| file.users.len()).map_err(|why| why.replace(path, ""))
     };
     assert_eq!(read("\u{feff}# users\r\n\r\n  user  a\ton >x (~a +get)\r\nuser b"), Ok(2));
     assert_eq!(read("user a\nuser a").unwrap_err(), ":2: Duplicate user 'a' found");
     assert_eq!(read("user a +nope").unwrap_err(), ":1: +nope: Unknown command or category name in ACL");
     assert_eq!(read("user a secret").unwrap_err(), ":1: Syntax error");
     assert!(read("a on").unwrap_err().starts_with(":1: should start with user"));
-}
-
-#[test]
-fn a_login_by_an_old_password_ends_when_it_came_after_the_change() {
-    let (port, address) = (port(), "127.0.0.1:1".parse().unwrap());
-    let settings = &port.settings;
-    let follow = |rules: &str, credentials_ms| {
-        let stored = kvorum_cluster::StoredUser { credentials_ms, ..user(rules).stored() };
-        assert!(
-            settings
-                .users
-                .follow(&[("ann".to_owned(), stored.clone()), ("default".to_owned(), stored)].into())
-        );
-        port.clients.all().iter().for_each(|client| login::review(settings, client));
-    };
-    let [open, ann] = [(); 2].map(|()| port.clients.enter(address, address, 0));
-    assert!(login::begin(settings, &open));
-    follow("on >old +@all", u64::MAX);
-    assert!(login::log_in(settings, &ann, b"ann", Some(b"old")));
-    follow("on >new +@all", u64::MAX);
-    assert!(!open.is_killed() && !ann.is_killed());
-    follow("on >old >new +@all", 1);
-    assert!(open.is_killed() && !ann.is_killed());
-    follow("on >new +@all", 2);
-    assert!(ann.is_killed());
-}
-
-#[tokio::test(start_paused = true)]
-async fn failed_logins_of_an_address_get_slower_and_are_forgotten() {
-    let port = port();
-    let fail = |last: u8| {
-        login::fail(&port.settings, (b"ann", b"AUTH"), [192, 0, 2, last].into(), String::new()).as_millis()
-    };
-    let pauses: Vec<_> = (0..30).map(|_| fail(1)).collect();
-    assert_eq!((&pauses[3..7], pauses[29], fail(2)), (&[0, 0, 50, 100][..], 1000, 0));
-    tokio::time::advance(Duration::from_secs(60)).await;
-    assert_eq!(fail(1), 0);
-}
-
-#[tokio::test]
-async fn a_change_ends_when_the_deletion_of_its_author_came_first() {
-    let port = port();
-    let ann = user("on nopass +@all").stored();
-    port.settings.users.follow(&[("ann".to_owned(), ann.clone())].into());
-    let address = "127.0.0.1:1".parse().unwrap();
-    let client = port.clients.enter(address, address, 0);
-    assert!(login::log_in(&port.settings, &client, b"ann", None));
-    let settings = Arc::clone(&port.settings);
-    let store: change::UserStore = Box::new(move |changes| {
-        assert_eq!(changes["ann"].from.as_ref(), Some(&ann), "the entry depends on its author");
-        settings.users.follow(&StoredUsers::new());
-        Box::pin(async { Err(kvorum_node::UsersError::Outdated) })
-    });
-    let args = split("ACL SETUSER bob");
-    let author = Author::new(&client, catalog::find(b"acl|setuser").unwrap(), &args);
-    let edit = |users: &mut UserMap, _| Ok(users.insert(b"bob".to_vec(), Arc::new(User::new(b"bob"))));
-    let error = change::change(&port.settings, &store, Some(&author), edit).await.unwrap_err();
-    assert!(error.text().starts_with(b"NOPERM"));
 }
 
 #[test]
@@ -171,7 +115,7 @@ fn a_label_query_reads_only_the_keys_of_selectors_that_allow_it() {
 #[test]
 fn wait_and_waitaof_have_the_categories_of_redis_7_4() {
     for name in ["wait", "waitaof"] {
-        let categories: Vec<_> = catalog::find(name.as_bytes()).unwrap().acl_categories().collect();
+        let categories: Vec<_> = COMMANDS.acl.find(name.as_bytes()).unwrap().acl_categories().collect();
         assert_eq!(categories, ["slow", "blocking", "connection"], "{name}");
     }
 }

@@ -1,5 +1,6 @@
 //! A user: its passwords and its selectors, made from the rules of ACL SETUSER.
 
+use super::Catalog;
 use super::selector::{Denial, SYNTAX, Selector, UNKNOWN_NAME, has_blank};
 use kvorum_cluster::StoredUser;
 use kvorum_keyspace::{Args, Command, Error, Readable, Sink};
@@ -8,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// The user of every new connection.
-pub(crate) const DEFAULT: &[u8] = b"default";
+pub const DEFAULT: &[u8] = b"default";
 
 /// Most bytes of a user's name, and of its rules.
 const NAME_BYTES: usize = 256;
@@ -61,7 +62,7 @@ pub(crate) struct User {
     pub(crate) name: Vec<u8>,
     credentials: Credentials,
     /// See [`StoredUser::credentials_ms`].
-    pub(super) credentials_ms: u64,
+    pub(crate) credentials_ms: u64,
     /// The flag about the payloads of RESTORE. It has no effect, because all payloads are checked.
     sanitize: Option<&'static str>,
     /// At least one.
@@ -77,8 +78,8 @@ struct Credentials {
 
 impl User {
     /// A user who is off and may do nothing.
-    pub(crate) fn new(name: &[u8]) -> User {
-        let mut selector = Selector::default();
+    pub(crate) fn new(catalog: &'static Catalog, name: &[u8]) -> User {
+        let mut selector = Selector::new(catalog);
         selector.settle();
         User {
             name: name.to_vec(),
@@ -90,8 +91,8 @@ impl User {
     }
 
     /// The user `default` as `requirepass` makes it.
-    pub(super) fn default_with(password: &[u8]) -> User {
-        let mut user = User::new(DEFAULT).with_password(password, 0);
+    pub(crate) fn default_with(catalog: &'static Catalog, password: &[u8]) -> User {
+        let mut user = User::new(catalog, DEFAULT).with_password(password, 0);
         user.credentials.is_on = true;
         for rule in ["~*", "&*", "+@all"] {
             user.selectors[0].apply(rule.as_bytes()).expect("these rules are valid");
@@ -136,7 +137,7 @@ impl User {
     }
 
     /// This user as the successor of another one with its name.
-    pub(super) fn after(self, old: &User, now_ms: u64) -> User {
+    pub(crate) fn after(self, old: &User, now_ms: u64) -> User {
         User {
             credentials_ms: if self.credentials == old.credentials { old.credentials_ms } else { now_ms },
             ..self
@@ -145,13 +146,18 @@ impl User {
 
     /// The user that the cluster has stored. Rules about commands that this version does not know have nothing to decide. Any other rule that
     /// it cannot read leaves a user who may do nothing.
-    pub(crate) fn from_stored(name: &str, stored: &StoredUser) -> User {
-        let mut user = User::new(&to_bytes(name));
+    pub(crate) fn from_stored(catalog: &'static Catalog, name: &str, stored: &StoredUser) -> User {
+        let mut user = User::new(catalog, &to_bytes(name));
         if stored.rules.iter().any(|rule| user.apply(&to_bytes(rule), true).is_err()) {
-            user = User::new(&user.name);
+            user = User::new(catalog, &user.name);
         }
         user.selectors.iter_mut().for_each(Selector::settle);
         User { credentials_ms: stored.credentials_ms, ..user }
+    }
+
+    /// The commands that its rules refer to.
+    pub(crate) fn catalog(&self) -> &'static Catalog {
+        self.selectors[0].catalog
     }
 
     pub(crate) fn stored(&self) -> StoredUser {
@@ -166,6 +172,7 @@ impl User {
             Err(UNKNOWN_NAME) if skips_unknown && !rule.starts_with(b"-@") => Ok(()),
             outcome => outcome,
         };
+        let catalog = self.catalog();
         let credentials = &mut self.credentials;
         match (rule.to_ascii_lowercase().as_slice(), rule) {
             (b"", _) => {}
@@ -178,14 +185,16 @@ impl User {
             (b"sanitize-payload", _) => self.sanitize = Some("sanitize-payload"),
             (b"skip-sanitize-payload", _) => self.sanitize = Some("skip-sanitize-payload"),
             (b"clearselectors", _) => self.selectors.truncate(1),
-            (b"reset", _) => *self = User { sanitize: Some("sanitize-payload"), ..User::new(&self.name) },
+            (b"reset", _) => {
+                *self = User { sanitize: Some("sanitize-payload"), ..User::new(catalog, &self.name) }
+            }
             (_, [b'>', password @ ..]) => credentials.add(Hash::of(password)),
             (_, [b'#', digits @ ..]) => credentials.add(Hash::parse(digits)?),
             (_, [b'<', password @ ..]) => credentials.remove(Hash::of(password))?,
             (_, [b'!', digits @ ..]) => credentials.remove(Hash::parse(digits)?)?,
             (_, [b'(', .., b')']) if self.selectors.len() > SELECTORS => return Err(TOO_MANY_SELECTORS),
             (_, [b'(', inner @ .., b')']) => {
-                let mut selector = Selector::default();
+                let mut selector = Selector::new(catalog);
                 let mut rules = inner.split(u8::is_ascii_whitespace).filter(|rule| !rule.is_empty());
                 rules.try_for_each(|rule| apply_to(&mut selector, rule))?;
                 self.selectors.push(selector);
@@ -223,7 +232,7 @@ impl User {
 
     /// The keys that a request may find by itself: those of the selectors that allow its command.
     pub(crate) fn readable_keys(self: Arc<Self>, args: Args<'_>) -> Readable {
-        let command = args.first().and_then(|name| crate::command::lookup(name));
+        let command = args.first().and_then(|name| self.catalog().lookup(name));
         let allows =
             |index: &usize| command.is_some_and(|row| self.selectors[*index].check(row, args).is_ok());
         let allowing: Vec<usize> = (0..self.selectors.len()).filter(allows).collect();
@@ -235,12 +244,12 @@ impl User {
         [vec![to_text(&self.name)], self.stored().rules].concat()
     }
 
-    pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+    pub(crate) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern))
     }
 
     /// Whether it certainly has all channels of another user.
-    pub(super) fn has_channels_of(&self, other: &User) -> bool {
+    pub(crate) fn has_channels_of(&self, other: &User) -> bool {
         other.selectors.iter().all(|theirs| self.selectors.iter().any(|own| own.has_channels_of(theirs)))
     }
 
@@ -345,6 +354,6 @@ pub(crate) fn to_text(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
-pub(super) fn to_bytes(text: &str) -> Vec<u8> {
+pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
     text.chars().map(|letter| letter as u8).collect()
 }

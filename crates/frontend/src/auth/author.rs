@@ -4,9 +4,9 @@
 //! Contract: a command that passes [`Author::confirm`] was allowed by the cluster's users at some time after it
 //! arrived.
 
-use super::{Context, DEFAULT, Denial, User};
+use crate::acl::{Context, DEFAULT, Denial, User};
 use crate::client::Client;
-use crate::port::route::CLUSTER_DOWN;
+use crate::route::CLUSTER_DOWN;
 use kvorum_keyspace::{ArgVec, Args, Command, Error, Outcome};
 use kvorum_node::Node;
 use std::sync::Arc;

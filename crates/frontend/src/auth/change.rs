@@ -1,8 +1,8 @@
 //! Changes the users of the cluster. This server works out the new users, and the meta group stores them if the old ones are still there.
 
-use super::{Author, DEFAULT, User, UserMap, to_text};
-use crate::port::route::{CLUSTER_DOWN, UNKNOWN};
-use crate::settings::Settings;
+use super::{Author, Users};
+use crate::acl::{DEFAULT, User, UserMap, to_text};
+use crate::route::{CLUSTER_DOWN, UNKNOWN};
 use crate::stats::clock::{self, wall_time};
 use futures::future::BoxFuture;
 use kvorum_cluster::{UserChange, UserChanges};
@@ -19,17 +19,17 @@ pub(crate) type UserStore =
 /// Lets `edit` change all users, at the given time in milliseconds since the Unix epoch. It runs again when another change came first.
 /// The change is stored only while the user of `author` may make it. The server's own configuration has no author.
 pub(crate) async fn change<T>(
-    settings: &Settings,
+    users: &Users,
     store: &UserStore,
     author: Option<&Author>,
     edit: impl Fn(&mut UserMap, u64) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let (_alone, began) = (settings.users.changing.lock().await, clock::now());
+    let (_alone, began) = (users.changing.lock().await, clock::now());
     loop {
         let (before, stored, is_of_file) = {
-            let state = settings.users.state.read();
+            let state = users.state.read();
             (
-                settings.with_default(state.current().clone()),
+                users.with_default(state.current().clone()),
                 state.stored.clone(),
                 state.of_cluster.is_empty() && !state.of_file.is_empty(),
             )
@@ -58,7 +58,7 @@ pub(crate) async fn change<T>(
         return match store(changes).await {
             Ok(()) => Ok(outcome),
             Err(UsersError::Outdated)
-                if clock::since(began) < Duration::from_millis(settings.start.write_timeout_ms) =>
+                if clock::since(began) < Duration::from_millis(users.settings.start.write_timeout_ms) =>
             {
                 continue;
             }
@@ -83,7 +83,7 @@ pub(crate) fn set_password(users: &mut UserMap, password: &[u8], now_ms: u64) {
 pub(crate) fn replace(users: &mut UserMap, of_file: &UserMap, now_ms: u64) {
     users.retain(|name, _| name == DEFAULT || of_file.contains_key(name));
     for (name, user) in of_file {
-        let old = users.remove(name).unwrap_or_else(|| Arc::new(User::new(name)));
+        let old = users.remove(name).unwrap_or_else(|| Arc::new(User::new(user.catalog(), name)));
         users.insert(name.clone(), Arc::new(User::clone(user).after(&old, now_ms)));
     }
 }

@@ -3,10 +3,10 @@
 //! Contract: as in Redis, a client stays logged in when its password is changed. That holds only for a login from before the change. A server
 //! that learns of a change late disconnects the clients that it has admitted since then by the old password.
 
-use super::{Context, DEFAULT, Denied, Hash, Reason, User};
+use super::Users;
+use crate::acl::{Context, DEFAULT, Denied, Hash, Login, Reason, User};
 use crate::client::Client;
 use crate::client::pubsub::Kind;
-use crate::settings::Settings;
 use crate::stats::clock::{self, wall_time};
 use kvorum_keyspace::{Command, Flags};
 use parking_lot::Mutex;
@@ -26,68 +26,64 @@ const MEMORY: Duration = Duration::from_secs(60);
 /// Most addresses that are remembered. All others share one count.
 const ADDRESSES: usize = 4096;
 
-/// The user of a connection.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Login {
-    /// `None` for `default` while the cluster has no such user.
-    pub(crate) user: Option<Arc<User>>,
-    /// When the client got in, and with which password; `None` until it has.
-    proof: Option<(u64, Option<Hash>)>,
-}
-
-impl Login {
-    pub(crate) fn name(&self) -> &[u8] {
-        self.user.as_ref().map_or(DEFAULT, |user| &user.name)
-    }
-}
-
 /// The recent failed logins of each address.
 #[derive(Debug, Default)]
-pub(crate) struct Failures(Mutex<HashMap<Option<IpAddr>, (u32, Instant)>>);
+pub(crate) struct Failures(Mutex<HashMap<Option<IpAddr>, RecentFailures>>);
+
+#[derive(Debug)]
+struct RecentFailures {
+    count: u32,
+    last: Instant,
+}
 
 impl Failures {
     /// Counts a failure, and returns the number of recent ones.
     fn count(&self, address: IpAddr) -> u32 {
-        let (mut known, now) = (self.0.lock(), clock::now());
-        let is_recent = |at: &Instant| now.saturating_duration_since(*at) < MEMORY;
+        let mut known = self.0.lock();
+        let now = clock::now();
+        let is_recent = |entry: &RecentFailures| now.saturating_duration_since(entry.last) < MEMORY;
         if known.len() >= ADDRESSES {
-            known.retain(|_, (_, at)| is_recent(at));
+            known.retain(|_, entry| is_recent(entry));
         }
         let key =
             Some(address).filter(|address| known.len() < ADDRESSES || known.contains_key(&Some(*address)));
-        let (count, at) = known.entry(key).or_insert((0, now));
-        (*count, *at) = (if is_recent(at) { count.saturating_add(1) } else { 1 }, now);
-        *count
+        let entry = known.entry(key).or_insert(RecentFailures { count: 0, last: now });
+        if !is_recent(entry) {
+            entry.count = 0;
+        }
+        entry.count = entry.count.saturating_add(1);
+        entry.last = now;
+        entry.count
     }
 }
 
 /// Records a failed login in ACL LOG and in the server's log. `client` describes the connection. Returns how long its answer has to wait.
 pub(crate) fn fail(
-    settings: &Settings,
+    users: &Users,
     (name, command): (&[u8], &[u8]),
     address: IpAddr,
     client: String,
 ) -> Duration {
     let denied = Denied::new(Reason::Auth, Context::Request, command, name);
-    settings.users.denials.record(denied, client, settings.acllog_max_len.get());
-    let failures = settings.users.failures.count(address);
+    users.denials.record(denied, client, users.settings.acllog_max_len.get());
+    let failures = users.failures.count(address);
     if failures.is_power_of_two() {
         // A name that no user has may be a password in the wrong place.
-        let user = settings.user(name).map(|_| String::from_utf8_lossy(name));
+        let user = users.get(name).map(|_| String::from_utf8_lossy(name));
         warn!(%address, user = ?user.as_deref().unwrap_or("(no such user)"), failures, "a login failed");
     }
     (PAUSE_STEP * failures.saturating_sub(FREE_FAILURES)).min(LONGEST_PAUSE)
 }
 
 /// Logs a client in. Returns false, and changes nothing, when the user does not admit it.
-pub(crate) fn log_in(settings: &Settings, client: &Client, name: &[u8], password: Option<&[u8]>) -> bool {
+pub(crate) fn log_in(users: &Users, client: &Client, name: &[u8], password: Option<&[u8]>) -> bool {
     // Held until the client has its user, so that no change of the users passes in between.
-    let state = settings.users.state.read();
+    let state = users.state.read();
     let (user, hash) = (state.current().get(name), password.map(Hash::of));
     let is_admitted = match user {
-        _ if settings.users.are_unknown() => false,
+        _ if users.are_unknown() => false,
         Some(user) => user.admits(hash.as_ref()),
-        None => name == DEFAULT && settings.requirepass.admits(password.unwrap_or_default()),
+        None => name == DEFAULT && users.settings.requirepass.admits(password.unwrap_or_default()),
     };
     if is_admitted {
         client.set_login(Login { user: user.cloned(), proof: Some((wall_time().as_millis() as u64, hash)) });
@@ -96,9 +92,9 @@ pub(crate) fn log_in(settings: &Settings, client: &Client, name: &[u8], password
 }
 
 /// Makes a client one of `default`, as a new connection is. Returns whether it needs no password.
-pub(crate) fn begin(settings: &Settings, client: &Client) -> bool {
-    log_in(settings, client, DEFAULT, None) || {
-        let state = settings.users.state.read();
+pub(crate) fn begin(users: &Users, client: &Client) -> bool {
+    log_in(users, client, DEFAULT, None) || {
+        let state = users.state.read();
         client.set_login(Login { user: state.current().get(DEFAULT).cloned(), proof: None });
         false
     }
@@ -107,29 +103,24 @@ pub(crate) fn begin(settings: &Settings, client: &Client) -> bool {
 /// Whether a client without a password tries to administer a server that has a secret and no cluster. Such a
 /// server may have lost its disk, and with it the users that protected it. `top` is the command's container.
 #[inline]
-pub(crate) fn is_anonymous_admin(
-    settings: &Settings,
-    client: &Client,
-    top: &Command,
-    command: &Command,
-) -> bool {
+pub(crate) fn is_anonymous_admin(users: &Users, client: &Client, top: &Command, command: &Command) -> bool {
     let is_admin = top.flags.has(Flags::ADMIN) || command.flags.has(Flags::ADMIN);
-    if !is_admin || !settings.users.admin_needs_password.load(Ordering::Acquire) {
+    if !is_admin || !users.admin_needs_password.load(Ordering::Acquire) {
         return false;
     }
     // Applications ask each Sentinel for the master.
     let is_discovery = top.name == "sentinel" && !command.flags.has(Flags::AUDITED);
-    !is_discovery && settings.user(client.login().name()).is_none_or(|user| user.takes_any_password())
+    !is_discovery && users.get(client.login().name()).is_none_or(|user| user.takes_any_password())
 }
 
 /// Gives a client the current rights of its user. Disconnects it when the user is gone, or may not have its subscriptions.
-pub(crate) fn review(settings: &Settings, client: &Client) {
+pub(crate) fn review(users: &Users, client: &Client) {
     client.change_login(|login| {
-        let known = settings.users.state.read_recursive().current().get(login.name()).cloned();
+        let known = users.state.read_recursive().current().get(login.name()).cloned();
         if known.as_ref().map(Arc::as_ptr) == login.user.as_ref().map(Arc::as_ptr) {
             return;
         }
-        let user = known.or_else(|| (login.name() == DEFAULT).then(|| settings.own_default()));
+        let user = known.or_else(|| (login.name() == DEFAULT).then(|| users.own_default()));
         let stays = |user: &Arc<User>| {
             let is_late = login
                 .proof
@@ -138,7 +129,7 @@ pub(crate) fn review(settings: &Settings, client: &Client) {
         };
         login.user = Some(user.filter(stays).unwrap_or_else(|| {
             client.dismiss();
-            Arc::new(User::new(login.name()))
+            Arc::new(User::new(users.catalog, login.name()))
         }));
     });
 }

@@ -3,12 +3,12 @@
 //! Contract: as with every setting of the cluster, they count when the cluster is created, and when a server starts or reloads with another value than
 //! before. A missing password never counts. Neither does the password of a server from before this record, which may differ from the others'.
 
+use super::Users;
 use super::change::{UserStore, change, replace, set_password};
-use super::file::AclFile;
-use super::{DEFAULT, Hash, UserMap};
-use crate::settings::password::Password;
-use crate::settings::{Settings, replace_file};
+use crate::acl::file::AclFile;
+use crate::acl::{DEFAULT, Hash, UserMap};
 use kvorum_cluster::{Feature, FeatureLevel};
+use kvorum_config::{Password, Settings, replace_file};
 use kvorum_node::Node;
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -62,11 +62,11 @@ pub(crate) fn record_file(settings: &Settings, file: &AclFile) {
 /// Lets the users of the file count until the cluster has some. Returns the task that offers them, and the password.
 pub(crate) fn offer(
     node: Node,
-    settings: Arc<Settings>,
+    known: Arc<Users>,
     password: Password,
     file: Option<AclFile>,
 ) -> impl Future<Output = ()> {
-    let (last, is_new) = (read(&settings), node.server().cluster_id.is_none());
+    let (last, is_new) = (read(&known.settings), node.server().cluster_id.is_none());
     let own = Record {
         format: 1,
         requirepass: if password.is_empty() { String::new() } else { Hash::of(password.reveal()).text() },
@@ -74,7 +74,7 @@ pub(crate) fn offer(
     };
     let file = file.filter(|_| last.as_ref().is_none_or(|last| last.aclfile != own.aclfile));
     if let Some(file) = &file {
-        settings.users.state.write().of_file = file.users.clone();
+        known.state.write().of_file = file.users.clone();
     }
     async move {
         let mut views = node.views();
@@ -91,7 +91,7 @@ pub(crate) fn offer(
         let cluster = node.clone();
         let store: UserStore = Box::new(move |changes| cluster.change_users(changes));
         let edit = |users: &mut UserMap, now_ms| {
-            let state = settings.users.state.read_recursive();
+            let state = known.state.read_recursive();
             let password_counts = match &last {
                 _ if is_new => !has_joined && !state.of_cluster.contains_key(DEFAULT),
                 last => last.as_ref().is_some_and(|last| last.requirepass != own.requirepass),
@@ -110,13 +110,13 @@ pub(crate) fn offer(
             return;
         }
         while (file.is_some() || !password.is_empty())
-            && let Err(error) = change(&settings, &store, None, &edit).await
+            && let Err(error) = change(&known, &store, None, &edit).await
         {
             info!(error = %String::from_utf8_lossy(error.text()), "the cluster has not taken this server's password and users yet");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        settings.users.state.write().of_file.clear();
-        let settings = Arc::clone(&settings);
+        known.state.write().of_file.clear();
+        let settings = Arc::clone(&known.settings);
         let _ = tokio::task::spawn_blocking(move || write(&settings, own)).await;
     }
 }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// Fewer unused connections than this are no leak.
-pub(crate) const LEAST_LEAK: u64 = 20;
+pub const LEAST_LEAK: u64 = 20;
 
 /// A connection that has sent no more commands than this may have done nothing but its handshake.
 const HANDSHAKE_COMMANDS: u64 = 8;

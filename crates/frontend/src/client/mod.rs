@@ -2,21 +2,17 @@
 
 pub(crate) mod leak;
 pub(crate) mod monitor;
-pub(crate) mod outcome;
 pub(crate) mod pubsub;
-mod script_calls;
-pub(crate) mod session;
 pub(crate) mod tracking;
 pub(crate) mod watches;
 
-use crate::acl::User;
-use crate::acl::login::Login;
+use crate::acl::{Login, User};
 use crate::client::leak::Activity;
 use crate::client::monitor::Outbox;
 use crate::client::pubsub::Kind;
 use crate::client::tracking::Tracked;
-use crate::settings::limits::OutputLimit;
 use crate::stats::clock;
+use kvorum_config::OutputLimit;
 use kvorum_resp::Protocol;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

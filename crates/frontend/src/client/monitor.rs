@@ -7,7 +7,7 @@
 //! As in Redis, administrative and refused commands are not shown, and passwords are redacted.
 
 use crate::client::Client;
-use crate::port::allowance::{Allowance, Charge};
+use crate::limits::allowance::{Allowance, Charge};
 use crate::stats::clock::wall_time;
 use crate::stats::slowlog::{REDACTED, is_secret};
 use kvorum_keyspace::{Args, Command, Flags};

@@ -1,13 +1,14 @@
 //! ACL: users and their rights.
 
 use super::{Answer, Call, DONE, Later, at_once, help, in_order, integer, lookup, reply, serve, table};
-use crate::acl::change::{self, UserStore};
 use crate::acl::file::AclFile;
-use crate::acl::{self, Author, DEFAULT, Reason, User, UserMap, offer};
+use crate::acl::{self, DEFAULT, Reason, User, UserMap};
+use crate::auth::change::{self, UserStore};
+use crate::auth::{Author, offer};
 use crate::client::Client;
-use crate::port::PortContext;
-use crate::port::route::CLUSTER_DOWN;
-use crate::settings::{Settings, replace_file};
+use crate::port::{PortContext, ServerContext};
+use crate::route::CLUSTER_DOWN;
+use kvorum_config::replace_file;
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use ring::rand::{SecureRandom, SystemRandom};
 use std::sync::Arc;
@@ -100,21 +101,21 @@ fn whoami(Call { session, out, .. }: Call<'_>) -> Answer {
 }
 
 fn users(Call { place, out, .. }: Call<'_>) -> Answer {
-    let users = place.port.settings.all_users();
+    let users = place.port.server.users.all();
     out.array(users.len());
     users.keys().for_each(|name| out.bulk(name));
     DONE
 }
 
 fn list(Call { place, out, .. }: Call<'_>) -> Answer {
-    let users = place.port.settings.all_users();
+    let users = place.port.server.users.all();
     out.array(users.len());
     users.values().for_each(|user| out.bulk(&user.line()));
     DONE
 }
 
 fn getuser(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    match place.port.settings.user(args[2]) {
+    match place.port.server.users.get(args[2]) {
         Some(user) => user.describe(out),
         None => out.null(),
     }
@@ -125,13 +126,13 @@ fn getuser(Call { args, place, out, .. }: Call<'_>) -> Answer {
 fn changing<F>(
     client: &Arc<Client>,
     place: PortContext<'_>,
-    work: impl FnOnce(Arc<Settings>, UserStore) -> F,
+    work: impl FnOnce(Arc<ServerContext>, UserStore) -> F,
 ) -> Result<Later, Error>
 where
     F: Future<Output = Result<Option<usize>, Error>> + Send + 'static,
 {
-    let store = place.replica.ok_or(Error::new(CLUSTER_DOWN))?.user_store();
-    let (client, working) = (Arc::clone(client), work(Arc::clone(&place.port.settings), store));
+    let store = place.replica.ok_or(Error::new(CLUSTER_DOWN))?.admin().user_store();
+    let (client, working) = (Arc::clone(client), work(Arc::clone(&place.port.server), store));
     let changed = async move {
         client.spare();
         let outcome = working.await;
@@ -150,15 +151,16 @@ where
 fn setuser(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
     let (name, rules): (_, Vec<Vec<u8>>) =
         (args[2].to_vec(), args[3..].iter().map(|rule| rule.to_vec()).collect());
+    let catalog = place.port.server.users.catalog;
     let edit = move |users: &mut UserMap, now_ms| {
-        let old = users.get(&name).cloned().unwrap_or_else(|| Arc::new(User::new(&name)));
+        let old = users.get(&name).cloned().unwrap_or_else(|| Arc::new(User::new(catalog, &name)));
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
         users.insert(name.clone(), Arc::new(old.with_rules(&rules, now_ms)?));
         Ok(None)
     };
     let author = Author::new(&session.client, command, args);
-    let work = async move |settings: Arc<Settings>, store| {
-        change::change(&settings, &store, Some(&author), edit).await
+    let work = async move |server: Arc<ServerContext>, store| {
+        change::change(&server.users, &store, Some(&author), edit).await
     };
     changing(&session.client, place, work)?.answer()
 }
@@ -171,19 +173,19 @@ fn deluser(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
     let edit =
         move |users: &mut UserMap, _| Ok(Some(names.iter().filter_map(|name| users.remove(name)).count()));
     let author = Author::new(&session.client, command, args);
-    let work = async move |settings: Arc<Settings>, store| {
-        change::change(&settings, &store, Some(&author), edit).await
+    let work = async move |server: Arc<ServerContext>, store| {
+        change::change(&server.users, &store, Some(&author), edit).await
     };
     changing(&session.client, place, work)?.answer()
 }
 
 /// Runs work with `aclfile` on another thread.
 async fn with_file<T: Send + 'static>(
-    settings: &Arc<Settings>,
-    work: impl FnOnce(&Settings, &str) -> Result<T, String> + Send + 'static,
+    server: &Arc<ServerContext>,
+    work: impl FnOnce(&ServerContext, &str) -> Result<T, String> + Send + 'static,
 ) -> Result<T, Error> {
-    let settings = Arc::clone(settings);
-    let done = tokio::task::spawn_blocking(move || work(&settings, &settings.start.aclfile)).await;
+    let server = Arc::clone(server);
+    let done = tokio::task::spawn_blocking(move || work(&server, &server.settings.start.aclfile)).await;
     done.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| Error::one_line(format!("ERR {why}")))
 }
 
@@ -192,18 +194,18 @@ fn load(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
         return Err(NO_FILE);
     }
     let author = Author::new(&session.client, command, args);
-    changing(&session.client, place, async move |settings, store| {
-        let file = with_file(&settings, |_, path| {
-            AclFile::read(path).map_err(|why| format!("{why}. No user was changed"))
+    changing(&session.client, place, async move |server, store| {
+        let file = with_file(&server, |server, path| {
+            AclFile::read(server.users.catalog, path).map_err(|why| format!("{why}. No user was changed"))
         })
         .await?;
         let edit = |users: &mut UserMap, now_ms| {
             change::replace(users, &file.users, now_ms);
             Ok(())
         };
-        change::change(&settings, &store, Some(&author), edit).await?;
-        with_file(&settings, move |settings, _| {
-            offer::record_file(settings, &file);
+        change::change(&server.users, &store, Some(&author), edit).await?;
+        with_file(&server, move |server, _| {
+            offer::record_file(&server.settings, &file);
             Ok(None)
         })
         .await
@@ -215,15 +217,14 @@ fn save(Call { session, place, .. }: Call<'_>) -> Answer {
     if place.port.settings.start.aclfile.is_empty() {
         return Err(NO_FILE);
     }
-    let write = |settings: &Settings, path: &str| {
-        let file = AclFile { users: settings.all_users() };
+    let write = |server: &ServerContext, path: &str| {
+        let file = AclFile { users: server.users.all() };
         let written = std::fs::canonicalize(path).and_then(|path| replace_file(&path, &file.text()));
         written.map_err(|error| format!("There was an error trying to save the ACLs: {path}: {error}"))?;
-        offer::record_file(settings, &file);
+        offer::record_file(&server.settings, &file);
         Ok(None)
     };
-    let saving =
-        changing(&session.client, place, async move |settings, _| with_file(&settings, write).await)?;
+    let saving = changing(&session.client, place, async move |server, _| with_file(&server, write).await)?;
     // The file is local, so this needs no majority.
     Later { confirms_author: false, ..saving }.answer()
 }
@@ -252,8 +253,9 @@ fn cat(Call { args, out, .. }: Call<'_>) -> Answer {
 fn dryrun(Call { args, place, out, .. }: Call<'_>) -> Answer {
     let user = place
         .port
-        .settings
-        .user(args[2])
+        .server
+        .users
+        .get(args[2])
         .ok_or_else(|| Error::quoting("ERR User '", args[2], "' not found"))?;
     let request = &args[3..];
     let top = lookup(request[0]).filter(|top| top.opaque || top.resolve(request).is_ok());
@@ -300,7 +302,7 @@ fn genpass(Call { session, args, out, .. }: Call<'_>) -> Answer {
 }
 
 fn log(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let denials = &place.port.settings.users.denials;
+    let denials = &place.port.server.users.denials;
     match &args[2..] {
         [] => denials.write(10, out),
         [word] if word.eq_ignore_ascii_case(b"reset") => {

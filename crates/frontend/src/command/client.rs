@@ -1,12 +1,12 @@
 //! CLIENT: settings of the client's own connection, and information about the connections of the port.
 
 use super::{Answer, Call, DONE, Next, at_once, help, in_order, integer, serve};
-use crate::client::session::{Caching, Replies};
+use crate::auth::Users;
 use crate::client::tracking::{self, Wishes};
 use crate::client::{Client, Unblock};
+use crate::command::session::{Caching, Replies};
 use crate::port::pause::{Held, Holder};
-use crate::stats::clock;
-use crate::stats::clock::wall_time;
+use crate::stats::clock::{self, wall_time};
 use kvorum_keyspace::{Command, Error, Outcome, Run, Sink};
 use std::sync::Arc;
 use std::time::Duration;
@@ -285,7 +285,7 @@ fn caching(Call { session, args, out, .. }: Call<'_>) -> Answer {
 fn kill(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     let (filter, by_address) = match &args[2..] {
         [address] => (Filter { addr: Some(address), skip_me: false, ..Filter::default() }, true),
-        options => (Filter::parse(options, &place.port.settings)?, false),
+        options => (Filter::parse(options, &place.port.server.users)?, false),
     };
     let mut killed = 0;
     let mut next = Next::Continue;
@@ -328,7 +328,7 @@ impl Default for Filter<'_> {
 }
 
 impl<'a> Filter<'a> {
-    fn parse(options: &[&'a [u8]], settings: &crate::settings::Settings) -> Result<Filter<'a>, Error> {
+    fn parse(options: &[&'a [u8]], users: &Users) -> Result<Filter<'a>, Error> {
         let mut filter = Filter::default();
         for option in options.chunks(2) {
             let &[name, value] = option else { return Err(Error::SYNTAX) };
@@ -346,7 +346,7 @@ impl<'a> Filter<'a> {
                 b"addr" => filter.addr = Some(value),
                 b"laddr" => filter.laddr = Some(value),
                 b"type" => filter.kind = Some(Kind::parse(value)?),
-                b"user" if settings.user(value).is_some() => filter.user = Some(value),
+                b"user" if users.get(value).is_some() => filter.user = Some(value),
                 b"user" => return Err(Error::quoting("ERR No such user '", value, "'")),
                 b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.skip_me = true,
                 b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.skip_me = false,
@@ -374,7 +374,8 @@ fn list(Call { session, command, args, place, out }: Call<'_>) -> Answer {
     let shown = match &args[2..] {
         [] => all,
         [option, kind] if option.eq_ignore_ascii_case(b"type") && kind.eq_ignore_ascii_case(b"sentinel") => {
-            place.port.all_ports.sentinel.iter().flat_map(|port| port.clients.all()).collect()
+            let sentinel = place.port.server.all_ports.sentinel().filter(|_| !place.port.is_sentinel);
+            sentinel.iter().flat_map(|port| port.clients.all()).collect()
         }
         [option, kind] if option.eq_ignore_ascii_case(b"type") => {
             let kind = Kind::parse(kind)?;

@@ -168,7 +168,7 @@ fn countkeysinslot(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     out.count(
         place
             .replica
-            .map_or(Some(0), |replica| replica.count_in_slot(session.client.db(), slot))
+            .map_or(Some(0), |replica| replica.admin().count_in_slot(session.client.db(), slot))
             .ok_or(LOADING)?,
     );
     DONE
@@ -181,7 +181,7 @@ fn getkeysinslot(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     };
     let replica = place.replica.filter(|_| !place.port.moves.is_migrating(slot));
     let keys = replica
-        .map_or(Some(Vec::new()), |replica| replica.keys_in_slot(session.client.db(), slot, limit))
+        .map_or(Some(Vec::new()), |replica| replica.admin().keys_in_slot(session.client.db(), slot, limit))
         .ok_or(LOADING)?;
     out.array(keys.len());
     keys.iter().for_each(|key| out.bulk(key));

@@ -2,7 +2,7 @@
 
 use super::{Answer, Call, DONE, Next, at_once, check_name, in_order, integer, serve};
 use crate::acl::DEFAULT;
-use crate::client::session::Session;
+use crate::command::session::Session;
 use crate::port::Port;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
@@ -131,8 +131,8 @@ fn auth(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     let port = place.port;
     match args {
         [_, password]
-            if port.settings.users.are_unknown()
-                || port.settings.user(DEFAULT).is_some_and(|user| !user.takes_any_password()) =>
+            if port.server.users.are_unknown()
+                || port.server.users.get(DEFAULT).is_some_and(|user| !user.takes_any_password()) =>
         {
             session.log_in(args[0], DEFAULT, password, port)?
         }

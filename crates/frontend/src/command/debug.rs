@@ -2,8 +2,7 @@
 
 use super::{Answer, Call, DONE, Later, Service, help, in_order, integer, persistence, reply};
 use crate::port::pause::{Held, Holder};
-use crate::settings::units::parse_bytes;
-use crate::settings::{self, Extent};
+use kvorum_config::{RewriteScope, parse_bytes};
 use kvorum_keyspace::command::debug;
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use kvorum_resp::Protocol;
@@ -90,7 +89,7 @@ fn sleep(Call { args, place, .. }: Call<'_>) -> Answer {
 fn set_active_expire(Call { args, place, out, .. }: Call<'_>) -> Answer {
     let replica = place.replica.ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
     // Like C's atoi, which reads text that is not a number as 0.
-    replica.set_active_expire(integer(args[2]).is_ok_and(|number| number != 0));
+    replica.admin().set_active_expire(integer(args[2]).is_ok_and(|number| number != 0));
     out.ok();
     DONE
 }
@@ -106,7 +105,7 @@ fn packed_threshold(Call { args, out, .. }: Call<'_>) -> Answer {
 }
 
 fn rewrite(Call { place, out, .. }: Call<'_>) -> Answer {
-    settings::rewrite(place, Extent::Everything)?;
+    super::config::parameters::rewrite(place, RewriteScope::Everything)?;
     out.ok();
     DONE
 }

@@ -6,7 +6,7 @@
 
 use super::replication::others;
 use super::{Answer, Call, Later, in_order, integer, reply, serve};
-use crate::acl::Author;
+use crate::auth::Author;
 use crate::client::Client;
 use crate::port::backend::Backend;
 use kvorum_cluster::{Mode, ReplicaId};
@@ -137,7 +137,7 @@ fn transfer_leadership(
     to: Option<ReplicaId>,
     asked: Asked,
 ) -> Answer {
-    let handover = replica.transfer_leadership(to);
+    let handover = replica.admin().transfer_leadership(to);
     let outcome = async move {
         let outcome = handover.await.map_err(|why| asked.refusal(&why));
         reply(move |out| match outcome {

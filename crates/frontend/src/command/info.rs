@@ -9,13 +9,10 @@ use super::replication::others;
 use super::{Answer, Call, DONE, Timing, serve, timed};
 use crate::acl::Reason;
 use crate::client::pubsub::Kind;
-use crate::{
-    port::{
-        Port, PortContext, REDIS_VERSION,
-        backend::{KeyspaceCounts, KeyspaceFacts, Standing},
-    },
-    stats::clock::wall_time,
-};
+use crate::port::backend::admin::Standing;
+use crate::port::{Port, PortContext, REDIS_VERSION};
+use crate::stats::clock::wall_time;
+use crate::stats::keyspace::{KeyspaceCounts, KeyspaceFacts};
 use kvorum_cluster::{Durability, MAX_MEMORY, Mode, ShownRole};
 use kvorum_keyspace::{Args, Command, Sink};
 use std::fmt::Write;
@@ -81,7 +78,7 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, sentinel: &str) -> String
     const SECTIONS: [(&str, bool, Section); 4] =
         [("server", true, server), ("clients", true, clients), ("stats", true, stats), ("cpu", true, cpu)];
     let facts = Facts {
-        place: PortContext { port, replica: None },
+        place: PortContext { port, replica: None, node: None },
         keyspace: KeyspaceFacts::default(),
         counts: KeyspaceCounts::default(),
         standing: Standing::default(),
@@ -117,12 +114,12 @@ fn timing(args: Args<'_>) -> Timing {
 
 /// INFO [section …]
 fn info(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let keyspace = place.replica.map(|replica| replica.keyspace()).unwrap_or_default();
+    let keyspace = place.replica.map(|replica| replica.admin().keyspace()).unwrap_or_default();
     let facts = Facts {
         place,
         counts: place.port.stats.since_reset(keyspace.counts),
         keyspace,
-        standing: place.replica.map(|replica| replica.standing()).unwrap_or_default(),
+        standing: place.replica.map(|replica| replica.admin().standing()).unwrap_or_default(),
         mode: match place.mode() {
             Mode::Cluster => "cluster",
             Mode::Standalone => "standalone",
@@ -157,7 +154,7 @@ fn server(facts: &Facts<'_>) -> String {
             ("redis_build_id", &"0000000000000000"),
             ("redis_mode", &mode),
             ("kvorum_version", &env!("CARGO_PKG_VERSION")),
-            ("kvorum_git_sha1", &crate::COMMIT),
+            ("kvorum_git_sha1", &port.server.commit),
             ("os", &kvorum_platform::machine::operating_system()),
             ("arch_bits", &usize::BITS),
             ("monotonic_clock", &"POSIX clock_gettime"),
@@ -281,25 +278,24 @@ fn memory(facts: &Facts<'_>) -> String {
             ("lazyfreed_objects", &0),
         ],
     );
-    for (name, bytes) in facts.place.port.all_ports.memory.lock().fields() {
+    for (name, bytes) in facts.place.port.server.all_ports.memory.lock().fields() {
         write!(text, "server_memory_{name}:{bytes}\r\n").expect("a String takes everything");
     }
     text
 }
 
 fn defrag_stats(facts: &Facts<'_>) -> kvorum_node::DefragStats {
-    facts.place.replica.and_then(|replica| replica.node()).map(|node| node.defrag_stats()).unwrap_or_default()
+    facts.place.node.map(|node| node.defrag_stats()).unwrap_or_default()
 }
 
 fn persistence(facts: &Facts<'_>) -> String {
-    let is_loading =
-        facts.place.replica.and_then(|replica| replica.shard()).is_some_and(|shard| shard.is_loading());
+    let is_loading = facts.place.shard().is_some_and(|shard| shard.is_loading());
     let port = facts.place.port;
     let durability = facts.place.replica.map(|replica| replica.view().topology.durability);
     let name = durability.map(|durability| durability.to_string()).unwrap_or_default();
     let synced = !matches!(durability, Some(Durability::None));
     let status = |failed: bool| if failed { "err" } else { "ok" };
-    let snapshots = facts.place.replica.map(|replica| replica.snapshots()).unwrap_or_default();
+    let snapshots = facts.place.replica.map(|replica| replica.admin().snapshots()).unwrap_or_default();
     let (last, running) = (port.saves.last(), port.saves.running());
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs().cast_signed());
     section(
@@ -350,7 +346,9 @@ fn persistence(facts: &Facts<'_>) -> String {
 fn stats(facts: &Facts<'_>) -> String {
     let defrag = defrag_stats(facts);
     let stats = &facts.place.port.stats;
-    let channels = &facts.place.port.channels;
+    let port = facts.place.port;
+    // The subscriptions of the data ports do not count on the Sentinel port.
+    let subscriptions = |kind| if port.is_sentinel { 0 } else { port.server.channels.count(kind) };
     let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let refused: Vec<String> = facts
         .place
@@ -361,7 +359,7 @@ fn stats(facts: &Facts<'_>) -> String {
         .collect();
     let refused = refused.join(",");
     let [commands, input, output] = stats.rates();
-    let snapshots = facts.place.replica.map(|replica| replica.snapshots()).unwrap_or_default();
+    let snapshots = facts.place.replica.map(|replica| replica.admin().snapshots()).unwrap_or_default();
     let [tracked_keys, readers, prefixes] = facts.place.port.tracking.sizes();
     let kilobits = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     section(
@@ -394,9 +392,9 @@ fn stats(facts: &Facts<'_>) -> String {
             ("current_eviction_exceeded_time", &get(&stats.exceeded_ms[1])),
             ("keyspace_hits", &facts.counts.hits),
             ("keyspace_misses", &facts.counts.misses),
-            ("pubsub_channels", &channels.count(Kind::Channel)),
-            ("pubsub_patterns", &channels.count(Kind::Pattern)),
-            ("pubsubshard_channels", &channels.count(Kind::Sharded)),
+            ("pubsub_channels", &subscriptions(Kind::Channel)),
+            ("pubsub_patterns", &subscriptions(Kind::Pattern)),
+            ("pubsubshard_channels", &subscriptions(Kind::Sharded)),
             ("latest_fork_usec", &0),
             ("total_forks", &0),
             ("migrate_cached_sockets", &0),
@@ -495,7 +493,7 @@ fn replication(facts: &Facts<'_>) -> String {
     field("master_repl_offset", &offset);
     field("second_repl_offset", &-1);
     // The Raft log serves as the backlog. Followers get purged entries as a snapshot.
-    let purged = facts.place.replica.and_then(|replica| replica.snapshots().purged).unwrap_or(0);
+    let purged = facts.place.replica.and_then(|replica| replica.admin().snapshots().purged).unwrap_or(0);
     field("repl_backlog_active", &u8::from(facts.place.replica.is_some()));
     field("repl_backlog_size", &standing.last.saturating_sub(purged));
     field("repl_backlog_first_byte_offset", &(purged + 1));

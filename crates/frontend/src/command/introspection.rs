@@ -1,7 +1,8 @@
 //! COMMAND: information about the commands of this port.
 
 use super::{Answer, Call, DONE, observing, serve, table};
-use kvorum_keyspace::{Command, command::introspect};
+use kvorum_keyspace::Command;
+use kvorum_keyspace::command::introspect;
 
 pub(super) static COMMANDS: &[Command] =
     &[serve("command", -1, &observing(command))

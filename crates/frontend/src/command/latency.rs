@@ -1,8 +1,9 @@
 //! LATENCY: events that took longer than `latency-monitor-threshold`, and how long commands take.
 
 use super::{Answer, Call, DONE, help, in_order, serve, table};
+use crate::port::PortContext;
+use crate::stats::clock::wall_time;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, WAL_SYNC};
-use crate::{port::PortContext, stats::clock::wall_time};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use std::fmt::Write;
 

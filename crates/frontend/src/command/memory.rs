@@ -2,8 +2,9 @@
 
 use super::{Answer, Call, DONE, Later, help, in_order, reply, serve};
 use crate::port::PortContext;
-use crate::port::backend::DatabaseFacts;
-use kvorum_keyspace::{Command, Run, Sink, command::memory::USAGE};
+use crate::stats::keyspace::DatabaseFacts;
+use kvorum_keyspace::command::memory::USAGE;
+use kvorum_keyspace::{Command, Run, Sink};
 use std::time::Duration;
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Container)
@@ -59,11 +60,11 @@ pub(super) struct Memory {
 
 impl Memory {
     pub(super) fn of(place: PortContext<'_>) -> Memory {
-        let keyspace = place.replica.map(|replica| replica.keyspace()).unwrap_or_default();
+        let keyspace = place.replica.map(|replica| replica.admin().keyspace()).unwrap_or_default();
         let (dataset, clients) = (keyspace.used_bytes, place.port.clients.memory_bytes());
         let peak = place.port.stats.peak(dataset + clients);
         let usage = kvorum_platform::memory::usage();
-        let allocated = crate::stats::process::allocated_bytes();
+        let allocated = crate::memory::process::allocated_bytes();
         Memory {
             dataset,
             clients,
@@ -72,7 +73,7 @@ impl Memory {
             resident: usage.resident_bytes,
             allocated,
             heap: usage.anonymous_bytes.max(allocated),
-            accounted: PROCESS_BYTES + place.port.all_ports.used_bytes().max(dataset + clients),
+            accounted: PROCESS_BYTES + place.port.server.all_ports.used_bytes().max(dataset + clients),
         }
     }
 
@@ -97,7 +98,7 @@ fn doctor(Call { place, out, .. }: Call<'_>) -> Answer {
 
 /// MEMORY PURGE. Defragments the whole server. In a transaction or script, it only starts that.
 fn purge(Call { place, out, .. }: Call<'_>) -> Answer {
-    let Some(finished) = place.replica.and_then(|replica| replica.node()?.purge_memory()) else {
+    let Some(finished) = place.node.and_then(|node| node.purge_memory()) else {
         out.ok();
         return DONE;
     };
@@ -133,7 +134,7 @@ fn stats(Call { place, out, .. }: Call<'_>) -> Answer {
         ("lua.caches", 0),
         ("functions.caches", 0),
     ];
-    let server = *place.port.all_ports.memory.lock();
+    let server = *place.port.server.all_ports.memory.lock();
     out.map(fields.len() + filled.len() + 16 + server.fields().count());
     for (name, value) in fields {
         out.bulk(name.as_bytes());

@@ -4,9 +4,9 @@
 //! changed is sent again. So no write is lost, and after any error a key is here, or there, or in both places.
 
 use super::{Answer, Call, Later, in_order, integer, lookup, reply, serve};
-use crate::client::outcome::BatchOutcome;
 use crate::port::backend::{Failure, submit};
-use crate::port::route::{self, Decision, Executor};
+use crate::port::outcome::BatchOutcome;
+use crate::route::{self, Decision, Executor};
 use bytes::{Bytes, BytesMut};
 use kvorum_cluster::ExpectedRole;
 use kvorum_keyspace::command::transaction::Transaction;
@@ -14,7 +14,9 @@ use kvorum_keyspace::command::{Begin, Find, KeySpec, key};
 use kvorum_keyspace::{Args, Command, Error, Sink, Watched};
 use kvorum_node::{Batch, Shard};
 use kvorum_resp::Protocol;
-use redis_protocol::resp2::{decode::decode_bytes, encode::extend_encode, types::BytesFrame};
+use redis_protocol::resp2::decode::decode_bytes;
+use redis_protocol::resp2::encode::extend_encode;
+use redis_protocol::resp2::types::BytesFrame;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
@@ -127,7 +129,7 @@ fn migrate(Call { session, args, place, .. }: Call<'_>) -> Answer {
         Decision::Refused(text) => return Err(Error::owned(text)),
     }
     let migration = Migration {
-        shard: replica.shard().ok_or(Error::new(route::CLUSTER_DOWN))?,
+        shard: place.shard().ok_or(Error::new(route::CLUSTER_DOWN))?,
         db: session.client.db(),
         host: String::from_utf8_lossy(args[1]).into_owned(),
         // Nothing listens on port 0.

@@ -19,9 +19,11 @@ mod migrate;
 mod persistence;
 mod pubsub;
 mod replication;
+pub(crate) mod script_calls;
 mod search;
 mod secrets;
 mod server;
+pub(crate) mod session;
 mod slots;
 mod slowlog;
 mod sync;
@@ -35,12 +37,12 @@ pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
 pub(crate) use kvorum_keyspace::command::integer;
 pub(crate) use later::{Later, Reply, UNBLOCKED, reply};
 pub(crate) use pubsub::not_for_subscribers;
-pub(crate) use secrets::{is_secret_setting, of_sentinel_set};
+pub(crate) use secrets::of_sentinel_set;
 pub(crate) use sync::Export;
 pub(crate) use transaction::{NOT_INSIDE_MULTI, refused_in_multi};
 
-use crate::acl::Author;
-use crate::client::session::Session;
+use crate::auth::Author;
+use crate::command::session::Session;
 use crate::port::PortContext;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::transaction::Transaction;
@@ -162,7 +164,7 @@ pub(crate) fn table() -> &'static Table {
 }
 
 /// The command with this name, in upper or lower case.
-pub(crate) fn lookup(name: &[u8]) -> Option<&'static Command> {
+pub fn lookup(name: &[u8]) -> Option<&'static Command> {
     TABLE.lookup(name)
 }
 
@@ -191,8 +193,7 @@ pub(crate) fn run(call: Call<'_>) -> Answer {
 
 fn run_service(service: &Service, Call { session, command, args, place, out }: Call<'_>) -> Answer {
     match (service.run)(Call { session, command, args, place, out })? {
-        Next::Later(later) if later.confirms_author => match place.replica.and_then(|replica| replica.node())
-        {
+        Next::Later(later) if later.confirms_author => match place.node.cloned() {
             Some(node) => later.after_confirming(Author::new(&session.client, command, args), node).answer(),
             None => Ok(Next::Later(later)),
         },

@@ -64,7 +64,7 @@ fn snapshot(place: PortContext<'_>) -> Option<JoinHandle<bool>> {
         saves.end(Some(0));
         return None;
     };
-    let save = replica.saver();
+    let save = replica.admin().saver();
     Some(tokio::spawn(async move {
         loop {
             let saving = save();
@@ -94,7 +94,7 @@ pub(super) fn reload(call: Call<'_>) -> Answer {
         return save(call);
     }
     let Call { place, out, .. } = call;
-    let sequence = place.replica.map_or(0, |replica| replica.keyspace().sequence);
+    let sequence = place.replica.map_or(0, |replica| replica.admin().keyspace().sequence);
     if sequence > place.port.saves.last().sequence {
         return Err(Error::new(
             "ERR DEBUG RELOAD NOSAVE is not supported after changes: what was acknowledged is not taken back",

@@ -4,7 +4,7 @@ use super::{Answer, Call, DONE, at_once, in_order, observing, serve};
 use crate::client::Client;
 use crate::client::pubsub::Kind;
 use crate::port::PortContext;
-use crate::port::route;
+use crate::route;
 use bytes::Bytes;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::{KeySpec, key, keys};
@@ -96,16 +96,6 @@ pub(crate) fn not_for_subscribers(command: &Command) -> Error {
     ))
 }
 
-impl PortContext<'_> {
-    /// Sends a message to all subscribers of the cluster. Returns how many of them this server has.
-    pub(crate) fn publish(&self, publication: &Publication) -> usize {
-        if let Some(replica) = self.replica {
-            replica.publish(publication);
-        }
-        self.port.publish_here(publication)
-    }
-}
-
 /// The message of PUBLISH or SPUBLISH.
 fn publication(command: &Command, args: Args<'_>) -> Publication {
     let bytes = Bytes::copy_from_slice;
@@ -164,7 +154,7 @@ fn enter(call: Call<'_>, kind: Kind) -> Answer {
         return Err(Error::new("ERR the subscriptions of a connection may take 256 MiB at most"));
     }
     for name in &args[1..] {
-        place.port.channels.subscribe(kind, name, &session.client);
+        place.port.server.channels.subscribe(kind, name, &session.client);
         confirm(command.name, Some(name), kind, &session.client, out);
     }
     DONE
@@ -195,7 +185,7 @@ fn leave(call: Call<'_>, kind: Kind) -> Answer {
         names => names.to_vec(),
     };
     for name in &names {
-        place.port.channels.unsubscribe(kind, name, client);
+        place.port.server.channels.unsubscribe(kind, name, client);
         // No message comes behind the confirmation.
         out.append_raw(&client.feed.take());
         confirm(command.name, Some(name), kind, client, out);
@@ -222,7 +212,7 @@ fn list(Call { args, place, out, .. }: Call<'_>, kind: Kind) -> Answer {
     if args.len() > 3 {
         return Err(Error::unknown_subcommand_or_arity("pubsub", args[1]));
     }
-    let names = place.port.channels.names(kind, args.get(2).copied().unwrap_or(b"*"));
+    let names = place.port.server.channels.names(kind, args.get(2).copied().unwrap_or(b"*"));
     out.array(names.len());
     names.iter().for_each(|name| out.bulk(name));
     DONE
@@ -240,7 +230,7 @@ fn numbers(Call { args, place, out, .. }: Call<'_>, kind: Kind) -> Answer {
     out.array(2 * (args.len() - 2));
     for name in &args[2..] {
         out.bulk(name);
-        out.count(place.port.channels.subscribers(kind, name));
+        out.count(place.port.server.channels.subscribers(kind, name));
     }
     DONE
 }
@@ -254,7 +244,7 @@ fn shardnumsub(call: Call<'_>) -> Answer {
 }
 
 fn numpat(Call { place, out, .. }: Call<'_>) -> Answer {
-    out.count(place.port.channels.count(Kind::Pattern));
+    out.count(place.port.server.channels.count(Kind::Pattern));
     DONE
 }
 

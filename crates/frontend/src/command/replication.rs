@@ -2,7 +2,7 @@
 
 use super::later::Reply;
 use super::{Answer, Call, DONE, Later, at_once, in_order, integer, observing, reply, serve};
-use crate::client::session::Session;
+use crate::command::session::Session;
 use crate::port::PortContext;
 use kvorum_cluster::{Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShardId, ShownRole, View};
 use kvorum_keyspace::{Command, Error, Sink};
@@ -47,7 +47,7 @@ fn role(Call { place, out, .. }: Call<'_>) -> Answer {
         out.array(0);
         return DONE;
     };
-    let (view, me, standing) = (replica.view(), replica.id(), replica.standing());
+    let (view, me, standing) = (replica.view(), replica.id(), replica.admin().standing());
     let Some(role) = view.shown_role(me) else {
         out.null_array();
         return DONE;
@@ -113,7 +113,7 @@ fn wait(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
         return DONE;
     };
     let count = |timeout| {
-        let count = replica.wait_replicas(replicas, timeout);
+        let count = replica.admin().wait_replicas(replicas, timeout);
         async move {
             let count = count.await;
             reply(move |out| out.count(count))
@@ -147,7 +147,7 @@ fn waitaof(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
         return DONE;
     };
     let count = |timeout| {
-        let count = replica.wait_on_disk(local, replicas, timeout);
+        let count = replica.admin().wait_on_disk(local, replicas, timeout);
         async move {
             let (local, replicas) = count.await;
             reply(move |out| {
@@ -162,8 +162,8 @@ fn waitaof(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
 
 /// The node and the shard, if a former leader forwards this client's writes.
 fn forwarded_to(session: &Session, place: PortContext<'_>) -> Option<(Node, ShardId)> {
-    let replica = place.replica.filter(|_| session.is_forwarded)?;
-    Some((replica.node()?, replica.shard()?.id()))
+    let node = place.node.filter(|_| session.is_forwarded)?;
+    Some((node.clone(), place.shard()?.id()))
 }
 
 async fn wait_at_leader(

@@ -1,22 +1,17 @@
 //! Runs the commands of the server that scripts call, such as INFO and PUBSUB, and passes their replies back as values.
 
 use crate::client::Clients;
-use crate::client::session::Session;
+use crate::command::session::Session;
 use crate::command::{self, Call, Next};
-use crate::port::{OpenPort, PortContext};
+use crate::port::OpenPort;
 use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
 use kvorum_resp::{Protocol, RespSink};
 use std::net::{Ipv4Addr, SocketAddr};
 
 const WAITS: Error = Error::new("ERR This Redis command is not allowed from script");
 
-/// The row of a command.
-pub(super) fn lookup(args: Args<'_>) -> Option<&'static Command> {
-    command::lookup(args[0])?.resolve(args).ok()
-}
-
 /// Runs a command for a client of its own, so that it changes no connection.
-pub(super) fn serve(
+pub(crate) fn serve(
     open: &dyn OpenPort,
     command: &'static Command,
     (db, args): (u16, Args<'_>),
@@ -29,13 +24,7 @@ pub(super) fn serve(
     client.select(db);
     client.set_protocol(protocol);
     let (session, out) = (&mut Session::new(client, port), &mut RespSink::new(protocol));
-    match command::run(Call {
-        session,
-        command,
-        args,
-        place: PortContext { port, replica: replica.as_deref() },
-        out,
-    })? {
+    match command::run(Call { session, command, args, place: open.context(replica.as_deref()), out })? {
         Next::Continue => replay(out.bytes(), script).ok_or(WAITS),
         Next::Later(later) if later.is_optional => {
             script.ok();

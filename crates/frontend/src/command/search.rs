@@ -3,7 +3,7 @@
 //! Contract: the reply covers each slot exactly once, or is an error. Each leader reads linearizably, but the shards do not read at one moment.
 
 use super::{Answer, Call, Later, Reply, reply};
-use crate::port::route::CLUSTER_DOWN;
+use crate::route::CLUSTER_DOWN;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use kvorum_cluster::{Feature, FeatureLevel, ShardId, needs_upgrade};
@@ -36,8 +36,8 @@ struct Gathering {
 
 pub(super) fn in_all_shards(Call { session, args, place, .. }: Call<'_>) -> Answer {
     Search::parse(args)?;
-    let node = place.replica.and_then(|replica| replica.node()).ok_or(Error::new(CLUSTER_DOWN))?;
-    let (allowance, client) = (&place.port.allowance, &session.client);
+    let node = place.node.cloned().ok_or(Error::new(CLUSTER_DOWN))?;
+    let (allowance, client) = (&place.port.server.allowance, &session.client);
     let (mut out, reply_bytes) =
         (RespSink::new(client.protocol()), allowance.reply_bytes(client.no_evict.is_on()));
     out.limit(usize::try_from(reply_bytes).unwrap_or(usize::MAX), || allowance.meter());

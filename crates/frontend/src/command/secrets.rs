@@ -1,8 +1,7 @@
 //! Finds passwords among the arguments of commands, for [`Command::secret`](kvorum_keyspace::Command::secret).
 
+use kvorum_config::is_secret_setting;
 use kvorum_keyspace::Args;
-
-const SETTINGS: [&[u8]; 4] = [b"requirepass", b"masterauth", b"masteruser", b"tls-key-file-pass"];
 
 pub(super) fn of_config_set(args: Args<'_>, n: usize) -> bool {
     n >= 3 && n % 2 == 1 && is_secret_setting(args[n - 1])
@@ -11,11 +10,6 @@ pub(super) fn of_config_set(args: Args<'_>, n: usize) -> bool {
 /// SENTINEL SET name option value …, also with misplaced options.
 pub(crate) fn of_sentinel_set(args: Args<'_>, n: usize) -> bool {
     n >= 3 && [b"auth-pass", b"auth-user"].iter().any(|option| args[n - 1].eq_ignore_ascii_case(*option))
-}
-
-/// Whether the value of this setting is a password, or the user name beside one.
-pub(crate) fn is_secret_setting(name: &[u8]) -> bool {
-    SETTINGS.iter().any(|secret| name.eq_ignore_ascii_case(secret))
 }
 
 /// HELLO [protover [AUTH user password] [SETNAME name]]

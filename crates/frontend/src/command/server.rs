@@ -1,7 +1,8 @@
 //! Commands about the process: TIME, SHUTDOWN, MODULE and LOLWUT.
 
 use super::{Answer, Call, DONE, Later, at_once, help, in_order, integer, observing, reply, serve};
-use crate::{port::REDIS_VERSION, stats::clock::wall_time};
+use crate::port::REDIS_VERSION;
+use crate::stats::clock::wall_time;
 use kvorum_keyspace::command::series;
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use tracing::info;
@@ -75,8 +76,8 @@ fn shutdown(Call { args, place, out, .. }: Call<'_>) -> Answer {
     }
     if !abort {
         info!("a client asked for the shutdown");
-        place.port.control.ask();
-        let control = place.port.control.clone();
+        place.port.server.control.ask();
+        let control = place.port.server.control.clone();
         // Only a client that cancels the shutdown causes a reply. Otherwise the connection closes with the port.
         let withdrawn = async move {
             control.withdrawn().await;
@@ -84,7 +85,7 @@ fn shutdown(Call { args, place, out, .. }: Call<'_>) -> Answer {
         };
         return Later { ends_with_client: true, is_last: true, ..Later::new(withdrawn) }.answer();
     }
-    if !place.port.control.withdraw() {
+    if !place.port.server.control.withdraw() {
         return Err(Error::new("ERR No shutdown in progress."));
     }
     out.ok();

@@ -28,7 +28,7 @@ impl Here {
         let replica = place.replica.ok_or(DOWN)?;
         let view = replica.view();
         let shard = view.topology.replica(replica.id()).ok_or(DOWN)?.0.id;
-        Ok(Here { node: replica.node().ok_or(DOWN)?, view, shard })
+        Ok(Here { node: place.node.cloned().ok_or(DOWN)?, view, shard })
     }
 
     /// The shard of any of its replicas.
@@ -236,7 +236,7 @@ const METRICS: [Metric; 3] = [
 ];
 
 pub(super) fn slot_stats(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let (here, shard) = (Here::of(place)?, place.replica.and_then(|replica| replica.shard()).ok_or(DOWN)?);
+    let (here, shard) = (Here::of(place)?, place.shard().ok_or(DOWN)?);
     let own = &here.view.topology.shard(here.shard).ok_or(DOWN)?.slots;
     let of = |slots: SlotSet| -> Vec<(Slot, Load)> { slots.iter().zip(shard.loads(&slots)).collect() };
     let rows = match &args[2..] {

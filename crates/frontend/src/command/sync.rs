@@ -63,7 +63,7 @@ fn sync(Call { session, place, .. }: Call<'_>) -> Answer {
     if session.export.is_replica {
         return Err(NO_REPLICA);
     }
-    let shard = place.replica.and_then(|replica| Some((replica.shard()?.id(), replica.view())));
+    let shard = place.replica.and_then(|replica| Some((place.shard()?.id(), replica.view())));
     let (id, view) = shard.ok_or(Error::new("ERR this port has no replica"))?;
     if view.topology.moves.queue.iter().any(|it| it.transfer.concerns(id)) {
         return Err(MOVING);

@@ -87,8 +87,7 @@ fn documented() -> String {
 
 #[test]
 fn the_documentation_lists_the_commands_of_the_table() {
-    const BEGIN: &str =
-        "<!-- From the command table. UPDATE_DOCS=1 cargo test -p kvorum documentation_lists -->\n\n";
+    const BEGIN: &str = "<!-- From the command table. UPDATE_DOCS=1 cargo test -p kvorum-frontend documentation_lists -->\n\n";
     const END: &str = "<!-- End of the commands -->";
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/commands.md");
     let text = std::fs::read_to_string(&path).unwrap();
@@ -132,10 +131,11 @@ fn each_command_of_others_exists_or_has_a_reason() {
 #[test]
 fn no_code_compares_the_name_of_a_command() {
     // Tables that find a function or a counter by a name, and the frozen costs of scripts.
-    let allowed = ["sentinel/session.rs", "monitoring/metrics.rs", "script/level_1.rs"];
-    let mut pending: Vec<_> = ["keyspace", "cluster", "node", "server"]
-        .map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"))
-        .into();
+    let allowed = ["sentinel/session.rs", "monitoring/src/metrics.rs", "script/level_1.rs"];
+    let mut pending: Vec<_> =
+        ["keyspace", "cluster", "node", "resp", "config", "frontend", "monitoring", "server"]
+            .map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"))
+            .into();
     let (mut files, mut found) = (0, Vec::new());
     while let Some(path) = pending.pop() {
         if path.file_stem().is_some_and(|stem| stem == "tests" || stem == "testing") {

@@ -5,7 +5,7 @@
 
 use super::{Answer, Call, DONE, Later, Next, Reply, at_once, audit, lookup, reply, serve};
 use crate::acl::Context;
-use crate::client::session::Multi;
+use crate::command::session::Multi;
 use futures::FutureExt;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Command, Error, Flags, Run, Sink};

@@ -573,7 +573,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn sink(&mut self, protocol: Protocol) -> Box<BatchOutcome> {
         let mut out = self.spare.pop().unwrap_or_default();
         out.set_protocol(protocol);
-        out.limit(self.reply_limit(), || self.shared.port.allowance.meter());
+        out.limit(self.reply_limit(), || self.shared.port.server.allowance.meter());
         out.watch_for_slow(self.shared.port.settings.slow_after());
         out.belongs_to(self.client.id, || Arc::clone(&self.shared) as Arc<dyn OpenPort>);
         out.user = self.client.if_restricted(Arc::clone);

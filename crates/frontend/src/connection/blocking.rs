@@ -9,8 +9,7 @@ use super::batch::{Running, Work};
 use crate::command::{Later, Reply, UNBLOCKED, reply};
 use crate::connection::Socket;
 use crate::port::backend::{Backend, own};
-use crate::port::moves::await_owners;
-use crate::port::route::{READ_ONLY, UNKNOWN, to_leader};
+use crate::route::{READ_ONLY, UNKNOWN, to_leader};
 use kvorum_keyspace::{Sink, Slot};
 use kvorum_node::{Served, Waiter};
 use std::sync::Arc;
@@ -101,11 +100,7 @@ async fn answer(served: Option<Served>, slot: Option<Slot>, replica: &dyn Backen
             reply(move |out| *out = sink.into_sink())
         }
         (Some(Served::Not), Some(slot)) => {
-            if let Some((node, shard)) =
-                replica.node().zip(replica.shard()).filter(|(_, shard)| !shard.owns(slot))
-            {
-                await_owners(&node, &shard, vec![slot]).await;
-            }
+            replica.await_new_owner(slot).await;
             let _ = tokio::time::timeout(DOUBT, new_leader(replica, slot)).await;
             let text = to_leader(&replica.view(), slot);
             reply(move |out| out.error(text.as_bytes()))

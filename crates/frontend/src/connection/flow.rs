@@ -10,7 +10,7 @@ const BYTES_IN_FLIGHT: usize = kvorum_node::CHUNK_BYTES;
 const BULK_BYTES_IN_FLIGHT: usize = BATCHES_IN_FLIGHT * batch::BATCH_BYTES;
 /// The largest read. Together with the rest of the read before, it fills about one batch.
 const BULK_READ_BYTES: usize = batch::BATCH_BYTES - wire::READ_BYTES;
-/// A request of this size needs a [turn](crate::port::turns) while memory for clients is scarce.
+/// A request of this size needs a [turn](crate::limits::turns) while memory for clients is scarce.
 const TURN_BYTES: usize = 2 * wire::READ_BYTES;
 /// While memory for clients is scarce, a larger reply buffer is not kept for the next reply.
 const SCARCE_REPLY_BYTES: usize = 1024;
@@ -27,7 +27,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if progress {
             if self.out.capacity() > SCARCE_REPLY_BYTES
                 && self.out.bytes().is_empty()
-                && self.shared.port.allowance.exceeds_quarters(1)
+                && self.shared.port.server.allowance.exceeds_quarters(1)
             {
                 self.out.free_buffer();
                 self.spare.clear();
@@ -86,13 +86,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// While memory for clients is scarce, a pipeline stays in its socket until the batches in flight are done.
     fn waits_for_memory(&self) -> bool {
         self.bytes_in_flight >= wire::READ_BYTES / 2
-            && self.shared.port.allowance.exceeds_quarters(2)
+            && self.shared.port.server.allowance.exceeds_quarters(2)
             && !self.has_unsent()
     }
 
     /// Whether the rest of a large request has to wait for those of other clients.
     fn waits_for_turn(&mut self, cx: &mut Context<'_>) -> bool {
-        let allowance = &self.shared.port.allowance;
+        let allowance = &self.shared.port.server.allowance;
         self.wants_bytes
             && self.decoder.expected_bytes() >= TURN_BYTES
             && allowance.exceeds_quarters(2)
@@ -105,7 +105,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let is_chunked = |dispatched: &Dispatched| matches!(dispatched, Dispatched::Running(running) if running.bytes >= kvorum_node::CHUNK_BYTES);
         self.bytes_in_flight < BYTES_IN_FLIGHT
             || self.bytes_in_flight < BULK_BYTES_IN_FLIGHT
-                && self.shared.port.allowance.is_mostly_free()
+                && self.shared.port.server.allowance.is_mostly_free()
                 && !self.queue.iter().any(is_chunked)
     }
 
@@ -117,7 +117,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// `client-query-buffer-limit`, or less on a small server: how many bytes the unhandled requests may take.
     pub(super) fn request_limit(&self) -> u64 {
         let port = &self.shared.port;
-        let limit = port.settings.client_query_buffer_limit.get().0.min(port.allowance.request_bytes());
+        let limit =
+            port.settings.client_query_buffer_limit.get().0.min(port.server.allowance.request_bytes());
         if self.session.lacks_password(port) { limit.min(STRANGER_REQUEST_BYTES) } else { limit }
     }
 
@@ -137,7 +138,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             return Ok(());
         }
         let error: Option<&[u8]> = match is_too_large {
-            true if limit < self.shared.port.allowance.request_bytes() => None,
+            true if limit < self.shared.port.server.allowance.request_bytes() => None,
             true => Some(b"OOM the request is larger than an eighth of the server's memory"),
             false => Some(CLIENTS_FULL.as_bytes()),
         };

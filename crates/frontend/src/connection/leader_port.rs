@@ -5,14 +5,14 @@
 //! only copies the bytes. A client's TLS ends at the server that it has connected to, whose certificate it expects. Until a leader has
 //! taken the connection, none of its requests is read, so no command can run twice.
 
-use super::listener::{self, ACCEPT_PAUSE, BACKLOG, Handed};
-use crate::monitoring::console::OpenPorts;
-use crate::port::admission::Refusal;
-use crate::port::allowance::Allowance;
+use super::listener::{self, ACCEPT_PAUSE, BACKLOG};
+use crate::limits::admission::{Refusal, Rules};
+use crate::limits::allowance::Allowance;
+use crate::port::ServerContext;
 use crate::port::backend::Backend;
-use crate::port::route::CLUSTER_DOWN;
-use crate::port::tls::{NEEDS_TLS, negotiate};
-use crate::settings::Settings;
+use crate::port::state::{Handed, OpenPorts};
+use crate::route::CLUSTER_DOWN;
+use crate::tls::{NEEDS_TLS, negotiate};
 use futures::FutureExt;
 use kvorum_cluster::{Mode, ServerId, View};
 use kvorum_node::{ClientAddresses, Node};
@@ -46,8 +46,7 @@ const BUFFER_BYTES: (usize, usize) = (1 << 10, 32 << 10);
 pub(crate) struct LeaderPort {
     pub(crate) node: Node,
     pub(crate) ports: OpenPorts,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) allowance: Arc<Allowance>,
+    pub(crate) server: Arc<ServerContext>,
     /// Whether it stands in for a data port at the base port.
     pub(crate) is_base_port: bool,
 }
@@ -128,7 +127,7 @@ impl LeaderPort {
         }
         drop(tcp);
         if unix.is_some() {
-            let _ = std::fs::remove_file(&port.settings.start.unixsocket);
+            let _ = std::fs::remove_file(&port.server.settings.start.unixsocket);
         }
         drop(unix);
         let drained = async { while connections.join_next().await.is_some() {} };
@@ -143,11 +142,11 @@ impl LeaderPort {
     ) {
         let files = match self.take_files(client) {
             Ok(files) => files,
-            Err(refusal) => return listener::turn_away(tcp, &self.settings, refusal.text()),
+            Err(refusal) => return listener::turn_away(tcp, &self.server, refusal.text()),
         };
         let Ok(local) = tcp.local_addr() else { return };
         let stream = tokio::select! {
-            stream = negotiate(tcp, &self.settings, NEEDS_TLS) => stream,
+            stream = negotiate(tcp, &self.server.tls, NEEDS_TLS) => stream,
             _ = stopped.changed() => None,
         };
         let Some(stream) = stream else { return };
@@ -161,7 +160,7 @@ impl LeaderPort {
                 }
             }
             Ok(Way::Relay(server, leader)) => {
-                listener::keep_alive(stream.tcp(), &self.settings);
+                listener::keep_alive(stream.tcp(), &self.server.settings);
                 self.relay(stream.into_split(), (server, leader), stopped).await;
             }
             Err(error) => listener::refuse(&stream, error),
@@ -189,8 +188,9 @@ impl LeaderPort {
 
     /// The files of a client and of its relay, if the server has them to spare.
     fn take_files(&self, client: SocketAddr) -> Result<[OpenFile<'_>; 2], Refusal> {
-        let reserved = self.settings.rules().reserved(client.ip(), self.allowance.most_connections());
-        let file = || self.allowance.take_file(reserved).map(|()| OpenFile(&self.allowance));
+        let reserved =
+            Rules::of(&self.server.settings).reserved(client.ip(), self.server.allowance.most_connections());
+        let file = || self.server.allowance.take_file(reserved).map(|()| OpenFile(&self.server.allowance));
         Ok([file()?, file()?])
     }
 
@@ -201,7 +201,7 @@ impl LeaderPort {
         is_tcp: bool,
         mut stopped: watch::Receiver<()>,
     ) -> Result<Way, &'static str> {
-        let hold = Duration::from_millis(self.settings.failover_hold_ms.get()).max(SILENCE);
+        let hold = Duration::from_millis(self.server.settings.failover_hold_ms.get()).max(SILENCE);
         tokio::select! {
             way = self.find_way(addresses, is_tcp) => way,
             () = tokio::time::sleep(hold) => Err(CLUSTER_DOWN),
@@ -252,12 +252,12 @@ impl LeaderPort {
         (server, leader): (ServerId, Stream),
         mut stopped: watch::Receiver<()>,
     ) {
-        listener::keep_alive(leader.tcp(), &self.settings);
+        listener::keep_alive(leader.tcp(), &self.server.settings);
         let (mut from_leader, mut to_leader) = leader.into_split();
         let has_replied = AtomicBool::new(false);
         let sending = async {
             tokio::select! {
-                _ = copy(&mut requests, &mut to_leader, &self.allowance, || ()) => {}
+                _ = copy(&mut requests, &mut to_leader, &self.server.allowance, || ()) => {}
                 _ = stopped.changed() => {}
             }
             // The leader answers what it has got, and closes.
@@ -277,7 +277,7 @@ impl LeaderPort {
             }
         };
         tokio::select! {
-            _ = copy(&mut from_leader, &mut replies, &self.allowance, || has_replied.store(true, Ordering::Relaxed)) => {}
+            _ = copy(&mut from_leader, &mut replies, &self.server.allowance, || has_replied.store(true, Ordering::Relaxed)) => {}
             () = sending => {}
             () = hangs => {}
         }
@@ -330,7 +330,7 @@ async fn copy(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::port::allowance::Shares;
+    use crate::limits::allowance::Shares;
     use kvorum_node::{MemoryPool, MemoryUse};
     use std::cell::Cell;
 

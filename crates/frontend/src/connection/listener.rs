@@ -4,16 +4,17 @@
 //! queue and are not lost.
 
 use crate::client::Client;
-use crate::connection::{self, PortState};
-use crate::port::Port;
-use crate::port::admission::Refusal;
+use crate::connection;
+use crate::limits::admission::Refusal;
 use crate::port::backend::Backend;
-use crate::port::tls::{NEEDS_TLS, negotiate};
-use crate::settings::{Settings, TlsMode};
+use crate::port::state::{Handed, PortState};
+use crate::port::{Port, ServerContext};
 use crate::stats::{SAMPLE_INTERVAL, clock};
+use crate::tls::{NEEDS_TLS, negotiate};
 use futures::FutureExt;
-use kvorum_node::{ClientAddresses, RELAY_TAKEN, next_turn};
-use kvorum_tls::{Parked, Stream};
+use kvorum_config::{Settings, TlsMode};
+use kvorum_node::{RELAY_TAKEN, next_turn};
+use kvorum_tls::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Read};
 use std::net::SocketAddr;
@@ -49,19 +50,11 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 const DENIED: &str = "DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. \
     Only clients on this server's machine may connect. Set requirepass, or protected-mode to false.";
 
-/// A connection that a leader port has accepted, for the data port of the leader.
-pub(crate) struct Handed {
-    pub(crate) stream: Parked,
-    pub(crate) addresses: ClientAddresses,
-    /// Whether the stream comes from a server, which waits for [`RELAY_TAKEN`].
-    pub(crate) is_relayed: bool,
-}
-
 /// Listens on an address.
 ///
 /// # Errors
 /// When the address is in use, or may not be used.
-pub(crate) fn open(address: SocketAddr) -> io::Result<TcpListener> {
+pub fn open_listener(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     // Accepted sockets inherit this option.
@@ -79,7 +72,10 @@ pub(crate) async fn listen<R: Backend>(
     let (mut refused, mut refusals_told) = (0, clock::now());
     let on_tick = |now: Instant| {
         if let Some(replica) = shared.replica() {
-            shared.port.saves.observe(replica.snapshots().built, || replica.keyspace().sequence);
+            shared
+                .port
+                .saves
+                .observe(replica.admin().snapshots().built, || replica.admin().keyspace().sequence);
         }
         if now.duration_since(refusals_told) >= REFUSAL_INTERVAL {
             refusals_told = now;
@@ -137,7 +133,7 @@ pub(crate) async fn accept_until<C>(
                                     }
                                 });
                             }
-                            Err(error) => turn_away(stream, &port.settings, error),
+                            Err(error) => turn_away(stream, &port.server, error),
                         }
                     }
                 }
@@ -216,7 +212,7 @@ fn admit(
 
 /// Applies `protected-mode` and the connection limits, and counts a rejection.
 pub(super) fn check_admission(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
-    let is_open = port.settings.protected_mode.get() && !port.settings.needs_login();
+    let is_open = port.settings.protected_mode.get() && !port.server.users.needs_login();
     let admitted = match is_open && !peer.ip().to_canonical().is_loopback() {
         true => Err(DENIED),
         false => port.admit(peer.ip(), clock::now()).map_err(Refusal::text),
@@ -237,7 +233,7 @@ async fn open_stream(
         }
     };
     tokio::select! {
-        stream = negotiate(tcp, &port.settings, NEEDS_TLS) => stream.inspect(|stream| client.is_encrypted.set(stream.is_encrypted())),
+        stream = negotiate(tcp, &port.server.tls, NEEDS_TLS) => stream.inspect(|stream| client.is_encrypted.set(stream.is_encrypted())),
         () = killed => None,
         _ = stopped.changed() => None,
     }
@@ -262,15 +258,15 @@ fn admit_handed(
 }
 
 /// Sends an error to a connection that is not admitted, within TLS if it may have that.
-pub(super) fn turn_away(tcp: TcpStream, settings: &Arc<Settings>, error: &'static str) {
-    let Some(place) = REFUSING.try_acquire().ok().filter(|_| settings.tls.get() != TlsMode::Off) else {
+pub(super) fn turn_away(tcp: TcpStream, server: &ServerContext, error: &'static str) {
+    let Some(place) = REFUSING.try_acquire().ok().filter(|_| server.settings.tls.get() != TlsMode::Off)
+    else {
         return refuse(&Stream::plain(tcp), error);
     };
-    let settings = Arc::clone(settings);
+    let tls = Arc::clone(&server.tls);
     tokio::spawn(async move {
         let _place = place;
-        if let Ok(Some(stream)) =
-            tokio::time::timeout(REFUSAL_TIMEOUT, negotiate(tcp, &settings, NEEDS_TLS)).await
+        if let Ok(Some(stream)) = tokio::time::timeout(REFUSAL_TIMEOUT, negotiate(tcp, &tls, NEEDS_TLS)).await
         {
             // Closing before the first request has arrived would reset the connection.
             let _ = tokio::time::timeout(REFUSAL_TIMEOUT, stream.tcp().peek(&mut [0])).await;
@@ -311,7 +307,7 @@ impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let Registration(port, client) = *self;
         port.monitors.leave(client);
-        port.channels.leave(client);
+        port.server.channels.leave(client);
         port.tracking.stop(client);
         port.leave(client);
     }
@@ -362,14 +358,14 @@ mod tests {
 
     #[tokio::test]
     async fn protected_mode_refuses_other_machines_until_there_is_a_password() {
-        let listener = open(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let listener = open_listener(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let (address, port) = (listener.local_addr().unwrap(), port());
         let refusal = async |peer: &str| {
             let mut client = TcpStream::connect(address).await.unwrap();
             let (stream, _) = listener.accept().await.unwrap();
             match admit(&port, &stream, peer.parse().unwrap(), address) {
                 Ok(_) => drop(stream),
-                Err(error) => turn_away(stream, &port.settings, error),
+                Err(error) => turn_away(stream, &port.server, error),
             }
             let mut said = String::new();
             tokio::io::AsyncReadExt::read_to_string(&mut client, &mut said).await.unwrap();
@@ -385,9 +381,9 @@ mod tests {
 
     #[tokio::test]
     async fn every_connection_has_its_options_as_they_are_set_when_it_is_let_in() {
-        let listener = open(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let listener = open_listener(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = listener.local_addr().unwrap();
-        let shared = PortState::<Scripted>::new(port());
+        let shared = PortState::<Scripted>::new(port(), None);
         for keepalive_s in [300, 60, 2, 0] {
             let _client = TcpStream::connect(address).await.unwrap();
             let (stream, peer) = listener.accept().await.unwrap();

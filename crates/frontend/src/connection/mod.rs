@@ -19,7 +19,7 @@
 //! - Commands that a client sent before it closed the connection run, although the client does not take the replies.
 //!   Commands that are held for a leader or by the port's pause do not run then.
 //!
-//! Left out: what commands mean (the keyspace), how they are routed (`port/route.rs`), and the settings that a client made
+//! Left out: what commands mean (the keyspace), how they are routed (`route.rs`), and the settings that a client made
 //! for its connection (`session`).
 
 mod arrivals;
@@ -45,38 +45,35 @@ use self::arrivals::Arrivals;
 use self::batch::{BatchOptions, Commands, Dispatched, Observer, Open, Order, Running, Work};
 use self::hold::{Deferred, Hold};
 use self::interleaved::Interleaved;
-use self::listener::{Handed, Registration};
+use self::listener::Registration;
 use self::promotion::Promotion;
 use self::socket::Socket;
 use self::wire::Wire;
 use crate::client::Client;
-use crate::client::outcome::BatchOutcome;
-use crate::client::session::{Action, Session};
+use crate::command::session::{Action, Session};
 use crate::command::{Later, Next, Timing};
-use crate::port::allowance::Charge;
+use crate::limits::allowance::Charge;
+use crate::limits::throttle::{self, ThrottlePermit};
+use crate::limits::turns::ReceiveTurn;
 use crate::port::backend::{Backend, Failure};
-use crate::port::last_led::{LastLed, Noted};
-use crate::port::memory::Occupant;
-use crate::port::route::{self, Decision, Executor};
-use crate::port::throttle::{self, ThrottlePermit};
-use crate::port::turns::ReceiveTurn;
-use crate::port::{OpenPort, Port, PortContext};
-use crate::stats::clock;
+use crate::port::outcome::BatchOutcome;
+use crate::port::state::PortState;
+use crate::port::{OpenPort, PortContext};
+use crate::route::{self, Decision, Executor};
 use crate::stats::slowlog::SlowCommand;
-use crate::stats::{Tally, count_error};
-use kvorum_cluster::{ExpectedRole, Mode, ReplicaId, View};
+use crate::stats::{Tally, clock, count_error};
+use kvorum_cluster::{ExpectedRole, Mode, View};
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Args, Command, Flags, Run, Sink};
 use kvorum_node::{Batch, ReadError, ReplySink};
 use kvorum_resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
-use parking_lot::RwLock;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tracing::{debug, warn};
@@ -107,72 +104,8 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(1);
 /// Replies that the session writes share a sink until it holds this much.
 const SHARED_SINK_BYTES: usize = 16 * 1024;
 
-/// The replica and the closing state that a port shares with its connections.
-pub(crate) struct PortState<R> {
-    /// The port.
-    pub(crate) port: Arc<Port>,
-    /// The replica behind the port, once there is one. It may be replaced by another one.
-    replica: RwLock<Option<Arc<R>>>,
-    /// Set when the port closes: connections finish the requests that they have, and end.
-    pub(crate) draining: AtomicBool,
-    /// When the replica of a standalone cluster last led.
-    last_led: LastLed,
-    /// Takes the connections of leader ports, once the port listens.
-    pub(crate) hand: OnceLock<tokio::sync::mpsc::Sender<Handed>>,
-}
-
-impl<R> PortState<R> {
-    /// A port without a replica yet.
-    pub(crate) fn new(port: Port) -> PortState<R> {
-        PortState {
-            port: Arc::new(port),
-            replica: RwLock::default(),
-            draining: AtomicBool::new(false),
-            last_led: LastLed::default(),
-            hand: OnceLock::new(),
-        }
-    }
-
-    /// The current replica behind the port.
-    pub(crate) fn replica(&self) -> Option<Arc<R>> {
-        self.replica.read().clone()
-    }
-
-    /// Notes whether the replica leads according to a view of a standalone cluster, and returns it. When the replica is
-    /// no longer the leader, this wakes all connections, so that those without requests notice it, too.
-    pub(crate) fn record_leader(&self, view: &View, replica: ReplicaId) -> bool {
-        let noted = self.last_led.note(view, replica);
-        if noted == Noted::Deposed {
-            self.port.clients.all().iter().for_each(|client| client.notify());
-        }
-        noted == Noted::Leads
-    }
-
-    /// Puts this replica behind the port. Open connections continue with it.
-    pub(crate) fn set_replica(&self, replica: R) {
-        *self.replica.write() = Some(Arc::new(replica));
-    }
-}
-
-impl<R: Backend> OpenPort for PortState<R> {
-    fn port(&self) -> &Port {
-        &self.port
-    }
-
-    fn backend(&self) -> Option<Arc<dyn Backend>> {
-        self.replica().map(|replica| replica as Arc<dyn Backend>)
-    }
-}
-
-impl<R: Backend> Occupant for PortState<R> {
-    fn used_bytes(&self) -> u64 {
-        let data = self.replica().map_or(0, |replica| replica.keyspace().used_bytes);
-        data + self.port.clients.memory_bytes()
-    }
-}
-
 fn place<'a, R: Backend>(shared: &'a PortState<R>, replica: &'a Option<Arc<R>>) -> PortContext<'a> {
-    PortContext { port: &shared.port, replica: replica.as_deref().map(|replica| replica as &dyn Backend) }
+    shared.context(replica.as_deref().map(|replica| replica as &dyn Backend))
 }
 
 /// A connection and the requests that it works on.
@@ -287,8 +220,8 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         promotion: Promotion::new(place(&shared, &shared.replica())),
         publishes: false,
     };
-    connection.requests.against(&connection.shared.port.allowance);
-    connection.client.feed.limit(&connection.shared.port.allowance);
+    connection.requests.against(&connection.shared.port.server.allowance);
+    connection.client.feed.limit(&connection.shared.port.server.allowance);
     let outcome = connection.run().await;
     if let Err(error) = &outcome {
         // Clients often disconnect without notice, so this is not worth a warning.
@@ -420,7 +353,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             }
         }
         let most_bytes = self.wire.sent().saturating_add(self.reply_limit());
-        self.out.limit(most_bytes, || self.shared.port.allowance.meter());
+        self.out.limit(most_bytes, || self.shared.port.server.allowance.meter());
         self.view = self.replica.as_deref().map(Backend::view);
         self.record_leader();
         self.advance();
@@ -563,7 +496,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// The most that the replies of this client may take of the server's memory.
     fn memory_limit(&self) -> usize {
-        usize::try_from(self.shared.port.allowance.reply_bytes(self.client.no_evict.is_on()))
+        usize::try_from(self.shared.port.server.allowance.reply_bytes(self.client.no_evict.is_on()))
             .unwrap_or(usize::MAX)
     }
 

@@ -29,7 +29,7 @@ impl Promotion {
     pub(super) fn new(place: PortContext<'_>) -> Promotion {
         let since = place.port.promotions.load(Ordering::Acquire);
         let is_elected =
-            || place.replica.is_some_and(|replica| replica.standing().leader == Some(replica.id().0));
+            || place.replica.is_some_and(|replica| replica.admin().standing().leader == Some(replica.id().0));
         Promotion {
             belief: if place.is_master() || is_elected() { Belief::Leads } else { Belief::Follows },
             since,

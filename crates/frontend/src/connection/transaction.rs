@@ -27,10 +27,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let is_data = matches!(command.run, Run::Read(_) | Run::Write(_));
         let refusal = match is_data.then(|| self.decide(command, args, self.options())).flatten() {
             _ if waiting as u64 > self.request_limit() => {
-                let by_setting = self.request_limit() < self.shared.port.allowance.request_bytes();
+                let by_setting = self.request_limit() < self.shared.port.server.allowance.request_bytes();
                 Error::new(if by_setting { TOO_LARGE } else { TOO_LARGE_FOR_MEMORY })
             }
-            _ if waiting > LARGE_BYTES && self.shared.port.allowance.exceeds_quarters(3) => {
+            _ if waiting > LARGE_BYTES && self.shared.port.server.allowance.exceeds_quarters(3) => {
                 Error::new(flow::CLIENTS_FULL)
             }
             Some(Decision::Refused(text)) => Error::owned(text),

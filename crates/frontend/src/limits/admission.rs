@@ -14,7 +14,7 @@
 //!   fewer than a third of those that are free, so each leak leaves most of the rest. In its last quarter, the same holds for the address
 //!   and for the name alone, against leaks that have many of either.
 
-use crate::settings::limits::{Networks, Quota};
+use kvorum_config::{Networks, Quota, Settings};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -50,6 +50,20 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
+    /// The rules that the current settings give.
+    pub(crate) fn of(settings: &Settings) -> Rules {
+        Rules {
+            per_address: settings.maxclients_per_address.get(),
+            per_name: settings.maxclients_per_name.get(),
+            fair_reserve: settings.maxclients_fair_reserve.get(),
+            spares_trusted: true,
+            reserve: settings.maxclients_reserve.get(),
+            trusted: settings.trusted_addresses.get(),
+            accept_rate: settings.accept_rate.get(),
+            accept_rate_per_address: settings.accept_rate_per_address.get(),
+        }
+    }
+
     /// How many of `most` connections this address may not use, because they are reserved.
     pub(crate) fn reserved(&self, address: IpAddr, most: u64) -> u64 {
         if self.trusted.contain(address) { 0 } else { self.reserve.min(most / LARGEST_RESERVE) }

@@ -3,8 +3,8 @@
 //!
 //! The limits are [set](Allowance::set) anew several times a second. Until then there are none.
 
-use crate::port::admission::Refusal;
-use crate::port::turns::ReceiveTurns;
+use crate::limits::admission::Refusal;
+use crate::limits::turns::ReceiveTurns;
 use kvorum_node::{MemoryPool, MemoryUse, Reservation};
 use kvorum_resp::BufferMeter;
 use std::sync::Arc;

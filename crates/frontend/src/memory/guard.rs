@@ -3,7 +3,7 @@
 //! In order: the shared pool shrinks, frozen copies get less, a cache evicts, and only then writes are rejected.
 //! The last two depend on allocated bytes, so the allocator's free blocks never cause them.
 
-use super::budget::{MIB, MemoryBudget, less_margin};
+use kvorum_config::{MIB, MemoryBudget, less_margin};
 use kvorum_node::{MeasuredMemory, PoolLimits};
 
 /// Resident pages of the binary, which the kernel also counts as reclaimable.
@@ -91,7 +91,7 @@ impl MemoryGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::budget::tests::container;
+    use kvorum_config::KernelLimits;
 
     /// A process that is alone in a container of 512 MiB.
     fn process(data: u64, allocated: u64, resident: u64) -> Measurement {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     fn budget() -> MemoryBudget {
-        MemoryBudget::new(None, container(512))
+        MemoryBudget::new(None, KernelLimits { machine: 1 << 40, cgroup: 512 * MIB, address_space: u64::MAX })
     }
 
     fn judge(now: Measurement) -> Verdict {

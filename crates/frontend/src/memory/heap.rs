@@ -1,6 +1,6 @@
 //! The heap of this process, as defragmentation sees it.
 
-use super::usable::KernelMemory;
+use kvorum_config::KernelMemory;
 use kvorum_node::{Heap, HeapUsage};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 const SPARSE_PERCENT: u32 = 95;
 
 /// The heap; `None` if the process has another global allocator.
-pub(crate) fn heap() -> Option<Arc<dyn Heap>> {
+pub fn process_heap() -> Option<Arc<dyn Heap>> {
     kvorum_allocator::page_utilization(&*Box::new(0_u8)).map(|_| Arc::new(ProcessHeap::default()) as _)
 }
 
@@ -18,7 +18,7 @@ struct ProcessHeap(Mutex<KernelMemory>);
 
 impl Heap for ProcessHeap {
     fn usage(&self) -> HeapUsage {
-        let live_bytes = super::allocated_bytes();
+        let live_bytes = super::process::allocated_bytes();
         let free_bytes = kvorum_platform::memory::usage().anonymous_bytes.saturating_sub(live_bytes);
         let mut kernel = self.0.lock();
         kernel.refresh();

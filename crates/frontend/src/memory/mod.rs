@@ -1,8 +1,9 @@
-//! The memory of the process: how it is divided ([`budget`]), how measurements enforce that ([`guard`], [`monitor`]),
-//! and what operators see ([`report`], [`rejections`]).
+//! Keeps the process within its memory budget ([`guard`], [`monitor`]), and reports its memory use to
+//! operators ([`report`], [`rejections`]).
 
-pub(crate) mod budget;
 mod guard;
+pub(crate) mod heap;
 pub(crate) mod monitor;
+pub(crate) mod process;
 pub(crate) mod rejections;
 pub(crate) mod report;

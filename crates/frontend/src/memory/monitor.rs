@@ -1,13 +1,11 @@
 //! Measures the process several times a second, applies the guard's verdict, and logs rejections.
 
-use super::budget::MemoryBudget;
 use super::guard::{Measurement, MemoryGuard};
-use super::rejections::{OomCause, RECENT};
+use super::rejections::{OomCause, OomRejections, RECENT};
 use super::report::MemoryReport;
-use crate::port::Port;
-use crate::settings::ServerMemory;
-use crate::stats::process::{KernelMemory, allocated_bytes};
+use crate::memory::process::allocated_bytes;
 use kvorum_cluster::ShardId;
+use kvorum_config::{KernelMemory, MemoryBudget, ServerMemory};
 use kvorum_node::{MemoryUse, Node, Reservation};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -95,9 +93,9 @@ impl MemoryMonitor {
     }
 
     /// Logs the new rejections of a port, at most once in ten seconds for each cause.
-    pub(crate) fn log_rejections(&mut self, shard: ShardId, port: &Port) {
+    pub(crate) fn log_rejections(&mut self, shard: ShardId, rejections: &OomRejections) {
         for cause in OomCause::ALL {
-            let total = port.stats.oom.count(cause);
+            let total = rejections.count(cause);
             let last = self.logged.get(&(shard, cause));
             let before = last.map_or(0, |(_, count)| *count);
             if total == 0 || total == before || last.is_some_and(|(at, _)| at.elapsed() < RECENT) {

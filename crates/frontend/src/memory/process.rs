@@ -1,16 +1,9 @@
-//! The start time of this process, its memory limit, and when it uses huge pages.
+//! The allocated memory of this process, and when it uses huge pages.
 
-mod heap;
-mod usable;
-
+use kvorum_config::usable_memory_bytes;
 use kvorum_platform::memory;
 use parking_lot::Mutex;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
-
-pub(crate) use heap::heap;
-pub(crate) use usable::{KernelMemory, kernel_limits, usable_memory_bytes};
 
 /// Size of the data from which the process uses huge pages. Pipelines over 100,000 keys are already slower without them.
 const HUGE_PAGES_FROM_BYTES: u64 = 1 << 20;
@@ -27,25 +20,14 @@ static HUGE_PAGES: Mutex<Option<bool>> = Mutex::new(None);
 /// Allocated bytes that are never written, and so take no memory.
 static UNTOUCHED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Excludes this many bytes from [`allocated_bytes`].
-pub(crate) fn set_untouched_bytes(bytes: u64) {
+/// Excludes this many bytes from the measured allocations, because they are never written.
+pub fn set_untouched_bytes(bytes: u64) {
     UNTOUCHED_BYTES.store(bytes, Ordering::Relaxed);
 }
 
 /// The live allocations that take memory.
 pub(crate) fn allocated_bytes() -> u64 {
     kvorum_allocator::live_bytes().saturating_sub(UNTOUCHED_BYTES.load(Ordering::Relaxed))
-}
-
-/// When the process started, by the wall clock at the first use.
-static STARTED: LazyLock<Duration> = LazyLock::new(|| {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    now.saturating_sub(kvorum_platform::process::age())
-});
-
-/// When the process started, since the Unix epoch.
-pub(crate) fn start() -> Duration {
-    *STARTED
 }
 
 /// Turns huge pages off for this process while it holds few data. With them, a server without data takes 40 MB more.
@@ -67,19 +49,5 @@ pub(crate) fn look_at_data(limit: Option<u64>, bytes: impl FnOnce() -> u64, is_r
             || memory::usage().resident_bytes >= HUGE_PAGES_AT_START_FROM_BYTES);
     if is_wanted != is_on && memory::allow_huge_pages(is_wanted).is_ok() {
         *state = Some(is_wanted);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_process_started_before_anybody_asked() {
-        let before = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-        std::thread::sleep(Duration::from_millis(100));
-        // The kernel counts in steps of 10 ms.
-        let latest = before + Duration::from_millis(20);
-        assert!(start() <= latest && start() + Duration::from_secs(3_600) > before, "{:?}", start());
     }
 }

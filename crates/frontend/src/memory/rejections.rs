@@ -9,14 +9,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// For this long after a rejection, a server counts as rejecting commands.
-pub(crate) const RECENT: Duration = Duration::from_secs(10);
+pub const RECENT: Duration = Duration::from_secs(10);
 
 /// The limit that a command has met.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum OomCause {
+pub enum OomCause {
     /// The shard is full, or has too little room for the command.
     Data,
+    /// A script needs too much memory.
     Script,
     /// One request or transaction is too large.
     Request,
@@ -25,8 +26,8 @@ pub(crate) enum OomCause {
 }
 
 impl OomCause {
-    pub(crate) const ALL: [OomCause; 4] =
-        [OomCause::Data, OomCause::Script, OomCause::Request, OomCause::Clients];
+    /// All causes.
+    pub const ALL: [OomCause; 4] = [OomCause::Data, OomCause::Script, OomCause::Request, OomCause::Clients];
 
     /// The cause of an error reply, if it is lack of memory.
     fn of(error: &[u8]) -> Option<OomCause> {
@@ -44,7 +45,7 @@ impl OomCause {
     }
 
     /// Its label in metrics and in the log.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             OomCause::Data => "data",
             OomCause::Script => "script",
@@ -54,7 +55,7 @@ impl OomCause {
     }
 
     /// What helps, other than more memory.
-    pub(crate) fn remedy(self) -> &'static str {
+    pub fn remedy(self) -> &'static str {
         match self {
             OomCause::Data => "Delete keys, or write smaller values.",
             OomCause::Script => "Run fewer scripts at a time, or let each handle less data.",

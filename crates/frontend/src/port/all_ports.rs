@@ -1,11 +1,11 @@
-//! Memory that all ports of a server take together: the data, and the buffers of clients.
+//! The registry of all ports of a server, and the memory that they use together.
 
 use crate::memory::report::MemoryReport;
 use crate::port::{OpenPort, Port};
 use kvorum_cluster::ReplicaId;
 use parking_lot::Mutex;
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// A port as a user of memory.
 pub(crate) trait Occupant: OpenPort {
@@ -17,7 +17,7 @@ pub(crate) trait Occupant: OpenPort {
 #[derive(Default)]
 pub(crate) struct AllPorts {
     of_shards: Mutex<Vec<Weak<dyn Occupant>>>,
-    pub(crate) sentinel: Option<Arc<Port>>,
+    sentinel: OnceLock<Weak<Port>>,
     /// The last measurement of the server.
     pub(crate) memory: Mutex<MemoryReport>,
 }
@@ -29,8 +29,14 @@ impl fmt::Debug for AllPorts {
 }
 
 impl AllPorts {
-    pub(crate) fn with_sentinel(sentinel: Option<Arc<Port>>) -> AllPorts {
-        AllPorts { sentinel, ..AllPorts::default() }
+    /// Registers the Sentinel port, which opens at most once.
+    pub(crate) fn set_sentinel(&self, port: &Arc<Port>) {
+        self.sentinel.get_or_init(|| Arc::downgrade(port));
+    }
+
+    /// The Sentinel port, while it is open.
+    pub(crate) fn sentinel(&self) -> Option<Arc<Port>> {
+        self.sentinel.get()?.upgrade()
     }
 
     /// Adds a port when it opens.

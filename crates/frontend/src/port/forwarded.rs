@@ -1,11 +1,10 @@
 //! Runs commands that other servers forward for their clients (see [`Node::forward`]).
 
 use crate::acl::User;
-use crate::client::outcome::BatchOutcome;
-use crate::port::allowance::Allowance;
+use crate::port::ServerContext;
 use crate::port::backend::{self, Failure};
-use crate::port::memory::AllPorts;
-use crate::port::route;
+use crate::port::outcome::BatchOutcome;
+use crate::route;
 use crate::stats::Tally;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -17,11 +16,11 @@ use kvorum_resp::Protocol;
 use std::sync::Arc;
 
 /// Runs forwarded commands where this server's own clients are served.
-struct Host(Arc<Allowance>, Arc<AllPorts>);
+struct Host(Arc<ServerContext>);
 
 /// Lets the node run forwarded commands.
-pub(crate) fn run_forwarded(node: &Node, allowance: &Arc<Allowance>, ports: &Arc<AllPorts>) {
-    node.run_forwarded(Arc::new(Host(Arc::clone(allowance), Arc::clone(ports))));
+pub(crate) fn run_forwarded(node: &Node, server: &Arc<ServerContext>) {
+    node.run_forwarded(Arc::new(Host(Arc::clone(server))));
 }
 
 impl RunsForwarded for Host {
@@ -34,12 +33,20 @@ impl RunsForwarded for Host {
         let protocol = if protocol == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
         let runtime = shard.runtime().clone();
         let mut out = Box::new(BatchOutcome::new(protocol));
+        let server = &self.0;
+        out.commands = Some(server.commands);
         out.user = user.split_first().map(|(name, rules)| {
-            Arc::new(User::from_stored(name, &StoredUser { rules: rules.to_vec(), credentials_ms: 0 }))
+            Arc::new(User::from_stored(
+                &server.commands.acl,
+                name,
+                &StoredUser { rules: rules.to_vec(), credentials_ms: 0 },
+            ))
         });
         // The replies are copied once more on their way.
-        out.limit(usize::try_from(self.0.reply_bytes(false) / 2).unwrap_or(usize::MAX), || self.0.meter());
-        if let Some(port) = self.1.of(shard.replica()) {
+        out.limit(usize::try_from(server.allowance.reply_bytes(false) / 2).unwrap_or(usize::MAX), || {
+            server.allowance.meter()
+        });
+        if let Some(port) = server.all_ports.of(shard.replica()) {
             out.belongs_to(0, || port);
         }
         let running = runtime.spawn(run(shard, batch, out));

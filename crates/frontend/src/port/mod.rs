@@ -2,46 +2,37 @@
 //!
 //! To clients, one port is one node of a Redis Cluster, so each port has its own statistics and connections.
 
-pub(crate) mod admission;
-pub(crate) mod allowance;
+pub(crate) mod all_ports;
 pub(crate) mod backend;
 pub(crate) mod client_memory;
-pub(crate) mod forming;
 pub(crate) mod forwarded;
 pub(crate) mod last_led;
-pub(crate) mod memory;
 pub(crate) mod moves;
 mod notify;
+pub(crate) mod outcome;
 pub(crate) mod pause;
-pub(crate) mod route;
 mod saves;
-pub(crate) mod shutdown;
-pub(crate) mod throttle;
-pub(crate) mod tls;
-pub(crate) mod turns;
-pub(crate) mod vacancy;
+mod server;
+pub(crate) mod state;
+
+pub(crate) use server::{ClusterConfig, CommandSet, ServerContext};
 
 use crate::acl::Denied;
 use crate::client::monitor::Monitors;
-use crate::client::pubsub::Channels;
 use crate::client::tracking::Tracking;
 use crate::client::{Client, Clients};
-use crate::port::admission::{Capacity, ConnectionLimits, Refusal, Rules};
-use crate::port::allowance::Allowance;
+use crate::limits::admission::{Capacity, ConnectionLimits, Refusal, Rules};
+use crate::limits::throttle::Throttle;
 use crate::port::backend::Backend;
-use crate::port::memory::AllPorts;
 use crate::port::pause::Pause;
 use crate::port::saves::Saves;
-use crate::port::shutdown::Control;
-use crate::port::throttle::Throttle;
-use crate::settings::Settings;
-use crate::settings::limits::OutputLimit;
 use crate::stats::PortStats;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
 use crate::stats::slowlog::{SlowCommand, SlowLog};
 use kvorum_cluster::{Mode, ShownRole};
+use kvorum_config::{OutputLimit, Settings};
 use kvorum_keyspace::{Effect, Flags, slot_of};
-use kvorum_node::{ChangeListener, Publication};
+use kvorum_node::{ChangeListener, Node, Publication, Shard};
 use std::hash::{BuildHasher, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -50,7 +41,7 @@ use std::time::Instant;
 use tracing::warn;
 
 /// The Redis version whose commands and replies this server follows.
-pub(crate) const REDIS_VERSION: &str = "7.4.0";
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// State that all connections of a port share.
 #[derive(Debug)]
@@ -67,15 +58,15 @@ pub(crate) struct Port {
     pub(crate) server_hex: String,
     /// When it was opened.
     pub(crate) started: Instant,
-    /// Settings, shared by all ports of the server.
+    /// The state that all ports share.
+    pub(crate) server: Arc<ServerContext>,
+    /// The same as `server.settings`, which every request reads.
     pub(crate) settings: Arc<Settings>,
     pub(crate) stats: PortStats,
     pub(crate) clients: Clients,
     pub(crate) monitors: Monitors,
     /// The clients that are told of changed keys.
     pub(crate) tracking: Tracking,
-    /// The subscribers, shared by all ports of the server.
-    pub(crate) channels: Arc<Channels>,
     /// Limits on connections.
     pub(crate) limits: ConnectionLimits,
     /// Holds commands for CLIENT PAUSE and DEBUG SLEEP.
@@ -85,25 +76,13 @@ pub(crate) struct Port {
     pub(crate) slowlog: SlowLog,
     pub(crate) latency: LatencyMonitor,
     pub(crate) saves: Arc<Saves>,
-    /// Passes SHUTDOWN on to the process.
-    pub(crate) control: Control,
-    /// This port and the others of its server.
-    pub(crate) all_ports: Arc<AllPorts>,
-    /// The files and the memory that the clients of all ports may take.
-    pub(crate) allowance: Arc<Allowance>,
     /// Counts up when the replica wins an election, and when it begins to serve.
     pub(crate) promotions: AtomicU64,
     pub(crate) moves: moves::PortMoves,
 }
 
 impl Port {
-    pub(crate) fn new(
-        number: u16,
-        peer_port: u16,
-        server_hex: String,
-        settings: Arc<Settings>,
-        control: Control,
-    ) -> Port {
+    pub(crate) fn new(number: u16, peer_port: u16, server_hex: String, server: Arc<ServerContext>) -> Port {
         Port {
             number,
             is_sentinel: false,
@@ -111,11 +90,11 @@ impl Port {
             run_id: random_hex(),
             server_hex,
             started: Instant::now(),
-            settings,
-            stats: PortStats::new(),
+            settings: Arc::clone(&server.settings),
+            stats: PortStats::new(&server.commands.stats),
+            server,
             clients: Clients::of_port(number),
             monitors: Monitors::default(),
-            channels: Arc::default(),
             tracking: Tracking::default(),
             limits: ConnectionLimits::default(),
             pause: Pause::default(),
@@ -123,9 +102,6 @@ impl Port {
             slowlog: SlowLog::default(),
             latency: LatencyMonitor::default(),
             saves: Arc::default(),
-            control,
-            all_ports: Arc::default(),
-            allowance: Arc::default(),
             promotions: AtomicU64::new(0),
             moves: moves::PortMoves::default(),
         }
@@ -134,21 +110,21 @@ impl Port {
     /// Admits a connection, or says why not. An admitted one counts until [`Port::leave`].
     pub(crate) fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
         // Libraries give no name on the Sentinel port, so only the address tells a leak there.
-        let rules = Rules { spares_trusted: !self.is_sentinel, ..self.settings.rules() };
-        let reserved = rules.reserved(address, self.allowance.most_connections());
-        self.allowance.take_file(reserved).inspect_err(|refusal| self.limits.count(*refusal))?;
+        let rules = Rules { spares_trusted: !self.is_sentinel, ..Rules::of(&self.settings) };
+        let reserved = rules.reserved(address, self.server.allowance.most_connections());
+        self.server.allowance.take_file(reserved).inspect_err(|refusal| self.limits.count(*refusal))?;
         let admitted = self.limits.admit(&rules, self.capacity(), address, now);
-        admitted.inspect_err(|_| self.allowance.return_file())
+        admitted.inspect_err(|_| self.server.allowance.return_file())
     }
 
     /// How many connections the port can have, by `maxclients` and the limit of open files.
     pub(crate) fn most_connections(&self) -> u64 {
-        self.settings.maxclients.get().min(self.allowance.connection_limit())
+        self.settings.maxclients.get().min(self.server.allowance.connection_limit())
     }
 
     /// The capacity, for a connection that has its file.
     pub(crate) fn capacity(&self) -> Capacity {
-        let free_files = self.allowance.free_files().saturating_add(1);
+        let free_files = self.server.allowance.free_files().saturating_add(1);
         Capacity { maxclients: self.settings.maxclients.get(), free_files }
     }
 
@@ -163,12 +139,12 @@ impl Port {
         self.clients.leave(client);
         self.stats.connections_closed.fetch_add(1, Ordering::Relaxed);
         self.limits.leave(client.peer.ip(), &client.name());
-        self.allowance.return_file();
+        self.server.allowance.return_file();
     }
 
     /// Sends a message to the subscribers of this server; returns how many there are.
     pub(crate) fn publish_here(&self, publication: &Publication) -> usize {
-        self.channels.publish(publication, outbox_limit(&self.settings), None)
+        self.server.channels.publish(publication, outbox_limit(&self.settings), None)
     }
 
     /// `tracking-table-max-keys`.
@@ -182,7 +158,7 @@ impl Port {
     /// Counts a refused command and enters it into ACL LOG. The client is missing when it is one of another server.
     pub(crate) fn record_denial(&self, denied: Denied, client: Option<&Client>) {
         let client = client.map(|client| client.describe(crate::stats::clock::now())).unwrap_or_default();
-        let reason = self.settings.users.denials.record(denied, client, self.settings.acllog_max_len.get());
+        let reason = self.server.users.denials.record(denied, client, self.settings.acllog_max_len.get());
         self.stats.denials[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
@@ -239,6 +215,9 @@ pub(crate) trait OpenPort: Send + Sync {
 
     /// The replica behind it now.
     fn backend(&self) -> Option<Arc<dyn Backend>>;
+
+    /// The context for commands that run on this port with `replica` behind it.
+    fn context<'a>(&'a self, replica: Option<&'a dyn Backend>) -> PortContext<'a>;
 }
 
 impl std::fmt::Debug for dyn OpenPort {
@@ -252,9 +231,25 @@ impl std::fmt::Debug for dyn OpenPort {
 pub(crate) struct PortContext<'a> {
     pub(crate) port: &'a Port,
     pub(crate) replica: Option<&'a dyn Backend>,
+    /// The node that runs `replica`, for commands that reach beyond it.
+    pub(crate) node: Option<&'a Node>,
 }
 
 impl PortContext<'_> {
+    /// Sends a message to all subscribers of the cluster. Returns how many of them this server has.
+    pub(crate) fn publish(&self, publication: &Publication) -> usize {
+        if let Some(replica) = self.replica {
+            replica.publish(publication);
+        }
+        self.port.publish_here(publication)
+    }
+
+    /// The node's handle of the replica, for commands that use its data in several steps.
+    pub(crate) fn shard(&self) -> Option<Shard> {
+        let replica = self.replica?.id();
+        self.node?.shards_here().into_iter().find(|shard| shard.replica() == replica)
+    }
+
     /// The mode of the cluster. A server without a cluster looks like an empty node of a Redis Cluster.
     pub(crate) fn mode(&self) -> Mode {
         self.replica.map_or(Mode::Cluster, |replica| replica.view().topology.mode)

@@ -53,7 +53,7 @@ impl Port {
         let now =
             shard.and_then(|id| topology.shard(id)).map(|shard| shard.slots.clone()).unwrap_or_default();
         if std::mem::replace(&mut *self.moves.owned.lock(), now.clone()) == now
-            || self.channels.count(Kind::Sharded) == 0
+            || self.server.channels.count(Kind::Sharded) == 0
         {
             return;
         }
@@ -61,7 +61,7 @@ impl Port {
             for name in
                 client.subscription_names(Kind::Sharded).iter().filter(|name| !now.contains(slot_of(name)))
             {
-                self.channels.unsubscribe(Kind::Sharded, name, client);
+                self.server.channels.unsubscribe(Kind::Sharded, name, client);
                 let mut out = RespSink::new(client.protocol());
                 out.push(3);
                 out.bulk(b"sunsubscribe");

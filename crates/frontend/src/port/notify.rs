@@ -4,8 +4,8 @@
 //! its own for changes that several commands make.
 
 use crate::port::Port;
-use crate::settings::event_classes::bit;
 use bytes::Bytes;
+use kvorum_config::EventClasses;
 use kvorum_keyspace::{Effect, KeyMiss};
 use kvorum_node::Publication;
 
@@ -42,7 +42,7 @@ impl Port {
     /// Sends messages about these changes to the subscribers of the port, if the setting asks for them.
     pub(super) fn announce(&self, effects: &[Effect]) {
         let classes = self.settings.notify_keyspace_events.get().0;
-        let wants = |letter| bit(letter).is_some_and(|bit| classes & bit != 0);
+        let wants = |letter| EventClasses::bit(letter).is_some_and(|bit| classes & bit != 0);
         for effect in effects {
             let Some((_, name)) = event(effect.event).filter(|(class, _)| wants(*class)) else {
                 continue;
@@ -63,7 +63,7 @@ impl Port {
     /// Whether the setting asks for `keymiss` notifications.
     pub(crate) fn announces_misses(&self) -> bool {
         let classes = self.settings.notify_keyspace_events.get().0;
-        classes != 0 && bit(b'm').is_some_and(|bit| classes & bit != 0)
+        classes != 0 && EventClasses::bit(b'm').is_some_and(|bit| classes & bit != 0)
     }
 
     /// Sends the notifications for a read that did not find its key.
@@ -73,6 +73,10 @@ impl Port {
 
     fn report_own(&self, channel: Bytes, message: Bytes) {
         let publication = Publication { channel, message, sharded: false };
-        self.channels.publish(&publication, crate::port::outbox_limit(&self.settings), Some(self.number));
+        self.server.channels.publish(
+            &publication,
+            crate::port::outbox_limit(&self.settings),
+            Some(self.number),
+        );
     }
 }

@@ -1,11 +1,12 @@
 //! The outcome of a batch of commands: the encoded replies, and the effects that the connection has to carry out.
 
 use crate::acl::{self, Context, Denied, User};
+use crate::client::monitor;
 use crate::client::tracking::ChangeCount;
-use crate::client::{monitor, script_calls};
+use crate::limits::throttle;
 use crate::memory::rejections::OomCause;
 use crate::port::backend::own;
-use crate::port::{OpenPort, Port, PortContext, throttle};
+use crate::port::{CommandSet, OpenPort, Port};
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{Tally, clock};
 use bytes::Bytes;
@@ -57,6 +58,8 @@ pub(crate) struct BatchOutcome {
     monitored: Vec<u8>,
     /// The port of the replica that runs the batch.
     port: Option<Arc<dyn OpenPort>>,
+    /// The commands that scripts may name. Also set for a forwarded batch whose port is not open yet.
+    pub(super) commands: Option<&'static CommandSet>,
     /// The number of the client.
     author: u64,
     /// Its user, unless that may do everything.
@@ -92,6 +95,7 @@ impl BatchOutcome {
     pub(crate) fn belongs_to(&mut self, client: u64, port: impl FnOnce() -> Arc<dyn OpenPort>) {
         self.author = client;
         let port = self.port.get_or_insert_with(port).port();
+        self.commands = Some(port.server.commands);
         self.wants_misses = port.announces_misses();
         self.changes_before = port.tracking.changes();
     }
@@ -324,12 +328,12 @@ impl Sink for BatchOutcome {
     }
 
     fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
-        self.port().map_or(0, |port| port.channels.receivers(channel, sharded))
+        self.port().map_or(0, |port| port.server.channels.receivers(channel, sharded))
     }
 
     fn permits(&mut self, args: Args<'_>, is_attempt: bool) -> Outcome {
         let Some(user) = &self.user else { return Ok(()) };
-        let command = acl::named(crate::command::lookup(args[0]).ok_or(Error::SYNTAX)?, args);
+        let command = acl::named(user.catalog().lookup(args[0]).ok_or(Error::SYNTAX)?, args);
         let Err(denial) = user.check(command, args) else { return Ok(()) };
         match denial.object(command, args) {
             None if !is_attempt => return Ok(()),
@@ -350,7 +354,7 @@ impl Sink for BatchOutcome {
     }
 
     fn server_command(&self, args: Args<'_>) -> Option<&'static Command> {
-        script_calls::lookup(args)
+        self.commands?.acl.lookup(args[0])?.resolve(args).ok()
     }
 
     fn serve(
@@ -361,13 +365,8 @@ impl Sink for BatchOutcome {
         script: &mut dyn Sink,
     ) -> Outcome {
         let port = self.port.as_deref().ok_or(Error::new("ERR The port of this shard is not open"))?;
-        script_calls::serve(
-            port,
-            command,
-            call,
-            if resp3 { Protocol::Resp3 } else { Protocol::Resp2 },
-            script,
-        )
+        let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        (port.port().server.commands.run_for_script)(port, command, call, protocol, script)
     }
 
     fn begins_call(&self) -> u64 {
@@ -436,13 +435,14 @@ impl ReplySink for BatchOutcome {
     }
 
     fn draft(&self) -> Box<dyn ReplySink> {
-        let sink = self.sink.draft(self.port().map(|port| port.allowance.meter()));
+        let sink = self.sink.draft(self.port().map(|port| port.server.allowance.meter()));
         let (slow_after, port, author) = (self.slow_after, self.port.clone(), self.author);
         Box::new(BatchOutcome {
             sink,
             slow_after,
             port,
             author,
+            commands: self.commands,
             user: self.user.clone(),
             wants_misses: self.wants_misses,
             changes_before: self.changes_before,
@@ -466,7 +466,7 @@ impl ReplySink for BatchOutcome {
         let has_messages = !self.publications.is_empty() || !self.misses.is_empty();
         let Some(open) = self.port.as_deref().filter(|_| has_messages) else { return };
         let replica = open.backend();
-        let place = PortContext { port: open.port(), replica: replica.as_deref() };
+        let place = open.context(replica.as_deref());
         let mut places = self.places.drain(..);
         let mut publications = self.publications.drain(..);
         let mut misses = self.misses.drain(..).peekable();

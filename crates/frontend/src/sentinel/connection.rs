@@ -4,7 +4,8 @@
 
 use super::scene::{SentinelView, Tunables};
 use super::session::{Session, Step, Surroundings};
-use crate::acl::{self, Author};
+use crate::acl;
+use crate::auth::Author;
 use crate::client::Client;
 use crate::connection::listener::Registration;
 use crate::connection::socket::Socket;
@@ -186,7 +187,7 @@ impl<S: Socket> Connection<S> {
                 self.work = Some(Box::pin(fail_over(shared.node.clone(), Arc::clone(&self.client), shard)));
             }
             Step::Shutdown => {
-                let control = shared.port.control.clone();
+                let control = shared.port.server.control.clone();
                 let withdrawal = async move {
                     control.withdrawn().await;
                     Outcome::Withdrawn

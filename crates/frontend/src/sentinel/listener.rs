@@ -14,7 +14,6 @@ use tracing::error;
 
 /// An open Sentinel port.
 pub(crate) struct SentinelPort {
-    shared: Arc<SentinelState>,
     /// Dropping it closes the port.
     stop: watch::Sender<()>,
     task: JoinHandle<()>,
@@ -30,21 +29,16 @@ pub(crate) fn open(listener: TcpListener, port: Port, announced: Option<u16>, no
         draining: AtomicBool::new(false),
     });
     let (stop, stopped) = watch::channel(());
-    let own = Arc::clone(&shared);
+    shared.port.server.all_ports.set_sentinel(&shared.port);
     let listening = async move {
-        let state = Arc::clone(&own);
+        let state = Arc::clone(&shared);
         let serve = move |stream, client| connection::serve(Arc::clone(&state), stream, client);
-        accept_until((listener, None, stopped), &own.port, &own.draining, serve, |_| ()).await;
+        accept_until((listener, None, stopped), &shared.port, &shared.draining, serve, |_| ()).await;
     };
-    SentinelPort { shared, stop, task: tokio::spawn(listening) }
+    SentinelPort { stop, task: tokio::spawn(listening) }
 }
 
 impl SentinelPort {
-    /// The state that the connections share, for metrics.
-    pub(crate) fn shared(&self) -> Arc<SentinelState> {
-        Arc::clone(&self.shared)
-    }
-
     /// Accepts no more clients and waits for the open connections to end.
     pub(crate) async fn close(self) {
         drop(self.stop);

@@ -21,6 +21,5 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use connection::SentinelState;
 pub(crate) use listener::{SentinelPort, open};
 pub(crate) use table::table;

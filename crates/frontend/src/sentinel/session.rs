@@ -1,13 +1,13 @@
 //! One client of the Sentinel port, without IO: bytes of requests in, replies and events out.
 //!
-//! The data port's [`crate::client::session::Session`] handles commands about the connection (AUTH, HELLO, CLIENT …), and keeps
+//! The data port's [`crate::command::session::Session`] handles commands about the connection (AUTH, HELLO, CLIENT …), and keeps
 //! the protocol and the name. This module handles subscriptions and SENTINEL.
 
 use super::replies;
 use super::scene::{Master, SentinelView, Tunables};
 use super::table::table;
 use crate::client::Client;
-use crate::client::session::{self, Action};
+use crate::command::session::{self, Action};
 use crate::command::{Next, info, integer, not_for_subscribers};
 use crate::port::{Port, PortContext};
 use kvorum_cluster::ShardId;
@@ -221,7 +221,7 @@ impl Session {
             }
             "acl|whoami" => out.bulk(self.client.login().name()),
             "acl|users" => {
-                let users = around.port.settings.all_users();
+                let users = around.port.server.users.all();
                 out.array(users.len());
                 users.keys().for_each(|name| out.bulk(name));
             }
@@ -237,7 +237,7 @@ impl Session {
                 return Err(Error::owned(format!("ERR CLIENT {name} is not supported by a Sentinel")));
             }
             _ => {
-                let place = PortContext { port: around.port, replica: None };
+                let place = PortContext { port: around.port, replica: None, node: None };
                 return Ok(match self.inner.serve(command, args, place, out) {
                     Next::Close => Step::Close,
                     Next::Later(_) => Step::Shutdown,

@@ -3,9 +3,9 @@
 use super::scene::{SentinelView, Tunables};
 use super::session::{Session, Step, Surroundings};
 use crate::port::backend::Backend;
-use crate::settings::password::Password;
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{MasterNames, Mode, ReplicaId, SentinelId, ServerId, ShardId};
+use kvorum_config::Password;
 use kvorum_node::{LeaderTransferError, Peer, TimelineEvent};
 use kvorum_resp::RespSink;
 use std::cell::RefCell;

@@ -3,8 +3,8 @@
 //! Contract: such a value counts when the cluster is created, and when a server starts or reloads with another value than before. Otherwise
 //! CONFIG SET wins. A value is recorded in the data directory only when the cluster has it, so that an interrupted change is repeated.
 
-use super::{ClusterValues, file};
 use kvorum_cluster::{ClusterSetting, Topology};
+use kvorum_config::{ClusterValues, replace_file};
 use kvorum_node::Node;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -37,7 +37,8 @@ enum Arrival {
 }
 
 /// Runs until the cluster has all values that count. `is_new` says that the server belonged to no cluster at its start.
-pub(crate) async fn offer(node: Node, ClusterValues(own): ClusterValues, is_new: bool) {
+pub(crate) async fn offer(node: Node, values: ClusterValues, is_new: bool) {
+    let own = values.by_name().clone();
     let path = node.config().dir.join(RECORD);
     let mut last = read(&path);
     let mut views = node.views();
@@ -107,7 +108,7 @@ fn read(path: &Path) -> Values {
 async fn write(path: &Path, settings: &Values) {
     let record = Record { format: 1, settings: settings.clone() };
     let (path, text) = (path.to_owned(), serde_json::to_string(&record).expect("numbers have a JSON form"));
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || file::replace(&path, text.as_bytes())).await {
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || replace_file(&path, text.as_bytes())).await {
         warn!(%error, "{RECORD} cannot be written, so this server's settings of the cluster count again at its next start");
     }
 }

@@ -1,167 +1,124 @@
-//! Gives a running server a configuration that was read again.
+//! Loads the ACL file and the certificates that a configuration names, at startup and on each reload.
 //!
-//! Contract: only a value that differs from the last configuration counts, so a value from CONFIG SET stays until the file changes that setting.
-//! A configuration that cannot be used changes nothing.
+//! Contract: a configuration that cannot be used changes nothing.
 
+use super::COMMANDS;
 use super::offer::offer;
-use super::sources::Setting;
-use super::{ClusterValues, Config, ConfigError, LogLevel, Password, ROWS, Row, Settings, cluster};
-use crate::acl::{self, file::AclFile};
-use kvorum_cluster::SETTINGS;
-use kvorum_node::Node;
+use crate::acl::file::AclFile;
+use crate::auth::{self, Users};
+use crate::client::pubsub::Channels;
+use crate::limits::allowance::Allowance;
+use crate::port::all_ports::AllPorts;
+use crate::port::{ClusterConfig, ServerContext};
+use crate::shutdown::Control;
+use crate::tls::ClientTls;
+use kvorum_config::{Config, ConfigError, LogLevel, Reloaded, Settings};
+use kvorum_node::{MemoryPool, Node};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The settings of a running server, as its process holds them.
+/// The process's handle on the configuration of its server. It exists before the node starts.
 #[derive(Debug)]
 pub struct LiveSettings {
-    pub(crate) settings: Arc<Settings>,
-    /// The configuration that was read last.
+    settings: Arc<Settings>,
+    tls: Arc<ClientTls>,
+    cluster_config: watch::Sender<ClusterConfig>,
+    /// The configuration that was loaded last.
     last: Config,
 }
 
-/// The values of a configuration that count for the whole cluster.
-#[derive(Clone, Debug)]
-pub(crate) struct Offered {
-    pub(crate) values: ClusterValues,
-    pub(crate) password: Password,
-    users: Option<AclFile>,
-}
-
-/// The outcome of a reload, as names of settings.
-#[derive(PartialEq, Eq, Debug, Default)]
-pub struct Reloaded {
-    /// Settings that have their new value, or whose value is passed on to the cluster.
-    pub changed: Vec<String>,
-    /// Settings whose new value counts at the next start.
-    pub need_restart: Vec<String>,
-    /// Settings of the whole cluster that the configuration no longer has. They keep their value until CONFIG SET changes it.
-    pub kept: Vec<String>,
-}
-
 impl LiveSettings {
-    /// The settings of a server that starts with this configuration. Loads the users and the certificates.
+    /// The settings of a server that starts with this configuration.
     ///
     /// # Errors
-    /// When those cannot be loaded.
+    /// When the users or the certificates cannot be loaded.
     pub fn new(config: Config, file: Option<PathBuf>) -> Result<LiveSettings, ConfigError> {
         let settings = Arc::new(Settings::new(config.clone(), file));
-        settings.offered.send_replace(Offered::of(&config)?);
-        settings.change_tls(&[]).map_err(|why| ConfigError(format!("tls: {why}")))?;
-        Ok(LiveSettings { settings, last: config })
+        let cluster_config = watch::Sender::new(load_cluster_config(&config, &config.aclfile)?);
+        let tls = Arc::new(ClientTls::new(Arc::clone(&settings)));
+        tls.reconfigure(&[]).map_err(|why| ConfigError(format!("tls: {why}")))?;
+        Ok(LiveSettings { settings, tls, cluster_config, last: config })
     }
 
-    /// The level of the log, with each change.
+    /// The log level, with each change.
     #[must_use]
     pub fn log_level(&self) -> watch::Receiver<LogLevel> {
         self.settings.log_level.subscribe()
     }
 
-    /// Names and values of the settings that differ from their defaults. A password is hidden.
+    /// See [`Settings::shown`].
     #[must_use]
     pub fn shown(&self) -> Vec<(String, String)> {
-        let default = Config::default();
-        let own = ROWS.iter().filter(|row| (row.differs)(&self.last, &default)).map(|row| match row.field {
-            "requirepass" => (row.name(), "(hidden)".to_owned()),
-            _ => (row.name(), String::from_utf8_lossy(&(row.shown)(&self.settings)).into_owned()),
-        });
-        let of_cluster = SETTINGS.iter().filter_map(|setting| {
-            Some((setting.name.to_owned(), cluster::show(setting, *self.last.cluster.0.get(setting.name)?)))
-        });
-        own.chain(of_cluster).collect()
+        self.settings.shown()
     }
 
-    /// Takes over what has changed in the configuration, and reads `aclfile` again.
+    /// Applies what has changed in the configuration, and reads `aclfile` again.
     ///
     /// # Errors
     /// When the users or the certificates cannot be loaded.
     pub fn reload(&mut self, config: Config) -> Result<Reloaded, ConfigError> {
-        let start = &self.settings.start;
-        let offered = Offered::of(&Config { aclfile: start.aclfile.clone(), ..config.clone() })?;
-        let mut outcome = Reloaded::default();
-        let mut changed: Vec<&Row> = Vec::new();
-        for setting in Setting::all() {
-            match setting {
-                Setting::Own(row) if row.live.is_none() => {
-                    outcome.need_restart.extend((row.differs)(start, &config).then(|| row.name()));
-                }
-                Setting::Own(row) if !(row.differs)(&self.last, &config) => {}
-                // A line that was lost must not open the server.
-                Setting::Own(Row { field: "requirepass", .. }) if config.requirepass.is_empty() => {
-                    outcome.kept.push(setting.name());
-                }
-                Setting::Own(row) => {
-                    changed.push(row);
-                    outcome.changed.push(row.name());
-                }
-                Setting::Cluster(of_cluster) => {
-                    match [&self.last, &config].map(|config| config.cluster.0.get(of_cluster.name)) {
-                        [old, new] if old == new => {}
-                        [_, None] => outcome.kept.push(setting.name()),
-                        _ => outcome.changed.push(setting.name()),
-                    }
-                }
-            }
-        }
-        // TLS comes first, because only it can still fail.
-        let wanted = Settings::new(config.clone(), None);
-        let of_tls = changed.iter().filter(|row| row.field.starts_with("tls"));
-        let of_tls: Vec<(String, Vec<u8>)> = of_tls.map(|row| (row.name(), (row.shown)(&wanted))).collect();
-        let of_tls: Vec<(&str, &[u8])> =
-            of_tls.iter().map(|(name, value)| (name.as_str(), value.as_slice())).collect();
-        self.settings.change_tls(&of_tls).map_err(|why| ConfigError(format!("tls: {why}")))?;
-        for live in changed.iter().filter_map(|row| row.live.as_ref()) {
-            (live.take)(&self.settings, &config);
-        }
-        self.settings.offered.send_replace(offered);
+        let cluster_config = load_cluster_config(&config, &self.settings.start.aclfile)?;
+        let outcome = self.settings.reload(&self.last, &config, &|values| self.tls.reconfigure(values))?;
+        self.cluster_config.send_replace(cluster_config);
         self.last = config;
         Ok(outcome)
     }
+
+    /// The context of a server that follows these settings.
+    pub(crate) fn context(&self, control: Control, pool: MemoryPool, commit: &str) -> Arc<ServerContext> {
+        Arc::new(ServerContext {
+            settings: Arc::clone(&self.settings),
+            commands: &COMMANDS,
+            users: Arc::new(Users::new(Arc::clone(&self.settings), &COMMANDS.acl)),
+            tls: Arc::clone(&self.tls),
+            cluster_config: self.cluster_config.subscribe(),
+            channels: Channels::default(),
+            all_ports: AllPorts::default(),
+            allowance: Arc::new(Allowance::new(pool)),
+            control,
+            backup_failure: watch::Sender::new(None),
+            commit: commit.to_owned(),
+        })
+    }
 }
 
-impl Settings {
-    /// The task that passes the values for the whole cluster on to it, at the start and after each reload. The users count from this call on.
-    pub(crate) fn offers(self: &Arc<Self>, node: Node) -> impl Future<Output = ()> + use<> {
-        let (settings, mut reloads) = (Arc::clone(self), self.offered.subscribe());
-        let begin = move |Offered { values, password, users }| {
-            let of_users = acl::offer::offer(node.clone(), Arc::clone(&settings), password, users);
-            futures::future::join(offer(node.clone(), values, node.view().is_none()), of_users)
-        };
-        let first = begin(reloads.borrow_and_update().clone());
-        async move {
-            let mut offering = first;
-            loop {
-                let is_reloaded = tokio::select! {
-                    _ = offering => false,
-                    Ok(()) = reloads.changed() => true,
-                };
-                if !is_reloaded && reloads.changed().await.is_err() {
-                    return;
-                }
-                let offered = reloads.borrow_and_update().clone();
-                offering = begin(offered);
+fn load_cluster_config(config: &Config, aclfile: &str) -> Result<ClusterConfig, ConfigError> {
+    let users = (!aclfile.is_empty()).then(|| AclFile::read(&COMMANDS.acl, aclfile));
+    let users = users.transpose().map_err(|why| ConfigError(format!("aclfile: {why}")))?;
+    Ok(ClusterConfig { values: config.cluster.clone(), password: config.requirepass.clone(), users })
+}
+
+/// Returns the task that offers the cluster-wide values to the cluster, at startup and after each reload. The
+/// users of the ACL file take effect before this function returns.
+pub(super) fn offer_to_cluster(server: &ServerContext, node: Node) -> impl Future<Output = ()> + use<> {
+    let known_users = Arc::clone(&server.users);
+    let mut reloads = server.cluster_config.clone();
+    let begin = move |ClusterConfig { values, password, users }| {
+        let of_users = auth::offer::offer(node.clone(), Arc::clone(&known_users), password, users);
+        futures::future::join(offer(node.clone(), values, node.view().is_none()), of_users)
+    };
+    let first = begin(reloads.borrow_and_update().clone());
+    async move {
+        let mut offering = first;
+        loop {
+            let is_reloaded = tokio::select! {
+                _ = offering => false,
+                Ok(()) = reloads.changed() => true,
+            };
+            if !is_reloaded && reloads.changed().await.is_err() {
+                return;
             }
+            let offered = reloads.borrow_and_update().clone();
+            offering = begin(offered);
         }
-    }
-}
-
-impl Offered {
-    fn of(config: &Config) -> Result<Offered, ConfigError> {
-        let users = Some(&config.aclfile).filter(|path| !path.is_empty()).map(|path| AclFile::read(path));
-        let users = users.transpose().map_err(|why| ConfigError(format!("aclfile: {why}")))?;
-        Ok(Offered { users, ..Offered::without_users(config) })
-    }
-
-    pub(super) fn without_users(config: &Config) -> Offered {
-        Offered { values: config.cluster.clone(), password: config.requirepass.clone(), users: None }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::TlsMode;
+    use kvorum_config::{Password, TlsMode};
 
     fn started() -> (Config, LiveSettings) {
         let config = Config { timeout: 5, requirepass: "old".parse().unwrap(), ..Config::default() };

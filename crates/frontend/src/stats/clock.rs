@@ -1,5 +1,6 @@
 //! The clock by which connections measure how long clients wait. It is tokio's clock, which a simulation controls.
 
+use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Now.
@@ -13,6 +14,33 @@ pub(crate) fn since(then: Instant) -> Duration {
 }
 
 /// Time since the Unix epoch.
-pub(crate) fn wall_time() -> Duration {
+pub fn wall_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// When the process started, by the wall clock at the first use.
+static STARTED: LazyLock<Duration> =
+    LazyLock::new(|| wall_time().saturating_sub(kvorum_platform::process::age()));
+
+/// When the process started, since the Unix epoch.
+pub fn process_start() -> Duration {
+    *STARTED
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_process_started_before_anybody_asked() {
+        let before = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+        std::thread::sleep(Duration::from_millis(100));
+        // The kernel counts in steps of 10 ms.
+        let latest = before + Duration::from_millis(20);
+        assert!(
+            process_start() <= latest && process_start() + Duration::from_secs(3_600) > before,
+            "{:?}",
+            process_start()
+        );
+    }
 }

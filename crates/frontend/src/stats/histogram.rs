@@ -23,7 +23,7 @@ pub(crate) struct Histogram(OnceLock<Box<[AtomicU32]>>);
 
 /// A copy of a distribution.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Distribution {
+pub struct Distribution {
     /// Buckets that are not empty, in ascending order: the longest time in the bucket, in nanoseconds, and the number of calls.
     buckets: Vec<(u64, u64)>,
     /// Number of calls in all buckets.
@@ -76,7 +76,7 @@ impl Histogram {
 
 impl Distribution {
     /// Number of calls.
-    pub(crate) fn total(&self) -> u64 {
+    pub fn total(&self) -> u64 {
         self.total
     }
 
@@ -94,12 +94,12 @@ impl Distribution {
     }
 
     /// The approximate sum of all times, in nanoseconds.
-    pub(crate) fn sum_ns(&self) -> u64 {
+    pub fn sum_ns(&self) -> u64 {
         self.buckets.iter().map(|(highest, count)| highest * count).sum()
     }
 
     /// For each of these bounds (ascending, in nanoseconds): the number of calls that took no longer.
-    pub(crate) fn cumulative(&self, bounds_ns: impl IntoIterator<Item = u64>) -> Vec<u64> {
+    pub fn cumulative(&self, bounds_ns: impl IntoIterator<Item = u64>) -> Vec<u64> {
         let mut buckets = self.buckets.iter().peekable();
         let mut seen = 0;
         let counts = bounds_ns.into_iter().map(|bound| {

@@ -4,36 +4,44 @@
 //! path of a command has no shared lock and no shared cache line. Only counting an error takes a lock.
 
 pub(crate) mod clock;
-mod histogram;
+pub(crate) mod histogram;
+pub(crate) mod keyspace;
 pub(crate) mod latency;
-pub(crate) mod process;
 pub(crate) mod slowlog;
 
-use crate::command::table;
 use crate::memory::rejections::OomRejections;
-use crate::port::backend::KeyspaceCounts;
 use crate::stats::histogram::{Distribution, Histogram};
+use crate::stats::keyspace::KeyspaceCounts;
 use kvorum_keyspace::Command;
+use kvorum_keyspace::command::Table;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Further error codes are counted together, so that a client cannot fill the memory with new ones.
 const MAX_ERROR_CODES: usize = 128;
 
-/// All commands of the command table, each followed by its subcommands, in a fixed order.
-static ROWS: LazyLock<Vec<&'static Command>> = LazyLock::new(|| table().rows().collect());
+/// Assigns each command and subcommand of a table its position among the counters of a port.
+#[derive(Debug)]
+pub(crate) struct CommandIndex {
+    rows: Vec<&'static Command>,
+    by_name: HashMap<&'static str, usize>,
+}
 
-/// Name of a command → its index in [`ROWS`].
-static INDEX: LazyLock<HashMap<&'static str, usize>> =
-    LazyLock::new(|| ROWS.iter().enumerate().map(|(index, row)| (row.name, index)).collect());
+impl CommandIndex {
+    pub(crate) fn new(table: &Table) -> CommandIndex {
+        let rows: Vec<_> = table.rows().collect();
+        let by_name = rows.iter().enumerate().map(|(index, row)| (row.name, index)).collect();
+        CommandIndex { rows, by_name }
+    }
+}
 
 /// Counters of one port since its start or the last CONFIG RESETSTAT.
 #[derive(Debug)]
 pub(crate) struct PortStats {
+    index: &'static CommandIndex,
     commands: Vec<CommandCounters>,
     errors: Mutex<BTreeMap<String, u64>>,
     /// Commands rejected for lack of memory. CONFIG RESETSTAT keeps them, because health depends on them.
@@ -102,18 +110,24 @@ pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Counters of one command, for INFO.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct CommandStats {
-    pub(crate) name: &'static str,
-    pub(crate) calls: u64,
-    pub(crate) micros: u64,
-    pub(crate) rejected: u64,
-    pub(crate) failed: u64,
+pub struct CommandStats {
+    /// The full name, such as `client|list`.
+    pub name: &'static str,
+    /// Calls that ran.
+    pub calls: u64,
+    /// Their total duration.
+    pub micros: u64,
+    /// Calls that were rejected before they ran.
+    pub rejected: u64,
+    /// Calls that ran and returned an error.
+    pub failed: u64,
 }
 
 impl PortStats {
-    pub(crate) fn new() -> PortStats {
+    pub(crate) fn new(index: &'static CommandIndex) -> PortStats {
         PortStats {
-            commands: ROWS.iter().map(|_| CommandCounters::default()).collect(),
+            index,
+            commands: index.rows.iter().map(|_| CommandCounters::default()).collect(),
             errors: Mutex::default(),
             oom: OomRejections::default(),
             connections_received: AtomicU64::new(0),
@@ -208,7 +222,7 @@ impl PortStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         self.commands
             .iter()
-            .zip(ROWS.iter())
+            .zip(self.index.rows.iter())
             .map(move |(counters, row)| CommandStats {
                 name: row.name,
                 calls: get(&counters.calls),
@@ -222,7 +236,8 @@ impl PortStats {
     /// For each command that was called: how long its calls took.
     pub(crate) fn latencies(&self) -> impl Iterator<Item = (&'static str, Distribution)> {
         let calls = |counters: &CommandCounters| counters.calls.load(Ordering::Relaxed);
-        let called = self.commands.iter().zip(ROWS.iter()).filter(move |(counters, _)| calls(counters) > 0);
+        let called =
+            self.commands.iter().zip(self.index.rows.iter()).filter(move |(counters, _)| calls(counters) > 0);
         called.map(|(counters, row)| (row.name, counters.latency.distribution()))
     }
 
@@ -345,7 +360,9 @@ impl Tally {
         let mut processed = 0;
         for count in self.commands.drain(..) {
             processed += count.calls;
-            let Some(counters) = INDEX.get(count.command.name).map(|&index| &stats.commands[index]) else {
+            let Some(counters) =
+                stats.index.by_name.get(count.command.name).map(|&index| &stats.commands[index])
+            else {
                 continue;
             };
             for (counter, add) in [
@@ -381,10 +398,11 @@ pub(crate) fn count_error(stats: &PortStats, text: &[u8]) {
 mod tests {
     use super::*;
     use crate::command::lookup;
+    use crate::serve::COMMANDS;
 
     #[test]
     fn tallies_add_up() {
-        let stats = PortStats::new();
+        let stats = PortStats::new(&COMMANDS.stats);
         let (get, set) = (lookup(b"get").unwrap(), lookup(b"set").unwrap());
         let mut tally = Tally::default();
         tally.call(get, 3, Duration::from_micros(6));
@@ -410,7 +428,7 @@ mod tests {
 
     #[test]
     fn error_codes_are_counted_and_bounded() {
-        let stats = PortStats::new();
+        let stats = PortStats::new(&COMMANDS.stats);
         count_error(&stats, b"ERR a b");
         count_error(&stats, b"ERR c");
         for n in 0..1_000 {
@@ -424,7 +442,7 @@ mod tests {
 
     #[test]
     fn rates_are_per_second() {
-        let stats = PortStats::new();
+        let stats = PortStats::new(&COMMANDS.stats);
         let start = Instant::now();
         stats.sample(start + Duration::from_millis(1));
         for n in 1..=16 {

@@ -59,19 +59,19 @@ pub(crate) fn is_secret(command: &Command, args: Args<'_>, n: usize) -> bool {
 
 /// An entry of the slow log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Entry {
+pub struct SlowLogEntry {
     /// Number of the entry, never used twice by the same port.
     pub(crate) id: u64,
     /// When the command ended, in seconds since the Unix epoch.
-    pub(crate) at_s: u64,
+    pub at_s: u64,
     /// How long it ran.
-    pub(crate) took: Duration,
+    pub took: Duration,
     /// Its shortened arguments.
-    pub(crate) args: Vec<Vec<u8>>,
+    pub args: Vec<Vec<u8>>,
     /// Address of the client that sent it.
-    pub(crate) peer: SocketAddr,
+    pub peer: SocketAddr,
     /// Name of that client.
-    pub(crate) name: Vec<u8>,
+    pub name: Vec<u8>,
 }
 
 /// The slow log.
@@ -82,7 +82,7 @@ pub(crate) struct SlowLog(Mutex<Entries>);
 struct Entries {
     next_id: u64,
     /// Newest first.
-    list: VecDeque<Entry>,
+    list: VecDeque<SlowLogEntry>,
 }
 
 impl SlowLog {
@@ -95,13 +95,13 @@ impl SlowLog {
         let id = entries.next_id;
         entries.next_id += 1;
         let SlowCommand { args, took, .. } = slow;
-        let entry = Entry { id, at_s: wall_time().as_secs(), took, args, peer, name: name.to_vec() };
+        let entry = SlowLogEntry { id, at_s: wall_time().as_secs(), took, args, peer, name: name.to_vec() };
         entries.list.push_front(entry);
         entries.list.truncate(most);
     }
 
     /// The newest entries, newest first.
-    pub(crate) fn newest(&self, count: usize) -> Vec<Entry> {
+    pub(crate) fn newest(&self, count: usize) -> Vec<SlowLogEntry> {
         self.0.lock().list.iter().take(count).cloned().collect()
     }
 

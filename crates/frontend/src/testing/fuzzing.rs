@@ -3,8 +3,8 @@
 //! Public only with the feature `fuzzing`, for the targets in `fuzz/`. The tests of this crate replay the corpus of
 //! each target through the same functions. They panic when a property does not hold.
 
-use crate::client::session::{Action, Session};
 use crate::command::Next;
+use crate::command::session::{Action, Session};
 use crate::port::PortContext;
 use crate::port::backend::Backend;
 use crate::sentinel::testing as sentinel;
@@ -96,7 +96,7 @@ pub fn converse(bytes: &[u8]) -> Vec<u8> {
     let port = port();
     let loopback = |port| (std::net::Ipv4Addr::LOCALHOST, port).into();
     let mut session = Session::new(port.clients.enter(loopback(50_000), loopback(7_000), 0), &port);
-    let place = PortContext { port: &port, replica: Some(&replica as &dyn Backend) };
+    let place = PortContext { port: &port, replica: Some(&replica as &dyn Backend), node: None };
     let (mut decoder, mut replies) = (RequestDecoder::default(), Vec::new());
     decoder.buffer(bytes.len()).extend_from_slice(bytes);
     for _ in 0..MAX_REQUESTS {

@@ -10,19 +10,22 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod simulation;
 
-use crate::client::outcome::BatchOutcome;
-use crate::port::Port;
-use crate::port::backend::{Backend, Failure, KeyspaceFacts, Saver, Standing};
-use crate::port::shutdown::Control;
-use crate::settings::{Config, Settings};
+use crate::port::backend::admin::{ReplicaAdmin, Saver, Standing};
+use crate::port::backend::{Backend, Failure};
+use crate::port::outcome::BatchOutcome;
+use crate::port::{Port, ServerContext};
+use crate::serve::reload::LiveSettings;
+use crate::shutdown::Control;
+use crate::stats::keyspace::KeyspaceFacts;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
     Durability, Layout, Leaders, MetaCommand, Mode, ReplicaId, Server, ServerId, ShardId, Topology, View,
     place,
 };
+use kvorum_config::Config;
 use kvorum_keyspace::{Keyspace, Run, Sink, Slot};
-use kvorum_node::{Batch, LeaderTransferError, Publication, ReadError, ReplySink, SnapshotStats};
+use kvorum_node::{Batch, LeaderTransferError, MemoryPool, Publication, ReadError, ReplySink, SnapshotStats};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -254,23 +257,6 @@ impl Backend for Scripted {
         self.0.me
     }
 
-    fn standing(&self) -> Standing {
-        let view = self.view();
-        let shard = view.topology.shard(ShardId(0)).unwrap();
-        let leader = view.leader(shard).map(|leader| leader.id.0);
-        let leads = leader == Some(self.0.me.0);
-        Standing {
-            role: if leads { "leader" } else { "follower" },
-            term: view.leaders.term(ShardId(0)),
-            serves: leads,
-            leader,
-            last: 12,
-            committed: 11,
-            applied: 10,
-            ..Standing::default()
-        }
-    }
-
     fn publish(&self, _: &Publication) {}
 
     fn busy(&self, _: u64, _: Duration) -> Option<&'static str> {
@@ -285,8 +271,6 @@ impl Backend for Scripted {
         false
     }
 
-    fn set_data_memory(&self, _: kvorum_node::DataLimit) {}
-
     fn served_waiters(&self) -> u64 {
         0
     }
@@ -294,24 +278,6 @@ impl Backend for Scripted {
     fn stop_waiting(&self, _: u64) -> BoxFuture<'static, bool> {
         std::future::ready(false).boxed()
     }
-
-    fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize> {
-        Some(self.0.keyspace.lock().count_in_slot(db, slot))
-    }
-
-    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Option<Vec<Vec<u8>>> {
-        Some(self.0.keyspace.lock().keys_in_slot(db, slot, limit))
-    }
-
-    fn keyspace(&self) -> KeyspaceFacts {
-        KeyspaceFacts { counts: Default::default(), ..KeyspaceFacts::of(&self.0.keyspace.lock()) }
-    }
-
-    fn snapshots(&self) -> SnapshotStats {
-        SnapshotStats::default()
-    }
-
-    fn set_active_expire(&self, _: bool) {}
 
     async fn read(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
         let fate = self.0.reads.lock().pop_front();
@@ -382,6 +348,59 @@ impl Backend for Scripted {
         }
     }
 
+    fn leadership_changes(&self) -> BoxFuture<'static, ()> {
+        let mut view = self.0.view.subscribe();
+        async move {
+            let _ = view.changed().await;
+        }
+        .boxed()
+    }
+
+    fn await_new_owner(&self, _: Slot) -> BoxFuture<'static, ()> {
+        std::future::ready(()).boxed()
+    }
+
+    fn admin(&self) -> &dyn ReplicaAdmin {
+        self
+    }
+}
+
+impl ReplicaAdmin for Scripted {
+    fn standing(&self) -> Standing {
+        let view = self.view();
+        let shard = view.topology.shard(ShardId(0)).unwrap();
+        let leader = view.leader(shard).map(|leader| leader.id.0);
+        let leads = leader == Some(self.0.me.0);
+        Standing {
+            role: if leads { "leader" } else { "follower" },
+            term: view.leaders.term(ShardId(0)),
+            serves: leads,
+            leader,
+            last: 12,
+            committed: 11,
+            applied: 10,
+            ..Standing::default()
+        }
+    }
+
+    fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize> {
+        Some(self.0.keyspace.lock().count_in_slot(db, slot))
+    }
+
+    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Option<Vec<Vec<u8>>> {
+        Some(self.0.keyspace.lock().keys_in_slot(db, slot, limit))
+    }
+
+    fn keyspace(&self) -> KeyspaceFacts {
+        KeyspaceFacts { counts: Default::default(), ..KeyspaceFacts::of(&self.0.keyspace.lock()) }
+    }
+
+    fn snapshots(&self) -> SnapshotStats {
+        SnapshotStats::default()
+    }
+
+    fn set_active_expire(&self, _: bool) {}
+
     fn wait_replicas(&self, replicas: usize, timeout: Option<Duration>) -> BoxFuture<'static, usize> {
         self.wish(timeout, || format!("wait {replicas} {:?}", timeout.map(|timeout| timeout.as_millis())));
         self.others(replicas, timeout)
@@ -426,27 +445,26 @@ impl Backend for Scripted {
         std::future::ready(Ok(())).boxed()
     }
 
-    fn user_store(&self) -> crate::acl::change::UserStore {
+    fn user_store(&self) -> crate::auth::change::UserStore {
         Box::new(|_| std::future::ready(Ok(())).boxed())
-    }
-
-    fn leadership_changes(&self) -> BoxFuture<'static, ()> {
-        let mut view = self.0.view.subscribe();
-        async move {
-            let _ = view.changed().await;
-        }
-        .boxed()
     }
 }
 
 /// A port with ordinary settings and the number 7000.
 pub(crate) fn port() -> Port {
+    port_of(server())
+}
+
+fn port_of(server: Arc<ServerContext>) -> Port {
+    Port::new(7000, 7098, "f".repeat(40), server)
+}
+
+fn server() -> Arc<ServerContext> {
     let config = Config {
         dir: "/data".into(),
         failover_hold_ms: 3_000,
         election_timeout_max_ms: 600,
         ..Config::default()
     };
-    let settings = Settings::new(config, None);
-    Port::new(7000, 7098, "f".repeat(40), settings.into(), Control::default())
+    LiveSettings::new(config, None).unwrap().context(Control::default(), MemoryPool::default(), "unknown")
 }

@@ -1,13 +1,14 @@
 //! Client ports without sockets, for the simulation of whole clusters.
 
-use crate::client::pubsub::Channels;
-use crate::connection::{self, PortState};
+use crate::connection;
+use crate::port::ServerContext;
+use crate::port::backend::Backend;
+use crate::port::backend::vacancy::PortBackend;
 use crate::port::forwarded::run_forwarded;
-use crate::port::vacancy::PortBackend;
-use crate::serve::occupy;
+use crate::port::state::PortState;
 use crate::stats::clock;
-use crate::testing::port;
-use kvorum_cluster::ShardId;
+use crate::testing::{Scripted, port_of, server};
+use kvorum_cluster::{Mode, ShardId, View};
 use kvorum_node::Node;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,18 +25,20 @@ type PortKey = (ShardId, u16);
 
 struct Ports {
     node: Node,
-    channels: Arc<Channels>,
+    server: Arc<ServerContext>,
     open: Mutex<BTreeMap<PortKey, Arc<PortState<PortBackend>>>>,
 }
 
 impl ClientPorts {
     /// The ports of a node that has just started.
     pub fn new(node: &Node) -> ClientPorts {
-        let channels: Arc<Channels> = Arc::default();
-        let subscribers = Arc::clone(&channels);
-        node.on_publication(move |publication| _ = subscribers.publish(&publication, usize::MAX, None));
-        run_forwarded(node, &port().allowance, &Arc::default());
-        ClientPorts(Arc::new(Ports { node: node.clone(), channels, open: Mutex::default() }))
+        let server = server();
+        // The slow log depends on the machine's clock, so it would make runs differ.
+        server.settings.slowlog_log_slower_than.set(-1);
+        let context = Arc::clone(&server);
+        node.on_publication(move |publication| _ = context.channels.publish(&publication, usize::MAX, None));
+        run_forwarded(node, &server);
+        ClientPorts(Arc::new(Ports { node: node.clone(), server, open: Mutex::default() }))
     }
 
     /// Whether a client can connect to this port: a replica on this server has it.
@@ -64,14 +67,16 @@ impl Ports {
         let shard = self.node.shard(id)?;
         let mut open = self.open.lock();
         let shared = open.entry((id, number)).or_insert_with(|| {
-            let mut port = port();
+            let mut port = port_of(Arc::clone(&self.server));
             port.number = number;
-            port.channels = Arc::clone(&self.channels);
-            // The slow log depends on the machine's clock, so it would make runs differ.
-            port.settings.slowlog_log_slower_than.set(-1);
-            Arc::new(PortState::new(port))
+            Arc::new(PortState::new(port, Some(self.node.clone())))
         });
-        occupy(shared, &self.node, &shard);
+        shared.occupy(&self.node, &shard);
         Some(Arc::clone(shared))
     }
+}
+
+/// The view of a cluster of three servers, each of which leads one shard.
+pub fn sample_view() -> Arc<View> {
+    Scripted::leading(Mode::Cluster).view()
 }

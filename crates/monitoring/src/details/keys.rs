@@ -1,6 +1,6 @@
-//! Big and hot keys for the console. Their names need the password, like those in [`details`](super::details).
+//! Big and hot keys for the console. Their names need the password, like those in [`details`](crate::details).
 
-use super::details::shown;
+use super::shown;
 use kvorum_keyspace::Keyspace;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -11,40 +11,40 @@ const KEYS: usize = 20;
 /// The keys that stand out on one server, or on all.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Keys {
+pub(crate) struct Keys {
     /// Those that take the most memory, the largest first.
-    pub(super) big: Vec<Big>,
+    pub(crate) big: Vec<Big>,
     /// Those that are used most, the most used first.
-    pub(super) hot: Vec<Hot>,
+    pub(crate) hot: Vec<Hot>,
 }
 
 /// A key that takes much memory.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(super) struct Big {
+pub(crate) struct Big {
     /// Its name, shortened.
-    pub(super) key: String,
+    pub(crate) key: String,
     /// The number of its database.
-    pub(super) db: u16,
+    pub(crate) db: u16,
     /// The type of its value.
-    pub(super) kind: String,
+    pub(crate) kind: String,
     /// Its accounted memory.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 /// A key that is used often.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(super) struct Hot {
+pub(crate) struct Hot {
     /// Its name, shortened.
-    pub(super) key: String,
+    pub(crate) key: String,
     /// The number of its database.
-    pub(super) db: u16,
+    pub(crate) db: u16,
     /// Estimated uses per second.
-    pub(super) per_second: u64,
+    pub(crate) per_second: u64,
 }
 
 impl Keys {
     /// The keys of a shard that this server leads.
-    pub(super) fn of(keyspace: &Keyspace, now_ms: u64) -> Keys {
+    pub(crate) fn of(keyspace: &Keyspace, now_ms: u64) -> Keys {
         let big = keyspace.big_keys(KEYS).into_iter().map(|big| Big {
             key: shown(&big.key),
             db: big.db,
@@ -57,7 +57,7 @@ impl Keys {
     }
 
     /// Adds the keys of another shard.
-    pub(super) fn add(&mut self, other: Keys) {
+    pub(crate) fn add(&mut self, other: Keys) {
         self.big.extend(other.big);
         self.big.sort_by_key(|big| Reverse(big.bytes));
         self.big.truncate(KEYS);

@@ -2,15 +2,14 @@
 //!
 //! Values never leave this module: of a slow command only its name and its first key are taken.
 
-use super::keys::Keys;
-use crate::client::leak::{Activity, LEAST_LEAK, Suspect};
-use crate::command::lookup;
-use crate::port::Port;
+pub(crate) mod keys;
+
+use crate::details::keys::Keys;
+use kvorum_frontend::{Activity, LEAST_LEAK, PortStatus, Suspect, lookup_command};
 use kvorum_keyspace::Command;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::atomic::Ordering;
 
 /// Most characters shown of a name or key.
 const SHOWN: usize = 80;
@@ -20,54 +19,54 @@ const GROUPS: usize = 50;
 
 /// Slow commands, clients and keys of one server, or of all.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Details {
+pub(crate) struct Details {
     /// Slow commands, the slowest first.
-    pub(super) slow: Vec<Slow>,
+    pub(crate) slow: Vec<Slow>,
     /// Clients, those that leak connections and those with the most connections first.
-    pub(super) clients: Vec<ClientGroup>,
+    pub(crate) clients: Vec<ClientGroup>,
     /// Big and hot keys.
     #[serde(default)]
-    pub(super) keys: Keys,
+    pub(crate) keys: Keys,
 }
 
 /// Slow commands of one client on keys that differ only in their numbers.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(super) struct Slow {
+pub(crate) struct Slow {
     /// Name of the command, in upper case.
-    pub(super) command: String,
+    pub(crate) command: String,
     /// First key of the slowest of them, shortened; empty for a command without keys.
-    pub(super) key: String,
+    pub(crate) key: String,
     /// Name of the client; empty when it has none.
-    pub(super) client: String,
+    pub(crate) client: String,
     /// Address of the client, without its port.
-    pub(super) address: String,
+    pub(crate) address: String,
     /// Number of commands.
-    pub(super) count: u64,
+    pub(crate) count: u64,
     /// Time that the slowest took, in milliseconds.
-    pub(super) worst_ms: f64,
+    pub(crate) worst_ms: f64,
     /// When the last one ended, in milliseconds since the Unix epoch.
-    pub(super) last_ms: u64,
+    pub(crate) last_ms: u64,
 }
 
 /// Connections with the same client name and address.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct ClientGroup {
+pub(crate) struct ClientGroup {
     /// Name of the client; empty when it has none.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// Its address, without the port.
-    pub(super) address: String,
+    pub(crate) address: String,
     /// Number of connections.
-    pub(super) connections: u64,
+    pub(crate) connections: u64,
     /// Connections that are [unused](Activity::Unused).
-    pub(super) unused: u64,
+    pub(crate) unused: u64,
     /// Commands per second since they connected.
-    pub(super) commands_per_second: f64,
+    pub(crate) commands_per_second: f64,
     /// Whether connections are opened and not used again and again.
-    pub(super) leaks: bool,
+    pub(crate) leaks: bool,
 }
 
 /// A text that a client chose, shortened and without control characters.
-pub(super) fn shown(bytes: &[u8]) -> String {
+pub(crate) fn shown(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let mut letters = text.chars().map(|letter| if letter.is_control() { '\u{fffd}' } else { letter });
     let mut shown: String = letters.by_ref().take(SHOWN).collect();
@@ -80,7 +79,7 @@ pub(super) fn shown(bytes: &[u8]) -> String {
 /// Name and first key of a command.
 fn name_and_key(args: &[Vec<u8>]) -> (String, String) {
     let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-    let row = words.first().and_then(|name| lookup(name)).and_then(|row| row.resolve(&words).ok());
+    let row = words.first().and_then(|name| lookup_command(name)).and_then(|row| row.resolve(&words).ok());
     let Some(row) = row else { return (String::new(), String::new()) };
     let key = first_key(row, &words).map_or_else(String::new, shown);
     (row.name.to_uppercase().replace('|', " "), key)
@@ -105,7 +104,7 @@ fn pattern(key: &str) -> String {
 }
 
 /// Clients of these ports, and their slow commands after a time.
-pub(super) fn of_ports<'a>(ports: impl Iterator<Item = &'a Port>, after_ms: u64) -> Details {
+pub(crate) fn of_ports<'a>(ports: impl Iterator<Item = &'a PortStatus>, after_ms: u64) -> Details {
     let mut details = Details::default();
     for port in ports {
         details.add(Details {
@@ -119,7 +118,7 @@ pub(super) fn of_ports<'a>(ports: impl Iterator<Item = &'a Port>, after_ms: u64)
 
 impl Details {
     /// Adds those of others.
-    pub(super) fn add(&mut self, others: Details) {
+    pub(crate) fn add(&mut self, others: Details) {
         self.keys.add(others.keys);
         for other in others.slow {
             let is_same = |known: &&mut Slow| {
@@ -162,8 +161,8 @@ impl Slow {
 }
 
 /// The slow commands of a port after a time, each by itself.
-pub(super) fn slow_commands(port: &Port, after_ms: u64) -> Vec<Slow> {
-    let entries = port.slowlog.newest(usize::MAX).into_iter().filter(|entry| entry.at_s * 1000 > after_ms);
+pub(crate) fn slow_commands(port: &PortStatus, after_ms: u64) -> Vec<Slow> {
+    let entries = port.slowlog().into_iter().filter(|entry| entry.at_s * 1000 > after_ms);
     let slow = entries.filter_map(|entry| {
         let (command, key) = name_and_key(&entry.args);
         (!command.is_empty()).then(|| Slow {
@@ -179,28 +178,25 @@ pub(super) fn slow_commands(port: &Port, after_ms: u64) -> Vec<Slow> {
     slow.collect()
 }
 
-fn groups(port: &Port) -> Vec<ClientGroup> {
-    let now = crate::stats::clock::now();
+fn groups(port: &PortStatus) -> Vec<ClientGroup> {
     let mut groups: BTreeMap<(Vec<u8>, IpAddr), (ClientGroup, Suspect)> = BTreeMap::new();
-    for client in port.clients.all() {
-        let (group, suspect) = groups.entry((client.name(), client.peer.ip().to_canonical())).or_default();
-        let (age, activity) = (now.saturating_duration_since(client.created), client.activity(now));
+    for client in port.clients() {
+        let (group, suspect) = groups.entry((client.name, client.peer.ip().to_canonical())).or_default();
         group.connections += 1;
-        group.unused += u64::from(activity == Activity::Unused);
-        group.commands_per_second +=
-            client.meters.commands.load(Ordering::Relaxed) as f64 / age.as_secs_f64().max(1.0);
-        suspect.add(activity, age);
+        group.unused += u64::from(client.activity == Activity::Unused);
+        group.commands_per_second += client.commands as f64 / client.age.as_secs_f64().max(1.0);
+        suspect.add(client.activity, client.age);
     }
     let groups = groups.into_iter().map(|((name, address), (group, suspect))| {
-        let leaks = suspect.leaks(Some(port.most_connections()), port.is_sentinel);
+        let leaks = suspect.leaks(Some(port.max_connections()), port.is_sentinel());
         ClientGroup { name: shown(&name), address: address.to_string(), leaks, ..group }
     });
     groups.collect()
 }
 
 /// Whether a client of this port seems to leak connections.
-pub(super) fn has_leak(port: &Port) -> bool {
-    port.clients.len() as u64 >= LEAST_LEAK && groups(port).iter().any(|group| group.leaks)
+pub(crate) fn has_leak(port: &PortStatus) -> bool {
+    port.connections() >= LEAST_LEAK && groups(port).iter().any(|group| group.leaks)
 }
 
 #[cfg(test)]

@@ -22,17 +22,17 @@ const SNAPSHOTS_MS: u64 = 60_000;
 
 /// An event for people to read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(super) struct Incident {
+pub(crate) struct Incident {
     /// When it began, in milliseconds since the Unix epoch.
-    pub(super) at_ms: u64,
+    pub(crate) at_ms: u64,
     /// When it was over; `None` when it is not.
-    pub(super) until_ms: Option<u64>,
+    pub(crate) until_ms: Option<u64>,
     /// The kind of event.
-    pub(super) kind: Kind,
+    pub(crate) kind: Kind,
     /// The event in one sentence, without a full stop.
-    pub(super) title: String,
+    pub(crate) title: String,
     /// Its consequences and causes.
-    pub(super) details: Vec<String>,
+    pub(crate) details: Vec<String>,
     /// Whether its details say only that a server went away.
     #[serde(skip)]
     is_explained: bool,
@@ -41,7 +41,7 @@ pub(super) struct Incident {
 /// Kinds of events. Of the facts of an incident, the first kind in this order gives the title.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// A server was away.
     Server,
     /// A disk was full.
@@ -60,13 +60,13 @@ pub(super) enum Kind {
 
 impl Kind {
     /// Whether clients may have noticed it, or data were at risk.
-    pub(super) fn is_trouble(self) -> bool {
+    pub(crate) fn is_trouble(self) -> bool {
         self <= Kind::Election
     }
 }
 
 /// A time span for people: `0.6 s`, `47 s`, `2 min 39 s`.
-pub(super) fn span(ms: u64) -> String {
+pub(crate) fn span(ms: u64) -> String {
     match ms {
         0..10_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
         10_000..60_000 => format!("{} s", ms / 1000),
@@ -77,7 +77,7 @@ pub(super) fn span(ms: u64) -> String {
 }
 
 /// `server 1`, `servers 1 and 2`, `servers 1, 2 and 3`.
-pub(super) fn several(word: &str, numbers: &BTreeSet<u64>) -> String {
+pub(crate) fn several(word: &str, numbers: &BTreeSet<u64>) -> String {
     let mut texts: Vec<String> = numbers.iter().map(u64::to_string).collect();
     let last = texts.pop().unwrap_or_default();
     if texts.is_empty() {
@@ -93,7 +93,7 @@ fn begin(text: &str) -> String {
 }
 
 /// The events in the notes of all servers, the newest first.
-pub(super) fn incidents(notes: &Notes) -> Vec<Incident> {
+pub(crate) fn incidents(notes: &Notes) -> Vec<Incident> {
     let mut items = outages(notes);
     items.extend(leaders(notes));
     items.extend(pauses(notes));

@@ -125,7 +125,7 @@ struct File {
 }
 
 /// The notes that this server has.
-pub(super) struct Journal {
+pub(crate) struct Journal {
     path: PathBuf,
     state: Mutex<State>,
 }
@@ -140,12 +140,12 @@ struct State {
 
 impl Journal {
     /// An empty journal, to be kept in this directory.
-    pub(super) fn new(dir: &Path) -> Journal {
+    pub(crate) fn new(dir: &Path) -> Journal {
         Journal { path: dir.join("events.json"), state: Mutex::default() }
     }
 
     /// Reads the notes of this cluster from the file.
-    pub(super) fn load(&self, cluster_id: &str) {
+    pub(crate) fn load(&self, cluster_id: &str) {
         let file = match std::fs::read(&self.path) {
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
                 warn!(%error, file = %self.path.display(), "the journal cannot be read; a new one begins");
@@ -161,7 +161,7 @@ impl Journal {
     }
 
     /// Adds a note of this server, whose number is `me`.
-    pub(super) fn note(&self, me: u64, at_ms: u64, fact: Fact) {
+    pub(crate) fn note(&self, me: u64, at_ms: u64, fact: Fact) {
         let mut state = self.state.lock();
         let notes = state.notes.entry(me).or_default();
         let id = notes.last().map_or(0, |last| last.id + 1).max(at_ms);
@@ -171,7 +171,7 @@ impl Journal {
     }
 
     /// Adds notes that another server made.
-    pub(super) fn learn(&self, server: u64, new: Vec<Note>) {
+    pub(crate) fn learn(&self, server: u64, new: Vec<Note>) {
         let mut state = self.state.lock();
         let notes = state.notes.entry(server).or_default();
         let last = notes.last().map_or(0, |last| last.id);
@@ -184,24 +184,24 @@ impl Journal {
     }
 
     /// The notes of a server that are newer than `after`.
-    pub(super) fn notes_after(&self, server: u64, after: u64) -> Vec<Note> {
+    pub(crate) fn notes_after(&self, server: u64, after: u64) -> Vec<Note> {
         let state = self.state.lock();
         let notes = state.notes.get(&server).into_iter().flatten();
         notes.filter(|note| note.id > after).cloned().collect()
     }
 
     /// The newest note of a server; 0 without any.
-    pub(super) fn last(&self, server: u64) -> u64 {
+    pub(crate) fn last(&self, server: u64) -> u64 {
         self.state.lock().notes.get(&server).and_then(|notes| notes.last()).map_or(0, |note| note.id)
     }
 
     /// All notes.
-    pub(super) fn notes(&self) -> Notes {
+    pub(crate) fn notes(&self) -> Notes {
         self.state.lock().notes.clone()
     }
 
     /// Writes the file if it lacks notes. Waits for the disk, so it must not run on a thread that serves clients.
-    pub(super) fn save(&self) {
+    pub(crate) fn save(&self) {
         let (file, text) = {
             let mut state = self.state.lock();
             if !std::mem::take(&mut state.changed) {

@@ -1,8 +1,8 @@
 //! Notes what changes: compares the node with how it was a moment ago, and writes the differences into the journal.
 
 use super::journal::{Ending, Fact, Journal, Why};
-use crate::stats::process;
 use kvorum_cluster::{ReplicaId, ServerId, ShardId, Topology, View};
+use kvorum_frontend::process_start;
 use kvorum_node::{Node, TransferReason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const LONG_PAUSE: Duration = Duration::from_secs(1);
 const LONG_SILENCE: Duration = Duration::from_secs(2);
 
 /// The state at the last look.
-pub(super) struct Watch {
+pub(crate) struct Watch {
     me: u64,
     topology: Arc<Topology>,
     leaders: BTreeMap<ShardId, Known>,
@@ -45,7 +45,7 @@ struct Known {
 
 impl Watch {
     /// Begins when this server has a cluster. Notes the start of this server.
-    pub(super) fn begin(node: &Node, view: &View, me: u64, journal: &Journal) -> Watch {
+    pub(crate) fn begin(node: &Node, view: &View, me: u64, journal: &Journal) -> Watch {
         let own = journal.notes_after(me, 0);
         let boot_id = kvorum_platform::machine::boot_id().unwrap_or_default();
         let last_boot = own.iter().rev().find_map(|note| match &note.fact {
@@ -58,7 +58,7 @@ impl Watch {
             (_, Some(last)) if last != boot_id => Ending::Rebooted,
             _ => Ending::Died,
         };
-        let started_ms = process::start().as_millis() as u64;
+        let started_ms = process_start().as_millis() as u64;
         journal.note(me, started_ms, Fact::Started { after, boot_id });
         let mut watch = Watch {
             me,
@@ -74,7 +74,7 @@ impl Watch {
     }
 
     /// Looks at servers and leaders. To be called whenever the view changes, and several times a second.
-    pub(super) fn look(&mut self, node: &Node, view: &View, now_ms: u64, journal: &Journal) {
+    pub(crate) fn look(&mut self, node: &Node, view: &View, now_ms: u64, journal: &Journal) {
         if view.topology.version != self.topology.version {
             self.look_at_members(node, view, now_ms, journal);
             self.topology = Arc::clone(&view.topology);
@@ -183,7 +183,7 @@ impl Watch {
     }
 
     /// Looks at the disk, the replicas and the snapshots of this server. To be called every few seconds.
-    pub(super) fn look_inside(&mut self, node: &Node, now_ms: u64, journal: &Journal) {
+    pub(crate) fn look_inside(&mut self, node: &Node, now_ms: u64, journal: &Journal) {
         let disk_full = node.is_disk_full();
         if disk_full != self.disk_full {
             self.disk_full = disk_full;

@@ -15,7 +15,7 @@ const LEAST_COMMANDS: u64 = 5_000;
 
 /// A figure of a shard, and the slot that has most of it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub(super) struct Share {
+pub(crate) struct Share {
     all: u64,
     slot: u16,
     of_slot: u64,
@@ -23,14 +23,14 @@ pub(super) struct Share {
 
 /// The figures of a shard between two looks of its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub(super) struct Shares {
+pub(crate) struct Shares {
     bytes: Share,
     commands_per_second: Share,
 }
 
 /// Measures the shards that a server leads.
 #[derive(Default)]
-pub(super) struct Scales {
+pub(crate) struct Scales {
     /// When each shard was looked at, and the commands of each slot until then.
     last: BTreeMap<ShardId, (u64, Vec<u64>)>,
 }
@@ -45,7 +45,7 @@ impl Share {
 }
 
 impl Scales {
-    pub(super) fn look(&mut self, node: &Node, topology: &Topology, now_ms: u64) -> BTreeMap<u16, Shares> {
+    pub(crate) fn look(&mut self, node: &Node, topology: &Topology, now_ms: u64) -> BTreeMap<u16, Shares> {
         let (before, mut all) = (std::mem::take(&mut self.last), BTreeMap::new());
         for shard in topology.shards.iter().filter(|_| topology.shards.len() > 1) {
             let Some(replica) = node.shard(shard.id).filter(|replica| replica.serves_for_sure()) else {
@@ -69,7 +69,7 @@ impl Scales {
 }
 
 /// A line for each move that runs, for those that wait, and for the last one if it has failed.
-pub(super) fn moves(topology: &Topology, reports: &BTreeMap<u64, Report>) -> Vec<String> {
+pub(crate) fn moves(topology: &Topology, reports: &BTreeMap<u64, Report>) -> Vec<String> {
     let moves = &topology.moves;
     let named = |Transfer { slots, source, target }: &Transfer| match slots.len() {
         1 => format!("slot {slots} from shard {source} to shard {target}"),
@@ -94,7 +94,7 @@ pub(super) fn moves(topology: &Topology, reports: &BTreeMap<u64, Report>) -> Vec
 }
 
 /// Advice about uneven shards. `peer` is the address of a server for `kvorum cluster`.
-pub(super) fn uneven(topology: &Topology, shares: &BTreeMap<u16, Shares>, peer: &str) -> Vec<Found> {
+pub(crate) fn uneven(topology: &Topology, shares: &BTreeMap<u16, Shares>, peer: &str) -> Vec<Found> {
     if !topology.moves.queue.is_empty() || topology.shards.len() < 2 {
         return Vec::new();
     }

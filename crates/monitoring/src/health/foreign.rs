@@ -3,7 +3,7 @@
 use super::overview::ServerRow;
 use super::problems::{Found, Level, found, remedy};
 
-pub(super) fn problems(servers: &[ServerRow]) -> Vec<Found> {
+pub(crate) fn problems(servers: &[ServerRow]) -> Vec<Found> {
     let mut all = Vec::new();
     for server in servers {
         let ServerRow { id, peer, .. } = server;

@@ -1,10 +1,10 @@
 //! Problems with memory, each with a remedy for the limit that was reached. Pure.
 
-use super::incidents::several;
 use super::overview::{ServerRow, ShardRow};
 use super::problems::{Found, Level, Remedy, found, redis_cli, remedy};
-use crate::memory::budget::{MIB, memory_for, setting_for};
-use crate::memory::rejections::{OomCause, RECENT};
+use crate::events::incidents::several;
+use kvorum_config::{MIB, memory_for, setting_for};
+use kvorum_frontend::{OomCause, RECENT};
 use kvorum_node::Occupancy;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Rejections stay listed as advice for this long, so that an operator who follows an alert finds them.
 const REMEMBERED: Duration = Duration::from_secs(600);
 
-pub(super) fn problems(servers: &[ServerRow], shards: &[ShardRow]) -> Vec<Found> {
+pub(crate) fn problems(servers: &[ServerRow], shards: &[ShardRow]) -> Vec<Found> {
     let mut all: Vec<Found> = [Level::Bad, Level::Risk]
         .into_iter()
         .filter_map(|level| full_shards(level, servers, shards))
@@ -167,9 +167,9 @@ fn config_set(server: &ServerRow, setting: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::overview::ReplicaRow;
     use super::*;
-    use crate::memory::report::MemoryReport;
+    use crate::health::overview::ReplicaRow;
+    use kvorum_frontend::MemoryReport;
 
     /// A full shard whose follower, server 2, is the smaller server.
     fn cluster() -> ([ServerRow; 2], [ShardRow; 1]) {

@@ -3,12 +3,11 @@
 //! Pure, apart from reading the view. Without the password, this is all that anybody learns: counts, sizes, times, the addresses of servers,
 //! and the commands that start them.
 
-use super::incidents::Incident;
 use super::problems::Problem;
-use super::samples::Row;
-use crate::memory::rejections::OomCause;
-use crate::memory::report::MemoryReport;
+use crate::events::incidents::Incident;
+use crate::samples::Row;
 use kvorum_cluster::{ServerId, View};
+use kvorum_frontend::{MemoryReport, OomCause};
 use kvorum_node::{Occupancy, ReplicaStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -17,265 +16,265 @@ use std::collections::BTreeMap;
 const LEADERLESS_MS: u64 = 300;
 
 /// A server that does not answer counts as up while it was heard within this time. Servers send a sign of life every 200 ms.
-pub(super) const HEARD_MS: u64 = 500;
+pub(crate) const HEARD_MS: u64 = 500;
 
 /// A server's report about itself.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Report {
+pub(crate) struct Report {
     /// Number of the server.
-    pub(super) server: u64,
+    pub(crate) server: u64,
     /// Version of the program.
-    pub(super) version: String,
+    pub(crate) version: String,
     /// When the process started, in milliseconds since the Unix epoch.
-    pub(super) started_ms: u64,
+    pub(crate) started_ms: u64,
     /// Port of its console; 0 when it has none.
-    pub(super) console_port: u16,
+    pub(crate) console_port: u16,
     /// Resident memory.
-    pub(super) memory_bytes: u64,
+    pub(crate) memory_bytes: u64,
     /// Whether hardly any memory is left for it.
-    pub(super) memory_short: bool,
+    pub(crate) memory_short: bool,
     /// Where its memory goes; `None` before version 0.3.
-    pub(super) memory: Option<MemoryReport>,
+    pub(crate) memory: Option<MemoryReport>,
     /// How long ago it last rejected a command for each cause, in milliseconds.
-    pub(super) rejected_ms: BTreeMap<OomCause, u64>,
+    pub(crate) rejected_ms: BTreeMap<OomCause, u64>,
     /// Whether its disk is full.
-    pub(super) disk_full: bool,
+    pub(crate) disk_full: bool,
     /// CPU time per second of the last step, in cores.
-    pub(super) cpu_cores: f64,
+    pub(crate) cpu_cores: f64,
     /// Its client ports, by shard.
-    pub(super) ports: BTreeMap<u16, PortReport>,
+    pub(crate) ports: BTreeMap<u16, PortReport>,
     /// Its Sentinel port.
-    pub(super) sentinel: Option<PortReport>,
+    pub(crate) sentinel: Option<PortReport>,
     /// The values that its own sources give to settings of the whole cluster; `None` from version 0.1.
-    pub(super) settings: Option<BTreeMap<String, i64>>,
+    pub(crate) settings: Option<BTreeMap<String, i64>>,
     /// The first digits of a hash of its own `requirepass`, or none; `None` from version 0.1.
-    pub(super) password_mark: Option<String>,
+    pub(crate) password_mark: Option<String>,
     /// The ways in which other machines get in without a password or a secret.
-    pub(super) exposures: Vec<String>,
+    pub(crate) exposures: Vec<String>,
     /// Another cluster that expects a member at its address.
-    pub(super) claimed_by: Option<String>,
+    pub(crate) claimed_by: Option<String>,
     /// Whether it runs with the setting `standalone`.
-    pub(super) standalone: bool,
+    pub(crate) standalone: bool,
     /// The command that starts it again; `None` from version 0.1.
-    pub(super) start_command: Option<String>,
+    pub(crate) start_command: Option<String>,
     /// Why `/readyz` says that it is not ready.
-    pub(super) unready: Vec<String>,
+    pub(crate) unready: Vec<String>,
     /// Why its last scheduled backup has failed.
-    pub(super) backup_failure: Option<String>,
+    pub(crate) backup_failure: Option<String>,
     /// Why its announced address does not answer.
-    pub(super) announce_error: Option<String>,
+    pub(crate) announce_error: Option<String>,
     /// Whether the topology has other addresses or another zone for it than its settings have.
-    pub(super) is_unrecorded: bool,
+    pub(crate) is_unrecorded: bool,
     /// The ids of the voters that confirm nothing, in the shards that it leads.
-    pub(super) unconfirmed: Vec<u64>,
+    pub(crate) unconfirmed: Vec<u64>,
     /// The figures of the shards that it leads.
-    pub(super) shares: BTreeMap<u16, super::balance::Shares>,
+    pub(crate) shares: BTreeMap<u16, super::balance::Shares>,
     /// Its replicas.
-    pub(super) replicas: Vec<ReplicaReport>,
+    pub(crate) replicas: Vec<ReplicaReport>,
     /// How long ago it heard each other server, in milliseconds.
-    pub(super) heard_ms: BTreeMap<u64, u64>,
+    pub(crate) heard_ms: BTreeMap<u64, u64>,
     /// How long ago it knew a leader of each shard, in milliseconds.
-    pub(super) led_ms: BTreeMap<u16, u64>,
+    pub(crate) led_ms: BTreeMap<u16, u64>,
 }
 
 /// A client port.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct PortReport {
+pub(crate) struct PortReport {
     /// Its distance from the base port; `None` for the Sentinel port, and from version 0.1, where it is the number of the shard.
     #[serde(default)]
-    pub(super) offset: Option<u16>,
+    pub(crate) offset: Option<u16>,
     /// Client connections.
-    pub(super) connections: u64,
+    pub(crate) connections: u64,
     /// Most client connections.
-    pub(super) max_connections: u64,
+    pub(crate) max_connections: u64,
     /// Commands per second of the last step.
-    pub(super) commands_per_second: f64,
+    pub(crate) commands_per_second: f64,
     /// Whether a client seems to leak connections.
-    pub(super) leak: bool,
+    pub(crate) leak: bool,
     /// Slow commands of the last seconds.
     #[serde(default)]
-    pub(super) slow: u64,
+    pub(crate) slow: u64,
 }
 
 /// A replica, as its server sees it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(super) struct ReplicaReport {
+pub(crate) struct ReplicaReport {
     /// Its state in Raft.
-    pub(super) status: ReplicaStatus,
+    pub(crate) status: ReplicaStatus,
     /// Whether it leads and serves, with a majority behind it.
-    pub(super) serves: bool,
+    pub(crate) serves: bool,
     /// Its data; `None` for the meta group, and from version 0.1.
-    pub(super) data: Option<Occupancy>,
+    pub(crate) data: Option<Occupancy>,
     /// Bytes of the keys that are moving to it.
     #[serde(default)]
-    pub(super) staged_bytes: u64,
+    pub(crate) staged_bytes: u64,
     /// How old its data can be, in milliseconds; `None` when that is not known.
-    pub(super) age_ms: Option<u64>,
+    pub(crate) age_ms: Option<u64>,
 }
 
 /// The answer of `/console/overview`.
 #[derive(Clone, PartialEq, Debug, Serialize)]
-pub(super) struct Overview {
+pub(crate) struct Overview {
     /// Wall clock of the server that answers, in milliseconds since the Unix epoch.
-    pub(super) now_ms: u64,
+    pub(crate) now_ms: u64,
     /// Number of the server that answers; 0 when it belongs to no cluster.
-    pub(super) server: u64,
+    pub(crate) server: u64,
     /// The cluster; `null` when the server belongs to none.
-    pub(super) cluster: Option<ClusterRow>,
+    pub(crate) cluster: Option<ClusterRow>,
     /// Since when all has been well; `null` while there is a problem.
-    pub(super) well_since_ms: Option<u64>,
+    pub(crate) well_since_ms: Option<u64>,
     /// Present problems, the worst first.
-    pub(super) problems: Vec<Problem>,
+    pub(crate) problems: Vec<Problem>,
     /// All servers.
-    pub(super) servers: Vec<ServerRow>,
+    pub(crate) servers: Vec<ServerRow>,
     /// All shards.
-    pub(super) shards: Vec<ShardRow>,
+    pub(crate) shards: Vec<ShardRow>,
     /// Replicas and slots that move or have to move, as text.
-    pub(super) moves: Vec<String>,
+    pub(crate) moves: Vec<String>,
     /// Says that an upgrade is under way or waits to be finished.
-    pub(super) upgrade: Option<String>,
+    pub(crate) upgrade: Option<String>,
     /// The cut of the last whole backup; `null` when none is recorded.
-    pub(super) backup_ms: Option<u64>,
+    pub(crate) backup_ms: Option<u64>,
     /// Events, the newest first.
-    pub(super) events: Vec<Incident>,
+    pub(crate) events: Vec<Incident>,
     /// Names of the columns of `rows`.
-    pub(super) columns: &'static [&'static str],
+    pub(crate) columns: &'static [&'static str],
     /// Figures of the last minutes, the oldest first.
-    pub(super) rows: Vec<Row>,
+    pub(crate) rows: Vec<Row>,
 }
 
 /// The properties of a cluster.
 #[derive(Clone, PartialEq, Debug, Serialize)]
-pub(super) struct ClusterRow {
-    pub(super) id: String,
-    pub(super) mode: String,
-    pub(super) durability: String,
+pub(crate) struct ClusterRow {
+    pub(crate) id: String,
+    pub(crate) mode: String,
+    pub(crate) durability: String,
     /// The active feature level.
-    pub(super) level: u16,
+    pub(crate) level: u16,
 }
 
 /// A server.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub(super) struct ServerRow {
-    pub(super) id: u64,
+pub(crate) struct ServerRow {
+    pub(crate) id: u64,
     /// Where clients reach it: host and base port.
-    pub(super) address: String,
+    pub(crate) address: String,
     /// `host:port` for `kvorum cluster`.
-    pub(super) peer: String,
+    pub(crate) peer: String,
     /// Address of its console, if it has one and was heard since this server started.
-    pub(super) console: Option<String>,
+    pub(crate) console: Option<String>,
     /// Whether it answers, or was heard a moment ago.
-    pub(super) up: bool,
+    pub(crate) up: bool,
     /// Since when no server has heard it, while it is not up.
-    pub(super) silent_since_ms: Option<u64>,
+    pub(crate) silent_since_ms: Option<u64>,
     /// Whether it joins, stays or leaves, as in `kvorum cluster status`.
-    pub(super) tenure: String,
-    pub(super) started_ms: Option<u64>,
-    pub(super) version: Option<String>,
+    pub(crate) tenure: String,
+    pub(crate) started_ms: Option<u64>,
+    pub(crate) version: Option<String>,
     /// The commit that its program was built from.
-    pub(super) commit: Option<String>,
+    pub(crate) commit: Option<String>,
     /// Whether it has another topology than the server that answers, under the same version.
     #[serde(skip)]
-    pub(super) has_other_topology: bool,
-    pub(super) memory_bytes: Option<u64>,
-    pub(super) memory_short: bool,
-    pub(super) memory: Option<MemoryReport>,
+    pub(crate) has_other_topology: bool,
+    pub(crate) memory_bytes: Option<u64>,
+    pub(crate) memory_short: bool,
+    pub(crate) memory: Option<MemoryReport>,
     /// See [`Report::rejected_ms`].
     #[serde(skip)]
-    pub(super) rejected_ms: BTreeMap<OomCause, u64>,
-    pub(super) disk_full: bool,
-    pub(super) cpu_cores: Option<f64>,
-    pub(super) connections: Option<u64>,
+    pub(crate) rejected_ms: BTreeMap<OomCause, u64>,
+    pub(crate) disk_full: bool,
+    pub(crate) cpu_cores: Option<f64>,
+    pub(crate) connections: Option<u64>,
     /// The fullest client port: its connections, and how many it accepts.
     #[serde(skip)]
-    pub(super) fullest: (u64, u64),
+    pub(crate) fullest: (u64, u64),
     /// Client port on which a client seems to leak connections.
     #[serde(skip)]
-    pub(super) leak: Option<String>,
+    pub(crate) leak: Option<String>,
     /// Whether a client seems to leak connections to its Sentinel port.
     #[serde(skip)]
-    pub(super) sentinel_leak: bool,
+    pub(crate) sentinel_leak: bool,
     /// See [`Report::password_mark`].
     #[serde(skip)]
-    pub(super) password_mark: Option<String>,
+    pub(crate) password_mark: Option<String>,
     /// Another cluster that answers at its address.
     #[serde(skip)]
-    pub(super) foreign_cluster: Option<String>,
+    pub(crate) foreign_cluster: Option<String>,
     /// See [`Report::claimed_by`].
     #[serde(skip)]
-    pub(super) claimed_by: Option<String>,
+    pub(crate) claimed_by: Option<String>,
     /// See [`Report::standalone`].
     #[serde(skip)]
-    pub(super) standalone: bool,
+    pub(crate) standalone: bool,
     /// See [`Report::exposures`].
     #[serde(skip)]
-    pub(super) exposures: Vec<String>,
+    pub(crate) exposures: Vec<String>,
     /// See [`Report::settings`].
     #[serde(skip)]
-    pub(super) settings: Option<BTreeMap<String, i64>>,
+    pub(crate) settings: Option<BTreeMap<String, i64>>,
     /// The client port with the most slow commands of the last seconds, and their number.
     #[serde(skip)]
-    pub(super) slow: Option<(String, u64)>,
-    pub(super) zone: Option<String>,
+    pub(crate) slow: Option<(String, u64)>,
+    pub(crate) zone: Option<String>,
     /// The command that starts it again.
     #[serde(skip)]
-    pub(super) start_command: String,
+    pub(crate) start_command: String,
     /// See [`Report::unready`].
     #[serde(skip)]
-    pub(super) unready: Vec<String>,
+    pub(crate) unready: Vec<String>,
     /// See [`Report::backup_failure`].
     #[serde(skip)]
-    pub(super) backup_failure: Option<String>,
+    pub(crate) backup_failure: Option<String>,
     /// See [`Report::announce_error`].
     #[serde(skip)]
-    pub(super) announce_error: Option<String>,
+    pub(crate) announce_error: Option<String>,
     /// See [`Report::is_unrecorded`].
     #[serde(skip)]
-    pub(super) is_unrecorded: bool,
+    pub(crate) is_unrecorded: bool,
     /// Whether it has answered no question on its peer port for some seconds.
     #[serde(skip)]
-    pub(super) is_unreachable: bool,
+    pub(crate) is_unreachable: bool,
 }
 
 /// A shard.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub(super) struct ShardRow {
-    pub(super) id: u16,
-    pub(super) slots: String,
+pub(crate) struct ShardRow {
+    pub(crate) id: u16,
+    pub(crate) slots: String,
     /// Number of the server that leads; `null` while there is no leader.
-    pub(super) leader: Option<u64>,
+    pub(crate) leader: Option<u64>,
     /// Since when there has been no leader.
-    pub(super) leaderless_since_ms: Option<u64>,
-    pub(super) commands_per_second: f64,
+    pub(crate) leaderless_since_ms: Option<u64>,
+    pub(crate) commands_per_second: f64,
     /// Its data, as its leader knows them.
-    pub(super) data: Option<Occupancy>,
-    pub(super) replicas: Vec<ReplicaRow>,
+    pub(crate) data: Option<Occupancy>,
+    pub(crate) replicas: Vec<ReplicaRow>,
 }
 
 /// A replica.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub(super) struct ReplicaRow {
+pub(crate) struct ReplicaRow {
     /// Number of its server.
-    pub(super) server: u64,
+    pub(crate) server: u64,
     /// `leader`, `follower`, `candidate`, `learner`, `no majority`, `distrusted` or `unreachable`.
-    pub(super) role: String,
+    pub(crate) role: String,
     /// Log entries that the leader has applied and this replica has not.
-    pub(super) lag_entries: Option<u64>,
+    pub(crate) lag_entries: Option<u64>,
     /// How old its data can be.
-    pub(super) age_ms: Option<u64>,
+    pub(crate) age_ms: Option<u64>,
     /// Why it stopped, if it did.
-    pub(super) failed: Option<String>,
+    pub(crate) failed: Option<String>,
     /// Whether it counts for a majority.
     #[serde(skip)]
-    pub(super) votes: bool,
+    pub(crate) votes: bool,
     /// Whether its leader reports that it confirms nothing.
     #[serde(skip)]
-    pub(super) is_unconfirmed: bool,
+    pub(crate) is_unconfirmed: bool,
 }
 
 /// Joins the reports of the servers that answered.
-pub(super) fn join(
+pub(crate) fn join(
     view: &View,
     me: u64,
     now_ms: u64,
@@ -420,14 +419,12 @@ fn address(host: &str, port: u16) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::port::backend::Backend;
-    use crate::testing::Scripted;
-    use kvorum_cluster::Mode;
+    use kvorum_frontend::simulation::sample_view;
     use serde_json::json;
 
     #[test]
     fn a_shard_whose_majority_has_stopped_is_leaderless_at_once() {
-        let view = Scripted::leading(Mode::Cluster).view();
+        let view = sample_view();
         let leaderless_since = |stopped: &[u64]| {
             let reports = view.topology.shards[0].replicas.iter().map(|replica| {
                 let server = replica.server.0;

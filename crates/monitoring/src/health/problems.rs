@@ -3,11 +3,11 @@
 //! Pure: rules over the servers and shards of an overview. Texts are for an operator who is woken at night. Each problem has the command that
 //! helps, if there is one.
 
-use super::incidents::several;
 use super::launcher::FLAGS_ONLY;
 use super::overview::{ServerRow, ShardRow};
-use crate::settings::cluster::show;
+use crate::events::incidents::several;
 use kvorum_cluster::{SETTINGS, ServerId, Topology};
+use kvorum_config::show_cluster_value;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ const LEVEL_ENTRIES: u64 = 1_024;
 /// How much a problem harms.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Level {
+pub(crate) enum Level {
     /// Clients are not served.
     Bad,
     /// Clients are served, but the next failure may harm them.
@@ -28,51 +28,51 @@ pub(super) enum Level {
 
 /// Something that is wrong now.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(super) struct Problem {
+pub(crate) struct Problem {
     /// How much it harms.
-    pub(super) level: Level,
+    pub(crate) level: Level,
     /// A few words.
-    pub(super) title: String,
+    pub(crate) title: String,
     /// Since when, in milliseconds since the Unix epoch.
-    pub(super) since_ms: u64,
+    pub(crate) since_ms: u64,
     /// The consequence for clients.
-    pub(super) means: String,
+    pub(crate) means: String,
     /// Actions that help.
-    pub(super) remedies: Vec<Remedy>,
+    pub(crate) remedies: Vec<Remedy>,
 }
 
 /// Something that helps, and the command that does it, if there is one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(super) struct Remedy {
-    pub(super) text: String,
-    pub(super) command: Option<String>,
+pub(crate) struct Remedy {
+    pub(crate) text: String,
+    pub(crate) command: Option<String>,
 }
 
-pub(super) fn remedy(text: impl Into<String>, command: Option<String>) -> Remedy {
+pub(crate) fn remedy(text: impl Into<String>, command: Option<String>) -> Remedy {
     Remedy { text: text.into(), command }
 }
 
 /// The input of the rules.
-pub(super) struct Observations<'a> {
-    pub(super) me: u64,
-    pub(super) servers: &'a [ServerRow],
-    pub(super) shards: &'a [ShardRow],
+pub(crate) struct Observations<'a> {
+    pub(crate) me: u64,
+    pub(crate) servers: &'a [ServerRow],
+    pub(crate) shards: &'a [ShardRow],
     /// How long commands wait for a leader before they get an error.
-    pub(super) hold_ms: u64,
+    pub(crate) hold_ms: u64,
     /// Servers that stopped in order.
-    pub(super) stopped: &'a BTreeSet<u64>,
+    pub(crate) stopped: &'a BTreeSet<u64>,
     /// See [`crowded_zones`].
-    pub(super) crowded: &'a BTreeMap<String, Vec<String>>,
+    pub(crate) crowded: &'a BTreeMap<String, Vec<String>>,
     /// Whether `import-mode` is on.
-    pub(super) is_importing: bool,
+    pub(crate) is_importing: bool,
     /// See [`uneven`](super::balance::uneven).
-    pub(super) uneven: &'a [Found],
+    pub(crate) uneven: &'a [Found],
     /// See [`redundancy`](super::redundancy).
-    pub(super) shortages: &'a [Found],
+    pub(crate) shortages: &'a [Found],
 }
 
 /// The zones whose loss would stop Raft groups, with the names of these groups.
-pub(super) fn crowded_zones(
+pub(crate) fn crowded_zones(
     topology: &Topology,
     meta_voters: Vec<ServerId>,
 ) -> BTreeMap<String, Vec<String>> {
@@ -91,10 +91,10 @@ pub(super) fn crowded_zones(
 }
 
 /// When each problem was first seen, by its title. It is used for problems whose beginning is not known otherwise.
-pub(super) type FirstSeen = BTreeMap<String, u64>;
+pub(crate) type FirstSeen = BTreeMap<String, u64>;
 
 /// All problems, the worst first.
-pub(super) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSeen) -> Vec<Problem> {
+pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSeen) -> Vec<Problem> {
     let mut found = super::foreign::problems(scene.servers);
     found.extend(leaderless(scene));
     found.extend(down(scene));
@@ -122,9 +122,9 @@ pub(super) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
 }
 
 /// A problem, and when it began, if that is known.
-pub(super) type Found = (Problem, Option<u64>);
+pub(crate) type Found = (Problem, Option<u64>);
 
-pub(super) fn found(
+pub(crate) fn found(
     level: Level,
     title: String,
     since: Option<u64>,
@@ -305,7 +305,7 @@ fn settings(scene: &Observations<'_>) -> Vec<Found> {
             }
         }
         let values = servers.iter().map(|(value, servers)| {
-            let value = value.map_or_else(|| "nothing".to_owned(), |value| format!("\"{}\"", show(setting, value)));
+            let value = value.map_or_else(|| "nothing".to_owned(), |value| format!("\"{}\"", show_cluster_value(setting, value)));
             format!("{}: {value}.", several("Server", servers))
         });
         let means = format!("{} The cluster has one value: the one that was changed last.", Vec::from_iter(values).join(" "));
@@ -390,7 +390,7 @@ fn transfers(scene: &Observations<'_>) -> Vec<Found> {
 const MANY_SLOW: u64 = 10;
 
 /// The redis-cli invocation that sends `command` to a client address.
-pub(super) fn redis_cli(address: &str, command: &str) -> String {
+pub(crate) fn redis_cli(address: &str, command: &str) -> String {
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     format!("redis-cli -h {} -p {port} {command}", host.trim_matches(['[', ']']))
 }
@@ -509,7 +509,7 @@ fn crowded(zone: &str, groups: &[String]) -> Found {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitoring::console::overview::ReplicaRow;
+    use crate::health::overview::ReplicaRow;
 
     fn cluster(up: [bool; 3]) -> (Vec<ServerRow>, Vec<ShardRow>) {
         let servers = (1..=3).zip(up).map(|(id, up)| ServerRow {

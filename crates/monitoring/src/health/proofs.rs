@@ -18,11 +18,11 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// For each voter of the shards that are led here, by replica id: the index that it has to confirm next, and since when.
 #[derive(Default)]
-pub(super) struct Confirmations(BTreeMap<u64, (u64, u64)>);
+pub(crate) struct Confirmations(BTreeMap<u64, (u64, u64)>);
 
 impl Confirmations {
     /// Looks at the progress of all voters. Returns those that have confirmed nothing for too long.
-    pub(super) fn look(&mut self, node: &Node, now_ms: u64) -> Vec<u64> {
+    pub(crate) fn look(&mut self, node: &Node, now_ms: u64) -> Vec<u64> {
         let within = ANSWERS_WITHIN.max(Duration::from_millis(2 * node.config().timing.heartbeat_ms));
         let mut voters = Vec::new();
         for shard in node.shards_here().iter().filter(|shard| shard.serves()) {
@@ -48,7 +48,7 @@ impl Confirmations {
 }
 
 /// Why the address that this server announces to clients does not answer, if it does not.
-pub(super) async fn check_announced(config: &NodeConfig, bind: IpAddr) -> Option<String> {
+pub(crate) async fn check_announced(config: &NodeConfig, bind: IpAddr) -> Option<String> {
     let checking = async {
         let addresses: Vec<_> = lookup_host((config.host.as_str(), config.announced_port)).await?.collect();
         let is_own = |ip: IpAddr| ip == bind || bind.is_unspecified() && UdpSocket::bind((ip, 0)).is_ok();

@@ -1,15 +1,15 @@
 //! The problems of shards, and of the meta group, that have fewer voters than the cluster wants, or would
 //! have without a leaving server.
 
-use super::incidents::several;
 use super::overview::ServerRow;
 use super::problems::{Found, Level, Remedy, found, remedy};
+use crate::events::incidents::several;
 use kvorum_cluster::spread::BlockedLeave;
 use kvorum_cluster::{Shortage, ShortageCause};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One problem for all shards with the same shortage, and one for the meta group. `peer` is the address for commands.
-pub(super) fn problems(shortages: &[Shortage], servers: &[ServerRow], peer: &str) -> Vec<Found> {
+pub(crate) fn problems(shortages: &[Shortage], servers: &[ServerRow], peer: &str) -> Vec<Found> {
     // A server that is down is a problem of its own.
     let is_explained = |cause| cause == ShortageCause::ServersDown && servers.iter().any(|server| !server.up);
     let mut alike: BTreeMap<_, BTreeSet<u64>> = BTreeMap::new();
@@ -43,7 +43,7 @@ pub(super) fn problems(shortages: &[Shortage], servers: &[ServerRow], peer: &str
 }
 
 /// One problem for each leaving server and cause.
-pub(super) fn blocked_leaves(blocked: &[BlockedLeave], peer: &str) -> Vec<Found> {
+pub(crate) fn blocked_leaves(blocked: &[BlockedLeave], peer: &str) -> Vec<Found> {
     let mut alike: BTreeMap<_, BTreeSet<u64>> = BTreeMap::new();
     for &BlockedLeave { server, shard, cause } in blocked {
         alike.entry((server, cause)).or_default().insert(shard.0.into());

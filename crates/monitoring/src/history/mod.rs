@@ -5,10 +5,10 @@
 
 mod store;
 
-use super::details::Slow;
-use super::incidents::Incident;
-use super::journal::Notes;
-use super::samples::{Row, Sample};
+use crate::details::Slow;
+use crate::events::incidents::Incident;
+use crate::events::journal::Notes;
+use crate::samples::{Row, Sample};
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ impl Span {
     const ALL: [Span; 4] = [Span::Minutes, Span::Hour, Span::Day, Span::Week];
 
     /// Its name in an address.
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         ["minutes", "hour", "day", "week"][self as usize]
     }
 
@@ -60,39 +60,39 @@ impl Span {
 
 /// What the console has seen since the [marks](Summary).
 #[derive(Clone, Default)]
-pub(super) struct News {
-    pub(super) samples: BTreeMap<u64, Vec<Sample>>,
-    pub(super) notes: Notes,
+pub(crate) struct News {
+    pub(crate) samples: BTreeMap<u64, Vec<Sample>>,
+    pub(crate) notes: Notes,
     /// Slow commands of this server, each by itself.
-    pub(super) slow: Vec<Slow>,
+    pub(crate) slow: Vec<Slow>,
 }
 
 /// What the history has, as of its last write.
 #[derive(Clone, Default)]
-pub(super) struct Summary {
+pub(crate) struct Summary {
     /// The time of the newest sample of each server.
-    pub(super) samples: BTreeMap<u64, u64>,
+    pub(crate) samples: BTreeMap<u64, u64>,
     /// The id of the newest note of each server.
-    pub(super) notes: BTreeMap<u64, u64>,
+    pub(crate) notes: BTreeMap<u64, u64>,
     /// The time of the newest slow command.
-    pub(super) slow_ms: u64,
-    pub(super) slow: BTreeMap<Span, Vec<Slow>>,
+    pub(crate) slow_ms: u64,
+    pub(crate) slow: BTreeMap<Span, Vec<Slow>>,
 }
 
 /// The answer of `/console/history`.
 #[derive(Debug, Serialize)]
-pub(super) struct Past {
+pub(crate) struct Past {
     /// The time between two rows.
-    pub(super) step_ms: u64,
-    pub(super) columns: &'static [&'static str],
-    pub(super) rows: Vec<Row>,
-    pub(super) events: Vec<Incident>,
+    pub(crate) step_ms: u64,
+    pub(crate) columns: &'static [&'static str],
+    pub(crate) rows: Vec<Row>,
+    pub(crate) events: Vec<Incident>,
 }
 
 type Job = Box<dyn FnOnce(&mut Store) -> store::Result<()> + Send>;
 
 /// The history of a server.
-pub(super) struct History {
+pub(crate) struct History {
     place: Location,
     worker: Mutex<Option<Worker>>,
 }
@@ -122,7 +122,7 @@ struct State {
 
 impl History {
     /// Opens the history in a data directory, in the background. With 0 `days` there is none.
-    pub(super) fn open(data_dir: &Path, cluster_id: &str, days: u64) -> History {
+    pub(crate) fn open(data_dir: &Path, cluster_id: &str, days: u64) -> History {
         History::at(Location {
             dir: data_dir.join("history"),
             cluster_id: cluster_id.to_owned(),
@@ -135,22 +135,22 @@ impl History {
         History { worker: Mutex::new(Worker::start(&place, 0)), place }
     }
 
-    pub(super) fn summary(&self) -> Summary {
+    pub(crate) fn summary(&self) -> Summary {
         self.worker.lock().as_ref().map(|worker| worker.state.lock().summary.clone()).unwrap_or_default()
     }
 
     /// Adds news, and removes what is too old. Returns whether that was done in time.
-    pub(super) async fn write(&self, news: News, now_ms: u64) -> bool {
+    pub(crate) async fn write(&self, news: News, now_ms: u64) -> bool {
         self.ask(move |store| store.write(news, now_ms)).await.is_some()
     }
 
     /// The figures of all servers in their finest steps, for the last minutes.
-    pub(super) async fn recent(&self, now_ms: u64) -> Option<BTreeMap<u64, Vec<Sample>>> {
+    pub(crate) async fn recent(&self, now_ms: u64) -> Option<BTreeMap<u64, Vec<Sample>>> {
         self.ask(move |store| store.samples(Span::Minutes, now_ms)).await
     }
 
     /// Figures and events of a span. `notes` are those of the journal.
-    pub(super) async fn past(&self, span: Span, notes: Notes, now_ms: u64) -> Option<Past> {
+    pub(crate) async fn past(&self, span: Span, notes: Notes, now_ms: u64) -> Option<Past> {
         self.ask(move |store| store.past(span, notes, now_ms)).await
     }
 

@@ -4,11 +4,11 @@
 //! Figures and slow commands are added to one record of each [`Span`] as they come: the longer the span, the longer the step of its records.
 
 use super::{News, Past, Span, Summary};
-use crate::monitoring::console::details::{Details, Slow};
-use crate::monitoring::console::incidents::incidents;
-use crate::monitoring::console::journal::{Fact, Note, Notes};
-use crate::monitoring::console::samples::{self, COLUMNS, Row, STEP_MS, Sample};
-use crate::monitoring::console::totals::Totals;
+use crate::details::{Details, Slow};
+use crate::events::incidents::incidents;
+use crate::events::journal::{Fact, Note, Notes};
+use crate::samples::totals::Totals;
+use crate::samples::{self, COLUMNS, Row, STEP_MS, Sample};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::btree_map::Entry;
@@ -89,7 +89,7 @@ impl Store {
             }
         }
         let mut store = Store { db: opened?, days, summary: Summary::default(), tidied_ms: 0 };
-        crate::stats::process::set_untouched_bytes(SLED_UNTOUCHED_BYTES);
+        kvorum_frontend::set_untouched_bytes(SLED_UNTOUCHED_BYTES);
         let owner = (FORMAT, cluster_id.to_owned());
         match store.get::<(u32, String)>(&key(OWNER, 0, 0, 0))? {
             None => drop(store.db.insert(key(OWNER, 0, 0, 0), serde_json::to_vec(&owner)?)?),

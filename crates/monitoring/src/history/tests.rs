@@ -1,6 +1,6 @@
 use super::*;
-use crate::monitoring::console::cache::CacheFigures;
-use crate::monitoring::console::journal::{Fact, Note};
+use crate::events::journal::{Fact, Note};
+use crate::samples::cache::CacheFigures;
 
 const START_MS: u64 = 20_000 * DAY_MS;
 const HOUR_MS: u64 = 3_600_000;

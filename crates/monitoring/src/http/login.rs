@@ -1,10 +1,9 @@
 //! The user of a request: from `X-Kvorum-User` and `X-Kvorum-Password`, or from basic authentication.
 
-use crate::acl::{self, DEFAULT, Hash, login};
-use crate::settings::Settings;
 use base64::Engine;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName};
+use kvorum_frontend::{DEFAULT_USER, ServerStatus};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -33,28 +32,26 @@ pub(super) enum Refusal {
 
 /// Checks that the user of a request may run the commands that show the same as this part.
 pub(super) async fn check(
-    settings: &Settings,
+    status: &ServerStatus,
     headers: &HeaderMap,
     from: SocketAddr,
     part: Part,
 ) -> Result<(), Refusal> {
     let (name, password) = credentials(headers);
-    let user = settings.user(&name).filter(|_| !settings.users.are_unknown());
-    let Some(user) = user.filter(|user| user.admits(password.as_deref().map(Hash::of).as_ref())) else {
+    let Some(user) = status.authenticate(&name, password.as_deref()) else {
         if password.is_some() {
-            let pause = login::fail(settings, (&name, b"HTTP"), from.ip(), format!("addr={from}"));
-            // Guessing is slow, and uses up the places of pages only.
+            let pause = status.record_failed_login(&name, from);
+            // Delay failed logins; they occupy only console connection slots.
             tokio::time::sleep(pause.max(WRONG_PASSWORD_PAUSE)).await;
         }
         return Err(Refusal::Password);
     };
-    let may_run = |args: &[&[u8]]| {
-        crate::command::lookup(args[0]).is_some_and(|top| user.check(acl::named(top, args), args).is_ok())
-    };
     let has_rights = match part {
-        Part::Figures => may_run(&[b"info"]),
+        Part::Figures => user.may_run(&[b"info"]),
         Part::Names => {
-            may_run(&[b"client", b"list"]) && may_run(&[b"slowlog", b"get"]) && user.reads_all_keys()
+            user.may_run(&[b"client", b"list"])
+                && user.may_run(&[b"slowlog", b"get"])
+                && user.reads_all_keys()
         }
     };
     if has_rights { Ok(()) } else { Err(Refusal::Rights) }
@@ -73,7 +70,7 @@ fn credentials(headers: &HeaderMap) -> (Vec<u8>, Option<Vec<u8>>) {
     };
     let own = header(PASSWORD).map(|password| (header(USER).unwrap_or_default(), Some(password)));
     let (name, password) = own.or_else(basic).unwrap_or_default();
-    (if name.is_empty() { DEFAULT.to_vec() } else { name }, password)
+    (if name.is_empty() { DEFAULT_USER.to_vec() } else { name }, password)
 }
 
 /// Replaces `%41` by the byte that it stands for.

@@ -11,11 +11,9 @@
 mod guard;
 mod login;
 
-use crate::connection::listener;
-use crate::monitoring::console::Span;
-use crate::port::tls::negotiate;
-use crate::settings::Settings;
-use futures::future::BoxFuture;
+use crate::console::Console;
+use crate::history::Span;
+use crate::metrics;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE};
@@ -23,6 +21,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kvorum_frontend::open_listener;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -59,9 +58,9 @@ const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\
 
 /// The page: path, type and content of its files.
 const PAGE: [(&str, &str, &str); 3] = [
-    ("/", "text/html; charset=utf-8", include_str!("../../../assets/console.html")),
-    ("/console.css", "text/css; charset=utf-8", include_str!("../../../assets/console.css")),
-    ("/console.js", "text/javascript; charset=utf-8", include_str!("../../../assets/console.js")),
+    ("/", "text/html; charset=utf-8", include_str!("../../assets/console.html")),
+    ("/console.css", "text/css; charset=utf-8", include_str!("../../assets/console.css")),
+    ("/console.js", "text/javascript; charset=utf-8", include_str!("../../assets/console.js")),
 ];
 
 /// The headers of every answer. The page may run its own script and ask its own server. No text that gets into it can do more, and no other site
@@ -78,24 +77,9 @@ const HEADERS: [(&str, &str); 6] = [
     ("x-frame-options", "DENY"),
 ];
 
-/// The data that the port serves.
-pub(crate) trait Subject: Send + Sync + 'static {
-    /// Why the server is not ready; empty when it is.
-    fn unready(&self) -> Vec<String>;
-    /// The failover events, as a list in JSON.
-    fn events(&self) -> String;
-    /// All metrics in Prometheus's text format.
-    fn metrics(&self) -> String;
-    /// Whether this is a host name of the cluster.
-    fn is_own_host(&self, host: &str) -> bool;
-    /// The settings of the server, with its users and certificates.
-    fn settings(&self) -> &Settings;
-    /// The state of the cluster in JSON, with figures that are newer than `after_ms`.
-    fn overview(&self, after_ms: u64) -> BoxFuture<'_, Bytes>;
-    /// Figures and events of a span in JSON, if there is a history.
-    fn history(&self, span: Span) -> BoxFuture<'_, Option<String>>;
-    /// Clients and slow commands in JSON.
-    fn details(&self, span: Option<Span>) -> BoxFuture<'_, String>;
+/// The open HTTP port. Dropping it closes the port.
+pub struct HttpServer {
+    _stop: oneshot::Sender<()>,
 }
 
 /// A connection, and whether its request has arrived.
@@ -105,12 +89,14 @@ struct HttpClient {
 }
 
 /// Opens the port, and answers on a thread of its own. The thread has a low priority, so that pages delay no commands when the processors are busy.
-/// Dropping the returned sender closes the port.
-pub(crate) fn start(address: SocketAddr, subject: Arc<dyn Subject>) -> io::Result<oneshot::Sender<()>> {
+///
+/// # Errors
+/// When the port cannot be opened, or the thread cannot be started.
+pub fn serve_http(address: SocketAddr, console: Arc<Console>) -> io::Result<HttpServer> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = {
         let _there = runtime.enter();
-        listener::open(address)?
+        open_listener(address)?
     };
     let (stop, stopped) = oneshot::channel();
     thread::Builder::new().name("kvorum-http".to_owned()).spawn(move || {
@@ -119,15 +105,15 @@ pub(crate) fn start(address: SocketAddr, subject: Arc<dyn Subject>) -> io::Resul
         }
         runtime.block_on(async {
             tokio::select! {
-                () = serve(listener, subject) => {}
+                () = serve(listener, console) => {}
                 _ = stopped => {}
             }
         });
     })?;
-    Ok(stop)
+    Ok(HttpServer { _stop: stop })
 }
 
-async fn serve(listener: TcpListener, subject: Arc<dyn Subject>) {
+async fn serve(listener: TcpListener, console: Arc<Console>) {
     let pages = Arc::new(Semaphore::new(PAGE_REQUESTS));
     let mut connections = JoinSet::new();
     let mut clients: VecDeque<HttpClient> = VecDeque::new();
@@ -143,7 +129,7 @@ async fn serve(listener: TcpListener, subject: Arc<dyn Subject>) {
                         silent.task.abort();
                     }
                     let has_asked = Arc::new(AtomicBool::new(false));
-                    let answering = answer(stream, Arc::clone(&subject), Arc::clone(&pages), Arc::clone(&has_asked));
+                    let answering = answer(stream, Arc::clone(&console), Arc::clone(&pages), Arc::clone(&has_asked));
                     let task = connections.spawn(async move {
                         if tokio::time::timeout(LIFETIME, answering).await.is_err() {
                             debug!("an HTTP connection took too long");
@@ -161,18 +147,13 @@ async fn serve(listener: TcpListener, subject: Arc<dyn Subject>) {
     }
 }
 
-async fn answer(
-    stream: TcpStream,
-    subject: Arc<dyn Subject>,
-    pages: Arc<Semaphore>,
-    has_asked: Arc<AtomicBool>,
-) {
+async fn answer(stream: TcpStream, console: Arc<Console>, pages: Arc<Semaphore>, has_asked: Arc<AtomicBool>) {
     let Ok(from) = stream.peer_addr() else { return };
-    let Some(stream) = negotiate(stream, subject.settings(), NEEDS_TLS).await else { return };
+    let Some(stream) = console.status.negotiate_tls(stream, NEEDS_TLS).await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
-        let (subject, pages) = (Arc::clone(&subject), Arc::clone(&pages));
-        async move { Ok::<_, Infallible>(respond((&request, from), &*subject, &pages).await) }
+        let (console, pages) = (Arc::clone(&console), Arc::clone(&pages));
+        async move { Ok::<_, Infallible>(respond((&request, from), &console, &pages).await) }
     });
     let served = http1::Builder::new()
         .keep_alive(false)
@@ -188,7 +169,7 @@ async fn answer(
 
 async fn respond(
     (request, from): (&Request<Incoming>, SocketAddr),
-    subject: &dyn Subject,
+    console: &Console,
     pages: &Semaphore,
 ) -> Response<Full<Bytes>> {
     let (path, headers) = (request.uri().path(), request.headers());
@@ -205,19 +186,19 @@ async fn respond(
         return response;
     }
     // Load balancers and Prometheus ask under any name. The answer to a probe is no secret, so other sites may ask for it, too.
-    let is_known = |host: &str| is_monitoring || subject.is_own_host(host);
+    let is_known = |host: &str| is_monitoring || console.is_own_host(host);
     if !is_probe && let Err(refusal) = guard::check(headers, path == "/", is_known) {
         return text(StatusCode::FORBIDDEN, PLAIN, refusal.text());
     }
     let part = match path {
         "/console/details" => Some(login::Part::Names),
-        _ => (!is_probe && subject.settings().http_auth.get()).then_some(login::Part::Figures),
+        _ => (!is_probe && console.status.settings().http_auth.get()).then_some(login::Part::Figures),
     };
     let Ok(_place) = (is_console || part.is_some()).then(|| pages.try_acquire()).transpose() else {
         return text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, "too many pages\n");
     };
     if let Some(part) = part
-        && let Err(refusal) = login::check(subject.settings(), headers, from, part).await
+        && let Err(refusal) = login::check(&console.status, headers, from, part).await
     {
         return refused(part, refusal);
     }
@@ -225,25 +206,25 @@ async fn respond(
         return text(StatusCode::OK, kind, *content);
     }
     if is_console {
-        return console(path, request.uri().query(), subject).await;
+        return respond_with_json(path, request.uri().query(), console).await;
     }
     match path {
         "/healthz" => text(StatusCode::OK, PLAIN, "ok\n"),
-        "/readyz" => match subject.unready() {
+        "/readyz" => match console.node.unready() {
             reasons if reasons.is_empty() => text(StatusCode::OK, PLAIN, "ok\n"),
             reasons => text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, reasons.join("\n") + "\n"),
         },
-        "/events" => text(StatusCode::OK, JSON, subject.events() + "\n"),
-        _ => text(StatusCode::OK, PROMETHEUS, subject.metrics()),
+        "/events" => text(StatusCode::OK, JSON, console.node.timeline_json() + "\n"),
+        _ => text(StatusCode::OK, PROMETHEUS, metrics::render(&console.node, &console.status)),
     }
 }
 
-async fn console(path: &str, query: Option<&str>, subject: &dyn Subject) -> Response<Full<Bytes>> {
+async fn respond_with_json(path: &str, query: Option<&str>, console: &Console) -> Response<Full<Bytes>> {
     if path == "/console/overview" {
         let after = query.and_then(|query| query.strip_prefix("after="));
         let after = after.map_or(Ok(0), str::parse);
         return match after {
-            Ok(after) => text(StatusCode::OK, JSON, subject.overview(after).await),
+            Ok(after) => text(StatusCode::OK, JSON, console.overview(after).await),
             Err(_) => text(
                 StatusCode::BAD_REQUEST,
                 PLAIN,
@@ -256,7 +237,7 @@ async fn console(path: &str, query: Option<&str>, subject: &dyn Subject) -> Resp
         span => span.flatten(),
     };
     if path == "/console/history" {
-        return match subject.history(span.unwrap_or(Span::Hour)).await {
+        return match console.past(span.unwrap_or(Span::Hour)).await {
             Some(past) => text(StatusCode::OK, JSON, past + "\n"),
             None => text(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -265,7 +246,7 @@ async fn console(path: &str, query: Option<&str>, subject: &dyn Subject) -> Resp
             ),
         };
     }
-    text(StatusCode::OK, JSON, subject.details(span).await + "\n")
+    text(StatusCode::OK, JSON, console.details(span).await + "\n")
 }
 
 fn refused(part: login::Part, refusal: login::Refusal) -> Response<Full<Bytes>> {

@@ -1,47 +1,46 @@
-//! The part of a [sample](super::samples::Sample) that is about the data: their use, their size and their limit.
+//! The part of a [sample](super::Sample) that is about the data: their use, their size and their limit.
 //!
 //! Every replica applies the writes of its shard, so only the leader counts them and the data.
 
-use super::samples::growth;
-use crate::monitoring::metrics::gets_and_sets;
-use crate::port::Port;
+use super::growth;
+use crate::metrics::gets_and_sets;
+use kvorum_frontend::PortSnapshot;
 use kvorum_keyspace::{Keyspace, Stats};
 use kvorum_node::Shard;
 use serde::{Deserialize, Serialize};
 
 /// The figures of one server for one step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct CacheFigures {
-    pub(super) hits: u64,
-    pub(super) misses: u64,
-    pub(super) gets: u64,
-    pub(super) sets: u64,
-    pub(super) expired: u64,
-    pub(super) evicted: u64,
-    pub(super) keys: u64,
-    pub(super) data_bytes: u64,
+pub(crate) struct CacheFigures {
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+    pub(crate) gets: u64,
+    pub(crate) sets: u64,
+    pub(crate) expired: u64,
+    pub(crate) evicted: u64,
+    pub(crate) keys: u64,
+    pub(crate) data_bytes: u64,
     /// The sum of the limits of its shards; 0 without any.
-    pub(super) limit_bytes: u64,
-    pub(super) disk_free_bytes: u64,
+    pub(crate) limit_bytes: u64,
+    pub(crate) disk_free_bytes: u64,
 }
 
 /// The counters of a port and its replica at the last sample.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CacheTotals {
+pub(crate) struct CacheTotals {
     keyspace: Stats,
     calls: [u64; 2],
 }
 
 impl CacheFigures {
     /// Adds what a shard has done since `before`, and returns its counters.
-    pub(super) fn add_shard(
+    pub(crate) fn add_shard(
         &mut self,
-        port: &Port,
+        stats: &PortSnapshot,
         shard: &Shard,
         before: Option<CacheTotals>,
     ) -> CacheTotals {
-        let now =
-            CacheTotals { keyspace: shard.with_keyspace(Keyspace::stats), calls: gets_and_sets(&port.stats) };
+        let now = CacheTotals { keyspace: shard.with_keyspace(Keyspace::stats), calls: gets_and_sets(stats) };
         let before = before.unwrap_or(now);
         let grown = |figure: fn(&CacheTotals) -> u64| growth(figure(&now), figure(&before));
         let (gets, leads) = (grown(|totals| totals.calls[0]), shard.serves_for_sure());
@@ -63,7 +62,7 @@ impl CacheFigures {
     }
 
     /// Adds a later step. Of sizes, the last one counts: a peak would count a shard twice whose leader has changed.
-    pub(super) fn followed_by(self, next: CacheFigures) -> CacheFigures {
+    pub(crate) fn followed_by(self, next: CacheFigures) -> CacheFigures {
         CacheFigures {
             hits: self.hits + next.hits,
             misses: self.misses + next.misses,

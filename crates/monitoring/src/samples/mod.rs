@@ -4,23 +4,24 @@
 //! the wall clock, so that those of different servers belong together. Times of commands are kept as a distribution, because percentiles of
 //! different servers cannot be added.
 
-use super::cache::{CacheFigures, CacheTotals};
-use super::totals::Totals;
-use crate::command::lookup;
-use crate::port::Port;
+pub(crate) mod cache;
+pub(crate) mod totals;
+
+use crate::samples::cache::{CacheFigures, CacheTotals};
+use crate::samples::totals::Totals;
 use kvorum_cluster::ShardId;
+use kvorum_frontend::{PortSnapshot, PortStatus, lookup_command};
 use kvorum_keyspace::Flags;
 use kvorum_node::{Buckets, Metrics, Node};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 /// Time between two samples, in milliseconds.
-pub(super) const STEP_MS: u64 = 2_000;
+pub(crate) const STEP_MS: u64 = 2_000;
 
 /// Number of samples that are kept.
-pub(super) const SAMPLES: usize = 360;
+pub(crate) const SAMPLES: usize = 360;
 
 /// Number of buckets of a distribution. Bucket `n` ends at 2^(n/4) microseconds, so the last one ends after half a minute.
 const BUCKETS: u8 = 101;
@@ -43,35 +44,35 @@ type Distribution = Vec<(u8, u64)>;
 
 /// The figures of one server for one step.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Sample {
+pub(crate) struct Sample {
     /// End of the step by the wall clock, a multiple of [`STEP_MS`], in milliseconds since the Unix epoch.
-    pub(super) at_ms: u64,
+    pub(crate) at_ms: u64,
     /// Length of the step. It is longer after the server stood still.
-    pub(super) step_ms: u64,
+    pub(crate) step_ms: u64,
     /// Commands that ran.
-    pub(super) commands: u64,
+    pub(crate) commands: u64,
     /// Error replies, redirections apart, and refused connections.
-    pub(super) errors: u64,
+    pub(crate) errors: u64,
     /// The same by kind.
     #[serde(default)]
-    pub(super) kinds: Errors,
+    pub(crate) kinds: Errors,
     /// `None` from version 0.1.
-    pub(super) cache: Option<CacheFigures>,
+    pub(crate) cache: Option<CacheFigures>,
     /// Client connections.
-    pub(super) clients: u64,
+    pub(crate) clients: u64,
     /// Resident memory of the process.
-    pub(super) memory_bytes: u64,
+    pub(crate) memory_bytes: u64,
     /// CPU time of the process.
-    pub(super) cpu_ms: u64,
+    pub(crate) cpu_ms: u64,
     /// Times of the commands, those of blocking commands apart.
-    pub(super) times: Distribution,
+    pub(crate) times: Distribution,
     /// Times of the syncs of the log.
-    pub(super) syncs: Distribution,
+    pub(crate) syncs: Distribution,
 }
 
 impl Sample {
     /// Adds a shorter step to this one, which ends at `at_ms`. Of connections and memory, the peak counts.
-    pub(super) fn add(&mut self, part: &Sample, at_ms: u64) {
+    pub(crate) fn add(&mut self, part: &Sample, at_ms: u64) {
         self.at_ms = at_ms;
         self.step_ms += part.step_ms;
         self.commands += part.commands;
@@ -93,13 +94,13 @@ fn bound_ms(bucket: u8) -> f64 {
 
 /// Takes samples of this server.
 #[derive(Default)]
-pub(super) struct Sampler {
+pub(crate) struct Sampler {
     last: Option<(Instant, u64)>,
     ports: BTreeMap<u16, PortTotals>,
     syncs: Distribution,
     cpu_ms: u64,
     /// Commands per second on each shard's port during the last step.
-    pub(super) rates: BTreeMap<u16, f64>,
+    pub(crate) rates: BTreeMap<u16, f64>,
 }
 
 /// The counters of a port at the last sample.
@@ -112,7 +113,7 @@ struct PortTotals {
 }
 
 /// The growth of a counter. A counter that was reset has grown from zero.
-pub(super) fn growth(now: u64, before: u64) -> u64 {
+pub(crate) fn growth(now: u64, before: u64) -> u64 {
     now.checked_sub(before).unwrap_or(now)
 }
 
@@ -133,10 +134,10 @@ fn add(to: &mut Distribution, more: &Distribution) {
 
 impl Sampler {
     /// Takes the sample of the step that ends now. Returns `None` when that step has a sample already.
-    pub(super) fn sample<'a>(
+    pub(crate) fn sample(
         &mut self,
         wall_ms: u64,
-        ports: impl Iterator<Item = (u16, &'a Port)>,
+        ports: Vec<(ShardId, PortStatus)>,
         node: &Node,
     ) -> Option<Sample> {
         let (now, at_ms) = (Instant::now(), wall_ms / STEP_MS * STEP_MS);
@@ -149,8 +150,9 @@ impl Sampler {
         let mut sample = Sample { at_ms, step_ms, ..Sample::default() };
         let (mut seen, mut cache) = (BTreeMap::new(), CacheFigures::default());
         self.rates.clear();
-        for (shard, port) in ports {
-            let mut totals = PortTotals::of(port);
+        for (ShardId(shard), port) in ports {
+            let stats = port.snapshot();
+            let mut totals = PortTotals::of(&stats);
             let before = self.ports.remove(&shard).unwrap_or_default();
             let commands = growth(totals.commands, before.commands);
             sample.commands += commands;
@@ -158,8 +160,8 @@ impl Sampler {
                 *count += growth(totals.errors[kind], before.errors[kind]);
             }
             totals.cache =
-                node.shard(ShardId(shard)).map(|replica| cache.add_shard(port, &replica, before.cache));
-            sample.clients += port.clients.len() as u64;
+                node.shard(ShardId(shard)).map(|replica| cache.add_shard(&stats, &replica, before.cache));
+            sample.clients += port.connections();
             add(&mut sample.times, &growth_of_all(&totals.times, &before.times));
             self.rates.insert(shard, commands as f64 * 1000.0 / step_ms as f64);
             seen.insert(shard, totals);
@@ -181,11 +183,12 @@ impl Sampler {
 }
 
 impl PortTotals {
-    fn of(port: &Port) -> PortTotals {
+    fn of(stats: &PortSnapshot) -> PortTotals {
         let mut times = Distribution::new();
-        let is_blocking =
-            |name: &str| lookup(name.as_bytes()).is_some_and(|command| command.flags.has(Flags::BLOCKING));
-        for (_, latency) in port.stats.latencies().filter(|(name, _)| !is_blocking(name)) {
+        let is_blocking = |name: &str| {
+            lookup_command(name.as_bytes()).is_some_and(|command| command.flags.has(Flags::BLOCKING))
+        };
+        for (_, latency) in stats.latencies.iter().filter(|(name, _)| !is_blocking(name)) {
             let bounds = (0..BUCKETS).map(|bucket| (bound_ms(bucket) * 1e6) as u64);
             let (mut before, mut these) = (0, Distribution::new());
             for (bucket, count) in (0..).zip(latency.cumulative(bounds)) {
@@ -197,20 +200,13 @@ impl PortTotals {
             add(&mut times, &these);
         }
         let mut errors = Errors::default();
-        for (code, count) in
-            port.stats.errors().into_iter().filter(|(code, _)| !REDIRECTIONS.contains(&code.as_str()))
-        {
+        for (code, count) in stats.errors.iter().filter(|(code, _)| !REDIRECTIONS.contains(&code.as_str())) {
             errors
                 [KINDS.iter().position(|codes| codes.contains(&code.as_str())).unwrap_or(KINDS.len() + 1)] +=
                 count;
         }
-        errors[KINDS.len()] = port.limits.refused().map(|(_, count)| count).sum();
-        PortTotals {
-            commands: port.stats.commands_processed.load(Ordering::Relaxed),
-            errors,
-            times,
-            cache: None,
-        }
+        errors[KINDS.len()] = stats.refused_connections.iter().map(|(_, count)| count).sum();
+        PortTotals { commands: stats.commands_processed, errors, times, cache: None }
     }
 }
 
@@ -253,10 +249,10 @@ impl Metrics for Disk {
 
 /// The figures of all servers for one step. The names of the columns are in [`COLUMNS`].
 #[derive(Clone, PartialEq, Debug, Serialize)]
-pub(super) struct Row(Vec<serde_json::Value>);
+pub(crate) struct Row(Vec<serde_json::Value>);
 
 /// The columns of a [`Row`].
-pub(super) const COLUMNS: [&str; 25] = [
+pub(crate) const COLUMNS: [&str; 25] = [
     "at_ms",
     "commands_per_second",
     "errors_per_second",
@@ -285,7 +281,7 @@ pub(super) const COLUMNS: [&str; 25] = [
 ];
 
 /// Adds up the samples of all servers, for the steps that ended after `after_ms` and not after `until_ms`.
-pub(super) fn rows<'a>(
+pub(crate) fn rows<'a>(
     servers: impl Iterator<Item = &'a VecDeque<Sample>>,
     after_ms: u64,
     until_ms: u64,
@@ -302,7 +298,7 @@ pub(super) fn rows<'a>(
 }
 
 /// The row of one step, from a sample of each server.
-pub(super) fn row(at_ms: u64, samples: &[&Sample], totals: Totals) -> Row {
+pub(crate) fn row(at_ms: u64, samples: &[&Sample], totals: Totals) -> Row {
     // A server did no work while it was down and others ran.
     let step_ms = |sample: &Sample| sample.step_ms.max(totals.sampled_ms).max(1) as f64;
     let rate = |figure: &dyn Fn(&Sample) -> u64| {

@@ -3,24 +3,24 @@
 //! Clients and leaders move between servers. Within a long step, a sum of each server's own peak or mean would count them twice. So servers
 //! are added up for each sample first, and samples are joined afterwards.
 
-use super::samples::{STEP_MS, Sample};
+use super::{STEP_MS, Sample};
 use serde::{Deserialize, Serialize};
 
 /// The highest sums of all servers in a step.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Totals {
+pub(crate) struct Totals {
     /// The part of the step of which any server has samples.
-    pub(super) sampled_ms: u64,
-    pub(super) clients: u64,
-    pub(super) memory_bytes: u64,
-    pub(super) keys: u64,
-    pub(super) data_bytes: u64,
-    pub(super) limit_bytes: u64,
+    pub(crate) sampled_ms: u64,
+    pub(crate) clients: u64,
+    pub(crate) memory_bytes: u64,
+    pub(crate) keys: u64,
+    pub(crate) data_bytes: u64,
+    pub(crate) limit_bytes: u64,
 }
 
 impl Totals {
     /// The sums of samples that were taken at the same time.
-    pub(super) fn of(samples: &[&Sample]) -> Totals {
+    pub(crate) fn of(samples: &[&Sample]) -> Totals {
         let sum =
             |figure: fn(&Sample) -> u64| samples.iter().copied().map(figure).fold(0, u64::saturating_add);
         Totals {
@@ -34,7 +34,7 @@ impl Totals {
     }
 
     /// Adds the sums of one time. They may be added again when more servers have reported; then the time is not new.
-    pub(super) fn add(&mut self, part: Totals, is_new: bool) {
+    pub(crate) fn add(&mut self, part: Totals, is_new: bool) {
         self.sampled_ms += if is_new { STEP_MS } else { 0 };
         self.clients = self.clients.max(part.clients);
         self.memory_bytes = self.memory_bytes.max(part.memory_bytes);

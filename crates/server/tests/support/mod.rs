@@ -28,7 +28,7 @@ impl Server {
             ..Config::default()
         };
         change(&mut config);
-        let node = Node::start(config.node()).await.unwrap();
+        let node = Node::start(kvorum::node_config(&config)).await.unwrap();
         let (stop, stopped) = oneshot::channel();
         let file = Some(dir.join("kvorum.toml")).filter(|file| file.exists());
         let settings = LiveSettings::new(config, file).unwrap();

@@ -1,11 +1,15 @@
 //! CONFIG: the settings of the server.
 
+pub(super) mod parameters;
+
+use self::parameters::ClusterChanges;
 use super::{Answer, Call, DONE, Later, help, in_order, observing, reply, serve};
-use crate::acl::change::{change, set_password};
-use crate::acl::{Author, UserMap};
-use crate::port::backend::KeyspaceCounts;
-use crate::settings::{self, ClusterChanges, EventClasses, Extent};
+use crate::acl::UserMap;
+use crate::auth::Author;
+use crate::auth::change::{change, set_password};
+use crate::stats::keyspace::KeyspaceCounts;
 use kvorum_cluster::NOTIFY_EVENTS;
+use kvorum_config::{EventClasses, RewriteScope};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use std::sync::Arc;
 
@@ -40,37 +44,38 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Conta
     ])];
 
 fn get(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
-    settings::get(place, &args[2..], !session.replies_are_logged, out);
+    parameters::get(place, &args[2..], !session.replies_are_logged, out);
     DONE
 }
 
 fn set(Call { session, command, args, place, out, .. }: Call<'_>) -> Answer {
-    let ClusterChanges { values, password } = settings::set(place, &args[2..])?;
-    place
-        .replica
-        .inspect(|replica| replica.set_data_memory(place.port.settings.server_memory.get().budget().data));
+    let ClusterChanges { values, password } = parameters::set(place, &args[2..])?;
+    if let Some(node) = place.node {
+        node.set_data_memory(place.port.settings.server_memory.get().budget().data);
+    }
     if values.is_empty() && password.is_none() {
         out.ok();
         return DONE;
     }
     let replica = place.replica.ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
     let events = values.get(NOTIFY_EVENTS).copied().map(EventClasses::of);
-    let changing = (!values.is_empty()).then(|| replica.change_settings(values));
-    let (own, store) = (Arc::clone(&place.port.settings), replica.user_store());
+    let changing = (!values.is_empty()).then(|| replica.admin().change_settings(values));
+    let server = Arc::clone(&place.port.server);
+    let store = replica.admin().user_store();
     let author = Author::new(&session.client, command, args);
     let changed = async move {
         if let Some(changing) = changing {
             changing.await.map_err(|why| Error::owned(format!("ERR CONFIG SET failed: {why}")))?;
             // The next command may come before the ports have followed the topology.
-            events.into_iter().for_each(|events| own.notify_keyspace_events.set(events));
+            events.into_iter().for_each(|events| server.settings.notify_keyspace_events.set(events));
         }
         if let Some(password) = password {
             let edit = |users: &mut UserMap, now_ms| {
                 set_password(users, password.reveal(), now_ms);
                 Ok(())
             };
-            change(&own, &store, Some(&author), edit).await?;
-            own.requirepass.set(password);
+            change(&server.users, &store, Some(&author), edit).await?;
+            server.settings.requirepass.set(password);
         }
         Ok(())
     };
@@ -85,7 +90,7 @@ fn set(Call { session, command, args, place, out, .. }: Call<'_>) -> Answer {
 }
 
 fn resetstat(Call { place, out, .. }: Call<'_>) -> Answer {
-    let counts = place.replica.map_or(KeyspaceCounts::default(), |replica| replica.keyspace().counts);
+    let counts = place.replica.map_or(KeyspaceCounts::default(), |replica| replica.admin().keyspace().counts);
     place.port.stats.reset(counts);
     place.port.limits.reset_counts();
     out.ok();
@@ -93,7 +98,7 @@ fn resetstat(Call { place, out, .. }: Call<'_>) -> Answer {
 }
 
 fn rewrite(Call { place, out, .. }: Call<'_>) -> Answer {
-    settings::rewrite(place, Extent::Changed)?;
+    parameters::rewrite(place, RewriteScope::Changed)?;
     out.ok();
     DONE
 }

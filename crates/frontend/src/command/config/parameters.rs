@@ -3,25 +3,26 @@
 //! Names, units and error texts are Redis's where Redis has the setting. All ports of a server share its settings, because they share a configuration
 //! file.
 
-use super::file::{self, Line};
-use super::live::parse_number;
-use super::{Change, Config, EventClasses, Password, ROWS, Row, Settings, cluster, redis};
-use crate::command::is_secret_setting;
+use crate::command::integer;
 use crate::port::PortContext;
 use kvorum_cluster::{ClusterSetting, Feature, FeatureLevel, NOTIFY_EVENTS, SETTINGS};
+use kvorum_config::{
+    EventClasses, IMMUTABLE, Password, PortProperties, RedisSetting, RewriteScope, ServerSetting,
+    SettingChange, is_secret_setting, parse_cluster_value, show_cluster_value,
+};
 use kvorum_keyspace::{Args, Error, Outcome, Sink, glob};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::warn;
 
 /// A setting that CONFIG GET shows.
 #[derive(Clone, Copy)]
-enum Shown {
+enum Parameter {
     /// A setting of this server.
-    Own(&'static Row),
+    Own(&'static ServerSetting),
     /// A setting of the whole cluster.
     Cluster(&'static ClusterSetting),
     /// Another setting of Redis.
-    Redis(&'static redis::Row),
+    Redis(&'static RedisSetting),
 }
 
 /// The effect of a new value.
@@ -29,7 +30,7 @@ enum Effect {
     /// Nothing: it is the current value.
     None,
     /// This server.
-    Own(Change),
+    Own(SettingChange),
     /// The whole cluster.
     Cluster(&'static str, i64),
     /// The user `default` of the cluster.
@@ -43,23 +44,22 @@ pub(crate) struct ClusterChanges {
     pub(crate) password: Option<Password>,
 }
 
-pub(super) const IMMUTABLE: &str = "can't set immutable config";
-
 /// All settings with the names that they have.
-fn all() -> impl Iterator<Item = (String, Shown)> {
-    let own = ROWS.iter().flat_map(|row| {
-        let old_name = (row.field == "busy_reply_threshold").then(|| "lua-time-limit".to_owned());
-        [Some(row.name()), old_name].into_iter().flatten().map(move |name| (name, Shown::Own(row)))
+fn all() -> impl Iterator<Item = (String, Parameter)> {
+    let own = ServerSetting::all().iter().flat_map(|row| {
+        let old_name = (row.name() == "busy-reply-threshold").then(|| "lua-time-limit".to_owned());
+        [Some(row.name()), old_name].into_iter().flatten().map(move |name| (name, Parameter::Own(row)))
     });
     let of_cluster = SETTINGS.iter().flat_map(|setting| {
         let names = [Some(setting.name), setting.old_name].into_iter().flatten();
-        names.map(move |name| (name.to_owned(), Shown::Cluster(setting)))
+        names.map(move |name| (name.to_owned(), Parameter::Cluster(setting)))
     });
-    let of_redis = redis::ROWS.iter().flat_map(|row| row.names().map(move |name| (name, Shown::Redis(row))));
+    let of_redis =
+        RedisSetting::all().iter().flat_map(|row| row.names().map(move |name| (name, Parameter::Redis(row))));
     own.chain(of_cluster).chain(of_redis)
 }
 
-fn find(name: &[u8]) -> Option<(String, Shown)> {
+fn find(name: &[u8]) -> Option<(String, Parameter)> {
     all().find(|(other, _)| other.as_bytes().eq_ignore_ascii_case(name))
 }
 
@@ -75,78 +75,96 @@ fn value_in_cluster(place: PortContext<'_>, setting: &ClusterSetting) -> i64 {
     }
 }
 
-impl Shown {
+impl Parameter {
     fn value(self, place: PortContext<'_>) -> Vec<u8> {
         match self {
-            Shown::Own(Row { field: "requirepass", .. }) => {
-                place.port.settings.shown_password().reveal().to_vec()
+            Parameter::Own(row) if row.name() == "requirepass" => {
+                place.port.server.users.shown_password().reveal().to_vec()
             }
-            Shown::Own(row) => (row.shown)(&place.port.settings),
-            Shown::Cluster(setting) => cluster::show(setting, value_in_cluster(place, setting)).into_bytes(),
-            Shown::Redis(row) => row.value(place).into_bytes(),
+            Parameter::Own(row) => row.value(&place.port.settings),
+            Parameter::Cluster(setting) => {
+                show_cluster_value(setting, value_in_cluster(place, setting)).into_bytes()
+            }
+            Parameter::Redis(row) => row.value(properties(place)).into_bytes(),
         }
     }
 
     /// Parses a new value, or returns Redis's error text.
     fn parse(self, text: &[u8], place: PortContext<'_>) -> Result<Effect, String> {
-        let is_same = match self {
-            Shown::Own(Row { field: "requirepass", .. })
-                if place
-                    .replica
-                    .is_some_and(|replica| replica.view().topology.level.supports(Feature::AclUsers)) =>
+        match self {
+            Parameter::Own(row)
+                if row.name() == "requirepass"
+                    && place
+                        .replica
+                        .is_some_and(|replica| replica.view().topology.level.supports(Feature::AclUsers)) =>
             {
-                return Ok(Effect::Password(text.into()));
+                Ok(Effect::Password(text.into()))
             }
-            Shown::Own(Row { field, live: Some(live), range, .. }) => {
-                let most = place.port.allowance.most_connections();
-                let raises = |number: i64| {
-                    number.unsigned_abs()
-                        > most
-                            .max(place.port.settings.maxclients.get())
-                            .max(place.port.settings.start.maxclients)
-                };
-                let is_valid =
-                    |number: &i64| range.as_ref().is_some_and(|range| range.contains(&i128::from(*number)));
-                if *field == "maxclients" && parse_number(text).ok().filter(is_valid).is_some_and(raises) {
-                    return Err(format!(
-                        "The operating system is not able to handle the specified number of clients, try with {most}"
-                    ));
+            Parameter::Own(row) => {
+                let change = row.change(text, &place.port.settings)?;
+                if row.name() == "maxclients" {
+                    check_file_limit(text, place)?;
                 }
-                return (live.parse)(&place.port.settings, text, range.as_ref()).map(Effect::Own);
+                Ok(change.map_or(Effect::None, Effect::Own))
             }
-            Shown::Cluster(setting) if setting.name == NOTIFY_EVENTS => {
-                let classes = cluster::parse(setting, text)?;
+            Parameter::Cluster(setting) if setting.name == NOTIFY_EVENTS => {
+                let classes = parse_cluster_value(setting, text)?;
                 let view = place.replica.map(|replica| replica.view());
                 let shared = view
                     .as_ref()
                     .map(|view| &view.topology)
                     .filter(|topology| topology.level >= setting.level);
-                return Ok(match shared {
+                Ok(match shared {
                     Some(topology) if topology.settings.get(setting.name) != Some(&classes) => {
                         Effect::Cluster(setting.name, classes)
                     }
                     _ => Effect::Own(Box::new(move |own| {
                         own.notify_keyspace_events.set(EventClasses::of(classes))
                     })),
-                });
+                })
             }
-            Shown::Cluster(setting) => match cluster::parse(setting, text)? {
-                number if number == place.setting(setting.name) => true,
-                number => return Ok(Effect::Cluster(setting.name, number)),
+            Parameter::Cluster(setting) => match parse_cluster_value(setting, text)? {
+                number if number == place.setting(setting.name) => Ok(Effect::None),
+                number => Ok(Effect::Cluster(setting.name, number)),
             },
-            Shown::Own(_) => text == self.value(place),
-            Shown::Redis(row) => {
-                return row.change(text, place).map(|change| change.map_or(Effect::None, Effect::Own));
+            Parameter::Redis(row) => {
+                Ok(row.change(text, properties(place))?.map_or(Effect::None, Effect::Own))
             }
-        };
-        if is_same { Ok(Effect::None) } else { Err(IMMUTABLE.to_owned()) }
+        }
+    }
+}
+
+/// Rejects an increase of `maxclients` beyond what the limit on open files allows.
+fn check_file_limit(text: &[u8], place: PortContext<'_>) -> Result<(), String> {
+    let settings = &place.port.settings;
+    let most = place.port.server.allowance.most_connections();
+    let allowed = most.max(settings.maxclients.get()).max(settings.start.maxclients);
+    if integer(text).is_ok_and(|wanted| wanted.unsigned_abs() > allowed) {
+        return Err(format!(
+            "The operating system is not able to handle the specified number of clients, try with {most}"
+        ));
+    }
+    Ok(())
+}
+
+fn properties(place: PortContext<'_>) -> PortProperties<'_> {
+    let replicas = place.replica.and_then(|replica| {
+        replica.view().topology.replica(replica.id()).map(|(shard, _)| shard.replicas.len())
+    });
+    PortProperties {
+        settings: &place.port.settings,
+        number: place.port.number,
+        mode: place.mode(),
+        databases: place.databases(),
+        durability: place.replica.map(|replica| replica.view().topology.durability),
+        replicas: replicas.unwrap_or(0),
     }
 }
 
 /// CONFIG GET: names and values of the settings that match one of the patterns. A setting that was named without
 /// wildcards is shown as the client wrote it.
 pub(crate) fn get(place: PortContext<'_>, patterns: &[&[u8]], shows_secrets: bool, out: &mut dyn Sink) {
-    let mut shown: Vec<(Vec<u8>, Shown)> = Vec::new();
+    let mut shown: Vec<(Vec<u8>, Parameter)> = Vec::new();
     let mut seen = BTreeSet::new();
     for pattern in patterns {
         if !pattern.iter().any(|byte| b"[*?".contains(byte)) {
@@ -180,13 +198,13 @@ pub(crate) fn set(place: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterChan
     if !pairs.len().is_multiple_of(2) {
         return Err(Error::SYNTAX);
     }
-    let mut settings: Vec<(String, Shown, &[u8])> = Vec::new();
+    let mut settings: Vec<(String, Parameter, &[u8])> = Vec::new();
     for pair in pairs.chunks(2) {
         let Some((name, setting)) = find(pair[0]) else {
             let what = "ERR Unknown option or number of arguments for CONFIG SET - '";
             return Err(Error::quoting(what, pair[0], "'"));
         };
-        if matches!(setting, Shown::Redis(row) if row.is_fixed()) {
+        if matches!(setting, Parameter::Redis(row) if row.is_fixed()) {
             return refuse(pair[0], IMMUTABLE);
         }
         if settings.iter().any(|(other, ..)| *other == name) {
@@ -207,7 +225,7 @@ pub(crate) fn set(place: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterChan
         .map(|(name, _, value)| (name.as_str(), *value))
         .collect();
     if let Some((name, _)) = of_tls.first()
-        && let Err(why) = place.port.settings.change_tls(&of_tls)
+        && let Err(why) = place.port.server.tls.reconfigure(&of_tls)
     {
         return refuse(name.as_bytes(), &why);
     }
@@ -223,41 +241,20 @@ pub(crate) fn set(place: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterChan
     Ok(of_cluster)
 }
 
-/// Which settings CONFIG REWRITE writes, among those that CONFIG SET can change.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Extent {
-    /// Settings that the file already contains, and settings without their default value.
-    Changed,
-    /// All of them.
-    Everything,
-}
-
 /// CONFIG REWRITE: writes the settings that CONFIG SET can change to the configuration file, under the same names.
-pub(crate) fn rewrite(place: PortContext<'_>, extent: Extent) -> Outcome {
+pub(crate) fn rewrite(place: PortContext<'_>, scope: RewriteScope) -> Outcome {
     let settings = &place.port.settings;
     let Some(path) = &settings.file else {
         return Err(Error::new("ERR The server is running without a config file"));
     };
-    let fresh = Settings::new(Config::default(), None);
+
     // The file keeps its password while the one in force is not known here, or comes from a file of its own.
-    let knows_password =
-        settings.shown_password() == settings.requirepass.get() && settings.start.requirepass_file.is_empty();
-    let lines = ROWS.iter().filter(|row| row.field != "requirepass" || knows_password).filter_map(|row| {
-        let in_file = row.live.as_ref()?.in_file;
-        let value = in_file(settings);
-        let is_default = extent == Extent::Changed && in_file(&fresh).to_string() == value.to_string();
-        Some(Line { name: row.name(), value, is_default })
-    });
-    // The cluster keeps its settings, so the file gets only the one that belongs to a server at level 1.
-    let of_cluster = SETTINGS.iter().filter(|_| place.replica.is_some()).map(|setting| {
-        let value = value_in_cluster(place, setting);
-        let is_added =
-            setting.name == NOTIFY_EVENTS && (extent == Extent::Everything || value != setting.default);
-        let text = cluster::show(setting, value);
-        let value = text.parse::<i64>().map_or_else(|_| text.into(), Into::into);
-        Line { name: setting.name.to_owned(), value, is_default: !is_added }
-    });
-    file::rewrite(path, lines.chain(of_cluster).collect()).map_err(|error| {
+    let knows_password = place.port.server.users.shown_password() == settings.requirepass.get()
+        && settings.start.requirepass_file.is_empty();
+    let cluster_settings = SETTINGS.iter().filter(|_| place.replica.is_some());
+    let cluster_values: Vec<_> =
+        cluster_settings.map(|setting| (setting, value_in_cluster(place, setting))).collect();
+    settings.rewrite(path, scope, knows_password, &cluster_values).map_err(|error| {
         warn!(path = %path.display(), %error, "cannot rewrite the configuration file");
         Error::one_line(format!("ERR Rewriting config file: {error}"))
     })

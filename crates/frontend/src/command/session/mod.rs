@@ -6,12 +6,14 @@
 #[cfg(test)]
 mod tests;
 
-use crate::acl::{self, Context, Denial, Denied, Reason, login};
+use crate::acl::{self, Context, Denial, Denied, Reason};
+use crate::auth::login;
 use crate::client::Client;
 use crate::client::watches::Watches;
 use crate::command::{
     self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, Timing, not_for_subscribers, refused_in_multi,
 };
+use crate::limits::admission::Rules;
 use crate::port::{Port, PortContext};
 use crate::stats::clock;
 use kvorum_keyspace::command::Table;
@@ -111,7 +113,7 @@ impl Session {
     /// The session of a newly accepted connection.
     pub(crate) fn new(client: Arc<Client>, port: &Port) -> Session {
         Session {
-            authenticated: login::begin(&port.settings, &client),
+            authenticated: login::begin(&port.server.users, &client),
             penalty: Duration::ZERO,
             replies_are_logged: false,
             is_forwarded: false,
@@ -181,7 +183,7 @@ impl Session {
     /// Whether the client has to give the password before any other command. A client that connected while no password
     /// was required need not give one later, and no client needs one while none is required.
     pub(crate) fn lacks_password(&self, port: &Port) -> bool {
-        !self.authenticated && port.settings.needs_login()
+        !self.authenticated && port.server.users.needs_login()
     }
 
     /// The first step of every request, on every kind of port: finds its command in the port's table, and checks its arguments and the
@@ -208,9 +210,9 @@ impl Session {
         let error = match command.check_arity(args) {
             Err(error) => error,
             Ok(()) if self.lacks_password(port) && !command.flags.has(Flags::NO_AUTH) => {
-                if port.settings.users.are_unknown() { USERS_UNKNOWN } else { NO_AUTH }
+                if port.server.users.are_unknown() { USERS_UNKNOWN } else { NO_AUTH }
             }
-            Ok(()) if login::is_anonymous_admin(&port.settings, &self.client, top, command) => {
+            Ok(()) if login::is_anonymous_admin(&port.server.users, &self.client, top, command) => {
                 ANONYMOUS_ADMIN
             }
             Ok(())
@@ -364,18 +366,19 @@ impl Session {
 
     /// Logs in. A failed attempt does not log a client out.
     pub(crate) fn log_in(&mut self, command: &[u8], user: &[u8], password: &[u8], port: &Port) -> Outcome {
-        let (settings, client) = (&port.settings, &self.client);
-        if settings.users.are_unknown() {
+        let users = &port.server.users;
+        let client = &self.client;
+        if users.are_unknown() {
             return Err(USERS_UNKNOWN);
         }
         // A transaction could try any number of passwords before the first pause.
         if self.penalty >= login::LONGEST_PAUSE {
             return Err(WRONG_PASSWORD);
         }
-        if !login::log_in(settings, client, user, Some(password)) {
+        if !login::log_in(users, client, user, Some(password)) {
             port.stats.denials[Reason::Auth as usize].fetch_add(1, Ordering::Relaxed);
             self.penalty +=
-                login::fail(settings, (user, command), client.peer.ip(), client.describe(clock::now()));
+                login::fail(users, (user, command), client.peer.ip(), client.describe(clock::now()));
             return Err(WRONG_PASSWORD);
         }
         self.authenticated = true;
@@ -384,10 +387,10 @@ impl Session {
 
     pub(crate) fn reset(&mut self, port: &Port) {
         port.monitors.leave(&self.client);
-        port.channels.leave(&self.client);
+        port.server.channels.leave(&self.client);
         port.tracking.stop(&self.client);
         self.client.feed.take();
-        self.authenticated = login::begin(&port.settings, &self.client);
+        self.authenticated = login::begin(&port.server.users, &self.client);
         self.replies = Replies::On;
         self.muted = false;
         self.multi = None;
@@ -403,7 +406,7 @@ impl Session {
     }
 
     pub(crate) fn set_name(&mut self, name: &[u8], port: &Port) -> Result<(), Error> {
-        let (rules, address) = (port.settings.rules(), self.client.peer.ip());
+        let (rules, address) = (Rules::of(&port.settings), self.client.peer.ip());
         let named = port.limits.rename(&rules, port.capacity(), address, (&self.client.name(), name));
         if let Err(refusal) = named {
             self.refused = true;

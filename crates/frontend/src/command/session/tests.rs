@@ -2,10 +2,9 @@
 //! client. The replies are those of a Redis 7.0.15, if it has the command.
 
 use super::{Action, Session};
-use crate::client::outcome::BatchOutcome;
-use crate::command::Next;
-use crate::command::lookup;
+use crate::command::{Next, lookup};
 use crate::port::backend::Backend;
+use crate::port::outcome::BatchOutcome;
 use crate::port::{Port, PortContext};
 use crate::testing::{Scripted, port};
 use kvorum_cluster::{Mode, ServerId, ShardId};
@@ -56,6 +55,7 @@ impl Conversation {
             let place = PortContext {
                 port: &self.port,
                 replica: self.replica.as_ref().map(|replica| replica as &dyn Backend),
+                node: None,
             };
             self.session.begin();
             let next = match self.session.on_request(&args, &self.port) {
@@ -281,7 +281,7 @@ fn a_client_without_the_password_gets_nowhere() {
 fn a_removed_password_is_not_required() {
     let mut client = Conversation::with(None);
     client.expect("CONFIG SET requirepass secret\nRESET\nPING", &format!("+OK\r\n+RESET\r\n{NO_AUTH}"));
-    client.port.settings.requirepass.set(crate::Password::default());
+    client.port.settings.requirepass.set(kvorum_config::Password::default());
     client.expect("PING", "+PONG\r\n");
     // As in Redis: HELLO checks whether the client ever gave a password.
     assert!(client.say("HELLO").starts_with("-NOAUTH HELLO must be called"));
@@ -711,13 +711,13 @@ fn a_client_asks_for_the_shutdown_and_thinks_better_of_it() {
         ("SHUTDOWN ABORT NOW", "ERR syntax error"),
         ("SHUTDOWN ABORT", "ERR No shutdown in progress."),
     ]);
-    assert!(!client.port.control.is_asked());
+    assert!(!client.port.server.control.is_asked());
     client.expect("SHUTDOWN NOSAVE NOW FORCE", "<later>\r\n");
-    assert!(client.port.control.is_asked());
+    assert!(client.port.server.control.is_asked());
     client.expect("SHUTDOWN ABORT", "+OK\r\n");
-    assert!(!client.port.control.is_asked());
+    assert!(!client.port.server.control.is_asked());
     client.expect("SHUTDOWN", "<later>\r\n");
-    client.port.control.commit(false);
+    client.port.server.control.commit(false);
     client.expect_errors(&[("SHUTDOWN ABORT", "ERR No shutdown in progress.")]);
 }
 
@@ -829,7 +829,7 @@ fn a_reload_takes_nothing_back() {
     );
     assert!(client.port.saves.begin());
     client.expect_errors(&[("DEBUG RELOAD", "ERR Background save already in progress")]);
-    client.port.saves.end(Some(replica.keyspace().sequence));
+    client.port.saves.end(Some(replica.admin().keyspace().sequence));
     client.expect("DEBUG RELOAD NOSAVE", "+OK\r\n");
     client.expect_errors(&[
         ("DEBUG RELOAD NOSAVE foo", "ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."),

@@ -1,7 +1,7 @@
 //! How many bytes of one pipeline are in flight. A round trip between servers carries no more than that.
 
 use super::*;
-use crate::port::allowance::Shares;
+use crate::limits::allowance::Shares;
 
 fn set(value_bytes: usize) -> String {
     format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${value_bytes}\r\n{}\r\n", "x".repeat(value_bytes))
@@ -12,7 +12,7 @@ async fn bytes_in_flight(pipeline: &str, spare_bytes: u64) -> usize {
     let replica = Scripted::leading(Mode::Standalone);
     let server = Server::start(Some(&replica)).await;
     let port = &server.shared.port;
-    port.allowance.set(Shares {
+    port.server.allowance.set(Shares {
         connections: 9,
         client_bytes: u64::MAX,
         spare_bytes,

@@ -94,7 +94,7 @@ async fn a_client_may_write_everything_before_it_reads() {
 async fn replies_pile_up_when_requests_have_no_room_to_wait() {
     const ROUNDS: usize = 60;
     let server = Server::start(Some(&Scripted::leading(Mode::Cluster))).await;
-    server.shared.port.settings.client_query_buffer_limit.set(crate::Bytes(8 << 20));
+    server.shared.port.settings.client_query_buffer_limit.set(kvorum_config::Bytes(8 << 20));
     with_large_value(&server).await;
     let mut client = server.client().await;
     let value = "x".repeat(1_000_000);

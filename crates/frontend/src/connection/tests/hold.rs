@@ -284,7 +284,7 @@ async fn a_client_of_a_standalone_leader_is_served_by_the_next_one() {
     // This command has an indefinite outcome.
     replica.expect([Step::Unknown]);
     client.send("INCR bar\r\n").await;
-    client.expect(&format!("-{}\r\n", crate::port::route::UNKNOWN)).await;
+    client.expect(&format!("-{}\r\n", crate::route::UNKNOWN)).await;
     // It may still be on its way, and no later one could be kept behind it.
     client.expect_end().await;
 

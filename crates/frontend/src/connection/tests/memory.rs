@@ -1,7 +1,7 @@
 //! The memory that a client holds.
 
 use super::*;
-use crate::port::allowance::Shares;
+use crate::limits::allowance::Shares;
 
 #[tokio::test(start_paused = true)]
 async fn transactions_watched_keys_and_subscriptions_count() {
@@ -49,7 +49,7 @@ async fn requests_and_messages_of_many_clients_count_at_once() {
     let port = &server.shared.port;
     let shares =
         Shares { connections: 99, client_bytes: u64::MAX, spare_bytes: 10 << 20, request_bytes: u64::MAX };
-    port.allowance.set(shares);
+    port.server.allowance.set(shares);
     let mut clients = Vec::new();
     let most = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2000001\r\n{}", "x".repeat(2_000_000));
     for _ in 0..3 {
@@ -76,8 +76,8 @@ async fn waiting_clients_hold_little_while_memory_is_scarce() {
     let port = &server.shared.port;
     let shares =
         Shares { connections: 9, client_bytes: u64::MAX, spare_bytes: 4 << 20, request_bytes: u64::MAX };
-    port.allowance.set(shares);
-    let mut others = port.allowance.meter();
+    port.server.allowance.set(shares);
+    let mut others = port.server.allowance.meter();
     assert!(others.raise(3 << 20));
     let held = async || {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -86,7 +86,7 @@ async fn waiting_clients_hold_little_while_memory_is_scarce() {
     let mut client = server.client().await;
     let value = format!("$40000\r\n{}\r\n", "x".repeat(40_000));
 
-    let mut turns: Vec<_> = (0..9).map(|_| port.allowance.turns.enqueue()).collect();
+    let mut turns: Vec<_> = (0..9).map(|_| port.server.allowance.turns.enqueue()).collect();
     for turn in &mut turns {
         let _ = turn.poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
     }
@@ -113,7 +113,7 @@ async fn a_large_transaction_is_rejected_with_the_limit_that_applies() {
     ] {
         let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
         let shares = Shares { connections: 99, client_bytes: u64::MAX, spare_bytes: 1 << 30, request_bytes };
-        server.shared.port.allowance.set(shares);
+        server.shared.port.server.allowance.set(shares);
         let mut client = server.client().await;
         client.send("CONFIG SET client-query-buffer-limit 1mb\r\nMULTI\r\n").await;
         client.expect("+OK\r\n+OK\r\n").await;
@@ -131,7 +131,7 @@ async fn a_client_can_finish_a_rejected_request_and_read_the_error() {
     let server = Server::start(Some(&Scripted::leading(Mode::Standalone))).await;
     let shares =
         Shares { connections: 9, client_bytes: u64::MAX, spare_bytes: 1 << 20, request_bytes: 1 << 30 };
-    server.shared.port.allowance.set(shares);
+    server.shared.port.server.allowance.set(shares);
     let mut client = server.client().await;
     client.send(&format!("*2\r\n$4\r\nECHO\r\n$16000000\r\n{}\r\n", "x".repeat(16_000_000))).await;
     client.expect("-OOM the clients of this server take all memory that its data leave\r\n").await;

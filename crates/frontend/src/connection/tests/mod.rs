@@ -12,9 +12,9 @@ mod order;
 mod promotion;
 mod tracking;
 
-use crate::connection::PortState;
 use crate::connection::listener::{check_admission, listen};
 use crate::connection::wire::GOODBYE_TIMEOUT;
+use crate::port::state::PortState;
 use crate::testing::{Scripted, Step, port};
 use kvorum_cluster::Mode;
 use kvorum_node::ReadError;
@@ -46,7 +46,7 @@ struct Server {
 
 impl Server {
     async fn start(replica: Option<&Scripted>) -> Server {
-        let shared = Arc::new(PortState::new(port()));
+        let shared = Arc::new(PortState::new(port(), None));
         if let Some(replica) = replica {
             shared.set_replica(replica.clone());
         }
@@ -123,15 +123,15 @@ async fn shutdown_blocks_its_client_until_it_is_aborted_or_the_port_closes() {
     let (mut client, mut other) = (server.client().await, server.client().await);
     client.send("SET bar 1\r\nSHUTDOWN\r\nGET bar\r\n").await;
     client.expect("+OK\r\n").await;
-    eventually("the wish arrives", || server.shared.port.control.is_asked()).await;
+    eventually("the wish arrives", || server.shared.port.server.control.is_asked()).await;
     client.expect_silence().await;
     other.send("SHUTDOWN ABORT\r\nSET bar 2\r\n").await;
     other.expect("+OK\r\n+OK\r\n").await;
     client.expect("-ERR Errors trying to SHUTDOWN. Check logs.\r\n$1\r\n2\r\n").await;
 
     other.send("SHUTDOWN NOW\r\nGET bar\r\n").await;
-    eventually("the wish arrives", || server.shared.port.control.is_asked()).await;
-    server.shared.port.control.commit(false);
+    eventually("the wish arrives", || server.shared.port.server.control.is_asked()).await;
+    server.shared.port.server.control.commit(false);
     drop(server.stop);
     other.expect_end().await;
     tokio::time::timeout(TIMEOUT, server.task).await.unwrap().unwrap();
@@ -472,8 +472,8 @@ async fn a_refused_client_gets_the_reason_and_operators_still_get_in() {
     })
     .await;
     // The last connections are reserved for operators.
-    port.settings.maxclients_per_address.set(crate::Quota::None);
-    port.settings.maxclients_fair_reserve.set(crate::Quota::None);
+    port.settings.maxclients_per_address.set(kvorum_config::Quota::None);
+    port.settings.maxclients_fair_reserve.set(kvorum_config::Quota::None);
     let mut all = Vec::new();
     while port.clients.len() < 198 {
         let mut client = server.client_from(4).await;
@@ -582,14 +582,14 @@ async fn connections_outlive_the_listening_socket() {
     client.expect("+PONG\r\n").await;
     server.shared.port.moves.close_listener.notify_one();
     server.shared.port.moves.listener_closed.notified().await;
-    let _stand_in = super::listener::open(server.address).unwrap();
+    let _stand_in = super::listener::open_listener(server.address).unwrap();
     client.send("PING\r\n").await;
     client.expect("+PONG\r\n").await;
 }
 
 #[test]
 fn an_idle_connection_holds_no_state_of_a_turn() {
-    use crate::port::vacancy::PortBackend;
+    use crate::port::backend::vacancy::PortBackend;
     use kvorum_tls::Stream;
 
     fn task_bytes<F>(_: impl Fn(Arc<PortState<PortBackend>>, Stream, Arc<super::Client>) -> F) -> usize {

@@ -3,15 +3,20 @@
 //! Contract: a vacant port holds no data. It has a replica ID that no topology contains, so routing redirects
 //! every command with keys. CLUSTER SLOTS and pub/sub work; commands on a whole shard get an error.
 
-use crate::acl::change::UserStore;
-use crate::client::outcome::BatchOutcome;
-use crate::connection::PortState;
-use crate::port::backend::{Backend, Failure, KeyspaceFacts, NodeBackend, Saver, Standing, next_view};
+use super::admin::{ReplicaAdmin, Saver, Standing};
+use super::node::{NodeBackend, next_view};
+use super::{Backend, Failure};
+use crate::auth::change::UserStore;
+use crate::port::outcome::BatchOutcome;
+use crate::port::state::PortState;
+use crate::stats::keyspace::KeyspaceFacts;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use kvorum_cluster::{ReplicaId, View};
 use kvorum_keyspace::Slot;
-use kvorum_node::{Batch, LeaderTransferError, Node, Publication, ReadError, Shard, SnapshotStats};
+use kvorum_node::{
+    Batch, ChangeListener, LeaderTransferError, Node, Publication, ReadError, Shard, SnapshotStats,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -50,6 +55,16 @@ impl PortBackend {
 }
 
 impl PortState<PortBackend> {
+    /// Puts the replica of a shard behind the port. Returns false if it is there already.
+    pub(crate) fn occupy(&self, node: &Node, shard: &Shard) -> bool {
+        if self.replica().is_some_and(|replica| replica.id() == shard.replica()) {
+            return false;
+        }
+        shard.set_change_listener(Arc::clone(&self.port) as Arc<dyn ChangeListener>);
+        self.set_replica(PortBackend::new(node, Some(shard.clone())));
+        true
+    }
+
     pub(crate) fn is_vacant(&self) -> bool {
         self.replica().is_some_and(|backend| backend.replica.is_none())
     }
@@ -69,45 +84,12 @@ impl PortState<PortBackend> {
 }
 
 impl Backend for PortBackend {
-    fn shard(&self) -> Option<Shard> {
-        self.or_default(Backend::shard)
-    }
-
-    fn node(&self) -> Option<Node> {
-        Some(self.node.clone())
-    }
-
     fn view(&self) -> Arc<View> {
         self.replica.as_ref().map_or_else(|| self.node.view().expect("views stay"), Backend::view)
     }
 
     fn id(&self) -> ReplicaId {
         self.replica.as_ref().map_or(NO_REPLICA, Backend::id)
-    }
-
-    fn standing(&self) -> Standing {
-        let vacant = || Standing { role: "learner", ..Standing::default() };
-        self.replica.as_ref().map_or_else(vacant, Backend::standing)
-    }
-
-    fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize> {
-        self.replica.as_ref().map_or(Some(0), |replica| replica.count_in_slot(db, slot))
-    }
-
-    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Option<Vec<Vec<u8>>> {
-        self.replica.as_ref().map_or(Some(Vec::new()), |replica| replica.keys_in_slot(db, slot, limit))
-    }
-
-    fn keyspace(&self) -> KeyspaceFacts {
-        self.or_default(Backend::keyspace)
-    }
-
-    fn snapshots(&self) -> SnapshotStats {
-        self.or_default(Backend::snapshots)
-    }
-
-    fn set_active_expire(&self, on: bool) {
-        self.or_default(|replica| replica.set_active_expire(on));
     }
 
     async fn read(&self, batch: &Batch, out: &mut BatchOutcome) -> Result<(), ReadError> {
@@ -162,6 +144,53 @@ impl Backend for PortBackend {
         self.or_ready(false, |replica| replica.stop_waiting(waiter))
     }
 
+    fn publish(&self, publication: &Publication) {
+        self.node.publish(publication);
+    }
+
+    fn publishing_lags(&self) -> bool {
+        self.node.publishing_lags()
+    }
+
+    fn leadership_changes(&self) -> BoxFuture<'static, ()> {
+        next_view(self.node.views())
+    }
+
+    fn await_new_owner(&self, slot: Slot) -> BoxFuture<'static, ()> {
+        self.or_ready((), |replica| replica.await_new_owner(slot))
+    }
+
+    fn admin(&self) -> &dyn ReplicaAdmin {
+        self
+    }
+}
+
+impl ReplicaAdmin for PortBackend {
+    fn standing(&self) -> Standing {
+        let vacant = || Standing { role: "learner", ..Standing::default() };
+        self.replica.as_ref().map_or_else(vacant, ReplicaAdmin::standing)
+    }
+
+    fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize> {
+        self.replica.as_ref().map_or(Some(0), |replica| replica.count_in_slot(db, slot))
+    }
+
+    fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Option<Vec<Vec<u8>>> {
+        self.replica.as_ref().map_or(Some(Vec::new()), |replica| replica.keys_in_slot(db, slot, limit))
+    }
+
+    fn keyspace(&self) -> KeyspaceFacts {
+        self.or_default(ReplicaAdmin::keyspace)
+    }
+
+    fn snapshots(&self) -> SnapshotStats {
+        self.or_default(ReplicaAdmin::snapshots)
+    }
+
+    fn set_active_expire(&self, on: bool) {
+        self.or_default(|replica| replica.set_active_expire(on));
+    }
+
     fn wait_replicas(&self, replicas: usize, timeout: Option<Duration>) -> BoxFuture<'static, usize> {
         self.or_ready(0, |replica| replica.wait_replicas(replicas, timeout))
     }
@@ -189,18 +218,6 @@ impl Backend for PortBackend {
         self.or_ready(Err(LeaderTransferError::NoSuchShard), |replica| replica.transfer_leadership(to))
     }
 
-    fn publish(&self, publication: &Publication) {
-        self.node.publish(publication);
-    }
-
-    fn publishing_lags(&self) -> bool {
-        self.node.publishing_lags()
-    }
-
-    fn set_data_memory(&self, limit: kvorum_node::DataLimit) {
-        self.node.set_data_memory(limit);
-    }
-
     fn change_settings(&self, settings: BTreeMap<String, i64>) -> BoxFuture<'static, Result<(), String>> {
         let node = self.node.clone();
         async move { node.change_settings(settings).await.map_err(|error| error.to_string()) }.boxed()
@@ -209,9 +226,5 @@ impl Backend for PortBackend {
     fn user_store(&self) -> UserStore {
         let node = self.node.clone();
         Box::new(move |changes| node.change_users(changes))
-    }
-
-    fn leadership_changes(&self) -> BoxFuture<'static, ()> {
-        next_view(self.node.views())
     }
 }

@@ -82,7 +82,7 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
          recovery can be deleted"
     );
     let _lock = lock::take_new(&config.dir)?;
-    let made = kvorum_node::recover(&args.data, &cuts, Some(&config.node())).await?;
+    let made = kvorum_node::recover(&args.data, &cuts, Some(&kvorum::node_config(&config))).await?;
     let peer = Address::new(config.peer_host(), config.peer_port());
     Ok(report(&made, now_ms()) + &what_now(&made, &config.dir, &peer) + &upgrade::kept_level(made.over_limit))
 }

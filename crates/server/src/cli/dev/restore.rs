@@ -40,7 +40,7 @@ pub(super) fn restore(from: &str, dir: &Path, wishes: &Wishes, flags: &Config) -
         dir: server.dir().to_owned(),
         ..flags.clone()
     });
-    let servers: Vec<NodeConfig> = configs.map(|config| config.node()).collect();
+    let servers: Vec<NodeConfig> = configs.map(|config| kvorum::node_config(&config)).collect();
     let shape = Shape {
         servers: servers.iter().map(NodeConfig::location).collect(),
         shards: Some(plan.shards),

@@ -110,7 +110,7 @@ fn run_once(config: Config, sources: Sources, log: Log) -> Result<Ended> {
 async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Result<Ended> {
     let mut stop = StopSignals::new()?;
     let reloads = Reloads::new(sources)?;
-    let mut of_node = config.node();
+    let mut of_node = kvorum::node_config(&config);
     of_node.peer_tls = config.peer_tls()?;
     // For tests, which have no earlier version at hand.
     if let Some(level) =

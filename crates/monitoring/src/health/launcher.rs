@@ -3,13 +3,13 @@
 use std::path::Path;
 
 /// The command for a server that was started by hand, with an unknown file.
-pub(super) const BY_HAND: &str = "kvorum server --config FILE";
+pub(crate) const BY_HAND: &str = "kvorum server --config FILE";
 
 /// Reported by a server without a configuration file. It is a placeholder, not a command that can be run.
-pub(super) const FLAGS_ONLY: &str = "kvorum server FLAGS";
+pub(crate) const FLAGS_ONLY: &str = "kvorum server FLAGS";
 
 /// The command that starts this server again. It has no other flags, because a password may be among them.
-pub(super) fn start_command(env: &dyn Fn(&str) -> Option<String>, pid: u32, file: Option<&Path>) -> String {
+pub(crate) fn start_command(env: &dyn Fn(&str) -> Option<String>, pid: u32, file: Option<&Path>) -> String {
     let host = || env("HOSTNAME").unwrap_or_else(|| "NAME".to_owned());
     if env("KVORUM_LAUNCHER").as_deref() == Some("compose") {
         "docker compose up --detach".to_owned()
@@ -30,7 +30,7 @@ pub(super) fn start_command(env: &dyn Fn(&str) -> Option<String>, pid: u32, file
 }
 
 /// The command for another server that has not reported its own: probably it was started in the same way.
-pub(super) fn for_another(own: &str) -> String {
+pub(crate) fn for_another(own: &str) -> String {
     match own.rsplit_once(' ') {
         _ if own.starts_with("kvorum server --config") => BY_HAND.to_owned(),
         Some((command @ ("kubectl describe pod" | "docker start"), _)) => format!("{command} NAME"),

@@ -1,0 +1,27 @@
+//! The value types of settings: how they are parsed, displayed, and changed at run time.
+
+mod event_classes;
+pub(crate) mod live;
+mod log_level;
+mod log_targets;
+pub(crate) mod password;
+pub(crate) mod spelling;
+mod tls;
+mod types;
+
+pub use event_classes::EventClasses;
+pub use live::Live;
+pub(crate) use live::Value;
+pub use log_level::LogLevel;
+pub use password::Password;
+pub use tls::{AuthClients, TlsMode};
+pub use types::{
+    Bootstrap, BootstrapDurability, DebugCommand, FollowerReads, HttpPort, LogFormat, OwnBind, PeerAddresses,
+    Percentiles, ReadMode, SentinelPort, ServerMemory,
+};
+
+/// Peer port of a server = base port + this.
+pub const PEER_PORT_OFFSET: u16 = 98;
+
+/// HTTP port of a server = base port + this, unless it is set.
+pub const HTTP_PORT_OFFSET: u16 = 99;

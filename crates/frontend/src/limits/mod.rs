@@ -1,0 +1,6 @@
+//! Limits on clients: how many may connect, how much memory they may hold, and how many run at once.
+
+pub(crate) mod admission;
+pub(crate) mod allowance;
+pub(crate) mod throttle;
+pub(crate) mod turns;

@@ -1,0 +1,61 @@
+//! The state that all client ports of a process share.
+//!
+//! Contract: it holds no [`Node`](kvorum_node::Node). The node holds the ports as change listeners, so that
+//! would be a reference cycle.
+
+use crate::acl::Catalog;
+use crate::acl::file::AclFile;
+use crate::auth::Users;
+use crate::client::pubsub::Channels;
+use crate::limits::allowance::Allowance;
+use crate::port::OpenPort;
+use crate::port::all_ports::AllPorts;
+use crate::shutdown::Control;
+use crate::stats::CommandIndex;
+use crate::tls::ClientTls;
+use kvorum_config::{ClusterValues, Password, Settings};
+use kvorum_keyspace::{Args, Command, Outcome, Sink};
+use kvorum_resp::Protocol;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The state of a server that does not belong to one port. A process has one.
+#[derive(Debug)]
+pub(crate) struct ServerContext {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) commands: &'static CommandSet,
+    pub(crate) users: Arc<Users>,
+    pub(crate) tls: Arc<ClientTls>,
+    /// The cluster-wide part of the configuration that was loaded last.
+    pub(crate) cluster_config: watch::Receiver<ClusterConfig>,
+    /// The pub/sub subscriptions of all data ports.
+    pub(crate) channels: Channels,
+    pub(crate) all_ports: AllPorts,
+    /// The file descriptors and memory that all clients together may use.
+    pub(crate) allowance: Arc<Allowance>,
+    /// Passes SHUTDOWN on to the process.
+    pub(crate) control: Control,
+    /// Why this server's last scheduled backup failed.
+    pub(crate) backup_failure: watch::Sender<Option<String>>,
+    /// The commit that the binary was built from.
+    pub(crate) commit: String,
+}
+
+/// What the layers below the command handlers need from the command tables.
+#[derive(Debug)]
+pub(crate) struct CommandSet {
+    pub(crate) acl: Catalog,
+    pub(crate) stats: CommandIndex,
+    pub(crate) run_for_script: ScriptCall,
+}
+
+/// Runs a server command that a script calls, such as INFO, with the script's database and arguments.
+type ScriptCall = fn(&dyn OpenPort, &'static Command, (u16, Args<'_>), Protocol, &mut dyn Sink) -> Outcome;
+
+/// The values in a server's configuration that apply to the whole cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterConfig {
+    pub(crate) values: ClusterValues,
+    pub(crate) password: Password,
+    pub(crate) users: Option<AclFile>,
+}

@@ -1,0 +1,248 @@
+//! Opens the client ports of a server, runs them with their background tasks, and closes them.
+
+mod certificates;
+mod data_ports;
+mod offer;
+pub(crate) mod reload;
+
+use self::data_ports::{DataPorts, resources};
+use self::reload::LiveSettings;
+use crate::acl::Catalog;
+use crate::auth::login;
+use crate::command;
+use crate::connection::leader_port::{self, LeaderPort};
+use crate::connection::listener::open_listener;
+use crate::port::state::OpenPorts;
+use crate::port::{CommandSet, Port, ServerContext, forwarded, outbox_limit};
+use crate::sentinel::{self, SentinelPort};
+use crate::shutdown::Control;
+use crate::stats::CommandIndex;
+use crate::stats::clock::process_start;
+use crate::status::ServerStatus;
+use futures::future::{BoxFuture, OptionFuture};
+use kvorum_config::PEER_PORT_OFFSET;
+use kvorum_node::Node;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
+use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tracing::{info, warn};
+
+/// The command tables of the data ports and the Sentinel port, in the form that the lower layers receive.
+pub(crate) static COMMANDS: LazyLock<CommandSet> = LazyLock::new(|| CommandSet {
+    acl: Catalog::new(command::table(), sentinel::table()),
+    stats: CommandIndex::new(command::table()),
+    run_for_script: command::script_calls::serve,
+});
+
+/// Why clients cannot be served.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    /// The address is in use, or may not be used.
+    #[error("listening on {address}: {source}")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// The server was told to stand alone, and cannot create its cluster.
+    #[error("standalone: {0}")]
+    Standalone(String),
+    /// The unix socket cannot be opened.
+    #[error("listening on the unix socket {path}: {source}")]
+    UnixSocket {
+        /// Its path.
+        path: String,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+}
+
+/// The client ports of a server. Call [`open`](Self::open), [`run`](Self::run) and [`close`](Self::close), in this
+/// order.
+pub struct Frontend {
+    node: Node,
+    server: Arc<ServerContext>,
+    open_ports: OpenPorts,
+    data_ports: DataPorts,
+    sentinel: Option<SentinelPort>,
+    /// Dropping the sender closes the leader port and the unix socket.
+    leader_port: Option<(watch::Sender<()>, JoinHandle<()>)>,
+    /// Keep the users, the cluster-wide settings and the certificates current, until they are dropped.
+    tasks: JoinSet<()>,
+}
+
+impl Frontend {
+    /// Starts the background tasks on the node's runtime. No port is open yet.
+    pub fn new(node: &Node, settings: &LiveSettings, control: Control) -> Frontend {
+        // Fixes the start time on systems whose kernel does not report it.
+        process_start();
+        let server = settings.context(control, node.memory_pool().clone(), &node.config().build.commit);
+        let shares = resources(node, &server.settings, node.config().pool_limits.shared).shares();
+        server.allowance.set(shares);
+        if shares.connections < server.settings.maxclients.get() {
+            warn!(
+                connections = shares.connections,
+                "the limit of open files allows fewer clients than maxclients; raise it (ulimit -n)"
+            );
+        }
+        if node.server().cluster_id.is_some() {
+            server.users.await_cluster();
+        }
+        server.users.set_admin_needs_password(node.config().peer_tls.is_some());
+
+        let _runtime = node.runtime().enter();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(reload::offer_to_cluster(&server, node.clone()));
+        tasks.spawn(certificates::watch_files(Arc::clone(&server), node.config().peer_tls.clone()));
+        let open_ports = OpenPorts::default();
+        Frontend {
+            node: node.clone(),
+            data_ports: DataPorts::new(node, &server, &open_ports),
+            server,
+            open_ports,
+            sentinel: None,
+            leader_port: None,
+            tasks,
+        }
+    }
+
+    /// A handle through which monitoring observes the ports.
+    pub fn status(&self) -> ServerStatus {
+        ServerStatus::new(Arc::clone(&self.server), Arc::clone(&self.open_ports))
+    }
+
+    /// Where the backup schedule reports why its last backup failed.
+    pub fn backup_failure(&self) -> watch::Sender<Option<String>> {
+        self.server.backup_failure.clone()
+    }
+
+    /// Opens the Sentinel port, the leader port and the unix socket, if they are configured, and accepts the
+    /// clients, commands and messages that other servers pass on.
+    ///
+    /// # Errors
+    /// When one of them cannot be opened.
+    pub fn open(&mut self) -> Result<(), ServeError> {
+        self.sentinel = open_sentinel(&self.node, &self.server)?;
+        for exposure in self.server.users.exposures(self.node.config()) {
+            warn!("{exposure}");
+        }
+        self.follow_users();
+
+        leader_port::take_relays(&self.node, &self.open_ports);
+        let (stop, stopped) = watch::channel(());
+        let port = LeaderPort {
+            node: self.node.clone(),
+            ports: Arc::clone(&self.open_ports),
+            server: Arc::clone(&self.server),
+            is_base_port: false,
+        };
+        self.leader_port = Some((stop, open_leader_port(port, stopped)?));
+
+        forwarded::run_forwarded(&self.node, &self.server);
+        let server = Arc::clone(&self.server);
+        self.node.on_publication(move |publication| {
+            server.channels.publish(&publication, outbox_limit(&server.settings), None);
+        });
+        Ok(())
+    }
+
+    /// Keeps a data port open for each replica of the node, until `shutdown` resolves. Signals `listening` once
+    /// the first ports are open.
+    ///
+    /// # Errors
+    /// When a port cannot be opened.
+    pub fn run(
+        &mut self,
+        listening: oneshot::Sender<()>,
+        shutdown: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'_, Result<(), ServeError>> {
+        // Boxed, so that the connection code is compiled in this crate and not in the caller's.
+        Box::pin(self.data_ports.run(listening, shutdown))
+    }
+
+    /// Stops accepting connections, and finishes the requests received so far.
+    pub fn close(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let _tasks = self.tasks;
+            if let Some(sentinel) = self.sentinel {
+                sentinel.close().await;
+            }
+            let leader_port = self.leader_port.map(|(stop, task)| {
+                drop(stop);
+                task
+            });
+            let _ = tokio::join!(self.data_ports.close(), OptionFuture::from(leader_port));
+        })
+    }
+
+    /// Applies each change of the cluster's users to all clients, before this server acknowledges the change.
+    fn follow_users(&self) {
+        let server = Arc::clone(&self.server);
+        // Weak, because the ports hold the node.
+        let open_ports = Arc::downgrade(&self.open_ports);
+        self.node.on_topology(move |topology| {
+            let users = &server.users;
+            let were_unknown = users.are_unknown();
+            if users.follow(&topology.users) {
+                let data_ports = open_ports.upgrade().map(|open| open.read().clone()).unwrap_or_default();
+                let sentinel = server.all_ports.sentinel();
+                let ports = data_ports.values().map(|shared| &shared.port).chain(&sentinel);
+                for client in ports.flat_map(|port| port.clients.all()) {
+                    login::review(users, &client);
+                }
+            }
+            if were_unknown && let Some(exposure) = users.client_exposure() {
+                warn!("{exposure}");
+            }
+        });
+    }
+}
+
+/// Opens the leader port and the unix socket, as far as they are configured. They close when `stopped` does.
+fn open_leader_port(port: LeaderPort, stopped: watch::Receiver<()>) -> Result<JoinHandle<()>, ServeError> {
+    let runtime = port.node.runtime_of_first_shard().clone();
+    let _there = runtime.enter();
+    let config = &port.server.settings.start;
+    let address = SocketAddr::new(config.bind, config.leader_port);
+    let is_optional =
+        |error: &io::Error| config.leader_port_optional && error.kind() == io::ErrorKind::AddrInUse;
+    let tcp = match (config.leader_port > 0).then(|| open_listener(address)).transpose() {
+        Ok(tcp) => tcp.inspect(|_| info!(%address, "serving clients of the leader")),
+        Err(source) if is_optional(&source) => {
+            warn!(%address, "another program has the leader port, so there is none");
+            None
+        }
+        Err(source) => return Err(ServeError::Listen { address, source }),
+    };
+    let mode = config.unix_socket_mode().filter(|_| !config.unixsocket.is_empty());
+    let unix = mode.map(|mode| leader_port::open_unix(config.unixsocket.as_ref(), mode)).transpose();
+    let unix = unix.map_err(|source| ServeError::UnixSocket { path: config.unixsocket.clone(), source })?;
+    Ok(tokio::spawn(port.listen((tcp, unix), stopped)))
+}
+
+/// Opens the Sentinel port and announces it to the other servers.
+fn open_sentinel(node: &Node, server: &Arc<ServerContext>) -> Result<Option<SentinelPort>, ServeError> {
+    let settings = &server.settings;
+    let Some(address) = settings.start.sentinel() else { return Ok(None) };
+    let announced = settings.start.announced_sentinel_port();
+    // The server starts without this port when another program has it, unless it was configured.
+    let optional = settings.start.sentinel_port.0.is_none();
+    let listener = match open_listener(address) {
+        Ok(listener) => listener,
+        Err(source) if optional && source.kind() == io::ErrorKind::AddrInUse => {
+            warn!(%address, "another program has the port for clients of Sentinel, so there are none; see sentinel-port");
+            return Ok(None);
+        }
+        Err(source) => return Err(ServeError::Listen { address, source }),
+    };
+    let peer_port = node.config().base_port + PEER_PORT_OFFSET;
+    let id = node.server().server_hex;
+    let mut port = Port::new(address.port(), peer_port, id, Arc::clone(server));
+    port.is_sentinel = true;
+    node.announce_sentinel(announced.unwrap_or(address.port()));
+    info!(%address, "serving clients of Sentinel");
+    Ok(Some(sentinel::open(listener, port, announced, node.clone())))
+}

@@ -1,0 +1,77 @@
+//! Sizes and counters of a keyspace, for INFO and the metrics.
+
+use kvorum_keyspace::Keyspace;
+
+/// Sizes and counters of a keyspace.
+#[derive(Clone, Debug, Default)]
+pub struct KeyspaceFacts {
+    /// The databases, by number.
+    pub databases: Vec<DatabaseFacts>,
+    /// Bytes of keys, values and a fixed charge per key.
+    pub used_bytes: u64,
+    /// Hits, misses and expired keys.
+    pub counts: KeyspaceCounts,
+    /// Number of changes to the data so far.
+    pub(crate) sequence: u64,
+    /// Keys that commands wait for, and how many of them end a wait when they are removed.
+    pub(crate) awaited_keys: (usize, usize),
+    /// Numbers of scripts, libraries and functions.
+    pub(crate) scripts: [usize; 3],
+}
+
+/// Sizes of a database.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DatabaseFacts {
+    /// Keys.
+    pub keys: usize,
+    /// Keys that expire.
+    pub expiring: usize,
+    /// Hashes with fields that expire.
+    pub(crate) with_expiring_fields: usize,
+    /// The mean expiry time of these keys, in milliseconds since the Unix epoch; 0 without any.
+    pub(crate) mean_deadline_ms: u64,
+}
+
+/// Counters that the keyspace keeps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct KeyspaceCounts {
+    /// Reads that found their key.
+    pub hits: u64,
+    /// Reads that did not find their key.
+    pub misses: u64,
+    /// Keys removed because they had expired.
+    pub expired: u64,
+    /// Fields of hashes removed for that reason.
+    pub(crate) expired_fields: u64,
+    /// Scripts of EVAL that made room for others.
+    pub(crate) evicted_scripts: u64,
+    /// Keys that made room for others.
+    pub evicted: u64,
+}
+
+impl KeyspaceFacts {
+    pub(crate) fn of(keyspace: &Keyspace) -> KeyspaceFacts {
+        let stats = keyspace.stats();
+        let database = |db| DatabaseFacts {
+            keys: keyspace.len(db),
+            expiring: keyspace.expiring(db),
+            with_expiring_fields: keyspace.with_expiring_fields(db),
+            mean_deadline_ms: keyspace.mean_deadline(db),
+        };
+        KeyspaceFacts {
+            databases: (0..keyspace.databases()).map(database).collect(),
+            used_bytes: keyspace.used_memory(),
+            counts: KeyspaceCounts {
+                hits: stats.keyspace_hits,
+                misses: stats.keyspace_misses,
+                expired: stats.expired_keys,
+                expired_fields: stats.expired_fields,
+                evicted_scripts: stats.evicted_scripts,
+                evicted: stats.evicted_keys,
+            },
+            sequence: keyspace.sequence(),
+            awaited_keys: keyspace.awaited_keys(),
+            scripts: keyspace.script_counts(),
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! What monitoring sees of the frontend: snapshots of its statistics, and its TLS and authentication.
+//!
+//! Contract: a snapshot copies counters that commands maintain anyway. Nothing here changes a port or a client.
+
+pub(crate) mod port;
+
+use self::port::PortStatus;
+use crate::acl::{Hash, Reason, User, named};
+use crate::auth::login;
+use crate::memory::report::MemoryReport;
+use crate::port::ServerContext;
+use crate::port::state::OpenPorts;
+use crate::tls::negotiate;
+use futures::future::BoxFuture;
+use kvorum_cluster::ShardId;
+use kvorum_config::Settings;
+use kvorum_keyspace::Args;
+use kvorum_node::NodeConfig;
+use kvorum_tls::Stream;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::net::TcpStream;
+
+/// A handle for observing the client ports of a server.
+#[derive(Clone)]
+pub struct ServerStatus {
+    server: Arc<ServerContext>,
+    open_ports: OpenPorts,
+}
+
+/// The state of a server that does not belong to one port.
+#[derive(Debug)]
+pub struct ServerSnapshot {
+    /// The last memory measurement.
+    pub memory: MemoryReport,
+    /// Failed logins and denied commands, by reason.
+    pub denials: Vec<(&'static str, u64)>,
+    /// Successful TLS handshakes.
+    pub tls_handshakes: u64,
+    /// Connections that were refused for a failed or missing handshake.
+    pub tls_refusals: u64,
+    /// Why the last scheduled backup failed.
+    pub backup_failure: Option<String>,
+    /// The values that this server's configuration gives to cluster-wide settings.
+    pub cluster_values: BTreeMap<String, i64>,
+    /// A prefix of the hash of the configured password, or empty. It distinguishes most passwords, but is too short
+    /// to confirm a guess.
+    pub password_mark: String,
+}
+
+impl ServerStatus {
+    pub(crate) fn new(server: Arc<ServerContext>, open_ports: OpenPorts) -> ServerStatus {
+        ServerStatus { server, open_ports }
+    }
+
+    /// The current settings.
+    pub fn settings(&self) -> &Settings {
+        &self.server.settings
+    }
+
+    /// Copies the server-wide state.
+    pub fn snapshot(&self) -> ServerSnapshot {
+        let server = &self.server;
+        let config = server.cluster_config.borrow();
+        let password_mark = match config.password.reveal() {
+            [] => String::new(),
+            password => Hash::of(password).text()[..3].to_owned(),
+        };
+        ServerSnapshot {
+            memory: *server.all_ports.memory.lock(),
+            denials: Reason::WORDS.into_iter().zip(server.users.denials.counts()).collect(),
+            tls_handshakes: server.tls.handshakes.load(Ordering::Relaxed),
+            tls_refusals: server.tls.refusals.load(Ordering::Relaxed),
+            backup_failure: server.backup_failure.borrow().clone(),
+            cluster_values: config.values.by_name().clone(),
+            password_mark,
+        }
+    }
+
+    /// A warning for each way in which other machines get in without a password or a secret.
+    pub fn exposures(&self, node: &NodeConfig) -> Vec<String> {
+        self.server.users.exposures(node)
+    }
+
+    /// The data ports by shard, except those that only redirect because their replica has left.
+    pub fn data_ports(&self) -> Vec<(ShardId, PortStatus)> {
+        let ports = self.open_ports.read();
+        let occupied = ports.iter().filter(|(_, state)| !state.is_vacant());
+        occupied.map(|(id, state)| (*id, PortStatus::of_data_port(state))).collect()
+    }
+
+    /// The Sentinel port, if it is open.
+    pub fn sentinel_port(&self) -> Option<PortStatus> {
+        self.server.all_ports.sentinel().map(PortStatus::of_sentinel_port)
+    }
+
+    /// Every data port, and the Sentinel port.
+    pub fn all_ports(&self) -> Vec<PortStatus> {
+        let ports = self.open_ports.read();
+        ports.values().map(|state| PortStatus::of_data_port(state)).chain(self.sentinel_port()).collect()
+    }
+
+    /// Applies the `tls` setting to an accepted connection. Returns `None` if it is refused or closed. A client
+    /// that lacks required TLS receives `refusal`.
+    pub fn negotiate_tls(&self, tcp: TcpStream, refusal: &'static [u8]) -> BoxFuture<'_, Option<Stream>> {
+        Box::pin(negotiate(tcp, &self.server.tls, refusal))
+    }
+
+    /// The permissions of a user, if these credentials are valid.
+    pub fn authenticate(&self, name: &[u8], password: Option<&[u8]>) -> Option<Permissions> {
+        let users = &self.server.users;
+        let user = users.get(name).filter(|_| !users.are_unknown())?;
+        user.admits(password.map(Hash::of).as_ref()).then_some(Permissions(user))
+    }
+
+    /// Records a failed HTTP login in ACL LOG. Returns how long to delay the response.
+    pub fn record_failed_login(&self, name: &[u8], from: SocketAddr) -> Duration {
+        login::fail(&self.server.users, (name, b"HTTP"), from.ip(), format!("addr={from}"))
+    }
+}
+
+/// The ACL permissions of an authenticated user.
+pub struct Permissions(Arc<User>);
+
+impl Permissions {
+    /// Whether the user may run this request on a data port.
+    pub fn may_run(&self, args: Args<'_>) -> bool {
+        let command = args.first().and_then(|name| self.0.catalog().lookup(name));
+        command.is_some_and(|top| self.0.check(named(top, args), args).is_ok())
+    }
+
+    /// Whether the user may read every key.
+    pub fn reads_all_keys(&self) -> bool {
+        self.0.reads_all_keys()
+    }
+}

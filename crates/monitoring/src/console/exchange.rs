@@ -1,0 +1,224 @@
+//! Exchanges reports, samples and journal notes with the other servers, as JSON over the peer port.
+
+use super::sampling::keep;
+use super::{Console, millis, wall_ms};
+use crate::details::Details;
+use crate::events::journal::{Fact, Note};
+use crate::health::overview::{self, Report};
+use crate::history::Span;
+use crate::samples::Sample;
+use futures::future::BoxFuture;
+use kvorum_cluster::ServerId;
+use kvorum_node::AnswersConsole;
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+use tracing::debug;
+
+/// A server that does not answer within this time counts as silent.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// `kvorum cluster status` gets reports that are at most this old.
+const FRESH_FOR_STATUS: Duration = Duration::from_millis(50);
+
+/// A server that stops tells the others within this time.
+const FAREWELL_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The last answers of another server.
+#[derive(Default)]
+pub(super) struct Other {
+    /// Its report, if it answered the last question.
+    pub(super) report: Option<Report>,
+    /// When the first question was asked that it has not answered since, while it was heard.
+    pub(super) unanswered_since: Option<Instant>,
+    /// The command that starts it again, from its last report.
+    pub(super) start_command: Option<String>,
+    pub(super) samples: VecDeque<Sample>,
+}
+
+/// A question to another server.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Question {
+    /// The server that asks.
+    from: u64,
+    /// It has the samples up to here.
+    samples_after_ms: u64,
+    /// It has the notes up to here.
+    notes_after: u64,
+    /// It has started lately, and lacks its own samples from before this time; 0 when it lacks none.
+    lost_before_ms: u64,
+    /// It wants slow commands, clients and keys instead. This needs no password, because on the same port all data can be read.
+    details: bool,
+    /// The name of the span whose slow commands it wants; without one, those in SLOWLOG.
+    span: String,
+    /// Last notes of a server that stops.
+    farewell: Vec<Note>,
+}
+
+/// The answer to a [`Question`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Answer {
+    report: Report,
+    samples: Vec<Sample>,
+    notes: Vec<Note>,
+    /// Samples that the server that asks has lost.
+    lost: Vec<Sample>,
+    details: Option<Details>,
+}
+
+impl Console {
+    /// Asks all other servers for reports, unless that was done lately. Returns when they were asked.
+    pub(super) async fn ask_others(&self, fresh: Duration) -> Instant {
+        let mut asked = self.asked.lock().await;
+        if let Some(asked) = asked.filter(|asked| asked.elapsed() < fresh) {
+            return asked;
+        }
+        // A server that does not answer takes time. This may not delay the next question, which tells that the server is down.
+        let began = Instant::now();
+        let me = self.me();
+        let servers = self.other_servers();
+        let asking = servers.iter().map(|id| async {
+            let samples =
+                self.others.lock().get(&id.0).and_then(|other| other.samples.back().map(|last| last.at_ms));
+            let question = Question {
+                from: me,
+                samples_after_ms: samples.unwrap_or(0),
+                notes_after: self.journal.last(id.0),
+                lost_before_ms: self.own.lock().lost_before_ms(),
+                ..Question::default()
+            };
+            let answer = self.ask(*id, &question).await;
+            let mut others = self.others.lock();
+            let other = others.entry(id.0).or_default();
+            other.report = None;
+            let heard = self.node.peers().get(id).and_then(|peer| peer.heard);
+            let is_heard = heard.is_some_and(|heard| millis(heard) < overview::HEARD_MS);
+            other.unanswered_since =
+                (answer.is_none() && is_heard).then(|| other.unanswered_since.unwrap_or(began));
+            if let Some(answer) = answer {
+                other.start_command.clone_from(&answer.report.start_command);
+                keep(&mut other.samples, answer.samples);
+                other.report = Some(answer.report);
+                drop(others);
+                self.own.lock().find(answer.lost);
+                self.journal.learn(id.0, answer.notes);
+            }
+        });
+        futures::future::join_all(asking).await;
+        self.others.lock().retain(|id, _| servers.contains(&ServerId(*id)));
+        *asked = Some(began);
+        began
+    }
+
+    async fn ask(&self, server: ServerId, question: &Question) -> Option<Answer> {
+        let question = serde_json::to_string(question).expect("numbers and texts have a JSON form");
+        let answer = self.node.ask_console(server, question, ANSWER_TIMEOUT).await;
+        let answer = answer.map_err(|error| error.to_string());
+        match answer.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string())) {
+            Ok(answer) => Some(answer),
+            Err(error) => {
+                debug!(server = server.0, error, "the console of a server does not answer");
+                None
+            }
+        }
+    }
+
+    fn other_servers(&self) -> Vec<ServerId> {
+        let me = self.me();
+        let view = self.node.view();
+        view.into_iter()
+            .flat_map(|view| view.topology.servers.keys().copied().collect::<Vec<_>>())
+            .filter(|id| id.0 != me)
+            .collect()
+    }
+
+    /// The answer of `/console/details`, as JSON: slow commands, clients and keys of all servers. Only for those who know the password.
+    pub(crate) async fn details(&self, span: Option<Span>) -> String {
+        let name = span.map_or("", Span::name).to_owned();
+        let question = Question { from: self.me(), details: true, span: name, ..Question::default() };
+        let servers = self.other_servers();
+        let asking = servers.iter().map(|id| self.ask(*id, &question));
+        let mut details = self.own_details(span);
+        for other in
+            futures::future::join_all(asking).await.into_iter().flatten().filter_map(|answer| answer.details)
+        {
+            details.add(other);
+        }
+        serde_json::to_string(&details).expect("numbers and texts have a JSON form")
+    }
+
+    /// Tells the other servers that this one stops, so that they know the reason when it is gone. Writes the journal.
+    pub async fn stop(self: &Arc<Console>) {
+        let me = self.me();
+        if me == 0 {
+            return;
+        }
+        self.journal.note(me, wall_ms(), Fact::Stopping);
+        let farewell = self.journal.notes_after(me, 0);
+        let farewell = farewell[farewell.len().saturating_sub(20)..].to_vec();
+        let question = Question { from: me, farewell, ..Question::default() };
+        let question = serde_json::to_string(&question).expect("numbers and texts have a JSON form");
+        let telling = self
+            .other_servers()
+            .into_iter()
+            .map(|id| self.node.ask_console(id, question.clone(), FAREWELL_TIMEOUT));
+        let writing = tokio::time::timeout(FAREWELL_TIMEOUT, self.write_history());
+        let _ = futures::future::join(futures::future::join_all(telling), writing).await;
+        self.in_background(|console| console.journal.save()).await;
+    }
+
+    fn answer(&self, question: Question) -> Answer {
+        if !question.farewell.is_empty() {
+            self.journal.learn(question.from, question.farewell);
+            return Answer::default();
+        }
+        if question.details {
+            return Answer {
+                details: Some(self.own_details(Span::named(&question.span))),
+                ..Answer::default()
+            };
+        }
+        let samples = self
+            .own
+            .lock()
+            .samples
+            .iter()
+            .filter(|sample| sample.at_ms > question.samples_after_ms)
+            .cloned()
+            .collect();
+        let notes = self.journal.notes_after(self.me(), question.notes_after);
+        let others = self.others.lock();
+        let kept = others.get(&question.from).into_iter().flat_map(|other| &other.samples);
+        let lost = kept.filter(|sample| sample.at_ms < question.lost_before_ms).cloned().collect();
+        drop(others);
+        Answer { report: self.report(), samples, notes, lost, details: None }
+    }
+}
+
+/// Answers the questions of other servers. It does not keep the console alive.
+pub(super) struct Desk(pub(super) Weak<Console>);
+
+impl AnswersConsole for Desk {
+    fn answer(&self, question: &str) -> String {
+        let question = serde_json::from_str(question).unwrap_or_default();
+        let answer = self.0.upgrade().map(|console| console.answer(question)).unwrap_or_default();
+        serde_json::to_string(&answer).expect("numbers and texts have a JSON form")
+    }
+
+    fn problems(&self) -> BoxFuture<'_, Option<Vec<serde_json::Value>>> {
+        Box::pin(async move {
+            let console = self.0.upgrade()?;
+            let problems = match console.node.view().filter(|_| !console.node.is_removed()) {
+                Some(view) => {
+                    console.ask_others(FRESH_FOR_STATUS).await;
+                    console.state(&view, &console.journal.notes()).problems
+                }
+                None => console.alone().problems,
+            };
+            problems.iter().map(|problem| serde_json::to_value(problem).ok()).collect()
+        })
+    }
+}

@@ -1,0 +1,231 @@
+//! Builds the overview of the cluster from all reports, and caches it for the open pages.
+
+use super::{Console, millis, wall_ms};
+use crate::events::incidents::{Kind, incidents};
+use crate::events::journal::{Fact, Note, Notes};
+use crate::health::overview::{self, ClusterRow, Overview, Report};
+use crate::health::problems::{self, Observations};
+use crate::health::{balance, launcher, redundancy};
+use crate::history::Span;
+use crate::samples;
+use bytes::Bytes;
+use kvorum_cluster::{ServerId, View};
+use kvorum_frontend::process_start;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// Reports are asked for again when they are older than this.
+const FRESH: Duration = Duration::from_millis(900);
+
+/// A server that is heard, but has answered no question for this long, cannot be reached.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
+
+/// Figures of a step are shown this long after its end, when all servers have them.
+const SETTLE_MS: u64 = 1_000;
+
+/// An answer of `/console/overview`. Pages that ask at the same time share it.
+#[derive(Default)]
+pub(super) struct Shown {
+    /// When the other servers were asked for it.
+    asked: Option<Instant>,
+    after_ms: u64,
+    text: Bytes,
+}
+
+impl Console {
+    /// The answer of `/console/overview`, as JSON, with figures that are newer than `after_ms`.
+    pub(crate) async fn overview(&self, after_ms: u64) -> Bytes {
+        let text = |overview: &Overview| {
+            let text = serde_json::to_string(overview).expect("numbers and texts have a JSON form");
+            Bytes::from(text + "\n")
+        };
+        let Some(view) = self.node.view().filter(|_| !self.node.is_removed()) else {
+            return text(&self.alone());
+        };
+        let asked = Some(self.ask_others(FRESH).await);
+        let mut shown = self.shown.lock();
+        if (shown.asked, shown.after_ms) != (asked, after_ms) {
+            let notes = self.journal.notes();
+            let mut overview = self.state(&view, &notes);
+            overview.events = incidents(&notes);
+            overview.rows = self.rows(after_ms, overview.now_ms.saturating_sub(SETTLE_MS));
+            overview.well_since_ms = overview.problems.is_empty().then(|| self.well_since(&overview));
+            *shown = Shown { asked, after_ms, text: text(&overview) };
+        }
+        shown.text.clone()
+    }
+
+    /// The answer of `/console/history`, as JSON; `None` when there is no history now.
+    pub(crate) async fn past(&self, span: Span) -> Option<String> {
+        let past = self.history.get()?.past(span, self.journal.notes(), wall_ms()).await?;
+        serde_json::to_string(&past).ok()
+    }
+
+    pub(super) fn state(&self, view: &View, notes: &Notes) -> Overview {
+        let (me, now_ms) = (self.me(), wall_ms());
+        let reports = self.reports();
+        let (mut servers, shards) = overview::join(view, me, now_ms, &reports);
+        for server in &mut servers {
+            let build = self.node.build_of(ServerId(server.id)).filter(|_| server.version.is_some());
+            server.commit = build.map(|build| build.commit);
+            server.has_other_topology = self.node.has_other_topology(ServerId(server.id));
+            server.foreign_cluster = self.node.foreign_cluster_at(ServerId(server.id));
+            let others = self.others.lock();
+            let other = others.get(&server.id);
+            let command = other.and_then(|other| other.start_command.clone());
+            server.start_command = command.unwrap_or_else(|| launcher::for_another(&self.start_command));
+            let since = other.and_then(|other| other.unanswered_since);
+            server.is_unreachable =
+                server.up && since.is_some_and(|since| since.elapsed() >= UNREACHABLE_AFTER);
+        }
+        let stopped = Console::stopped(notes);
+        let hold_ms = self.status.settings().failover_hold_ms.get();
+        let is_importing = view.topology.setting(kvorum_cluster::IMPORT_MODE) == 1;
+        let crowded = &problems::crowded_zones(&view.topology, self.node.meta_voters());
+        let shares = shards
+            .iter()
+            .filter_map(|shard| Some((shard.id, *reports.get(&shard.leader?)?.shares.get(&shard.id)?)));
+        let peer = self.node.config().peer_addr();
+        let uneven = &balance::uneven(&view.topology, &shares.collect(), &peer);
+        let shortages = &[
+            redundancy::problems(&self.node.shortages(), &servers, &peer),
+            redundancy::blocked_leaves(&self.node.blocked_leaves(), &peer),
+        ]
+        .concat();
+        let scene = Observations {
+            me,
+            servers: &servers,
+            shards: &shards,
+            hold_ms,
+            stopped: &stopped,
+            crowded,
+            is_importing,
+            uneven,
+            shortages,
+        };
+        let problems = {
+            let (seen, over) = &mut *self.seen.lock();
+            let had = !seen.is_empty();
+            let problems = problems::problems(&scene, now_ms, seen);
+            if had && problems.is_empty() {
+                *over = Some(now_ms);
+            }
+            problems
+        };
+        let topology = &view.topology;
+        let moves = topology.all_replicas().filter(|(_, replica)| !replica.stage.is_settled()).map(
+            |(shard, replica)| {
+                let how = if replica.stage.has_arrived() { "leaves" } else { "comes to" };
+                format!("A replica of shard {} {how} server {}", shard.id, replica.server)
+            },
+        );
+        Overview {
+            now_ms,
+            server: me,
+            cluster: Some(ClusterRow {
+                id: topology.cluster_id.clone(),
+                mode: topology.mode.to_string(),
+                durability: topology.durability.to_string(),
+                level: topology.level,
+            }),
+            well_since_ms: None,
+            problems,
+            servers,
+            shards,
+            moves: moves.chain(balance::moves(topology, &reports)).collect(),
+            upgrade: self.node.upgrade_notice(),
+            backup_ms: Some(topology.backups.last_ms).filter(|at_ms| *at_ms > 0),
+            events: Vec::new(),
+            columns: &samples::COLUMNS,
+            rows: Vec::new(),
+        }
+    }
+
+    /// Looks for problems while no page is open, so that their beginnings are known.
+    pub(super) fn look_for_problems(&self) {
+        if let Some(view) = self.node.view() {
+            self.state(&view, &self.journal.notes());
+        }
+    }
+
+    /// The reports of all servers that answered the last question, this one included.
+    fn reports(&self) -> BTreeMap<u64, Report> {
+        let others = self.others.lock();
+        let answered = others.iter().filter_map(|(id, other)| Some((*id, other.report.clone()?)));
+        answered.chain([(self.me(), self.report())]).collect()
+    }
+
+    /// Servers whose last own note is that they stop.
+    fn stopped(notes: &Notes) -> BTreeSet<u64> {
+        let is_stopped = |notes: &Vec<Note>| notes.last().is_some_and(|last| last.fact == Fact::Stopping);
+        notes.iter().filter(|(_, notes)| is_stopped(notes)).map(|(id, _)| *id).collect()
+    }
+
+    fn rows(&self, after_ms: u64, until_ms: u64) -> Vec<samples::Row> {
+        let (own, others) = (self.own.lock(), self.others.lock());
+        let all = others.values().map(|other| &other.samples).chain([&own.samples]);
+        samples::rows(all, after_ms, until_ms)
+    }
+
+    /// When the last trouble was over, or when the first server started.
+    fn well_since(&self, overview: &Overview) -> u64 {
+        let trouble =
+            overview.events.iter().filter(|event| event.kind.is_trouble() && event.kind != Kind::Replica);
+        let over = trouble.filter_map(|event| event.until_ms).max().max(self.seen.lock().1);
+        over.or_else(|| overview.servers.iter().filter_map(|server| server.started_ms).min())
+            .unwrap_or(overview.now_ms)
+    }
+
+    /// The answer of a server that knows no cluster.
+    pub(super) fn alone(&self) -> Overview {
+        let (now_ms, peer) = (wall_ms(), self.node.config().peer_addr());
+        let was = self.node.describe().was;
+        let (title, means, remedy) = match (&was, self.node.server().cluster_id) {
+            _ if self.node.is_removed() => (
+                "This server was removed from its cluster".to_owned(),
+                "It serves no data. The cluster goes on without it.".to_owned(),
+                problems::Remedy { text: "Stop it. To add it again, empty its data directory and use `kvorum cluster join`.".to_owned(), command: None },
+            ),
+            (Some(was), _) => (
+                "This server waits to be taken in again".to_owned(),
+                format!("Its data directory cannot be trusted ({}). The cluster gives it a new place by itself when a majority is up.", was.why),
+                problems::Remedy { text: "See the cluster on another server.".to_owned(), command: None },
+            ),
+            (None, Some(_)) => (
+                "This server waits for its cluster".to_owned(),
+                "It knows nothing of its cluster yet, because it has not heard a majority of the servers.".to_owned(),
+                problems::Remedy { text: "Start the other servers.".to_owned(), command: None },
+            ),
+            (None, None) => (
+                "This server belongs to no cluster yet".to_owned(),
+                "It serves no data.".to_owned(),
+                problems::Remedy {
+                    text: "Make a cluster of running servers, or add this one to a cluster with `kvorum cluster join`:".to_owned(),
+                    command: Some(format!("kvorum cluster create --servers {peer},…")),
+                },
+            ),
+        };
+        let problem = problems::Problem {
+            level: problems::Level::Bad,
+            title,
+            since_ms: millis(process_start()),
+            means,
+            remedies: vec![remedy],
+        };
+        Overview {
+            now_ms,
+            server: 0,
+            cluster: None,
+            well_since_ms: None,
+            problems: vec![problem],
+            servers: Vec::new(),
+            shards: Vec::new(),
+            moves: Vec::new(),
+            upgrade: None,
+            backup_ms: None,
+            events: Vec::new(),
+            columns: &samples::COLUMNS,
+            rows: Vec::new(),
+        }
+    }
+}

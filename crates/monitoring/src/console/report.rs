@@ -1,0 +1,99 @@
+//! What this server reports about itself.
+
+use super::{Console, millis, wall_ms};
+use crate::details::keys::Keys;
+use crate::details::{self, Details};
+use crate::health::overview::{PortReport, ReplicaReport, Report};
+use crate::history::{History, Span};
+use kvorum_cluster::ShardId;
+use kvorum_frontend::{OomCause, PortStatus, process_start, wall_time};
+use std::time::Duration;
+
+/// A command that takes so long is slow for the list of problems, whatever `slowlog-log-slower-than` says.
+const SLOW: Duration = Duration::from_millis(10);
+
+/// Slow commands count as a problem for this time.
+const SLOW_SECONDS: u64 = 10;
+
+impl Console {
+    pub(super) fn report(&self) -> Report {
+        let own = self.own.lock();
+        let last = own.samples.back();
+        let of_port = |port: &PortStatus, commands_per_second| PortReport {
+            offset: (!port.is_sentinel()).then(|| port.number() - self.node.config().base_port),
+            connections: port.connections(),
+            max_connections: port.max_connections(),
+            commands_per_second,
+            leak: own.leaks.contains(&port.number()),
+            slow: port.slow_commands_since(wall_time().as_secs().saturating_sub(SLOW_SECONDS), SLOW),
+        };
+        let rate = |shard| own.rates.get(&shard).copied().unwrap_or(0.0);
+        let ports = self
+            .status
+            .data_ports()
+            .into_iter()
+            .map(|(ShardId(shard), port)| (shard, of_port(&port, rate(shard))));
+        let replicas = self.node.describe().replicas.into_iter().map(|status| {
+            let shard = self.node.shard(ShardId(status.shard));
+            ReplicaReport {
+                data: shard.as_ref().map(kvorum_node::Shard::occupancy),
+                staged_bytes: shard.as_ref().map_or(0, kvorum_node::Shard::staged_bytes),
+                serves: shard.as_ref().is_some_and(kvorum_node::Shard::serves_for_sure),
+                age_ms: shard.and_then(|shard| shard.data_age()).map(millis),
+                status,
+            }
+        });
+        let heard = self.node.peers().into_iter().filter_map(|(id, peer)| Some((id.0, millis(peer.heard?))));
+        let rejected = OomCause::ALL.into_iter().filter_map(|cause| {
+            let ages = self.status.data_ports().into_iter().filter_map(|(_, port)| port.oom_age(cause));
+            Some((cause, millis(ages.min()?)))
+        });
+        let server = self.status.snapshot();
+        Report {
+            server: self.me(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            started_ms: millis(process_start()),
+            console_port: self.port,
+            memory_bytes: kvorum_platform::memory::usage().resident_bytes,
+            memory_short: self.node.is_memory_short(),
+            memory: Some(server.memory),
+            rejected_ms: rejected.collect(),
+            disk_full: self.node.is_disk_full(),
+            cpu_cores: last.map_or(0.0, |last| last.cpu_ms as f64 / last.step_ms.max(1) as f64),
+            ports: ports.collect(),
+            sentinel: self.status.sentinel_port().map(|port| of_port(&port, 0.0)),
+            settings: Some(server.cluster_values),
+            password_mark: Some(server.password_mark),
+            exposures: self.status.exposures(self.node.config()),
+            claimed_by: self.node.claimed_by(),
+            standalone: self.status.settings().start.standalone,
+            start_command: Some(self.start_command.clone()),
+            unready: self.node.unready(),
+            backup_failure: server.backup_failure,
+            announce_error: own.announce_error.clone(),
+            is_unrecorded: self.node.is_unrecorded(),
+            unconfirmed: own.unconfirmed.clone(),
+            shares: own.shares.clone(),
+            replicas: replicas.collect(),
+            heard_ms: heard.collect(),
+            led_ms: self.node.since_led().into_iter().map(|(shard, ago)| (shard.0, millis(ago))).collect(),
+        }
+    }
+
+    pub(super) fn own_details(&self, span: Option<Span>) -> Details {
+        let ports = self.status.data_ports();
+        let mut has = self.history.get().map(History::summary).unwrap_or_default();
+        let (older, after_ms) =
+            span.and_then(|span| has.slow.remove(&span)).map(|slow| (slow, has.slow_ms)).unwrap_or_default();
+        let mut details = details::of_ports(self.status.all_ports().iter(), after_ms);
+        details.add(Details { slow: older, ..Details::default() });
+        for (id, _) in &ports {
+            if let Some(shard) = self.node.shard(*id)
+                && shard.serves_for_sure()
+            {
+                details.keys.add(shard.with_keyspace(|keyspace| Keys::of(keyspace, wall_ms())));
+            }
+        }
+        details
+    }
+}

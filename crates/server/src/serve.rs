@@ -1,0 +1,85 @@
+//! Starts the layers above a node, and stops them in order.
+
+use crate::forming;
+use crate::version::COMMIT;
+use futures::future::BoxFuture;
+use kvorum_backup::Schedule;
+use kvorum_config::Config;
+use kvorum_frontend::{Control, Frontend, LiveSettings, ServeError, process_heap};
+use kvorum_monitoring::{Console, HttpServer, serve_http};
+use kvorum_node::{Build, Node, NodeConfig};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tracing::info;
+
+/// The configuration of a node that runs in this process.
+pub fn node_config(config: &Config) -> NodeConfig {
+    NodeConfig { heap: process_heap(), ..config.node(Build::own(COMMIT)) }
+}
+
+/// Serves clients of the node until `shutdown` resolves, then finishes the requests received so far. Signals
+/// `listening` when the ports are open. The caller stops the node afterwards.
+///
+/// # Errors
+/// When a port cannot be opened, or a standalone server cannot create its cluster.
+pub fn serve(
+    node: Node,
+    settings: &LiveSettings,
+    control: Control,
+    listening: oneshot::Sender<()>,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> BoxFuture<'static, Result<(), ServeError>> {
+    let frontend = Frontend::new(&node, settings, control);
+    Box::pin(run(node, frontend, listening, Box::pin(shutdown)))
+}
+
+async fn run(
+    node: Node,
+    mut frontend: Frontend,
+    listening: oneshot::Sender<()>,
+    shutdown: BoxFuture<'static, ()>,
+) -> Result<(), ServeError> {
+    let status = frontend.status();
+    let config = &status.settings().start;
+    forming::stand_alone(&node, config).await.map_err(ServeError::Standalone)?;
+    // Dropping the set aborts its tasks.
+    let mut tasks = JoinSet::new();
+    tasks.spawn(forming::follow_seeds(node.clone(), config.clone()));
+    if let Some(schedule) = backup_schedule(config) {
+        tasks.spawn(schedule.run(node.clone(), frontend.backup_failure()));
+    }
+
+    frontend.open()?;
+    let console = Console::new(&node, status.clone());
+    let http = config.http().map(|address| open_http(address, &console)).transpose()?;
+    let sampling = tasks.spawn(Arc::clone(&console).run());
+
+    let served = frontend.run(listening, shutdown).await;
+    if served.is_ok() {
+        console.stop().await;
+    }
+    sampling.abort();
+    frontend.close().await;
+    // Closed last, so that monitoring can follow the shutdown.
+    drop(http);
+    served
+}
+
+fn open_http(address: SocketAddr, console: &Arc<Console>) -> Result<HttpServer, ServeError> {
+    let server =
+        serve_http(address, Arc::clone(console)).map_err(|source| ServeError::Listen { address, source })?;
+    info!(%address, "serving HTTP");
+    Ok(server)
+}
+
+fn backup_schedule(config: &Config) -> Option<Schedule> {
+    (!config.backup_to.is_empty()).then(|| Schedule {
+        to: config.backup_to.clone(),
+        interval: Duration::from_secs(config.backup_interval),
+        keep: config.backup_keep,
+        peer: config.local_peer(),
+    })
+}
