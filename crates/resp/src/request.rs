@@ -19,9 +19,9 @@ const MAX_ARGUMENTS: i64 = i32::MAX as i64;
 /// Longest inline request, and longest length line.
 const MAX_LINE_BYTES: usize = 64 * 1024;
 /// Most arguments of a request of a client that has not authenticated.
-const MAX_STRANGER_ARGUMENTS: i64 = 10;
+const MAX_UNAUTHENTICATED_ARGUMENTS: i64 = 10;
 /// The largest argument of a client that has not authenticated.
-const MAX_STRANGER_BULK_BYTES: u64 = 16 * 1024;
+const MAX_UNAUTHENTICATED_BULK_BYTES: u64 = 16 * 1024;
 /// Memory of an argument, in addition to its bytes, while a request is incomplete.
 const ARGUMENT_BYTES: usize = 64;
 /// A buffer larger than this is freed when the large request that needed it is done.
@@ -52,9 +52,9 @@ const TOO_BIG_COUNT: ProtocolError =
     ProtocolError(Cow::Borrowed(b"ERR Protocol error: too big mbulk count string"));
 const TOO_BIG_LENGTH: ProtocolError =
     ProtocolError(Cow::Borrowed(b"ERR Protocol error: too big bulk count string"));
-const STRANGER_COUNT: ProtocolError =
+const UNAUTHENTICATED_COUNT: ProtocolError =
     ProtocolError(Cow::Borrowed(b"ERR Protocol error: unauthenticated multibulk length"));
-const STRANGER_LENGTH: ProtocolError =
+const UNAUTHENTICATED_LENGTH: ProtocolError =
     ProtocolError(Cow::Borrowed(b"ERR Protocol error: unauthenticated bulk length"));
 const UNBALANCED_QUOTES: ProtocolError =
     ProtocolError(Cow::Borrowed(b"ERR Protocol error: unbalanced quotes in request"));
@@ -65,7 +65,7 @@ pub struct RequestLimits {
     /// The largest argument.
     pub bulk_bytes: u64,
     /// Whether the client still has to authenticate; its requests must be small.
-    pub stranger: bool,
+    pub unauthenticated: bool,
 }
 
 /// Finds requests in the bytes of one connection.
@@ -278,7 +278,7 @@ impl RequestDecoder {
     fn scan_short(&mut self, mut missing: usize, limits: RequestLimits) -> usize {
         while missing > 0
             && let Some((bytes, header)) = short_number(b'$', &self.buffer[self.scan.at..])
-            && bytes as u64 <= limits.bulk_bytes.min(MAX_STRANGER_BULK_BYTES)
+            && bytes as u64 <= limits.bulk_bytes.min(MAX_UNAUTHENTICATED_BULK_BYTES)
         {
             let begin = self.scan.at + header;
             if self.buffer.len() < begin + bytes + 2 {
@@ -294,7 +294,7 @@ impl RequestDecoder {
     /// Scans `*<count>` and its line break.
     fn scan_count(&mut self, limits: RequestLimits) -> Result<Option<usize>, ProtocolError> {
         if let Some((count, header)) = short_number(b'*', &self.buffer[self.scan.at..])
-            && i64::try_from(count).is_ok_and(|count| count <= MAX_STRANGER_ARGUMENTS)
+            && i64::try_from(count).is_ok_and(|count| count <= MAX_UNAUTHENTICATED_ARGUMENTS)
         {
             self.scan.at += header;
             return Ok(Some(count));
@@ -302,9 +302,10 @@ impl RequestDecoder {
         let Some(digits) = self.header(TOO_BIG_COUNT)? else { return Ok(None) };
         match parse_integer(&self.buffer[digits.clone()]) {
             Some(count)
-                if limits.stranger && (MAX_STRANGER_ARGUMENTS + 1..=MAX_ARGUMENTS).contains(&count) =>
+                if limits.unauthenticated
+                    && (MAX_UNAUTHENTICATED_ARGUMENTS + 1..=MAX_ARGUMENTS).contains(&count) =>
             {
-                Err(STRANGER_COUNT)
+                Err(UNAUTHENTICATED_COUNT)
             }
             Some(count) if count <= MAX_ARGUMENTS => {
                 self.scan.at = digits.end + 2;
@@ -327,7 +328,9 @@ impl RequestDecoder {
         let length =
             parse_integer(&self.buffer[digits.clone()]).and_then(|length| u64::try_from(length).ok());
         match length.filter(|length| *length <= limits.bulk_bytes) {
-            Some(length) if limits.stranger && length > MAX_STRANGER_BULK_BYTES => Err(STRANGER_LENGTH),
+            Some(length) if limits.unauthenticated && length > MAX_UNAUTHENTICATED_BULK_BYTES => {
+                Err(UNAUTHENTICATED_LENGTH)
+            }
             Some(length) => {
                 self.scan.at = digits.end + 2;
                 Ok(Some(usize::try_from(length).unwrap_or(usize::MAX / 2)))
@@ -415,7 +418,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const LIMITS: RequestLimits = RequestLimits { bulk_bytes: 512 << 20, stranger: false };
+    const LIMITS: RequestLimits = RequestLimits { bulk_bytes: 512 << 20, unauthenticated: false };
 
     #[test]
     fn only_a_part_of_a_request_keeps_a_buffer() {
@@ -519,10 +522,10 @@ mod tests {
         let of = |bytes: &[u8]| {
             let mut decoder = RequestDecoder::default();
             decoder.buffer(bytes.len()).extend_from_slice(bytes);
-            let stranger = decoder
-                .next(RequestLimits { stranger: true, ..LIMITS })
+            let unauthenticated = decoder
+                .next(RequestLimits { unauthenticated: true, ..LIMITS })
                 .map(|args| args.map(|args| args.len()));
-            stranger.map_err(|error| String::from_utf8_lossy(error.text()).into_owned())
+            unauthenticated.map_err(|error| String::from_utf8_lossy(error.text()).into_owned())
         };
         assert_eq!(of(b"*10\r\n$1\r\n"), Ok(None));
         assert_eq!(of(b"*1\r\n$16384\r\n"), Ok(None));

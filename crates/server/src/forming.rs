@@ -67,7 +67,7 @@ pub(crate) async fn stand_alone(node: &Node, config: &Config) -> Result<(), Stri
 
 /// Asks the seeds until this server has a cluster.
 pub(crate) async fn follow_seeds(node: Node, config: Config) {
-    let (seeds, began, mut told) = (config.seeds(), Instant::now(), String::new());
+    let (seeds, began, mut reported) = (config.seeds(), Instant::now(), String::new());
     if seeds.is_empty() && is_new(&node) && node.claimed_by().is_none() {
         info!(
             "this server belongs to no cluster yet; `kvorum cluster create` makes one, and `--standalone` serves without others"
@@ -93,11 +93,11 @@ pub(crate) async fn follow_seeds(node: Node, config: Config) {
             Step::Wait(reason) => Err(reason),
         };
         if let Err(reason) = done
-            && reason != told
+            && reason != reported
             && is_new(&node)
         {
             info!(reason, "this server has no cluster yet");
-            told = reason;
+            reported = reason;
         }
         sleep(TURN).await;
     }

@@ -475,7 +475,7 @@ impl Config {
 
     /// Address of the Sentinel port; `None` if there is none.
     pub fn sentinel(&self) -> Option<SocketAddr> {
-        let port = self.sentinel_port.0.unwrap_or(SentinelPort::USUAL);
+        let port = self.sentinel_port.0.unwrap_or(SentinelPort::DEFAULT);
         (port > 0).then(|| SocketAddr::new(self.bind, port))
     }
 

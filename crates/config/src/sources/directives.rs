@@ -8,7 +8,7 @@ use crate::settings::redis::RedisSetting;
 use crate::values::spelling::flag;
 
 /// The port of a Redis that has no `port`.
-pub(super) const USUAL_PORT: u16 = 6379;
+pub(super) const DEFAULT_PORT: u16 = 6379;
 
 /// Directives that [`translate`] turns into settings.
 const TRANSLATED: [&str; 4] = ["cluster-enabled", "include", "port", "tls-port"];
@@ -153,9 +153,9 @@ pub(super) fn translate(directives: Vec<Directive>) -> Result<Translation, Confi
             }
             _ if ignored.contains(&name) => {}
             _ => {
-                let told =
+                let warning =
                     consequence(&name, &value).map(|what| directive.remark(format!("it is ignored: {what}")));
-                done.warnings.extend(told);
+                done.warnings.extend(warning);
                 ignored.push(name);
             }
         }

@@ -18,7 +18,7 @@ pub use environment::unknown_variable;
 
 pub use flags::Source;
 
-use self::directives::{Translation, USUAL_PORT};
+use self::directives::{DEFAULT_PORT, Translation};
 use self::files::Format;
 use crate::error::ConfigError;
 use crate::settings::Config;
@@ -114,9 +114,9 @@ impl Config {
                 }
             }
             None if !is_unset("base-port") => {}
-            None if is_like_redis => config.base_port = USUAL_PORT,
+            None if is_like_redis => config.base_port = DEFAULT_PORT,
             None if config.standalone && is_unset("leader-port") => {
-                (config.leader_port, config.leader_port_optional) = (USUAL_PORT, true);
+                (config.leader_port, config.leader_port_optional) = (DEFAULT_PORT, true);
             }
             None => {}
         }

@@ -38,14 +38,14 @@ pub struct SentinelPort(pub Option<u16>);
 
 impl SentinelPort {
     /// The default port of Redis Sentinel.
-    pub const USUAL: u16 = 26_379;
+    pub const DEFAULT: u16 = 26_379;
 }
 
 impl fmt::Debug for SentinelPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(port) => write!(f, "{port}"),
-            None => write!(f, "{}, unless another program has it", SentinelPort::USUAL),
+            None => write!(f, "{}, unless another program has it", SentinelPort::DEFAULT),
         }
     }
 }
@@ -342,7 +342,7 @@ impl Value for OwnBind {
 
 impl Value for SentinelPort {
     fn shown(&self) -> Vec<u8> {
-        self.0.unwrap_or(SentinelPort::USUAL).to_string().into_bytes()
+        self.0.unwrap_or(SentinelPort::DEFAULT).to_string().into_bytes()
     }
 }
 

@@ -22,7 +22,7 @@ const FREE_FAILURES: u32 = 5;
 const PAUSE_STEP: Duration = Duration::from_millis(50);
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The failures of an address are forgotten after this long without one.
-const MEMORY: Duration = Duration::from_secs(60);
+const FAILURE_WINDOW: Duration = Duration::from_secs(60);
 /// Most addresses that are remembered. All others share one count.
 const ADDRESSES: usize = 4096;
 
@@ -41,7 +41,7 @@ impl Failures {
     fn count(&self, address: IpAddr) -> u32 {
         let mut known = self.0.lock();
         let now = clock::now();
-        let is_recent = |entry: &RecentFailures| now.saturating_duration_since(entry.last) < MEMORY;
+        let is_recent = |entry: &RecentFailures| now.saturating_duration_since(entry.last) < FAILURE_WINDOW;
         if known.len() >= ADDRESSES {
             known.retain(|_, entry| is_recent(entry));
         }

@@ -80,15 +80,15 @@ pub(crate) struct Client {
     /// Measured by the connection in each turn.
     pub(crate) meters: Meters,
     /// Lines that MONITOR still has to send to this client.
-    pub(crate) feed: Outbox,
-    /// It is disconnected because its feed was full.
+    pub(crate) outbox: Outbox,
+    /// It is disconnected because its outbox was full.
     pub(crate) is_flooded: Flag,
     /// Since when the waiting replies have exceeded the soft limit.
     unread_since: Mutex<Option<Instant>>,
     killed: AtomicBool,
     /// How CLIENT UNBLOCK ends the client's wait: the number of an [`Unblock`], or 0 if it was not used.
     unblock: AtomicU8,
-    told: Notify,
+    wakeup: Notify,
 }
 
 /// A setting of a client. Its connection sets it, and others may read it at any time.
@@ -205,7 +205,7 @@ impl Clients {
             subscriptions: Default::default(),
             profile: Mutex::default(),
             meters: Meters::default(),
-            feed: Outbox::default(),
+            outbox: Outbox::default(),
             names: Mutex::default(),
             subscription_bytes: AtomicUsize::new(0),
             is_flooded: Flag::default(),
@@ -213,7 +213,7 @@ impl Clients {
             unread_since: Mutex::default(),
             killed: AtomicBool::new(false),
             unblock: AtomicU8::new(0),
-            told: Notify::new(),
+            wakeup: Notify::new(),
         });
         self.live.lock().insert(client.id, Arc::clone(&client));
         client
@@ -265,7 +265,7 @@ impl Client {
     pub(crate) fn memory_bytes(&self) -> usize {
         let held = [&self.meters.transaction_bytes, &self.subscription_bytes]
             .map(|bytes| bytes.load(Ordering::Relaxed));
-        self.meters.buffer_bytes() + held[0] + held[1] + self.feed.len()
+        self.meters.buffer_bytes() + held[0] + held[1] + self.outbox.len()
     }
 
     /// Whether the client runs on this machine.
@@ -275,12 +275,12 @@ impl Client {
 
     /// Bytes of replies and messages that the client has not taken.
     fn unread_bytes(&self) -> usize {
-        self.meters.output_bytes.load(Ordering::Relaxed) + self.feed.len()
+        self.meters.output_bytes.load(Ordering::Relaxed) + self.outbox.len()
     }
 
-    /// Puts a message into the client's feed. Disconnects the client if more than `most` bytes would wait there.
+    /// Puts a message into the client's outbox. Disconnects the client if more than `most` bytes would wait there.
     pub(crate) fn send(&self, message: &[u8], most: usize) {
-        if self.feed.push(message, most) {
+        if self.outbox.push(message, most) {
             self.notify();
         } else {
             self.is_flooded.set(true);
@@ -392,7 +392,7 @@ impl Client {
     /// Ends the connection at once.
     pub(crate) fn kill(&self) {
         self.killed.store(true, Ordering::Release);
-        self.told.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Whether the connection has to end at once.
@@ -406,7 +406,7 @@ impl Client {
             return false;
         }
         self.unblock.store(how as u8, Ordering::Release);
-        self.told.notify_one();
+        self.wakeup.notify_one();
         true
     }
 
@@ -425,12 +425,12 @@ impl Client {
 
     /// Wakes the connection's task, because state that it shares with others has changed.
     pub(crate) fn notify(&self) {
-        self.told.notify_one();
+        self.wakeup.notify_one();
     }
 
-    /// Waits until [`Client::tell`] or a similar call wakes the connection.
-    pub(crate) async fn told(&self) {
-        self.told.notified().await;
+    /// Waits until [`Client::notify`] or a similar call wakes the connection.
+    pub(crate) async fn notified(&self) {
+        self.wakeup.notified().await;
     }
 
     /// Notes that the client sent bytes or took replies.

@@ -1,7 +1,7 @@
 //! MONITOR: sends every command that a port runs to the clients that asked for it.
 //!
-//! Contract: [`Monitors::notify`] never waits. Each monitor has a feed of bounded size, which its connection empties.
-//! When the feed of a slow monitor is full, the monitor is disconnected, much as Redis does by its output buffer
+//! Contract: [`Monitors::notify`] never waits. Each monitor has an outbox of bounded size, which its connection empties.
+//! When the outbox of a slow monitor is full, the monitor is disconnected, much as Redis does by its output buffer
 //! limits. Without monitors, a command costs one atomic load.
 //!
 //! As in Redis, administrative and refused commands are not shown, and passwords are redacted.
@@ -17,7 +17,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Bytes that may wait in the feed of a monitor.
+/// Bytes that may wait in the outbox of a monitor.
 pub(crate) const OUTBOX_BYTES: usize = 4 * 1024 * 1024;
 
 /// Lines that wait to be sent to one monitor, and messages for one subscriber.
@@ -25,7 +25,7 @@ pub(crate) const OUTBOX_BYTES: usize = 4 * 1024 * 1024;
 pub(crate) struct Outbox(Mutex<(Vec<u8>, Charge)>);
 
 impl Outbox {
-    /// Counts the feed against what all clients may take.
+    /// Counts the outbox against what all clients may take.
     pub(crate) fn limit(&self, allowance: &Arc<Allowance>) {
         self.0.lock().1.against(allowance);
     }
@@ -49,7 +49,7 @@ impl Outbox {
         std::mem::take(lines)
     }
 
-    /// Bytes in the feed.
+    /// Bytes in the outbox.
     pub(crate) fn len(&self) -> usize {
         self.0.lock().0.len()
     }
@@ -85,11 +85,11 @@ impl Monitors {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// Adds [lines](line) to all feeds. Returns how many monitors were too slow and are disconnected.
+    /// Adds [lines](line) to all outboxes. Returns how many monitors were too slow and are disconnected.
     pub(crate) fn notify(&self, lines: &[u8]) -> u64 {
         let mut cut = 0;
         for monitor in self.live.lock().iter() {
-            if monitor.feed.push(lines, OUTBOX_BYTES) {
+            if monitor.outbox.push(lines, OUTBOX_BYTES) {
                 monitor.notify();
             } else if !monitor.is_killed() {
                 monitor.kill();
@@ -145,7 +145,7 @@ mod tests {
     use crate::client::Clients;
     use crate::command::lookup;
 
-    fn told(words: &[&[u8]]) -> String {
+    fn shown(words: &[&[u8]]) -> String {
         let (clients, monitors) = (Clients::default(), Monitors::default());
         let address = "127.0.0.1:60866".parse().unwrap();
         let (monitor, client) = (clients.enter(address, address, 3), clients.enter(address, address, 4));
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(line(&client.peer, 2, command, words).map_or(0, |line| monitors.notify(&line)), 0);
         monitors.leave(&monitor);
         assert!(monitors.is_empty());
-        let line = String::from_utf8(monitor.feed.take()).unwrap();
+        let line = String::from_utf8(monitor.outbox.take()).unwrap();
         // Removes the time.
         line.split_once(' ').map(|(_, rest)| rest.to_owned()).unwrap_or_default()
     }
@@ -164,21 +164,21 @@ mod tests {
     #[test]
     fn lines_are_those_of_redis() {
         assert_eq!(
-            told(&[b"SET", b"a", b"b\0\n\"q\\\xff\x07\x08\t\r~"]),
+            shown(&[b"SET", b"a", b"b\0\n\"q\\\xff\x07\x08\t\r~"]),
             "[2 127.0.0.1:60866] \"SET\" \"a\" \"b\\x00\\n\\\"q\\\\\\xff\\a\\b\\t\\r~\"\r\n"
         );
-        assert_eq!(told(&[b"get", b""]), "[2 127.0.0.1:60866] \"get\" \"\"\r\n");
+        assert_eq!(shown(&[b"get", b""]), "[2 127.0.0.1:60866] \"get\" \"\"\r\n");
     }
 
     #[test]
     fn passwords_and_administration_are_not_shown() {
-        assert_eq!(told(&[b"AUTH", b"x"]), "[2 127.0.0.1:60866] \"AUTH\" \"(redacted)\"\r\n");
+        assert_eq!(shown(&[b"AUTH", b"x"]), "[2 127.0.0.1:60866] \"AUTH\" \"(redacted)\"\r\n");
         assert_eq!(
-            told(&[b"HELLO", b"3", b"SETNAME", b"auth", b"AUTH", b"u", b"p", b"SETNAME", b"x"]),
+            shown(&[b"HELLO", b"3", b"SETNAME", b"auth", b"AUTH", b"u", b"p", b"SETNAME", b"x"]),
             "[2 127.0.0.1:60866] \"HELLO\" \"3\" \"SETNAME\" \"auth\" \"AUTH\" \"(redacted)\" \"(redacted)\" \
              \"SETNAME\" \"x\"\r\n"
         );
-        assert_eq!(told(&[b"CONFIG", b"SET", b"requirepass", b"x"]), "");
+        assert_eq!(shown(&[b"CONFIG", b"SET", b"requirepass", b"x"]), "");
         let set: &[&[u8]] = &[b"CONFIG", b"SET", b"maxclients", b"requirepass", b"requirePass", b"x"];
         let command = lookup(b"config").unwrap().resolve(set).unwrap();
         assert!(is_secret(command, set, 5) && !is_secret(command, set, 3) && !is_secret(command, set, 4));
@@ -196,12 +196,12 @@ mod tests {
         let cut: u64 = (0..10)
             .map(|_| {
                 let cut = monitors.notify(&line(&quick.peer, 0, lookup(b"set").unwrap(), set).unwrap());
-                quick.feed.take();
+                quick.outbox.take();
                 cut
             })
             .sum();
         assert!(slow.is_killed() && !quick.is_killed());
         assert_eq!(cut, 1);
-        assert!(slow.feed.len() <= OUTBOX_BYTES);
+        assert!(slow.outbox.len() <= OUTBOX_BYTES);
     }
 }

@@ -1,7 +1,7 @@
 //! Pub/sub: who listens to which channel of this server.
 //!
 //! Contract: all ports of a server share their channels, so a message reaches the subscribers of every port. [`Channels::publish`] never waits: the
-//! messages of a client wait in its [feed](crate::client::monitor::Outbox), and a client that does not keep up is disconnected, as `client-output-buffer-limit`
+//! messages of a client wait in its [outbox](crate::client::monitor::Outbox), and a client that does not keep up is disconnected, as `client-output-buffer-limit`
 //! says. The node passes messages on to the other servers.
 
 use crate::client::Client;
@@ -126,7 +126,7 @@ impl Channels {
     }
 }
 
-/// Puts a message into the feeds of these clients. Disconnects those whose feed is full.
+/// Puts a message into the outboxes of these clients. Disconnects those whose outbox is full.
 fn send(clients: &BTreeMap<usize, Arc<Client>>, parts: &[&[u8]], most: usize, port: Option<u16>) -> usize {
     let mut receivers = 0;
     let mut encoded: [Option<Vec<u8>>; 2] = [None, None];

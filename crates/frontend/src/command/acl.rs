@@ -1,6 +1,8 @@
 //! ACL: users and their rights.
 
-use super::{Answer, Call, DONE, Later, at_once, help, in_order, integer, lookup, reply, serve, table};
+use super::{
+    Answer, Call, DONE, DeferredReply, at_once, help, in_order, integer, lookup, reply, serve, table,
+};
 use crate::acl::file::AclFile;
 use crate::acl::{self, DEFAULT, Reason, User, UserMap};
 use crate::auth::change::{self, UserStore};
@@ -100,22 +102,22 @@ fn whoami(Call { session, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn users(Call { place, out, .. }: Call<'_>) -> Answer {
-    let users = place.port.server.users.all();
+fn users(Call { context, out, .. }: Call<'_>) -> Answer {
+    let users = context.port.server.users.all();
     out.array(users.len());
     users.keys().for_each(|name| out.bulk(name));
     DONE
 }
 
-fn list(Call { place, out, .. }: Call<'_>) -> Answer {
-    let users = place.port.server.users.all();
+fn list(Call { context, out, .. }: Call<'_>) -> Answer {
+    let users = context.port.server.users.all();
     out.array(users.len());
     users.values().for_each(|user| out.bulk(&user.line()));
     DONE
 }
 
-fn getuser(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    match place.port.server.users.get(args[2]) {
+fn getuser(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    match context.port.server.users.get(args[2]) {
         Some(user) => user.describe(out),
         None => out.null(),
     }
@@ -125,14 +127,14 @@ fn getuser(Call { args, place, out, .. }: Call<'_>) -> Answer {
 /// The reply of a command that changes users: a number, or OK. A client that has removed its own user gets it before it is disconnected.
 fn changing<F>(
     client: &Arc<Client>,
-    place: PortContext<'_>,
+    context: PortContext<'_>,
     work: impl FnOnce(Arc<ServerContext>, UserStore) -> F,
-) -> Result<Later, Error>
+) -> Result<DeferredReply, Error>
 where
     F: Future<Output = Result<Option<usize>, Error>> + Send + 'static,
 {
-    let store = place.replica.ok_or(Error::new(CLUSTER_DOWN))?.admin().user_store();
-    let (client, working) = (Arc::clone(client), work(Arc::clone(&place.port.server), store));
+    let store = context.replica.ok_or(Error::new(CLUSTER_DOWN))?.admin().user_store();
+    let (client, working) = (Arc::clone(client), work(Arc::clone(&context.port.server), store));
     let changed = async move {
         client.spare();
         let outcome = working.await;
@@ -145,13 +147,13 @@ where
             }
         })
     };
-    Ok(Later::of_change(changed))
+    Ok(DeferredReply::of_change(changed))
 }
 
-fn setuser(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
+fn setuser(Call { session, command, args, context, .. }: Call<'_>) -> Answer {
     let (name, rules): (_, Vec<Vec<u8>>) =
         (args[2].to_vec(), args[3..].iter().map(|rule| rule.to_vec()).collect());
-    let catalog = place.port.server.users.catalog;
+    let catalog = context.port.server.users.catalog;
     let edit = move |users: &mut UserMap, now_ms| {
         let old = users.get(&name).cloned().unwrap_or_else(|| Arc::new(User::new(catalog, &name)));
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
@@ -162,10 +164,10 @@ fn setuser(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
     let work = async move |server: Arc<ServerContext>, store| {
         change::change(&server.users, &store, Some(&author), edit).await
     };
-    changing(&session.client, place, work)?.answer()
+    changing(&session.client, context, work)?.answer()
 }
 
-fn deluser(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
+fn deluser(Call { session, command, args, context, .. }: Call<'_>) -> Answer {
     if args[2..].contains(&DEFAULT) {
         return Err(Error::new("ERR The 'default' user cannot be removed"));
     }
@@ -176,7 +178,7 @@ fn deluser(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
     let work = async move |server: Arc<ServerContext>, store| {
         change::change(&server.users, &store, Some(&author), edit).await
     };
-    changing(&session.client, place, work)?.answer()
+    changing(&session.client, context, work)?.answer()
 }
 
 /// Runs work with `aclfile` on another thread.
@@ -189,12 +191,12 @@ async fn with_file<T: Send + 'static>(
     done.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| Error::one_line(format!("ERR {why}")))
 }
 
-fn load(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
-    if place.port.settings.start.aclfile.is_empty() {
+fn load(Call { session, command, args, context, .. }: Call<'_>) -> Answer {
+    if context.port.settings.start.aclfile.is_empty() {
         return Err(NO_FILE);
     }
     let author = Author::new(&session.client, command, args);
-    changing(&session.client, place, async move |server, store| {
+    changing(&session.client, context, async move |server, store| {
         let file = with_file(&server, |server, path| {
             AclFile::read(server.users.catalog, path).map_err(|why| format!("{why}. No user was changed"))
         })
@@ -213,8 +215,8 @@ fn load(Call { session, command, args, place, .. }: Call<'_>) -> Answer {
     .answer()
 }
 
-fn save(Call { session, place, .. }: Call<'_>) -> Answer {
-    if place.port.settings.start.aclfile.is_empty() {
+fn save(Call { session, context, .. }: Call<'_>) -> Answer {
+    if context.port.settings.start.aclfile.is_empty() {
         return Err(NO_FILE);
     }
     let write = |server: &ServerContext, path: &str| {
@@ -224,9 +226,9 @@ fn save(Call { session, place, .. }: Call<'_>) -> Answer {
         offer::record_file(&server.settings, &file);
         Ok(None)
     };
-    let saving = changing(&session.client, place, async move |server, _| with_file(&server, write).await)?;
+    let saving = changing(&session.client, context, async move |server, _| with_file(&server, write).await)?;
     // The file is local, so this needs no majority.
-    Later { confirms_author: false, ..saving }.answer()
+    DeferredReply { confirms_author: false, ..saving }.answer()
 }
 
 fn cat(Call { args, out, .. }: Call<'_>) -> Answer {
@@ -250,8 +252,8 @@ fn cat(Call { args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn dryrun(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let user = place
+fn dryrun(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    let user = context
         .port
         .server
         .users
@@ -301,8 +303,8 @@ fn genpass(Call { session, args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn log(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let denials = &place.port.server.users.denials;
+fn log(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    let denials = &context.port.server.users.denials;
     match &args[2..] {
         [] => denials.write(10, out),
         [word] if word.eq_ignore_ascii_case(b"reset") => {

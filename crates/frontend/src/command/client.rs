@@ -107,9 +107,9 @@ fn getname(Call { session, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn setname(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+fn setname(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     check_name(args[2], "Client names")?;
-    session.set_name(args[2], place.port)?;
+    session.set_name(args[2], context.port)?;
     out.ok();
     DONE
 }
@@ -168,8 +168,8 @@ fn reply(Call { session, args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn unpause(Call { place, out, .. }: Call<'_>) -> Answer {
-    place.port.pause.open(Holder::Pause);
+fn unpause(Call { context, out, .. }: Call<'_>) -> Answer {
+    context.port.pause.open(Holder::Pause);
     out.ok();
     DONE
 }
@@ -208,7 +208,7 @@ fn trackinginfo(Call { session, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn tracking(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+fn tracking(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let on = on_or_off(args[2])?;
     let mut wishes = Wishes::default();
     let mut options = &args[3..];
@@ -225,20 +225,20 @@ fn tracking(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
             }
             (b"redirect", [id, rest @ ..]) => {
                 let id = u64::try_from(integer(id)?).unwrap_or(0);
-                wishes.redirect = Some(tracking::receiver(&place.port.clients, id)?);
+                wishes.redirect = Some(tracking::receiver(&context.port.clients, id)?);
                 options = rest;
             }
             _ => return Err(Error::SYNTAX),
         }
     }
     if !on {
-        place.port.tracking.stop(&session.client);
+        context.port.tracking.stop(&session.client);
         session.caching = Caching::Unset;
         out.ok();
         return DONE;
     }
     check_wishes(&wishes)?;
-    place.port.tracking.start(&session.client, wishes)?;
+    context.port.tracking.start(&session.client, wishes)?;
     out.ok();
     DONE
 }
@@ -282,15 +282,15 @@ fn caching(Call { session, args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn kill(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+fn kill(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let (filter, by_address) = match &args[2..] {
         [address] => (Filter { addr: Some(address), skip_me: false, ..Filter::default() }, true),
-        options => (Filter::parse(options, &place.port.server.users)?, false),
+        options => (Filter::parse(options, &context.port.server.users)?, false),
     };
     let mut killed = 0;
     let mut next = Next::Continue;
     for client in
-        place.port.clients.all().into_iter().filter(|client| filter.matches(client, &session.client))
+        context.port.clients.all().into_iter().filter(|client| filter.matches(client, &session.client))
     {
         killed += 1;
         if client.id == session.client.id {
@@ -368,13 +368,13 @@ impl<'a> Filter<'a> {
 }
 
 /// CLIENT LIST. The connection notes its last command only at the end of a turn, but this one must be shown.
-fn list(Call { session, command, args, place, out }: Call<'_>) -> Answer {
+fn list(Call { session, command, args, context, out }: Call<'_>) -> Answer {
     session.client.update(|profile| profile.command = command.name);
-    let all = place.port.clients.all();
+    let all = context.port.clients.all();
     let shown = match &args[2..] {
         [] => all,
         [option, kind] if option.eq_ignore_ascii_case(b"type") && kind.eq_ignore_ascii_case(b"sentinel") => {
-            let sentinel = place.port.server.all_ports.sentinel().filter(|_| !place.port.is_sentinel);
+            let sentinel = context.port.server.all_ports.sentinel().filter(|_| !context.port.is_sentinel);
             sentinel.iter().flat_map(|port| port.clients.all()).collect()
         }
         [option, kind] if option.eq_ignore_ascii_case(b"type") => {
@@ -397,7 +397,7 @@ fn list(Call { session, command, args, place, out }: Call<'_>) -> Answer {
     DONE
 }
 
-fn pause(Call { args, place, out, .. }: Call<'_>) -> Answer {
+fn pause(Call { args, context, out, .. }: Call<'_>) -> Answer {
     let what = match args.get(3) {
         None => Held::Commands,
         Some(_) if args.len() > 4 => return Err(Error::unknown_subcommand_or_arity("client", args[1])),
@@ -410,13 +410,13 @@ fn pause(Call { args, place, out, .. }: Call<'_>) -> Answer {
     // Redis adds the time to the current time. If the sum is too large, the pause ends at once.
     let now_ms = u64::try_from(wall_time().as_millis()).unwrap_or(u64::MAX);
     if millis <= i64::MAX.unsigned_abs().saturating_sub(now_ms) {
-        place.port.pause.close(Holder::Pause, what, Duration::from_millis(millis));
+        context.port.pause.close(Holder::Pause, what, Duration::from_millis(millis));
     }
     out.ok();
     DONE
 }
 
-fn unblock(Call { args, place, out, .. }: Call<'_>) -> Answer {
+fn unblock(Call { args, context, out, .. }: Call<'_>) -> Answer {
     if args.len() > 4 {
         return Err(Error::unknown_subcommand_or_arity("client", args[1]));
     }
@@ -427,7 +427,7 @@ fn unblock(Call { args, place, out, .. }: Call<'_>) -> Answer {
         Some(_) => return Err(Error::new("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
     let id = integer(args[2])?;
-    let client = u64::try_from(id).ok().and_then(|id| place.port.clients.get(id));
+    let client = u64::try_from(id).ok().and_then(|id| context.port.clients.get(id));
     out.int(i64::from(client.is_some_and(|client| client.unblock(how))));
     DONE
 }

@@ -163,10 +163,10 @@ fn keyslot(Call { args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn countkeysinslot(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+fn countkeysinslot(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let slot = slot(args[2])?.ok_or(Error::new("ERR Invalid slot"))?;
     out.count(
-        place
+        context
             .replica
             .map_or(Some(0), |replica| replica.admin().count_in_slot(session.client.db(), slot))
             .ok_or(LOADING)?,
@@ -174,12 +174,12 @@ fn countkeysinslot(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn getkeysinslot(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+fn getkeysinslot(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let (slot, limit) = (slot(args[2])?, integer(args[3])?);
     let (Some(slot), Ok(limit)) = (slot, usize::try_from(limit)) else {
         return Err(Error::new("ERR Invalid slot or number of keys"));
     };
-    let replica = place.replica.filter(|_| !place.port.moves.is_migrating(slot));
+    let replica = context.replica.filter(|_| !context.port.moves.is_migrating(slot));
     let keys = replica
         .map_or(Some(Vec::new()), |replica| replica.admin().keys_in_slot(session.client.db(), slot, limit))
         .ok_or(LOADING)?;
@@ -196,22 +196,22 @@ fn links(Call { out, .. }: Call<'_>) -> Answer {
 
 // A server without a cluster answers the following commands as an empty node of a Redis Cluster does.
 
-fn myid(Call { place, out, .. }: Call<'_>) -> Answer {
-    match place.replica {
+fn myid(Call { context, out, .. }: Call<'_>) -> Answer {
+    match context.replica {
         Some(replica) => {
             let view = replica.view();
             let (_, replica) =
                 view.topology.replica(replica.id()).ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
             out.bulk(replica.node_id.to_string().as_bytes());
         }
-        None => out.bulk(place.port.server_hex.as_bytes()),
+        None => out.bulk(context.port.server_hex.as_bytes()),
     }
     DONE
 }
 
-fn nodes(Call { place, out, .. }: Call<'_>) -> Answer {
-    let port = place.port;
-    let text = match place.replica {
+fn nodes(Call { context, out, .. }: Call<'_>) -> Answer {
+    let port = context.port;
+    let text = match context.replica {
         Some(replica) => describe::nodes(&replica.view(), replica.id(), now_ms()),
         None => format!(
             "{} :{}@{} myself,master - 0 0 0 connected\n",
@@ -222,18 +222,18 @@ fn nodes(Call { place, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn info(Call { place, out, .. }: Call<'_>) -> Answer {
+fn info(Call { context, out, .. }: Call<'_>) -> Answer {
     const EMPTY: &str = "cluster_state:fail\r\ncluster_slots_assigned:0\r\ncluster_slots_ok:0\r\n\
         cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:1\r\ncluster_size:0\r\n\
         cluster_current_epoch:0\r\ncluster_my_epoch:0\r\ncluster_stats_messages_sent:0\r\n\
         cluster_stats_messages_received:0\r\ntotal_cluster_links_buffer_limit_exceeded:0\r\n";
-    let text = place.replica.map(|replica| describe::info(&replica.view(), replica.id()));
+    let text = context.replica.map(|replica| describe::info(&replica.view(), replica.id()));
     out.verbatim("txt", text.as_deref().unwrap_or(EMPTY).as_bytes());
     DONE
 }
 
-fn slots(Call { place, out, .. }: Call<'_>) -> Answer {
-    match place.replica {
+fn slots(Call { context, out, .. }: Call<'_>) -> Answer {
+    match context.replica {
         Some(replica) => describe::slots(&replica.view(), out),
         None => out.array(0),
     }
@@ -241,9 +241,9 @@ fn slots(Call { place, out, .. }: Call<'_>) -> Answer {
 }
 
 /// CLUSTER MYSHARDID: 40 hex digits that all replicas of a shard have for as long as the cluster exists.
-fn myshardid(Call { place, out, .. }: Call<'_>) -> Answer {
-    let Some(replica) = place.replica else {
-        out.bulk(place.port.server_hex.as_bytes());
+fn myshardid(Call { context, out, .. }: Call<'_>) -> Answer {
+    let Some(replica) = context.replica else {
+        out.bulk(context.port.server_hex.as_bytes());
         return DONE;
     };
     let view = replica.view();
@@ -254,16 +254,16 @@ fn myshardid(Call { place, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn shards(Call { place, out, .. }: Call<'_>) -> Answer {
-    match place.replica {
+fn shards(Call { context, out, .. }: Call<'_>) -> Answer {
+    match context.replica {
         Some(replica) => describe::shards(&replica.view(), &|_| 0, out),
         None => out.array(0),
     }
     DONE
 }
 
-fn replicas(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let Some(replica) = place.replica else { return Err(Error::quoting("ERR Unknown node ", args[2], "")) };
+fn replicas(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    let Some(replica) = context.replica else { return Err(Error::quoting("ERR Unknown node ", args[2], "")) };
     describe::replicas(&replica.view(), args[2], replica.id(), now_ms(), out)?;
     DONE
 }

@@ -65,10 +65,11 @@ const HELLO_NO_AUTH: Error = Error::new(
      can be used to authenticate the client and select the RESP protocol version at the same time",
 );
 
-fn ping(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+fn ping(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     // As in Redis, this is how a client finds out that a script has to be killed.
-    if let Some(busy) =
-        place.replica.and_then(|replica| replica.busy(session.client.id, place.port.settings.busy_after()))
+    if let Some(busy) = context
+        .replica
+        .and_then(|replica| replica.busy(session.client.id, context.port.settings.busy_after()))
     {
         return Err(Error::new(busy));
     }
@@ -99,12 +100,12 @@ fn quit(Call { out, .. }: Call<'_>) -> Answer {
     Ok(Next::Close)
 }
 
-fn select(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+fn select(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     const RANGE: Error =
         Error::new("ERR value is out of range, value must between -2147483648 and 2147483647");
     let index = i32::try_from(integer(args[1])?).map_err(|_| RANGE)?;
-    let databases = place.databases();
-    if place.mode() == Mode::Cluster && databases == 1 && index != 0 {
+    let databases = context.databases();
+    if context.mode() == Mode::Cluster && databases == 1 && index != 0 {
         return Err(Error::new("ERR SELECT is not allowed in cluster mode"));
     }
     match u16::try_from(index) {
@@ -117,18 +118,18 @@ fn select(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     }
 }
 
-fn hello(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
-    let mode = match place.mode() {
+fn hello(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    let mode = match context.mode() {
         Mode::Cluster => "cluster",
         Mode::Standalone => "standalone",
     };
-    let role = if place.is_master() { "master" } else { "replica" };
-    session.greet(args, place.port, (mode, Some(role)), out)?;
+    let role = if context.is_master() { "master" } else { "replica" };
+    session.greet(args, context.port, (mode, Some(role)), out)?;
     DONE
 }
 
-fn auth(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
-    let port = place.port;
+fn auth(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    let port = context.port;
     match args {
         [_, password]
             if port.server.users.are_unknown()
@@ -149,18 +150,18 @@ fn auth(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn reset(Call { session, place, out, .. }: Call<'_>) -> Answer {
-    session.reset(place.port);
+fn reset(Call { session, context, out, .. }: Call<'_>) -> Answer {
+    session.reset(context.port);
     out.set_protocol(session.client.protocol());
     out.simple("RESET");
     DONE
 }
 
 /// MONITOR. As in Redis, the second one on a connection gets no reply.
-fn monitor(Call { session, place, out, .. }: Call<'_>) -> Answer {
+fn monitor(Call { session, context, out, .. }: Call<'_>) -> Answer {
     if !session.client.monitors.is_on() {
         session.client.monitors.set(true);
-        place.port.monitors.enter(&session.client);
+        context.port.monitors.enter(&session.client);
         out.ok();
     }
     DONE
@@ -225,7 +226,7 @@ impl Session {
             return Err(HELLO_NO_AUTH);
         }
         // Messages that wait have the form of the old protocol.
-        out.append_raw(&self.client.feed.take());
+        out.append_raw(&self.client.outbox.take());
         self.client.set_protocol(protocol);
         out.set_protocol(protocol);
         out.map(6 + usize::from(role.is_some()));

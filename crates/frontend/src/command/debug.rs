@@ -1,6 +1,6 @@
 //! DEBUG: subcommands for test suites. COMMAND does not show them. `enable-debug-command` decides which clients may use them.
 
-use super::{Answer, Call, DONE, Later, Service, help, in_order, integer, persistence, reply};
+use super::{Answer, Call, DONE, DeferredReply, Service, help, in_order, integer, persistence, reply};
 use crate::port::pause::{Held, Holder};
 use kvorum_config::{RewriteScope, parse_bytes};
 use kvorum_keyspace::command::debug;
@@ -75,19 +75,19 @@ pub(crate) const NOT_ALLOWED: Error = Error::new(
 );
 
 /// DEBUG SLEEP: stops the whole port, as in Redis, where the only thread sleeps.
-fn sleep(Call { args, place, .. }: Call<'_>) -> Answer {
+fn sleep(Call { args, context, .. }: Call<'_>) -> Answer {
     let seconds = std::str::from_utf8(args[2]).ok().and_then(|text| text.parse().ok()).unwrap_or(0.0);
     let duration = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-    place.port.pause.close(Holder::Sleep, Held::Requests, duration);
+    context.port.pause.close(Holder::Sleep, Held::Requests, duration);
     let slept = async move {
         tokio::time::sleep(duration).await;
         reply(|out| out.ok())
     };
-    Later { is_busy: true, ..Later::new(slept) }.answer()
+    DeferredReply { is_busy: true, ..DeferredReply::new(slept) }.answer()
 }
 
-fn set_active_expire(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let replica = place.replica.ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
+fn set_active_expire(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    let replica = context.replica.ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
     // Like C's atoi, which reads text that is not a number as 0.
     replica.admin().set_active_expire(integer(args[2]).is_ok_and(|number| number != 0));
     out.ok();
@@ -104,8 +104,8 @@ fn packed_threshold(Call { args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn rewrite(Call { place, out, .. }: Call<'_>) -> Answer {
-    super::config::parameters::rewrite(place, RewriteScope::Everything)?;
+fn rewrite(Call { context, out, .. }: Call<'_>) -> Answer {
+    super::config::parameters::rewrite(context, RewriteScope::Everything)?;
     out.ok();
     DONE
 }

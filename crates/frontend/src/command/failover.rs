@@ -5,7 +5,7 @@
 //! losses (FORCE, TAKEOVER) therefore change nothing.
 
 use super::replication::others;
-use super::{Answer, Call, Later, in_order, integer, reply, serve};
+use super::{Answer, Call, DeferredReply, in_order, integer, reply, serve};
 use crate::auth::Author;
 use crate::client::Client;
 use crate::port::backend::Backend;
@@ -51,8 +51,8 @@ const NOT_ON_A_REPLICA: &str = "FAILOVER is not valid when server is a replica."
 const NO_REPLICAS: &str = "FAILOVER requires connected replicas.";
 const MASTER_DOWN: &str = "Master is down or failed, its replicas elect another one by themselves";
 
-fn failover(Call { session, args, place, .. }: Call<'_>) -> Answer {
-    if place.mode() == Mode::Cluster {
+fn failover(Call { session, args, context, .. }: Call<'_>) -> Answer {
+    if context.mode() == Mode::Cluster {
         return Err(Error::new(
             "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
         ));
@@ -85,11 +85,11 @@ fn failover(Call { session, args, place, .. }: Call<'_>) -> Answer {
             _ => return Err(Error::SYNTAX),
         };
     }
-    if !place.is_master() {
+    if !context.is_master() {
         return Err(Error::owned(format!("ERR {NOT_ON_A_REPLICA}")));
     }
     let none = || Error::owned(format!("ERR {NO_REPLICAS}"));
-    let replica = place.replica.ok_or_else(none)?;
+    let replica = context.replica.ok_or_else(none)?;
     let (view, me) = (replica.view(), replica.id());
     let (shard, _) = view.topology.replica(me).ok_or_else(none)?;
     if others(&view, shard, me).is_empty() {
@@ -116,17 +116,17 @@ fn failover(Call { session, args, place, .. }: Call<'_>) -> Answer {
 }
 
 /// CLUSTER FAILOVER, sent to the replica that is to lead.
-pub(super) fn cluster_failover(Call { session, args, place, .. }: Call<'_>) -> Answer {
+pub(super) fn cluster_failover(Call { session, args, context, .. }: Call<'_>) -> Answer {
     match args {
         [_, _] => {}
         [_, _, how] if how.eq_ignore_ascii_case(b"force") || how.eq_ignore_ascii_case(b"takeover") => {}
         [_, _, _] => return Err(Error::SYNTAX),
         _ => return Err(Error::unknown_subcommand_or_arity("cluster", args[1])),
     }
-    if place.is_master() {
+    if context.is_master() {
         return Err(Error::new("ERR You should send CLUSTER FAILOVER to a replica"));
     }
-    let replica = place.replica.ok_or(Error::new("ERR I'm a replica but my master is unknown to me"))?;
+    let replica = context.replica.ok_or(Error::new("ERR I'm a replica but my master is unknown to me"))?;
     transfer_leadership(&session.client, replica, Some(replica.id()), Asked::ByClusterFailover)
 }
 
@@ -145,7 +145,8 @@ fn transfer_leadership(
             Err(why) => out.error(why.as_bytes()),
         })
     };
-    Later { confirms_author: Author::confirms_failovers(client), ..Later::new(outcome) }.answer()
+    DeferredReply { confirms_author: Author::confirms_failovers(client), ..DeferredReply::new(outcome) }
+        .answer()
 }
 
 #[cfg(test)]

@@ -9,10 +9,10 @@ use super::replication::others;
 use super::{Answer, Call, DONE, Timing, serve, timed};
 use crate::acl::Reason;
 use crate::client::pubsub::Kind;
-use crate::port::backend::admin::Standing;
+use crate::port::backend::admin::RaftStatus;
 use crate::port::{Port, PortContext, REDIS_VERSION};
 use crate::stats::clock::wall_time;
-use crate::stats::keyspace::{KeyspaceCounts, KeyspaceFacts};
+use crate::stats::keyspace::{KeyspaceCounts, KeyspaceStats};
 use kvorum_cluster::{Durability, MAX_MEMORY, Mode, ShownRole};
 use kvorum_keyspace::{Args, Command, Sink};
 use std::fmt::Write;
@@ -49,10 +49,10 @@ const SECTIONS: [(&str, bool, Section); 14] = [
 
 /// The data from which the sections are formatted.
 struct Facts<'a> {
-    place: PortContext<'a>,
-    keyspace: KeyspaceFacts,
+    context: PortContext<'a>,
+    keyspace: KeyspaceStats,
     counts: KeyspaceCounts,
-    standing: Standing,
+    raft_status: RaftStatus,
     /// Value of `redis_mode`.
     mode: &'static str,
     /// Whether the client has asked for the section `raft` by its name.
@@ -78,10 +78,10 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, sentinel: &str) -> String
     const SECTIONS: [(&str, bool, Section); 4] =
         [("server", true, server), ("clients", true, clients), ("stats", true, stats), ("cpu", true, cpu)];
     let facts = Facts {
-        place: PortContext { port, replica: None, node: None },
-        keyspace: KeyspaceFacts::default(),
+        context: PortContext { port, replica: None, node: None },
+        keyspace: KeyspaceStats::default(),
         counts: KeyspaceCounts::default(),
-        standing: Standing::default(),
+        raft_status: RaftStatus::default(),
         mode: "sentinel",
         names_raft: false,
     };
@@ -113,14 +113,14 @@ fn timing(args: Args<'_>) -> Timing {
 }
 
 /// INFO [section …]
-fn info(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let keyspace = place.replica.map(|replica| replica.admin().keyspace()).unwrap_or_default();
+fn info(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    let keyspace = context.replica.map(|replica| replica.admin().keyspace()).unwrap_or_default();
     let facts = Facts {
-        place,
-        counts: place.port.stats.since_reset(keyspace.counts),
+        context,
+        counts: context.port.stats.since_reset(keyspace.counts),
         keyspace,
-        standing: place.replica.map(|replica| replica.admin().standing()).unwrap_or_default(),
-        mode: match place.mode() {
+        raft_status: context.replica.map(|replica| replica.admin().raft_status()).unwrap_or_default(),
+        mode: match context.mode() {
             Mode::Cluster => "cluster",
             Mode::Standalone => "standalone",
         },
@@ -140,7 +140,7 @@ fn section(title: &str, fields: &[(&str, &dyn std::fmt::Display)]) -> String {
 }
 
 fn server(facts: &Facts<'_>) -> String {
-    let port = facts.place.port;
+    let port = facts.context.port;
     let uptime = port.started.elapsed().as_secs();
     let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
     let file = port.settings.file.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
@@ -180,7 +180,7 @@ fn server(facts: &Facts<'_>) -> String {
 }
 
 fn clients(facts: &Facts<'_>) -> String {
-    let port = facts.place.port;
+    let port = facts.context.port;
     let (input, output) = port.clients.largest_buffers();
     let clients = port.clients.all();
     let watched = clients.iter().map(|client| client.meters.watched.load(Ordering::Relaxed));
@@ -193,7 +193,7 @@ fn clients(facts: &Facts<'_>) -> String {
             ("client_recent_max_input_buffer", &input),
             ("client_recent_max_output_buffer", &output),
             ("blocked_clients", &port.clients.blocked()),
-            ("tracking_clients", &facts.place.port.tracking.len()),
+            ("tracking_clients", &facts.context.port.tracking.len()),
             ("pubsub_clients", &clients.iter().filter(|client| client.is_subscriber()).count()),
             ("watching_clients", &watched.clone().filter(|keys| *keys > 0).count()),
             ("clients_in_timeout_table", &0),
@@ -206,11 +206,11 @@ fn clients(facts: &Facts<'_>) -> String {
 
 fn memory(facts: &Facts<'_>) -> String {
     static PEAK: AtomicU64 = AtomicU64::new(0);
-    let memory = Memory::of(facts.place);
+    let memory = Memory::of(facts.context);
     let (used, resident) = (memory.used(), memory.resident);
     let resident_peak = PEAK.fetch_max(resident, Ordering::Relaxed).max(resident);
     let total = kvorum_platform::memory::total_bytes().unwrap_or(0);
-    let limit = u64::try_from(facts.place.setting(MAX_MEMORY)).unwrap_or(0);
+    let limit = u64::try_from(facts.context.setting(MAX_MEMORY)).unwrap_or(0);
     let [scripts, libraries, functions] = facts.keyspace.scripts;
     let percent = |part, whole| format!("{:.2}%", 100.0 * ratio(part, whole));
     let beyond = resident.cast_signed() - memory.accounted.cast_signed();
@@ -253,9 +253,9 @@ fn memory(facts: &Facts<'_>) -> String {
             ("maxmemory_human", &human(limit)),
             (
                 "maxmemory_policy",
-                &kvorum_keyspace::POLICIES[facts.place.setting(kvorum_cluster::MAX_MEMORY_POLICY) as usize],
+                &kvorum_keyspace::POLICIES[facts.context.setting(kvorum_cluster::MAX_MEMORY_POLICY) as usize],
             ),
-            ("server_memory", &facts.place.port.settings.server_memory.get().bytes().unwrap_or(0)),
+            ("server_memory", &facts.context.port.settings.server_memory.get().bytes().unwrap_or(0)),
             ("allocator_frag_ratio", &format!("{:.2}", ratio(memory.heap, memory.allocated))),
             ("allocator_frag_bytes", &(memory.heap - memory.allocated)),
             ("allocator_rss_ratio", &"1.00"),
@@ -278,24 +278,24 @@ fn memory(facts: &Facts<'_>) -> String {
             ("lazyfreed_objects", &0),
         ],
     );
-    for (name, bytes) in facts.place.port.server.all_ports.memory.lock().fields() {
+    for (name, bytes) in facts.context.port.server.all_ports.memory.lock().fields() {
         write!(text, "server_memory_{name}:{bytes}\r\n").expect("a String takes everything");
     }
     text
 }
 
 fn defrag_stats(facts: &Facts<'_>) -> kvorum_node::DefragStats {
-    facts.place.node.map(|node| node.defrag_stats()).unwrap_or_default()
+    facts.context.node.map(|node| node.defrag_stats()).unwrap_or_default()
 }
 
 fn persistence(facts: &Facts<'_>) -> String {
-    let is_loading = facts.place.shard().is_some_and(|shard| shard.is_loading());
-    let port = facts.place.port;
-    let durability = facts.place.replica.map(|replica| replica.view().topology.durability);
+    let is_loading = facts.context.shard().is_some_and(|shard| shard.is_loading());
+    let port = facts.context.port;
+    let durability = facts.context.replica.map(|replica| replica.view().topology.durability);
     let name = durability.map(|durability| durability.to_string()).unwrap_or_default();
     let synced = !matches!(durability, Some(Durability::None));
     let status = |failed: bool| if failed { "err" } else { "ok" };
-    let snapshots = facts.place.replica.map(|replica| replica.admin().snapshots()).unwrap_or_default();
+    let snapshots = facts.context.replica.map(|replica| replica.admin().snapshots()).unwrap_or_default();
     let (last, running) = (port.saves.last(), port.saves.running());
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs().cast_signed());
     section(
@@ -327,7 +327,10 @@ fn persistence(facts: &Facts<'_>) -> String {
             ("aof_last_bgrewrite_status", &status(last.failed)),
             ("aof_rewrites", &snapshots.built),
             ("aof_rewrites_consecutive_failures", &u8::from(last.failed)),
-            ("aof_last_write_status", &status(facts.standing.failed.is_some() || facts.standing.disk_full)),
+            (
+                "aof_last_write_status",
+                &status(facts.raft_status.failed.is_some() || facts.raft_status.disk_full),
+            ),
             ("aof_last_cow_size", &0),
             ("module_fork_in_progress", &0),
             ("module_fork_last_cow_size", &0),
@@ -338,20 +341,20 @@ fn persistence(facts: &Facts<'_>) -> String {
             ("aof_pending_bio_fsync", &0),
             ("aof_delayed_fsync", &0),
             ("durability", &name),
-            ("disk_full", &u8::from(facts.standing.disk_full)),
+            ("disk_full", &u8::from(facts.raft_status.disk_full)),
         ],
     )
 }
 
 fn stats(facts: &Facts<'_>) -> String {
     let defrag = defrag_stats(facts);
-    let stats = &facts.place.port.stats;
-    let port = facts.place.port;
+    let stats = &facts.context.port.stats;
+    let port = facts.context.port;
     // The subscriptions of the data ports do not count on the Sentinel port.
     let subscriptions = |kind| if port.is_sentinel { 0 } else { port.server.channels.count(kind) };
     let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let refused: Vec<String> = facts
-        .place
+        .context
         .port
         .limits
         .refused()
@@ -359,8 +362,8 @@ fn stats(facts: &Facts<'_>) -> String {
         .collect();
     let refused = refused.join(",");
     let [commands, input, output] = stats.rates();
-    let snapshots = facts.place.replica.map(|replica| replica.admin().snapshots()).unwrap_or_default();
-    let [tracked_keys, readers, prefixes] = facts.place.port.tracking.sizes();
+    let snapshots = facts.context.replica.map(|replica| replica.admin().snapshots()).unwrap_or_default();
+    let [tracked_keys, readers, prefixes] = facts.context.port.tracking.sizes();
     let kilobits = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     section(
         "Stats",
@@ -434,21 +437,21 @@ fn stats(facts: &Facts<'_>) -> String {
             ("client_output_buffer_limit_disconnections", &get(&stats.output_limit_disconnections)),
             ("clients_refused", &refused),
             ("failover_holds", &get(&stats.holds)),
-            ("pubsub_messages_lost", &facts.standing.lost_publications),
+            ("pubsub_messages_lost", &facts.raft_status.lost_publications),
         ],
     )
 }
 
 fn replication(facts: &Facts<'_>) -> String {
-    let standing = &facts.standing;
-    let replication_id = format!("{:040x}", standing.term);
+    let raft_status = &facts.raft_status;
+    let replication_id = format!("{:040x}", raft_status.term);
     let none = "0".repeat(40);
     let mut text = "# Replication\r\n".to_owned();
     let mut field = |name: &str, value: &dyn std::fmt::Display| {
         write!(text, "{name}:{value}\r\n").expect("a String takes everything");
     };
-    let mut offset = standing.committed;
-    let view = facts.place.replica.map(|replica| (replica.view(), replica.id()));
+    let mut offset = raft_status.committed;
+    let view = facts.context.replica.map(|replica| (replica.view(), replica.id()));
     let role = view.as_ref().and_then(|(view, me)| Some((view, *me, view.shown_role(*me)?)));
     match role {
         None => {
@@ -462,7 +465,7 @@ fn replication(facts: &Facts<'_>) -> String {
             field("connected_slaves", &followers.len());
             field("min_slaves_good_slaves", &followers.len());
             for (n, (other, host, port)) in followers.iter().enumerate() {
-                let matched = standing.matched.get(&other.id.0).copied().unwrap_or(0);
+                let matched = raft_status.matched.get(&other.id.0).copied().unwrap_or(0);
                 field(
                     &format!("slave{n}"),
                     &format_args!("ip={host},port={port},state=online,offset={matched},lag=0"),
@@ -471,16 +474,16 @@ fn replication(facts: &Facts<'_>) -> String {
         }
         Some((view, _, ShownRole::Slave { master, is_led })) => {
             let (host, port) = view.topology.address(master.id).unwrap_or(("", 0));
-            let up = is_led && standing.leader == Some(master.id.0);
-            offset = standing.applied;
+            let up = is_led && raft_status.leader == Some(master.id.0);
+            offset = raft_status.applied;
             field("role", &"slave");
             field("master_host", &host);
             field("master_port", &port);
             field("master_link_status", &if up { "up" } else { "down" });
             field("master_last_io_seconds_ago", &if up { 0 } else { -1 });
             field("master_sync_in_progress", &0);
-            field("slave_read_repl_offset", &standing.last);
-            field("slave_repl_offset", &standing.applied);
+            field("slave_read_repl_offset", &raft_status.last);
+            field("slave_repl_offset", &raft_status.applied);
             field("slave_priority", &100);
             field("slave_read_only", &1);
             field("replica_announced", &1);
@@ -493,11 +496,11 @@ fn replication(facts: &Facts<'_>) -> String {
     field("master_repl_offset", &offset);
     field("second_repl_offset", &-1);
     // The Raft log serves as the backlog. Followers get purged entries as a snapshot.
-    let purged = facts.place.replica.and_then(|replica| replica.admin().snapshots().purged).unwrap_or(0);
-    field("repl_backlog_active", &u8::from(facts.place.replica.is_some()));
-    field("repl_backlog_size", &standing.last.saturating_sub(purged));
+    let purged = facts.context.replica.and_then(|replica| replica.admin().snapshots().purged).unwrap_or(0);
+    field("repl_backlog_active", &u8::from(facts.context.replica.is_some()));
+    field("repl_backlog_size", &raft_status.last.saturating_sub(purged));
     field("repl_backlog_first_byte_offset", &(purged + 1));
-    field("repl_backlog_histlen", &standing.last.saturating_sub(purged));
+    field("repl_backlog_histlen", &raft_status.last.saturating_sub(purged));
     text
 }
 
@@ -521,7 +524,7 @@ fn cpu(_: &Facts<'_>) -> String {
 
 fn commandstats(facts: &Facts<'_>) -> String {
     let mut text = "# Commandstats\r\n".to_owned();
-    for command in facts.place.port.stats.commands() {
+    for command in facts.context.port.stats.commands() {
         let per_call = command.micros as f64 / command.calls.max(1) as f64;
         let line = write!(
             text,
@@ -535,7 +538,7 @@ fn commandstats(facts: &Facts<'_>) -> String {
 
 fn errorstats(facts: &Facts<'_>) -> String {
     let mut text = "# Errorstats\r\n".to_owned();
-    for (code, count) in facts.place.port.stats.errors() {
+    for (code, count) in facts.context.port.stats.errors() {
         let code = code.replace(['#', ':', '\n', '\r'], "_");
         write!(text, "errorstat_{code}:count={count}\r\n").expect("a String takes everything");
     }
@@ -544,7 +547,7 @@ fn errorstats(facts: &Facts<'_>) -> String {
 
 /// For each command: the times from when a request's bytes arrived to when its reply was ready.
 fn latencystats(facts: &Facts<'_>) -> String {
-    let port = facts.place.port;
+    let port = facts.context.port;
     let percentiles = port.settings.latency_tracking_info_percentiles.get().0;
     let mut text = "# Latencystats\r\n".to_owned();
     let latencies = port.stats.latencies().filter(|(_, distribution)| distribution.total() > 0);
@@ -560,7 +563,7 @@ fn latencystats(facts: &Facts<'_>) -> String {
 }
 
 fn cluster(facts: &Facts<'_>) -> String {
-    section("Cluster", &[("cluster_enabled", &u8::from(facts.place.mode() == Mode::Cluster))])
+    section("Cluster", &[("cluster_enabled", &u8::from(facts.context.mode() == Mode::Cluster))])
 }
 
 fn keyspace(facts: &Facts<'_>) -> String {
@@ -579,25 +582,26 @@ fn keyspace(facts: &Facts<'_>) -> String {
 }
 
 fn raft(facts: &Facts<'_>) -> String {
-    let Some(replica) = facts.place.replica else { return "# Raft\r\nraft_role:none\r\n".to_owned() };
-    let standing = &facts.standing;
+    let Some(replica) = facts.context.replica else { return "# Raft\r\nraft_role:none\r\n".to_owned() };
+    let raft_status = &facts.raft_status;
     let view = replica.view();
     let shard = view.topology.replica(replica.id()).map(|(shard, _)| shard.id.0);
-    let leader = standing.leader.and_then(|leader| view.topology.address(kvorum_cluster::ReplicaId(leader)));
+    let leader =
+        raft_status.leader.and_then(|leader| view.topology.address(kvorum_cluster::ReplicaId(leader)));
     // Separate fields, because a colon in a value confuses programs that parse INFO.
     let (leader_host, leader_port) = leader.unwrap_or(("", 0));
-    let lag = standing.committed.saturating_sub(standing.applied);
+    let lag = raft_status.committed.saturating_sub(raft_status.applied);
     let mut text = section(
         "Raft",
         &[
-            ("raft_role", &standing.role),
-            ("raft_serves", &u8::from(standing.serves)),
-            ("raft_term", &standing.term),
+            ("raft_role", &raft_status.role),
+            ("raft_serves", &u8::from(raft_status.serves)),
+            ("raft_term", &raft_status.term),
             ("raft_leader_host", &leader_host),
             ("raft_leader_port", &leader_port),
-            ("raft_last_log_index", &standing.last),
-            ("raft_commit_index", &standing.committed),
-            ("raft_applied_index", &standing.applied),
+            ("raft_last_log_index", &raft_status.last),
+            ("raft_commit_index", &raft_status.committed),
+            ("raft_applied_index", &raft_status.applied),
             ("raft_apply_lag_entries", &lag),
             ("raft_shard", &shard.map_or(-1, i32::from)),
             ("raft_replica", &replica.id()),

@@ -45,8 +45,8 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("latency", -2, Run::Cont
         ),
     ])];
 
-fn latest(Call { place, out, .. }: Call<'_>) -> Answer {
-    let all = place.port.latency.all();
+fn latest(Call { context, out, .. }: Call<'_>) -> Answer {
+    let all = context.port.latency.all();
     out.array(all.len());
     for (event, series) in all {
         let (at_s, took_ms) = series.latest().map_or((0, 0), |last| (last.at_s, last.took_ms));
@@ -57,8 +57,8 @@ fn latest(Call { place, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn history(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let series = place.port.latency.series(args[2]).map(|(_, series)| series).unwrap_or_default();
+fn history(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    let series = context.port.latency.series(args[2]).map(|(_, series)| series).unwrap_or_default();
     out.array(series.samples().len());
     for sample in series.samples() {
         out.array(2);
@@ -68,31 +68,31 @@ fn history(Call { args, place, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn graph(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let Some((event, series)) = place.port.latency.series(args[2]) else {
+fn graph(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    let Some((event, series)) = context.port.latency.series(args[2]) else {
         return Err(Error::quoting("ERR No samples available for event '", args[2], "'"));
     };
     out.verbatim("txt", series.graph(event, wall_time().as_secs()).as_bytes());
     DONE
 }
 
-fn reset(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    out.count(place.port.latency.reset(&args[2..]));
+fn reset(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    out.count(context.port.latency.reset(&args[2..]));
     DONE
 }
 
-fn doctor(Call { place, out, .. }: Call<'_>) -> Answer {
-    out.verbatim("txt", report(place).as_bytes());
+fn doctor(Call { context, out, .. }: Call<'_>) -> Answer {
+    out.verbatim("txt", report(context).as_bytes());
     DONE
 }
 
 /// LATENCY HISTOGRAM; a command with subcommands includes them.
-fn histogram(Call { args, place, out, .. }: Call<'_>) -> Answer {
+fn histogram(Call { args, context, out, .. }: Call<'_>) -> Answer {
     let names = &args[2..];
     let found = names.iter().filter_map(|name| table().find(name));
     let rows: Vec<&Command> = found.flat_map(|row| std::iter::once(row).chain(row.subcommands)).collect();
     let wanted = |name: &str| names.is_empty() || rows.iter().any(|row| row.name == name);
-    let shown: Vec<_> = place
+    let shown: Vec<_> = context
         .port
         .stats
         .latencies()
@@ -116,10 +116,10 @@ fn histogram(Call { args, place, out, .. }: Call<'_>) -> Answer {
 }
 
 /// LATENCY DOCTOR. The first lines are Redis's; the advice is about this server.
-fn report(place: PortContext<'_>) -> String {
-    let settings = &place.port.settings;
+fn report(context: PortContext<'_>) -> String {
+    let settings = &context.port.settings;
     let threshold = settings.latency_threshold();
-    let all = place.port.latency.all();
+    let all = context.port.latency.all();
     if all.is_empty() && threshold.is_none() {
         return "I'm sorry, Dave, I can't do that. Latency monitoring is disabled in this Redis instance. You may use \
                 \"CONFIG SET latency-monitor-threshold <milliseconds>.\" in order to enable it. If we weren't in a deep \

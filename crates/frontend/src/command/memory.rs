@@ -1,8 +1,8 @@
 //! MEMORY: the memory of a key, of this port's data and clients, and of the process.
 
-use super::{Answer, Call, DONE, Later, help, in_order, reply, serve};
+use super::{Answer, Call, DONE, DeferredReply, help, in_order, reply, serve};
 use crate::port::PortContext;
-use crate::stats::keyspace::DatabaseFacts;
+use crate::stats::keyspace::DatabaseStats;
 use kvorum_keyspace::command::memory::USAGE;
 use kvorum_keyspace::{Command, Run, Sink};
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(super) struct Memory {
     /// The largest sum of both seen so far.
     pub(super) peak: u64,
     /// Sizes of each database.
-    pub(super) databases: Vec<DatabaseFacts>,
+    pub(super) databases: Vec<DatabaseStats>,
     /// Resident memory of the process.
     pub(super) resident: u64,
     /// The known part of that: memory of the process itself, and of all its ports.
@@ -59,10 +59,10 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn of(place: PortContext<'_>) -> Memory {
-        let keyspace = place.replica.map(|replica| replica.admin().keyspace()).unwrap_or_default();
-        let (dataset, clients) = (keyspace.used_bytes, place.port.clients.memory_bytes());
-        let peak = place.port.stats.peak(dataset + clients);
+    pub(super) fn of(context: PortContext<'_>) -> Memory {
+        let keyspace = context.replica.map(|replica| replica.admin().keyspace()).unwrap_or_default();
+        let (dataset, clients) = (keyspace.used_bytes, context.port.clients.memory_bytes());
+        let peak = context.port.stats.peak(dataset + clients);
         let usage = kvorum_platform::memory::usage();
         let allocated = crate::memory::process::allocated_bytes();
         Memory {
@@ -73,7 +73,7 @@ impl Memory {
             resident: usage.resident_bytes,
             allocated,
             heap: usage.anonymous_bytes.max(allocated),
-            accounted: PROCESS_BYTES + place.port.server.all_ports.used_bytes().max(dataset + clients),
+            accounted: PROCESS_BYTES + context.port.server.all_ports.used_bytes().max(dataset + clients),
         }
     }
 
@@ -91,14 +91,14 @@ pub(super) fn ratio(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
 
-fn doctor(Call { place, out, .. }: Call<'_>) -> Answer {
-    out.verbatim("txt", report(&Memory::of(place)).as_bytes());
+fn doctor(Call { context, out, .. }: Call<'_>) -> Answer {
+    out.verbatim("txt", report(&Memory::of(context)).as_bytes());
     DONE
 }
 
 /// MEMORY PURGE. Defragments the whole server. In a transaction or script, it only starts that.
-fn purge(Call { place, out, .. }: Call<'_>) -> Answer {
-    let Some(finished) = place.node.and_then(|node| node.purge_memory()) else {
+fn purge(Call { context, out, .. }: Call<'_>) -> Answer {
+    let Some(finished) = context.node.and_then(|node| node.purge_memory()) else {
         out.ok();
         return DONE;
     };
@@ -106,7 +106,7 @@ fn purge(Call { place, out, .. }: Call<'_>) -> Answer {
         let _ = tokio::time::timeout(PURGE_TIMEOUT, finished).await;
         reply(|out| out.ok())
     };
-    let later = Later { is_optional: true, ..Later::new(waiting) };
+    let later = DeferredReply { is_optional: true, ..DeferredReply::new(waiting) };
     later.before_next().unblocked_with(async { reply(|out| out.ok()) }).answer()
 }
 
@@ -116,8 +116,8 @@ fn malloc_stats(Call { out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn stats(Call { place, out, .. }: Call<'_>) -> Answer {
-    let memory = Memory::of(place);
+fn stats(Call { context, out, .. }: Call<'_>) -> Answer {
+    let memory = Memory::of(context);
     let used = memory.used();
     let filled: Vec<usize> =
         (0..memory.databases.len()).filter(|&db| memory.databases[db].keys > 0).collect();
@@ -134,7 +134,7 @@ fn stats(Call { place, out, .. }: Call<'_>) -> Answer {
         ("lua.caches", 0),
         ("functions.caches", 0),
     ];
-    let server = *place.port.server.all_ports.memory.lock();
+    let server = *context.port.server.all_ports.memory.lock();
     out.map(fields.len() + filled.len() + 16 + server.fields().count());
     for (name, value) in fields {
         out.bulk(name.as_bytes());

@@ -3,7 +3,7 @@
 //! Redis serves nobody meanwhile. Here other clients go on, so a key is removed only if it has not changed since it was read. A key that has
 //! changed is sent again. So no write is lost, and after any error a key is here, or there, or in both places.
 
-use super::{Answer, Call, Later, in_order, integer, lookup, reply, serve};
+use super::{Answer, Call, DeferredReply, in_order, integer, lookup, reply, serve};
 use crate::port::backend::{Failure, submit};
 use crate::port::outcome::BatchOutcome;
 use crate::route::{self, Decision, Executor};
@@ -100,7 +100,7 @@ struct Migration {
     replaces: bool,
 }
 
-fn migrate(Call { session, args, place, .. }: Call<'_>) -> Answer {
+fn migrate(Call { session, args, context, .. }: Call<'_>) -> Answer {
     let (mut copies, mut replaces, mut login) = (false, false, None);
     let owned = |args: &[&[u8]]| args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect::<Vec<_>>();
     for option in options(args) {
@@ -120,7 +120,7 @@ fn migrate(Call { session, args, place, .. }: Call<'_>) -> Answer {
     }
     let (timeout_ms, _) = (integer(args[5])?, integer(args[4])?);
     let keys: BTreeSet<Bytes> = owned(&args[keys(args)]).into_iter().collect();
-    let replica = place.replica.ok_or_else(|| Error::owned(route::NOT_SERVED.to_owned()))?;
+    let replica = context.replica.ok_or_else(|| Error::owned(route::NOT_SERVED.to_owned()))?;
     let removal = [&[b"del".as_slice()], &args[self::keys(args)]].concat();
     match route::decide(&replica.view(), replica.id(), row("del"), &removal, ExpectedRole::Any) {
         Decision::Run(Executor::Leads) => {}
@@ -129,7 +129,7 @@ fn migrate(Call { session, args, place, .. }: Call<'_>) -> Answer {
         Decision::Refused(text) => return Err(Error::owned(text)),
     }
     let migration = Migration {
-        shard: place.shard().ok_or(Error::new(route::CLUSTER_DOWN))?,
+        shard: context.shard().ok_or(Error::new(route::CLUSTER_DOWN))?,
         db: session.client.db(),
         host: String::from_utf8_lossy(args[1]).into_owned(),
         // Nothing listens on port 0.
@@ -149,7 +149,7 @@ fn migrate(Call { session, args, place, .. }: Call<'_>) -> Answer {
             Err(error) => out.error(error.text()),
         })
     };
-    Later::new(outcome).before_next().answer()
+    DeferredReply::new(outcome).before_next().answer()
 }
 
 fn row(name: &str) -> &'static Command {

@@ -9,11 +9,11 @@ mod cluster;
 mod config;
 mod connection;
 mod debug;
+mod deferred_reply;
 mod failover;
 pub(crate) mod info;
 mod introspection;
 mod latency;
-mod later;
 mod memory;
 mod migrate;
 mod persistence;
@@ -34,8 +34,8 @@ mod transaction;
 pub(crate) use audit::audit;
 pub(crate) use client::check_name;
 pub(crate) use debug::NOT_ALLOWED as DEBUG_NOT_ALLOWED;
+pub(crate) use deferred_reply::{DeferredReply, Reply, UNBLOCKED, reply};
 pub(crate) use kvorum_keyspace::command::integer;
-pub(crate) use later::{Later, Reply, UNBLOCKED, reply};
 pub(crate) use pubsub::not_for_subscribers;
 pub(crate) use secrets::of_sentinel_set;
 pub(crate) use sync::Export;
@@ -57,7 +57,7 @@ pub(crate) struct Call<'a> {
     pub(crate) command: &'static Command,
     /// The arguments, the name included. Their number fits the command's arity.
     pub(crate) args: Args<'a>,
-    pub(crate) place: PortContext<'a>,
+    pub(crate) context: PortContext<'a>,
     pub(crate) out: &'a mut RespSink,
 }
 
@@ -74,7 +74,7 @@ pub(crate) enum Next {
     /// Close the connection once all replies are written.
     Close,
     /// The reply comes later.
-    Later(Box<Later>),
+    Later(Box<DeferredReply>),
     /// The reply is that of this transaction.
     Run(Box<Transaction>),
 }
@@ -182,7 +182,7 @@ pub(crate) fn names_leaders(command: &Command) -> bool {
 pub(crate) fn run(call: Call<'_>) -> Answer {
     audit(&call.session.client, call.command, call.args);
     match service(call.command) {
-        Some(service) if service.in_cluster && call.place.mode() == Mode::Standalone => {
+        Some(service) if service.in_cluster && call.context.mode() == Mode::Standalone => {
             Err(cluster::DISABLED)
         }
         Some(service) => run_service(service, call),
@@ -191,9 +191,9 @@ pub(crate) fn run(call: Call<'_>) -> Answer {
     }
 }
 
-fn run_service(service: &Service, Call { session, command, args, place, out }: Call<'_>) -> Answer {
-    match (service.run)(Call { session, command, args, place, out })? {
-        Next::Later(later) if later.confirms_author => match place.node.cloned() {
+fn run_service(service: &Service, Call { session, command, args, context, out }: Call<'_>) -> Answer {
+    match (service.run)(Call { session, command, args, context, out })? {
+        Next::Later(later) if later.confirms_author => match context.node.cloned() {
             Some(node) => later.after_confirming(Author::new(&session.client, command, args), node).answer(),
             None => Ok(Next::Later(later)),
         },

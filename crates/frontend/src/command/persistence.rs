@@ -1,7 +1,7 @@
 //! SAVE and related commands. The log already has every write on disk, as durably as the cluster's durability setting
 //! says. These commands write a snapshot of the shard behind the port, after which the older part of the log can be removed.
 
-use super::{Answer, Call, DONE, Later, in_order, reply, serve};
+use super::{Answer, Call, DONE, DeferredReply, in_order, reply, serve};
 use crate::port::PortContext;
 use kvorum_keyspace::{Command, Error, Sink};
 use std::sync::Arc;
@@ -33,17 +33,17 @@ pub(super) static COMMANDS: &[Command] = &[
 const IN_PROGRESS: Error = Error::new("ERR Background save already in progress");
 
 /// LASTSAVE: when the last snapshot was finished.
-fn lastsave(Call { place, out, .. }: Call<'_>) -> Answer {
-    out.int(place.port.saves.last().at_s.cast_signed());
+fn lastsave(Call { context, out, .. }: Call<'_>) -> Answer {
+    out.int(context.port.saves.last().at_s.cast_signed());
     DONE
 }
 
 /// SAVE: replies when the snapshot is finished.
-pub(super) fn save(Call { place, out, .. }: Call<'_>) -> Answer {
-    if !place.port.saves.begin() {
+pub(super) fn save(Call { context, out, .. }: Call<'_>) -> Answer {
+    if !context.port.saves.begin() {
         return Err(IN_PROGRESS);
     }
-    let Some(saving) = snapshot(place) else {
+    let Some(saving) = snapshot(context) else {
         out.ok();
         return DONE;
     };
@@ -54,13 +54,13 @@ pub(super) fn save(Call { place, out, .. }: Call<'_>) -> Answer {
             false => out.error(b"ERR the snapshot could not be written, the log says why"),
         })
     };
-    Later::new(saved).answer()
+    DeferredReply::new(saved).answer()
 }
 
 /// Writes a snapshot. It is completed even if the connection ends. `None` when there is no replica, and so nothing to write.
-fn snapshot(place: PortContext<'_>) -> Option<JoinHandle<bool>> {
-    let (saves, port) = (Arc::clone(&place.port.saves), place.port.number);
-    let Some(replica) = place.replica else {
+fn snapshot(context: PortContext<'_>) -> Option<JoinHandle<bool>> {
+    let (saves, port) = (Arc::clone(&context.port.saves), context.port.number);
+    let Some(replica) = context.replica else {
         saves.end(Some(0));
         return None;
     };
@@ -93,9 +93,9 @@ pub(super) fn reload(call: Call<'_>) -> Answer {
     if saves {
         return save(call);
     }
-    let Call { place, out, .. } = call;
-    let sequence = place.replica.map_or(0, |replica| replica.admin().keyspace().sequence);
-    if sequence > place.port.saves.last().sequence {
+    let Call { context, out, .. } = call;
+    let sequence = context.replica.map_or(0, |replica| replica.admin().keyspace().sequence);
+    if sequence > context.port.saves.last().sequence {
         return Err(Error::new(
             "ERR DEBUG RELOAD NOSAVE is not supported after changes: what was acknowledged is not taken back",
         ));
@@ -104,31 +104,31 @@ pub(super) fn reload(call: Call<'_>) -> Answer {
     DONE
 }
 
-fn bgsave(Call { args, place, out, .. }: Call<'_>) -> Answer {
+fn bgsave(Call { args, context, out, .. }: Call<'_>) -> Answer {
     let scheduled = match &args[1..] {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"schedule") => true,
         _ => return Err(Error::SYNTAX),
     };
-    if scheduled && !place.port.saves.begin_or_schedule() {
+    if scheduled && !context.port.saves.begin_or_schedule() {
         out.simple("Background saving scheduled");
         return DONE;
     }
-    if !scheduled && !place.port.saves.begin() {
+    if !scheduled && !context.port.saves.begin() {
         return Err(IN_PROGRESS);
     }
-    snapshot(place);
+    snapshot(context);
     out.simple("Background saving started");
     DONE
 }
 
 /// BGREWRITEAOF: writes a snapshot, so that the log before it can be removed.
-fn bgrewriteaof(Call { place, out, .. }: Call<'_>) -> Answer {
-    if !place.port.saves.begin_or_schedule() {
+fn bgrewriteaof(Call { context, out, .. }: Call<'_>) -> Answer {
+    if !context.port.saves.begin_or_schedule() {
         out.simple("Background append only file rewriting scheduled");
         return DONE;
     }
-    snapshot(place);
+    snapshot(context);
     out.simple("Background append only file rewriting started");
     DONE
 }

@@ -106,19 +106,19 @@ fn publication(command: &Command, args: Args<'_>) -> Publication {
     }
 }
 
-fn publish(Call { command, args, place, out, .. }: Call<'_>) -> Answer {
-    out.count(place.publish(&publication(command, args)));
+fn publish(Call { command, args, context, out, .. }: Call<'_>) -> Answer {
+    out.count(context.publish(&publication(command, args)));
     DONE
 }
 
 fn spublish(call: Call<'_>) -> Answer {
-    check_shard(call.place, &call.args[1..2])?;
+    check_shard(call.context, &call.args[1..2])?;
     publish(call)
 }
 
 /// Checks that the shard behind the port has the slot of these channels.
-fn check_shard(place: PortContext<'_>, channels: Args<'_>) -> Result<(), Error> {
-    let Some(replica) = place.replica else { return Ok(()) };
+fn check_shard(context: PortContext<'_>, channels: Args<'_>) -> Result<(), Error> {
+    let Some(replica) = context.replica else { return Ok(()) };
     let view = replica.view();
     let Some(slot) = channels.first().map(|channel| slot_of(channel)) else { return Ok(()) };
     if view.topology.mode != Mode::Cluster {
@@ -146,7 +146,7 @@ fn confirm(word: &str, name: Option<&[u8]>, kind: Kind, client: &Client, out: &m
 }
 
 fn enter(call: Call<'_>, kind: Kind) -> Answer {
-    let Call { session, command, args, place, out } = call;
+    let Call { session, command, args, context, out } = call;
     let more: usize = args[1..].iter().map(|name| crate::client::pubsub::subscription_bytes(name)).sum();
     if session.client.subscription_bytes.load(std::sync::atomic::Ordering::Relaxed) + more
         > crate::client::watches::NAMES_BYTES
@@ -154,7 +154,7 @@ fn enter(call: Call<'_>, kind: Kind) -> Answer {
         return Err(Error::new("ERR the subscriptions of a connection may take 256 MiB at most"));
     }
     for name in &args[1..] {
-        place.port.server.channels.subscribe(kind, name, &session.client);
+        context.port.server.channels.subscribe(kind, name, &session.client);
         confirm(command.name, Some(name), kind, &session.client, out);
     }
     DONE
@@ -169,12 +169,12 @@ fn psubscribe(call: Call<'_>) -> Answer {
 }
 
 fn ssubscribe(call: Call<'_>) -> Answer {
-    check_shard(call.place, &call.args[1..])?;
+    check_shard(call.context, &call.args[1..])?;
     enter(call, Kind::Sharded)
 }
 
 fn leave(call: Call<'_>, kind: Kind) -> Answer {
-    let Call { session, command, args, place, out } = call;
+    let Call { session, command, args, context, out } = call;
     let client: &Arc<Client> = &session.client;
     let all: Vec<Vec<u8>>;
     let names: Vec<&[u8]> = match &args[1..] {
@@ -185,9 +185,9 @@ fn leave(call: Call<'_>, kind: Kind) -> Answer {
         names => names.to_vec(),
     };
     for name in &names {
-        place.port.server.channels.unsubscribe(kind, name, client);
+        context.port.server.channels.unsubscribe(kind, name, client);
         // No message comes behind the confirmation.
-        out.append_raw(&client.feed.take());
+        out.append_raw(&client.outbox.take());
         confirm(command.name, Some(name), kind, client, out);
     }
     if names.is_empty() {
@@ -208,11 +208,11 @@ fn sunsubscribe(call: Call<'_>) -> Answer {
     leave(call, Kind::Sharded)
 }
 
-fn list(Call { args, place, out, .. }: Call<'_>, kind: Kind) -> Answer {
+fn list(Call { args, context, out, .. }: Call<'_>, kind: Kind) -> Answer {
     if args.len() > 3 {
         return Err(Error::unknown_subcommand_or_arity("pubsub", args[1]));
     }
-    let names = place.port.server.channels.names(kind, args.get(2).copied().unwrap_or(b"*"));
+    let names = context.port.server.channels.names(kind, args.get(2).copied().unwrap_or(b"*"));
     out.array(names.len());
     names.iter().for_each(|name| out.bulk(name));
     DONE
@@ -226,11 +226,11 @@ fn shardchannels(call: Call<'_>) -> Answer {
     list(call, Kind::Sharded)
 }
 
-fn numbers(Call { args, place, out, .. }: Call<'_>, kind: Kind) -> Answer {
+fn numbers(Call { args, context, out, .. }: Call<'_>, kind: Kind) -> Answer {
     out.array(2 * (args.len() - 2));
     for name in &args[2..] {
         out.bulk(name);
-        out.count(place.port.server.channels.subscribers(kind, name));
+        out.count(context.port.server.channels.subscribers(kind, name));
     }
     DONE
 }
@@ -243,8 +243,8 @@ fn shardnumsub(call: Call<'_>) -> Answer {
     numbers(call, Kind::Sharded)
 }
 
-fn numpat(Call { place, out, .. }: Call<'_>) -> Answer {
-    out.count(place.port.server.channels.count(Kind::Pattern));
+fn numpat(Call { context, out, .. }: Call<'_>) -> Answer {
+    out.count(context.port.server.channels.count(Kind::Pattern));
     DONE
 }
 

@@ -1,7 +1,7 @@
 //! The role of a replica, and waiting for others: ROLE, REPLICAOF, WAIT and WAITAOF.
 
-use super::later::Reply;
-use super::{Answer, Call, DONE, Later, at_once, in_order, integer, observing, reply, serve};
+use super::deferred_reply::Reply;
+use super::{Answer, Call, DONE, DeferredReply, at_once, in_order, integer, observing, reply, serve};
 use crate::command::session::Session;
 use crate::port::PortContext;
 use kvorum_cluster::{Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShardId, ShownRole, View};
@@ -38,16 +38,16 @@ pub(super) static COMMANDS: &[Command] = &[
 ];
 
 /// ROLE: the role of the replica, and the addresses of the others.
-fn role(Call { place, out, .. }: Call<'_>) -> Answer {
+fn role(Call { context, out, .. }: Call<'_>) -> Answer {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    let Some(replica) = place.replica.filter(|replica| !replica.view().is_empty_node(replica.id())) else {
+    let Some(replica) = context.replica.filter(|replica| !replica.view().is_empty_node(replica.id())) else {
         out.array(3);
         out.bulk(b"master");
         out.int(0);
         out.array(0);
         return DONE;
     };
-    let (view, me, standing) = (replica.view(), replica.id(), replica.admin().standing());
+    let (view, me, raft_status) = (replica.view(), replica.id(), replica.admin().raft_status());
     let Some(role) = view.shown_role(me) else {
         out.null_array();
         return DONE;
@@ -56,24 +56,24 @@ fn role(Call { place, out, .. }: Call<'_>) -> Answer {
         let others = others(&view, shard, me);
         out.array(3);
         out.bulk(b"master");
-        out.int(number(standing.committed));
+        out.int(number(raft_status.committed));
         out.array(others.len());
         for (other, host, port) in others {
             out.array(3);
             out.bulk(host.as_bytes());
             out.bulk(port.to_string().as_bytes());
-            let offset = standing.matched.get(&other.id.0).copied().unwrap_or(0);
+            let offset = raft_status.matched.get(&other.id.0).copied().unwrap_or(0);
             out.bulk(offset.to_string().as_bytes());
         }
     } else if let ShownRole::Slave { master, is_led } = role {
         let (host, port) = view.topology.address(master.id).unwrap_or(("", 0));
-        let is_linked = is_led && standing.leader == Some(master.id.0);
+        let is_linked = is_led && raft_status.leader == Some(master.id.0);
         out.array(5);
         out.bulk(b"slave");
         out.bulk(host.as_bytes());
         out.int(i64::from(port));
         out.bulk(if is_linked { b"connected" } else { b"connect" });
-        out.int(number(standing.applied));
+        out.int(number(raft_status.applied));
     }
     DONE
 }
@@ -93,9 +93,9 @@ pub(super) fn others<'a>(
         .collect()
 }
 
-fn wait(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
-    let forwarded = forwarded_to(session, place);
-    if forwarded.is_none() && !place.is_master() {
+fn wait(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    let forwarded = forwarded_to(session, context);
+    if forwarded.is_none() && !context.is_master() {
         return Err(Error::new(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured \
              to be writable (which is not the default) writes to replicas are just local and are not propagated.",
@@ -108,7 +108,7 @@ fn wait(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
         let wanted = ReplicaCount { followers: replicas, leader_disk: false };
         return until(timeout, |timeout| wait_at_leader(leader.clone(), WaitKind::Applied, wanted, timeout));
     }
-    let Some(replica) = place.replica else {
+    let Some(replica) = context.replica else {
         out.int(0);
         return DONE;
     };
@@ -122,7 +122,7 @@ fn wait(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     until(timeout, count)
 }
 
-fn waitaof(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
+fn waitaof(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let local = match integer(args[1])? {
         local @ (0 | 1) => local == 1,
         _ => return Err(Error::new("ERR value is out of range, value must between 0 and 1")),
@@ -130,17 +130,17 @@ fn waitaof(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
     let replicas = integer(args[2]).ok().and_then(|replicas| usize::try_from(replicas).ok());
     let replicas = replicas.ok_or(Error::new("ERR value is out of range, must be positive"))?;
     let timeout = parse_timeout(args[3])?;
-    if let Some(leader) = forwarded_to(session, place) {
+    if let Some(leader) = forwarded_to(session, context) {
         let wanted = ReplicaCount { followers: replicas, leader_disk: local };
         return until(timeout, |timeout| wait_at_leader(leader.clone(), WaitKind::OnDisk, wanted, timeout));
     }
-    if !place.is_master() {
+    if !context.is_master() {
         return Err(Error::new(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and \
              are not propagated.",
         ));
     }
-    let Some(replica) = place.replica else {
+    let Some(replica) = context.replica else {
         out.array(2);
         out.int(0);
         out.int(0);
@@ -161,9 +161,9 @@ fn waitaof(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
 }
 
 /// The node and the shard, if a former leader forwards this client's writes.
-fn forwarded_to(session: &Session, place: PortContext<'_>) -> Option<(Node, ShardId)> {
-    let node = place.node.filter(|_| session.is_forwarded)?;
-    Some((node.clone(), place.shard()?.id()))
+fn forwarded_to(session: &Session, context: PortContext<'_>) -> Option<(Node, ShardId)> {
+    let node = context.node.filter(|_| session.is_forwarded)?;
+    Some((node.clone(), context.shard()?.id()))
 }
 
 async fn wait_at_leader(
@@ -187,8 +187,8 @@ fn until<F: Future<Output = Reply> + Send + 'static>(
     timeout: Option<Duration>,
     count: impl Fn(Option<Duration>) -> F,
 ) -> Answer {
-    let later = Later::new(count(timeout)).unblocked_with(count(Some(Duration::ZERO)));
-    Later { ends_with_client: timeout.is_none(), ..later }.answer()
+    let later = DeferredReply::new(count(timeout)).unblocked_with(count(Some(Duration::ZERO)));
+    DeferredReply { ends_with_client: timeout.is_none(), ..later }.answer()
 }
 
 /// Parses a time-out in milliseconds; 0 for none.
@@ -199,12 +199,12 @@ fn parse_timeout(text: &[u8]) -> Result<Option<Duration>, Error> {
 }
 
 /// REPLICAOF. Raft decides which replica leads.
-fn replicaof(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    if place.mode() == Mode::Cluster {
+fn replicaof(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    if context.mode() == Mode::Cluster {
         return Err(Error::new("ERR REPLICAOF not allowed in cluster mode."));
     }
     if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") {
-        if !place.is_master() {
+        if !context.is_master() {
             return Err(Error::new("ERR REPLICAOF NO ONE is not supported: replicas elect who leads"));
         }
         // The replica is the master already.

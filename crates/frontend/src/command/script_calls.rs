@@ -24,7 +24,7 @@ pub(crate) fn serve(
     client.select(db);
     client.set_protocol(protocol);
     let (session, out) = (&mut Session::new(client, port), &mut RespSink::new(protocol));
-    match command::run(Call { session, command, args, place: open.context(replica.as_deref()), out })? {
+    match command::run(Call { session, command, args, context: open.context(replica.as_deref()), out })? {
         Next::Continue => replay(out.bytes(), script).ok_or(WAITS),
         Next::Later(later) if later.is_optional => {
             script.ok();

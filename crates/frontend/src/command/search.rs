@@ -2,7 +2,7 @@
 //!
 //! Contract: the reply covers each slot exactly once, or is an error. Each leader reads linearizably, but the shards do not read at one moment.
 
-use super::{Answer, Call, Later, Reply, reply};
+use super::{Answer, Call, DeferredReply, Reply, reply};
 use crate::route::CLUSTER_DOWN;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -34,10 +34,10 @@ struct Gathering {
     deadline: Instant,
 }
 
-pub(super) fn in_all_shards(Call { session, args, place, .. }: Call<'_>) -> Answer {
+pub(super) fn in_all_shards(Call { session, args, context, .. }: Call<'_>) -> Answer {
     Search::parse(args)?;
-    let node = place.node.cloned().ok_or(Error::new(CLUSTER_DOWN))?;
-    let (allowance, client) = (&place.port.server.allowance, &session.client);
+    let node = context.node.cloned().ok_or(Error::new(CLUSTER_DOWN))?;
+    let (allowance, client) = (&context.port.server.allowance, &session.client);
     let (mut out, reply_bytes) =
         (RespSink::new(client.protocol()), allowance.reply_bytes(client.no_evict.is_on()));
     out.limit(usize::try_from(reply_bytes).unwrap_or(usize::MAX), || allowance.meter());
@@ -46,9 +46,9 @@ pub(super) fn in_all_shards(Call { session, args, place, .. }: Call<'_>) -> Answ
         args: args.iter().map(|arg| arg.to_vec()).collect(),
         user: client.if_restricted(|user| user.forwarded()).unwrap_or_default(),
         most_bytes: MAX_REPLY_BYTES.min(reply_bytes / 4),
-        deadline: Instant::now() + place.port.settings.failover_hold(),
+        deadline: Instant::now() + context.port.settings.failover_hold(),
     };
-    Later { is_busy: true, ..Later::new(gathering.reply(out)).before_next() }.answer()
+    DeferredReply { is_busy: true, ..DeferredReply::new(gathering.reply(out)).before_next() }.answer()
 }
 
 impl Gathering {

@@ -1,6 +1,6 @@
 //! Commands about the process: TIME, SHUTDOWN, MODULE and LOLWUT.
 
-use super::{Answer, Call, DONE, Later, at_once, help, in_order, integer, observing, reply, serve};
+use super::{Answer, Call, DONE, DeferredReply, at_once, help, in_order, integer, observing, reply, serve};
 use crate::port::REDIS_VERSION;
 use crate::stats::clock::wall_time;
 use kvorum_keyspace::command::series;
@@ -60,7 +60,7 @@ fn time(Call { out, .. }: Call<'_>) -> Answer {
 
 /// SHUTDOWN stops the whole process cleanly, like SIGTERM. Everything
 /// acknowledged is in the log, so the options about saving and waiting change nothing.
-fn shutdown(Call { args, place, out, .. }: Call<'_>) -> Answer {
+fn shutdown(Call { args, context, out, .. }: Call<'_>) -> Answer {
     let (mut save, mut nosave, mut abort) = (false, false, false);
     for option in &args[1..] {
         match option.to_ascii_lowercase().as_slice() {
@@ -76,16 +76,17 @@ fn shutdown(Call { args, place, out, .. }: Call<'_>) -> Answer {
     }
     if !abort {
         info!("a client asked for the shutdown");
-        place.port.server.control.ask();
-        let control = place.port.server.control.clone();
+        context.port.server.control.ask();
+        let control = context.port.server.control.clone();
         // Only a client that cancels the shutdown causes a reply. Otherwise the connection closes with the port.
         let withdrawn = async move {
             control.withdrawn().await;
             reply(|out| out.error(b"ERR Errors trying to SHUTDOWN. Check logs."))
         };
-        return Later { ends_with_client: true, is_last: true, ..Later::new(withdrawn) }.answer();
+        return DeferredReply { ends_with_client: true, is_last: true, ..DeferredReply::new(withdrawn) }
+            .answer();
     }
-    if !place.port.server.control.withdraw() {
+    if !context.port.server.control.withdraw() {
         return Err(Error::new("ERR No shutdown in progress."));
     }
     out.ok();

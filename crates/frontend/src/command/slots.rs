@@ -3,7 +3,7 @@
 //! `redis-cli --cluster` moves a slot key by key. Here SETSLOT MIGRATING only hides the keys from GETKEYSINSLOT, so that it finds none to send, and
 //! SETSLOT NODE makes the whole move. No slot is ever open, so a tool that is interrupted leaves nothing to fix.
 
-use super::{Answer, Call, DONE, Later, integer, reply};
+use super::{Answer, Call, DONE, DeferredReply, integer, reply};
 use crate::port::PortContext;
 use kvorum_cluster::{MoveEnd, NodeId, ShardId, SlotSet, Topology, Transfer, View};
 use kvorum_keyspace::{Args, Error, Sink, Slot};
@@ -24,11 +24,11 @@ struct Here {
 }
 
 impl Here {
-    fn of(place: PortContext<'_>) -> Result<Here, Error> {
-        let replica = place.replica.ok_or(DOWN)?;
+    fn of(context: PortContext<'_>) -> Result<Here, Error> {
+        let replica = context.replica.ok_or(DOWN)?;
         let view = replica.view();
         let shard = view.topology.replica(replica.id()).ok_or(DOWN)?.0.id;
-        Ok(Here { node: place.node.cloned().ok_or(DOWN)?, view, shard })
+        Ok(Here { node: context.node.cloned().ok_or(DOWN)?, view, shard })
     }
 
     /// The shard of any of its replicas.
@@ -67,7 +67,7 @@ fn is(word: &[u8], name: &str) -> bool {
 fn later<E: std::fmt::Display + Send + 'static>(
     work: impl Future<Output = Result<(), E>> + Send + 'static,
 ) -> Answer {
-    Later::of_change(async move {
+    DeferredReply::of_change(async move {
         let outcome = work.await;
         reply(move |out| match outcome {
             Ok(()) => out.ok(),
@@ -77,11 +77,11 @@ fn later<E: std::fmt::Display + Send + 'static>(
     .answer()
 }
 
-pub(super) fn setslot(Call { args, place, out, .. }: Call<'_>) -> Answer {
+pub(super) fn setslot(Call { args, context, out, .. }: Call<'_>) -> Answer {
     const UNKNOWN: &str = "ERR I don't know about node ";
-    let (here, slot) = (Here::of(place)?, slot(args[2])?);
+    let (here, slot) = (Here::of(context)?, slot(args[2])?);
     match &args[3..] {
-        [word] if is(word, "stable") => place.port.moves.set_migrating(slot, false),
+        [word] if is(word, "stable") => context.port.moves.set_migrating(slot, false),
         [word, _] if is(word, "migrating") && !here.owns(slot) => {
             return Err(Error::owned(format!("ERR I'm not the owner of hash slot {slot}")));
         }
@@ -90,12 +90,12 @@ pub(super) fn setslot(Call { args, place, out, .. }: Call<'_>) -> Answer {
         }
         [word, node] if is(word, "migrating") => {
             here.shard_of(node, UNKNOWN)?;
-            place.port.moves.set_migrating(slot, true);
+            context.port.moves.set_migrating(slot, true);
         }
         [word, node] if is(word, "importing") => _ = here.shard_of(node, UNKNOWN)?,
         [word, node] if is(word, "node") => {
             let target = here.shard_of(node, "ERR Unknown node ")?;
-            place.port.moves.set_migrating(slot, false);
+            context.port.moves.set_migrating(slot, false);
             if owner(&here.view.topology, slot) != Some(target) {
                 return later(move_slot(here, slot, target));
             }
@@ -151,8 +151,8 @@ async fn move_slot(Here { node, shard, .. }: Here, slot: Slot, target: ShardId) 
     }
 }
 
-pub(super) fn migrateslots(Call { args, place, .. }: Call<'_>) -> Answer {
-    let (here, mut given, mut rest) = (Here::of(place)?, Vec::new(), &args[2..]);
+pub(super) fn migrateslots(Call { args, context, .. }: Call<'_>) -> Answer {
+    let (here, mut given, mut rest) = (Here::of(context)?, Vec::new(), &args[2..]);
     while let [word, tail @ ..] = rest {
         let mut slots = SlotSet::EMPTY;
         rest = if is(word, "slotsrange") { tail } else { return Err(Error::SYNTAX) };
@@ -178,16 +178,16 @@ pub(super) fn migrateslots(Call { args, place, .. }: Call<'_>) -> Answer {
     later(async move { here.node.reshard(Reshard::MoveSlots(given).into()).await.map(drop) })
 }
 
-pub(super) fn cancelslotmigrations(Call { place, .. }: Call<'_>) -> Answer {
-    let Here { node, view, shard } = Here::of(place)?;
+pub(super) fn cancelslotmigrations(Call { context, .. }: Call<'_>) -> Answer {
+    let Here { node, view, shard } = Here::of(context)?;
     if !view.topology.moves.queue.iter().any(|it| it.transfer.source == shard) {
         return Err(Error::new("ERR No migrations ongoing"));
     }
     later(async move { node.cancel_moves(Some(shard)).await })
 }
 
-pub(super) fn getslotmigrations(Call { place, out, .. }: Call<'_>) -> Answer {
-    let Here { view, shard, .. } = Here::of(place)?;
+pub(super) fn getslotmigrations(Call { context, out, .. }: Call<'_>) -> Answer {
+    let Here { view, shard, .. } = Here::of(context)?;
     let (topology, moves) = (&view.topology, &view.topology.moves);
     let running = moves.running_on(shard).map(|it| it.id);
     let queued = moves
@@ -235,8 +235,8 @@ const METRICS: [Metric; 3] = [
     ("commands", |load| load.commands),
 ];
 
-pub(super) fn slot_stats(Call { args, place, out, .. }: Call<'_>) -> Answer {
-    let (here, shard) = (Here::of(place)?, place.shard().ok_or(DOWN)?);
+pub(super) fn slot_stats(Call { args, context, out, .. }: Call<'_>) -> Answer {
+    let (here, shard) = (Here::of(context)?, context.shard().ok_or(DOWN)?);
     let own = &here.view.topology.shard(here.shard).ok_or(DOWN)?.slots;
     let of = |slots: SlotSet| -> Vec<(Slot, Load)> { slots.iter().zip(shard.loads(&slots)).collect() };
     let rows = match &args[2..] {

@@ -29,18 +29,18 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("slowlog", -2, Run::Cont
 /// Entries that SLOWLOG GET shows without a count.
 const SHOWN: usize = 10;
 
-fn len(Call { place, out, .. }: Call<'_>) -> Answer {
-    out.count(place.port.slowlog.len());
+fn len(Call { context, out, .. }: Call<'_>) -> Answer {
+    out.count(context.port.slowlog.len());
     DONE
 }
 
-fn reset(Call { place, out, .. }: Call<'_>) -> Answer {
-    place.port.slowlog.reset();
+fn reset(Call { context, out, .. }: Call<'_>) -> Answer {
+    context.port.slowlog.reset();
     out.ok();
     DONE
 }
 
-fn get(Call { args, place, out, .. }: Call<'_>) -> Answer {
+fn get(Call { args, context, out, .. }: Call<'_>) -> Answer {
     if args.len() > 3 {
         return Err(Error::unknown_subcommand_or_arity("slowlog", args[1]));
     }
@@ -50,7 +50,7 @@ fn get(Call { args, place, out, .. }: Call<'_>) -> Answer {
         Some(Ok(-1)) => usize::MAX,
         Some(count) => usize::try_from(count.map_err(|_| RANGE)?).map_err(|_| RANGE)?,
     };
-    let entries = place.port.slowlog.newest(count);
+    let entries = context.port.slowlog.newest(count);
     out.array(entries.len());
     for entry in entries {
         out.array(6);

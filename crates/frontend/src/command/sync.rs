@@ -59,11 +59,11 @@ fn replconf(Call { session, args, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn sync(Call { session, place, .. }: Call<'_>) -> Answer {
+fn sync(Call { session, context, .. }: Call<'_>) -> Answer {
     if session.export.is_replica {
         return Err(NO_REPLICA);
     }
-    let shard = place.replica.and_then(|replica| Some((place.shard()?.id(), replica.view())));
+    let shard = context.replica.and_then(|replica| Some((context.shard()?.id(), replica.view())));
     let (id, view) = shard.ok_or(Error::new("ERR this port has no replica"))?;
     if view.topology.moves.queue.iter().any(|it| it.transfer.concerns(id)) {
         return Err(MOVING);

@@ -3,7 +3,7 @@
 //! The commands after MULTI wait in the session. EXEC makes one command of those about data. The others run at once, before it, and their
 //! replies take their places. A change of the cluster takes time, so EXEC waits for it, and refuses it beside commands on data.
 
-use super::{Answer, Call, DONE, Later, Next, Reply, at_once, audit, lookup, reply, serve};
+use super::{Answer, Call, DONE, DeferredReply, Next, Reply, at_once, audit, lookup, reply, serve};
 use crate::acl::Context;
 use crate::command::session::Multi;
 use futures::FutureExt;
@@ -53,13 +53,13 @@ fn multi(Call { session, out, .. }: Call<'_>) -> Answer {
     DONE
 }
 
-fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
+fn exec(Call { session, context, out, .. }: Call<'_>) -> Answer {
     let multi = session.multi.take().ok_or(Error::new("ERR EXEC without MULTI"))?;
     let watches = std::mem::take(&mut session.watches);
     if multi.failed {
         return Err(ABORTED);
     }
-    let Some(watched) = watches.into_guards(|key| place.has_key(key)) else {
+    let Some(watched) = watches.into_guards(|key| context.has_key(key)) else {
         out.null_array();
         return DONE;
     };
@@ -74,20 +74,21 @@ fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
     let mut replies = Vec::new();
     for (command, args) in &multi.commands {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        let permitted = session.permit(lookup(args[0]).unwrap_or(command), &args, Context::Exec, place.port);
+        let permitted =
+            session.permit(lookup(args[0]).unwrap_or(command), &args, Context::Exec, context.port);
         if permitted.is_ok() && command.flags.has(Flags::PUBLISHES) {
             transaction.publish(args[1], args[2], command.flags.has(Flags::SHARDED));
             continue;
         }
         if permitted.is_ok() && uses_data(command) {
             audit(&session.client, command, &args);
-            session.track(command, &args, place.port);
+            session.track(command, &args, context.port);
             transaction.push(command, session.client.db(), &args);
             continue;
         }
         let mut sink = RespSink::new(session.client.protocol());
         let next = permitted
-            .and_then(|()| super::run(Call { session, command, args: &args, place, out: &mut sink }));
+            .and_then(|()| super::run(Call { session, command, args: &args, context, out: &mut sink }));
         let change = settle(next, needs_data, &mut sink);
         // Each of these replies is held twice.
         reply_bytes += 2 * sink.bytes().len();
@@ -102,7 +103,8 @@ fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
     }
     if replies.iter().any(|(_, change)| change.is_some()) {
         // Each change confirms its author itself.
-        return Later { confirms_author: false, ..Later::of_change(await_changes(replies)) }.answer();
+        return DeferredReply { confirms_author: false, ..DeferredReply::of_change(await_changes(replies)) }
+            .answer();
     }
     out.array(replies.len());
     replies.iter().for_each(|(sink, _)| out.encoded(sink.bytes()));
@@ -110,7 +112,7 @@ fn exec(Call { session, place, out, .. }: Call<'_>) -> Answer {
 }
 
 /// Completes the reply of a command that is not about data. Returns it if it is a change of the cluster that is still to be made.
-fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Option<Box<Later>> {
+fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Option<Box<DeferredReply>> {
     match next {
         Ok(Next::Later(later)) if later.changes_cluster && needs_data => out.error(BESIDE_DATA.text()),
         Ok(Next::Later(later)) if later.changes_cluster => return Some(later),
@@ -129,7 +131,7 @@ fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Option<Box<Late
 }
 
 /// Makes the changes of the cluster one after the other, and returns the reply of EXEC.
-async fn await_changes(replies: Vec<(RespSink, Option<Box<Later>>)>) -> Reply {
+async fn await_changes(replies: Vec<(RespSink, Option<Box<DeferredReply>>)>) -> Reply {
     let mut done = Vec::new();
     for (sink, change) in replies {
         done.push(match change {

@@ -151,7 +151,7 @@ pub(super) struct Running {
 
 pub(super) enum Work {
     Batch(Pin<Box<dyn Future<Output = Result<Box<BatchOutcome>, Failure>> + Send>>),
-    Later(Later),
+    Later(DeferredReply),
 }
 
 impl<R: Backend, S: Socket> Connection<R, S> {
@@ -464,7 +464,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.publishes |= out.take_has_published();
         for publication in out.take_publications() {
             self.publishes = true;
-            place(&self.shared, &self.replica).publish(&publication);
+            context(&self.shared, &self.replica).publish(&publication);
         }
         for slow in out.take_slow() {
             self.shared.port.record_slow(slow, &self.client);

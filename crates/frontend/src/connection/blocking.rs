@@ -6,7 +6,7 @@
 
 use super::Connection;
 use super::batch::{Running, Work};
-use crate::command::{Later, Reply, UNBLOCKED, reply};
+use crate::command::{DeferredReply, Reply, UNBLOCKED, reply};
 use crate::connection::Socket;
 use crate::port::backend::{Backend, own};
 use crate::route::{READ_ONLY, UNKNOWN, to_leader};
@@ -43,7 +43,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let slot = self.is_in_cluster().then_some(waiter.slot);
         let (unblock, unblocked) = oneshot::channel();
         let guard = Guard { replica, waiter: waiter.id, waits: true };
-        let later = Later::of_waiter(outcome(waiter, slot, unblocked, guard), unblock);
+        let later = DeferredReply::of_waiter(outcome(waiter, slot, unblocked, guard), unblock);
         Running { work: Work::Later(later), ..running }
     }
 }

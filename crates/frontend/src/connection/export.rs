@@ -7,7 +7,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) async fn export(&mut self) -> io::Result<()> {
-        let Some(shard) = place(&self.shared, &self.replica).shard() else { return Ok(()) };
+        let Some(shard) = context(&self.shared, &self.replica).shard() else { return Ok(()) };
         let mut pieces = match self.session.export.reply(&shard).await {
             Ok(pieces) => pieces,
             Err(error) => {

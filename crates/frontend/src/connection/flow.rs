@@ -15,7 +15,7 @@ const TURN_BYTES: usize = 2 * wire::READ_BYTES;
 /// While memory for clients is scarce, a larger reply buffer is not kept for the next reply.
 const SCARCE_REPLY_BYTES: usize = 1024;
 /// The largest request of a client that has not authenticated.
-pub(super) const STRANGER_REQUEST_BYTES: u64 = 1024 * 1024;
+pub(super) const UNAUTHENTICATED_REQUEST_BYTES: u64 = 1024 * 1024;
 
 /// The error when all client buffers together have reached their limit.
 pub(super) const CLIENTS_FULL: &str = "OOM the clients of this server take all memory that its data leave";
@@ -119,7 +119,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let port = &self.shared.port;
         let limit =
             port.settings.client_query_buffer_limit.get().0.min(port.server.allowance.request_bytes());
-        if self.session.lacks_password(port) { limit.min(STRANGER_REQUEST_BYTES) } else { limit }
+        if self.session.lacks_password(port) { limit.min(UNAUTHENTICATED_REQUEST_BYTES) } else { limit }
     }
 
     /// Counts the requests against what all clients may take. Returns whether they fit.

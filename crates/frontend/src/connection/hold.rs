@@ -47,7 +47,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// when it has lost a connection, and would be sent to the dead leader again.
     pub(super) async fn await_successors(&mut self) {
         let is_alone = self.open.is_none() && self.queue.is_empty() && self.deferred.is_empty();
-        if let Some(node) = place(&self.shared, &self.replica).node.filter(|_| is_alone) {
+        if let Some(node) = context(&self.shared, &self.replica).node.filter(|_| is_alone) {
             let _ = tokio::time::timeout(SUCCESSOR_TIMEOUT, node.dead_leaders_replaced()).await;
             self.view = self.replica.as_deref().map(Backend::view);
             self.record_leader();

@@ -181,20 +181,20 @@ pub(crate) async fn accept_until<C>(
 }
 
 /// Logs how many clients were refused since the last time.
-fn report_refusals(port: &Port, told: &mut u64) {
+fn report_refusals(port: &Port, reported: &mut u64) {
     let counts: Vec<(Refusal, u64)> = port.limits.refused().filter(|(_, count)| *count > 0).collect();
     let total = counts.iter().map(|(_, count)| count).sum();
-    if total > *told {
+    if total > *reported {
         let why: Vec<String> =
             counts.iter().map(|(refusal, count)| format!("{}={count}", refusal.word())).collect();
         warn!(
             port = port.number,
-            refused = total - *told,
+            refused = total - *reported,
             since_start = why.join(" "),
             "clients are refused"
         );
     }
-    *told = total;
+    *reported = total;
 }
 
 /// Admits a client, unless a limit is reached or `protected-mode` refuses it.
@@ -229,7 +229,7 @@ async fn open_stream(
 ) -> Option<Stream> {
     let killed = async {
         while !client.is_killed() {
-            client.told().await;
+            client.notified().await;
         }
     };
     tokio::select! {

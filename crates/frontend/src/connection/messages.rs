@@ -12,7 +12,7 @@ use super::*;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Takes the client's messages. Must be called between taking replies and writing them.
-    pub(super) fn take_feed(&mut self) {
+    pub(super) fn take_outbox(&mut self) {
         // Messages precede requests that were not handled yet: one of them may end the subscription.
         let last_handled = self.deferred.iter().rposition(|entry| !matches!(entry, Deferred::Request { .. }));
         let handled = last_handled.map_or(0, |last| last + 1);
@@ -33,7 +33,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
 
         if is_next {
-            if self.client.feed.len() > 0 && (self.has_room() || !own_invalidations.is_empty()) {
+            if self.client.outbox.len() > 0 && (self.has_room() || !own_invalidations.is_empty()) {
                 let messages = self.take_messages();
                 self.out.append_raw(&messages);
             }
@@ -43,7 +43,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.out.append_raw(&own_invalidations);
         }
         // Behind a command that may block, messages could wait forever. They stay in the outbox until it does.
-        if self.client.feed.len() > 0 && self.has_room() && !self.awaits_last() {
+        if self.client.outbox.len() > 0 && self.has_room() && !self.awaits_last() {
             self.queue_messages(handled);
         }
     }
@@ -61,6 +61,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     fn take_messages(&self) -> Vec<u8> {
         self.client.record_messages(clock::now());
-        self.client.feed.take()
+        self.client.outbox.take()
     }
 }

@@ -51,7 +51,7 @@ use self::socket::Socket;
 use self::wire::Wire;
 use crate::client::Client;
 use crate::command::session::{Action, Session};
-use crate::command::{Later, Next, Timing};
+use crate::command::{DeferredReply, Next, Timing};
 use crate::limits::allowance::Charge;
 use crate::limits::throttle::{self, ThrottlePermit};
 use crate::limits::turns::ReceiveTurn;
@@ -104,7 +104,7 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(1);
 /// Replies that the session writes share a sink until it holds this much.
 const SHARED_SINK_BYTES: usize = 16 * 1024;
 
-fn place<'a, R: Backend>(shared: &'a PortState<R>, replica: &'a Option<Arc<R>>) -> PortContext<'a> {
+fn context<'a, R: Backend>(shared: &'a PortState<R>, replica: &'a Option<Arc<R>>) -> PortContext<'a> {
     shared.context(replica.as_deref().map(|replica| replica as &dyn Backend))
 }
 
@@ -217,11 +217,11 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         requests: Charge::default(),
         receive_turn: None,
         order: Order::Settled,
-        promotion: Promotion::new(place(&shared, &shared.replica())),
+        promotion: Promotion::new(context(&shared, &shared.replica())),
         publishes: false,
     };
     connection.requests.against(&connection.shared.port.server.allowance);
-    connection.client.feed.limit(&connection.shared.port.server.allowance);
+    connection.client.outbox.limit(&connection.shared.port.server.allowance);
     let outcome = connection.run().await;
     if let Err(error) = &outcome {
         // Clients often disconnect without notice, so this is not worth a warning.
@@ -238,7 +238,7 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
 impl<R: Backend, S: Socket> Connection<R, S> {
     async fn run(&mut self) -> io::Result<()> {
         let client = Arc::clone(&self.client);
-        let mut told = pin!(client.told());
+        let mut notified = pin!(client.notified());
         loop {
             let mut turn_is_over = self.take_turn().await;
             self.record_turn();
@@ -274,8 +274,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             }
             poll_fn(|cx| {
                 let mut news = false;
-                if told.as_mut().poll(cx).is_ready() {
-                    told.set(client.told());
+                if notified.as_mut().poll(cx).is_ready() {
+                    notified.set(client.notified());
                     news = true;
                 }
                 match self.poll_progress(cx)? {
@@ -310,7 +310,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if progress {
             // They are written at once, before the next turn, together with the messages that they caused.
             self.take_done();
-            self.take_feed();
+            self.take_outbox();
         }
         if let Some(retry) = &mut self.retry
             && retry.as_mut().poll(cx).is_ready()
@@ -327,7 +327,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             progress = true;
         }
         // Written replies matter only to requests that waited for room, and to a connection that ends with the last reply.
-        let waits = !self.may_handle_request() || self.read_closed || self.client.feed.len() > 0;
+        let waits = !self.may_handle_request() || self.read_closed || self.client.outbox.len() > 0;
         let full = !self.may_take_replies();
         if self.poll_write(cx) && waits {
             progress = true;
@@ -373,7 +373,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             // Computed for each request, because the one before may have authenticated the client.
             let limits = RequestLimits {
                 bulk_bytes: self.shared.port.settings.proto_max_bulk_len.get().0,
-                stranger: self.session.lacks_password(&self.shared.port),
+                unauthenticated: self.session.lacks_password(&self.shared.port),
             };
             match decoder.next(limits) {
                 Ok(Some(args)) => {
@@ -404,7 +404,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.decoder = decoder;
         // Batches that completed at once may have made room for more.
         self.advance();
-        self.take_feed();
+        self.take_outbox();
         !self.wants_bytes && self.may_handle_request() || self.may_take_up_deferred()
     }
 
@@ -554,7 +554,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.client.update(|profile| profile.command = command);
         }
         let deferred = self.deferred.iter().map(Deferred::bytes).sum::<usize>();
-        let waits = self.later_replies().any(Later::can_be_unblocked);
+        let waits = self.later_replies().any(DeferredReply::can_be_unblocked);
         let is_blocked = self.later_replies().next().is_some() || matches!(self.held, Some(Hold::Pause));
         let meters = &self.client.meters;
         meters.commands.fetch_add(commands, Ordering::Relaxed);

@@ -26,21 +26,24 @@ pub(super) struct Promotion {
 
 impl Promotion {
     /// The state of a new connection.
-    pub(super) fn new(place: PortContext<'_>) -> Promotion {
-        let since = place.port.promotions.load(Ordering::Acquire);
-        let is_elected =
-            || place.replica.is_some_and(|replica| replica.admin().standing().leader == Some(replica.id().0));
+    pub(super) fn new(context: PortContext<'_>) -> Promotion {
+        let since = context.port.promotions.load(Ordering::Acquire);
+        let is_elected = || {
+            context
+                .replica
+                .is_some_and(|replica| replica.admin().raft_status().leader == Some(replica.id().0))
+        };
         Promotion {
-            belief: if place.is_master() || is_elected() { Belief::Leads } else { Belief::Follows },
+            belief: if context.is_master() || is_elected() { Belief::Leads } else { Belief::Follows },
             since,
         }
     }
 
     /// A command that the session answers is about to run.
-    pub(super) fn serves(&mut self, command: &Command, place: PortContext<'_>) {
+    pub(super) fn serves(&mut self, command: &Command, context: PortContext<'_>) {
         if command.flags.has(Flags::SHOWS_ROLE) {
-            self.since = place.port.promotions.load(Ordering::Acquire);
-            self.belief = if place.is_master() { Belief::Leads } else { Belief::WasTold };
+            self.since = context.port.promotions.load(Ordering::Acquire);
+            self.belief = if context.is_master() { Belief::Leads } else { Belief::WasTold };
         }
     }
 
@@ -69,7 +72,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             || self.client.is_subscriber() && self.client.protocol() == Protocol::Resp2;
         // This library follows MOVED whatever the role was, but fails when it asks for the slots on a connection that was closed.
         let is_harmed = self.promotion.belief == Belief::Follows
-            && place(&self.shared, &self.replica).mode() == Mode::Cluster
+            && context(&self.shared, &self.replica).mode() == Mode::Cluster
             && self.client.profile().lib_name == b"redis-rs";
         if listens || is_harmed || !port.settings.close_on_promotion.get() {
             self.promotion.since = port.promotions.load(Ordering::Acquire);

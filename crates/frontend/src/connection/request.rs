@@ -98,7 +98,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.client.meters.argument_bytes.store(args.iter().map(|arg| arg.len()).sum(), Ordering::Relaxed);
         if timing == Timing::InOrder {
             // The command may change which messages the client gets, or their form.
-            self.take_feed();
+            self.take_outbox();
         }
         if let Some(transaction) = self.serve_command(command, args) {
             let (command, args) = transaction.command();
@@ -270,13 +270,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         args: Args<'_>,
     ) -> Option<Box<Transaction>> {
         let since = clock::now();
-        self.promotion.serves(command, place(&self.shared, &self.replica));
+        self.promotion.serves(command, context(&self.shared, &self.replica));
         self.publishes |= command.flags.has(Flags::PUBLISHES);
         self.uses += u64::from(command.flags.has(Flags::PUBLISHES));
-        let (next, failed) = self.reply(|session, place, out| {
+        let (next, failed) = self.reply(|session, context, out| {
             let mark = out.mark();
             out.reset_counts();
-            let next = session.serve(command, args, place, out);
+            let next = session.serve(command, args, context, out);
             let error = out.errors().next().map(|(_, text)| text.to_vec());
             // The confirmation of a subscription is a message, not a reply.
             if session.is_muted() && (error.is_some() || !command.flags.has(Flags::SUBSCRIPTION)) {
@@ -320,7 +320,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     /// The replies that come later, of the requests that are not answered yet.
-    pub(super) fn later_replies(&self) -> impl Iterator<Item = &Later> {
+    pub(super) fn later_replies(&self) -> impl Iterator<Item = &DeferredReply> {
         self.queue.iter().filter_map(|dispatched| match dispatched {
             Dispatched::Running(Running { work: Work::Later(later), .. }) => Some(later),
             _ => None,
@@ -346,7 +346,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     /// Queues a reply that comes later.
-    pub(super) fn queue_later(&mut self, later: Later, commands: Commands, slow: Option<SlowCommand>) {
+    pub(super) fn queue_later(
+        &mut self,
+        later: DeferredReply,
+        commands: Commands,
+        slow: Option<SlowCommand>,
+    ) {
         debug_assert!(self.open.is_none(), "a command that takes time runs in order");
         self.batches_in_flight += 1;
         self.queue.push_back(Dispatched::Running(Running {
@@ -379,14 +384,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         write: impl FnOnce(&mut Session, PortContext<'_>, &mut RespSink) -> T,
     ) -> T {
         let protocol = self.client.protocol();
-        let write = |session: &mut Session, place: PortContext<'_>, out: &mut RespSink| {
+        let write = |session: &mut Session, context: PortContext<'_>, out: &mut RespSink| {
             out.set_protocol(protocol);
             let mark = out.bytes().len();
-            (write(session, place, out), out.bytes().len().saturating_sub(mark))
+            (write(session, context, out), out.bytes().len().saturating_sub(mark))
         };
         let (result, bytes) = if self.open.is_some() {
             let mut out = self.sink(protocol);
-            let written = write(&mut self.session, place(&self.shared, &self.replica), &mut out);
+            let written = write(&mut self.session, context(&self.shared, &self.replica), &mut out);
             if out.is_cut() {
                 self.out.append(&mut out);
             } else if let Some(open) = &mut self.open {
@@ -395,15 +400,15 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.recycle(out);
             written
         } else if self.queue.is_empty() && self.deferred.is_empty() {
-            write(&mut self.session, place(&self.shared, &self.replica), &mut self.out)
+            write(&mut self.session, context(&self.shared, &self.replica), &mut self.out)
         } else if self.deferred.is_empty()
             && let Some(Dispatched::Done { out, ran: false }) = self.queue.back_mut()
             && out.bytes().len() < SHARED_SINK_BYTES
         {
-            write(&mut self.session, place(&self.shared, &self.replica), out)
+            write(&mut self.session, context(&self.shared, &self.replica), out)
         } else {
             let mut out = self.sink(protocol);
-            let written = write(&mut self.session, place(&self.shared, &self.replica), &mut out);
+            let written = write(&mut self.session, context(&self.shared, &self.replica), &mut out);
             if self.deferred.is_empty() {
                 self.queue.push_back(Dispatched::Done { out, ran: false });
             } else {

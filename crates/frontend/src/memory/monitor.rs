@@ -1,7 +1,7 @@
 //! Measures the process several times a second, applies the guard's verdict, and logs rejections.
 
 use super::guard::{Measurement, MemoryGuard};
-use super::rejections::{OomCause, OomRejections, RECENT};
+use super::rejections::{OOM_WINDOW, OomCause, OomRejections};
 use super::report::MemoryReport;
 use crate::memory::process::allocated_bytes;
 use kvorum_cluster::ShardId;
@@ -63,7 +63,7 @@ impl MemoryMonitor {
             spare: self.kernel.spare,
         };
         let verdict = self.guard.judge(budget, now);
-        if verdict.is_short && self.shortage_logged.is_none_or(|at| at.elapsed() >= RECENT) {
+        if verdict.is_short && self.shortage_logged.is_none_or(|at| at.elapsed() >= OOM_WINDOW) {
             self.shortage_logged = Some(Instant::now());
             warn!(
                 now.data,
@@ -98,7 +98,7 @@ impl MemoryMonitor {
             let total = rejections.count(cause);
             let last = self.logged.get(&(shard, cause));
             let before = last.map_or(0, |(_, count)| *count);
-            if total == 0 || total == before || last.is_some_and(|(at, _)| at.elapsed() < RECENT) {
+            if total == 0 || total == before || last.is_some_and(|(at, _)| at.elapsed() < OOM_WINDOW) {
                 continue;
             }
             self.logged.insert((shard, cause), (Instant::now(), total));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// For this long after a rejection, a server counts as rejecting commands.
-pub const RECENT: Duration = Duration::from_secs(10);
+pub const OOM_WINDOW: Duration = Duration::from_secs(10);
 
 /// The limit that a command has met.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -95,7 +95,7 @@ impl OomRejections {
     }
 
     pub(crate) fn is_recent(&self, cause: OomCause) -> bool {
-        self.age(cause).is_some_and(|age| age < RECENT)
+        self.age(cause).is_some_and(|age| age < OOM_WINDOW)
     }
 }
 
@@ -111,7 +111,7 @@ mod tests {
         rejections.record_reply(Error::OVER_MAX_MEMORY.text());
         rejections.record_reply(b"EXECABORT Transaction discarded because of: OOM command not allowed");
         assert!(rejections.is_recent(OomCause::Data));
-        tokio::time::advance(RECENT).await;
+        tokio::time::advance(OOM_WINDOW).await;
         assert!(!rejections.is_recent(OomCause::Data));
         assert_eq!(OomCause::ALL.map(|cause| rejections.count(cause)), [2, 0, 0, 0]);
     }

@@ -382,7 +382,7 @@ impl Sink for BatchOutcome {
         if self.slow_after.is_some_and(|after| took >= after) {
             self.slow(command, args, took);
         }
-        // Monitors have seen the commands of a transaction when they were queued. More lines than a feed holds disconnect them anyway.
+        // Monitors have seen the commands of a transaction when they were queued. More lines than an outbox holds disconnect them anyway.
         let is_monitored = in_script && self.port().is_some_and(|port| !port.monitors.is_empty());
         if is_monitored && self.monitored.len() <= monitor::OUTBOX_BYTES {
             self.monitored.extend(monitor::line(&"lua", db, command, args).unwrap_or_default());
@@ -466,7 +466,7 @@ impl ReplySink for BatchOutcome {
         let has_messages = !self.publications.is_empty() || !self.misses.is_empty();
         let Some(open) = self.port.as_deref().filter(|_| has_messages) else { return };
         let replica = open.backend();
-        let place = open.context(replica.as_deref());
+        let context = open.context(replica.as_deref());
         let mut places = self.places.drain(..);
         let mut publications = self.publications.drain(..);
         let mut misses = self.misses.drain(..).peekable();
@@ -474,11 +474,11 @@ impl ReplySink for BatchOutcome {
             let effects = places.next().unwrap_or(usize::MAX);
             while let Some(miss) = misses.next_if(|miss| miss.effects <= effects) {
                 notify(miss.effects);
-                place.port.announce_miss(miss);
+                context.port.announce_miss(miss);
             }
             let Some(publication) = publications.next() else { return };
             notify(effects);
-            place.publish(&publication);
+            context.publish(&publication);
             self.has_published = true;
         }
     }

@@ -118,7 +118,7 @@ impl<S: Socket> Connection<S> {
                 }
             };
             tokio::select! {
-                            () = client.told() => {}
+                            () = client.notified() => {}
                             read = poll_fn(exchange) => match read {
                                 Some(0) => return Ok(()),
                                 Some(_) if !self.on_bytes() => return Ok(()),

@@ -129,7 +129,7 @@ impl Session {
         for _ in 0..TURN_REQUESTS {
             let limits = RequestLimits {
                 bulk_bytes: REQUEST_BYTES as u64,
-                stranger: self.inner.lacks_password(around.port),
+                unauthenticated: self.inner.lacks_password(around.port),
             };
             step = match decoder.next(limits) {
                 Ok(Some(args)) => {
@@ -237,8 +237,8 @@ impl Session {
                 return Err(Error::owned(format!("ERR CLIENT {name} is not supported by a Sentinel")));
             }
             _ => {
-                let place = PortContext { port: around.port, replica: None, node: None };
-                return Ok(match self.inner.serve(command, args, place, out) {
+                let context = PortContext { port: around.port, replica: None, node: None };
+                return Ok(match self.inner.serve(command, args, context, out) {
                     Next::Close => Step::Close,
                     Next::Later(_) => Step::Shutdown,
                     Next::Continue | Next::Run(_) => Step::Again,

@@ -51,7 +51,7 @@ pub(crate) struct Conversation {
     /// Replies, followed by events.
     pub(crate) said: Vec<u8>,
     /// Events that the server's subscribers would get.
-    pub(crate) told: Vec<String>,
+    pub(crate) published: Vec<String>,
     /// Whether a request was too large. This can depend on how the bytes were cut.
     pub(crate) flooded: bool,
 }
@@ -71,14 +71,14 @@ pub(crate) fn converse<'a>(
     let client = port.clients.enter(loopback(50_000), loopback(26_379), 0);
     let mut session = Session::new(client, &port);
     let (scene, tunables) = (scene(&replica), Tunables::default());
-    let told = RefCell::new(Vec::new());
+    let published = RefCell::new(Vec::new());
     let around = Surroundings {
         port: &port,
         id: &"1".repeat(40),
         announced_port: None,
         tunables: &tunables,
         scene: &|| Some(scene.clone()),
-        publish: &|_, event, payload| told.borrow_mut().push(format!("{event} {payload}")),
+        publish: &|_, event, payload| published.borrow_mut().push(format!("{event} {payload}")),
     };
     let (mut out, mut flooded) = (RespSink::default(), false);
     'conversation: for piece in pieces {
@@ -100,5 +100,5 @@ pub(crate) fn converse<'a>(
         }
     }
     session.on_event(&event("+switch-master", "mymaster 10.0.0.1 7000 10.0.0.2 7000"), &mut out);
-    Conversation { said: out.bytes().to_vec(), told: told.into_inner(), flooded }
+    Conversation { said: out.bytes().to_vec(), published: published.into_inner(), flooded }
 }

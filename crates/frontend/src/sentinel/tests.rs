@@ -20,7 +20,7 @@ struct Conversation {
     tunables: Tunables,
     announced_port: Option<u16>,
     /// Events that the server's subscribers got.
-    told: RefCell<Vec<String>>,
+    published: RefCell<Vec<String>>,
     last: Step,
 }
 
@@ -36,7 +36,7 @@ impl Conversation {
             scene: Some(scene(replica)),
             tunables: Tunables::default(),
             announced_port: None,
-            told: RefCell::default(),
+            published: RefCell::default(),
             last: Step::Read,
         }
     }
@@ -74,7 +74,7 @@ impl Conversation {
             announced_port: self.announced_port,
             tunables: &self.tunables,
             scene: &|| scene.clone(),
-            publish: &|_, event, payload| self.told.borrow_mut().push(format!("{event} {payload}")),
+            publish: &|_, event, payload| self.published.borrow_mut().push(format!("{event} {payload}")),
         };
         let mut out = RespSink::default();
         self.last = Step::Again;
@@ -385,17 +385,17 @@ fn a_changed_setting_is_reported() {
         "-ERR Invalid argument 'x' for SENTINEL SET 'quorum'\r\n",
     );
     client.expect_errors(&[("SENTINEL SET nosuch quorum 2", "ERR No such master with that name")]);
-    let told = |client: &Conversation| client.told.borrow_mut().split_off(0);
+    let published = |client: &Conversation| client.published.borrow_mut().split_off(0);
     let head = "+set master mymaster 10.0.0.1 7000";
     assert_eq!(
-        told(&client),
+        published(&client),
         ["Failover-Timeout 60000", "auth-pass ******", "quorum 2", "auth-user me"]
             .map(|set| format!("{head} {set}"))
     );
     // A long request creates only few events.
     let many: String = (1..=500).map(|n| format!(" parallel-syncs {n} PARALLEL-SYNCS 1")).collect();
     client.expect(&format!("SENTINEL SET mymaster{many}"), "+OK\r\n");
-    assert_eq!(told(&client), [format!("{head} PARALLEL-SYNCS 1")]);
+    assert_eq!(published(&client), [format!("{head} PARALLEL-SYNCS 1")]);
     assert!(client.words("SENTINEL MASTER mymaster").ends_with("parallel-syncs 1"));
 }
 

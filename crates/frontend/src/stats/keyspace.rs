@@ -4,9 +4,9 @@ use kvorum_keyspace::Keyspace;
 
 /// Sizes and counters of a keyspace.
 #[derive(Clone, Debug, Default)]
-pub struct KeyspaceFacts {
+pub struct KeyspaceStats {
     /// The databases, by number.
-    pub databases: Vec<DatabaseFacts>,
+    pub databases: Vec<DatabaseStats>,
     /// Bytes of keys, values and a fixed charge per key.
     pub used_bytes: u64,
     /// Hits, misses and expired keys.
@@ -21,7 +21,7 @@ pub struct KeyspaceFacts {
 
 /// Sizes of a database.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct DatabaseFacts {
+pub struct DatabaseStats {
     /// Keys.
     pub keys: usize,
     /// Keys that expire.
@@ -49,16 +49,16 @@ pub struct KeyspaceCounts {
     pub evicted: u64,
 }
 
-impl KeyspaceFacts {
-    pub(crate) fn of(keyspace: &Keyspace) -> KeyspaceFacts {
+impl KeyspaceStats {
+    pub(crate) fn of(keyspace: &Keyspace) -> KeyspaceStats {
         let stats = keyspace.stats();
-        let database = |db| DatabaseFacts {
+        let database = |db| DatabaseStats {
             keys: keyspace.len(db),
             expiring: keyspace.expiring(db),
             with_expiring_fields: keyspace.with_expiring_fields(db),
             mean_deadline_ms: keyspace.mean_deadline(db),
         };
-        KeyspaceFacts {
+        KeyspaceStats {
             databases: (0..keyspace.databases()).map(database).collect(),
             used_bytes: keyspace.used_memory(),
             counts: KeyspaceCounts {

@@ -8,7 +8,7 @@ use crate::port::backend::Backend;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::state::PortState;
 use crate::stats::histogram::Distribution;
-use crate::stats::keyspace::KeyspaceFacts;
+use crate::stats::keyspace::KeyspaceStats;
 use crate::stats::slowlog::SlowLogEntry;
 use crate::stats::{CommandStats, clock};
 use std::net::SocketAddr;
@@ -83,9 +83,9 @@ impl PortStatus {
     }
 
     /// The size of the keyspace, and its counters since the last CONFIG RESETSTAT.
-    pub fn keyspace(&self) -> KeyspaceFacts {
+    pub fn keyspace(&self) -> KeyspaceStats {
         let keyspace = self.replica.as_ref().map(|replica| replica.admin().keyspace()).unwrap_or_default();
-        KeyspaceFacts { counts: self.port.stats.since_reset(keyspace.counts), ..keyspace }
+        KeyspaceStats { counts: self.port.stats.since_reset(keyspace.counts), ..keyspace }
     }
 
     /// The number of commands that were rejected with OOM for this cause.

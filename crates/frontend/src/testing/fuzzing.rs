@@ -38,7 +38,7 @@ struct Decoded {
 /// keeps much more memory than its input takes.
 pub fn decode(bytes: &[u8]) {
     let Some((&choice, bytes)) = bytes.split_first() else { return };
-    let limits = RequestLimits { bulk_bytes: MAX_BULK_BYTES, stranger: choice & 1 == 1 };
+    let limits = RequestLimits { bulk_bytes: MAX_BULK_BYTES, unauthenticated: choice & 1 == 1 };
     let whole = decoded([bytes].into_iter(), limits);
     let piece = usize::from(choice >> 1) + 2;
     let sizes = [1, piece, piece * piece];
@@ -96,11 +96,12 @@ pub fn converse(bytes: &[u8]) -> Vec<u8> {
     let port = port();
     let loopback = |port| (std::net::Ipv4Addr::LOCALHOST, port).into();
     let mut session = Session::new(port.clients.enter(loopback(50_000), loopback(7_000), 0), &port);
-    let place = PortContext { port: &port, replica: Some(&replica as &dyn Backend), node: None };
+    let context = PortContext { port: &port, replica: Some(&replica as &dyn Backend), node: None };
     let (mut decoder, mut replies) = (RequestDecoder::default(), Vec::new());
     decoder.buffer(bytes.len()).extend_from_slice(bytes);
     for _ in 0..MAX_REQUESTS {
-        let limits = RequestLimits { bulk_bytes: MAX_BULK_BYTES, stranger: session.lacks_password(&port) };
+        let limits =
+            RequestLimits { bulk_bytes: MAX_BULK_BYTES, unauthenticated: session.lacks_password(&port) };
         let args = match decoder.next(limits) {
             Ok(Some(args)) => args,
             Ok(None) => break,
@@ -116,7 +117,7 @@ pub fn converse(bytes: &[u8]) -> Vec<u8> {
                 run(command, &args, &mut keyspace, session.client.db(), &mut out);
                 Next::Continue
             }
-            Action::Serve { command, .. } => session.serve(command, &args, place, &mut out),
+            Action::Serve { command, .. } => session.serve(command, &args, context, &mut out),
             Action::Queue(command) => {
                 session.queue(command, &args);
                 out.simple("QUEUED");
@@ -193,7 +194,7 @@ pub fn watch(bytes: &[u8]) -> Vec<u8> {
     let (replies, whole) = say(bytes.len().max(1));
     let (replies_in_pieces, in_pieces) = say(usize::from(choice >> 2) + 1);
     if !whole.flooded && !in_pieces.flooded {
-        assert_eq!((replies_in_pieces, in_pieces.told), (replies, whole.told), "in pieces");
+        assert_eq!((replies_in_pieces, in_pieces.published), (replies, whole.published), "in pieces");
     }
     whole.said
 }

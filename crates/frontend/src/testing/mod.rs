@@ -10,13 +10,13 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod simulation;
 
-use crate::port::backend::admin::{ReplicaAdmin, Saver, Standing};
+use crate::port::backend::admin::{RaftStatus, ReplicaAdmin, Saver};
 use crate::port::backend::{Backend, Failure};
 use crate::port::outcome::BatchOutcome;
 use crate::port::{Port, ServerContext};
 use crate::serve::reload::LiveSettings;
 use crate::shutdown::Control;
-use crate::stats::keyspace::KeyspaceFacts;
+use crate::stats::keyspace::KeyspaceStats;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{
@@ -366,12 +366,12 @@ impl Backend for Scripted {
 }
 
 impl ReplicaAdmin for Scripted {
-    fn standing(&self) -> Standing {
+    fn raft_status(&self) -> RaftStatus {
         let view = self.view();
         let shard = view.topology.shard(ShardId(0)).unwrap();
         let leader = view.leader(shard).map(|leader| leader.id.0);
         let leads = leader == Some(self.0.me.0);
-        Standing {
+        RaftStatus {
             role: if leads { "leader" } else { "follower" },
             term: view.leaders.term(ShardId(0)),
             serves: leads,
@@ -379,7 +379,7 @@ impl ReplicaAdmin for Scripted {
             last: 12,
             committed: 11,
             applied: 10,
-            ..Standing::default()
+            ..RaftStatus::default()
         }
     }
 
@@ -391,8 +391,8 @@ impl ReplicaAdmin for Scripted {
         Some(self.0.keyspace.lock().keys_in_slot(db, slot, limit))
     }
 
-    fn keyspace(&self) -> KeyspaceFacts {
-        KeyspaceFacts { counts: Default::default(), ..KeyspaceFacts::of(&self.0.keyspace.lock()) }
+    fn keyspace(&self) -> KeyspaceStats {
+        KeyspaceStats { counts: Default::default(), ..KeyspaceStats::of(&self.0.keyspace.lock()) }
     }
 
     fn snapshots(&self) -> SnapshotStats {

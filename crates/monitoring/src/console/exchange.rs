@@ -27,7 +27,7 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The last answers of another server.
 #[derive(Default)]
-pub(super) struct Other {
+pub(super) struct PeerState {
     /// Its report, if it answered the last question.
     pub(super) report: Option<Report>,
     /// When the first question was asked that it has not answered since, while it was heard.
@@ -40,7 +40,7 @@ pub(super) struct Other {
 /// A question to another server.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Question {
+struct ConsoleRequest {
     /// The server that asks.
     from: u64,
     /// It has the samples up to here.
@@ -57,10 +57,10 @@ struct Question {
     farewell: Vec<Note>,
 }
 
-/// The answer to a [`Question`].
+/// The answer to a [`ConsoleRequest`].
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Answer {
+struct ConsoleResponse {
     report: Report,
     samples: Vec<Sample>,
     notes: Vec<Note>,
@@ -83,14 +83,14 @@ impl Console {
         let asking = servers.iter().map(|id| async {
             let samples =
                 self.others.lock().get(&id.0).and_then(|other| other.samples.back().map(|last| last.at_ms));
-            let question = Question {
+            let request = ConsoleRequest {
                 from: me,
                 samples_after_ms: samples.unwrap_or(0),
                 notes_after: self.journal.last(id.0),
                 lost_before_ms: self.own.lock().lost_before_ms(),
-                ..Question::default()
+                ..ConsoleRequest::default()
             };
-            let answer = self.ask(*id, &question).await;
+            let answer = self.ask(*id, &request).await;
             let mut others = self.others.lock();
             let other = others.entry(id.0).or_default();
             other.report = None;
@@ -113,9 +113,9 @@ impl Console {
         began
     }
 
-    async fn ask(&self, server: ServerId, question: &Question) -> Option<Answer> {
-        let question = serde_json::to_string(question).expect("numbers and texts have a JSON form");
-        let answer = self.node.ask_console(server, question, ANSWER_TIMEOUT).await;
+    async fn ask(&self, server: ServerId, request: &ConsoleRequest) -> Option<ConsoleResponse> {
+        let request = serde_json::to_string(request).expect("numbers and texts have a JSON form");
+        let answer = self.node.ask_console(server, request, ANSWER_TIMEOUT).await;
         let answer = answer.map_err(|error| error.to_string());
         match answer.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string())) {
             Ok(answer) => Some(answer),
@@ -138,9 +138,10 @@ impl Console {
     /// The answer of `/console/details`, as JSON: slow commands, clients and keys of all servers. Only for those who know the password.
     pub(crate) async fn details(&self, span: Option<Span>) -> String {
         let name = span.map_or("", Span::name).to_owned();
-        let question = Question { from: self.me(), details: true, span: name, ..Question::default() };
+        let request =
+            ConsoleRequest { from: self.me(), details: true, span: name, ..ConsoleRequest::default() };
         let servers = self.other_servers();
-        let asking = servers.iter().map(|id| self.ask(*id, &question));
+        let asking = servers.iter().map(|id| self.ask(*id, &request));
         let mut details = self.own_details(span);
         for other in
             futures::future::join_all(asking).await.into_iter().flatten().filter_map(|answer| answer.details)
@@ -159,26 +160,26 @@ impl Console {
         self.journal.note(me, wall_ms(), Fact::Stopping);
         let farewell = self.journal.notes_after(me, 0);
         let farewell = farewell[farewell.len().saturating_sub(20)..].to_vec();
-        let question = Question { from: me, farewell, ..Question::default() };
-        let question = serde_json::to_string(&question).expect("numbers and texts have a JSON form");
+        let request = ConsoleRequest { from: me, farewell, ..ConsoleRequest::default() };
+        let request = serde_json::to_string(&request).expect("numbers and texts have a JSON form");
         let telling = self
             .other_servers()
             .into_iter()
-            .map(|id| self.node.ask_console(id, question.clone(), FAREWELL_TIMEOUT));
+            .map(|id| self.node.ask_console(id, request.clone(), FAREWELL_TIMEOUT));
         let writing = tokio::time::timeout(FAREWELL_TIMEOUT, self.write_history());
         let _ = futures::future::join(futures::future::join_all(telling), writing).await;
         self.in_background(|console| console.journal.save()).await;
     }
 
-    fn answer(&self, question: Question) -> Answer {
-        if !question.farewell.is_empty() {
-            self.journal.learn(question.from, question.farewell);
-            return Answer::default();
+    fn answer(&self, request: ConsoleRequest) -> ConsoleResponse {
+        if !request.farewell.is_empty() {
+            self.journal.learn(request.from, request.farewell);
+            return ConsoleResponse::default();
         }
-        if question.details {
-            return Answer {
-                details: Some(self.own_details(Span::named(&question.span))),
-                ..Answer::default()
+        if request.details {
+            return ConsoleResponse {
+                details: Some(self.own_details(Span::named(&request.span))),
+                ..ConsoleResponse::default()
             };
         }
         let samples = self
@@ -186,25 +187,25 @@ impl Console {
             .lock()
             .samples
             .iter()
-            .filter(|sample| sample.at_ms > question.samples_after_ms)
+            .filter(|sample| sample.at_ms > request.samples_after_ms)
             .cloned()
             .collect();
-        let notes = self.journal.notes_after(self.me(), question.notes_after);
+        let notes = self.journal.notes_after(self.me(), request.notes_after);
         let others = self.others.lock();
-        let kept = others.get(&question.from).into_iter().flat_map(|other| &other.samples);
-        let lost = kept.filter(|sample| sample.at_ms < question.lost_before_ms).cloned().collect();
+        let kept = others.get(&request.from).into_iter().flat_map(|other| &other.samples);
+        let lost = kept.filter(|sample| sample.at_ms < request.lost_before_ms).cloned().collect();
         drop(others);
-        Answer { report: self.report(), samples, notes, lost, details: None }
+        ConsoleResponse { report: self.report(), samples, notes, lost, details: None }
     }
 }
 
 /// Answers the questions of other servers. It does not keep the console alive.
-pub(super) struct Desk(pub(super) Weak<Console>);
+pub(super) struct ConsoleRpcHandler(pub(super) Weak<Console>);
 
-impl AnswersConsole for Desk {
-    fn answer(&self, question: &str) -> String {
-        let question = serde_json::from_str(question).unwrap_or_default();
-        let answer = self.0.upgrade().map(|console| console.answer(question)).unwrap_or_default();
+impl AnswersConsole for ConsoleRpcHandler {
+    fn answer(&self, request: &str) -> String {
+        let request = serde_json::from_str(request).unwrap_or_default();
+        let answer = self.0.upgrade().map(|console| console.answer(request)).unwrap_or_default();
         serde_json::to_string(&answer).expect("numbers and texts have a JSON form")
     }
 

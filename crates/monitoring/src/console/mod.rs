@@ -12,9 +12,9 @@ mod page;
 mod report;
 mod sampling;
 
-use self::exchange::{Desk, Other};
-use self::page::Shown;
-use self::sampling::Own;
+use self::exchange::{ConsoleRpcHandler, PeerState};
+use self::page::CachedOverview;
+use self::sampling::LocalState;
 use crate::events::journal::Journal;
 use crate::health::launcher;
 use crate::health::problems::FirstSeen;
@@ -33,17 +33,17 @@ pub struct Console {
     pub(crate) status: ServerStatus,
     /// The HTTP port at which browsers reach it; 0 when there is none.
     port: u16,
-    own: Mutex<Own>,
+    own: Mutex<LocalState>,
     /// The command that starts this server again.
     start_command: String,
     journal: Journal,
     /// Opened when the cluster is known.
     history: OnceLock<History>,
-    others: Mutex<BTreeMap<u64, Other>>,
+    others: Mutex<BTreeMap<u64, PeerState>>,
     /// When the others were asked last. Held while they are asked, so that one question serves all pages.
     asked: tokio::sync::Mutex<Option<Instant>>,
     /// The last answer to a page.
-    shown: Mutex<Shown>,
+    shown: Mutex<CachedOverview>,
     /// When problems were first seen, and when the last one was over.
     seen: Mutex<(FirstSeen, Option<u64>)>,
 }
@@ -79,7 +79,7 @@ impl Console {
             shown: Mutex::default(),
             seen: Mutex::default(),
         });
-        node.answer_console(Arc::new(Desk(Arc::downgrade(&console))));
+        node.answer_console(Arc::new(ConsoleRpcHandler(Arc::downgrade(&console))));
         console
     }
 

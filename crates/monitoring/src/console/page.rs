@@ -25,7 +25,7 @@ const SETTLE_MS: u64 = 1_000;
 
 /// An answer of `/console/overview`. Pages that ask at the same time share it.
 #[derive(Default)]
-pub(super) struct Shown {
+pub(super) struct CachedOverview {
     /// When the other servers were asked for it.
     asked: Option<Instant>,
     after_ms: u64,
@@ -50,7 +50,7 @@ impl Console {
             overview.events = incidents(&notes);
             overview.rows = self.rows(after_ms, overview.now_ms.saturating_sub(SETTLE_MS));
             overview.well_since_ms = overview.problems.is_empty().then(|| self.well_since(&overview));
-            *shown = Shown { asked, after_ms, text: text(&overview) };
+            *shown = CachedOverview { asked, after_ms, text: text(&overview) };
         }
         shown.text.clone()
     }

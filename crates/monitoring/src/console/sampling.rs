@@ -25,7 +25,7 @@ const LEAKS_MS: u64 = 1_000;
 
 /// Figures of this server.
 #[derive(Default)]
-pub(super) struct Own {
+pub(super) struct LocalState {
     pub(super) samples: VecDeque<Sample>,
     pub(super) rates: BTreeMap<u16, f64>,
     /// The numbers of the ports on which a client seems to leak connections.
@@ -40,7 +40,7 @@ pub(super) struct Own {
     pub(super) announce_error: Option<String>,
 }
 
-impl Own {
+impl LocalState {
     /// The time from before which samples are missing, while they may still be found; else 0.
     pub(super) fn lost_before_ms(&self) -> u64 {
         let first = self.samples.front().map_or(0, |first| first.at_ms);
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn a_server_that_started_again_finds_its_samples_on_others() {
         let sample = |at_ms| Sample { at_ms, ..Sample::default() };
-        let mut own = Own::default();
+        let mut own = LocalState::default();
         assert_eq!(own.lost_before_ms(), 0, "nothing is asked for before the first sample");
         keep(&mut own.samples, [sample(10_000), sample(12_000)]);
         assert_eq!(own.lost_before_ms(), 10_000);

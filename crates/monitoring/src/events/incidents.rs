@@ -361,7 +361,7 @@ fn pauses(notes: &Notes) -> Vec<Incident> {
 /// Disks, replicas and members.
 fn others(notes: &Notes) -> Vec<Incident> {
     let mut found = Vec::new();
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     let mut full: BTreeMap<u64, usize> = BTreeMap::new();
     for (by, note) in all(notes) {
         let (kind, title) = match &note.fact {
@@ -400,7 +400,7 @@ fn others(notes: &Notes) -> Vec<Incident> {
         };
         let is_of_all = kind == Kind::Members;
         // Every server notes changes of the members once. Numbers of servers and replicas are never used again.
-        if is_of_all && !told.insert(title.clone()) {
+        if is_of_all && !reported.insert(title.clone()) {
             if let Some(known) = found.iter_mut().find(|item| item.title == title) {
                 known.at_ms = known.at_ms.min(note.at_ms);
                 known.until_ms = Some(known.at_ms);

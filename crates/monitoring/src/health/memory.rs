@@ -4,7 +4,7 @@ use super::overview::{ServerRow, ShardRow};
 use super::problems::{Found, Level, Remedy, found, redis_cli, remedy};
 use crate::events::incidents::several;
 use kvorum_config::{MIB, memory_for, setting_for};
-use kvorum_frontend::{OomCause, RECENT};
+use kvorum_frontend::{OOM_WINDOW, OomCause};
 use kvorum_node::Occupancy;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,7 +64,8 @@ fn full_shards(level: Level, servers: &[ServerRow], shards: &[ShardRow]) -> Opti
 fn rejections(cause: OomCause, servers: &[ServerRow], shards: &[ShardRow]) -> Option<Found> {
     let age = |server: &ServerRow| server.rejected_ms.get(&cause).copied().map(Duration::from_millis);
     let rejecting = servers.iter().filter(|server| age(server).is_some_and(|age| age < REMEMBERED));
-    let level = if rejecting.clone().filter_map(age).min()? < RECENT { Level::Bad } else { Level::Advice };
+    let level =
+        if rejecting.clone().filter_map(age).min()? < OOM_WINDOW { Level::Bad } else { Level::Advice };
     let ids = rejecting.clone().map(|server| server.id).collect();
     let (what, means) = match cause {
         OomCause::Data => ("commands", "They needed more memory than their shard had left."),

@@ -3,7 +3,7 @@
 pub(super) mod parameters;
 
 use self::parameters::ClusterChanges;
-use super::{Answer, Call, DONE, Later, help, in_order, observing, reply, serve};
+use super::{Answer, Call, DONE, DeferredReply, help, in_order, observing, reply, serve};
 use crate::acl::UserMap;
 use crate::auth::Author;
 use crate::auth::change::{change, set_password};
@@ -43,24 +43,24 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Conta
         ),
     ])];
 
-fn get(Call { session, args, place, out, .. }: Call<'_>) -> Answer {
-    parameters::get(place, &args[2..], !session.replies_are_logged, out);
+fn get(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
+    parameters::get(context, &args[2..], !session.replies_are_logged, out);
     DONE
 }
 
-fn set(Call { session, command, args, place, out, .. }: Call<'_>) -> Answer {
-    let ClusterChanges { values, password } = parameters::set(place, &args[2..])?;
-    if let Some(node) = place.node {
-        node.set_data_memory(place.port.settings.server_memory.get().budget().data);
+fn set(Call { session, command, args, context, out, .. }: Call<'_>) -> Answer {
+    let ClusterChanges { values, password } = parameters::set(context, &args[2..])?;
+    if let Some(node) = context.node {
+        node.set_data_memory(context.port.settings.server_memory.get().budget().data);
     }
     if values.is_empty() && password.is_none() {
         out.ok();
         return DONE;
     }
-    let replica = place.replica.ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
+    let replica = context.replica.ok_or(Error::new("CLUSTERDOWN The cluster is down"))?;
     let events = values.get(NOTIFY_EVENTS).copied().map(EventClasses::of);
     let changing = (!values.is_empty()).then(|| replica.admin().change_settings(values));
-    let server = Arc::clone(&place.port.server);
+    let server = Arc::clone(&context.port.server);
     let store = replica.admin().user_store();
     let author = Author::new(&session.client, command, args);
     let changed = async move {
@@ -79,7 +79,7 @@ fn set(Call { session, command, args, place, out, .. }: Call<'_>) -> Answer {
         }
         Ok(())
     };
-    Later::of_change(async move {
+    DeferredReply::of_change(async move {
         let changed: Result<(), Error> = changed.await;
         reply(move |out| match changed {
             Ok(()) => out.ok(),
@@ -89,16 +89,17 @@ fn set(Call { session, command, args, place, out, .. }: Call<'_>) -> Answer {
     .answer()
 }
 
-fn resetstat(Call { place, out, .. }: Call<'_>) -> Answer {
-    let counts = place.replica.map_or(KeyspaceCounts::default(), |replica| replica.admin().keyspace().counts);
-    place.port.stats.reset(counts);
-    place.port.limits.reset_counts();
+fn resetstat(Call { context, out, .. }: Call<'_>) -> Answer {
+    let counts =
+        context.replica.map_or(KeyspaceCounts::default(), |replica| replica.admin().keyspace().counts);
+    context.port.stats.reset(counts);
+    context.port.limits.reset_counts();
     out.ok();
     DONE
 }
 
-fn rewrite(Call { place, out, .. }: Call<'_>) -> Answer {
-    parameters::rewrite(place, RewriteScope::Changed)?;
+fn rewrite(Call { context, out, .. }: Call<'_>) -> Answer {
+    parameters::rewrite(context, RewriteScope::Changed)?;
     out.ok();
     DONE
 }

@@ -64,52 +64,52 @@ fn find(name: &[u8]) -> Option<(String, Parameter)> {
 }
 
 /// The value of a setting of the whole cluster, as it counts on this server.
-fn value_in_cluster(place: PortContext<'_>, setting: &ClusterSetting) -> i64 {
+fn value_in_cluster(context: PortContext<'_>, setting: &ClusterSetting) -> i64 {
     match setting.name {
         NOTIFY_EVENTS => {
-            let settings = &place.port.settings;
-            place.replica.inspect(|replica| settings.follow(&replica.view().topology));
+            let settings = &context.port.settings;
+            context.replica.inspect(|replica| settings.follow(&replica.view().topology));
             settings.notify_keyspace_events.get().0.into()
         }
-        name => place.setting(name),
+        name => context.setting(name),
     }
 }
 
 impl Parameter {
-    fn value(self, place: PortContext<'_>) -> Vec<u8> {
+    fn value(self, context: PortContext<'_>) -> Vec<u8> {
         match self {
             Parameter::Own(row) if row.name() == "requirepass" => {
-                place.port.server.users.shown_password().reveal().to_vec()
+                context.port.server.users.shown_password().reveal().to_vec()
             }
-            Parameter::Own(row) => row.value(&place.port.settings),
+            Parameter::Own(row) => row.value(&context.port.settings),
             Parameter::Cluster(setting) => {
-                show_cluster_value(setting, value_in_cluster(place, setting)).into_bytes()
+                show_cluster_value(setting, value_in_cluster(context, setting)).into_bytes()
             }
-            Parameter::Redis(row) => row.value(properties(place)).into_bytes(),
+            Parameter::Redis(row) => row.value(properties(context)).into_bytes(),
         }
     }
 
     /// Parses a new value, or returns Redis's error text.
-    fn parse(self, text: &[u8], place: PortContext<'_>) -> Result<Effect, String> {
+    fn parse(self, text: &[u8], context: PortContext<'_>) -> Result<Effect, String> {
         match self {
             Parameter::Own(row)
                 if row.name() == "requirepass"
-                    && place
+                    && context
                         .replica
                         .is_some_and(|replica| replica.view().topology.level.supports(Feature::AclUsers)) =>
             {
                 Ok(Effect::Password(text.into()))
             }
             Parameter::Own(row) => {
-                let change = row.change(text, &place.port.settings)?;
+                let change = row.change(text, &context.port.settings)?;
                 if row.name() == "maxclients" {
-                    check_file_limit(text, place)?;
+                    check_file_limit(text, context)?;
                 }
                 Ok(change.map_or(Effect::None, Effect::Own))
             }
             Parameter::Cluster(setting) if setting.name == NOTIFY_EVENTS => {
                 let classes = parse_cluster_value(setting, text)?;
-                let view = place.replica.map(|replica| replica.view());
+                let view = context.replica.map(|replica| replica.view());
                 let shared = view
                     .as_ref()
                     .map(|view| &view.topology)
@@ -124,20 +124,20 @@ impl Parameter {
                 })
             }
             Parameter::Cluster(setting) => match parse_cluster_value(setting, text)? {
-                number if number == place.setting(setting.name) => Ok(Effect::None),
+                number if number == context.setting(setting.name) => Ok(Effect::None),
                 number => Ok(Effect::Cluster(setting.name, number)),
             },
             Parameter::Redis(row) => {
-                Ok(row.change(text, properties(place))?.map_or(Effect::None, Effect::Own))
+                Ok(row.change(text, properties(context))?.map_or(Effect::None, Effect::Own))
             }
         }
     }
 }
 
 /// Rejects an increase of `maxclients` beyond what the limit on open files allows.
-fn check_file_limit(text: &[u8], place: PortContext<'_>) -> Result<(), String> {
-    let settings = &place.port.settings;
-    let most = place.port.server.allowance.most_connections();
+fn check_file_limit(text: &[u8], context: PortContext<'_>) -> Result<(), String> {
+    let settings = &context.port.settings;
+    let most = context.port.server.allowance.most_connections();
     let allowed = most.max(settings.maxclients.get()).max(settings.start.maxclients);
     if integer(text).is_ok_and(|wanted| wanted.unsigned_abs() > allowed) {
         return Err(format!(
@@ -147,23 +147,23 @@ fn check_file_limit(text: &[u8], place: PortContext<'_>) -> Result<(), String> {
     Ok(())
 }
 
-fn properties(place: PortContext<'_>) -> PortProperties<'_> {
-    let replicas = place.replica.and_then(|replica| {
+fn properties(context: PortContext<'_>) -> PortProperties<'_> {
+    let replicas = context.replica.and_then(|replica| {
         replica.view().topology.replica(replica.id()).map(|(shard, _)| shard.replicas.len())
     });
     PortProperties {
-        settings: &place.port.settings,
-        number: place.port.number,
-        mode: place.mode(),
-        databases: place.databases(),
-        durability: place.replica.map(|replica| replica.view().topology.durability),
+        settings: &context.port.settings,
+        number: context.port.number,
+        mode: context.mode(),
+        databases: context.databases(),
+        durability: context.replica.map(|replica| replica.view().topology.durability),
         replicas: replicas.unwrap_or(0),
     }
 }
 
 /// CONFIG GET: names and values of the settings that match one of the patterns. A setting that was named without
 /// wildcards is shown as the client wrote it.
-pub(crate) fn get(place: PortContext<'_>, patterns: &[&[u8]], shows_secrets: bool, out: &mut dyn Sink) {
+pub(crate) fn get(context: PortContext<'_>, patterns: &[&[u8]], shows_secrets: bool, out: &mut dyn Sink) {
     let mut shown: Vec<(Vec<u8>, Parameter)> = Vec::new();
     let mut seen = BTreeSet::new();
     for pattern in patterns {
@@ -184,7 +184,7 @@ pub(crate) fn get(place: PortContext<'_>, patterns: &[&[u8]], shows_secrets: boo
     out.map(shown.len());
     for (name, setting) in shown {
         out.bulk(&name);
-        let value = setting.value(place);
+        let value = setting.value(context);
         out.bulk(if shows_secrets || value.is_empty() || !is_secret_setting(&name) {
             &value
         } else {
@@ -194,7 +194,7 @@ pub(crate) fn get(place: PortContext<'_>, patterns: &[&[u8]], shows_secrets: boo
 }
 
 /// CONFIG SET: changes all of the settings or none. Returns those of the whole cluster, which the caller has to change.
-pub(crate) fn set(place: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterChanges, Error> {
+pub(crate) fn set(context: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterChanges, Error> {
     if !pairs.len().is_multiple_of(2) {
         return Err(Error::SYNTAX);
     }
@@ -214,7 +214,7 @@ pub(crate) fn set(place: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterChan
     }
     let mut effects = Vec::new();
     for (name, setting, value) in &settings {
-        match setting.parse(value, place) {
+        match setting.parse(value, context) {
             Ok(effect) => effects.push(effect),
             Err(why) => return refuse(name.as_bytes(), &why),
         }
@@ -225,7 +225,7 @@ pub(crate) fn set(place: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterChan
         .map(|(name, _, value)| (name.as_str(), *value))
         .collect();
     if let Some((name, _)) = of_tls.first()
-        && let Err(why) = place.port.server.tls.reconfigure(&of_tls)
+        && let Err(why) = context.port.server.tls.reconfigure(&of_tls)
     {
         return refuse(name.as_bytes(), &why);
     }
@@ -233,7 +233,7 @@ pub(crate) fn set(place: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterChan
     for effect in effects {
         match effect {
             Effect::None => {}
-            Effect::Own(change) => change(&place.port.settings),
+            Effect::Own(change) => change(&context.port.settings),
             Effect::Cluster(name, number) => _ = of_cluster.values.insert(name.to_owned(), number),
             Effect::Password(password) => of_cluster.password = Some(password),
         }
@@ -242,18 +242,18 @@ pub(crate) fn set(place: PortContext<'_>, pairs: Args<'_>) -> Result<ClusterChan
 }
 
 /// CONFIG REWRITE: writes the settings that CONFIG SET can change to the configuration file, under the same names.
-pub(crate) fn rewrite(place: PortContext<'_>, scope: RewriteScope) -> Outcome {
-    let settings = &place.port.settings;
+pub(crate) fn rewrite(context: PortContext<'_>, scope: RewriteScope) -> Outcome {
+    let settings = &context.port.settings;
     let Some(path) = &settings.file else {
         return Err(Error::new("ERR The server is running without a config file"));
     };
 
     // The file keeps its password while the one in force is not known here, or comes from a file of its own.
-    let knows_password = place.port.server.users.shown_password() == settings.requirepass.get()
+    let knows_password = context.port.server.users.shown_password() == settings.requirepass.get()
         && settings.start.requirepass_file.is_empty();
-    let cluster_settings = SETTINGS.iter().filter(|_| place.replica.is_some());
+    let cluster_settings = SETTINGS.iter().filter(|_| context.replica.is_some());
     let cluster_values: Vec<_> =
-        cluster_settings.map(|setting| (setting, value_in_cluster(place, setting))).collect();
+        cluster_settings.map(|setting| (setting, value_in_cluster(context, setting))).collect();
     settings.rewrite(path, scope, knows_password, &cluster_values).map_err(|error| {
         warn!(path = %path.display(), %error, "cannot rewrite the configuration file");
         Error::one_line(format!("ERR Rewriting config file: {error}"))

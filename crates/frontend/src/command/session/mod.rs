@@ -349,10 +349,10 @@ impl Session {
         &mut self,
         command: &'static Command,
         args: Args<'_>,
-        place: PortContext<'_>,
+        context: PortContext<'_>,
         out: &mut RespSink,
     ) -> Next {
-        let answer = command::run(Call { session: self, command, args, place, out });
+        let answer = command::run(Call { session: self, command, args, context, out });
         self.extend_caching(command);
         match answer {
             Ok(next) => next,
@@ -389,7 +389,7 @@ impl Session {
         port.monitors.leave(&self.client);
         port.server.channels.leave(&self.client);
         port.tracking.stop(&self.client);
-        self.client.feed.take();
+        self.client.outbox.take();
         self.authenticated = login::begin(&port.server.users, &self.client);
         self.replies = Replies::On;
         self.muted = false;

@@ -49,10 +49,10 @@ impl Conversation {
         decoder.buffer(1).push(b'\n');
         let mut replies = String::new();
         let _inside = self.runtime.enter();
-        let limits = RequestLimits { bulk_bytes: 512 << 20, stranger: false };
+        let limits = RequestLimits { bulk_bytes: 512 << 20, unauthenticated: false };
         while let Some(args) = decoder.next(limits).unwrap() {
             let mut out = RespSink::new(self.session.client.protocol());
-            let place = PortContext {
+            let context = PortContext {
                 port: &self.port,
                 replica: self.replica.as_ref().map(|replica| replica as &dyn Backend),
                 node: None,
@@ -63,7 +63,7 @@ impl Conversation {
                     replies += &format!("<{}>\r\n", command.name);
                     Next::Continue
                 }
-                Action::Serve { command, .. } => self.session.serve(command, &args, place, &mut out),
+                Action::Serve { command, .. } => self.session.serve(command, &args, context, &mut out),
                 Action::Queue(command) => {
                     self.session.queue(command, &args);
                     out.simple("QUEUED");

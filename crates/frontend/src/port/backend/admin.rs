@@ -1,7 +1,7 @@
 //! The operations on a replica that are off the data path: INFO, CONFIG, SAVE, WAIT, FAILOVER and the like.
 
 use crate::auth::change::UserStore;
-use crate::stats::keyspace::KeyspaceFacts;
+use crate::stats::keyspace::KeyspaceStats;
 use futures::future::BoxFuture;
 use kvorum_cluster::ReplicaId;
 use kvorum_keyspace::Slot;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Inspects and administers the replica behind a port.
 pub(crate) trait ReplicaAdmin: Sync {
     /// The replica's state in Raft.
-    fn standing(&self) -> Standing;
+    fn raft_status(&self) -> RaftStatus;
 
     /// Number of keys of a slot; `None` while the data is not loaded.
     fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize>;
@@ -21,7 +21,7 @@ pub(crate) trait ReplicaAdmin: Sync {
     fn keys_in_slot(&self, db: u16, slot: Slot, limit: usize) -> Option<Vec<Vec<u8>>>;
 
     /// Sizes and counters of the keyspace.
-    fn keyspace(&self) -> KeyspaceFacts;
+    fn keyspace(&self) -> KeyspaceStats;
 
     /// Statistics of the replica's snapshots.
     fn snapshots(&self) -> SnapshotStats;
@@ -62,7 +62,7 @@ pub(crate) type Saver = Box<dyn Fn() -> BoxFuture<'static, Result<u64, String>> 
 
 /// The state of a replica in Raft.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Standing {
+pub(crate) struct RaftStatus {
     /// `leader`, `follower`, `candidate` or `learner`.
     pub(crate) role: &'static str,
     /// The current term.

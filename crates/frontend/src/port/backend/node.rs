@@ -1,12 +1,12 @@
 //! The backend of a port that has one of the node's replicas.
 
-use super::admin::{ReplicaAdmin, Saver, Standing};
+use super::admin::{RaftStatus, ReplicaAdmin, Saver};
 use super::{Backend, Failure, submit};
 use crate::auth::change::UserStore;
 use crate::port::moves::await_owners;
 use crate::port::outcome::BatchOutcome;
 use crate::route;
-use crate::stats::keyspace::KeyspaceFacts;
+use crate::stats::keyspace::KeyspaceStats;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, View};
@@ -163,9 +163,9 @@ impl Backend for NodeBackend {
 }
 
 impl ReplicaAdmin for NodeBackend {
-    fn standing(&self) -> Standing {
+    fn raft_status(&self) -> RaftStatus {
         let status = self.shard.status();
-        Standing {
+        RaftStatus {
             role: match status.role {
                 Role::Leader => "leader",
                 Role::Follower => "follower",
@@ -193,8 +193,8 @@ impl ReplicaAdmin for NodeBackend {
         self.shard.keys_in_slot(db, slot, limit)
     }
 
-    fn keyspace(&self) -> KeyspaceFacts {
-        self.shard.with_keyspace(KeyspaceFacts::of)
+    fn keyspace(&self) -> KeyspaceStats {
+        self.shard.with_keyspace(KeyspaceStats::of)
     }
 
     fn snapshots(&self) -> SnapshotStats {

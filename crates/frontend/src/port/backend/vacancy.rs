@@ -3,13 +3,13 @@
 //! Contract: a vacant port holds no data. It has a replica ID that no topology contains, so routing redirects
 //! every command with keys. CLUSTER SLOTS and pub/sub work; commands on a whole shard get an error.
 
-use super::admin::{ReplicaAdmin, Saver, Standing};
+use super::admin::{RaftStatus, ReplicaAdmin, Saver};
 use super::node::{NodeBackend, next_view};
 use super::{Backend, Failure};
 use crate::auth::change::UserStore;
 use crate::port::outcome::BatchOutcome;
 use crate::port::state::PortState;
-use crate::stats::keyspace::KeyspaceFacts;
+use crate::stats::keyspace::KeyspaceStats;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use kvorum_cluster::{ReplicaId, View};
@@ -166,9 +166,9 @@ impl Backend for PortBackend {
 }
 
 impl ReplicaAdmin for PortBackend {
-    fn standing(&self) -> Standing {
-        let vacant = || Standing { role: "learner", ..Standing::default() };
-        self.replica.as_ref().map_or_else(vacant, ReplicaAdmin::standing)
+    fn raft_status(&self) -> RaftStatus {
+        let vacant = || RaftStatus { role: "learner", ..RaftStatus::default() };
+        self.replica.as_ref().map_or_else(vacant, ReplicaAdmin::raft_status)
     }
 
     fn count_in_slot(&self, db: u16, slot: Slot) -> Option<usize> {
@@ -179,7 +179,7 @@ impl ReplicaAdmin for PortBackend {
         self.replica.as_ref().map_or(Some(Vec::new()), |replica| replica.keys_in_slot(db, slot, limit))
     }
 
-    fn keyspace(&self) -> KeyspaceFacts {
+    fn keyspace(&self) -> KeyspaceStats {
         self.or_default(ReplicaAdmin::keyspace)
     }
 

@@ -97,7 +97,7 @@ impl Plan {
             servers: wishes.servers.unwrap_or(3),
             shards,
             base_port: wishes.base_port.unwrap_or(7100),
-            sentinel_port: Some(wishes.sentinel_port.unwrap_or(SentinelPort::USUAL)),
+            sentinel_port: Some(wishes.sentinel_port.unwrap_or(SentinelPort::DEFAULT)),
             durability: wishes.durability.unwrap_or(Durability::QuorumFsync),
             mode,
             cluster_id: None,

@@ -16,7 +16,7 @@ pub(crate) const UNBLOCKED: &[u8] = b"UNBLOCKED client unblocked via CLIENT UNBL
 pub(crate) type Reply = Box<dyn FnOnce(&mut RespSink) + Send>;
 
 /// A reply that comes later. The connection runs later requests meanwhile; their replies wait for this one.
-pub(crate) struct Later {
+pub(crate) struct DeferredReply {
     pub(super) reply: BoxFuture<'static, Reply>,
     /// The reply after CLIENT UNBLOCK; `None` when that command does not reach this one.
     pub(super) on_unblock: Option<BoxFuture<'static, Reply>>,
@@ -38,9 +38,9 @@ pub(crate) struct Later {
     pub(super) confirms_author: bool,
 }
 
-impl Later {
-    pub(crate) fn new(reply: impl Future<Output = Reply> + Send + 'static) -> Later {
-        Later {
+impl DeferredReply {
+    pub(crate) fn new(reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
+        DeferredReply {
             reply: reply.boxed(),
             on_unblock: None,
             unblock: None,
@@ -58,18 +58,28 @@ impl Later {
     pub(crate) fn of_waiter(
         reply: impl Future<Output = Reply> + Send + 'static,
         unblock: oneshot::Sender<bool>,
-    ) -> Later {
+    ) -> DeferredReply {
         let unblock = Some(unblock);
-        Later { unblock, ends_with_client: true, is_last: true, is_idle: true, ..Later::new(reply) }
+        DeferredReply {
+            unblock,
+            ends_with_client: true,
+            is_last: true,
+            is_idle: true,
+            ..DeferredReply::new(reply)
+        }
     }
 
     /// The reply to a change of the cluster's settings or users. Nothing behind it runs before.
-    pub(crate) fn of_change(reply: impl Future<Output = Reply> + Send + 'static) -> Later {
-        Later { changes_cluster: true, confirms_author: true, ..Later::new(reply).before_next() }
+    pub(crate) fn of_change(reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
+        DeferredReply {
+            changes_cluster: true,
+            confirms_author: true,
+            ..DeferredReply::new(reply).before_next()
+        }
     }
 
     /// Runs the command only if the cluster's current users still allow it.
-    pub(super) fn after_confirming(self, author: Author, node: Node) -> Later {
+    pub(super) fn after_confirming(self, author: Author, node: Node) -> DeferredReply {
         let work = self.reply;
         let confirmed = async move {
             match author.confirm(&node).await {
@@ -77,17 +87,17 @@ impl Later {
                 Err(error) => reply(move |out| kvorum_keyspace::Sink::error(out, error.text())),
             }
         };
-        Later { reply: confirmed.boxed(), ..self }
+        DeferredReply { reply: confirmed.boxed(), ..self }
     }
 
     /// The next request waits for this reply.
-    pub(crate) fn before_next(self) -> Later {
-        Later { is_last: true, ..self }
+    pub(crate) fn before_next(self) -> DeferredReply {
+        DeferredReply { is_last: true, ..self }
     }
 
     /// CLIENT UNBLOCK ends the wait, with this reply unless the client asks for an error.
-    pub(crate) fn unblocked_with(self, reply: impl Future<Output = Reply> + Send + 'static) -> Later {
-        Later { on_unblock: Some(reply.boxed()), ..self }
+    pub(crate) fn unblocked_with(self, reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
+        DeferredReply { on_unblock: Some(reply.boxed()), ..self }
     }
 
     /// Whether CLIENT UNBLOCK can end the wait.
