@@ -96,7 +96,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<()> {
     let backup = Backup::newest(&store)?;
     print(&describe(&backup.location(), &backup.manifest))?;
     let configs = args.configs()?;
-    let servers: Vec<NodeConfig> = configs.iter().map(Config::node).collect();
+    let servers: Vec<NodeConfig> = configs.iter().map(kvorum::node_config).collect();
     check_vacant(&servers)?;
     let report = backup.verify()?;
     print("All files and values are intact.\n")?;
