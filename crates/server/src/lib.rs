@@ -7,9 +7,4 @@ mod serve;
 mod version;
 
 pub use serve::{node_config, serve};
-pub use version::{COMMIT, VERSION};
-
-pub use kvorum_config::*;
-pub use kvorum_frontend::{
-    Activity, Control, LiveSettings, ServeError, Suspect, defer_huge_pages, offer_password_in,
-};
+pub use version::VERSION;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use kvorum::Config;
 use kvorum_cluster::Address;
+use kvorum_config::Config;
 use kvorum_node::{AdminClient, AdminError};
 use kvorum_tls::{Dialer, PeerTls, Stream};
 use tokio::net::TcpStream;

@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use kvorum::{Config, PEER_PORT_OFFSET, Source};
 use kvorum_backup::{Backup, Manifest, Origin, Restoration, Shape, Store, utc};
 use kvorum_cluster::{Address, Durability, IMPORT_MODE, Location, Mode};
+use kvorum_config::{Config, PEER_PORT_OFFSET, Source};
 use kvorum_node::NodeConfig;
 
 use super::access::AdminArgs;

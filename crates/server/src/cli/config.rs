@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use kvorum::{Config, LiveSettings, Source};
+use kvorum_config::{Config, Source};
+use kvorum_frontend::LiveSettings;
 
 /// The subcommands of `kvorum config`.
 #[derive(Debug, clap::Subcommand)]
@@ -36,7 +37,7 @@ impl Sources {
         let mut warnings = Vec::new();
         for (name, value) in std::env::vars_os() {
             let name = name.to_string_lossy();
-            match kvorum::unknown_variable(&name, &value.to_string_lossy()) {
+            match kvorum_config::unknown_variable(&name, &value.to_string_lossy()) {
                 Some(warning) => warnings.push(warning),
                 None if name.starts_with("KVORUM_") && value.to_str().is_none() => {
                     bail!("the value of {name} is not valid UTF-8")

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use kvorum::{Config, Source, TlsMode, reachable};
+use kvorum_config::{Config, Source, TlsMode, reachable};
 use kvorum_node::{AdminClient, Description};
 use kvorum_tls::{Dialer, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use kvorum::{Config, PEER_PORT_OFFSET, Source, TlsMode, reachable};
 use kvorum_cluster::Address;
+use kvorum_config::{Config, PEER_PORT_OFFSET, Source, TlsMode, reachable};
 use kvorum_node::AdminClient;
 
 /// The file of a server that was installed from a package.

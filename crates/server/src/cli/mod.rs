@@ -26,7 +26,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use kvorum::Source;
+use kvorum_config::Source;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -44,7 +44,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             Step::Drop => (Rotation::Drop, "which completes the rotation"),
         };
         let secrets = Secrets::read(file)?.rotated(step)?;
-        kvorum::replace_file(&file.canonicalize()?, secrets.text().as_bytes())
+        kvorum_config::replace_file(&file.canonicalize()?, secrets.text().as_bytes())
             .with_context(|| shown.to_string())?;
         return print(&format!("copy {shown} to all servers, {next}\n"));
     }

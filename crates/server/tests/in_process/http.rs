@@ -1,8 +1,8 @@
 //! The HTTP port of a server, over real sockets.
 
 use crate::support::{Server, connect, create};
-use kvorum::HttpPort;
 use kvorum_cluster::Mode;
+use kvorum_config::HttpPort;
 use kvorum_testkit::client::connection::{Connection, words};
 use kvorum_testkit::client::http::{self, Exposition, Response};
 use kvorum_testkit::os::ports::PortBlock;

@@ -1,11 +1,11 @@
 //! The client ports of a server whose shards have numbers that are no ports.
 
 use crate::support::{Server, connect, create};
-use kvorum::HttpPort;
 use kvorum_cluster::{
     Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, Mode, NewServer, ServerId, ShardId, SlotSet,
     Topology,
 };
+use kvorum_config::HttpPort;
 use kvorum_node::{NewDirectory, Reshard, WalConfig};
 use kvorum_testkit::Connection;
 use kvorum_testkit::client::http;

@@ -1,8 +1,8 @@
 //! Subscribers of the Sentinel port that do not take their events: what the server keeps for them is bounded.
 
 use crate::support::{Server, connect, create};
-use kvorum::{HttpPort, SentinelPort};
 use kvorum_cluster::{Mode, ShardId};
+use kvorum_config::{HttpPort, SentinelPort};
 use kvorum_node::Node;
 use kvorum_testkit::client::connection::{Connection, Value};
 use kvorum_testkit::client::http::{self, Exposition};

@@ -1,7 +1,9 @@
 //! A server in this process.
 
-use kvorum::{Config, Control, HttpPort, LiveSettings, SentinelPort, serve};
+use kvorum::serve;
 use kvorum_cluster::{Durability, Mode, ShardId};
+use kvorum_config::{Config, HttpPort, SentinelPort};
+use kvorum_frontend::{Control, LiveSettings};
 use kvorum_node::{AdminClient, CreateCluster, Node};
 use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::wait::{self, TIMEOUT};

@@ -11,8 +11,8 @@ use serde::Serialize;
 
 use super::super::resp::Reply;
 use crate::cli::output::columns;
-use kvorum::{Activity, Suspect};
 use kvorum_cluster::Address;
+use kvorum_frontend::{Activity, Suspect};
 
 /// A client with more unread bytes than this is said not to read.
 const UNREAD_BYTES: u64 = 1_000_000;

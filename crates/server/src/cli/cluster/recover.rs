@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use kvorum::{Config, Source};
 use kvorum_cluster::{Address, ShardId};
+use kvorum_config::{Config, Source};
 use kvorum_node::{Cut, Interrupted, RecoveredShard, Recovery};
 
 use super::events::utc;

@@ -11,7 +11,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use kvorum::{Config, ServerMemory, Source};
+use kvorum_config::{Config, ServerMemory, Source};
 use kvorum_platform::process::{Signal, send_signal};
 use tokio::process::Command;
 use tokio::sync::mpsc;

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::FutureExt as _;
-use kvorum::{Config, Source};
 use kvorum_cluster::{Durability, Mode, VersionOf};
+use kvorum_config::{Config, Source};
 use kvorum_node::CreateCluster;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -92,9 +92,9 @@ pub(crate) struct Args {
     /// Memory limit per server, as a size such as 512mb or a percentage of system memory [default: an equal
     /// share]
     #[arg(long, value_name = "BYTES|PERCENT")]
-    server_memory: Option<kvorum::ServerMemory>,
+    server_memory: Option<kvorum_config::ServerMemory>,
     #[command(flatten)]
-    cluster: kvorum::ClusterValues,
+    cluster: kvorum_config::ClusterValues,
 }
 
 /// Runs the playground until it is told to stop.

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kvorum_cluster::{Durability, Mode};
 use serde::{Deserialize, Serialize};
 
-use kvorum::{Config, HTTP_PORT_OFFSET, PEER_PORT_OFFSET, SentinelPort, Source};
+use kvorum_config::{Config, HTTP_PORT_OFFSET, PEER_PORT_OFFSET, SentinelPort, Source};
 
 use crate::cli::output::quoted;
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum::PEER_PORT_OFFSET;
+use kvorum_config::PEER_PORT_OFFSET;
 use kvorum_platform::process::{Signal, send_signal};
 use tokio::time::{sleep, timeout};
 

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use kvorum::Config;
 use kvorum_backup::{Backup, Restoration, Shape, Store};
 use kvorum_cluster::{Durability, Mode};
+use kvorum_config::Config;
 use kvorum_node::NodeConfig;
 
 use super::plan::{Plan, RECORD, Wishes};

@@ -94,7 +94,7 @@ pub(crate) fn is_vacant(dir: &Path) -> bool {
 pub(crate) fn take_new(dir: &Path) -> anyhow::Result<DirLock> {
     let lock = DirLock::take(dir, "server")?;
     anyhow::ensure!(is_vacant(dir), "another server has just started in {}", dir.display());
-    anyhow::Context::with_context(kvorum::offer_password_in(dir), || dir.display().to_string())?;
+    anyhow::Context::with_context(kvorum_frontend::offer_password_in(dir), || dir.display().to_string())?;
     Ok(lock)
 }
 

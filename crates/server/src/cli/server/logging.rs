@@ -10,7 +10,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-use kvorum::{Config, LogFormat, LogLevel};
+use kvorum_config::{Config, LogFormat, LogLevel};
 
 /// Changes the level of this process's log.
 pub(crate) struct Log(reload::Handle<EnvFilter, Registry>);

@@ -14,8 +14,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use kvorum::{Config, Control, LiveSettings, ServeError};
 use kvorum_cluster::BASE_LEVEL;
+use kvorum_config::Config;
+use kvorum_frontend::{Control, LiveSettings, ServeError};
 use kvorum_node::{Failure, Node};
 use kvorum_platform::{PORTABLE_VARIABLE, process};
 use tokio::sync::oneshot;
@@ -48,7 +49,7 @@ pub(crate) struct Args {
 
 /// Runs the server until it is told to stop.
 pub(crate) fn run(args: Args) -> Result<()> {
-    kvorum::defer_huge_pages();
+    kvorum_frontend::defer_huge_pages();
     kvorum_platform::memory::limit_system_arenas();
     if let Some(parent) = args.exit_with_parent {
         exit_with_parent(parent)?;

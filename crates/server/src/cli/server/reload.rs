@@ -1,7 +1,8 @@
 //! SIGHUP: reads the configuration again, and logs what has changed.
 
 use anyhow::{Context, Result};
-use kvorum::{LiveSettings, Reloaded};
+use kvorum_config::Reloaded;
+use kvorum_frontend::LiveSettings;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
