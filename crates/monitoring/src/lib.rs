@@ -9,8 +9,12 @@ mod events;
 mod health;
 mod history;
 mod http;
+mod json;
 mod metrics;
 mod samples;
 
 pub use console::Console;
+pub use events::incidents::{Incident, Kind as IncidentKind};
+pub use health::overview::{ClusterRow, Overview, ReplicaRow, ServerRow, ShardRow};
+pub use health::problems::{Level as ProblemLevel, Problem, Remedy};
 pub use http::{HttpServer, serve_http};

@@ -136,7 +136,7 @@ impl Console {
             upgrade: self.node.upgrade_notice(),
             backup_ms: Some(topology.backups.last_ms).filter(|at_ms| *at_ms > 0),
             events: Vec::new(),
-            columns: &samples::COLUMNS,
+            columns: samples::COLUMNS.map(String::from).into(),
             rows: Vec::new(),
         }
     }
@@ -224,7 +224,7 @@ impl Console {
             upgrade: None,
             backup_ms: None,
             events: Vec::new(),
-            columns: &samples::COLUMNS,
+            columns: samples::COLUMNS.map(String::from).into(),
             rows: Vec::new(),
         }
     }

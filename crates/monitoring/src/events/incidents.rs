@@ -5,7 +5,7 @@
 //! incident: the loss of a server explains the new leaders.
 
 use super::journal::{Ending, Fact, Note, Notes, Why};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Facts belong together when they follow each other within this time.
@@ -21,27 +21,29 @@ const TRANSFER_MS: u64 = 200;
 const SNAPSHOTS_MS: u64 = 60_000;
 
 /// An event for people to read.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(crate) struct Incident {
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Incident {
     /// When it began, in milliseconds since the Unix epoch.
-    pub(crate) at_ms: u64,
+    pub at_ms: u64,
     /// When it was over; `None` when it is not.
     pub(crate) until_ms: Option<u64>,
     /// The kind of event.
-    pub(crate) kind: Kind,
+    #[serde(deserialize_with = "crate::json::or_default")]
+    pub kind: Kind,
     /// The event in one sentence, without a full stop.
-    pub(crate) title: String,
+    pub title: String,
     /// Its consequences and causes.
-    pub(crate) details: Vec<String>,
+    pub details: Vec<String>,
     /// Whether its details say only that a server went away.
     #[serde(skip)]
     is_explained: bool,
 }
 
 /// Kinds of events. Of the facts of an incident, the first kind in this order gives the title.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Kind {
+pub enum Kind {
     /// A server was away.
     Server,
     /// A disk was full.
@@ -53,6 +55,7 @@ pub(crate) enum Kind {
     /// A leadership was transferred.
     Transfer,
     /// Servers or replicas came or left.
+    #[default]
     Members,
     /// Snapshots were written or sent.
     Snapshot,

@@ -113,59 +113,74 @@ pub(crate) struct ReplicaReport {
     pub(crate) age_ms: Option<u64>,
 }
 
-/// The answer of `/console/overview`.
-#[derive(Clone, PartialEq, Debug, Serialize)]
-pub(crate) struct Overview {
+/// The response of `/console/overview`. Fields that an older server omits have their default values.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overview {
     /// Wall clock of the server that answers, in milliseconds since the Unix epoch.
-    pub(crate) now_ms: u64,
+    pub now_ms: u64,
     /// Number of the server that answers; 0 when it belongs to no cluster.
-    pub(crate) server: u64,
+    pub server: u64,
     /// The cluster; `null` when the server belongs to none.
-    pub(crate) cluster: Option<ClusterRow>,
+    pub cluster: Option<ClusterRow>,
     /// Since when all has been well; `null` while there is a problem.
-    pub(crate) well_since_ms: Option<u64>,
+    pub well_since_ms: Option<u64>,
     /// Present problems, the worst first.
-    pub(crate) problems: Vec<Problem>,
+    pub problems: Vec<Problem>,
     /// All servers.
-    pub(crate) servers: Vec<ServerRow>,
+    pub servers: Vec<ServerRow>,
     /// All shards.
-    pub(crate) shards: Vec<ShardRow>,
+    pub shards: Vec<ShardRow>,
     /// Replicas and slots that move or have to move, as text.
     pub(crate) moves: Vec<String>,
     /// Says that an upgrade is under way or waits to be finished.
-    pub(crate) upgrade: Option<String>,
+    pub upgrade: Option<String>,
     /// The cut of the last whole backup; `null` when none is recorded.
-    pub(crate) backup_ms: Option<u64>,
+    pub backup_ms: Option<u64>,
     /// Events, the newest first.
-    pub(crate) events: Vec<Incident>,
+    pub events: Vec<Incident>,
     /// Names of the columns of `rows`.
-    pub(crate) columns: &'static [&'static str],
+    pub(crate) columns: Vec<String>,
     /// Figures of the last minutes, the oldest first.
     pub(crate) rows: Vec<Row>,
 }
 
+impl Overview {
+    /// The values of a metric, oldest first. Empty if the server has no column of this name.
+    pub fn series(&self, name: &str) -> Vec<Option<f64>> {
+        let Some(column) = self.columns.iter().position(|column| column == name) else { return Vec::new() };
+        self.rows.iter().map(|row| row.get(column)).collect()
+    }
+}
+
 /// The properties of a cluster.
-#[derive(Clone, PartialEq, Debug, Serialize)]
-pub(crate) struct ClusterRow {
-    pub(crate) id: String,
-    pub(crate) mode: String,
-    pub(crate) durability: String,
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterRow {
+    /// The cluster ID.
+    pub id: String,
+    /// `cluster` or `standalone`.
+    pub mode: String,
+    /// The durability mode.
+    pub durability: String,
     /// The active feature level.
     pub(crate) level: u16,
 }
 
 /// A server.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub(crate) struct ServerRow {
-    pub(crate) id: u64,
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServerRow {
+    /// The server ID.
+    pub id: u64,
     /// Where clients reach it: host and base port.
-    pub(crate) address: String,
+    pub address: String,
     /// `host:port` for `kvorum cluster`.
     pub(crate) peer: String,
     /// Address of its console, if it has one and was heard since this server started.
     pub(crate) console: Option<String>,
     /// Whether it answers, or was heard a moment ago.
-    pub(crate) up: bool,
+    pub up: bool,
     /// Since when no server has heard it, while it is not up.
     pub(crate) silent_since_ms: Option<u64>,
     /// Whether it joins, stays or leaves, as in `kvorum cluster status`.
@@ -177,15 +192,18 @@ pub(crate) struct ServerRow {
     /// Whether it has another topology than the server that answers, under the same version.
     #[serde(skip)]
     pub(crate) has_other_topology: bool,
-    pub(crate) memory_bytes: Option<u64>,
+    /// Resident memory.
+    pub memory_bytes: Option<u64>,
     pub(crate) memory_short: bool,
     pub(crate) memory: Option<MemoryReport>,
     /// See [`Report::rejected_ms`].
     #[serde(skip)]
     pub(crate) rejected_ms: BTreeMap<OomCause, u64>,
     pub(crate) disk_full: bool,
-    pub(crate) cpu_cores: Option<f64>,
-    pub(crate) connections: Option<u64>,
+    /// CPU time per second.
+    pub cpu_cores: Option<f64>,
+    /// Client connections.
+    pub connections: Option<u64>,
     /// The fullest client port: its connections, and how many it accepts.
     #[serde(skip)]
     pub(crate) fullest: (u64, u64),
@@ -238,29 +256,34 @@ pub(crate) struct ServerRow {
 }
 
 /// A shard.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub(crate) struct ShardRow {
-    pub(crate) id: u16,
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ShardRow {
+    /// The shard ID.
+    pub id: u16,
     pub(crate) slots: String,
     /// Number of the server that leads; `null` while there is no leader.
-    pub(crate) leader: Option<u64>,
+    pub leader: Option<u64>,
     /// Since when there has been no leader.
     pub(crate) leaderless_since_ms: Option<u64>,
-    pub(crate) commands_per_second: f64,
+    /// The current throughput.
+    pub commands_per_second: f64,
     /// Its data, as its leader knows them.
     pub(crate) data: Option<Occupancy>,
-    pub(crate) replicas: Vec<ReplicaRow>,
+    /// All replicas, including the leader.
+    pub replicas: Vec<ReplicaRow>,
 }
 
 /// A replica.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub(crate) struct ReplicaRow {
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaRow {
     /// Number of its server.
-    pub(crate) server: u64,
+    pub server: u64,
     /// `leader`, `follower`, `candidate`, `learner`, `no majority`, `distrusted` or `unreachable`.
-    pub(crate) role: String,
+    pub role: String,
     /// Log entries that the leader has applied and this replica has not.
-    pub(crate) lag_entries: Option<u64>,
+    pub lag_entries: Option<u64>,
     /// How old its data can be.
     pub(crate) age_ms: Option<u64>,
     /// Why it stopped, if it did.

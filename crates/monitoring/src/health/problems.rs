@@ -8,44 +8,50 @@ use super::overview::{ServerRow, ShardRow};
 use crate::events::incidents::several;
 use kvorum_cluster::{SETTINGS, ServerId, Topology};
 use kvorum_config::show_cluster_value;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica that lacks more entries than this cannot take over at once. `/readyz` has the same limit.
 const LEVEL_ENTRIES: u64 = 1_024;
 
 /// How much a problem harms.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Level {
+pub enum Level {
     /// Clients are not served.
     Bad,
     /// Clients are served, but the next failure may harm them.
+    #[default]
     Risk,
     /// Servers and shards work, but their set-up or their use should change.
     Advice,
 }
 
 /// Something that is wrong now.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(crate) struct Problem {
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Problem {
     /// How much it harms.
-    pub(crate) level: Level,
+    #[serde(deserialize_with = "crate::json::or_default")]
+    pub level: Level,
     /// A few words.
-    pub(crate) title: String,
+    pub title: String,
     /// Since when, in milliseconds since the Unix epoch.
-    pub(crate) since_ms: u64,
+    pub since_ms: u64,
     /// The consequence for clients.
-    pub(crate) means: String,
+    pub means: String,
     /// Actions that help.
-    pub(crate) remedies: Vec<Remedy>,
+    pub remedies: Vec<Remedy>,
 }
 
 /// Something that helps, and the command that does it, if there is one.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(crate) struct Remedy {
-    pub(crate) text: String,
-    pub(crate) command: Option<String>,
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Remedy {
+    /// What to do.
+    pub text: String,
+    /// The shell command that does it.
+    pub command: Option<String>,
 }
 
 pub(crate) fn remedy(text: impl Into<String>, command: Option<String>) -> Remedy {

@@ -248,8 +248,15 @@ impl Metrics for Disk {
 }
 
 /// The figures of all servers for one step. The names of the columns are in [`COLUMNS`].
-#[derive(Clone, PartialEq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Row(Vec<serde_json::Value>);
+
+impl Row {
+    /// The value in a column, if it was measured.
+    pub(crate) fn get(&self, column: usize) -> Option<f64> {
+        self.0.get(column)?.as_f64()
+    }
+}
 
 /// The columns of a [`Row`].
 pub(crate) const COLUMNS: [&str; 25] = [

@@ -1,7 +1,7 @@
 //! `kvorum top`: the web console's view of a cluster in a terminal, refreshed every second.
 //!
-//! It reads `/console/overview` of one server, which answers for the whole cluster. When the output is no terminal, it prints the view once.
-//! The most important lines come first, and those that do not fit the terminal are left out.
+//! It polls `/console/overview` on one server, which answers for the whole cluster. If the output is not a
+//! terminal, it prints the view once. The most important lines come first; those that do not fit are omitted.
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
@@ -9,27 +9,26 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use serde_json::Value;
+use kvorum_monitoring::{IncidentKind, Overview, Problem, ProblemLevel, ReplicaRow};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::access::{ClientAccess, ClientArgs};
-use super::cluster::events::utc;
 use super::output::columns;
 use super::terminal::{self, COMMAND_INDENT, Keys, wrapped};
 
-/// Most events shown.
+/// The maximum number of events shown.
 const EVENTS: usize = 8;
 
-/// Number of characters of the chart.
+/// The width of the chart, in characters.
 const CHART: usize = 36;
 
 /// Arguments of `kvorum top`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A server of the cluster, by host and HTTP port (its base port + 99)
+    /// HTTP address of any server in the cluster (its base port + 99)
     #[arg(long, value_name = "HOST:HTTPPORT", default_value = "127.0.0.1:7199")]
     server: String,
-    /// Print the view once
+    /// Print the view once and exit
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -46,23 +45,23 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let keys = (is_terminal && !args.once).then(Keys::take);
     loop {
         let (columns, rows) = terminal::size();
-        let asked = runtime.block_on(async {
+        let response = runtime.block_on(async {
             tokio::time::timeout(Duration::from_secs(5), overview(&args.server, &access)).await
         });
-        let asked = asked.context("no answer within 5 s").and_then(|asked| asked);
+        let response = response.context("no response within 5 s").and_then(|response| response);
         let Some(keys) = &keys else {
-            let text =
-                wrapped(&view(&asked.with_context(|| args.server.clone())?, has_colours), columns).join("\n");
+            let text = wrapped(&view(&response.with_context(|| args.server.clone())?, has_colours), columns)
+                .join("\n");
             return writeln!(std::io::stdout(), "{text}").context("writing to standard output");
         };
-        let text = match asked {
+        let text = match response {
             Ok(overview) => view(&overview, has_colours),
             Err(error) => format!(
-                "{} does not answer: {error:#}\n\nThe other servers have the same view: --server\n",
+                "Cannot query {}: {error:#}\n\nUse --server to query another server in the cluster.\n",
                 args.server
             ),
         };
-        // Moves to the corner, and clears the rest of each line and of the screen, which flickers less than clearing all first.
+        // Overwrites the screen from the top, which flickers less than clearing it first.
         let mut lines = wrapped(&text, columns.saturating_sub(1).max(1));
         lines.truncate(rows.saturating_sub(1).max(1));
         let mut out = std::io::stdout();
@@ -74,7 +73,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     }
 }
 
-async fn overview(server: &str, access: &ClientAccess) -> Result<Value> {
+async fn overview(server: &str, access: &ClientAccess) -> Result<Overview> {
     let mut stream = access.connect(server).await?;
     let login = access.password.as_ref().map(|password| {
         let pair = format!("{}:{password}", access.user.as_deref().unwrap_or_default());
@@ -83,193 +82,162 @@ async fn overview(server: &str, access: &ClientAccess) -> Result<Value> {
     let request =
         format!("GET /console/overview HTTP/1.1\r\nHost: localhost\r\n{}\r\n", login.unwrap_or_default());
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await?;
-    let answer = String::from_utf8(answer).context("the answer is no text")?;
-    let Some((head, body)) = answer.split_once("\r\n\r\n") else { bail!("this is no HTTP port") };
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await?;
+    let response = String::from_utf8(response).context("the response is not valid UTF-8")?;
+    let Some((head, body)) = response.split_once("\r\n\r\n") else { bail!("not an HTTP port") };
     ensure!(
         head.starts_with("HTTP/1.1 200"),
         "{}",
-        [head, body].map(|part| text(&part.lines().next().into())).join(": ")
+        [head, body].map(|part| sanitized(part.lines().next().unwrap_or_default())).join(": ")
     );
-    serde_json::from_str(body).context("this is no console of Kvorum")
+    serde_json::from_str(body).context("the response is not a Kvorum cluster overview")
 }
 
-/// A text from the answer, without control characters, which could change the terminal.
-fn text(value: &Value) -> String {
-    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+/// Removes control characters, so that a server's response cannot send escape sequences to the terminal.
+fn sanitized(text: &str) -> String {
     text.chars().filter(|letter| !letter.is_control()).collect()
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
+/// Formats milliseconds since the Unix epoch as `20:19:36`, in UTC.
+fn time_of_day(at_ms: u64) -> String {
+    let seconds = at_ms / 1000;
+    format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
-/// The time of day in UTC.
-fn clock(at_ms: &Value) -> String {
-    at_ms.as_u64().map_or_else(String::new, |at_ms| utc(at_ms)[11..19].to_owned())
-}
-
-fn bytes(value: &Value) -> String {
-    value.as_f64().map_or_else(|| "-".to_owned(), |bytes| format!("{:.0} MB", bytes / 1e6))
+fn or_dash(text: Option<String>) -> String {
+    text.unwrap_or_else(|| "-".to_owned())
 }
 
 fn painted(line: String, colour: u8, has_colours: bool) -> String {
     if has_colours { format!("\x1b[1;{colour}m{line}\x1b[0m") } else { line }
 }
 
-/// The whole view.
-fn view(overview: &Value, has_colours: bool) -> String {
+/// Renders the whole screen.
+fn view(overview: &Overview, has_colours: bool) -> String {
     let mut out = String::new();
-    let cluster = &overview["cluster"];
-    if cluster.is_object() {
+    if let Some(cluster) = &overview.cluster {
         let _ = writeln!(
             out,
-            "Kvorum {} · {} mode · {} · {} UTC · from server {}\n",
-            text(&cluster["id"]).chars().take(8).collect::<String>(),
-            text(&cluster["mode"]),
-            text(&cluster["durability"]),
-            clock(&overview["now_ms"]),
-            overview["server"]
+            "Kvorum {:.8} · {} mode · {} · {} UTC · from server {}\n",
+            sanitized(&cluster.id),
+            sanitized(&cluster.mode),
+            sanitized(&cluster.durability),
+            time_of_day(overview.now_ms),
+            overview.server
         );
     }
-    let now = overview["now_ms"].as_u64().unwrap_or(0);
-    problems(list(&overview["problems"]), now, has_colours, &mut out);
-    if list(&overview["problems"]).next().is_none() {
-        let title = format!("✓ All is well since {}", clock(&overview["well_since_ms"]));
-        let _ = writeln!(out, "{}", painted(title, 32, has_colours));
+    problems(&overview.problems, overview.now_ms, has_colours, &mut out);
+    if overview.problems.is_empty() {
+        let since = time_of_day(overview.well_since_ms.unwrap_or(overview.now_ms));
+        let _ = writeln!(out, "{}", painted(format!("✓ Healthy since {since}"), 32, has_colours));
     }
-    if let Some(at_ms) = overview["backup_ms"].as_u64() {
-        let age_s = overview["now_ms"].as_u64().unwrap_or(0).saturating_sub(at_ms) / 1000;
+    if let Some(at_ms) = overview.backup_ms {
+        let age_s = overview.now_ms.saturating_sub(at_ms) / 1000;
         let _ = writeln!(out, "  The last backup is {} h {} min old.", age_s / 3600, age_s / 60 % 60);
     }
-    if overview["upgrade"].is_string() {
-        let _ = writeln!(out, "  {}", text(&overview["upgrade"]));
+    if let Some(upgrade) = &overview.upgrade {
+        let _ = writeln!(out, "  {}", sanitized(upgrade));
     }
-    if cluster.is_object() {
-        out.push('\n');
-        servers(overview, &mut out);
-        out.push('\n');
-        shards(overview, &mut out);
-        out.push('\n');
-        figures(overview, &mut out);
-        out.push('\n');
-        for event in list(&overview["events"]).filter(|event| event["kind"] != "snapshot").take(EVENTS) {
-            let _ = writeln!(out, "{}  {}", clock(&event["at_ms"]), text(&event["title"]));
-            for detail in list(&event["details"]) {
-                let _ = writeln!(out, "          {}", text(detail));
-            }
+    if overview.cluster.is_some() {
+        for section in [servers, shards, metrics, events] {
+            out.push('\n');
+            section(overview, &mut out);
         }
     }
     out
 }
 
-/// The titles of all problems of a console, and the meaning and remedies of the worst and of advice.
-pub(super) fn problems<'a>(
-    problems: impl Iterator<Item = &'a Value>,
-    now_ms: u64,
-    has_colours: bool,
-    out: &mut String,
-) {
-    for (rank, problem) in problems.enumerate() {
-        let (sign, colour) = match problem["level"].as_str() {
-            Some("bad") => ('✕', 31),
-            Some("advice") => ('●', 34),
-            _ => ('▲', 33),
+/// Renders the title of each problem. The worst problem, and advice, also get their impact and remedies.
+pub(super) fn problems(problems: &[Problem], now_ms: u64, has_colours: bool, out: &mut String) {
+    for (rank, problem) in problems.iter().enumerate() {
+        let (sign, colour) = match problem.level {
+            ProblemLevel::Bad => ('✕', 31),
+            ProblemLevel::Risk => ('▲', 33),
+            ProblemLevel::Advice => ('●', 34),
         };
-        let lasts = now_ms.saturating_sub(problem["since_ms"].as_u64().unwrap_or(now_ms)) / 1000;
-        let title = format!(
-            "{sign} {} (since {}, for {lasts} s)",
-            text(&problem["title"]),
-            clock(&problem["since_ms"])
-        );
+        let since = time_of_day(problem.since_ms);
+        let duration_s = now_ms.saturating_sub(problem.since_ms) / 1000;
+        let title = format!("{sign} {} (since {since}, for {duration_s} s)", sanitized(&problem.title));
         let _ = writeln!(out, "{}", painted(title, colour, has_colours));
-        if rank > 0 && problem["level"] != "advice" {
+        if rank > 0 && problem.level != ProblemLevel::Advice {
             continue;
         }
-        let _ = writeln!(out, "  {}", text(&problem["means"]));
-        for remedy in list(&problem["remedies"]) {
-            let _ = writeln!(out, "  {}", text(&remedy["text"]));
-            if remedy["command"].is_string() {
-                let _ = writeln!(out, "{COMMAND_INDENT}{}", text(&remedy["command"]));
+        let _ = writeln!(out, "  {}", sanitized(&problem.means));
+        for remedy in &problem.remedies {
+            let _ = writeln!(out, "  {}", sanitized(&remedy.text));
+            if let Some(command) = &remedy.command {
+                let _ = writeln!(out, "{COMMAND_INDENT}{}", sanitized(command));
             }
         }
     }
 }
 
-fn servers(overview: &Value, out: &mut String) {
-    let rows = list(&overview["servers"]).map(|server| {
-        let cpu = server["cpu_cores"]
-            .as_f64()
-            .map_or_else(|| "-".to_owned(), |cores| format!("{:.0} %", cores * 100.0));
-        let clients =
-            if server["connections"].is_null() { "-".to_owned() } else { server["connections"].to_string() };
-        let state = if server["up"] == true { "✓ up" } else { "✕ down" };
+fn servers(overview: &Overview, out: &mut String) {
+    let rows = overview.servers.iter().map(|server| {
         vec![
-            server["id"].to_string(),
-            text(&server["address"]),
-            state.to_owned(),
-            bytes(&server["memory_bytes"]),
-            cpu,
-            clients,
+            server.id.to_string(),
+            sanitized(&server.address),
+            if server.up { "✓ up" } else { "✕ down" }.to_owned(),
+            or_dash(server.memory_bytes.map(|bytes| format!("{:.0} MB", bytes as f64 / 1e6))),
+            or_dash(server.cpu_cores.map(|cores| format!("{:.0} %", cores * 100.0))),
+            or_dash(server.connections.map(|count| count.to_string())),
         ]
     });
     columns(out, &["server", "address", "state", "memory", "cpu", "clients"], rows.collect());
 }
 
-fn shards(overview: &Value, out: &mut String) {
-    let rows = list(&overview["shards"]).map(|shard| {
-        let leader = if shard["leader"].is_null() {
-            "✕ none".to_owned()
-        } else {
-            format!("server {}", shard["leader"])
-        };
-        let replicas =
-            list(&shard["replicas"]).filter(|replica| replica["role"] != "leader").map(|replica| {
-                let state = match (text(&replica["role"]).as_str(), replica["lag_entries"].as_u64()) {
-                    ("follower", Some(lag)) if lag > 1024 => format!("{lag} entries behind"),
-                    ("follower", _) => "in sync".to_owned(),
-                    (role, _) => role.to_owned(),
-                };
-                format!("{}: {state}", replica["server"])
-            });
-        let replicas: Vec<String> = replicas.collect();
-        let rate = shard["commands_per_second"].as_f64().unwrap_or(0.0);
-        vec![shard["id"].to_string(), leader, replicas.join(", "), format!("{rate:.0}")]
+fn shards(overview: &Overview, out: &mut String) {
+    let rows = overview.shards.iter().map(|shard| {
+        let leader = shard.leader.map_or_else(|| "✕ none".to_owned(), |server| format!("server {server}"));
+        let others = shard.replicas.iter().filter(|replica| replica.role != "leader");
+        let others: Vec<String> = others.map(replica_state).collect();
+        vec![shard.id.to_string(), leader, others.join(", "), format!("{:.0}", shard.commands_per_second)]
     });
     columns(out, &["shard", "leader", "other replicas, by server", "commands/s"], rows.collect());
 }
 
-fn figures(overview: &Value, out: &mut String) {
-    let rows: Vec<&Value> = list(&overview["rows"]).collect();
-    let column = |name: &str| list(&overview["columns"]).position(|column| column == name);
-    let Some(last) = rows.last() else { return };
-    let figure = |name: &str, digits: usize| {
-        let value = column(name).and_then(|column| last[column].as_f64());
-        value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
+fn replica_state(replica: &ReplicaRow) -> String {
+    let server = replica.server;
+    match (replica.role.as_str(), replica.lag_entries) {
+        ("follower", Some(lag)) if lag > 1024 => format!("{server}: {lag} entries behind"),
+        ("follower", _) => format!("{server}: in sync"),
+        (role, _) => format!("{server}: {}", sanitized(role)),
+    }
+}
+
+fn metrics(overview: &Overview, out: &mut String) {
+    let Some(&Some(first_ms)) = overview.series("at_ms").first() else { return };
+    let latest = |name: &str, digits: usize| {
+        or_dash(overview.series(name).pop().flatten().map(|value| format!("{value:.digits$}")))
     };
     let _ = writeln!(
         out,
-        "commands/s {}   p50 {} ms   p99 {} ms   errors/s {}   sync p99 {} ms",
-        figure("commands_per_second", 0),
-        figure("p50_ms", 2),
-        figure("p99_ms", 2),
-        figure("errors_per_second", 1),
-        figure("sync_p99_ms", 1)
+        "commands/s {}   p50 {} ms   p99 {} ms   errors/s {}   fsync p99 {} ms",
+        latest("commands_per_second", 0),
+        latest("p50_ms", 2),
+        latest("p99_ms", 2),
+        latest("errors_per_second", 1),
+        latest("sync_p99_ms", 1)
     );
-    let Some(commands) = column("commands_per_second") else { return };
-    let rates: Vec<f64> = rows.iter().map(|row| row[commands].as_f64().unwrap_or(0.0)).collect();
-    let step = rates.len().div_ceil(CHART);
-    let means: Vec<f64> =
-        rates.rchunks(step).map(|chunk| chunk.iter().sum::<f64>() / chunk.len() as f64).rev().collect();
-    let highest = means.iter().copied().fold(0.0, f64::max);
-    let bar = |mean: &f64| char::from_u32(0x2581 + (mean / highest.max(1.0) * 7.0) as u32).unwrap_or(' ');
-    let _ = writeln!(
-        out,
-        "{} commands/s since {}, at most {highest:.0}",
-        means.iter().map(bar).collect::<String>(),
-        clock(&rows[0][0])
-    );
+    let rates = overview.series("commands_per_second");
+    let mean = |chunk: &[Option<f64>]| {
+        chunk.iter().map(|rate| rate.unwrap_or(0.0)).sum::<f64>() / chunk.len() as f64
+    };
+    let means: Vec<f64> = rates.rchunks(rates.len().div_ceil(CHART).max(1)).map(mean).rev().collect();
+    let peak = means.iter().copied().fold(0.0, f64::max);
+    let bar = |mean: &f64| char::from_u32(0x2581 + (mean / peak.max(1.0) * 7.0) as u32).unwrap_or(' ');
+    let chart: String = means.iter().map(bar).collect();
+    let _ = writeln!(out, "{chart} commands/s since {}, peak {peak:.0}", time_of_day(first_ms as u64));
+}
+
+fn events(overview: &Overview, out: &mut String) {
+    for event in overview.events.iter().filter(|event| event.kind != IncidentKind::Snapshot).take(EVENTS) {
+        let _ = writeln!(out, "{}  {}", time_of_day(event.at_ms), sanitized(&event.title));
+        for detail in &event.details {
+            let _ = writeln!(out, "          {}", sanitized(detail));
+        }
+    }
 }
 
 #[cfg(test)]
@@ -278,17 +246,28 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn unknown_fields_levels_and_event_kinds_are_tolerated() {
+        let json = json!({
+            "cluster": {"new": 1},
+            "problems": [{"level": "new", "title": "A problem"}],
+            "events": [{"kind": "new", "title": "An event"}],
+        });
+        let shown = view(&serde_json::from_value(json).unwrap(), false);
+        assert!(shown.contains("▲ A problem") && shown.contains("00:00:00  An event"), "{shown}");
+    }
+
+    #[test]
     fn advice_shows_its_remedy_behind_another_problem() {
         let all =
             [json!({"level": "risk"}), json!({"level": "advice", "remedies": [{"text": "Add memory."}]})];
         let mut shown = String::new();
-        problems(all.iter(), 0, false, &mut shown);
+        problems(&all.map(|problem| serde_json::from_value(problem).unwrap()), 0, false, &mut shown);
         assert!(shown.ends_with("  Add memory.\n"), "{shown}");
     }
 
     #[test]
     fn the_view_shows_problems_first_and_cannot_change_the_terminal() {
-        let mut overview = json!({
+        let json = json!({
             "now_ms": 60_000, "server": 1, "cluster": {"id": "c", "mode": "cluster", "durability": "none"},
             "problems": [{"level": "bad", "title": "Shard 0 has no leader\u{1b}[2J", "since_ms": 50_000, "means": "Wait.",
                           "remedies": [{"text": "Start it:", "command": "kvorum server"}]}],
@@ -297,14 +276,15 @@ mod tests {
             "events": [{"at_ms": 50_000, "kind": "server", "title": "Server 1 was stopped", "details": ["Why"]}],
             "columns": ["at_ms", "commands_per_second"], "rows": [[2000, 5.0], [4000, 10.0]],
         });
+        let mut overview: Overview = serde_json::from_value(json).unwrap();
         let shown = view(&overview, false);
         assert!(shown.contains("\n✕ Shard 0 has no leader[2J (since 00:00:50, for 10 s)\n  Wait.\n  Start it:\n      kvorum server\n"), "{shown}");
         assert!(shown.contains("1       h:7100   ✕ down  -"), "{shown}");
         assert!(shown.contains("0      ✕ none  1: 2000 entries behind"), "{shown}");
-        assert!(shown.contains("▄█ commands/s since 00:00:02, at most 10"), "{shown}");
+        assert!(shown.contains("▄█ commands/s since 00:00:02, peak 10"), "{shown}");
         assert!(!shown.contains('\x1b') && view(&overview, true).contains("\x1b[1;31m✕"));
-        overview["problems"] = json!([]);
-        overview["well_since_ms"] = json!(1_000);
-        assert!(view(&overview, false).contains("✓ All is well since 00:00:01"));
+        overview.problems.clear();
+        overview.well_since_ms = Some(1_000);
+        assert!(view(&overview, false).contains("✓ Healthy since 00:00:01"));
     }
 }

@@ -1,7 +1,8 @@
 //! The health of a cluster, which determines the exit code of `kvorum cluster status`.
 
 use crate::cli::{terminal, top};
-use serde::Serialize;
+use kvorum_monitoring::{Problem, ProblemLevel};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::process::ExitCode;
 use std::time::SystemTime;
@@ -31,10 +32,10 @@ pub(crate) enum Health {
 
 impl Health {
     pub(super) fn of_problems(problems: &[Value]) -> Health {
-        let levels = problems.iter().map(|problem| match problem["level"].as_str() {
-            Some("bad") => Health::Bad,
-            Some("advice") => Health::Well,
-            _ => Health::Risk,
+        let levels = parsed(problems).into_iter().map(|problem| match problem.level {
+            ProblemLevel::Bad => Health::Bad,
+            ProblemLevel::Risk => Health::Risk,
+            ProblemLevel::Advice => Health::Well,
         });
         levels.max().unwrap_or(Health::Well)
     }
@@ -53,10 +54,15 @@ impl Health {
 pub(super) fn report(problems: &[Value]) -> String {
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64);
     let mut text = String::new();
-    top::problems(problems.iter(), now_ms, false, &mut text);
+    top::problems(&parsed(problems), now_ms, false, &mut text);
     if text.is_empty() {
         text
     } else {
         format!("\n{}\n", terminal::wrapped(&text, terminal::size().0).join("\n"))
     }
+}
+
+/// A problem that this version cannot read counts as a risk.
+fn parsed(problems: &[Value]) -> Vec<Problem> {
+    problems.iter().map(|problem| Problem::deserialize(problem).unwrap_or_default()).collect()
 }
