@@ -65,7 +65,7 @@ fn main() {
     let sha = [("set", SET), ("incr", INCR), ("nothing", NOTHING)].map(|(name, source)| {
         run(&mut keyspace, &[b"script", b"load", source.as_bytes()]);
         let sha = sha1::Digest::finalize(<sha1::Sha1 as sha1::Digest>::new_with_prefix(source));
-        (name, sha.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        (name, hex::encode(sha))
     });
     let mut options = std::env::args().skip(1);
     let only = options.next().unwrap_or_default();

@@ -130,7 +130,7 @@ impl<'a> ShardSurvey<'a> {
             Some((_, copy)) => copy.replay::<old::Shard>()?,
             None => Default::default(),
         };
-        let hash_seed: String = topology.hash_seed.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash_seed = hex::encode(topology.hash_seed);
         if let Some((dir, _)) =
             best.as_ref().filter(|_| state.hash_seed.is_some_and(|seed| seed != hash_seed))
         {

@@ -1,5 +1,7 @@
 //! Inline commands: words on a line, with Redis's rules for quotes, for people who use telnet.
 
+use hex::FromHex;
+
 /// A quote that is not closed, or that has text right behind it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unbalanced;
@@ -38,8 +40,8 @@ fn take_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Unb
 fn take_double_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
     loop {
         let (byte, after) = match rest {
-            [b'\\', b'x', high, low, after @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
-                (hex(*high) << 4 | hex(*low), after)
+            [b'\\', b'x', high, low, after @ ..] if let Ok([byte]) = <[u8; 1]>::from_hex([*high, *low]) => {
+                (byte, after)
             }
             [b'\\', escaped, after @ ..] => (unescaped(*escaped), after),
             [b'"', after @ ..] => return closed(after),
@@ -80,13 +82,6 @@ fn unescaped(byte: u8) -> u8 {
         b'b' => 8,
         b'a' => 7,
         other => other,
-    }
-}
-
-fn hex(digit: u8) -> u8 {
-    match digit {
-        b'0'..=b'9' => digit - b'0',
-        other => (other | 0x20) - b'a' + 10,
     }
 }
 

@@ -67,7 +67,7 @@ impl Secrets {
 
     /// The text of the file.
     pub fn text(&self) -> String {
-        self.all().map(|secret| hex(secret) + "\n").collect()
+        self.all().map(|secret| hex::encode(secret) + "\n").collect()
     }
 
     /// The secrets after a step of a rotation.
@@ -113,17 +113,14 @@ fn authority(secret: &Secret) -> Result<CertifiedIssuer<'static, KeyPair>, TlsEr
     let key = KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519).map_err(TlsError::of)?;
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.distinguished_name.push(DnType::CommonName, format!("Kvorum {}", hex(&key.public_key_raw()[..8])));
+    params
+        .distinguished_name
+        .push(DnType::CommonName, format!("Kvorum {}", hex::encode(&key.public_key_raw()[..8])));
     CertifiedIssuer::self_signed(params, key).map_err(TlsError::of)
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn from_hex(text: &str) -> Option<Secret> {
-    let digits: Vec<u32> = text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
-    (digits.len() == 64).then(|| std::array::from_fn(|n| (16 * digits[2 * n] + digits[2 * n + 1]) as u8))
+    hex::FromHex::from_hex(text).ok()
 }
 
 #[cfg(test)]
@@ -134,7 +131,7 @@ mod tests {
     #[test]
     fn the_authority_of_a_secret_is_frozen() {
         assert_eq!(
-            hex(authority(&[7; 32]).unwrap().key().public_key_raw()),
+            hex::encode(authority(&[7; 32]).unwrap().key().public_key_raw()),
             "65cafc7f19ee63f3d3593a55375b2a7b8dcb907d76f508c2afa51e18dd2d0c95"
         );
     }

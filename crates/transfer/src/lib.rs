@@ -1,6 +1,6 @@
 //! `kvorum import` and `kvorum export`: data migration between Redis and Kvorum.
 //!
-//! Both commands are ordinary clients, so this crate knows nothing of the server's insides.
+//! Both commands are ordinary clients. They share only the RDB primitives with the server.
 //!
 //! | part | job |
 //! |---|---|

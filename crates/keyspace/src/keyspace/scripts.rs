@@ -95,14 +95,7 @@ pub(crate) fn sha_of(source: &[u8]) -> Sha {
 
 /// The name that a client wrote, in 40 hexadecimal digits.
 pub(crate) fn parse_sha(text: &[u8]) -> Option<Sha> {
-    let digits: &[u8; 40] = text.try_into().ok()?;
-    let mut sha = [0; 20];
-    for (byte, pair) in sha.iter_mut().zip(digits.chunks_exact(2)) {
-        // The lower half of a digit is its value, and that of a letter is nine less.
-        let digit = |digit: u8| digit.is_ascii_hexdigit().then_some((digit & 15) + 9 * (digit >> 6));
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
-    Some(sha)
+    hex::FromHex::from_hex(text).ok()
 }
 
 fn compile(version: RedisVersion, source: &[u8]) -> Result<Script, Error> {

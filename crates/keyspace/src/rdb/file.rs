@@ -4,7 +4,9 @@
 //! at a time. Left out: keys that have expired, scripts of EVAL, and the times and counters of uses. Redis cannot load a time series, so a
 //! property, which Redis skips, names its key.
 
-use super::{HASH_DEADLINES_REDIS, LIBRARY, VERSION, crc64, encode_into, kind_of, write, write_len};
+use super::{
+    FUNCTION2, HASH_DEADLINES_REDIS, RDB_CRC, RdbChecksum, VERSION, encode_into, kind_of, write, write_len,
+};
 use crate::copies::KeySource;
 use crate::value::{EncodingLimits, Moment, ValueRef};
 use crate::{CopyHost, Keyspace, Record};
@@ -14,11 +16,11 @@ use std::sync::Arc;
 /// The RDB version of Redis 7.4, the first one with deadlines of fields.
 const VERSION_FIELD_DEADLINES: u16 = 12;
 
-const PROPERTY: u8 = 250;
-const SIZES: u8 = 251;
-const DEADLINE_MS: u8 = 252;
-const DATABASE: u8 = 254;
-const END: u8 = 255;
+const AUX: u8 = 250;
+const RESIZEDB: u8 = 251;
+const EXPIRETIME_MS: u8 = 252;
+const SELECTDB: u8 = 254;
+const EOF: u8 = 255;
 
 /// Bytes that are collected before they are written.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -46,7 +48,7 @@ impl Keyspace {
         let version = if has_field_deadlines { VERSION_FIELD_DEADLINES } else { VERSION };
         let mut head = format!("REDIS{version:04}").into_bytes();
         for library in self.scripts.libraries().values() {
-            head.push(LIBRARY);
+            head.push(FUNCTION2);
             write(&library.source, &mut head);
         }
         RdbFile {
@@ -66,12 +68,12 @@ impl RdbFile {
     /// Those of `out`, or the keyspace was dropped.
     pub fn write(self, out: &mut dyn Write) -> io::Result<()> {
         let mut bytes = self.head;
-        let mut file = File { crc: 0, out, outcome: Ok(()) };
+        let mut file = File { crc: RDB_CRC.digest(), out, outcome: Ok(()) };
         let mut walk = self.keys.walk();
         for (db, keys, expiring) in self.databases {
-            bytes.push(DATABASE);
+            bytes.push(SELECTDB);
             write_len(db.into(), &mut bytes);
-            bytes.push(SIZES);
+            bytes.push(RESIZEDB);
             write_len(keys, &mut bytes);
             write_len(expiring, &mut bytes);
             for slot in self.keys.slots(db) {
@@ -87,16 +89,16 @@ impl RdbFile {
                 })?;
             }
         }
-        bytes.push(END);
+        bytes.push(EOF);
         file.append(&bytes);
         file.outcome?;
-        file.out.write_all(&file.crc.to_le_bytes())
+        file.out.write_all(&file.crc.finalize().to_le_bytes())
     }
 }
 
 /// The output with its checksum. After an error it writes nothing more.
 struct File<'a> {
-    crc: u64,
+    crc: RdbChecksum,
     out: &'a mut dyn Write,
     outcome: io::Result<()>,
 }
@@ -104,7 +106,7 @@ struct File<'a> {
 impl File<'_> {
     fn append(&mut self, bytes: &[u8]) {
         if self.outcome.is_ok() {
-            self.crc = crc64(self.crc, bytes);
+            self.crc.update(bytes);
             self.outcome = self.out.write_all(bytes);
         }
     }
@@ -126,12 +128,12 @@ fn write_key(
     file: &mut File<'_>,
 ) {
     if let ValueRef::Series(_) = record.value {
-        out.push(PROPERTY);
+        out.push(AUX);
         write(b"kvorum-series", out);
         return write(key, out);
     }
     if let Some(deadline_ms) = record.deadline_ms {
-        out.push(DEADLINE_MS);
+        out.push(EXPIRETIME_MS);
         out.extend_from_slice(&deadline_ms.to_le_bytes());
     }
     if write_with_field_deadlines(key, record.value, out, file).is_some() {

@@ -140,9 +140,9 @@ impl Runs {
     }
 }
 
-/// Decompresses input that gives exactly `len` bytes; `None` for any other input. Takes no more memory than `input`
+/// Decompresses LZF input that gives exactly `len` bytes; `None` for any other input. Takes no more memory than `input`
 /// can give.
-pub(crate) fn decompress(input: &[u8], len: u64) -> Option<Vec<u8>> {
+pub fn decompress(input: &[u8], len: u64) -> Option<Vec<u8>> {
     let len = usize::try_from(len).ok()?;
     // Three input bytes give at most MAX_LENGTH bytes.
     if len > input.len().checked_mul(MAX_LENGTH)? {
@@ -209,6 +209,7 @@ mod tests {
 
     #[test]
     fn known_streams() {
+        assert_eq!(decompress(b"\x01ab\x40\x01", 6).unwrap(), b"ababab");
         assert_eq!(compress(&[b'a'; 30], 26).unwrap(), [1, b'a', b'a', 0xe0, 17, 0, 1, b'a', b'a']);
         assert_eq!(compress(b"no two parts of it are alike", 24), None);
         assert_eq!(decompress(&[0, b'a', 0xe0, 0xff, 0], 265).unwrap(), [b'a'; 265]);

@@ -7,8 +7,9 @@
 pub(crate) mod decoded;
 pub(crate) mod file;
 mod input;
+pub(crate) mod length;
 pub(crate) mod listpack;
-mod lzf;
+pub(crate) mod lzf;
 mod series;
 mod stream;
 mod ziplist;
@@ -19,7 +20,9 @@ use crate::value::{
     double, hash, integer, list, set, sorted_set,
 };
 use crate::{Feature, FeatureLevel};
+use crc::{CRC_64_REDIS, Crc, Table};
 use input::Input;
+use length::{ENCODED, RdbLength};
 use std::borrow::Cow;
 
 /// The RDB version of Redis 7.0.
@@ -69,12 +72,15 @@ const ELEMENT_BYTES: usize = 8;
 const MOST: usize = MAX_STRING_BYTES;
 
 /// A library of functions.
-const LIBRARY: u8 = 245;
+const FUNCTION2: u8 = 245;
 
-const LEN_14: u8 = 0x40;
-const LEN_32: u8 = 0x80;
-const LEN_64: u8 = 0x81;
-const ENCODED: u8 = 0xc0;
+/// The checksum algorithm of RDB files and DUMP payloads.
+pub static RDB_CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+
+/// An incremental computation of [`RDB_CRC`].
+pub type RdbChecksum = crc::Digest<'static, u64, Table<16>>;
+
+// String encodings.
 const INT_8: u64 = 0;
 const INT_16: u64 = 1;
 const INT_32: u64 = 2;
@@ -110,7 +116,7 @@ pub(crate) fn dump(
 /// Adds the footer of a dump.
 fn signed(mut body: Vec<u8>, version: u16) -> Vec<u8> {
     body.extend_from_slice(&version.to_le_bytes());
-    let crc = crc64(0, &body);
+    let crc = RDB_CRC.checksum(&body);
     body.extend_from_slice(&crc.to_le_bytes());
     body
 }
@@ -119,7 +125,7 @@ fn signed(mut body: Vec<u8>, version: u16) -> Vec<u8> {
 pub(crate) fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut body = Vec::new();
     for source in sources {
-        body.push(LIBRARY);
+        body.push(FUNCTION2);
         write(source, &mut body);
     }
     signed(body, VERSION)
@@ -130,7 +136,7 @@ pub(crate) fn restore_libraries(dump: &[u8], most_bytes: u64) -> Result<Vec<Vec<
     let mut rest = Input::new(body(dump)?, most_bytes);
     let mut sources = Vec::new();
     while let Some([kind]) = array(&mut rest) {
-        let source = (kind == LIBRARY).then(|| read(&mut rest)).flatten();
+        let source = (kind == FUNCTION2).then(|| read(&mut rest)).flatten();
         sources.push(source.ok_or_else(|| rest.error())?.into_owned());
     }
     Ok(sources)
@@ -287,20 +293,7 @@ fn write(text: &[u8], out: &mut Vec<u8>) {
 }
 
 fn write_len(len: usize, out: &mut Vec<u8>) {
-    match len {
-        0..=0x3f => out.push(len as u8),
-        0x40..=0x3fff => out.extend([LEN_14 | (len >> 8) as u8, len as u8]),
-        _ => match u32::try_from(len) {
-            Ok(len) => {
-                out.push(LEN_32);
-                out.extend_from_slice(&len.to_be_bytes());
-            }
-            Err(_) => {
-                out.push(LEN_64);
-                out.extend_from_slice(&(len as u64).to_be_bytes());
-            }
-        },
-    }
+    RdbLength::write(len as u64, out);
 }
 
 /// The bytes of a dump before its footer, which must be right.
@@ -309,7 +302,9 @@ fn body(dump: &[u8]) -> Result<&[u8], DumpError> {
     let (version, crc) = footer.split_first_chunk::<2>().ok_or(DumpError::Footer)?;
     let crc = u64::from_le_bytes(crc.try_into().map_err(|_| DumpError::Footer)?);
     let version = u16::from_le_bytes(*version);
-    if version > VERSION_READ && version != VERSION_DEADLINES || crc64(0, &dump[..body.len() + 2]) != crc {
+    if version > VERSION_READ && version != VERSION_DEADLINES
+        || RDB_CRC.checksum(&dump[..body.len() + 2]) != crc
+    {
         return Err(DumpError::Footer);
     }
     Ok(body)
@@ -520,14 +515,14 @@ fn read<'a>(rest: &mut Input<'a>) -> Option<Cow<'a, [u8]>> {
     let decimal = |number: i64| Some(Member::of(number).to_vec().into());
     rest.spend(input::TEXT_BYTES)?;
     match read_len(rest)? {
-        Len::Plain(len) => {
+        RdbLength::Plain(len) => {
             let text = take_bytes(rest, len)?;
             rest.spend(len).map(|()| Cow::Borrowed(text))
         }
-        Len::Encoded(INT_8) => decimal(i8::from_le_bytes(array(rest)?).into()),
-        Len::Encoded(INT_16) => decimal(i16::from_le_bytes(array(rest)?).into()),
-        Len::Encoded(INT_32) => decimal(i32::from_le_bytes(array(rest)?).into()),
-        Len::Encoded(LZF) => {
+        RdbLength::Encoded(INT_8) => decimal(i8::from_le_bytes(array(rest)?).into()),
+        RdbLength::Encoded(INT_16) => decimal(i16::from_le_bytes(array(rest)?).into()),
+        RdbLength::Encoded(INT_32) => decimal(i32::from_le_bytes(array(rest)?).into()),
+        RdbLength::Encoded(LZF) => {
             // Redis does not check whether these two are plain lengths.
             let compressed = read_len(rest)?.number();
             let len = read_len(rest)?.number();
@@ -540,78 +535,13 @@ fn read<'a>(rest: &mut Input<'a>) -> Option<Cow<'a, [u8]>> {
                 _ => rest.spend(len).and_then(|()| lzf::decompress(compressed, len)).map(Cow::Owned),
             }
         }
-        Len::Encoded(_) => None,
+        RdbLength::Encoded(_) => None,
     }
 }
 
-/// A length, or the encoding of the value in its place.
-enum Len {
-    Plain(u64),
-    Encoded(u64),
+fn read_len(rest: &mut &[u8]) -> Option<RdbLength> {
+    RdbLength::read(|| rest.split_off_first().copied().ok_or(())).ok()?
 }
-
-impl Len {
-    fn number(self) -> u64 {
-        let (Len::Plain(number) | Len::Encoded(number)) = self;
-        number
-    }
-}
-
-fn read_len(rest: &mut &[u8]) -> Option<Len> {
-    let [first] = array(rest)?;
-    let low = u64::from(first & 0x3f);
-    Some(match first & 0xc0 {
-        0 => Len::Plain(low),
-        LEN_14 => {
-            let [second] = array(rest)?;
-            Len::Plain(low << 8 | u64::from(second))
-        }
-        ENCODED => Len::Encoded(low),
-        _ => match first {
-            LEN_32 => Len::Plain(u32::from_be_bytes(array(rest)?).into()),
-            LEN_64 => Len::Plain(u64::from_be_bytes(array(rest)?)),
-            _ => return None,
-        },
-    })
-}
-
-/// CRC-64 with the polynomial of Jones, reflected, as in RDB files.
-fn crc64(mut crc: u64, bytes: &[u8]) -> u64 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    for word in words {
-        let word = crc ^ u64::from_le_bytes(*word);
-        crc = (0..8).fold(0, |crc, n| crc ^ CRC_TABLES[7 - n][(word >> (8 * n)) as usize & 0xff]);
-    }
-    rest.iter().fold(crc, |crc, byte| CRC_TABLES[0][(crc as u8 ^ byte) as usize] ^ crc >> 8)
-}
-
-/// `CRC_TABLES[n][byte]` is the CRC of a byte that is followed by `n` zero bytes.
-static CRC_TABLES: [[u64; 256]; 8] = {
-    const POLYNOMIAL: u64 = 0xad93_d235_94c9_35a9_u64.reverse_bits();
-    let mut tables = [[0; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = byte as u64;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 1 == 1 { crc >> 1 ^ POLYNOMIAL } else { crc >> 1 };
-            bit += 1;
-        }
-        tables[0][byte] = crc;
-        byte += 1;
-    }
-    let mut n = 1;
-    while n < 8 {
-        let mut byte = 0;
-        while byte < 256 {
-            let before = tables[n - 1][byte];
-            tables[n][byte] = before >> 8 ^ tables[0][(before & 0xff) as usize];
-            byte += 1;
-        }
-        n += 1;
-    }
-    tables
-};
 
 #[cfg(test)]
 mod tests {
@@ -620,10 +550,13 @@ mod tests {
 
     #[test]
     fn the_crc_is_that_of_redis() {
-        assert_eq!(crc64(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
+        assert_eq!(RDB_CRC.checksum(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         let long: Vec<u8> = (0..=255).collect();
         for cut in 0..long.len() {
-            assert_eq!(crc64(crc64(0, &long[..cut]), &long[cut..]), crc64(0, &long));
+            let mut checksum = RDB_CRC.digest();
+            checksum.update(&long[..cut]);
+            checksum.update(&long[cut..]);
+            assert_eq!(checksum.finalize(), RDB_CRC.checksum(&long));
         }
     }
 
@@ -642,7 +575,7 @@ mod tests {
     fn signed(body: &[u8]) -> Vec<u8> {
         let mut dump = body.to_vec();
         dump.extend_from_slice(&VERSION.to_le_bytes());
-        let crc = crc64(0, &dump);
+        let crc = RDB_CRC.checksum(&dump);
         dump.extend_from_slice(&crc.to_le_bytes());
         dump
     }
@@ -872,7 +805,7 @@ mod tests {
                 let at = draw(dump.len() - 2);
                 dump[at] = if draw(2) == 0 { draw(256) as u8 } else { dump[at] ^ 1 << draw(8) };
             }
-            let crc = crc64(0, &dump);
+            let crc = RDB_CRC.checksum(&dump);
             dump.extend_from_slice(&crc.to_le_bytes());
             if let Ok((form, data)) = restore(&dump, &rules, u64::MAX) {
                 let (value, mut texts) = (ValueRef::of(form, data.content()), 0);

@@ -251,7 +251,7 @@ impl Identity {
 /// A random id of `BYTES` bytes, in hex.
 pub(crate) fn random_hex<const BYTES: usize>(environment: &Environment) -> String {
     let bytes: [u8; BYTES] = std::array::from_fn(|_| environment.draw() as u8);
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 #[cfg(test)]

@@ -370,7 +370,7 @@ fn sha1hex(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
 
 /// The SHA-1 of some bytes as 40 digits: the name of a script.
 pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
-    Sha1::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha1::digest(bytes))
 }
 
 fn setresp(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {

@@ -4,7 +4,6 @@
 //! A script changes it together with the data. So a batch that is sent twice runs once, and a late batch of a killed importer does not run.
 //! The script uses keys of any slot of the shard, which a transaction cannot.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -32,7 +31,7 @@ pub(crate) fn is_marker(key: &[u8]) -> bool {
 
 /// A text that no other importer has.
 pub(crate) fn unique_id() -> String {
-    format!("{:016x}{:016x}", RandomState::new().hash_one(0), RandomState::new().hash_one(1))
+    format!("{:032x}", rand::random::<u128>())
 }
 
 /// The treatment of keys that the target has already.

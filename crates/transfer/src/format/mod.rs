@@ -6,21 +6,14 @@
 pub(crate) mod aof;
 mod error;
 pub(crate) mod input;
-mod lzf;
 pub(crate) mod manifest;
 pub(crate) mod payload;
 pub(crate) mod rdb;
 pub(crate) mod value;
 
-use crc::{CRC_64_REDIS, Crc, Table};
 pub use error::{FormatError, ReadError};
 use input::Input;
-
-/// The checksum of RDB files and dumps.
-pub(crate) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
-
-/// A checksum that is being computed.
-pub(crate) type Checksum = crc::Digest<'static, u64, Table<16>>;
+pub(crate) use kvorum_keyspace::{RDB_CRC as CRC, RdbChecksum as Checksum};
 
 /// Reads an RDB file as an import does, and returns the number of its keys and libraries.
 ///

@@ -2,6 +2,8 @@
 
 use std::io::{self, Read, Write};
 
+use kvorum_keyspace::RdbLength;
+
 use super::input::Input;
 use super::value::{self, Dump, HASH_OF_VALKEY, KEY_META, Value, Values, Walker};
 use super::{CRC, Checksum, FormatError, ReadError, number};
@@ -187,7 +189,7 @@ impl<W: Write> Writer<W> {
         let mut head = Vec::new();
         if self.db.replace(entry.db) != Some(entry.db) {
             head.push(SELECTDB);
-            value::write_len(entry.db.into(), &mut head);
+            RdbLength::write(entry.db.into(), &mut head);
         }
         if let Some(deadline_ms) = entry.deadline_ms {
             head.push(EXPIRETIME_MS);
@@ -196,7 +198,7 @@ impl<W: Write> Writer<W> {
         match entry.usage {
             Some(Usage::IdleSeconds(seconds)) => {
                 head.push(IDLE);
-                value::write_len(seconds, &mut head);
+                RdbLength::write(seconds, &mut head);
             }
             Some(Usage::Frequency(frequency)) => head.extend([FREQ, frequency]),
             None => {}

@@ -5,8 +5,9 @@
 
 use std::io::Read;
 
+use kvorum_keyspace::{RdbLength, lzf_decompress};
+
 use super::input::Input;
-use super::lzf;
 use super::payload::Payload;
 use super::{FormatError, ReadError};
 
@@ -68,17 +69,8 @@ impl Dump {
     }
 }
 
-pub(crate) fn write_len(len: u64, out: &mut Vec<u8>) {
-    match len {
-        0..0x40 => out.push(len as u8),
-        0x40..0x4000 => out.extend((0x4000 | len as u16).to_be_bytes()),
-        0x4000..=0xffff_ffff => out.extend([0x80].into_iter().chain((len as u32).to_be_bytes())),
-        _ => out.extend([0x81].into_iter().chain(len.to_be_bytes())),
-    }
-}
-
 pub(crate) fn write_string(text: &[u8], out: &mut Vec<u8>) {
-    write_len(text.len() as u64, out);
+    RdbLength::write(text.len() as u64, out);
     out.extend_from_slice(text);
 }
 
@@ -226,11 +218,8 @@ impl<'a, R: Read> Walker<'a, R> {
             Head::Plain(_) | Head::Compressed => {
                 let mut bytes = Vec::new();
                 self.input.append(stored, &mut bytes)?;
-                let text = if let Head::Compressed = head {
-                    lzf::decompress(&bytes, len as usize)
-                } else {
-                    Some(bytes)
-                };
+                let text =
+                    if let Head::Compressed = head { lzf_decompress(&bytes, len) } else { Some(bytes) };
                 return text.ok_or_else(|| self.input.malformed(FormatError::InvalidLzf));
             }
         };
@@ -351,13 +340,10 @@ impl<'a, R: Read> Walker<'a, R> {
     }
 
     fn head(&mut self) -> Result<Head, ReadError> {
-        Ok(match self.input.byte()? {
-            first @ 0..0x40 => Head::Plain(first.into()),
-            first @ 0x40..0x80 => Head::Plain(u16::from_be_bytes([first & 0x3f, self.input.byte()?]).into()),
-            0x80 => Head::Plain(u32::from_be_bytes(self.input.array()?).into()),
-            0x81 => Head::Plain(u64::from_be_bytes(self.input.array()?)),
-            first @ 0xc0..=0xc2 => Head::Integer(1 << (first & 3)),
-            0xc3 => Head::Compressed,
+        Ok(match RdbLength::read(|| self.input.byte())? {
+            Some(RdbLength::Plain(len)) => Head::Plain(len),
+            Some(RdbLength::Encoded(width @ 0..=2)) => Head::Integer(1 << width),
+            Some(RdbLength::Encoded(3)) => Head::Compressed,
             _ => return Err(self.input.malformed(FormatError::InvalidLength)),
         })
     }
@@ -368,7 +354,7 @@ impl<'a, R: Read> Walker<'a, R> {
             Head::Plain(len @ 0..0x40) => self.keep(&[len as u8]),
             Head::Plain(len) => {
                 let mut bytes = Vec::new();
-                write_len(len, &mut bytes);
+                RdbLength::write(len, &mut bytes);
                 self.keep(&bytes)
             }
             Head::Integer(bytes) => self.keep(&[0xc0 | bytes >> 1]),
@@ -414,7 +400,7 @@ mod tests {
     fn lengths_of_all_sizes_come_back() {
         for len in [0, 63, 64, 16_383, 16_384, u32::MAX.into(), 1 << 32, u64::MAX] {
             let mut bytes = Vec::new();
-            write_len(len, &mut bytes);
+            RdbLength::write(len, &mut bytes);
             assert_eq!(Walker::skipping(&mut Input::new(&bytes[..])).len().unwrap(), len);
         }
     }
