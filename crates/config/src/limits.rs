@@ -1,6 +1,7 @@
 //! The values of the settings that limit clients, and their forms as text.
 
 use crate::units::{debug_as_display, parse_bytes};
+use ipnet::IpNet;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
@@ -58,40 +59,30 @@ impl FromStr for Quota {
 
 /// A list of addresses and networks.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Networks(Vec<(IpAddr, u8)>);
+pub struct Networks(Vec<IpNet>);
 
 impl Networks {
     /// The loopback addresses of this machine.
     /// The loopback addresses of IPv4 and IPv6.
     pub fn loopback() -> Networks {
-        Networks(vec![(IpAddr::from([127, 0, 0, 1]), 32), (IpAddr::V6(Ipv6Addr::LOCALHOST), 128)])
+        Networks(vec![IpAddr::from([127, 0, 0, 1]).into(), IpAddr::V6(Ipv6Addr::LOCALHOST).into()])
     }
 
     /// Whether one of the networks contains this address.
     pub fn contain(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        self.0.iter().any(|&(network, bits)| match (network, address) {
-            (IpAddr::V4(network), IpAddr::V4(address)) => {
-                let shift = 32 - u32::from(bits);
-                u32::from(network).checked_shr(shift) == u32::from(address).checked_shr(shift)
-            }
-            (IpAddr::V6(network), IpAddr::V6(address)) => {
-                let shift = 128 - u32::from(bits);
-                u128::from(network).checked_shr(shift) == u128::from(address).checked_shr(shift)
-            }
-            _ => false,
-        })
+        self.0.iter().any(|network| network.contains(&address))
     }
 }
 
 impl fmt::Display for Networks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (address, bits)) in self.0.iter().enumerate() {
+        for (index, network) in self.0.iter().enumerate() {
             let blank = if index == 0 { "" } else { " " };
-            let whole = if address.is_ipv4() { 32 } else { 128 };
-            match bits {
-                bits if *bits == whole => write!(f, "{blank}{address}")?,
-                bits => write!(f, "{blank}{address}/{bits}")?,
+            if network.prefix_len() == network.max_prefix_len() {
+                write!(f, "{blank}{}", network.addr())?;
+            } else {
+                write!(f, "{blank}{network}")?;
             }
         }
         Ok(())
@@ -101,14 +92,10 @@ impl fmt::Display for Networks {
 impl FromStr for Networks {
     type Err = String;
     fn from_str(text: &str) -> Result<Networks, String> {
-        let network = |word: &str| {
-            let (address, bits) = match word.split_once('/') {
-                Some((address, bits)) => (address, Some(bits.parse::<u8>().ok()?)),
-                None => (word, None),
-            };
-            let address: IpAddr = address.parse().ok()?;
-            let whole = if address.is_ipv4() { 32 } else { 128 };
-            Some((address, bits.unwrap_or(whole))).filter(|(_, bits)| *bits <= whole)
+        // `IpNet::from_str` would reject plain addresses, and accept octets with leading zeros.
+        let network = |word: &str| match word.split_once('/') {
+            Some((address, prefix_len)) => IpNet::new(address.parse().ok()?, prefix_len.parse().ok()?).ok(),
+            None => word.parse::<IpAddr>().ok().map(IpNet::from),
         };
         text.split_ascii_whitespace()
             .map(|word| {
@@ -268,10 +255,10 @@ mod tests {
         for text in ["", "-1", "101%", "x%", "1 gb"] {
             assert!(text.parse::<MemoryLimit>().is_err(), "{text}");
         }
-        for text in ["", "127.0.0.1 ::1", "10.0.0.0/8 2001:db8::/32"] {
+        for text in ["", "127.0.0.1 ::1", "10.0.0.0/8 2001:db8::/32", "10.1.2.3/8"] {
             assert_eq!(text.parse::<Networks>().unwrap().to_string(), text);
         }
-        for text in ["x", "10.0.0.0/33", "::1/129", "10.0.0.1,10.0.0.2"] {
+        for text in ["x", "10.0.0.0/33", "::1/129", "010.0.0.0/8", "10.0.0.1,10.0.0.2"] {
             assert!(text.parse::<Networks>().is_err(), "{text}");
         }
         let networks: Networks = "10.0.0.0/8 0.0.0.0/32 ::/0".parse().unwrap();

@@ -29,9 +29,9 @@ pub(crate) struct Hash([u8; 64]);
 impl Hash {
     pub(crate) fn of(password: &[u8]) -> Hash {
         let digest = ring::digest::digest(&ring::digest::SHA256, password);
-        Hash(std::array::from_fn(|n| {
-            b"0123456789abcdef"[usize::from(digest.as_ref()[n / 2] >> (4 - n % 2 * 4) & 15)]
-        }))
+        let mut digits = [0; 64];
+        hex::encode_to_slice(digest, &mut digits).expect("a SHA-256 digest has 32 bytes");
+        Hash(digits)
     }
 
     fn parse(digits: &[u8]) -> Result<Hash, &'static str> {

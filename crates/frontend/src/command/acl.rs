@@ -298,7 +298,7 @@ fn genpass(Call { session, args, out, .. }: Call<'_>) -> Answer {
     }
     let mut random = vec![0; bits.div_ceil(8)];
     SystemRandom::new().fill(&mut random).map_err(|_| Error::new("ERR The system has no random numbers"))?;
-    let digits: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex::encode(random);
     out.bulk(&digits.as_bytes()[..bits.div_ceil(4)]);
     DONE
 }

@@ -33,7 +33,6 @@ use kvorum_cluster::{Mode, ShownRole};
 use kvorum_config::{OutputLimit, Settings};
 use kvorum_keyspace::{Effect, Flags, slot_of};
 use kvorum_node::{ChangeListener, Node, Publication, Shard};
-use std::hash::{BuildHasher, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -280,10 +279,7 @@ impl PortContext<'_> {
     }
 }
 
-/// 40 random hex digits. They only have to be unique, so the random keys of std's hasher are good enough.
+/// A unique ID of 40 random hex digits.
 pub(crate) fn random_hex() -> String {
-    let digits: String = (0..3)
-        .map(|_| format!("{:016x}", std::collections::hash_map::RandomState::new().build_hasher().finish()))
-        .collect();
-    digits[..40].to_owned()
+    hex::encode(rand::random::<[u8; 20]>())
 }

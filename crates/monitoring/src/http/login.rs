@@ -73,23 +73,9 @@ fn credentials(headers: &HeaderMap) -> (Vec<u8>, Option<Vec<u8>>) {
     (if name.is_empty() { DEFAULT_USER.to_vec() } else { name }, password)
 }
 
-/// Replaces `%41` by the byte that it stands for.
+/// Percent-decodes a header value. A `%` without two hex digits is kept.
 fn decoded(text: &[u8]) -> Vec<u8> {
-    let digit = |at: usize| text.get(at).and_then(|byte| char::from(*byte).to_digit(16));
-    let (mut bytes, mut at) = (Vec::with_capacity(text.len()), 0);
-    while let Some(&byte) = text.get(at) {
-        match (byte, digit(at + 1), digit(at + 2)) {
-            (b'%', Some(high), Some(low)) => {
-                bytes.push((high * 16 + low) as u8);
-                at += 3;
-            }
-            _ => {
-                bytes.push(byte);
-                at += 1;
-            }
-        }
-    }
-    bytes
+    percent_encoding::percent_decode(text).collect()
 }
 
 #[cfg(test)]

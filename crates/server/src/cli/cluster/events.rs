@@ -42,24 +42,10 @@ fn table(events: &[TimelineEvent]) -> String {
 
 /// Formats milliseconds since the Unix epoch as `2026-11-27 20:19:36.123`.
 pub(crate) fn utc(at_ms: u64) -> String {
-    let (days, of_day) = (at_ms / 86_400_000, at_ms % 86_400_000);
-    let (year, month, day) = date(days);
-    let (hours, minutes) = (of_day / 3_600_000, of_day / 60_000 % 60);
-    let (seconds, millis) = (of_day / 1000 % 60, of_day % 1000);
-    format!("{year:04}-{month:02}-{day:02} {hours:02}:{minutes:02}:{seconds:02}.{millis:03}")
-}
-
-/// Year, month and day in the Gregorian calendar, from the number of days since 1 January 1970.
-fn date(days: u64) -> (u64, u64, u64) {
-    // Years begin in March here, so that the leap day is the last day of a year. An era has 400 years.
-    let since_year_0 = days + 719_468;
-    let (era, of_era) = (since_year_0 / 146_097, since_year_0 % 146_097);
-    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let march_month = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+    match i64::try_from(at_ms).ok().and_then(chrono::DateTime::from_timestamp_millis) {
+        Some(time) => time.format("%Y-%m-%d %H:%M:%S%.3f").to_string(),
+        None => at_ms.to_string(),
+    }
 }
 
 #[cfg(test)]
