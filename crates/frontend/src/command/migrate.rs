@@ -7,20 +7,17 @@ use super::{Answer, Call, DeferredReply, in_order, integer, lookup, reply, serve
 use crate::port::backend::{Failure, submit};
 use crate::port::outcome::BatchOutcome;
 use crate::route::{self, Decision, Executor};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kvorum_cluster::ExpectedRole;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::command::{Begin, Find, KeySpec, key};
 use kvorum_keyspace::{Args, Command, Error, Sink, Watched};
 use kvorum_node::{Batch, Shard};
 use kvorum_resp::Protocol;
-use redis_protocol::resp2::decode::decode_bytes;
-use redis_protocol::resp2::encode::extend_encode;
-use redis_protocol::resp2::types::BytesFrame;
+use kvorum_resp::client::{Client, ClientLimits, Reply, ReplyHeader};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -49,8 +46,8 @@ const GROUP_BYTES: usize = 4 << 20;
 /// Most keys that are sent before their replies are read.
 const GROUP_KEYS: usize = 256;
 
-/// Most bytes of a reply of the target.
-const LINE_BYTES: u64 = 4096;
+/// Maximum length of a reply from the target.
+const LINE_BYTES: usize = 4096;
 
 const NOT_CONNECTED: Error = Error::new("IOERR error or timeout connecting to the client");
 const NOT_WRITTEN: Error = Error::new("IOERR error or timeout writing to target instance");
@@ -157,16 +154,16 @@ fn row(name: &str) -> &'static Command {
 }
 
 /// The replies to commands of this server.
-fn frames(outcome: Box<BatchOutcome>) -> Result<Vec<BytesFrame>, Error> {
-    let (mut bytes, mut frames) = (Bytes::from(outcome.into_sink().take_counted().0), Vec::new());
-    while let Ok(Some((frame, len))) = decode_bytes(&bytes) {
-        if let BytesFrame::Error(text) = frame {
-            return Err(Error::owned(text.to_string()));
+fn local_replies(outcome: Box<BatchOutcome>) -> Result<Vec<Reply>, Error> {
+    let mut bytes = Bytes::from(outcome.into_sink().take_counted().0);
+    let mut replies = Vec::new();
+    while let Some(reply) = Reply::decode_trusted(&mut bytes) {
+        if let Reply::Error(error) = reply {
+            return Err(Error::owned(error.to_string()));
         }
-        frames.push(frame);
-        bytes = bytes.slice(len..);
+        replies.push(reply);
     }
-    Ok(frames)
+    Ok(replies)
 }
 
 /// A key as it was read.
@@ -220,11 +217,9 @@ impl Migration {
         let leaderless = || Error::new(route::CLUSTER_DOWN);
         self.shard.read(&batch, &mut *out).await.map_err(|_| leaderless())?;
         let watched = out.take_watched().pop();
-        let value = match &frames(out)?[..] {
-            [_, BytesFrame::BulkString(dump), BytesFrame::Integer(-1)] => Some((dump.clone(), 0)),
-            [_, BytesFrame::BulkString(dump), BytesFrame::Integer(left @ 0..)] => {
-                Some((dump.clone(), (*left).max(1)))
-            }
+        let value = match &local_replies(out)?[..] {
+            [_, Reply::String(dump), Reply::Integer(-1)] => Some((dump.clone(), 0)),
+            [_, Reply::String(dump), Reply::Integer(left @ 0..)] => Some((dump.clone(), (*left).max(1))),
             [_, _, _] => None,
             _ => return Err(leaderless()),
         };
@@ -246,47 +241,36 @@ impl Migration {
             batch.push(command, self.db, &args);
         }
         let outcome = submit(self.shard.clone(), batch, Box::new(BatchOutcome::new(Protocol::Resp2))).await;
-        let replies = frames(outcome.map_err(|failure| match failure {
+        let replies = local_replies(outcome.map_err(|failure| match failure {
             Failure::Refused(text) => Error::owned(text.into_owned()),
             // The target has the keys, so no error of this step is definite.
             Failure::NotLeader(_) | Failure::Unknown => Error::new(route::UNKNOWN),
         })?)?;
-        let changed = group.into_iter().zip(replies).filter(|(_, reply)| *reply == BytesFrame::Null);
+        let changed = group.into_iter().zip(replies).filter(|(_, reply)| *reply == Reply::Null);
         Ok(changed.map(|(dumped, _)| dumped.watched.key.into()).collect())
     }
 
-    async fn connect(&self) -> Result<BufReader<TcpStream>, Error> {
-        let stream = timeout(self.timeout, TcpStream::connect((self.host.as_str(), self.port))).await;
-        let mut target = BufReader::new(stream.ok().and_then(Result::ok).ok_or(NOT_CONNECTED)?);
+    async fn connect(&self) -> Result<Client, Error> {
+        let dial = TcpStream::connect((self.host.as_str(), self.port));
+        let limits =
+            ClientLimits { reply_bytes: LINE_BYTES, line_bytes: LINE_BYTES, io_timeout: Some(self.timeout) };
+        let mut target =
+            Client::connect(dial, Some(self.timeout), limits).await.map_err(|_| NOT_CONNECTED)?;
         self.call(&mut target, &self.greeting).await?.into_iter().flatten().next().map_or(Ok(target), Err)
     }
 
     /// Sends commands whose replies are one line each. Returns the error of each that the target has refused.
-    async fn call(
-        &self,
-        target: &mut BufReader<TcpStream>,
-        requests: &[Vec<Bytes>],
-    ) -> Result<Vec<Option<Error>>, Error> {
-        let mut bytes = BytesMut::new();
+    async fn call(&self, target: &mut Client, requests: &[Vec<Bytes>]) -> Result<Vec<Option<Error>>, Error> {
         for request in requests {
-            let frame = BytesFrame::Array(request.iter().cloned().map(BytesFrame::BulkString).collect());
-            extend_encode(&mut bytes, &frame, false).map_err(|_| NOT_WRITTEN)?;
+            target.queue(request);
         }
-        for piece in bytes.chunks(64 << 10) {
-            timeout(self.timeout, target.write_all(piece))
-                .await
-                .ok()
-                .and_then(Result::ok)
-                .ok_or(NOT_WRITTEN)?;
-        }
+        target.flush().await.map_err(|_| NOT_WRITTEN)?;
         let mut refusals = Vec::new();
         for _ in requests {
-            let mut line = Vec::new();
-            let _ = timeout(self.timeout, (&mut *target).take(LINE_BYTES).read_until(b'\n', &mut line)).await;
-            refusals.push(match line.strip_suffix(b"\r\n") {
-                Some([b'+' | b':', ..]) => None,
-                Some([b'-', text @ ..]) => {
-                    Some(Error::quoting("ERR Target instance replied with error: ", text, ""))
+            refusals.push(match timeout(self.timeout, target.read_header()).await {
+                Ok(Ok(ReplyHeader::Simple | ReplyHeader::Integer(_))) => None,
+                Ok(Ok(ReplyHeader::Error(error))) => {
+                    Some(Error::quoting("ERR Target instance replied with error: ", error.as_bytes(), ""))
                 }
                 _ => return Err(NOT_READ),
             });

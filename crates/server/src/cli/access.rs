@@ -1,12 +1,14 @@
-//! The flags with which subcommands prove themselves: on the peer port, and on the ports for clients.
+//! Credential flags of the subcommands, and authenticated connections to the peer and client ports.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use kvorum_cluster::Address;
 use kvorum_config::Config;
 use kvorum_node::{AdminClient, AdminError};
+use kvorum_resp::client::{Client, ClientError, ClientLimits, ErrorCode};
 use kvorum_tls::{Dialer, PeerTls, Stream};
 use tokio::net::TcpStream;
 
@@ -100,11 +102,33 @@ impl ClientArgs {
 }
 
 impl ClientAccess {
-    pub(crate) async fn connect(&self, address: &str) -> Result<Stream> {
-        let tcp = TcpStream::connect(address).await.context("connecting")?;
-        match &self.tls {
-            Some(tls) => tls.connect(tcp, address.parse::<Address>()?.host()).await.context("TLS"),
-            None => Ok(Stream::plain(tcp)),
+    /// Opens a TCP or TLS stream.
+    pub(crate) async fn dial(&self, address: &str) -> io::Result<Stream> {
+        let tcp = TcpStream::connect(address).await?;
+        let Some(tls) = &self.tls else { return Ok(Stream::plain(tcp)) };
+        let address: Address = address.parse().map_err(io::Error::other)?;
+        let handshake = tls.connect(tcp, address.host()).await;
+        handshake.map_err(|error| io::Error::new(error.kind(), format!("TLS handshake failed: {error}")))
+    }
+
+    /// Opens an authenticated RESP connection. The caller applies its own timeouts.
+    pub(crate) async fn connect(&self, address: &str) -> Result<Client> {
+        let mut client = Client::connect(self.dial(address), None, ClientLimits::default()).await?;
+        client.authenticate(self.user.as_deref(), self.password.as_deref()).await.context("AUTH failed")?;
+        Ok(client)
+    }
+}
+
+/// Checks that a client port responds. A demand for credentials or TLS counts as a response.
+pub(crate) async fn ping(address: &str) -> Result<()> {
+    match ClientAccess::default().connect(address).await?.call(&["PING"]).await {
+        Ok(reply) if reply.bytes() == b"PONG" => Ok(()),
+        Ok(reply) => bail!("unexpected reply to PING: {reply:?}"),
+        Err(ClientError::Rejected(reply))
+            if matches!(reply.code(), ErrorCode::NoAuth | ErrorCode::NoPerm | ErrorCode::TlsRequired) =>
+        {
+            Ok(())
         }
+        Err(error) => Err(error).context("PING failed"),
     }
 }

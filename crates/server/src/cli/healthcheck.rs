@@ -19,7 +19,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::local;
-use super::resp::RespClient;
 
 /// Arguments of `kvorum healthcheck`.
 #[derive(Debug, clap::Args)]
@@ -110,7 +109,7 @@ fn ports(server: &Description, base_port: u16) -> Result<Vec<u16>> {
 }
 
 async fn ping(host: IpAddr, port: u16) -> Result<()> {
-    RespClient::ping(&SocketAddr::new(host, port).to_string()).await
+    super::access::ping(&SocketAddr::new(host, port).to_string()).await
 }
 
 #[cfg(test)]

@@ -16,7 +16,6 @@ mod manual;
 mod migrate;
 mod output;
 mod process;
-mod resp;
 mod secret;
 mod server;
 mod terminal;

@@ -74,7 +74,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 async fn overview(server: &str, access: &ClientAccess) -> Result<Overview> {
-    let mut stream = access.connect(server).await?;
+    let mut stream = access.dial(server).await.context("cannot connect")?;
     let login = access.password.as_ref().map(|password| {
         let pair = format!("{}:{password}", access.user.as_deref().unwrap_or_default());
         format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(pair))

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use futures::future::join_all;
+use kvorum_resp::client::{Client, ClientError, ErrorCode, Reply};
 use tokio::time::timeout;
 
 use self::report::{Node, Report, ReportLimits};
 use super::access::{ClientAccess, ClientArgs};
-use super::resp::{Reply, RespClient};
 use kvorum_cluster::Address;
 
 /// Arguments of `kvorum clients`.
@@ -80,24 +80,9 @@ async fn members(named: &[String], access: &ClientAccess, time_limit: Duration) 
     let mut addresses: Vec<String> = Vec::new();
     let mut last = None;
     for address in named {
-        let asked = timeout(time_limit, async {
-            RespClient::connect(address, access).await?.ask(&["CLUSTER", "NODES"]).await
-        });
-        let named: Address = address.parse()?;
-        let found = match asked.await {
-            Ok(Ok(Reply::Text(nodes))) => report::addresses(&nodes, named.host()),
-            // Not a cluster: only this node.
-            Ok(Ok(Reply::Error(error))) if error.contains("cluster support disabled") => {
-                vec![address.clone()]
-            }
-            Ok(Ok(Reply::Error(error))) => {
-                last = Some(format!("CLUSTER NODES failed: {error}"));
-                continue;
-            }
-            Ok(Ok(other)) => {
-                last = Some(format!("unexpected reply to CLUSTER NODES: {other:?}"));
-                continue;
-            }
+        let host = address.parse::<Address>()?.host().to_owned();
+        let found = match timeout(time_limit, cluster_nodes(address, &host, access)).await {
+            Ok(Ok(found)) => found,
             Ok(Err(error)) => {
                 last = Some(format!("{error:#}"));
                 continue;
@@ -119,6 +104,18 @@ async fn members(named: &[String], access: &ClientAccess, time_limit: Duration) 
     }
 }
 
+/// Returns the addresses in a node's CLUSTER NODES, or only its own if it is not in cluster mode.
+async fn cluster_nodes(address: &str, host: &str, access: &ClientAccess) -> Result<Vec<String>> {
+    match access.connect(address).await?.call(&["CLUSTER", "NODES"]).await {
+        Ok(nodes @ Reply::String(_)) => Ok(report::addresses(&nodes.text(), host)),
+        Ok(other) => bail!("unexpected reply to CLUSTER NODES: {other:?}"),
+        Err(ClientError::Rejected(reply)) if reply.code() == ErrorCode::ClusterDisabled => {
+            Ok(vec![address.to_owned()])
+        }
+        Err(error) => Err(error).context("CLUSTER NODES failed"),
+    }
+}
+
 /// Returns the node, and the list of the clients of its server's Sentinel port.
 async fn ask(
     address: &str,
@@ -127,22 +124,35 @@ async fn ask(
     time_limit: Duration,
 ) -> Result<(Node, String)> {
     let late = || format!("timed out after {time_limit:?}");
-    let connected = timeout(time_limit, RespClient::connect(address, access));
+    let connected = timeout(time_limit, access.connect(address));
     let mut client = connected.await.with_context(late)??;
     let limits = ["CONFIG", "GET", "maxclients", "maxclients-per-name", "maxclients-per-address"];
-    let limits = match timeout(time_limit, client.ask(&limits)).await.with_context(late)?? {
-        Reply::Array(pairs) => ReportLimits::from(&pairs),
-        _ => ReportLimits::default(),
+    let limits = match timeout(time_limit, client.call(&limits)).await.with_context(late)? {
+        Ok(pairs) => ReportLimits::from(pairs.elements()),
+        Err(ClientError::Rejected(_)) => ReportLimits::default(),
+        Err(error) => return Err(error).context("CONFIG GET failed"),
     };
     let list = ["CLIENT", "LIST"];
     let start = Instant::now();
-    let before = timeout(time_limit, client.text(&list)).await.with_context(late)??;
+    let before = timeout(time_limit, call_for_text(&mut client, &list)).await.with_context(late)??;
     tokio::time::sleep(measure).await;
-    let now = timeout(time_limit, client.text(&list)).await.with_context(late)??;
-    let me = timeout(time_limit, client.text(&["CLIENT", "ID"])).await.with_context(late)??;
+    let now = timeout(time_limit, call_for_text(&mut client, &list)).await.with_context(late)??;
+    let me =
+        timeout(time_limit, call_for_text(&mut client, &["CLIENT", "ID"])).await.with_context(late)??;
     let node = Node::new(limits, &before, &now, start.elapsed(), me.parse().unwrap_or(0));
     // Redis answers with an error.
-    let sentinel =
-        timeout(time_limit, client.text(&["CLIENT", "LIST", "TYPE", "SENTINEL"])).await.with_context(late)?;
+    let sentinel = timeout(time_limit, call_for_text(&mut client, &["CLIENT", "LIST", "TYPE", "SENTINEL"]))
+        .await
+        .with_context(late)?;
     Ok((node, sentinel.unwrap_or_default()))
+}
+
+/// Runs a command whose reply must be a string or an integer.
+async fn call_for_text(client: &mut Client, command: &[&str]) -> Result<String> {
+    let name = command.join(" ");
+    match client.call(command).await.with_context(|| format!("{name} failed"))? {
+        reply @ Reply::String(_) => Ok(reply.text()),
+        Reply::Integer(number) => Ok(number.to_string()),
+        other => bail!("unexpected reply to {name}: {other:?}"),
+    }
 }

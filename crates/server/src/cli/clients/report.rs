@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::super::resp::Reply;
 use crate::cli::output::columns;
 use kvorum_cluster::Address;
 use kvorum_frontend::{Activity, Suspect};
+use kvorum_resp::client::Reply;
 
 /// A client with more unread bytes than this is said not to read.
 const UNREAD_BYTES: u64 = 1_000_000;
@@ -30,7 +30,7 @@ impl ReportLimits {
     pub(super) fn from(pairs: &[Reply]) -> ReportLimits {
         let find = |name: &str| {
             pairs.chunks(2).find_map(|pair| match pair {
-                [Reply::Text(key), Reply::Text(value)] if key == name => Some(value.as_str()),
+                [key, value] if key.bytes() == name.as_bytes() => Some(value.text()),
                 _ => None,
             })
         };
@@ -544,7 +544,7 @@ id=155 addr=[::1]:47200 laddr=[::1]:21601 fd=12 name=web01(SE.Redis) age=1 idle=
 
     #[test]
     fn limits_and_addresses_are_read() {
-        let text = |text: &str| Reply::Text(text.to_owned());
+        let text = |text: &str| Reply::String(text.to_owned().into());
         let pairs =
             ["maxclients", "1000", "maxclients-per-name", "90%", "maxclients-per-address", "0"].map(text);
         let expected = ReportLimits { maxclients: Some(1_000), per_name: Some(900), per_address: None };

@@ -37,7 +37,6 @@ use super::output::{print, program, quoted};
 use super::process::lock::DirLock;
 use super::process::ports::{self, PortError};
 use super::process::signals::StopSignals;
-use super::resp::RespClient;
 
 /// The port of a plain Redis.
 const REDIS_PORT: u16 = 6379;
@@ -383,7 +382,7 @@ async fn ready(admin: &Admin, servers: &[PlannedServer], peers: &[String]) -> Re
 
 /// Checks that a port answers clients. A request for a password counts as an answer.
 async fn answers(addr: &str) -> Result<()> {
-    match timeout(Duration::from_secs(1), RespClient::ping(addr)).await {
+    match timeout(Duration::from_secs(1), super::access::ping(addr)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(e)) => bail!("not accepting clients yet: {e:#}"),
         Err(_) => bail!("not accepting clients yet"),
