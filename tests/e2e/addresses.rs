@@ -35,7 +35,7 @@ async fn everything_works_at(host: &'static str, shown: &str) -> Result<()> {
     cluster.ready().await?;
     cluster.caught_up().await?;
     let log = cluster.log(away);
-    ensure!(log.contains("took over the state of a leader's snapshot"), "server {away} needed no snapshot");
+    ensure!(log.contains("installed a snapshot from the leader"), "server {away} needed no snapshot");
 
     // Accepts the address as `cluster status` shows it, and as Redis clients receive it.
     let port = cluster.base_port(away);

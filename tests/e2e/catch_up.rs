@@ -57,7 +57,7 @@ async fn a_server_that_missed_many_writes() -> Result<()> {
         async move { flood.write_until(&map, &others, &stop).await.map(|written| (flood, written)) }
     });
     let caught_up = wait::until("the server is nearly level", async || {
-        ensure!(cluster.log(away).contains("took over the state of a leader's snapshot"), "no snapshot");
+        ensure!(cluster.log(away).contains("installed a snapshot from the leader"), "no snapshot");
         nearly_level(&cluster, &others)
     })
     .await;

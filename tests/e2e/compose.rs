@@ -159,7 +159,7 @@ fn the_static_program_ignores_nsswitch_conf() -> Result<()> {
     let ran = run.args([&tag, "cluster", "status", "--server", "localhost:7198"]).output();
     succeed(Command::new("docker").args(["image", "rm", &tag]))?;
     let said = String::from_utf8(ran?.stderr)?;
-    ensure!(said.contains("localhost:7198 does not answer") && !said.contains("looking up"), "{said}");
+    ensure!(said.contains("localhost:7198 is unreachable") && !said.contains("looking up"), "{said}");
     Ok(())
 }
 

@@ -90,7 +90,7 @@ async fn upgrade_step_by_step(level: u16) -> Result<()> {
     assert!(!finished && said.contains("server 3 runs version"), "{said}");
 
     restart_with_this_version(&mut cluster, 3).await?;
-    let waits = "waits to be finished: `kvorum cluster upgrade --finish`";
+    let waits = "is ready to be finished: `kvorum cluster upgrade --finish`";
     wait::until("the status and the console ask to finish", async || {
         ensure!(operate(&cluster, &["status"])?.1.contains(waits));
         ensure!(http::get(&cluster.http_addr(1), "/console/overview").await?.body.contains(waits));

@@ -50,6 +50,6 @@ pub enum Failure {
     #[error("the log failed: {0}")]
     Log(String),
     /// The server found a fault that its next start detects and repairs.
-    #[error("it has to start again: {0}")]
+    #[error("restart required: {0}")]
     StartAgain(String),
 }

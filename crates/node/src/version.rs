@@ -130,10 +130,12 @@ pub(crate) fn upgrade_notice(
     let behind = levels.iter().filter(|(_, level)| *level < newest).map(|(server, _)| server.to_string());
     let (behind, version) = (behind.collect::<Vec<_>>(), VersionOf(newest));
     Some(match behind.as_slice() {
-        [] => format!("The upgrade to {version} waits to be finished: `kvorum cluster upgrade --finish`"),
-        [server] => format!("An upgrade to {version} is under way: server {server} has not reported it yet"),
+        [] => format!("The upgrade to {version} is ready to be finished: `kvorum cluster upgrade --finish`"),
+        [server] => {
+            format!("An upgrade to {version} is in progress: server {server} has not reported it yet")
+        }
         _ => format!(
-            "An upgrade to {version} is under way: servers {} have not reported it yet",
+            "An upgrade to {version} is in progress: servers {} have not reported it yet",
             behind.join(", ")
         ),
     })

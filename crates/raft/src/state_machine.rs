@@ -256,7 +256,7 @@ impl Applier {
         installing.await?;
         self.store.peak.reset(self.machine.snapshot_bytes());
         let (group, index) = (header.group, header.last.index);
-        tracing::info!(group, index, "took over the state of a leader's snapshot");
+        tracing::info!(group, index, "installed a snapshot from the leader");
         (self.applied, self.membership) = (Some(header.last), header.membership);
         Ok(())
     }

@@ -386,9 +386,10 @@ impl BackupParts {
             let part = tokio::time::timeout(limit, self.parts.message()).await;
             match part.unwrap_or_else(|_| Err(Status::unavailable(format!("no data for {limit:?}")))) {
                 Ok(Some(part)) => Ok(part.data),
-                Ok(None) => {
-                    Err(AdminError::Interrupted { addr, reason: "the data end too early".to_owned() })
-                }
+                Ok(None) => Err(AdminError::Interrupted {
+                    addr,
+                    reason: "unexpected end of the backup stream".to_owned(),
+                }),
                 Err(status) if status.code() == Code::FailedPrecondition => {
                     Err(AdminError::Rejected { addr, reason: status.message().to_owned() })
                 }
@@ -405,7 +406,7 @@ pub enum AdminError {
     #[error(transparent)]
     Address(#[from] ParseAddressError),
     /// The request was not sent, because no connection could be made.
-    #[error("server {addr} does not answer: {reason}")]
+    #[error("server {addr} is unreachable: {reason}")]
     Unreachable {
         /// The server's peer address.
         addr: String,

@@ -28,7 +28,7 @@ pub(super) async fn secure(config: &NodeConfig, views: &Views, step: Step) -> Re
         }
         Step::Require => {
             secured::mark(config).map_err(Indefinite::storage)?;
-            info!("the peer port requires TLS from now on");
+            info!("the peer port now requires TLS");
         }
     }
     Ok(())

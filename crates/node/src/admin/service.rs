@@ -150,7 +150,7 @@ impl AdminService {
             }
         });
         let late: Vec<String> = futures::future::join_all(adopting).await.into_iter().flatten().collect();
-        info!(cluster_id, servers = clients.len(), ?late, "cluster formed");
+        info!(cluster_id, servers = clients.len(), ?late, "cluster created");
         Ok(rpc::CreateReply { cluster_id, late })
     }
 
@@ -192,7 +192,7 @@ impl AdminService {
         let server_id = self.node.change(Change::Add(add)).await?.server;
         let adopt = rpc::AdoptRequest { cluster_id, server_id, joins: true, ..Default::default() };
         client.adopt(adopt).await?;
-        info!(server = server_id, addr = request.addr, "server taken into the cluster");
+        info!(server = server_id, addr = request.addr, "server added to the cluster");
         Ok(ServerId(server_id))
     }
 }

@@ -302,19 +302,22 @@ impl Node {
 /// The status of the cluster. Asks every other server for the status of its replicas.
 pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<ClusterStatus, Status> {
     let view = node.view().ok_or_else(|| {
-            Status::failed_precondition(match node.0.lifecycle.former_place() {
-                None if node.0.local.cluster_id().is_some() => {
-                    "this server knows nothing of its cluster yet: it waits for a majority of the servers".to_owned()
+        Status::failed_precondition(match node.0.lifecycle.former_place() {
+            None if node.0.local.cluster_id().is_some() => {
+                "this server has no topology yet: waiting for a majority of the servers".to_owned()
+            }
+            None => match node.claimed_by() {
+                Some(cluster) => {
+                    format!("this server belongs to no cluster and is waiting to rejoin cluster {cluster}")
                 }
-                None => match node.claimed_by() {
-                    Some(cluster) => format!("this server belongs to no cluster, and waits to rejoin cluster {cluster}"),
-                    None => "this server belongs to no cluster".to_owned(),
-                },
-                Some(FormerPlace { cluster_id, server_id, why }) => format!(
-                    "this server was server {server_id} of cluster {cluster_id} and waits to be taken in again: {why}"
-                ),
-            })
-        })?;
+                None => "this server belongs to no cluster".to_owned(),
+            },
+            Some(FormerPlace { cluster_id, server_id, why }) => format!(
+                "this server was server {server_id} of cluster {cluster_id} and is waiting to rejoin: \
+                     {why}"
+            ),
+        })
+    })?;
     let topology = &view.topology;
     let me = node.server().server_id;
     // Its topology is from before the removal, and would show all other servers as down.
@@ -336,7 +339,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
     .await;
     let waiting = topology.servers.values().zip(&described).filter_map(|(server, description)| {
         let was = description.as_ref()?.was.as_ref()?;
-        Some(format!("server {} waits to be taken in again as another one: {}", server.id, was.why))
+        Some(format!("server {} is waiting to rejoin with a new server ID: {}", server.id, was.why))
     });
     let waiting: Vec<String> = waiting.collect();
     let build_of = |server: ServerId| {
@@ -407,19 +410,19 @@ fn to_do(topology: &Topology) -> Vec<String> {
         let (id, server, shard) = (replica.id, replica.server, shard.id);
         Some(match replica.stage {
             Stage::Joining | Stage::Incoming => {
-                format!("replica {id} of shard {shard} comes to server {server}")
+                format!("replica {id} of shard {shard} is being copied to server {server}")
             }
-            Stage::Outgoing => format!("replica {id} of shard {shard} leaves server {server}"),
+            Stage::Outgoing => format!("replica {id} of shard {shard} is leaving server {server}"),
             Stage::Founder | Stage::Member => {
                 let tenure = topology.server(server).map(|server| server.tenure)?;
                 let moves = tenure.is_parting() || tenure == ServerState::Away;
-                moves.then(|| format!("replica {id} of shard {shard} is still to leave server {server}"))?
+                moves.then(|| format!("replica {id} of shard {shard} is waiting to leave server {server}"))?
             }
         })
     });
     let moves = topology.moves.queue.iter().map(|it| {
         let kvorum_cluster::Transfer { slots, source, target } = &it.transfer;
-        format!("{} slots move from shard {source} to shard {target}", slots.len())
+        format!("{} slots are migrating from shard {source} to shard {target}", slots.len())
     });
     on_the_way.chain(moves).collect()
 }

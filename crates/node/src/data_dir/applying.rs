@@ -33,8 +33,9 @@ impl fmt::Display for Interrupted {
         let Interrupted { shard, index, command } = self;
         write!(
             f,
-            "the last run ended in the command {command} of entry {index} of shard {shard}. If every start ends there, give the \
-             server more memory, or leave the entry out: kvorum cluster recover --skip-entry {shard}:{index}"
+            "the last run crashed while applying command {command} in entry {index} of shard {shard}. If \
+             this happens on every start, give the server more memory, or skip the entry: kvorum cluster \
+             recover --skip-entry {shard}:{index}"
         )
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn keep_room_for(disk: &dyn Disk, path: &Path) {
     });
     match made {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            tracing::debug!(%error, file = %path.display(), "no room is kept for it");
+            tracing::debug!(%error, file = %path.display(), "cannot reserve disk space for the file");
         }
         _ => {}
     }
@@ -63,7 +63,7 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let file = disk.open(path)?;
     let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
     let read = file.read_at(&mut bytes, 0)?;
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "its checksum is wrong");
+    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch");
     let (text, checksum) = bytes[..read].split_last_chunk::<CHECKSUM_BYTES>().ok_or_else(damaged)?;
     if format!("\"{:08x}\"\n", crc32c::crc32c(text)).as_bytes() != checksum {
         return Err(damaged());

@@ -104,7 +104,7 @@ pub enum IdentityError {
         source: io::Error,
     },
     /// The file is damaged or does not belong to this server.
-    #[error("{path}: not a usable identity: {reason}")]
+    #[error("{path}: invalid identity file: {reason}")]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -128,7 +128,9 @@ pub enum IdentityError {
         newer: NewerLevel,
     },
     /// The log that belongs to this identity is missing, so the server may have lost a vote.
-    #[error("{path}: the log of server {server_hex} is gone; a server that lost its log must not vote again")]
+    #[error(
+        "{path}: the log of server {server_hex} is missing; a server that lost its log must not vote again"
+    )]
     LogGone {
         /// The directory that should hold the log.
         path: PathBuf,
@@ -205,7 +207,8 @@ impl Identity {
         let damaged = |reason: String| IdentityError::Damaged { path: path.to_owned(), reason };
         if bytes == super::create::UNFINISHED {
             return Err(damaged(
-                "the restore or recovery that wrote this directory did not end; empty it, and run that again"
+                "the restore or recovery that wrote this directory did not finish; empty the directory and \
+                 run it again"
                     .to_owned(),
             ));
         }
@@ -218,9 +221,9 @@ impl Identity {
             serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
         let format = format_of(identity.level);
         if identity.format != format {
-            return Err(
-                old().unwrap_or_else(|| damaged(format!("format {} is not {format}", identity.format)))
-            );
+            return Err(old().unwrap_or_else(|| {
+                damaged(format!("unsupported format {}: expected {format}", identity.format))
+            }));
         }
         Ok(Some(identity))
     }

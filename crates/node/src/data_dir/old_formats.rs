@@ -14,8 +14,8 @@ const IDENTITY_BYTES_MAX: u64 = 1 << 20;
 pub enum OldData {
     /// Data of the release ae6f4dd: format 1 or 2, without a checksum.
     #[error(
-        "the data are of an earlier version of Kvorum (commit ae6f4dd). Stop all servers of the cluster, and convert \
-         their data directories together: kvorum migrate DIR..."
+        "the data was written by an earlier version of Kvorum (commit ae6f4dd). Stop all servers of the \
+         cluster, and convert their data directories together: kvorum migrate DIR..."
     )]
     Released,
     /// Data of the release ae6f4dd in the middle of their conversion.
@@ -26,8 +26,8 @@ pub enum OldData {
     Migrating,
     /// Data of a commit between the releases.
     #[error(
-        "the data are of a version of Kvorum that was never released (directory format {format}), and no other version \
-         reads them. Start with an empty directory"
+        "the data was written by a version of Kvorum that was never released (directory format {format}), \
+         and no other version can read it. Start with an empty directory"
     )]
     Unreleased {
         /// The format of `identity.json`.

@@ -62,7 +62,7 @@ pub enum RunningError {
         source: io::Error,
     },
     /// The file existed, and is missing or damaged now.
-    #[error("{path} is lost: it cannot be told any more whether the logs here are to be trusted: {reason}")]
+    #[error("{path} is lost, so the logs on this server cannot be trusted: {reason}")]
     Lost {
         /// The file.
         path: PathBuf,
@@ -70,7 +70,7 @@ pub enum RunningError {
         reason: String,
     },
     /// The file has an unknown format, or was written by a newer version.
-    #[error("{path}: it cannot be told whether the logs here are to be trusted: {reason}")]
+    #[error("{path}: cannot determine whether the logs on this server can be trusted: {reason}")]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -209,7 +209,7 @@ impl Running {
                     if error.is_data() { damaged(reason) } else { RunningError::Lost { path, reason } }
                 })?;
                 if state.format != FORMAT {
-                    return Err(damaged(format!("format {} is not {FORMAT}", state.format)));
+                    return Err(damaged(format!("unsupported format {}: expected {FORMAT}", state.format)));
                 }
                 Some(state)
             }
@@ -311,7 +311,7 @@ impl Running {
         }
         state.lives.begin(life);
         if let Err(error) = self.save(&state) {
-            warn!(%error, "it cannot be noted here that the log failed");
+            warn!(%error, "cannot record the log failure");
         }
         Some(state.lives.greeting())
     }
@@ -347,7 +347,8 @@ impl Running {
             && (1..frame).contains(&greeting.first_frame)
         {
             return Err(MeetError::Forgot(format!(
-                "the data directory of server {server} is older than what is known of it: its log ended at frame {}, and had reached {frame}",
+                "the data directory of server {server} is outdated: its log ends at frame {}, but had \
+                 reached frame {frame}",
                 greeting.first_frame
             )));
         }
@@ -357,7 +358,7 @@ impl Running {
         let known = state.met.get(&server).copied();
         if let Some(known) = known.filter(|known| !lives.include(*known)) {
             return Err(MeetError::Forgot(format!(
-                "the data directory of server {server} is older than what is known of it: it lacks start number {}",
+                "the data directory of server {server} is outdated: it has no record of start number {}",
                 known.number
             )));
         }
@@ -370,7 +371,7 @@ impl Running {
         drop(state);
         // A full disk on this server must not exclude other servers. Until this server stops, it remembers the start in memory.
         if let Err(error) = self.save(&next) {
-            warn!(server, %error, "the last start of another server cannot be noted");
+            warn!(server, %error, "cannot record the latest start of a peer");
         }
         Ok(())
     }
@@ -422,7 +423,7 @@ impl LastNotes {
     pub(crate) fn tenant(&self, group: u64) -> Option<(ReplicaId, Option<String>)> {
         let tenant = self.0.replicas.get(&group).filter(|tenant| !tenant.gone)?;
         let doubt = tenant.doubt.clone().or_else(|| {
-            let unclean = "the server was not stopped cleanly: if the machine went down, too, up to about a second of \
+            let unclean = "unclean shutdown: if the machine went down as well, up to about one second of \
                            acknowledged writes may be missing";
             (tenant.lazy && !self.0.clean).then(|| unclean.to_owned())
         });

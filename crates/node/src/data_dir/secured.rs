@@ -48,7 +48,7 @@ pub(crate) fn enforce(config: &NodeConfig) -> Result<(), StartError> {
         (false, _) => {}
         (true, Some(tls)) => tls.require(),
         (true, None) => {
-            let why = "the cluster of this server requires TLS between its servers; set cluster-secret-file";
+            let why = "this cluster requires TLS between its servers; set cluster-secret-file";
             return Err(failed(io::Error::other(why)));
         }
     }

@@ -100,10 +100,7 @@ pub(crate) fn open(config: &NodeConfig, platform: &Platform) -> Result<Opened, S
         return Err(refused);
     };
     let mut begun = Rejoin::new(&membership, refused.to_string());
-    error!(
-        why = begun.was.why,
-        "this server forgot something and does not take part under its number any more"
-    );
+    error!(why = begun.was.why, "acknowledged data is missing; this server can no longer use its server ID");
     begun.begin(disk, dir).map_err(io)?;
     set_aside(platform, dir, &mut begun).map_err(io)?;
     take_reserve(disk, dir).map_err(io)?;
@@ -148,7 +145,7 @@ fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Rejoin>> {
         Err(error) => return Err(error),
     };
     if rejoin.format != FORMAT {
-        return Err(io::Error::other(format!("format {} is not {FORMAT}", rejoin.format)));
+        return Err(io::Error::other(format!("unsupported format {}: expected {FORMAT}", rejoin.format)));
     }
     Ok(Some(rejoin))
 }
@@ -173,7 +170,7 @@ fn set_aside(platform: &Platform, dir: &Path, rejoin: &mut Rejoin) -> io::Result
         why = rejoin.was.why,
         server = rejoin.was.server_id,
         data = %aside.display(),
-        "data set aside; this server waits until its cluster takes it in again under a new number"
+        "data set aside; waiting to rejoin the cluster with a new server ID"
     );
     Ok(())
 }
@@ -191,9 +188,9 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) {
         disk.sync_dir(dir)
     });
     match removed {
-        Ok(()) => info!("taken in again by the cluster: the data that were set aside are removed"),
+        Ok(()) => info!("rejoined the cluster; deleted the data that was set aside"),
         // The next start tries again.
-        Err(error) => warn!(%error, "the data that were set aside cannot be removed"),
+        Err(error) => warn!(%error, "cannot delete the data that was set aside"),
     }
 }
 

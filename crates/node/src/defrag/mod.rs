@@ -257,7 +257,7 @@ impl Defragmenter {
         let usage = self.usage_with(bytes);
         if self.policy.lock().must_block(usage) {
             block_in_place(|| self.reclaim(bytes));
-            debug!(before = ?usage, after = ?self.heap.usage(), "defragmented while writes waited");
+            debug!(before = ?usage, after = ?self.heap.usage(), "defragmented with writes paused");
         } else if self.effort(usage) == Some(Effort::High) {
             self.copies.hurry();
             self.hurry();

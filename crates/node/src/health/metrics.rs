@@ -18,18 +18,13 @@ pub(crate) fn report(
     metrics::wal(&wal.stats(), out);
     out.counter(
         "kvorum_pubsub_messages_lost_total",
-        "Published messages that may not have reached another server, once for each such server.",
+        "Published messages that may not have reached another server, counted once per server.",
         &[],
         publisher.lost_publications() as f64,
     );
     if let Some(view) = views.current() {
         let version = view.topology.version;
-        out.gauge(
-            "kvorum_topology_version",
-            "Version of the topology that the server knows.",
-            &[],
-            version as f64,
-        );
+        out.gauge("kvorum_topology_version", "Topology version on this server.", &[], version as f64);
     }
     for (id, shard) in shards.by_id() {
         let id = id.0.to_string();
@@ -38,24 +33,25 @@ pub(crate) fn report(
         let serves = f64::from(u8::from(shard.serves_for_sure()));
         out.gauge(
             "kvorum_shard_serves",
-            "1 while the replica leads and serves its shard, with a majority behind it.",
+            "1 if the replica is the serving leader of its shard and has a quorum.",
             &labels,
             serves,
         );
         let occupancy = shard.occupancy();
         out.gauge(
             "kvorum_memory_can_evict",
-            "1 while maxmemory-policy may evict at least a tenth of the keys.",
+            "1 if maxmemory-policy can evict at least 10% of the keys.",
             &labels,
             f64::from(u8::from(occupancy.can_evict)),
         );
         if let Some(limit) = occupancy.limit {
             out.gauge(
-                    "kvorum_memory_limit_bytes",
-                    "Bytes above which keys are evicted or writes refused: maxmemory, or what server-memory leaves to the shard.",
-                    &labels,
-                    limit as f64,
-                );
+                "kvorum_memory_limit_bytes",
+                "Data size above which keys are evicted or writes are rejected: maxmemory, or the \
+                     shard's share of server-memory.",
+                &labels,
+                limit as f64,
+            );
         }
         out.counter(
             "kvorum_follower_read_fallbacks_total",
@@ -65,11 +61,12 @@ pub(crate) fn report(
         );
         if let Some(age) = shard.data_age() {
             out.gauge(
-                    "kvorum_replica_data_age_seconds",
-                    "How long ago the leader had what the replica has; on the leader, how long it has been without a lease.",
-                    &labels,
-                    age.as_secs_f64(),
-                );
+                "kvorum_replica_data_age_seconds",
+                "Staleness of the replica relative to its leader; on the leader, the time without a \
+                     lease.",
+                &labels,
+                age.as_secs_f64(),
+            );
         }
     }
     if let Some(meta) = shards.meta_group() {

@@ -50,7 +50,7 @@ impl Readiness {
             let why = match shards.get(&spec.id).filter(|shard| shard.replica() == replica.id) {
                 Some(shard) => shard.unready(replica.stage).or_else(|| {
                     let is_lost = view.is_leaderless(spec.id);
-                    is_lost.then(|| "no majority of its replicas follows a leader".to_owned())
+                    is_lost.then(|| "no leader has a quorum".to_owned())
                 }),
                 None => Some("its replica is not open".to_owned()),
             };
@@ -91,7 +91,7 @@ impl Readiness {
         };
         let failed = group.status().borrow().failed.clone();
         if let Some(reason) = failed {
-            return Some(format!("meta group: its member has stopped: {reason}"));
+            return Some(format!("meta group: the local member has stopped: {reason}"));
         }
         let voters = self.shards.meta_voters();
         // Shards serve without the meta group, and this server cannot make up for the others.
@@ -99,10 +99,10 @@ impl Readiness {
             return None;
         }
         if !self.check_caught_up(me, topology) {
-            return Some("meta group: its member has not caught up yet".to_owned());
+            return Some("meta group: the local member has not caught up yet".to_owned());
         }
         if !group.is_committed_voter() && spread::meta_voters(topology, &voters).contains(&me) {
-            return Some("meta group: its member is not a voter yet".to_owned());
+            return Some("meta group: the local member is not a voter yet".to_owned());
         }
         if server.tenure != ServerState::Settling {
             return None;
@@ -137,11 +137,11 @@ impl Shard {
             return Some(format!("its replica lags by {lag} entries"));
         }
         if self.lost_majority() {
-            return Some("its replica leads and does not hear a majority".to_owned());
+            return Some("its replica is the leader but cannot reach a majority".to_owned());
         }
         let leads = status.leader == Some(self.replica().0);
         if !leads && self.is_stale() {
-            return Some("its replica has not heard its leader for too long".to_owned());
+            return Some("its replica has lost contact with the leader".to_owned());
         }
         None
     }

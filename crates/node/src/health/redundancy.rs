@@ -23,7 +23,7 @@ pub(crate) fn shortages(view: &View, shards: &Shards, placement: &Placement) -> 
 /// Reports the wanted replica count, and what each group of the cluster lacks.
 pub(crate) fn report(view: &View, shortages: &[Shortage], out: &mut dyn Metrics) {
     let wanted = view.topology.replica_target();
-    out.gauge("kvorum_replicas_wanted", "Replicas that each shard should have.", &[], wanted.into());
+    out.gauge("kvorum_replicas_wanted", "Target number of replicas per shard.", &[], wanted.into());
     for shard in view.topology.shards.iter().map(|shard| Some(shard.id)).chain([None]) {
         let shortage = shortages.iter().find(|shortage| shortage.shard == shard);
         let label = shard.map_or_else(|| "meta".to_owned(), |shard| shard.0.to_string());

@@ -113,7 +113,11 @@ impl LeaderBalance {
             if !self.move_leadership(&shard, to.id).await {
                 return;
             }
-            info!(shard = placed.id.0, to = to.id.0, "leadership handed to a server that leads fewer shards");
+            info!(
+                shard = placed.id.0,
+                to = to.id.0,
+                "leadership transferred to a server that leads fewer shards"
+            );
             let is_known = |view: &Option<Arc<View>>| {
                 let leader =
                     view.as_ref().and_then(|view| view.leader_of(shard.replica()).map(|leader| leader.id));
@@ -138,7 +142,7 @@ impl LeaderBalance {
         self.transfers.record_transfer(shard.id(), TransferReason::Balance);
         let moved = shard.transfer_leader(to.0).await;
         if let Err(error) = &moved {
-            warn!(shard = shard.id().0, to = to.0, %error, "cannot move the leadership");
+            warn!(shard = shard.id().0, to = to.0, %error, "cannot rebalance leadership");
         }
         moved.is_ok()
     }

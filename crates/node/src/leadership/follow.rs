@@ -37,7 +37,7 @@ impl LeaderFollower {
                 // The other replicas elect a leader without this one and announce it. A replica that was closed on purpose has not failed.
                 let here = self.shards.get(shard.id()).is_some_and(|here| here.replica() == me);
                 if here && !self.lifecycle.is_ending() {
-                    error!(shard = shard.id().0, replica = me.0, reason, "replica stopped for good");
+                    error!(shard = shard.id().0, replica = me.0, reason, "replica stopped permanently");
                     // A new replica would stop at the same entry.
                     if !shard.has_refused() && self.keep_diverged(&shard).await {
                         self.replacements.request_replacement(&shard, reason.clone());
@@ -86,7 +86,8 @@ impl LeaderFollower {
             (shard.group().copy_to(dir.join("snapshots")).await, shard.id().0, dir.display());
         match &kept {
             Ok(()) => {
-                error!(shard, %dir, "this replica has acknowledged writes that its shard lacks; a copy stays for `kvorum cluster recover`")
+                error!(shard, %dir, "this replica has acknowledged writes that its shard lacks; keeping a copy for `kvorum \
+                     cluster recover`")
             }
             Err(error) => {
                 error!(shard, %error, "this replica has acknowledged writes that its shard lacks; it is not replaced")

@@ -45,9 +45,12 @@ impl FullDiskTransfers {
         let Some(_place) = self.transfers.begin(shard.id()) else { return };
         self.transfers.record_transfer(shard.id(), TransferReason::DiskFull);
         match shard.group().transfer_leader(target).await {
-            Ok(()) => info!(shard = shard.id().0, target, "the disk is full: leadership handed over"),
+            Ok(()) => info!(shard = shard.id().0, target, "the disk is full; leadership transferred"),
             Err(error) => {
-                warn!(shard = shard.id().0, target, %error, "the disk is full, and the leadership cannot be handed over");
+                warn!(
+                    shard = shard.id().0, target, %error,
+                    "the disk is full, but the leadership transfer failed"
+                );
             }
         }
     }

@@ -105,7 +105,7 @@ impl Failovers {
             master,
             event: event.to_owned(),
             payload,
-            cause: "a client asked for it".to_owned(),
+            cause: "requested by a client".to_owned(),
         }));
     }
 

@@ -216,7 +216,7 @@ impl LeaderTransfers {
         self.record_transfer(shard.id(), TransferReason::Request);
         match shard.transfer_leader(target).await {
             Ok(()) => {
-                info!(shard = shard.id().0, target, "leadership handed over");
+                info!(shard = shard.id().0, target, "leadership transferred");
                 self.local.environment().spawn(prefer(
                     Arc::clone(&self.changes),
                     shard.id(),
@@ -241,7 +241,7 @@ impl LeaderTransfers {
                 futures::future::join_all(shards.iter().map(|shard| transfers.transfer_shard(shard))).await;
             });
             if let Err(error) = transferred.await {
-                error!(%error, "handing leaderships over failed");
+                error!(%error, "leadership transfers failed");
             }
         })
     }
@@ -260,8 +260,8 @@ impl LeaderTransfers {
             let Some(target) = self.transfer_target(&status, me) else { return };
             self.record_transfer(shard.id(), TransferReason::Shutdown);
             match shard.group().transfer_leader(target).await {
-                Ok(()) => info!(shard = shard.id().0, target, "leadership handed over"),
-                Err(error) => warn!(shard = shard.id().0, target, %error, "cannot hand leadership over"),
+                Ok(()) => info!(shard = shard.id().0, target, "leadership transferred"),
+                Err(error) => warn!(shard = shard.id().0, target, %error, "cannot transfer leadership"),
             }
             tokio::time::sleep(TRANSFER_PAUSE).await;
         }
@@ -297,7 +297,10 @@ fn prefer(changes: Arc<MetaChanges>, shard: ShardId, replica: ReplicaId) -> BoxF
     let prefer = rpc::Prefer { shard: shard.0.into(), replica: replica.0 };
     async move {
         if let Err(reason) = changes.change(Change::Prefer(prefer)).await {
-            warn!(shard = shard.0, replica = replica.0, %reason, "leads now, and is not the preferred leader");
+            warn!(
+                shard = shard.0, replica = replica.0, %reason,
+                "cannot record the new leader as the preferred leader"
+            );
         }
     }
     .boxed()

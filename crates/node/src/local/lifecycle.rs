@@ -110,7 +110,7 @@ impl Lifecycle {
         error!(
             why,
             server = membership.server_id,
-            "this server forgot something: it stops and begins again as another"
+            "acknowledged data is missing; restarting to rejoin with a new server ID"
         );
         let noted = kvorum_raft::block_in_place(|| {
             Rejoin::new(&membership, why.to_owned())
@@ -118,7 +118,7 @@ impl Lifecycle {
         });
         self.end(match noted {
             Ok(()) => Failure::StartAgain(why.to_owned()),
-            Err(error) => Failure::Log(format!("{why}; that cannot be noted: {error}")),
+            Err(error) => Failure::Log(format!("{why}; cannot record the data loss: {error}")),
         });
         Ok(())
     }
@@ -138,7 +138,7 @@ impl Lifecycle {
         let settled = self.host.settle(GroupId(META_GROUP)).await;
         self.wal.close();
         if let Err(error) = settled.and_then(|()| self.running.stopped().map_err(std::io::Error::other)) {
-            warn!(%error, "not stopped cleanly");
+            warn!(%error, "unclean shutdown");
         }
         info!("stopped");
     }

@@ -268,7 +268,7 @@ impl MetaChanges {
             replica = replica.0,
             server = from.0,
             why = request.why,
-            "asked to replace a replica"
+            "received a request to replace a replica"
         );
         self.change_topology(&view.topology, &command).await?;
         Ok(rpc::ReplaceReply {})

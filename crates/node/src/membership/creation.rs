@@ -60,8 +60,8 @@ pub(crate) async fn found(group: Group, members: BTreeMap<u64, Member>, founder:
     }
     while group.status().borrow().failed.is_none() && !group.is_initialized().await {
         match group.initialize(members.clone()).await {
-            Ok(()) => info!(members = members.len(), "group founded"),
-            Err(error) => warn!(%error, "cannot found a group yet"),
+            Ok(()) => info!(members = members.len(), "Raft group initialized"),
+            Err(error) => warn!(%error, "cannot initialize the Raft group yet"),
         }
         tokio::time::sleep(ANNOUNCE_INTERVAL).await;
     }

@@ -67,7 +67,7 @@ impl GroupMembers {
                     // Log each reason once.
                     Err(reason) if logged.get(&shard) == Some(&reason) => {}
                     Err(reason) => {
-                        info!(shard = shard.0, %reason, "members are not as the topology has them yet");
+                        info!(shard = shard.0, %reason, "shard membership change is pending");
                         logged.insert(shard, reason);
                     }
                 }
@@ -120,7 +120,7 @@ impl GroupMembers {
                     self.changes.ask_meta(topology, request).await?;
                 }
                 Stage::Outgoing => {
-                    info!(shard = id, replica = replica.id.0, "replica votes no more");
+                    info!(shard = id, replica = replica.id.0, "replica is no longer a voter");
                     let left = rpc::ReplicaLeft { shard: id, replica: replica.id.0 };
                     let change = Some(rpc::change_request::Change::Left(left));
                     let request = rpc::ChangeRequest { cluster_id: cluster_id.clone(), from_server, change };
@@ -170,7 +170,7 @@ impl GroupMembers {
         info!(
             shard = placed.id.0,
             transfer_target = transfer_target.0,
-            "leadership handed on by a replica that leaves"
+            "leadership transferred away from a leaving replica"
         );
         Ok(())
     }

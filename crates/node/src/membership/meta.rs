@@ -60,7 +60,7 @@ impl Machine for MetaReplica {
             Ok(()) => {}
             // Every server refuses the command in the same way. The proposer sees in the topology that nothing changed.
             Err(MetaError::Refused(refusal)) => {
-                warn!(%refusal, index = entry.index, "meta command refused");
+                warn!(%refusal, index = entry.index, "meta command rejected");
                 return Ok(());
             }
             Err(MetaError::Fault(fault)) => return Err(self.refuse(fault)),
@@ -129,12 +129,11 @@ impl MetaDriver {
             let failed = group.status().borrow().failed.clone();
             if let Some(reason) = failed {
                 if !self.lifecycle.is_ending() {
-                    error!(reason, "the member of the meta group stopped for good");
+                    error!(reason, "the meta group replica stopped permanently");
                     // The next start finds damage. An entry that this version does not know would stop the next start, too.
                     if !machine.has_refused() {
-                        self.lifecycle.end(Failure::StartAgain(format!(
-                            "the member of the meta group stopped: {reason}"
-                        )));
+                        self.lifecycle
+                            .end(Failure::StartAgain(format!("the meta group replica stopped: {reason}")));
                     }
                 }
                 return;
@@ -176,7 +175,7 @@ async fn lead(
         None => match serde_json::from_value::<MetaCommand>(create.clone()) {
             Ok(command) => vec![command],
             Err(error) => {
-                warn!(%error, "the identity's creation command cannot be read");
+                warn!(%error, "cannot read the cluster creation command in the identity file");
                 return;
             }
         },
@@ -216,7 +215,7 @@ pub(crate) fn name(command: &MetaCommand) -> String {
         }
         MetaCommand::SetTenure { server, tenure } => format!("server {server} is {tenure:?}"),
         MetaCommand::RemoveServer { server } => format!("server {server} removed"),
-        MetaCommand::RenewServer { old, .. } => format!("server {old} is another server now"),
+        MetaCommand::RenewServer { old, .. } => format!("server {old} rejoins with a new ID"),
         MetaCommand::MoveReplica { shard, old, server, .. } => {
             format!("replica {old} of shard {shard} moves to server {server}")
         }
@@ -227,17 +226,17 @@ pub(crate) fn name(command: &MetaCommand) -> String {
             format!("replica {replica} of shard {shard} retires")
         }
         MetaCommand::KeepReplica { shard, replica } => format!("replica {replica} of shard {shard} stays"),
-        MetaCommand::DropReplica { shard, replica } => format!("replica {replica} of shard {shard} given up"),
+        MetaCommand::DropReplica { shard, replica } => format!("replica {replica} of shard {shard} dropped"),
         MetaCommand::ReplicaLeft { shard, replica } => format!("replica {replica} of shard {shard} left"),
         MetaCommand::Prefer { shard, replica } => format!("replica {replica} of shard {shard} preferred"),
-        MetaCommand::WantReplicas { replicas } => format!("{replicas} replicas wanted"),
+        MetaCommand::WantReplicas { replicas } => format!("replica count set to {replicas}"),
         MetaCommand::Set { settings } => format!("settings {settings:?}"),
         MetaCommand::BackedUp { at_ms, .. } => format!("backup of {at_ms} recorded"),
         MetaCommand::AddShard { shard, .. } => format!("shard {shard} added"),
         MetaCommand::RemoveShard { shard } => format!("shard {shard} removed"),
-        MetaCommand::MoveSlots { transfers, .. } => format!("{} moves of slots queued", transfers.len()),
-        MetaCommand::CancelMoves { .. } => "moves cancelled".to_owned(),
-        MetaCommand::EndMove { id, end } => format!("move {id} ended: {end:?}"),
+        MetaCommand::MoveSlots { transfers, .. } => format!("{} slot migrations queued", transfers.len()),
+        MetaCommand::CancelMoves { .. } => "slot migrations cancelled".to_owned(),
+        MetaCommand::EndMove { id, end } => format!("slot migration {id} ended: {end:?}"),
         MetaCommand::SetUsers { changes } => format!("users {:?}", changes.keys()),
         MetaCommand::RaiseLevel { level, .. } => format!("level {level}"),
     }

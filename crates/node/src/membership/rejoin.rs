@@ -84,7 +84,7 @@ impl Rejoins {
                     // Log each reason once.
                     Err(reason) if logged.get(&server.id) == Some(&reason) => {}
                     Err(reason) => {
-                        info!(server = server.id.0, %reason, "a server cannot be taken in again yet");
+                        info!(server = server.id.0, %reason, "server cannot rejoin yet");
                         logged.insert(server.id, reason);
                     }
                 }
@@ -118,7 +118,8 @@ impl Rejoins {
                 // server answers at the address of another one.
                 return Ok(());
             }
-            let why = format!("the cluster has given up server {given_up}: it is server {} now", server.id);
+            let why =
+                format!("server {given_up} is no longer a member: it was replaced by server {}", server.id);
             return request_rejoin(self.peers.rpc(), topology, server, (given_up, why)).await;
         }
         Build::reported(found.build.clone())
@@ -133,7 +134,7 @@ impl Rejoins {
                 ..Default::default()
             };
             self.peers.rpc().call(server.id, &server.peer_addr(), adopt, TIMEOUT).await?;
-            info!(server = server.id.0, "server taken in again");
+            info!(server = server.id.0, "server rejoined");
             return Ok(());
         }
         let command = MetaCommand::RenewServer {
@@ -167,7 +168,7 @@ impl Rejoins {
         let why = found.was.map_or_else(|| "it has no data".to_owned(), |was| was.why);
         info!(
             server = server.id.0,
-            why, "server given up: what is at its address is taken in under a new number"
+            why, "retiring the server ID; the server at its address rejoins with a new one"
         );
         self.changes.change_topology(topology, &command).await?;
         Ok(())
@@ -204,7 +205,7 @@ pub(super) async fn report_lost_data(
     }
     let Some(server) = topology.server(server) else { return };
     if let Err(reason) = request_rejoin(peer_rpc, topology, server, (server.id, why.to_owned())).await {
-        debug!(server = server.id.0, why, %reason, "a server that forgot something was not told yet");
+        debug!(server = server.id.0, why, %reason, "cannot notify a server of its data loss yet");
     }
 }
 

@@ -85,7 +85,10 @@ impl Replacements {
                     None => _ = wanted.remove(&id),
                     Some(refusal) if known.refusal.as_ref() == Some(&refusal) => {}
                     Some(refusal) => {
-                        warn!(shard = id.0, replica = request.replica.0, %refusal, "not replaced yet");
+                        warn!(
+                            shard = id.0, replica = request.replica.0, %refusal,
+                            "replica not replaced yet"
+                        );
                         known.refusal = Some(refusal);
                     }
                 }
@@ -107,7 +110,7 @@ impl Replacements {
             }
             wanted.insert(shard, Request { replica, why: why.clone(), refusal: None });
         }
-        warn!(shard = shard.0, replica = replica.0, why, "a new replica is wanted in the place of this one");
+        warn!(shard = shard.0, replica = replica.0, why, "requesting a replacement for this replica");
     }
 
     /// The replicas on this server that cannot be opened.

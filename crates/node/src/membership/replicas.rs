@@ -150,7 +150,7 @@ impl LocalReplicas {
         let Some(tenant) = tenant else { return Ok(()) };
         if self.forget(shard.group).await? {
             self.replacements.withdraw(shard.id);
-            info!(shard = shard.id.0, replica = tenant.replica.0, "replica forgotten: it has left its shard");
+            info!(shard = shard.id.0, replica = tenant.replica.0, "replica deleted: it has left its shard");
         }
         Ok(())
     }
@@ -169,7 +169,7 @@ impl LocalReplicas {
             let is_removed =
                 group <= topology.last_group && topology.shards.iter().all(|shard| shard.group != group);
             if is_removed && self.forget(group).await? {
-                info!(group, replica = replica.0, "replica forgotten: its shard was removed");
+                info!(group, replica = replica.0, "replica deleted: its shard was removed");
             }
         }
         Ok(())
@@ -255,7 +255,7 @@ impl LocalReplicas {
         info!(
             shard = shard.id().0,
             replica = shard.replica().0,
-            "replica closed: it has no place here any more"
+            "replica closed: it is no longer assigned to this server"
         );
     }
 }

@@ -71,7 +71,7 @@ impl ServerSteps {
                 Ok(()) => logged = None,
                 Err(reason) if logged.as_ref() == Some(&reason) => {}
                 Err(reason) => {
-                    info!(%reason, "servers are not as the topology has them yet");
+                    info!(%reason, "cluster membership change is pending");
                     logged = Some(reason);
                 }
             }
@@ -110,9 +110,9 @@ impl ServerSteps {
             match tenure {
                 ServerState::Away => warn!(
                     server = server.id.0,
-                    "server is away for long: its replicas are made anew where there is room"
+                    "server has been down too long; rebuilding its replicas on servers with free capacity"
                 ),
-                _ => info!(server = server.id.0, "server is back"),
+                _ => info!(server = server.id.0, "server is up again"),
             }
             return self
                 .changes
@@ -153,7 +153,7 @@ impl ServerSteps {
             voters.iter().copied().chain(leaves.then_some(me)).map(|server| server.0).collect();
         if status.members.keys().ne(target.keys()) || *status.voters != voting {
             group.set_voters(&target, &voting, STEP_TIMEOUT).await.map_err(DriverError::MetaMembers)?;
-            debug!(?voting, members = target.len(), "members of the meta group are as the topology has them");
+            debug!(?voting, members = target.len(), "meta group membership updated");
         }
         if leaves {
             let transfer_target = voters.iter().find(|server| self.peers.is_present(**server));
@@ -172,7 +172,7 @@ impl ServerSteps {
             }
             let command = step.command(self.local.environment().draw());
             if let Err(reason) = command.applied_to(topology) {
-                debug!(?step, %reason, "a step is not possible yet");
+                debug!(?step, %reason, "placement step is not possible yet");
                 continue;
             }
             // The check took a while, so the step may not be due any more.
@@ -180,7 +180,7 @@ impl ServerSteps {
             if view.topology.version != topology.version {
                 return Ok(());
             }
-            info!(?step, "servers or shards come or go: next step");
+            info!(?step, "applying the next placement step");
             return self.changes.change_topology(topology, &command).await;
         }
         Ok(())

@@ -36,10 +36,10 @@ impl LevelRecorder {
         loop {
             let level = views.borrow_and_update().as_ref().map_or(BASE_LEVEL, |view| view.topology.level);
             match self.local.record_level(level) {
-                Ok(true) => info!(level, "the data directory has the cluster's level"),
+                Ok(true) => info!(level, "feature level recorded in the data directory"),
                 Ok(false) => {}
                 Err(error) => {
-                    warn!(%error, level, "the cluster's level cannot be recorded");
+                    warn!(%error, level, "cannot record the feature level");
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 }

@@ -195,7 +195,7 @@ impl Moves {
 
     /// Cancels the moves of a source, or all.
     pub(crate) async fn cancel(&self, source: Option<ShardId>) -> Result<(), ControlError> {
-        info!(source = source.map(|id| id.0), "administrative request: cancel moves of slots");
+        info!(source = source.map(|id| id.0), "administrative request: cancel slot migrations");
         let reply = self.change(&MetaCommand::CancelMoves { source }).await?;
         self.topology_with(|topology| topology.version >= reply.version).await.map(drop)
     }

@@ -78,7 +78,7 @@ impl Moves {
                 }
             };
             if let Err(why) = outcome {
-                debug!(id, %why, "a step of a move is repeated");
+                debug!(id, %why, "retrying a slot migration step");
                 sleep(RETRY_PAUSE).await;
             }
         }
@@ -98,7 +98,7 @@ impl Moves {
                     id,
                     shard = shard.0,
                     ?last,
-                    "the target of a move lacks the keys that it had confirmed"
+                    "the target of a slot migration is missing keys that it acknowledged"
                 );
                 sleep(super::QUIET_TURN).await;
                 return Err(AttemptError::UnexpectedState(last.map(Box::new)));
@@ -116,8 +116,8 @@ impl Moves {
         let (slots, source, target) = (transfer.slots.len(), transfer.source.0, transfer.target.0);
         // This server may learn of the end, and drop this work, before the meta group answers.
         match &end {
-            MoveEnd::Failed(why) => warn!(id, slots, source, target, why, "a move of slots has failed"),
-            end => info!(id, slots, source, target, ?end, "a move of slots ends"),
+            MoveEnd::Failed(why) => warn!(id, slots, source, target, why, "slot migration failed"),
+            end => info!(id, slots, source, target, ?end, "slot migration ended"),
         }
         self.change(&MetaCommand::EndMove { id: *id, end }).await?;
         self.topology_with(|topology| topology.moves.queued(*id).is_none()).await?;

@@ -108,7 +108,7 @@ impl Node {
         );
         self.0.lifecycle.spawn(async move {
             if let Err(error) = routes.serve_with_incoming(incoming.into_stream()).await {
-                error!(%error, "the peer listener ended");
+                error!(%error, "the peer listener stopped");
             }
         });
     }
@@ -124,7 +124,7 @@ impl Node {
             let lifecycle = Arc::clone(&self.0.lifecycle);
             let stopped = self.0.lifecycle.runtime().spawn(async move { lifecycle.stop().await });
             if let Err(error) = stopped.await {
-                error!(%error, "stopping failed");
+                error!(%error, "shutdown failed");
             }
             let runtimes = self.0.runtimes.lock().take();
             if let Some(runtimes) = runtimes {

@@ -135,7 +135,8 @@ impl Addresses {
         if self.is_unrecorded() {
             warn!(
                 peer = self.local.config().peer_addr(),
-                "this server has another address or zone than at its last start; if all servers have new addresses, name some in seeds"
+                "the address or zone of this server has changed since its last start; if all servers have \
+                 new addresses, list some of them in seeds"
             );
         }
         let mut doubles = BTreeSet::new();
@@ -145,10 +146,7 @@ impl Addresses {
             let found = futures::future::join_all(candidates.iter().map(|addr| self.examine(me, addr))).await;
             for (server, addr) in found.into_iter().flatten() {
                 if doubles.insert(server) {
-                    warn!(
-                        server = server.0,
-                        addr, "a second process claims to be this server, and is ignored"
-                    );
+                    warn!(server = server.0, addr, "a second process claims to be this server; ignoring it");
                 }
             }
             tokio::time::sleep(SEARCH_PAUSE).await;
@@ -169,7 +167,7 @@ impl Addresses {
         if self.server_at(&known).await == Some((server, known)) {
             return Some((server, announced));
         }
-        info!(server = server.0, addr = announced, "a server has a new address");
+        info!(server = server.0, addr = announced, "peer address changed");
         self.local.config().address_book.set(server.0, announced);
         None
     }

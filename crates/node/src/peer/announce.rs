@@ -140,7 +140,7 @@ impl Announcements {
                         warn!(server = me.0, by = to.0, "{REMOVED}");
                     }
                 }
-                Err(error) => debug!(to = to.0, %error, "announcement not answered"),
+                Err(error) => debug!(to = to.0, %error, "announcement failed"),
             }
         }
     }
@@ -179,7 +179,7 @@ impl Announcements {
             let (host, addr, note) = (&self.host, server.peer_addr(), note.clone().into());
             async move {
                 if let Err(error) = host.note(server.id.0, &addr, note, LAST_WORD_TIMEOUT).await {
-                    warn!(server = server.id.0, %error, "a server was not told that the log here failed");
+                    warn!(server = server.id.0, %error, "cannot notify a peer of the log failure");
                 }
             }
         });
@@ -207,7 +207,7 @@ impl Announcements {
             return Err(ControlError::Removed);
         }
         if let Some(last_life) = &request.last_life {
-            warn!(server = from.0, "the log of a server failed");
+            warn!(server = from.0, "a peer reports that its log failed");
             self.running.meet(from.0, last_life.clone()).map_err(Indefinite::storage)?;
         }
         request.location.iter().for_each(|claim| self.addresses.learn(from, claim));

@@ -110,7 +110,10 @@ impl ForeignClusters {
         let mut state = self.state.lock();
         for (server, cluster) in &occupants {
             if state.occupants.get(server) != Some(cluster) {
-                error!(server = server.0, cluster, "another cluster answers at the address of a member");
+                error!(
+                    server = server.0,
+                    cluster, "a server of another cluster is running at a member's address"
+                );
             }
         }
         state.occupants = occupants;

@@ -20,7 +20,8 @@ use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-/// A channel that starts a request's [`Cancellation`] when the connection begins to write the request's content.
+/// A channel that starts a request's [`Cancellation`] when the connection begins to write the request's
+/// content.
 #[derive(Clone)]
 struct CancellableChannel {
     channel: Channel,
@@ -42,8 +43,8 @@ impl Service<http::Request<Body>> for CancellableChannel {
     }
 }
 
-/// The content of a request. The other server runs nothing without it, and the connection asks for it only after it has
-/// written the headers.
+/// The content of a request. The other server runs nothing without it, and the connection asks for it only
+/// after it has written the headers.
 struct CancellableBody {
     content: Body,
     cancellation: Cancellation,
@@ -65,7 +66,8 @@ impl http_body::Body for CancellableBody {
     }
 }
 
-/// Sends requests over gRPC, on one connection to each server. The host name is resolved again for each new connection.
+/// Sends requests over gRPC, on one connection to each server. The host name is resolved again for each new
+/// connection.
 pub(crate) struct GrpcPeerRpc {
     connector: Connector,
     book: AddressBook,

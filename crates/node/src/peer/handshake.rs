@@ -72,7 +72,7 @@ impl Greetings {
         if self.builds.learn(server, build)
             && let Err(why) = &fit
         {
-            warn!(%why, "a server is refused");
+            warn!(%why, "rejected a peer with an incompatible version");
         }
         fit
     }
@@ -116,7 +116,7 @@ impl Handshake for WeakGreetings {
     fn on_data_loss(&self, forgot: &str) {
         let Some(greetings) = self.0.upgrade() else { return };
         if let Err(why) = greetings.lifecycle.distrust(forgot) {
-            warn!(forgot, %why, "another server says that this one forgot something");
+            warn!(forgot, %why, "a peer reports that this server has lost acknowledged data");
         }
     }
 }

@@ -182,7 +182,7 @@ impl Publisher {
                     if !own.is_failing.load(Ordering::Relaxed) {
                         warn!(
                             server = to.0,
-                            %error, "messages to subscribers are lost until this server answers again"
+                            %error, "Pub/Sub messages for a peer are lost until it is reachable again"
                         );
                     }
                 }

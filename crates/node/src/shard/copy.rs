@@ -23,13 +23,13 @@ const HOLD_TIMEOUT: Duration = Duration::from_millis(80);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CopyError {
     /// The replica cannot prove that it leads.
-    #[error("the replica does not lead")]
+    #[error("the replica is not the leader")]
     NotLeader,
     /// The data of the follower may be older than the configured bound.
     #[error("the replica is too far behind its leader")]
     TooStale,
     /// Other copies exist.
-    #[error("{COPIES} backups or exports read this shard already")]
+    #[error("{COPIES} backups or exports are already reading this shard")]
     TooMany,
     /// The hold has ended by itself.
     #[error("the other shards were not copied within {HOLD_TIMEOUT:?}")]

@@ -111,7 +111,7 @@ impl Freshness {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadError {
     /// This replica cannot prove that it is the leader.
-    #[error("this replica does not lead")]
+    #[error("this replica is not the leader")]
     NotLeader,
     /// The data of this follower may be older than the configured bound.
     #[error("this replica is too far behind its leader")]

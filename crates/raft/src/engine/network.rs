@@ -104,7 +104,7 @@ impl Client {
         };
         let (Reply::Vote(reply) | Reply::PreVote(reply)) = self.control(kind(question), timeout).await?
         else {
-            return Err(unreachable("no answer to a request for a vote"));
+            return Err(unreachable("vote request failed"));
         };
         // A replica that has never voted sends no vote.
         let theirs = reply.vote.unwrap_or_default();
@@ -126,7 +126,7 @@ impl RaftNetworkV2<Types> for Client {
         _: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let answer = self.pipeline(futures::stream::iter([request])).next_answer().await;
-        answer.unwrap_or_else(|| Err(unreachable("no answer")))
+        answer.unwrap_or_else(|| Err(unreachable("no response")))
     }
 
     fn stream_append<'s, S>(
@@ -172,7 +172,7 @@ impl RaftNetworkV2<Types> for Client {
         if self.shared.follower_lease.closed_for().is_zero() {
             Ok(answer)
         } else {
-            Err(unreachable("the leader is back"))
+            Err(unreachable("the leader is reachable again"))
         }
     }
 
@@ -207,7 +207,7 @@ impl RaftNetworkV2<Types> for Client {
                 .map_err(|reason| failed(&reason)),
             Err(error) => {
                 if let SendError::Refused(_) | SendError::Read(_) = error {
-                    tracing::warn!(group = shared.group.0, to, %error, "a snapshot was not installed");
+                    tracing::warn!(group = shared.group.0, to, %error, "snapshot transfer failed");
                 }
                 Err(failed(&error))
             }
@@ -249,7 +249,7 @@ impl RaftNetworkV2<Types> for Client {
                 group = shared.group.0,
                 to,
                 ?reply,
-                "the replica that is to lead does not want to"
+                "the target rejected the leadership transfer"
             ),
         }
         shared.mailbox.notify(Event::Asked(from.term));

@@ -116,7 +116,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 }
             }
             if self.pins_log() {
-                return Some(Err(unreachable("it needs entries that are being purged")));
+                return Some(Err(unreachable("the follower needs entries that are being purged")));
             }
             // No answer is due for a request that has not left.
             let awaits_answer = self.in_flight.len() > usize::from(self.departure.is_some());
@@ -235,7 +235,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                     shared.mailbox.notify(Event::Forgot);
                 }
                 if shared.followers.has(term, to) >= Some(previous.index) {
-                    return Err(unreachable("it lacks an entry that it has acknowledged"));
+                    return Err(unreachable("the follower is missing an entry that it acknowledged"));
                 }
                 Ok(Err(AppendError::Conflict { log_id: log_id(previous), hint: None }))
             }
@@ -244,7 +244,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
                 Ok(Err(AppendError::HigherVote(hearsay(theirs, shared.me))))
             }
             (Some(Outcome::Refused(reason)), _) => Err(unreachable(reason)),
-            _ => Err(unreachable("an answer to another append")),
+            _ => Err(unreachable("the reply does not match the append request")),
         }
     }
 }

@@ -9,10 +9,10 @@ use crate::replica::{error::is_unsupported, visibility::LeaderCheck};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatchUpError {
     /// No leader is known, reachable and confirmed. Another attempt may succeed.
-    #[error("no leader gave a read index")]
+    #[error("no leader granted a read index")]
     NoLeader,
     /// The leader runs version 0.2 or earlier.
-    #[error("the leader's version gives no read index")]
+    #[error("the leader's version does not support read indexes")]
     Unsupported,
     /// The replica has stopped.
     #[error("the replica has stopped")]

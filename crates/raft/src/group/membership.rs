@@ -37,10 +37,10 @@ pub enum MembershipError {
         leader: Option<u64>,
     },
     /// No voter was requested, or a voter that is not among the members.
-    #[error("a group without members")]
+    #[error("a group needs at least one member")]
     NoMember,
     /// Another change is under way.
-    #[error("another change of the members is under way")]
+    #[error("another membership change is in progress")]
     InProgress,
     /// A new member does not have the log yet.
     #[error("replica {replica} is {behind} entries behind")]
@@ -51,13 +51,13 @@ pub enum MembershipError {
         behind: u64,
     },
     /// A new member has not answered recently. As a voter, it would only make it harder to reach a majority.
-    #[error("replica {replica} does not answer")]
+    #[error("replica {replica} is unreachable")]
     Silent {
         /// The new member.
         replica: u64,
     },
     /// Too few of the requested voters answer and have the log. The change would stop the group.
-    #[error("no majority of the requested voters answers and has the log")]
+    #[error("no majority of the requested voters is reachable and caught up")]
     NoMajority,
     /// The step was not committed in time. It may still be committed.
     #[error("no majority confirmed the change in time")]

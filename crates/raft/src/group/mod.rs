@@ -38,7 +38,7 @@ pub enum ReadError {
         leader: Option<u64>,
     },
     /// The majority did not answer in time.
-    #[error("no majority answered")]
+    #[error("no majority responded")]
     NoQuorum,
     /// The replica has stopped.
     #[error("the replica has stopped")]
@@ -55,7 +55,7 @@ pub enum TransferError {
         leader: Option<u64>,
     },
     /// The target is not a voter of the group.
-    #[error("replica {to} does not vote in this group")]
+    #[error("replica {to} is not a voter in this group")]
     NotVoter {
         /// The target.
         to: u64,

@@ -55,56 +55,52 @@ pub fn wal(stats: &WalStats, out: &mut dyn Metrics) {
     let count = counts.pop().unwrap_or(0);
     out.histogram(
         "kvorum_wal_sync_duration_seconds",
-        "Time that syncs of the log to disk took.",
+        "Latency of WAL fsync calls.",
         &[],
         &Buckets { bounds: &SYNC_BOUNDS_S, counts, count, sum: seconds(stats.sync_us) },
     );
     let counters: [(&'static str, &'static str, f64); 5] = [
-        ("kvorum_wal_written_bytes_total", "Bytes written to the log.", stats.bytes as f64),
+        ("kvorum_wal_written_bytes_total", "Bytes written to the WAL.", stats.bytes as f64),
         (
             "kvorum_wal_written_entries_total",
-            "Entries written to the log, of all groups.",
+            "Entries written to the WAL by all groups.",
             stats.entries as f64,
         ),
         (
             "kvorum_wal_write_seconds_total",
-            "Time spent writing to the log, syncs apart.",
+            "Time spent writing to the WAL, excluding fsync.",
             seconds(stats.write_us),
         ),
-        (
-            "kvorum_wal_dropped_segments_total",
-            "Segment files of the log that were dropped.",
-            stats.dropped_segments as f64,
-        ),
+        ("kvorum_wal_dropped_segments_total", "WAL segment files removed.", stats.dropped_segments as f64),
         (
             "kvorum_wal_copied_entries_total",
-            "Entries written again so that an old segment could be dropped.",
+            "Entries rewritten so that an old WAL segment could be removed.",
             stats.copied_entries as f64,
         ),
     ];
     counters.into_iter().for_each(|(name, help, value)| out.counter(name, help, &[], value));
     out.gauge(
         "kvorum_disk_full",
-        "1 while there is no room on the disk: the data must not grow.",
+        "1 if the disk is full and writes that add data are rejected.",
         &[],
         f64::from(u8::from(stats.disk_full)),
     );
     out.gauge(
         "kvorum_disk_free_bytes",
-        "What the file system of the data directory has left, the reserve apart.",
+        "Free space on the file system of the data directory, excluding the reserve.",
         &[],
         stats.free_bytes as f64,
     );
     out.gauge(
         "kvorum_disk_reserve_bytes",
-        "Bytes of the reserve that are there for what goes on when the disk is full.",
+        "Disk space reserved for operating with a full disk.",
         &[],
         stats.reserve_bytes as f64,
     );
-    out.gauge("kvorum_wal_segments", "Segment files of the log.", &[], stats.segments as f64);
+    out.gauge("kvorum_wal_segments", "Number of WAL segment files.", &[], stats.segments as f64);
     out.gauge(
         "kvorum_wal_queued_bytes",
-        "Bytes of appends that wait for the log or are on their way.",
+        "Bytes of WAL appends that are queued or being written.",
         &[],
         stats.queued_bytes as f64,
     );
@@ -127,7 +123,7 @@ pub fn replica(
     for (role, name) in ROLES {
         let labels = [labels, &[("role", name)]].concat();
         let is = f64::from(u8::from(status.role == role));
-        out.gauge("kvorum_raft_role", "1 for the role that the replica has.", &labels, is);
+        out.gauge("kvorum_raft_role", "1 for the replica's current role.", &labels, is);
     }
     let lag = |ahead: u64, behind: u64| ahead.saturating_sub(behind) as f64;
     let known = f64::from(u8::from(status.leader.is_some()));
@@ -135,31 +131,31 @@ pub fn replica(
     let others = status.matched.iter().filter(|(replica, _)| Some(**replica) != status.leader);
     let behind = others.map(|(_, matched)| *matched).min().map_or(0.0, |matched| lag(status.last, matched));
     let gauges: [(&'static str, &'static str, f64); 11] = [
-        ("kvorum_raft_term", "Raft's term.", status.term as f64),
-        ("kvorum_raft_has_leader", "1 while the replica knows who leads.", known),
+        ("kvorum_raft_term", "Current Raft term.", status.term as f64),
+        ("kvorum_raft_has_leader", "1 if the replica knows its leader.", known),
         (
             "kvorum_raft_failed",
-            "1 when the replica has stopped for an error.",
+            "1 if the replica has stopped because of an error.",
             f64::from(u8::from(status.failed.is_some())),
         ),
         ("kvorum_raft_last_index", "Index of the last entry in the replica's log.", status.last as f64),
-        (
-            "kvorum_raft_committed_index",
-            "Index of the last entry that a majority has.",
-            status.committed as f64,
-        ),
-        ("kvorum_raft_applied_index", "Index of the last entry applied.", status.applied as f64),
+        ("kvorum_raft_committed_index", "Index of the last committed entry.", status.committed as f64),
+        ("kvorum_raft_applied_index", "Index of the last applied entry.", status.applied as f64),
         (
             "kvorum_raft_commit_lag_entries",
-            "Entries in the log that no majority is known to have.",
+            "Log entries that are not known to be committed.",
             lag(status.last, status.committed),
         ),
         (
             "kvorum_raft_apply_lag_entries",
-            "Entries that a majority has and that are not applied.",
+            "Committed entries that are not applied yet.",
             lag(status.committed, status.applied),
         ),
-        ("kvorum_raft_follower_lag_entries", "On a leader: entries that its slowest follower lacks.", behind),
+        (
+            "kvorum_raft_follower_lag_entries",
+            "On a leader, the replication lag of its slowest follower in entries.",
+            behind,
+        ),
         (
             "kvorum_snapshot_index",
             "Index of the last entry in the newest snapshot.",
@@ -175,17 +171,17 @@ pub fn replica(
         snapshots.log_bytes as f64,
     );
     let counters: [(&'static str, &'static str, u64); 7] = [
-        ("kvorum_raft_elections_total", "Times that the replica stood for election.", groups.elections),
-        ("kvorum_raft_elections_won_total", "Times that the replica became leader.", groups.won),
+        ("kvorum_raft_elections_total", "Elections started by the replica.", groups.elections),
+        ("kvorum_raft_elections_won_total", "Elections won by the replica.", groups.won),
         (
             "kvorum_raft_leader_changes_total",
-            "Times that the replica learned of another leader.",
+            "Leader changes observed by the replica.",
             groups.leader_changes,
         ),
         ("kvorum_snapshots_built_total", "Snapshots written.", snapshots.built),
         (
             "kvorum_snapshots_installed_total",
-            "Snapshots read, at the start or from a leader.",
+            "Snapshots loaded, at startup or from a leader.",
             snapshots.installed,
         ),
         (

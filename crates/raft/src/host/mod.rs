@@ -35,8 +35,8 @@ impl RaftTiming {
             return Ok(());
         }
         Err(HostError::Config(format!(
-            "the heartbeat interval ({heartbeat_ms} ms) has to be shorter than the shortest election time-out \
-             ({election_min_ms} ms), and that shorter than the longest one ({election_max_ms} ms)"
+            "the heartbeat interval ({heartbeat_ms} ms) must be less than the minimum election timeout \
+             ({election_min_ms} ms), which must be less than the maximum ({election_max_ms} ms)"
         )))
     }
 
@@ -104,7 +104,7 @@ pub enum HostError {
         reason: String,
     },
     /// Data of the replica is missing or damaged: the replica will never start again.
-    #[error("group {group} cannot start again: {reason}")]
+    #[error("group {group} cannot restart: {reason}")]
     Lost {
         /// The group.
         group: GroupId,

@@ -174,7 +174,10 @@ impl GroupCopy {
                 Ok(records) if !records.is_empty() => records,
                 Ok(_) => break,
                 Err(error) => {
-                    tracing::warn!(%error, group = self.group.0, "the copy of the log ends here");
+                    tracing::warn!(
+                        %error, group = self.group.0,
+                        "cannot read the rest of this copy of the log"
+                    );
                     break;
                 }
             };

@@ -63,13 +63,13 @@ pub enum NotLeased {
     #[error("the leader is not ready")]
     NotReady,
     /// A leader transfer was attempted in this term.
-    #[error("the lease was given up for this term")]
+    #[error("the lease was released for this term")]
     GivenUp,
     /// No majority has answered for too long.
-    #[error("the lease has run out")]
+    #[error("the lease has expired")]
     Expired,
     /// The leader has a majority, but the short promises that reads need have ended.
-    #[error("the promises for reads have run out")]
+    #[error("the read lease has expired")]
     Lapsed,
 }
 

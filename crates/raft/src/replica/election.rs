@@ -263,7 +263,7 @@ impl RaftNode {
             silent_ms,
             longest_pause_ms,
             disconnected = self.shared.follower_lease.early_end().is_some(),
-            "the leader is silent: asking for votes"
+            "the leader is silent: starting an election"
         );
     }
 

@@ -165,7 +165,7 @@ impl Pulse {
         if is_lost && !was_lost {
             tracing::error!(
                 silent_ms = silent.as_millis(),
-                "a thread of groups does not answer: their leaders send no heartbeats until it does"
+                "a Raft thread is unresponsive; its leaders send no heartbeats until it recovers"
             );
         }
         !is_lost

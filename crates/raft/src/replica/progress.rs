@@ -69,8 +69,10 @@ impl Followers {
             return None;
         }
         let reason = || {
-            tracing::error!(replica, index, matched, "a follower forgot entries that it had acknowledged");
-            format!("it lacks entry {index}, and had acknowledged all up to {matched}")
+            tracing::error!(replica, index, matched, "a follower lost entries that it had acknowledged");
+            format!(
+                "entry {index} is missing, although the replica had acknowledged all entries up to {matched}"
+            )
         };
         Some(known.forgetful.entry(replica).or_insert_with(reason).clone())
     }
@@ -93,7 +95,7 @@ impl Followers {
         known.enter(term);
         if known.term == term && !known.shared {
             known.shared = true;
-            tracing::error!(term, "two replicas were elected in one term: a voter has forgotten its vote");
+            tracing::error!(term, "two leaders were elected in one term: a voter has lost its vote");
         }
     }
 

@@ -97,7 +97,10 @@ impl RaftNode {
         let (group, still_ms) = (shared.group.0, still_for.as_millis());
         warn!(
             group,
-            to, still_ms, "entries reach no majority, though heartbeats do: another replica is to lead"
+            to,
+            still_ms,
+            "replication is stalled although heartbeats reach a majority; transferring \
+                           leadership"
         );
         shared.lease.give_up(status.term);
         shared.mailbox.work.notify_one();
@@ -106,7 +109,7 @@ impl RaftNode {
         let request = peer::ControlRequest { group, to, request };
         let link = shared.transport.link(member.server, &member.addr);
         if let Err(error) = link.control(request, REQUEST_TIMEOUT).await {
-            info!(group, to, %error, "the replica that is to lead did not answer");
+            info!(group, to, %error, "the target of the leadership transfer did not respond");
         }
     }
 }

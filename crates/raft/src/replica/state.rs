@@ -249,7 +249,7 @@ impl State {
         tracing::error!(
             group = self.parts.group.0,
             %reason,
-            "this replica stops: its group has another history"
+            "stopping this replica: its history has diverged from its group's"
         );
         self.parts.machine.contradicted();
         reason

@@ -35,7 +35,7 @@ pub enum SnapshotError {
     #[error("the replica has stopped")]
     Failed,
     /// The snapshot could not be written. The replica goes on, and tries again when the next snapshot is due.
-    #[error("the snapshot could not be written: {0}")]
+    #[error("cannot write the snapshot: {0}")]
     Write(String),
 }
 
@@ -174,7 +174,7 @@ impl Snapshots {
             tokio::time::sleep(interval).await;
             let Some(snapshots) = snapshots.upgrade() else { return };
             if let Err(error) = snapshots.turn().await {
-                tracing::warn!(%error, "a snapshot could not be taken");
+                tracing::warn!(%error, "snapshot failed");
                 tokio::time::sleep(FAILURE_PAUSE).await;
             }
         }

@@ -34,7 +34,7 @@ const BLOCK_BYTES_MAX: usize = 1 << 20;
 
 /// A damaged place in a snapshot file.
 #[derive(Debug, thiserror::Error)]
-#[error("{} is damaged at offset {offset}: {reason}", file.display())]
+#[error("{} is corrupt at offset {offset}: {reason}", file.display())]
 pub(crate) struct Damage {
     pub(crate) file: PathBuf,
     pub(crate) offset: u64,
@@ -66,7 +66,7 @@ impl Header {
         let members = self.membership.membership.to_wire().encode_to_vec();
         let bytes = FIXED_BYTES + members.len() + CRC_BYTES;
         if bytes > HEADER_BYTES_MAX {
-            return Err(io::Error::other(format!("{bytes} bytes are too many for the header of a snapshot")));
+            return Err(io::Error::other(format!("snapshot header too large: {bytes} bytes")));
         }
         let mut header = Vec::with_capacity(bytes);
         header.extend_from_slice(&MAGIC);
@@ -97,26 +97,24 @@ impl Header {
             })
         };
         let read = |bytes: usize| match read_exact_at(file, bytes, 0) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(damaged(0, "the header is not whole"))
-            }
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(damaged(0, "truncated header")),
             result => result.map_err(|source| ReadError::Io { file: path.to_owned(), source }),
         };
         let start = read(FIXED_BYTES + CRC_BYTES)?;
         if start[..3] != MAGIC {
-            return Err(damaged(0, "it does not begin as a snapshot"));
+            return Err(damaged(0, "not a snapshot file"));
         }
         if start[3] != VERSION {
-            return Err(damaged(3, "written by a version that this one does not know"));
+            return Err(damaged(3, "unsupported format version"));
         }
         let bytes = u32_at(&start, 4) as usize;
         if !(FIXED_BYTES + CRC_BYTES..=HEADER_BYTES_MAX).contains(&bytes) {
-            return Err(damaged(4, "no header is as long as this one says"));
+            return Err(damaged(4, "invalid header length"));
         }
         let header = read(bytes)?;
         let (content, crc) = header.split_at(bytes - CRC_BYTES);
         if u32_at(crc, 0) != crc32c::crc32c(content) {
-            return Err(damaged(0, "the header does not have its checksum"));
+            return Err(damaged(0, "header checksum mismatch"));
         }
         let place = |offset: usize| {
             let [index, term, leader] = [0, 8, 16].map(|field| u64_at(content, offset + field));
@@ -130,14 +128,13 @@ impl Header {
         let membership = match content[72] {
             0 => StoredMembership::default(),
             1 => {
-                let members =
-                    members().ok_or_else(|| damaged(FIXED_BYTES, "the members are not understood"))?;
+                let members = members().ok_or_else(|| damaged(FIXED_BYTES, "malformed membership"))?;
                 StoredMembership { at: Some(place(48)), membership: Arc::new(members) }
             }
-            _ => return Err(damaged(72, "neither members nor none")),
+            _ => return Err(damaged(72, "invalid membership flag")),
         };
         if log_order(membership.at) > log_order(Some(last)) {
-            return Err(damaged(48, "the members are newer than the state"));
+            return Err(damaged(48, "the membership is newer than the snapshot"));
         }
         let header = Header { group: u64_at(content, 8), id: u64_at(content, 16), last, membership };
         Ok((header, bytes as u64))
@@ -294,7 +291,7 @@ impl BlockReader {
     fn read_at(&self, bytes: usize, offset: u64) -> Result<Vec<u8>, ReadError> {
         match read_exact_at(&*self.file, bytes, offset) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.damage(self.offset, "the file ends in the middle"))
+                Err(self.damage(self.offset, "unexpected end of file"))
             }
             result => result.map_err(|source| ReadError::Io { file: self.path.clone(), source }),
         }
@@ -308,7 +305,7 @@ impl BlockReader {
         let prefix = self.read_at(PREFIX_BYTES, self.offset)?;
         let length = u32_at(&prefix, 4) as usize;
         if length > BLOCK_BYTES_MAX {
-            return Err(self.damage(self.offset, "no block is as long as this one says"));
+            return Err(self.damage(self.offset, "invalid block length"));
         }
         if length == 0 {
             self.read_footer()?;
@@ -317,7 +314,7 @@ impl BlockReader {
         }
         let block = self.read_at(PREFIX_BYTES - 4 + length, self.offset + 4)?;
         if is_wrong(u32_at(&prefix, 0) != salted_crc(self.header.id, self.offset, &block)) {
-            return Err(self.damage(self.offset, "the block does not have its checksum"));
+            return Err(self.damage(self.offset, "block checksum mismatch"));
         }
         self.block = block;
         self.at = PREFIX_BYTES - 4;
@@ -334,13 +331,13 @@ impl BlockReader {
         let io = |source| ReadError::Io { file: self.path.clone(), source };
         let length = self.file.len().map_err(io)?;
         if u32_at(&footer, 0) != salted_crc(self.header.id, self.offset, &footer[4..]) {
-            return Err(self.damage(self.offset, "the footer does not have its checksum"));
+            return Err(self.damage(self.offset, "footer checksum mismatch"));
         }
         if u64_at(&footer, 8) != end || length != end {
-            return Err(self.damage(end, "the file is longer or shorter than it says"));
+            return Err(self.damage(end, "file length mismatch"));
         }
         if is_wrong((u64_at(&footer, 16), u32_at(&footer, 24)) != (self.content_bytes, self.content_crc)) {
-            return Err(self.damage(self.offset, "the content is not what was written"));
+            return Err(self.damage(self.offset, "content checksum mismatch"));
         }
         self.offset = end;
         Ok(())

@@ -141,5 +141,5 @@ async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'sta
         let _ = kvorum_platform::cpu::lower_thread_priority(NICENESS);
         let _ = done.send(work());
     })?;
-    result.await.map_err(|_| io::Error::other("the thread has ended early"))
+    result.await.map_err(|_| io::Error::other("the snapshot thread exited unexpectedly"))
 }

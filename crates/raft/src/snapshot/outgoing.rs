@@ -127,7 +127,9 @@ impl Transfer<'_> {
                     return Err(SendError::NoRoom);
                 }
                 Reply::Held(held) if held > self.file.bytes || held < least => {
-                    return Err(SendError::Refused(format!("it unexpectedly reports {held} bytes")));
+                    return Err(SendError::Refused(format!(
+                        "the receiver reports an unexpected offset of {held} bytes"
+                    )));
                 }
                 Reply::Held(held) if held < self.file.bytes => {
                     least = held + 1;
@@ -204,7 +206,10 @@ impl Transfer<'_> {
         let file = self.file.clone();
         let checked = blocking(self.store.environment(), move || file.verify()).await;
         if let Err(error) = checked {
-            tracing::error!(group = self.store.group(), %error, "a snapshot that was to be sent is not intact; there will be another");
+            tracing::error!(
+                group = self.store.group(), %error,
+                "the snapshot to send is corrupt; taking a new one"
+            );
             self.store.record_damage();
         }
     }

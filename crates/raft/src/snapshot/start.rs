@@ -20,17 +20,18 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
     #[error(
-        "{0}; what is in it may have been acknowledged, and the log does not reach back or as far: this replica has to be replaced"
+        "{0}; it may contain acknowledged writes that the log does not cover: this replica has to be \
+         replaced"
     )]
     Damaged(ReadError),
     #[error(
-        "the log begins behind entry {purged}, and the snapshot of what came before is missing in {}",
+        "the log starts after entry {purged}, but the snapshot of the earlier entries is missing in {}",
         dir.display()
     )]
     Missing { purged: u64, dir: PathBuf },
-    #[error("the log begins behind entry {purged}, but {} ends at entry {last}", file.display())]
+    #[error("the log starts after entry {purged}, but {} ends at entry {last}", file.display())]
     Gap { purged: u64, last: u64, file: PathBuf },
-    #[error("there is {}, but nothing in the log: the log was lost, and with it the votes", file.display())]
+    #[error("{} exists, but the log is empty: the log and its votes were lost", file.display())]
     LogLost { file: PathBuf },
     #[error(transparent)]
     Restore(#[from] ApplyError),
@@ -116,7 +117,10 @@ fn read(store: &SnapshotStore, machine: &dyn Machine, log: &GroupState) -> Resul
         if begins < purged || reaches < Some(index) {
             return Err(StartError::Damaged(damage));
         }
-        tracing::warn!(%damage, group = store.group(), "a damaged snapshot is passed over: the log has what is in it");
+        tracing::warn!(
+            %damage, group = store.group(),
+            "skipping a corrupt snapshot: the log covers its entries"
+        );
     }
     if let Some(file) = &current {
         restore(file, machine)?;

@@ -192,7 +192,7 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
-        self.finish(Some("it was given up".to_owned()));
+        self.finish(Some("the snapshot was cancelled".to_owned()));
     }
 }
 
@@ -361,7 +361,7 @@ impl SnapshotStore {
         let (header, _) = Header::read(&*file, path)?;
         let bytes = file.len().map_err(io)?;
         if header.group != self.group {
-            return Err(io(io::Error::other(format!("it is of group {}", header.group))));
+            return Err(io(io::Error::other(format!("the snapshot belongs to group {}", header.group))));
         }
         Ok(Arc::new(SnapshotFile { header, path: path.to_owned(), bytes, file }))
     }
@@ -455,7 +455,7 @@ impl SnapshotStore {
     fn remove_quietly(&self, path: &Path) {
         match self.disk.remove(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%error, file = %path.display(), "cannot remove a snapshot that is not needed");
+                tracing::warn!(%error, file = %path.display(), "cannot remove an unused snapshot");
             }
             _ => {}
         }
@@ -649,13 +649,13 @@ impl SnapshotStore {
             let checked = reader.check(&mut content);
             self.check_open()?;
             checked.map_err(|reason| {
-                io::Error::other(format!("it cannot be read again, so the log is kept: {reason}"))
+                io::Error::other(format!("verification failed, so the log is kept: {reason}"))
             })?;
         }
         self.check_open()?;
         // A newer snapshot may have arrived from the leader meanwhile.
         if self.current().is_some_and(|current| current.is_newer_than(&header)) {
-            return Err(io::Error::other("a newer snapshot was installed meanwhile"));
+            return Err(io::Error::other("superseded by a newer snapshot"));
         }
         let path = in_dir(&self.dir, &finished_name(header.last.index, header.id));
         self.disk.rename(&in_dir(&self.dir, BUILD_NAME), &path)?;

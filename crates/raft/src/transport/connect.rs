@@ -133,7 +133,8 @@ impl Connector {
                 }
                 Ok(Err(error)) => failure = io::Error::new(error.kind(), format!("{address}: {error}")),
                 Err(_) => {
-                    failure = io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer"));
+                    failure =
+                        io::Error::new(io::ErrorKind::TimedOut, format!("connection to {address} timed out"));
                 }
             }
         }
@@ -162,12 +163,12 @@ impl Connector {
                 return Ok(addresses);
             }
             Ok(Err(reason)) => (io::ErrorKind::NotFound, reason),
-            Err(_) => (io::ErrorKind::TimedOut, "the look-up takes too long".into()),
+            Err(_) => (io::ErrorKind::TimedOut, "DNS lookup timed out".into()),
         };
         if name.last.is_empty() {
             return Err(io::Error::new(kind, format!("looking up {addr}: {reason}")));
         }
-        tracing::debug!(addr, %reason, "look-up failed; trying the last addresses");
+        tracing::debug!(addr, %reason, "DNS lookup failed; using the last known addresses");
         Ok(name.last.clone())
     }
 

@@ -41,7 +41,10 @@ pub enum NoteError {
 
 /// A request is addressed to another server or cluster.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("this is server {} of cluster {}, not server {} of cluster {}", own.0, own.1, addressed.0, addressed.1)]
+#[error(
+    "this is server {} of cluster {}, not server {} of cluster {}",
+    own.0, own.1, addressed.0, addressed.1
+)]
 pub struct WrongServer {
     pub(super) own: (u64, Arc<str>),
     pub(super) addressed: (u64, Arc<str>),

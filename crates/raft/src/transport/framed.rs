@@ -134,7 +134,7 @@ pub(super) async fn accept(
     let (connection, open) = Connection::new(stream).greeted::<Open>().await?;
     let opened = match open.lane() {
         Lane::Unspecified => {
-            Opened { refused: "neither for appends nor for control".to_owned(), ..Opened::default() }
+            Opened { refused: "the handshake specifies no connection type".to_owned(), ..Opened::default() }
         }
         _ => evaluate(&open),
     };
@@ -184,10 +184,10 @@ impl Connection {
     pub(super) fn on(self, runtime: Option<&Handle>) -> io::Result<Connection> {
         let Some(runtime) = runtime else { return Ok(self) };
         if !self.reader.read_buffer().is_empty() {
-            return Err(io::Error::other("the peer said more than its greeting"));
+            return Err(io::Error::other("unexpected data after the handshake"));
         }
-        let shared =
-            Arc::into_inner(self.outbox.0).ok_or_else(|| io::Error::other("somebody writes already"))?;
+        let shared = Arc::into_inner(self.outbox.0)
+            .ok_or_else(|| io::Error::other("the connection is already in use"))?;
         let stream = self.reader.into_inner().reunite(shared.socket)?.park()?;
         let _there = runtime.enter();
         Ok(Connection::new(stream.resume()?))
@@ -444,7 +444,11 @@ mod tests {
         let long = SIGN_OF_LIFE * (SILENT_TIMES + 2);
         assert!(tokio::time::timeout(long, &mut one).await.is_err(), "nobody was silent");
         other.abort();
-        assert!(!one.await.unwrap().to_string().is_empty());
+        let reason = one.await.unwrap();
+        assert!(
+            matches!(reason, ConnectionError::Closed | ConnectionError::Io(_) | ConnectionError::WriteFailed),
+            "{reason}"
+        );
     }
 
     #[tokio::test]

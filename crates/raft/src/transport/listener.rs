@@ -39,7 +39,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How often the log reports that a connection has not proved itself.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
-const NEEDS_TLS: &str = "this peer port requires TLS: the other side needs the cluster's secret";
+const NEEDS_TLS: &str = "this peer port requires TLS: connect with the cluster's secret";
 
 /// Most files that the peer port takes beside the byte streams of peers. Half of them are for connections that have not greeted yet, and half
 /// for gRPC.
@@ -125,13 +125,13 @@ impl PeerIncoming {
                     }
                     Ok(Some(Greeted::Grpc(stream))) => match Arc::clone(&self.grpc).try_acquire_owned() {
                         Ok(place) => return GrpcStream { stream, _place: place },
-                        Err(_) => tracing::debug!(most = self.most, "too many gRPC connections: one is closed"),
+                        Err(_) => tracing::debug!(most = self.most, "too many gRPC connections; closing one"),
                     },
                     Ok(Some(Greeted::Relay(stream, relay))) => (self.on_relay)(stream, relay),
                     Ok(Some(Greeted::Stranger(from, reason))) => {
                         if self.warned.is_none_or(|at| at.elapsed() >= REFUSAL_INTERVAL) {
                             self.warned = Some(Instant::now());
-                            tracing::warn!(%from, reason, "a connection to the peer port is refused");
+                            tracing::warn!(%from, reason, "refused a connection to the peer port");
                         }
                     }
                     Ok(None) | Err(_) => {}
@@ -144,7 +144,7 @@ impl PeerIncoming {
                         tokio::task::yield_now().await;
                     }
                     Err(error) => {
-                        tracing::debug!(%error, "no connection of a peer was accepted");
+                        tracing::debug!(%error, "cannot accept a peer connection");
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 },
@@ -199,7 +199,7 @@ async fn greet(tcp: TcpStream, tls: Option<Arc<PeerTls>>, inbound: Inbound) -> O
     match framed::accept(stream, |open| inbound.evaluate(open)).await {
         Ok((connection, open)) => Some(Greeted::Stream { connection, open, unknown }),
         Err(reason) => {
-            tracing::debug!(%reason, "a connection of a peer was refused");
+            tracing::debug!(%reason, "refused a peer connection");
             None
         }
     }

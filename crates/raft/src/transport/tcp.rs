@@ -484,7 +484,7 @@ impl Link for TcpLink {
         let channel = self.snapshot_channel();
         let request = self.target.address(request);
         async move {
-            let channel = channel.ok_or_else(|| LinkError::not_sent("not a peer address"))?;
+            let channel = channel.ok_or_else(|| LinkError::not_sent("invalid peer address"))?;
             let mut client = PeerClient::new(channel);
             match tokio::time::timeout(timeout, client.snapshot(request)).await {
                 Ok(Ok(reply)) => Ok(reply.into_inner()),
@@ -607,7 +607,7 @@ pub(super) async fn receive(
         () = inbound.closed() => ConnectionError::Shutdown,
     };
     inbound.connection_closed(open.from);
-    tracing::debug!(%reason, "a connection of a peer ended");
+    tracing::debug!(%reason, "peer connection closed");
 }
 
 async fn serve_appends(connection: framed::Connection, inbound: Inbound) -> ConnectionError {

@@ -83,7 +83,7 @@ pub enum ProposeError {
         leader: Option<u64>,
     },
     /// Definite error: the entry is larger than allowed.
-    #[error("{bytes} bytes are more than an entry may have ({ENTRY_BYTES})")]
+    #[error("entry too large: {bytes} bytes, limit {ENTRY_BYTES}")]
     TooLarge {
         /// Size of the entry.
         bytes: usize,

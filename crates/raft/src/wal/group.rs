@@ -581,7 +581,7 @@ impl GroupLog {
     /// continues behind `to`. A purge point never moves back.
     pub fn purge_to(&self, to: Position, done: Done) {
         if to.index == u64::MAX {
-            return done(Err(invalid("nothing could follow a purge of everything".to_owned())));
+            return done(Err(invalid("cannot purge up to the maximum index".to_owned())));
         }
         let mut inner = self.group.inner.lock();
         let mut freed = Vec::new();
@@ -896,27 +896,27 @@ impl WalState {
 
     fn damaged(&self, place: Stored) -> io::Error {
         let file = self.dir.join(super::names::file_name(place.segment));
-        let text = format!("{} is damaged at offset {}", file.display(), place.offset);
+        let text = format!("{} is corrupt at offset {}", file.display(), place.offset);
         io::Error::new(io::ErrorKind::InvalidData, text)
     }
 }
 
 fn check_append(inner: &Inner, first: u64, records: &[Record]) -> io::Result<()> {
     if first.checked_add(records.len() as u64).is_none() {
-        return Err(invalid(format!("an append at {first} goes beyond the last index")));
+        return Err(invalid(format!("an append at {first} overflows the last index")));
     }
     if let Some((index, _)) = (first..).zip(records).find(|(index, record)| record.index != *index) {
-        return Err(invalid(format!("an append from {first} on has no record {index} at its place")));
+        return Err(invalid(format!("an append at {first} is not contiguous: expected record {index}")));
     }
     if inner.next_index().is_some_and(|next| first > next) {
-        return Err(invalid(format!("an append at {first} leaves a hole behind {:?}", inner.last())));
+        return Err(invalid(format!("an append at {first} leaves a hole after {:?}", inner.last())));
     }
     if !inner.slots.is_empty() && first < inner.first && inner.purged.is_none() {
-        return Err(invalid(format!("an append at {first} lies before the first entry, {}", inner.first)));
+        return Err(invalid(format!("an append at {first} precedes the first entry, {}", inner.first)));
     }
     match inner.purged {
         Some(purged) if first <= purged.index => {
-            Err(invalid(format!("an append at {first} lies before the purge point {}", purged.index)))
+            Err(invalid(format!("an append at {first} precedes the purge point {}", purged.index)))
         }
         _ => Ok(()),
     }

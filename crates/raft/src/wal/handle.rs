@@ -78,7 +78,7 @@ impl Wal {
     ) -> Result<(Wal, Recovery), WalError> {
         if !(4 << 10..=2 << 30).contains(&config.segment_bytes) {
             return Err(WalError::Config(format!(
-                "segment_bytes is {}, allowed are 4 KiB to 2 GiB",
+                "invalid segment_bytes {}: expected 4 KiB to 2 GiB",
                 config.segment_bytes
             )));
         }

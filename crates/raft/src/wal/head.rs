@@ -128,7 +128,7 @@ impl Head {
     /// still be read. Returns the error.
     pub(super) fn record_failed_sync(&self, error: io::Error) -> io::Error {
         if let Err(error) = self.set_forgot(format!("a sync of the log failed: {error}")) {
-            tracing::error!(%error, "cannot note in the head of the log that entries may be lost");
+            tracing::error!(%error, "cannot record possible data loss in the WAL head file");
         }
         error
     }

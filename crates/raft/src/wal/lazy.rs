@@ -122,5 +122,5 @@ impl Drop for LazySync {
 }
 
 fn gone() -> io::Error {
-    io::Error::other("the thread that syncs lazily has ended")
+    io::Error::other("the background fsync thread has exited")
 }

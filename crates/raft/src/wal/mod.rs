@@ -197,7 +197,8 @@ pub enum WalError {
         source: io::Error,
     },
     /// Data on disk is damaged. Nothing was changed.
-    #[error("{} is damaged at offset {offset}: {reason}; refusing to start with a log that lost acknowledged data", file.display())]
+    #[error("{} is corrupt at offset {offset}: {reason}; refusing to start with a log that lost acknowledged \
+         data", file.display())]
     Corrupt {
         /// Segment file.
         file: PathBuf,
@@ -207,7 +208,7 @@ pub enum WalError {
         reason: String,
     },
     /// The log existed before and is missing now. A new log must not replace it, because votes and entries are lost.
-    #[error("the log in {} is gone: {reason}", dir.display())]
+    #[error("the log in {} is missing: {reason}", dir.display())]
     Gone {
         /// Folder of the log.
         dir: PathBuf,
@@ -215,7 +216,7 @@ pub enum WalError {
         reason: String,
     },
     /// A segment of the log is missing.
-    #[error("{} is missing: the log needs it; refusing to start", file.display())]
+    #[error("{} is missing from the log; refusing to start", file.display())]
     Missing {
         /// Segment file.
         file: PathBuf,

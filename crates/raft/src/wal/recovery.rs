@@ -88,8 +88,7 @@ pub(super) fn recover(
     let mut repaired = None;
     if let Some(end) = &end {
         if let Some(behind) = end.behind {
-            let reason =
-                format!("frame {} of the log is lost, and frame {behind} is there", end.sequence + 1);
+            let reason = format!("frame {} of the log is lost, and frame {behind} exists", end.sequence + 1);
             head.set_forgot(reason).map_err(|error| scan.io(&Head::path(&dir), error))?;
         }
         segments = scan.mend(end, &files, &config)?;
@@ -108,7 +107,7 @@ pub(super) fn recover(
         state.entries.values().for_each(|entry| segments.add_live(entry.1.segment, entry.1.size.into()));
     }
     if let Some(Repair { file, offset }) = &repaired {
-        tracing::warn!(file = %file.display(), offset, "cut a torn write off the end of the WAL");
+        tracing::warn!(file = %file.display(), offset, "truncated a torn write at the end of the WAL");
     }
     let report = Recovery {
         groups: live,
@@ -137,11 +136,11 @@ fn open_head(environment: &Environment, disk: &dyn Disk, dir: &Path, exists: boo
     });
     let gone = |reason: String| WalError::Gone { dir: dir.to_owned(), reason };
     match (Head::open(disk, dir)?, segments.max()) {
-        (None, None) if exists => Err(gone("it was used before, and there is nothing".to_owned())),
+        (None, None) if exists => Err(gone("the directory was in use but is empty".to_owned())),
         (None, None) => Head::create(disk, dir, environment.draw()).map_err(io),
         (None, Some(_)) => Err(WalError::Missing { file: Head::path(dir) }),
         (Some(head), None) if exists || head.newest() > 0 => {
-            Err(gone(format!("it had segments up to {}, and there is none", head.newest())))
+            Err(gone(format!("expected segments up to {}, found none", head.newest())))
         }
         (Some(head), Some(newest)) if newest < head.newest() => {
             Err(WalError::Missing { file: in_dir(dir, &file_name(head.newest())) })
@@ -166,7 +165,7 @@ impl OfflineLog {
     ) -> Result<OfflineLog, WalError> {
         let missing = |path: &Path| Some(format!("{} is missing", path.display()));
         let damaged = |file: &Path, offset: u64, reason: &str| {
-            Some(format!("{} is damaged at offset {offset}: {reason}", file.display()))
+            Some(format!("{} is corrupt at offset {offset}: {reason}", file.display()))
         };
         let (head, mut damage) = match Head::open(&*disk, &dir) {
             Ok(Some(head)) => (Some(head), None),
@@ -363,7 +362,7 @@ impl Scan<'_> {
                 let (header, records) = decoded.map_err(|at| WalError::Corrupt {
                     file: self.path(segment),
                     offset: at,
-                    reason: "written by a version that this one does not know".to_owned(),
+                    reason: "unsupported format version".to_owned(),
                 })?;
                 if header.sequence != expected.unwrap_or(header.sequence) {
                     break;
@@ -411,7 +410,8 @@ impl Scan<'_> {
                             (self.path(segment), offset)
                         };
                         let claim = format!("frame {} in {}", header.sequence, file_name(id));
-                        let reason = format!("frame {lost} is not intact, but {claim} says it was on disk");
+                        let reason =
+                            format!("frame {lost} is corrupt, but {claim} records that it was on disk");
                         return Err(WalError::Corrupt { file, offset, reason });
                     }
                 }
@@ -433,10 +433,10 @@ impl Scan<'_> {
         let corrupt =
             |segment, offset, reason| Err(WalError::Corrupt { file: self.path(segment), offset, reason });
         if newest > 0 && (end.segment, end.offset) <= (newest, 0) {
-            return corrupt(newest, 0, "its first frame was on disk and is not intact".to_owned());
+            return corrupt(newest, 0, "its first frame was on disk but is corrupt".to_owned());
         }
         if end.sequence < synced {
-            let reason = format!("the log ends with frame {}, and frame {synced} was on disk", end.sequence);
+            let reason = format!("the log ends with frame {}, but frame {synced} was on disk", end.sequence);
             return corrupt(end.segment, end.offset, reason);
         }
         Ok(())

@@ -184,7 +184,10 @@ impl Reserve {
     }
 
     fn no_room(&self, bytes: u64) -> io::Error {
-        disk_full(format!("no room for a snapshot of {bytes} bytes or more beside {}", self.dir.display()))
+        disk_full(format!(
+            "not enough disk space for a snapshot of at least {bytes} bytes on the file system of {}",
+            self.dir.display()
+        ))
     }
 }
 

@@ -102,13 +102,19 @@ impl WalState {
         let (dir, reserve) = (self.dir.display(), space.reserve.held_bytes());
         match looked {
             Err(error) if !was_short => {
-                tracing::warn!(%error, %dir, "cannot tell how much room is left: nothing may grow");
+                tracing::warn!(
+                    %error, %dir,
+                    "cannot determine free disk space; rejecting writes that add data"
+                );
             }
             Ok((_, free)) if full && !was_short => {
-                tracing::warn!(%dir, free, reserve, snapshot, "the disk is full: nothing may grow");
+                tracing::warn!(
+                    %dir, free, reserve, snapshot,
+                    "the disk is full; rejecting writes that add data"
+                );
             }
             Ok((_, free)) if was_short && !full => {
-                tracing::info!(%dir, free, reserve, "there is room on the disk again");
+                tracing::info!(%dir, free, reserve, "disk space is available again");
             }
             _ => {}
         }
@@ -122,7 +128,10 @@ impl WalState {
         let free = space.free_bytes();
         let lacks_room = free < bytes.saturating_add(self.config.segment_bytes / 2);
         if space.reserve.full_bytes() > 0 && lacks_room && !space.full.swap(true, Ordering::Relaxed) {
-            tracing::warn!(dir = %self.dir.display(), free, snapshot = bytes, "the disk is full: nothing may grow");
+            tracing::warn!(
+                dir = %self.dir.display(), free, snapshot = bytes,
+                "the disk is full; rejecting writes that add data"
+            );
         }
     }
 
@@ -141,7 +150,10 @@ impl WalState {
             return Ok(());
         }
         let held = self.space.reserve.held_bytes();
-        Err(disk_full(format!("no room for {bytes} bytes in {}: {held} in reserve", self.dir.display())))
+        Err(disk_full(format!(
+            "not enough disk space for {bytes} bytes in {}: {held} in reserve",
+            self.dir.display()
+        )))
     }
 
     /// Whether this server has room for this many bytes of entries that its leader accepted.

@@ -139,7 +139,7 @@ impl Writer {
             buf: Vec::new(),
         };
         if writer.segments.active().is_none() && !writer.segments.open_next(&writer.shared.clone(), 0)? {
-            return Err(disk_full("no room for the first segment of the log".to_owned()));
+            return Err(disk_full("not enough disk space for the first WAL segment".to_owned()));
         }
         if writer.segments.offset == 0 {
             writer.write_first_frame()?;
@@ -292,7 +292,7 @@ impl Writer {
             return Err(error);
         }
         if !self.make_room(batch.iter().map(|request| request.bytes).sum())? {
-            return Err(disk_full("the log was closed while it waited for room on the disk".to_owned()));
+            return Err(disk_full("the log was closed while waiting for disk space".to_owned()));
         }
         let (segment, offset) = self.position();
         let mut builder = FrameBuilder::new(&mut self.buf, self.shared.head.salt(segment), offset);
@@ -565,7 +565,7 @@ impl Writer {
         counters.sync_last_us.store(micros(took + self.simulated_delay), Ordering::Relaxed);
         counters.sync_times.record(took);
         if took >= SLOW_SYNC {
-            tracing::warn!(took_ms = took.as_millis(), "the disk took long to sync the log");
+            tracing::warn!(took_ms = took.as_millis(), "slow WAL fsync");
         }
         self.synced = self.synced.max(sequence);
         counters.synced.store(self.synced, Ordering::Relaxed);
@@ -610,7 +610,7 @@ impl Writer {
         tracing::error!(%error, dir = %self.shared.dir.display(), "the WAL has failed");
         // A disk that fails may also lose what it had synced. The next start then sees that the log is shorter.
         if let Err(error) = self.shared.head.set_synced(self.synced) {
-            tracing::error!(%error, "cannot note in the head of the log how much of it was on disk");
+            tracing::error!(%error, "cannot record the synced position in the WAL head file");
         }
         self.shared.fail(error.kind(), error.to_string());
         self.shared.refuse(batch);

@@ -289,7 +289,7 @@ async fn senseless_and_damaged_pieces_are_refused() {
     refused(Request::Offer(SnapshotOffer { vote: Some(vote), ..offer }), "only a leader").await;
     let last = LogId { term: status.term + 1, index: 99, election: 0 };
     refused(Request::Offer(SnapshotOffer { last: Some(last), ..offer }), "newer than its leader").await;
-    refused(Request::Offer(SnapshotOffer { length: 3, ..offer }), "no snapshot has").await;
+    refused(Request::Offer(SnapshotOffer { length: 3, ..offer }), "invalid snapshot length").await;
     let deposed = Vote { term: 0, ..offer.vote.unwrap() };
     let last = LogId { term: 0, index: 999, election: 0 };
     let old = SnapshotOffer { vote: Some(deposed), last: Some(last), ..offer };
@@ -298,7 +298,7 @@ async fn senseless_and_damaged_pieces_are_refused() {
     refused(Request::Chunk(chunk(id, 0, b"abc")), "not offered").await;
     refused(Request::Finish(SnapshotFinish { id }), "not offered").await;
     held(Request::Offer(offer), 0).await;
-    refused(Request::Finish(SnapshotFinish { id }), "not whole").await;
+    refused(Request::Finish(SnapshotFinish { id }), "incomplete").await;
     refused(Request::Chunk(chunk(id + 1, 0, b"abc")), "not offered").await;
     let damaged = SnapshotChunk { crc: 1, ..chunk(id, 0, &content[..100]) };
     refused(Request::Chunk(damaged), "checksum").await;
@@ -312,7 +312,7 @@ async fn senseless_and_damaged_pieces_are_refused() {
     let mut rotten = content[100..].to_vec();
     rotten[500] ^= 1;
     held(Request::Chunk(chunk(id, 100, &rotten)), content.len() as u64).await;
-    refused(Request::Finish(SnapshotFinish { id }), "damaged at offset").await;
+    refused(Request::Finish(SnapshotFinish { id }), "corrupt at offset").await;
     assert!(files(&cluster, away).is_empty(), "a damaged one is sent from the begin");
     assert_eq!(cluster.server(away).machine().len(), 1, "it was installed");
     // An intact file that is not the offered snapshot.
@@ -336,7 +336,7 @@ async fn a_damaged_snapshot_is_refused_with_file_and_offset_once_the_log_was_pur
         let machine = crate::cluster::Recorder::default();
         let opened = cluster.start(leader).host.open(GROUP, leader, std::sync::Arc::new(machine)).await;
         let Err(HostError::Lost { reason, .. }) = opened else { panic!("byte {at}: {:?}", opened.err()) };
-        assert!(reason.contains(path.to_str().unwrap()) && reason.contains("damaged at offset"), "{reason}");
+        assert!(reason.contains(path.to_str().unwrap()) && reason.contains("corrupt at offset"), "{reason}");
         assert!(reason.contains("has to be replaced"), "{reason}");
         disk.update(&path, |bytes| bytes[at] ^= 0x40);
         cluster.stop(leader).await;

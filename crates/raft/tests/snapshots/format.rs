@@ -113,7 +113,7 @@ fn every_byte_is_guarded() {
         Err(error) => {
             let text = format!("{error:?}");
             assert!(
-                text.contains("damaged at offset") || text.contains("it is of group"),
+                text.contains("corrupt at offset") || text.contains("belongs to group"),
                 "{context}: {text}"
             );
         }

@@ -84,7 +84,8 @@ pub(super) fn choose(
         }
         for (rival, Reached { term, index }) in rivals(&copies, chosen) {
             losses.push(format!(
-                "{}: it has committed entries up to {term}.{index} that the chosen copy lacks. Keep it. To take it instead, name no other copy",
+                "{}: has committed entries up to {term}.{index} that the chosen copy lacks. Keep it. To \
+                 recover from it instead, omit the other copies",
                 rival.dir.path.display()
             ));
         }
@@ -129,13 +130,13 @@ impl<'a> Candidate<'a> {
             _ => false,
         };
         let doubt = if dir.path.ends_with(DIVERGED) {
-            Some("its server kept this copy when the shard went on with another history".to_owned())
+            Some("its server kept this copy when the shard's history diverged".to_owned())
         } else if dir.path.ends_with(ASIDE) {
-            Some("its server set it aside, because it lacks something that it had acknowledged".to_owned())
+            Some("its server set it aside because acknowledged data is missing".to_owned())
         } else if let Some(other) = all.iter().find(knows_more) {
-            Some(format!("an old copy: {} knows of a later start of its server", other.path.display()))
+            Some(format!("an old copy: {} records a later start of its server", other.path.display()))
         } else {
-            let unknown = || Some("running.json does not say whose log it is".to_owned());
+            let unknown = || Some("running.json does not identify the log's replica".to_owned());
             copy.damage.clone().or_else(|| tenant.as_ref().map_or_else(unknown, |(_, doubt)| doubt.clone()))
         };
         Some(Candidate { dir, copy, replica: tenant.map(|(replica, _)| replica), doubt })
@@ -159,7 +160,7 @@ fn best(
         match replay(copy) {
             Ok(loaded) => {
                 if loaded.replayed.reached < copy.reached && !loaded.is_cut {
-                    doubt.get_or_insert_with(|| "a part of the log cannot be read".to_owned());
+                    doubt.get_or_insert_with(|| "part of the log is unreadable".to_owned());
                 }
                 if best.as_ref().is_none_or(|best| worth(best) < worth(&loaded)) {
                     best = Some(Loaded { at, ..loaded });
@@ -243,7 +244,7 @@ impl Machine for OldShard {
         let restored = Loading::begin(content).and_then(|loading| loading.finish(Purpose::Salvage(left_out)));
         let restored = restored.map_err(|error| Fatal(error.to_string()))?;
         if let Some(index) = self.skipped.first().filter(|index| restored.applied() >= Some(**index)) {
-            return Err(Fatal(format!("its snapshot contains entry {index} already")));
+            return Err(Fatal(format!("its snapshot already contains entry {index}")));
         }
         *self.machine.lock() = restored;
         Ok(())

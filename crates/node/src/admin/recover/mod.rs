@@ -51,7 +51,7 @@ pub struct Cut {
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The directory has neither a log nor a snapshot.
-    #[error("{} is no data directory of a server: it has neither wal/ nor snapshots/", .0.display())]
+    #[error("{} is not a data directory: it has neither wal/ nor snapshots/", .0.display())]
     NoData(PathBuf),
     /// The files cannot be read.
     #[error("{}: {reason}", dir.display())]
@@ -70,7 +70,7 @@ pub enum RecoverError {
         data: OldData,
     },
     /// No directory has a topology.
-    #[error("none of the directories says which shards the cluster had")]
+    #[error("none of the directories contains the cluster topology")]
     NoTopology,
     /// A cut names a shard that the cluster did not have.
     #[error("the cluster had no shard {0}")]
@@ -182,7 +182,7 @@ pub fn recover<'a>(
                 found.remarks.insert(
                     0,
                     format!(
-                        "keys of the slots {slots} are missing: the copy ends before their move to it did"
+                        "keys of slots {slots} are missing: the copy ends before their migration finished"
                     ),
                 );
             }
@@ -250,7 +250,10 @@ impl OldDirectory {
         let replayed = match self.groups.group(GroupId(META_GROUP))?.replay(&machine) {
             Ok(replayed) => replayed?,
             Err(error) => {
-                tracing::warn!(%error, dir = %self.path.display(), "the topology cannot be read here");
+                tracing::warn!(
+                    %error, dir = %self.path.display(),
+                    "cannot read the topology from this directory"
+                );
                 return None;
             }
         };
@@ -325,8 +328,9 @@ impl NewCluster {
         };
         let topology = old.succeeded_by(successor).map_err(|error| match error {
             TopologyError::ServerFull(_, shards) => format!(
-                "a recovered cluster begins on one server, which has ports for {REPLICAS_PER_SERVER} shards, and this cluster has \
-                 {shards}. Restore a backup on several servers with `kvorum restore`"
+                "a recovered cluster starts on one server, which has ports for {REPLICAS_PER_SERVER} \
+                 shards, but this cluster has {shards}. Restore a backup on several servers with `kvorum \
+                 restore`"
             ),
             error => error.to_string(),
         });

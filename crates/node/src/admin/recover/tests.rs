@@ -222,7 +222,7 @@ async fn a_damaged_log_counts_up_to_the_damage() {
     assert_eq!(seen(&found.shards[2]), (Some(two.path()), Some((1, 4)), 3, 1004));
     assert_eq!(complete(&found), [false; 3], "nobody knows what else the damaged log had");
     let remarks = &found.shards[0].remarks;
-    assert!(remarks.iter().any(|remark| remark.contains("is damaged at offset")), "{remarks:?}");
+    assert!(remarks.iter().any(|remark| remark.contains("is corrupt at offset")), "{remarks:?}");
 }
 
 #[tokio::test]

@@ -88,7 +88,7 @@ impl Divergence {
             error!(
                 server = from.0,
                 version = own.version,
-                "another server has another topology under the same version"
+                "a peer has a different topology with the same version"
             );
         }
     }
@@ -118,15 +118,15 @@ impl Divergence {
                 Finding::Diverged { checksum, wrong } => {
                     let Some(own) = wrong.get(&me) else { continue };
                     let reason = format!(
-                        "its data differ from those of the majority: checksum {own:016x} instead of {checksum:016x} at \
-                         index {}",
+                        "its data differs from the majority's: checksum {own:016x} instead of \
+                         {checksum:016x} at index {}",
                         at.index
                     );
                     error!(
                         shard = shard.id().0,
                         replica = me.0,
                         reason,
-                        "replica is wrong and serves no more"
+                        "replica has diverged and stopped serving"
                     );
                     shard.condemn(reason.clone());
                     self.replacements.request_replacement(&shard, reason);
@@ -137,7 +137,8 @@ impl Divergence {
                     error!(
                         shard = shard.id().0,
                         index = at.index,
-                        "the replicas differ and none has a majority: an operator has to decide which is right"
+                        "the replicas differ and none has a majority: an operator must choose the correct \
+                         one"
                     );
                 }
                 Finding::Split | Finding::Agreed | Finding::Open => {}

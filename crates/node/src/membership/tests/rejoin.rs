@@ -233,7 +233,7 @@ async fn a_server_that_waits_is_taken_in_by_its_own_cluster_only() {
     town.start(2).await;
     let was = town.node(2).describe().was.unwrap();
     assert_eq!((was.cluster_id.as_str(), was.server_id), ("test", 2));
-    assert!(was.why.contains("gone"), "{was:?}");
+    assert!(was.why.contains("is missing"), "{was:?}");
     let adopt =
         rpc::AdoptRequest { cluster_id: "other".to_owned(), server_id: 1, joins: true, ..Default::default() };
     let (node, environment) = town.process(2);

@@ -48,7 +48,7 @@ async fn the_level_rises_only_when_an_operator_finishes_and_all_servers_report_i
     assert!(town.finish().await.unwrap_err().to_string().contains("server 3 runs version"));
 
     town.restart_with(3, None).await;
-    assert!(town.node(1).upgrade_notice().unwrap().contains("waits to be finished"));
+    assert!(town.node(1).upgrade_notice().unwrap().contains("is ready to be finished"));
     town.kill(3);
     sleep(Duration::from_secs(3)).await;
     assert!(
@@ -141,7 +141,7 @@ async fn a_server_that_missed_the_finish_and_went_back_is_refused_until_it_is_up
     let refused =
         town.node(1).0.greetings.check_version(ServerId(3), Some(&greeting)).unwrap_err().to_string();
     assert!(
-        refused.starts_with("server 3 runs version 0.1.0 (b194e70), which cannot work with version 0."),
+        refused.starts_with("server 3 runs version 0.1.0 (b194e70), which is incompatible with version 0."),
         "{refused}"
     );
 

@@ -187,7 +187,8 @@ impl ShardState {
                 error!(
                     shard = self.id.0.0,
                     index = entry.index,
-                    "the writes of a script had another effect than in its trial; please report this"
+                    "the writes of a script had a different effect than in its speculative execution; \
+                     please report this bug"
                 );
                 submissions.into_iter().flatten().for_each(Submission::unknown);
             }

@@ -20,9 +20,7 @@ impl ShardState {
         let loading = Loading::begin(&mut content).map_err(|error| self.refuse(error))?;
         if self.with(|machine| loading.contradicts(machine)) {
             self.diverged.store(true, Ordering::Relaxed);
-            return Err(Fatal(
-                "it has another history: voters have forgotten what they acknowledged".to_owned(),
-            ));
+            return Err(Fatal("its history has diverged: voters lost acknowledged data".to_owned()));
         }
         self.unload();
         self.blocked_clients.lose_all();

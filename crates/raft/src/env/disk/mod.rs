@@ -108,7 +108,7 @@ pub(crate) fn read_exact_at(file: &dyn DiskFile, bytes: usize, offset: u64) -> i
     if read < bytes {
         return Err(io::Error::new(
             io::ErrorKind::UnexpectedEof,
-            format!("{read} of {bytes} bytes at {offset}"),
+            format!("short read: {read} of {bytes} bytes at offset {offset}"),
         ));
     }
     Ok(buf)

@@ -81,7 +81,7 @@ impl Disk for StdDisk {
 pub struct ReadOnlyDisk;
 
 fn read_only<T>() -> io::Result<T> {
-    Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened for reading only"))
+    Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened read-only"))
 }
 
 impl Disk for ReadOnlyDisk {

@@ -180,11 +180,11 @@ shard  slots       term  replica        role         applied  lag
         let mut status = status();
         status.servers[0].tenure = ServerState::Leaving;
         status.servers[1].disk_full = true;
-        status.to_do = vec!["replica 1 of shard 1 is still to leave server 1".to_owned()];
+        status.to_do = vec!["replica 1 of shard 1 is waiting to leave server 1".to_owned()];
         let text = table(&Overview::from(status));
         assert!(text.contains("1       10.0.0.1:7100  up, leaving  "), "{text}");
         assert!(text.contains("2       10.0.0.2:7100  up, disk full  "), "{text}");
-        assert!(text.ends_with("\n\nreplica 1 of shard 1 is still to leave server 1\n"), "{text}");
+        assert!(text.ends_with("\n\nreplica 1 of shard 1 is waiting to leave server 1\n"), "{text}");
     }
 
     #[test]
