@@ -398,7 +398,7 @@ async fn timelines(cluster: &Cluster, name: &str, from: &str, to: &str) -> Resul
         let list = events.as_array().context("a list")?;
         let last = list.iter().rfind(|event| event["event"] == "+switch-master").context("a switch")?;
         ensure!(last["payload"] == switch.as_str(), "server {number}: {last}");
-        ensure!(last["cause"].as_str().is_some_and(|cause| cause.contains("took the lead over")), "{last}");
+        ensure!(last["cause"].as_str().is_some_and(|cause| cause.contains("took over leadership")), "{last}");
         let table = run(&[])?;
         ensure!(table.starts_with("time (UTC) ") && table.contains(&switch), "{table}");
         let response = http::get(&cluster.http_addr(number), "/events").await?;

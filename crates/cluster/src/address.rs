@@ -18,7 +18,7 @@ pub struct Address {
 
 /// A text that is not an [`Address`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{0:?} is not host:port")]
+#[error("invalid address {0:?}: expected host:port")]
 pub struct ParseAddressError(pub String);
 
 impl Address {

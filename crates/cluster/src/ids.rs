@@ -71,7 +71,7 @@ impl FromStr for NodeId {
 
 /// A text that is not a node id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a node id has 40 lower-case hex digits")]
+#[error("invalid node ID: expected 40 lower-case hex digits")]
 pub struct ParseNodeIdError;
 
 #[cfg(test)]

@@ -110,7 +110,8 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: MAX_MEMORY,
         old_name: None,
-        about: "How many bytes the data behind one client port (one shard) may take, as INFO's `used_memory_dataset` counts them; 0 for no limit. Above the limit, `maxmemory-policy` applies",
+        about: "Maximum data size of one shard in bytes, as reported by `used_memory_dataset` in INFO; 0 \
+                for no limit. Above the limit, `maxmemory-policy` applies",
         unit: Unit::Bytes,
         default: 0,
         range: 0..=i64::MAX,
@@ -124,18 +125,14 @@ pub const SETTINGS: &[ClusterSetting] = &[
             MAX_MEMORY_POLICY,
             Unit::Word(POLICIES),
             7,
-            "What happens above `maxmemory` or `server-memory`: `noeviction` answers `OOM`; `allkeys-lru`, `allkeys-lfu` and `allkeys-random` evict any key; `volatile-lru`, `volatile-lfu`, `volatile-random` and `volatile-ttl` only keys with a deadline",
+            "Eviction policy above `maxmemory` or `server-memory`: `noeviction` returns `OOM`; \
+             `allkeys-lru`, `allkeys-lfu` and `allkeys-random` evict any key; `volatile-lru`, \
+             `volatile-lfu`, `volatile-random` and `volatile-ttl` evict only keys with a TTL",
         )
     },
     ClusterSetting {
         range: 1..=64,
-        ..of_feature(
-            Feature::Eviction,
-            SAMPLES,
-            Unit::Count,
-            5,
-            "How many keys are looked at for each one that is evicted",
-        )
+        ..of_feature(Feature::Eviction, SAMPLES, Unit::Count, 5, "Number of keys sampled per eviction")
     },
     ClusterSetting {
         range: 0..=i32::MAX as i64,
@@ -144,7 +141,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
             LOG_FACTOR,
             Unit::Count,
             10,
-            "With LFU: the higher it is, the more uses raise the counter of a key by one",
+            "With LFU, higher values require more accesses to increment a key's counter",
         )
     },
     ClusterSetting {
@@ -154,7 +151,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
             DECAY_TIME,
             Unit::Count,
             1,
-            "With LFU: the minutes in which a counter loses one; 0 for never",
+            "With LFU, the number of minutes after which a counter is decremented; 0 disables decay",
         )
     },
     ClusterSetting {
@@ -164,13 +161,15 @@ pub const SETTINGS: &[ClusterSetting] = &[
             IMPORT_MODE,
             Unit::Word(&["no", "yes"]),
             0,
-            "With `yes`, no key or field expires and nothing is evicted. `kvorum import` sets it while it follows a source, which sends these removals",
+            "With `yes`, no key or field expires and nothing is evicted. `kvorum import` sets it during a \
+             live import, because the source sends these deletions",
         )
     },
     ClusterSetting {
         name: NOTIFY_EVENTS,
         old_name: None,
-        about: "Changes of keys that subscribers are told of: classes of events as in Redis, such as `KEA`. At level 1 each server has its own value",
+        about: "Event classes for keyspace notifications, as in Redis, such as `KEA`. At feature level 1, \
+                each server has its own value",
         unit: Unit::Events,
         default: 0,
         range: 0..=0x3fff,
@@ -182,48 +181,50 @@ pub const SETTINGS: &[ClusterSetting] = &[
         Some("hash-max-ziplist-entries"),
         Unit::Count,
         512,
-        "Most fields of a hash that is stored in one piece, with the encoding listpack. Larger values save memory and cost time",
+        "Maximum number of fields in a listpack-encoded hash. Larger values save memory but cost CPU time",
     ),
     of_data(
         HASH_VALUE,
         Some("hash-max-ziplist-value"),
         Unit::Bytes,
         64,
-        "The longest field or value in such a hash",
+        "Maximum length of a field or value in a listpack-encoded hash",
     ),
-    of_data(
-        SET_ENTRIES,
-        None,
-        Unit::Count,
-        512,
-        "Most members of a set of integers that is stored in one piece, with the encoding intset",
-    ),
+    of_data(SET_ENTRIES, None, Unit::Count, 512, "Maximum number of members in an intset-encoded set"),
     of_feature(
         Feature::EncodingSettings,
         SET_TEXTS,
         Unit::Count,
         128,
-        "Most members of another set that is stored in one piece. OBJECT ENCODING does not show it",
+        "Maximum number of members in a compactly stored set of strings. OBJECT ENCODING does not report \
+         this encoding",
     ),
-    of_feature(Feature::EncodingSettings, SET_VALUE, Unit::Count, 64, "The longest member of such a set"),
+    of_feature(
+        Feature::EncodingSettings,
+        SET_VALUE,
+        Unit::Count,
+        64,
+        "Maximum length of a member in a compactly stored set",
+    ),
     of_data(
         SORTED_SET_ENTRIES,
         Some("zset-max-ziplist-entries"),
         Unit::Count,
         128,
-        "Most members of a sorted set that is stored in one piece, with the encoding listpack",
+        "Maximum number of members in a listpack-encoded sorted set",
     ),
     of_data(
         SORTED_SET_VALUE,
         Some("zset-max-ziplist-value"),
         Unit::Bytes,
         64,
-        "The longest member of such a sorted set",
+        "Maximum length of a member in a listpack-encoded sorted set",
     ),
     ClusterSetting {
         name: LIST_NODE,
         old_name: Some("list-max-ziplist-size"),
-        about: "The size of the nodes into which DUMP cuts a list: a number of elements, or -1 to -5 for 4 to 64 KiB. It does not change how lists are stored here",
+        about: "Size of list nodes in DUMP payloads: a number of elements, or -1 to -5 for 4 to 64 KiB. It \
+                does not affect how lists are stored",
         unit: Unit::Count,
         default: -2,
         range: i32::MIN as i64..=i32::MAX as i64,
@@ -233,7 +234,7 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: "list-compress-depth",
         old_name: None,
-        about: "Has no effect, because lists are never compressed. Scripts that configure a Redis can set it",
+        about: "Accepted for compatibility with Redis. Has no effect, because lists are never compressed",
         unit: Unit::Count,
         default: 0,
         range: 0..=i32::MAX as i64,
@@ -245,26 +246,28 @@ pub const SETTINGS: &[ClusterSetting] = &[
         STREAM_ENTRIES,
         Unit::Count,
         100,
-        "Most entries of a block of a stream; 0 for any number. Trimming with `~` removes whole blocks",
+        "Maximum number of entries in a stream node; 0 for no limit. Trimming with `~` removes whole nodes",
     ),
     of_feature(
         Feature::EncodingSettings,
         STREAM_BYTES,
         Unit::Bytes,
         4096,
-        "Most bytes of such a block. 0 and values above 1 MiB count as 1 MiB",
+        "Maximum size of a stream node in bytes. 0 and values above 1 MiB are treated as 1 MiB",
     ),
     of_feature(
         Feature::EncodingSettings,
         SPARSE_BYTES,
         Unit::Bytes,
         3000,
-        "Most bytes of a HyperLogLog in the sparse encoding",
+        "Maximum size in bytes of a HyperLogLog in the sparse encoding",
     ),
     ClusterSetting {
         name: SCRIPT_WORK,
         old_name: None,
-        about: "How much processor time a script may take, at 150,000,000 units a second: by default 30 s. A script that reaches a limit ends with an error and has changed nothing. At level 1 a unit is an instruction, and the default is 300000000",
+        about: "CPU time limit of a script, at 150,000,000 units per second: 30 s by default. A script that \
+                reaches a limit fails and has no effect. At feature level 1, a unit is one instruction and \
+                the default is 300000000",
         unit: Unit::Count,
         default: 4_500_000_000,
         range: 100_000..=100_000_000_000,
@@ -274,7 +277,8 @@ pub const SETTINGS: &[ClusterSetting] = &[
     ClusterSetting {
         name: SCRIPT_MEMORY,
         old_name: None,
-        about: "How much memory a script may use, but at most half of what `server-memory` leaves free for its shard. At level 1 the default is 64 MiB",
+        about: "Memory limit of a script, capped at half of what `server-memory` leaves free for its shard. \
+                At feature level 1, the default is 64 MiB",
         unit: Unit::Bytes,
         default: 1 << 30,
         range: 1 << 20..=16 << 30,

@@ -116,7 +116,7 @@ impl fmt::Display for SlotSet {
 
 /// A text that is not a set of slots.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{0}' is no range of slots between 0 and 16383")]
+#[error("invalid slot range '{0}': expected 0-16383")]
 pub struct ParseSlotsError(String);
 
 impl FromStr for SlotSet {

@@ -37,7 +37,7 @@ pub type UserChanges = BTreeMap<String, UserChange>;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UsersRefusal {
     /// Another change came first.
-    #[error("the user has changed meanwhile")]
+    #[error("the user was modified concurrently")]
     Outdated,
     /// See [`USERS_BYTES`].
     #[error("the rules of all users together must not be longer than {USERS_BYTES} bytes")]

@@ -157,7 +157,7 @@ impl FailoverWatch {
             let cause = match topology.shard(*id) {
                 None => "the shard was removed",
                 // The only shard of a cluster has a name of its own.
-                Some(_) if watched.name != self.names.of(topology, *id) => "the shard has another name",
+                Some(_) if watched.name != self.names.of(topology, *id) => "the shard was renamed",
                 Some(_) => return true,
             };
             EventWriter::new(*id, watched, &mut events).master("-monitor", &watched.master, cause);
@@ -208,7 +208,7 @@ impl Watched {
         let watched =
             Watched { name, master, term, members, down: BTreeSet::new(), agreed_down: false, deposed: None };
         let mut writer = EventWriter::new(shard.id, &watched, events);
-        let cause = "this server follows the shard from here on";
+        let cause = "this server started monitoring the shard";
         let quorum = quorum(topology);
         writer.notify("+monitor", format!("{} quorum {quorum}", writer.of_master(&watched.master)), cause);
         for slave in watched.slaves() {
@@ -241,12 +241,12 @@ impl Watched {
             }
             if term > self.term {
                 self.term = term;
-                let cause = format!("{} was elected again, in term {term}", place(leader));
+                let cause = format!("{} was re-elected in term {term}", place(leader));
                 EventWriter::new(shard.id, self, events).notify("+new-epoch", term.to_string(), &cause);
             }
         }
         for slave in came.iter().filter(|member| member.id != self.master.id) {
-            let cause = format!("{} belongs to the shard now", place(slave));
+            let cause = format!("{} joined the shard", place(slave));
             EventWriter::new(shard.id, self, events).slave("+slave", slave, &self.master, "", &cause);
         }
         // A server is down if it is silent, or if it was suspect at an election and has not been heard since.
@@ -281,7 +281,7 @@ impl Watched {
 
     /// The same leader has another address.
     fn move_master(&mut self, shard: ShardId, leader: Member, events: &mut Vec<FailoverEvent>) {
-        let cause = format!("{} has another address", place(&leader));
+        let cause = format!("{} changed its address", place(&leader));
         let old = std::mem::replace(&mut self.master, leader);
         EventWriter::new(shard, self, events).switch(&old, &self.master, &cause);
     }
@@ -302,13 +302,13 @@ impl Watched {
                 || picture.suspects.contains(&old.server)
                 || self.down.contains(&old.server));
         let cause = if lost {
-            format!("{} was elected in term {term}; {} was not heard any more", place(&new), place(&old))
+            format!("{} was elected in term {term}; {} was unreachable", place(&new), place(&old))
         } else {
-            format!("{} took the lead over from {} in term {term}", place(&new), place(&old))
+            format!("{} took over leadership from {} in term {term}", place(&new), place(&old))
         };
         let mut writer = EventWriter::new(shard, self, events);
         if lost && !self.down.contains(&old.server) {
-            writer.master("+sdown", &old, &format!("{} is not heard any more", place(&old)));
+            writer.master("+sdown", &old, &format!("{} is unreachable", place(&old)));
         }
         let agree = |writer: &mut EventWriter<'_>| {
             if lost && !self.agreed_down {
@@ -365,7 +365,7 @@ impl Watched {
             writer.slave("+slave", &old, &new, "", &cause);
         }
         if lost && stays {
-            writer.slave("+sdown", &old, &new, "", &format!("{} is not heard any more", place(&old)));
+            writer.slave("+sdown", &old, &new, "", &format!("{} is unreachable", place(&old)));
         }
         // A new leader is alive, even if its server seemed to be down.
         self.down.remove(&new.server);
@@ -387,7 +387,7 @@ impl Watched {
         events: &mut Vec<FailoverEvent>,
     ) {
         self.down.insert(server);
-        let cause = format!("server {server} is not heard any more");
+        let cause = format!("server {server} is unreachable");
         self.notify_of_server("+sdown", shard, server, picture, &cause, events);
     }
 
@@ -400,7 +400,7 @@ impl Watched {
         events: &mut Vec<FailoverEvent>,
     ) {
         self.down.remove(&server);
-        let cause = format!("server {server} is heard again");
+        let cause = format!("server {server} is reachable again");
         self.notify_of_server("-sdown", shard, server, picture, &cause, events);
         let back = self.deposed.and_then(|id| self.members.get(&id)).filter(|member| member.server == server);
         if let Some(back) = back.cloned() {
@@ -443,9 +443,9 @@ impl Watched {
         let mut writer = EventWriter::new(shard, self, events);
         let payload = writer.of_master(master);
         if up {
-            writer.notify("-odown", payload, &format!("server {} is heard again", master.server));
+            writer.notify("-odown", payload, &format!("server {} is reachable again", master.server));
         } else {
-            let cause = format!("the meta group does not hear server {} any more", master.server);
+            let cause = format!("the meta group cannot reach server {}", master.server);
             writer.notify("+odown", format!("{payload} #quorum {quorum}/{quorum}"), &cause);
         }
     }

@@ -454,29 +454,29 @@ pub enum EntryError {
     UnknownFormat(u8),
     #[error("the entry {0}")]
     NewerLevel(#[from] NewerLevel),
-    #[error("entry {got} came when {expected} was due")]
+    #[error("expected entry {expected}, got entry {got}")]
     IndexGap { expected: u64, got: u64 },
-    #[error("term {got} came after term {term}")]
+    #[error("term went back from {term} to {got}")]
     TermWentBack { term: u64, got: u64 },
-    #[error("the chunks of a command are no command")]
+    #[error("malformed chunked command")]
     NoCommand,
-    #[error("the effects of a script are no writes")]
+    #[error("malformed script effects")]
     NoEffects,
-    #[error("the victims or the uses of an entry are no keys")]
+    #[error("malformed list of evicted or accessed keys")]
     NoKeys,
     #[error("command '{0}' needs a version after Kvorum {VERSION}")]
     UnknownCommand(String),
-    #[error("command '{0}' is above the level of its shard")]
+    #[error("command '{0}' requires a higher feature level than its shard has")]
     AboveLevel(String),
     #[error(transparent)]
     Setting(#[from] crate::UnknownSetting),
-    #[error("command '{0}' is no write and does not belong in a log")]
+    #[error("command '{0}' is not a write and must not be in the log")]
     NotAWrite(String),
-    #[error("command '{0}' has a wrong number of arguments")]
+    #[error("wrong number of arguments for command '{0}'")]
     WrongArity(String),
     #[error("database {0} does not exist")]
     UnknownDatabase(u16),
-    #[error("version {version} of the configuration changes what never changes")]
+    #[error("configuration version {version} changes an immutable field")]
     Reconfigured { version: u64 },
     #[error("the replica has stopped at an earlier entry")]
     Stopped,

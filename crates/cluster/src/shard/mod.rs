@@ -344,7 +344,7 @@ impl ShardMachine {
     ) -> Result<(), Refusal> {
         let run = match (command.run, command.attempt) {
             (Run::Read(run), _) | (_, Some(run)) => run,
-            _ => panic!("'{}' is no read", command.name),
+            _ => panic!("'{}' is not a read command", command.name),
         };
         let now_ms = terms.now_ms;
         self.check_ownership(command, args)?;

@@ -23,7 +23,7 @@ use std::{
 
 const MAGIC: &[u8; 3] = b"KvS";
 const BUFFER_BYTES: usize = 64 * 1024;
-const BEFORE_FIRST: &str = "a state before the first entry";
+const BEFORE_FIRST: &str = "state without an applied entry";
 /// Far larger than any possible configuration.
 const MAX_CONFIGURATION_BYTES: u64 = 1 << 20;
 
@@ -85,10 +85,9 @@ impl From<kvorum_keyspace::RestoreError> for RestoreError {
         match error {
             kvorum_keyspace::RestoreError::Io(error) => RestoreError::Io(error),
             kvorum_keyspace::RestoreError::Malformed(what) => RestoreError::malformed(what),
-            kvorum_keyspace::RestoreError::Value(key) => RestoreError::Malformed(format!(
-                "a value that cannot be, under the key \"{}\"",
-                key.escape_ascii()
-            )),
+            kvorum_keyspace::RestoreError::Value(key) => {
+                RestoreError::Malformed(format!("invalid value for key \"{}\"", key.escape_ascii()))
+            }
         }
     }
 }
@@ -175,7 +174,7 @@ impl<'a> Loading<'a> {
             read_move(&mut machine, is_check, &mut from)?;
         }
         if from.read(&mut [0])? != 0 {
-            return Err(RestoreError::malformed("it does not end where it should"));
+            return Err(RestoreError::malformed("unexpected length"));
         }
         #[cfg(feature = "bugs")]
         let machine = ShardMachine { restored: true, ..machine };
@@ -267,7 +266,7 @@ impl ShardSnapshot {
 fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     let [m0, m1, m2, format] = array(from)?;
     if [m0, m1, m2] != *MAGIC {
-        return Err(RestoreError::malformed("it is none"));
+        return Err(RestoreError::malformed("invalid magic number"));
     }
     if !(1..=2).contains(&format) {
         return Err(RestoreError::UnknownFormat(u32::from(format)));
@@ -275,15 +274,15 @@ fn read_head<R: BufRead>(from: &mut R) -> Result<ShardMachine, RestoreError> {
     let level = u16::from_le_bytes(array(from)?);
     NewerLevel::check(level)?;
     if level == 0 {
-        return Err(RestoreError::malformed("no level"));
+        return Err(RestoreError::malformed("invalid feature level"));
     }
     if format != format_of(level) {
-        return Err(RestoreError::malformed("a format of another level"));
+        return Err(RestoreError::malformed("the format does not match the feature level"));
     }
     let has_applied = match array(from)? {
         [0] => false,
         [1] => true,
-        _ => return Err(RestoreError::malformed("neither applied nor not")),
+        _ => return Err(RestoreError::malformed("invalid applied flag")),
     };
     let index = u64::from_le_bytes(array(from)?);
     let mut machine = ShardMachine {
@@ -315,7 +314,7 @@ fn read_history<R: BufRead>(from: &mut R) -> Result<History, RestoreError> {
 fn read_notes<R: BufRead>(from: &mut R, applied: u64) -> Result<VecDeque<Note>, RestoreError> {
     let count = number(from)?;
     if count > NOTES as u64 {
-        return Err(RestoreError::malformed("too many notes"));
+        return Err(RestoreError::malformed("too many checksum records"));
     }
     let mut notes = VecDeque::new();
     for _ in 0..count {
@@ -323,7 +322,7 @@ fn read_notes<R: BufRead>(from: &mut R, applied: u64) -> Result<VecDeque<Note>, 
             Note { index: u64::from_le_bytes(array(from)?), checksum: u64::from_le_bytes(array(from)?) };
         let ascending = notes.back().is_none_or(|last: &Note| last.index < note.index);
         if !ascending || note.index > applied {
-            return Err(RestoreError::malformed("a note that is not in order"));
+            return Err(RestoreError::malformed("checksum records out of order"));
         }
         notes.push_back(note);
     }
@@ -338,7 +337,7 @@ fn read_assembly<R: BufRead>(is_check: bool, from: &mut R) -> Result<Option<Asse
     }
     let len = number(from)?;
     if total > CHUNKED_BYTES_MAX || len > total {
-        return Err(RestoreError::malformed("a command longer than it is"));
+        return Err(RestoreError::malformed("a chunked command exceeds its declared length"));
     }
     let mut bytes = Vec::new();
     let mut chunks = from.by_ref().take(len);
@@ -359,8 +358,7 @@ fn read_move<R: BufRead>(
     is_check: bool,
     from: &mut R,
 ) -> Result<(), RestoreError> {
-    let last: MoveState =
-        read_json(from)?.ok_or_else(|| RestoreError::malformed("it does not end where it should"))?;
+    let last: MoveState = read_json(from)?.ok_or_else(|| RestoreError::malformed("unexpected length"))?;
     if let Phase::Receiving { settings, .. } = &last.phase {
         settings::check(settings)?;
         let staging =
@@ -378,7 +376,7 @@ fn read_json<R: BufRead, T: DeserializeOwned>(from: &mut R) -> Result<Option<T>,
         return Ok(None);
     }
     if len > MAX_CONFIGURATION_BYTES {
-        return Err(RestoreError::malformed("a configuration without end"));
+        return Err(RestoreError::malformed("the configuration is too long"));
     }
     let mut json = Vec::new();
     if from.take(len).read_to_end(&mut json)? as u64 != len {

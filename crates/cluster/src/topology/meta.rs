@@ -596,17 +596,17 @@ pub enum MetaError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says it")]
 pub enum MetaRefusal {
-    #[error("the cluster exists already: '{0}'")]
+    #[error("cluster '{0}' already exists")]
     AlreadyCreated(String),
     #[error("no cluster has been created")]
     NotCreated,
-    #[error("'{0}' is no name of a cluster: 1 to 64 letters, digits, '-', '_' and '.'")]
+    #[error("invalid cluster name '{0}': expected 1 to 64 letters, digits, '-', '_' or '.'")]
     ClusterId(String),
-    #[error("a cluster has 1 to {MAX_SHARDS} shards, not {0}")]
+    #[error("invalid shard count {0}: expected 1 to {MAX_SHARDS}")]
     Shards(u16),
-    #[error("a shard has 1 to {servers} replicas on {servers} servers, not {replicas}")]
+    #[error("invalid replica count {replicas}: expected 1 to {servers}, the number of servers")]
     Replicas { replicas: u16, servers: usize },
-    #[error("server {0} stands twice")]
+    #[error("duplicate server {0}")]
     ServerTwice(ServerId),
     #[error("there is no server {0}")]
     UnknownServer(ServerId),
@@ -616,34 +616,35 @@ pub enum MetaRefusal {
     UnknownReplica(ShardId, ReplicaId),
     #[error("server {0} cannot leave: {1}")]
     CannotLeave(ServerId, String),
-    #[error("server {0} is not on its way out")]
+    #[error("server {0} is not leaving")]
     Stays(ServerId),
-    #[error("server {0} is on its way out")]
+    #[error("server {0} is leaving")]
     Parts(ServerId),
     #[error("server {0} still has replicas")]
     HasReplicas(ServerId),
-    #[error("replica {1} of shard {0} is on its way in or out")]
+    #[error("replica {1} of shard {0} is joining or leaving")]
     Unsettled(ShardId, ReplicaId),
-    #[error("replica {1} of shard {0} is not on its way out")]
+    #[error("replica {1} of shard {0} is not leaving")]
     NotOutgoing(ShardId, ReplicaId),
-    #[error("shards can be added when the upgrade is finished: run `kvorum cluster upgrade --finish`")]
+    #[error("shards cannot be added until the upgrade is finished: run `kvorum cluster upgrade --finish`")]
     FixedShards,
-    #[error("all 65,536 numbers of shards have been given. Restore a backup into a new cluster")]
+    #[error("all 65,536 shard IDs have been used. Restore a backup into a new cluster")]
     NoShardNumber,
-    #[error("shard {0} is not the next one: the topology has changed meanwhile")]
+    #[error("{0} is not the next shard ID: the topology changed concurrently")]
     NotNextShard(ShardId),
     #[error(
-        "a new shard needs {needed} servers that are up, stay, and have fewer than {REPLICAS_PER_SERVER} replicas, and the \
-         cluster has {available}. Start the servers that are down, or add one with `kvorum cluster join`"
+        "a new shard needs {needed} servers that are up, are not leaving and have fewer than \
+         {REPLICAS_PER_SERVER} replicas, but the cluster has {available}. Start the servers that are down, \
+         or add one with `kvorum cluster join`"
     )]
     FewServers { needed: usize, available: usize },
-    #[error("server {0} is down or on its way out, and takes no replicas")]
+    #[error("server {0} is down or leaving, and cannot take replicas")]
     TakesNoReplicas(ServerId),
-    #[error("shard {0} is not being removed, or still has slots or a move")]
+    #[error("shard {0} is not being removed, or still has slots or a slot migration")]
     NotDrained(ShardId),
     #[error("{0} cannot be {1}")]
     Setting(String, i64),
-    #[error("server {0} has joined meanwhile, and its version is not known")]
+    #[error("server {0} has just joined, and its version is unknown")]
     LevelNotReported(ServerId),
     #[error("a slot migration is in progress: wait for it, or run `kvorum cluster moves --cancel`")]
     MigrationInProgress,
@@ -659,7 +660,7 @@ pub enum MetaRefusal {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says it")]
 pub enum MetaFault {
-    #[error("meta entry {got} came when {expected} was due")]
+    #[error("expected meta entry {expected}, got entry {got}")]
     IndexGap { expected: u64, got: u64 },
     #[error("meta entry format {0} needs a version after Kvorum {VERSION}")]
     UnknownFormat(u32),
@@ -667,7 +668,7 @@ pub enum MetaFault {
     NewerLevel(#[from] NewerLevel),
     #[error(transparent)]
     Setting(#[from] UnknownSetting),
-    #[error("meta entry is not understood by Kvorum {VERSION}: {0}")]
+    #[error("Kvorum {VERSION} cannot decode the meta entry: {0}")]
     Malformed(String),
 }
 
@@ -746,7 +747,7 @@ impl MetaMachine {
         }
         let State { applied, topology, .. } = serde_json::from_slice(snapshot).map_err(malformed)?;
         if applied.is_none() && topology.is_some() {
-            return Err(RestoreError::Malformed("a cluster before the first entry".into()));
+            return Err(RestoreError::Malformed("topology without an applied entry".into()));
         }
         Ok(MetaMachine { applied, topology: topology.map(Arc::new) })
     }

@@ -304,42 +304,43 @@ pub enum Durability {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says it")]
 pub enum TopologyError {
-    #[error("a cluster has at least one database")]
+    #[error("a cluster needs at least one database")]
     NoDatabase,
-    #[error("a cluster has at least one server")]
+    #[error("a cluster needs at least one server")]
     NoServer,
-    #[error("a cluster has 1 to {MAX_SHARDS} shards, not {0}")]
+    #[error("invalid shard count {0}: expected 1 to {MAX_SHARDS}")]
     ShardCount(usize),
     #[error("a standalone cluster has one shard with all slots")]
     StandaloneShards,
     #[error("durability 'none' needs a cluster of exactly one server")]
     DurabilityNone,
-    #[error("server {0} is filed under another id")]
+    #[error("server {0} is stored under a different ID")]
     ServerFiledWrong(ServerId),
-    #[error("server {0}: '{1}' is no host name or address")]
+    #[error("server {0}: invalid host name or address '{1}'")]
     Host(ServerId, String),
     #[error("server {0}: base port {1} is not between 1 and 65436")]
     BasePort(ServerId, u16),
-    #[error("server {0}: '{1}' is no zone: 1 to 63 letters, digits, '-', '_' and '.'")]
+    #[error("server {0}: invalid zone '{1}': expected 1 to 63 letters, digits, '-', '_' or '.'")]
     Zone(ServerId, String),
     #[error("servers {0} and {1} have the same peer address: give each its own peer-host or base-port")]
     PeerTwice(ServerId, ServerId),
     #[error(
-        "servers {0} and {1} use the same ports of one host: give each its own announce-host, or a base-port or \
-         announce-port at least 100 from the other's"
+        "servers {0} and {1} use the same ports on one host: give each its own announce-host, or set \
+         base-port or announce-port at least 100 apart"
     )]
     PortsOverlap(ServerId, ServerId),
-    #[error("shard {0} is not in order or stands twice")]
+    #[error("shard {0} is out of order or duplicated")]
     ShardOrder(ShardId),
     #[error(
-        "a cluster with servers of Kvorum 0.1 has at most {REPLICAS_PER_SERVER} shards, and their ports follow their numbers"
+        "a cluster with Kvorum 0.1 servers has at most {REPLICAS_PER_SERVER} shards, each at the port \
+         offset of its ID"
     )]
     PortsLevel,
     #[error("server {0} would have {1} replicas, and a server has ports for {REPLICAS_PER_SERVER}")]
     ServerFull(ServerId, usize),
-    #[error("server {0}: the port {1} above its base port is no client port, or two replicas have it")]
+    #[error("server {0}: port offset {1} is invalid or used by two replicas")]
     PortOffset(ServerId, u16),
-    #[error("shard {0} uses Raft group {1}, which is taken")]
+    #[error("shard {0} uses Raft group {1}, which is already in use")]
     GroupTaken(ShardId, u64),
     #[error("slot {0} belongs to two shards")]
     SlotTaken(Slot),
@@ -349,13 +350,13 @@ pub enum TopologyError {
     SameServer(ShardId, ServerId),
     #[error("replica {0} is on server {1}, which does not exist")]
     UnknownServer(ReplicaId, ServerId),
-    #[error("replica {0} stands twice")]
+    #[error("duplicate replica {0}")]
     ReplicaTwice(ReplicaId),
     #[error("more than a minority of shard {0}'s replicas are joining")]
     TooManyJoining(ShardId),
     #[error("shard {0} would have no replica that has its data")]
     NobodyArrived(ShardId),
-    #[error("node id {0} stands twice")]
+    #[error("duplicate node ID {0}")]
     NodeIdTwice(NodeId),
     #[error("the topology {0}")]
     NewerLevel(#[from] NewerLevel),
@@ -670,7 +671,7 @@ impl fmt::Display for Mode {
 
 /// A text that names no mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a mode is 'cluster' or 'standalone'")]
+#[error("invalid mode: expected 'cluster' or 'standalone'")]
 pub struct ParseModeError;
 
 impl FromStr for Mode {
@@ -697,7 +698,7 @@ impl fmt::Display for Durability {
 
 /// A text that names no durability.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a durability is 'quorum-fsync', 'quorum-memory' or 'none'")]
+#[error("invalid durability: expected 'quorum-fsync', 'quorum-memory' or 'none'")]
 pub struct ParseDurabilityError;
 
 impl FromStr for Durability {

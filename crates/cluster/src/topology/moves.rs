@@ -84,25 +84,25 @@ pub enum MoveEnd {
 pub enum MoveRefusal {
     #[error("a standalone cluster has one shard. Restore a backup with `kvorum restore --mode cluster`")]
     Standalone,
-    #[error("slots can move when the upgrade is finished: run `kvorum cluster upgrade --finish`")]
+    #[error("slots cannot be migrated until the upgrade is finished: run `kvorum cluster upgrade --finish`")]
     Level,
-    #[error("slots cannot move during an import. End it, or CONFIG SET import-mode no")]
+    #[error("slots cannot be migrated during an import. Finish it, or run CONFIG SET import-mode no")]
     Importing,
     #[error("there is no shard {0}")]
     UnknownShard(ShardId),
-    #[error("a move needs at least one slot, and two different shards")]
+    #[error("a slot migration needs at least one slot and two different shards")]
     Nothing,
     #[error("shard {0} does not own the slots {1}")]
     NotOwner(ShardId, SlotSet),
-    #[error("the slots {0} are moving already")]
+    #[error("slots {0} are already being migrated")]
     Moving(SlotSet),
-    #[error("shard {0} is being removed, and takes no slots")]
+    #[error("shard {0} is being removed and cannot take slots")]
     Leaving(ShardId),
     #[error("shard {0} is the last one, and cannot be removed")]
     LastShard(ShardId),
-    #[error("shard {0} cannot be removed, because it keeps or gets slots")]
+    #[error("shard {0} cannot be removed, because it would still own slots")]
     KeepsSlots(ShardId),
-    #[error("at most {QUEUED_MOVES_MAX} moves can wait")]
+    #[error("at most {QUEUED_MOVES_MAX} slot migrations can be queued")]
     TooMany,
 }
 

@@ -148,7 +148,7 @@ fn a_cut_snapshot_is_refused_at_every_byte() {
         assert_eq!(error.to_string(), "malformed snapshot: it ends early", "cut at {cut}");
     }
     let error = restore(&[&dump[..], &[0]].concat()).unwrap_err();
-    assert_eq!(error.to_string(), "malformed snapshot: it does not end where it should");
+    assert_eq!(error.to_string(), "malformed snapshot: unexpected length");
 }
 
 #[test]
@@ -183,20 +183,20 @@ fn an_impossible_snapshot_is_refused() {
         bytes[at] = byte;
         restore(&bytes).unwrap_err().to_string()
     };
-    assert_eq!(with(0, b'k'), "malformed snapshot: it is none");
-    assert_eq!(with(3, 2), "malformed snapshot: a format of another level");
+    assert_eq!(with(0, b'k'), "malformed snapshot: invalid magic number");
+    assert_eq!(with(3, 2), "malformed snapshot: the format does not match the feature level");
     assert_eq!(with(3, 3), format!("snapshot format 3 needs a version after Kvorum {VERSION}"));
     assert_eq!(
         with(4, 6),
         format!("the snapshot needs Kvorum 0.6 or later (level 6); this is Kvorum {VERSION}")
     );
-    assert_eq!(with(6, 2), "malformed snapshot: neither applied nor not");
-    assert_eq!(with(6, 0), "malformed snapshot: a state before the first entry");
-    assert_eq!(with(31, 17), "malformed snapshot: too many notes");
-    assert_eq!(with(32, 9), "malformed snapshot: a note that is not in order");
+    assert_eq!(with(6, 2), "malformed snapshot: invalid applied flag");
+    assert_eq!(with(6, 0), "malformed snapshot: state without an applied entry");
+    assert_eq!(with(31, 17), "malformed snapshot: too many checksum records");
+    assert_eq!(with(32, 9), "malformed snapshot: checksum records out of order");
     // A configuration whose length is impossible.
     let head = [&dump[..31], &[0, 0xff, 0xff, 0xff, 0x7f]].concat();
-    assert_eq!(restore(&head).unwrap_err().to_string(), "malformed snapshot: a configuration without end");
+    assert_eq!(restore(&head).unwrap_err().to_string(), "malformed snapshot: the configuration is too long");
 }
 
 #[test]
@@ -224,7 +224,10 @@ fn a_large_write_that_has_come_in_part_is_in_the_snapshot() {
     let mut lying = dump.clone();
     let at = lying.len() - tail.len();
     lying[at] = half as u8 - 1;
-    assert_eq!(restore(&lying).unwrap_err().to_string(), "malformed snapshot: a command longer than it is");
+    assert_eq!(
+        restore(&lying).unwrap_err().to_string(),
+        "malformed snapshot: a chunked command exceeds its declared length"
+    );
 
     let mut restored = restore(&dump).unwrap();
     for machine in [&mut machine, &mut restored] {

@@ -237,7 +237,7 @@ pub fn cannot_leave(topology: &Topology, server: ServerId, with_fewer: bool) -> 
 pub fn cannot_remove(topology: &Topology, server: ServerId) -> Option<String> {
     let (shard, _) =
         topology.replicas_on(server).find(|(shard, _)| !works_without(topology, shard, server))?;
-    Some(format!("without it shard {} has no majority of its replicas", shard.id))
+    Some(format!("shard {} would lose its majority", shard.id))
 }
 
 /// Whether a majority of a shard's present voters is up on other servers than this one.

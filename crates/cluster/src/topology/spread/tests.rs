@@ -207,9 +207,9 @@ fn a_lost_server_is_replaced_or_given_up() {
     assert!(three.servers.len() == 3 && three.shards.iter().all(|shard| shard.replicas.len() == 3));
     let (two, _) = driven(gone(&created(3, 3, 3)));
     assert!(two.servers.len() == 2 && two.shards.iter().all(|shard| shard.replicas.len() == 2));
-    assert!(cannot_remove(&down(&two, 1), ServerId(1)).unwrap().contains("no majority"));
+    assert!(cannot_remove(&down(&two, 1), ServerId(1)).unwrap().contains("would lose its majority"));
     let both = down(&down(&created(3, 3, 3), 1), 2);
-    assert!(cannot_remove(&both, ServerId(2)).unwrap().contains("no majority"));
+    assert!(cannot_remove(&both, ServerId(2)).unwrap().contains("would lose its majority"));
 }
 
 #[test]
