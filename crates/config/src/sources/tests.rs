@@ -128,7 +128,7 @@ fn clients_and_servers_may_be_told_different_addresses() {
         ("announce-port = 65500", "announce-port: 65500 is not in"),
         (
             "[peer-addresses]\n\"inner\" = \"a:1\"",
-            "DIR/kvorum.toml:1: peer-addresses: \"inner\" is not host:port",
+            "DIR/kvorum.toml:1: peer-addresses: invalid address \"inner\": expected host:port",
         ),
     ] {
         let error = in_file(wrong).unwrap_err();

@@ -283,7 +283,7 @@ mod tests {
             assert_eq!(load(dir.path(), &wal).unwrap(), identity);
             let text = String::from_utf8(read(&StdDisk, &dir.path().join(FILE)).unwrap()).unwrap();
             assert_eq!(text.contains("joined"), joined);
-            for (format, why) in [(4, "never released"), (6, "format 6 is not 5")] {
+            for (format, why) in [(4, "never released"), (6, "unsupported format 6: expected 5")] {
                 let other = text.replace("\"format\": 5", &format!("\"format\": {format}"));
                 for file in [dir.path().join(FILE), wal.join(COPY)] {
                     write_durably(&StdDisk, &file, other.as_bytes()).unwrap();

@@ -226,7 +226,7 @@ fn stale_frames_behind_a_cut_are_destroyed() {
     let (wal, recovery) = open_with(&disk, config.clone()).unwrap();
     assert_eq!(recovery.repaired.map(|repair| repair.offset as usize), Some(lost));
     let forgot = recovery.forgot.expect("the entry may have been acknowledged");
-    assert_eq!(forgot, "frame 3 of the log is lost, and frame 4 is there");
+    assert_eq!(forgot, "frame 3 of the log is lost, and frame 4 exists");
     wal.group(GroupId(1)).append_now(records(1..2, 2, 10)).unwrap();
     let left = disk.kill();
     drop(wal);

@@ -98,7 +98,10 @@ fn a_server_refuses_a_configuration_it_does_not_understand() {
 fn cluster_create_names_wrong_flags() {
     let dir = tempfile::tempdir().unwrap();
     let create = |args: &[&str]| refusal(&kvorum(dir.path(), &[&["cluster", "create"], args].concat()));
-    assert_eq!(create(&["--servers", "localhost"]), "--servers: \"localhost\" is not host:port");
+    assert_eq!(
+        create(&["--servers", "localhost"]),
+        "--servers: invalid address \"localhost\": expected host:port"
+    );
     assert_eq!(create(&["--servers", "a:7198,a:7198"]), "--servers: duplicate address a:7198");
     assert_eq!(
         create(&["--servers", "a:7198,b:7198", "--replicas", "3"]),
