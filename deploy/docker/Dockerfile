@@ -8,8 +8,8 @@ ARG BUILDER=rust:1.95.0-bookworm
 ARG BASE=scratch
 
 FROM ${BUILDER} AS build
-# Cargo's profile. `dist` makes the program some per cent faster, and takes longer to build.
-ARG PROFILE=release
+# The Cargo profile. `release` builds faster, but leaves backups to S3 and other rarely used code unoptimised.
+ARG PROFILE=dist
 # The commit that `kvorum --version` shows.
 ARG KVORUM_BUILD_COMMIT
 WORKDIR /source
