@@ -25,17 +25,6 @@ pub(super) struct BatchOptions {
     pub(super) executor: Executor,
 }
 
-/// Whether an earlier write of the connection may still run, although it was answered.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Order {
-    /// None.
-    Settled,
-    /// One got `UNKNOWN`, and may be in the log. The next write has to stand behind it there.
-    InLog,
-    /// One got `UNKNOWN`, and may still be on its way to the leader. No later write can be kept behind it, so the connection closes.
-    Lost,
-}
-
 /// A batch that still takes commands.
 #[derive(Debug)]
 pub(super) struct Open {
@@ -104,24 +93,6 @@ impl Commands {
     }
 }
 
-/// A request or batch whose reply has its place in the order.
-pub(super) enum Dispatched {
-    /// Its outcome is pending.
-    Running(Running),
-    /// Its replies.
-    Done {
-        out: Box<BatchOutcome>,
-        /// Whether these are the replies of a batch that ran or may have run.
-        ran: bool,
-    },
-    /// A batch that found no leader: none of its commands ran.
-    Returned { batch: Batch, between: Interleaved, options: BatchOptions, arrived: Instant },
-    /// Runs when it is the first of the queue.
-    Observer(Observer),
-    /// Keeps the place of an entry whose outcome is being processed.
-    Settling,
-}
-
 /// A command of the session that [waits](Timing::Observing) for the earlier requests without holding up later ones.
 pub(super) struct Observer {
     pub(super) command: &'static Command,
@@ -163,18 +134,18 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     ) {
         let limit = (UNSENT_BYTES / self.reply_bytes.max(1)).clamp(1, BATCH_COMMANDS);
         let bytes: usize = args.iter().map(|arg| arg.len()).sum();
-        let full = self.open.as_ref().is_some_and(|open| {
+        let full = self.pipeline.open_batch().is_some_and(|open| {
             !open.options.takes(options)
                 || open.batch.len() >= limit
                 || open.batch.size_bytes() + bytes > BATCH_BYTES
         });
         if full {
             self.close_batch().await;
-            if !self.deferred.is_empty() {
+            if self.pipeline.has_deferred() {
                 return self.defer_command(command, args, options);
             }
         }
-        let open = self.open.get_or_insert_with(|| {
+        let open = self.pipeline.open_batch_or_insert_with(|| {
             let mut batch = options.batch();
             batch.reserve(self.unread.min(RESERVED_BYTES));
             Open {
@@ -195,9 +166,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Whether a batch is being filled whose replies will not be there at once, so that replies of the session can stand in it.
     pub(super) fn batch_takes_replies(&self) -> bool {
-        self.open.as_ref().is_some_and(|open| {
+        self.pipeline.open_batch().is_some_and(|open| {
             let is_submitted = match open.options.executor {
-                Executor::Leads => open.batch.writes() > 0 || !self.queue.is_empty(),
+                Executor::Leads => open.batch.writes() > 0 || self.pipeline.has_dispatched(),
                 Executor::Forward => true,
                 Executor::Stale => false,
             };
@@ -207,7 +178,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Dispatches the batch that is being filled, if there is one.
     pub(super) async fn close_batch(&mut self) {
-        let Some(open) = self.open.take() else { return };
+        let Some(open) = self.pipeline.take_open_batch() else { return };
         // `arrived` already belongs to a later request.
         let arrived = std::mem::replace(&mut self.arrived, open.arrived);
         self.dispatch(open).await;
@@ -221,18 +192,22 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let Some(replica) = self.replica.clone() else { return };
         // The writes that a follower takes are scripts, which run until they write.
         let is_read = batch.writes() == 0 || options.executor == Executor::Stale;
-        if is_read && self.queue.is_empty() && options.executor != Executor::Forward && between.is_empty() {
+        if is_read
+            && !self.pipeline.has_dispatched()
+            && options.executor != Executor::Forward
+            && between.is_empty()
+        {
             return self.read(&replica, batch, commands, options).await;
         }
-        if options.executor != Executor::Leads && !self.queue.is_empty() {
+        if options.executor != Executor::Leads && self.pipeline.has_dispatched() {
             // Waits for its turn, because the leader could not tell in which order this server sent the batches.
             return self.defer_batch(batch, between, options);
         }
-        if self.order == Order::Lost && batch.writes() > 0 {
+        if self.pipeline.has_lost_order() && batch.writes() > 0 {
             let out = self.refuse(&batch, &between, options);
-            return self.queue.push_back(Dispatched::Done { out, ran: false });
+            return self.pipeline.push_reply(out);
         }
-        if self.queue.is_empty() && self.order == Order::Settled {
+        if self.pipeline.is_settled() {
             batch.comes_next();
         }
         let bytes = batch.size_bytes() + between.len();
@@ -242,8 +217,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Executor::Leads | Executor::Stale => Box::pin(replica.submit(batch, out)),
         };
         let since = clock::now();
-        self.batches_in_flight += 1;
-        self.bytes_in_flight += bytes;
         let served = replica.served_waiters();
         // The first poll decides the batch's place in the order.
         let first = poll_fn(|cx| Poll::Ready(work.as_mut().poll(cx))).await;
@@ -265,7 +238,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Poll::Pending => Dispatched::Running(running),
             Poll::Ready(outcome) => self.settle(running, outcome),
         };
-        self.queue.push_back(dispatched);
+        self.pipeline.push(dispatched);
     }
 
     /// Runs a batch of reads directly. No earlier request is pending, so the replies go right behind the others.
@@ -322,8 +295,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Polls pending outcomes from the oldest batch on, which is also the order in which batches enter the log.
     pub(super) fn poll_running(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
-        for index in 0..self.queue.len() {
-            let Dispatched::Running(running) = &mut self.queue[index] else { continue };
+        for index in 0..self.pipeline.dispatched().len() {
+            let Some(running) = self.pipeline.running_mut(index) else { continue };
             let outcome = match &mut running.work {
                 Work::Batch(batch) => batch.as_mut().poll(cx),
                 Work::Later(later) => later.poll(cx).map(|reply| {
@@ -341,10 +314,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             };
             if let Poll::Ready(outcome) = outcome {
                 progress = true;
-                let place = &mut self.queue[index];
-                if let Dispatched::Running(running) = std::mem::replace(place, Dispatched::Settling) {
-                    self.queue[index] = self.settle(running, outcome);
-                }
+                let running = self.pipeline.start_settling(index);
+                let next = self.settle(running, outcome);
+                self.pipeline.finish_settling(index, next);
             }
         }
         progress
@@ -352,13 +324,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// CLIENT UNBLOCK: ends the wait of the first command that it can reach.
     pub(super) fn unblock(&mut self, how: Unblock) {
-        let waiting = self.queue.iter_mut().find_map(|dispatched| match dispatched {
-            Dispatched::Running(Running { work: Work::Later(later), .. }) if later.can_be_unblocked() => {
-                Some(later)
-            }
-            _ => None,
-        });
-        if let Some(later) = waiting {
+        if let Some(later) = self.pipeline.first_unblockable_mut() {
             later.unblock(how == Unblock::Error);
         }
     }
@@ -377,7 +343,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             failure => failure,
         };
         let waited = matches!(&running.work, Work::Later(later) if later.is_idle);
-        let Running { commands, between, options, bytes, mut arrived, mut since, .. } = running;
+        let Running { commands, between, options, mut arrived, mut since, .. } = running;
         if waited {
             // The time of a wait does not count as the time of the command.
             arrived = clock::now();
@@ -386,27 +352,17 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if options.executor == Executor::Forward {
             self.arrivals.note_forwarded(clock::now());
         }
-        self.batches_in_flight -= 1;
-        self.bytes_in_flight -= bytes;
         let (mut out, ran) = match outcome {
             Ok(out) => {
-                // Only an entry that was proposed later proves that the earlier one is over.
-                let is_later = self.batches_in_flight == 0
-                    && self.queue.iter().all(|other| matches!(other, Dispatched::Settling));
-                if self.order == Order::InLog
-                    && is_later
-                    && commands.0.iter().any(|(command, _)| command.is_write())
-                {
-                    self.order = Order::Settled;
-                }
+                self.pipeline.record_success(&commands);
                 (out, true)
             }
             Err(Failure::NotLeader(batch)) => {
                 return Dispatched::Returned { batch, between, options, arrived };
             }
             Err(Failure::Unknown) => {
-                self.order = if options.executor == Executor::Forward { Order::Lost } else { Order::InLog };
-                self.finishing |= self.order == Order::Lost;
+                self.pipeline.record_unknown_outcome(options.executor);
+                self.finishing |= self.pipeline.has_lost_order();
                 let unknown = &self.shared.port.stats.unknown_outcomes;
                 unknown.fetch_add(commands.len() as u64, Ordering::Relaxed);
                 (self.errors(commands.len(), route::UNKNOWN, options), true)
@@ -484,50 +440,25 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Moves replies that are next in order to `out`.
     pub(super) fn take_done(&mut self) {
-        let is_next =
-            |next: &mut Dispatched| matches!(next, Dispatched::Done { .. } | Dispatched::Observer(_));
-        while let Some(next) = self.queue.pop_front_if(is_next) {
+        while let Some(next) = self.pipeline.pop_ready() {
             match next {
                 Dispatched::Done { out, .. } => self.take_replies(out),
                 Dispatched::Observer(observer) => self.observe(observer),
-                _ => unreachable!("its replies are not known"),
+                Dispatched::Overtaken { batch, between, options } => {
+                    let out = self.refuse(&batch, &between, options);
+                    self.take_replies(out);
+                }
+                _ => unreachable!("the entry is not ready"),
             }
         }
     }
 
-    /// Moves replies that are next in order to `out`, and batches that found no leader to `deferred`.
+    /// Moves replies that are next in order to `out`, and holds or fails the batches that found no leader.
     pub(super) fn advance(&mut self) {
         self.take_done();
-        // Whether a returned batch may still run depends on the batches behind it, so their outcomes must be known.
-        if self.batches_in_flight > 0 || self.queue.is_empty() {
-            return;
-        }
-        let ran_last = self.queue.iter().rposition(|done| matches!(done, Dispatched::Done { ran: true, .. }));
-        let mut deferred = VecDeque::new();
-        for (index, dispatched) in std::mem::take(&mut self.queue).into_iter().enumerate() {
-            match dispatched {
-                Dispatched::Returned { batch, between, options, .. }
-                    if ran_last.is_some_and(|last| index < last) =>
-                {
-                    let out = self.refuse(&batch, &between, options);
-                    self.take_replies(out);
-                }
-                Dispatched::Returned { batch, between, options, arrived } => {
-                    if deferred.is_empty() {
-                        self.deferred_arrived = arrived;
-                    }
-                    deferred.push_back(Deferred::Batch { batch, between, options });
-                }
-                Dispatched::Done { out, .. } if deferred.is_empty() => self.take_replies(out),
-                Dispatched::Done { out, .. } => deferred.push_back(Deferred::Reply(out)),
-                Dispatched::Observer(observer) if deferred.is_empty() => self.observe(observer),
-                Dispatched::Observer(observer) => deferred.push_back(Deferred::Observer(observer)),
-                Dispatched::Running(_) | Dispatched::Settling => unreachable!("nothing is in flight"),
-            }
-        }
-        if !deferred.is_empty() {
-            deferred.append(&mut self.deferred);
-            self.deferred = deferred;
+        let needs_leader = self.pipeline.resolve_returned();
+        self.take_done();
+        if needs_leader {
             self.hold(clock::now());
         }
     }

@@ -7,7 +7,7 @@ pub(super) const READ_AHEAD_BYTES: usize = 256 * 1024;
 /// Bytes of batches that may always be in flight.
 const BYTES_IN_FLIGHT: usize = kvorum_node::CHUNK_BYTES;
 /// The same while clients have plenty of memory left. A pipeline gets at most this much through in a round trip between servers.
-const BULK_BYTES_IN_FLIGHT: usize = BATCHES_IN_FLIGHT * batch::BATCH_BYTES;
+const BULK_BYTES_IN_FLIGHT: usize = pipeline::BATCHES_IN_FLIGHT * batch::BATCH_BYTES;
 /// The largest read. Together with the rest of the read before, it fills about one batch.
 const BULK_READ_BYTES: usize = batch::BATCH_BYTES - wire::READ_BYTES;
 /// A request of this size needs a [turn](crate::limits::turns) while memory for clients is scarce.
@@ -61,7 +61,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             return Ok(false);
         }
         // Each read ends a batch, and only a few batches are in flight. So the reads of a bulk writer have to grow.
-        let room = self.bytes_in_flight.clamp(wire::READ_BYTES, BULK_READ_BYTES);
+        let room = self.pipeline.bytes_in_flight().clamp(wire::READ_BYTES, BULK_READ_BYTES);
         let Poll::Ready(read) =
             self.wire.poll_read_with_room(cx, room, &mut self.decoder, &self.shared.port.stats)
         else {
@@ -85,7 +85,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// While memory for clients is scarce, a pipeline stays in its socket until the batches in flight are done.
     fn waits_for_memory(&self) -> bool {
-        self.bytes_in_flight >= wire::READ_BYTES / 2
+        self.pipeline.bytes_in_flight() >= wire::READ_BYTES / 2
             && self.shared.port.server.allowance.exceeds_quarters(2)
             && !self.has_unsent()
     }
@@ -103,10 +103,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn may_submit_more_bytes(&self) -> bool {
         // A large write goes through the log in chunks, and later batches would overtake it.
         let is_chunked = |dispatched: &Dispatched| matches!(dispatched, Dispatched::Running(running) if running.bytes >= kvorum_node::CHUNK_BYTES);
-        self.bytes_in_flight < BYTES_IN_FLIGHT
-            || self.bytes_in_flight < BULK_BYTES_IN_FLIGHT
+        self.pipeline.bytes_in_flight() < BYTES_IN_FLIGHT
+            || self.pipeline.bytes_in_flight() < BULK_BYTES_IN_FLIGHT
                 && self.shared.port.server.allowance.is_mostly_free()
-                && !self.queue.iter().any(is_chunked)
+                && !self.pipeline.dispatched().any(is_chunked)
     }
 
     /// Whether there are replies that the client could read.
@@ -125,9 +125,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Counts the requests against what all clients may take. Returns whether they fit.
     pub(super) fn charge_requests(&mut self) -> bool {
         let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
-        self.receive_turn.take_if(|_| self.decoder.expected_bytes() + self.bytes_in_flight < TURN_BYTES);
+        self.receive_turn
+            .take_if(|_| self.decoder.expected_bytes() + self.pipeline.bytes_in_flight() < TURN_BYTES);
         // A buffer that grows leaves its old memory to the allocator for a while.
-        self.requests.set(2 * (self.decoder.cost() + self.bytes_in_flight + queued))
+        self.requests.set(2 * (self.decoder.cost() + self.pipeline.bytes_in_flight() + queued))
     }
 
     /// Ends the connection when the requests exceed their limit. Above `client-query-buffer-limit` there is no error reply, as in Redis.
@@ -143,7 +144,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             false => Some(CLIENTS_FULL.as_bytes()),
         };
         error.inspect(|error| count_error(&self.shared.port.stats, error));
-        if let Some(error) = error.filter(|_| self.queue.is_empty() && self.deferred.is_empty()) {
+        if let Some(error) = error.filter(|_| self.pipeline.is_empty()) {
             self.out.error(error);
             self.poll_write(cx);
         }

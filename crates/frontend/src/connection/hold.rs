@@ -17,36 +17,11 @@ pub(super) enum Hold {
     Pause,
 }
 
-/// An entry of `deferred`, which waits until all earlier requests are answered.
-pub(super) enum Deferred {
-    /// A batch to be routed, possibly not for the first time.
-    Batch { batch: Batch, between: Interleaved, options: BatchOptions },
-    /// A request to be handled again.
-    Request { args: Vec<Vec<u8>>, muted: bool },
-    /// A [command of the queue](Dispatched::Observer) behind another entry that waits.
-    Observer(Observer),
-    /// A finished reply behind another entry that waits.
-    Reply(Box<BatchOutcome>),
-}
-
-impl Deferred {
-    /// Bytes that it takes.
-    pub(super) fn bytes(&self) -> usize {
-        match self {
-            Deferred::Batch { batch, between, .. } => batch.size_bytes() + between.len(),
-            Deferred::Request { args, .. } | Deferred::Observer(Observer { args, .. }) => {
-                args.iter().map(Vec::len).sum()
-            }
-            Deferred::Reply(out) => out.bytes().len(),
-        }
-    }
-}
-
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Waits a moment for the successors of leaders that have just died, unless other requests are pending. A client asks for the map of slots
     /// when it has lost a connection, and would be sent to the dead leader again.
     pub(super) async fn await_successors(&mut self) {
-        let is_alone = self.open.is_none() && self.queue.is_empty() && self.deferred.is_empty();
+        let is_alone = self.pipeline.is_empty();
         if let Some(node) = context(&self.shared, &self.replica).node.filter(|_| is_alone) {
             let _ = tokio::time::timeout(SUCCESSOR_TIMEOUT, node.dead_leaders_replaced()).await;
             self.view = self.replica.as_deref().map(Backend::view);
@@ -54,12 +29,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
     }
 
-    /// Whether the entries of `deferred` may be processed now.
+    /// Whether the deferred entries may be processed now.
     pub(super) fn may_take_up_deferred(&self) -> bool {
-        !self.deferred.is_empty() && self.queue.is_empty() && self.retry.is_none() && self.may_take_replies()
+        self.pipeline.can_resume() && self.retry.is_none() && self.may_take_replies()
     }
 
-    /// Routes the entries of `deferred` when all earlier requests are answered and the hold is over.
+    /// Routes the deferred entries when all earlier requests are answered and the hold is over.
     pub(super) async fn take_up_deferred(&mut self) {
         // The user of a killed client may have been deleted since its commands were admitted.
         if !self.may_take_up_deferred() || self.client.is_killed() {
@@ -70,21 +45,17 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.give_up_hold();
         }
         self.held.take_if(|held| *held == Hold::Pause);
-        self.arrived = self.room_since.map_or(self.deferred_arrived, |room| room.max(self.deferred_arrived));
-        let mut rest = std::mem::take(&mut self.deferred);
-        while self.deferred.is_empty()
+        let arrived = self.pipeline.deferred_since();
+        self.arrived = self.room_since.map_or(arrived, |room| room.max(arrived));
+        let mut rest = self.pipeline.take_deferred();
+        while !self.pipeline.has_deferred()
             && let Some(next) = rest.pop_front()
         {
             match next {
-                Deferred::Reply(out) if self.queue.is_empty() && self.open.is_none() => {
-                    self.take_replies(out)
-                }
+                Deferred::Reply(out) if self.pipeline.is_empty() => self.take_replies(out),
                 Deferred::Reply(out) => {
                     self.close_batch().await;
-                    match self.deferred.is_empty() {
-                        true => self.queue.push_back(Dispatched::Done { out, ran: false }),
-                        false => self.deferred.push_back(Deferred::Reply(out)),
-                    }
+                    self.pipeline.push_reply(out);
                 }
                 Deferred::Observer(observer) => self.queue_observer(observer).await,
                 Deferred::Request { args, muted } => {
@@ -110,11 +81,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             }
         }
         self.close_batch().await;
-        self.deferred.append(&mut rest);
+        self.pipeline.restore_deferred(rest);
         if self.retry.is_some() && (self.draining || self.has_timed_out()) {
             self.give_up_hold();
         }
-        if self.retry.is_none() && self.deferred.is_empty() && self.queue.is_empty() {
+        if self.retry.is_none() && self.pipeline.is_empty() {
             self.held = None;
         }
     }
@@ -122,10 +93,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Puts a command of the session behind all pending requests.
     pub(super) async fn queue_observer(&mut self, observer: Observer) {
         self.close_batch().await;
-        match self.deferred.is_empty() {
-            true => self.queue.push_back(Dispatched::Observer(observer)),
-            false => self.deferred.push_back(Deferred::Observer(observer)),
-        }
+        self.pipeline.push_observer(observer);
     }
 
     /// Routes each command of a batch.
@@ -150,7 +118,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             return;
         }
         self.may_answer(false).await;
-        match self.deferred.back_mut() {
+        match self.pipeline.last_deferred_mut() {
             Some(Deferred::Batch { batch, between, .. }) => between.push(batch.len(), replies),
             _ => self.reply(|_, _, out| out.append_raw(replies)),
         }
@@ -182,24 +150,28 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn give_up_hold(&mut self) {
         self.retry = None;
         self.held = None;
-        // Requests that are not batched yet stay in `deferred` and get a hold time of their own.
-        while let Some(Deferred::Batch { .. } | Deferred::Reply(_) | Deferred::Observer(_)) =
-            self.deferred.front()
-        {
-            let out = match self.deferred.pop_front() {
-                Some(Deferred::Batch { batch, between, options }) => self.refuse(&batch, &between, options),
-                Some(Deferred::Observer(observer)) => {
-                    self.queue.push_back(Dispatched::Observer(observer));
+        let mut rest = self.pipeline.take_deferred();
+        while let Some(next) = rest.pop_front() {
+            let out = match next {
+                Deferred::Batch { batch, between, options } => self.refuse(&batch, &between, options),
+                Deferred::Reply(out) => out,
+                Deferred::Observer(observer) => {
+                    self.pipeline.push_observer(observer);
                     continue;
                 }
-                Some(Deferred::Reply(out)) => out,
-                _ => break,
+                // A request that is not batched yet stays deferred, and gets its own hold time.
+                Deferred::Request { .. } => {
+                    rest.push_front(next);
+                    break;
+                }
             };
-            match self.queue.is_empty() {
-                true => self.take_replies(out),
-                false => self.queue.push_back(Dispatched::Done { out, ran: false }),
+            if self.pipeline.has_dispatched() {
+                self.pipeline.push_reply(out);
+            } else {
+                self.take_replies(out);
             }
         }
+        self.pipeline.restore_deferred(rest);
     }
 
     /// Holds the client until there may be a leader. Its wait counts from `since`, unless it is held already.
@@ -218,7 +190,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Holds a request until the gate opens, and handles it again then.
     pub(super) async fn hold_request(&mut self, args: Args<'_>, until: Instant) {
         self.close_batch().await;
-        if self.draining && self.deferred.is_empty() {
+        if self.draining && !self.pipeline.has_deferred() {
             // The port closes, so a held client gets an error.
             count_error(&self.shared.port.stats, route::CLUSTER_DOWN.as_bytes());
             return self.reply(|session, _, out| {
@@ -227,7 +199,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 }
             });
         }
-        let first = self.deferred.is_empty();
+        let first = !self.pipeline.has_deferred();
         self.defer_request(args);
         if first {
             self.hold_for_pause(until);
@@ -244,12 +216,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         batch.commands().find_map(|(command, ..)| self.shared.port.pause.holds(Some(command)))
     }
 
-    /// Appends an entry to `deferred`.
     fn defer(&mut self, deferred: Deferred) {
-        if self.deferred.is_empty() {
-            self.deferred_arrived = self.arrived;
-        }
-        self.deferred.push_back(deferred);
+        self.pipeline.defer(deferred, self.arrived);
     }
 
     pub(super) fn defer_batch(&mut self, batch: Batch, between: Interleaved, options: BatchOptions) {
@@ -262,7 +230,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     pub(super) fn defer_command(&mut self, command: &'static Command, args: Args<'_>, options: BatchOptions) {
         let options = BatchOptions { executor: Executor::Leads, ..options };
-        if let Some(Deferred::Batch { batch, options: same, .. }) = self.deferred.back_mut()
+        if let Some(Deferred::Batch { batch, options: same, .. }) = self.pipeline.last_deferred_mut()
             && *same == (BatchOptions { db: same.db, ..options })
         {
             return batch.push(command, options.db, args);

@@ -14,11 +14,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Takes the client's messages. Must be called between taking replies and writing them.
     pub(super) fn take_outbox(&mut self) {
         // Messages precede requests that were not handled yet: one of them may end the subscription.
-        let last_handled = self.deferred.iter().rposition(|entry| !matches!(entry, Deferred::Request { .. }));
-        let handled = last_handled.map_or(0, |last| last + 1);
-        let is_settled = self.queue.is_empty() && handled == 0;
-        let is_blocked =
-            self.queue.len() == 1 && self.later_replies().any(|later| later.is_last || handled == 0);
+        let handled = self.pipeline.handled_deferred();
+        let is_settled = !self.pipeline.has_dispatched() && handled == 0;
+        let is_blocked = self.pipeline.dispatched().len() == 1
+            && self.pipeline.waiting_commands().any(|later| later.is_last || handled == 0);
         let is_next = is_settled || is_blocked;
 
         let has_new_replies = std::mem::take(&mut self.has_new_replies);
@@ -43,19 +42,19 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.out.append_raw(&own_invalidations);
         }
         // Behind a command that may block, messages could wait forever. They stay in the outbox until it does.
-        if self.client.outbox.len() > 0 && self.has_room() && !self.awaits_last() {
+        if self.client.outbox.len() > 0 && self.has_room() && !self.pipeline.ends_with_barrier() {
             self.queue_messages(handled);
         }
     }
 
-    /// Puts the messages behind all dispatched requests and the first `handled` entries of `deferred`.
+    /// Puts the messages behind all dispatched requests and the first `handled` deferred entries.
     fn queue_messages(&mut self, handled: usize) {
         let messages = self.take_messages();
         // Messages say nothing about the sizes of replies.
         let reply_bytes = self.reply_bytes;
-        let mut unhandled = self.deferred.split_off(handled);
+        let unhandled = self.pipeline.split_off_deferred(handled);
         self.reply(|_, _, out| out.append_raw(&messages));
-        self.deferred.append(&mut unhandled);
+        self.pipeline.restore_deferred(unhandled);
         self.reply_bytes = reply_bytes;
     }
 

@@ -1,37 +1,34 @@
 //! One client connection, served by one task that reads requests, runs commands and writes replies.
 //!
-//! Contract: replies leave in the order of the requests, and commands run in that order as far as they run at all.
-//! - Consecutive keyspace commands form a batch. A batch of reads runs directly in this task, but only while no earlier
-//!   request of the connection is pending. Every other batch is submitted to the replica, and a few batches may be in flight at a time.
-//! - Replies of the session do not end a batch (`interleaved`), and PUBLISH behind a write is a command of the batch.
-//! - When a batch finds no leader, none of its commands ran. The connection holds the batch and everything behind it
-//!   (`deferred`) until all earlier requests are answered. It then routes the batch again until there is a leader or
-//!   the hold time is over. If a later batch has run meanwhile, the held one would run out of order, so it is answered
-//!   with an error instead.
-//! - A batch with an indefinite outcome is answered `-UNKNOWN` and never submitted again. No later write overtakes it.
-//! - A command that the port's pause holds (CLIENT PAUSE) goes to `deferred`, too, until the pause ends.
-//! - Many clients write a whole pipeline before they read. So the connection keeps reading while replies wait for the
-//!   client. The requests wait in memory, where they take less room than their replies would, and run as the client
-//!   takes replies. They run ahead of the client only if the replies are small, or if the requests take half of what
-//!   `client-query-buffer-limit` allows.
-//! - While an outcome is pending, reading stops when too many requests wait. One turn handles a limited number of
-//!   requests, so that a long pipeline lets other connections run.
-//! - Commands that a client sent before it closed the connection run, although the client does not take the replies.
-//!   Commands that are held for a leader or by the port's pause do not run then.
+//! Replies are sent in request order, and the commands that run do so in that order (`pipeline`).
+//! - Consecutive keyspace commands form a batch. A read-only batch runs directly in this task if no earlier
+//!   request is pending. Other batches are submitted to the replica, and several may be in flight.
+//! - Session replies do not end a batch (`interleaved`), and a PUBLISH behind a write joins the batch.
+//! - A batch that finds no leader has not run. It is deferred with everything behind it, and routed again
+//!   until there is a leader or the hold times out. If a later batch has run meanwhile, it fails instead.
+//! - A batch with an indefinite outcome gets `-UNKNOWN` and is never retried. No later write overtakes it.
+//! - CLIENT PAUSE also defers commands, until the pause ends.
+//! - Many clients write a whole pipeline before they read, so reading continues while replies are unsent.
+//!   Requests take less memory than their replies, so they are buffered and run as the client reads. They run
+//!   ahead of it only if replies are small, or if they fill half of `client-query-buffer-limit`.
+//! - While an outcome is pending, read-ahead is limited. Each turn handles a limited number of requests, so
+//!   that a long pipeline does not starve other connections.
+//! - Commands received before the client disconnects still run, unless they are held for a leader or paused.
 //!
-//! Left out: what commands mean (the keyspace), how they are routed (`route.rs`), and the settings that a client made
-//! for its connection (`session`).
+//! Command semantics, routing and the client's settings belong to the keyspace, the port and the session.
 
 mod arrivals;
 mod batch;
 mod blocking;
 mod export;
 mod flow;
+mod forwarding;
 mod hold;
 mod interleaved;
 pub(crate) mod leader_port;
 pub(crate) mod listener;
 mod messages;
+mod pipeline;
 mod promotion;
 mod request;
 pub(crate) mod socket;
@@ -42,10 +39,12 @@ pub(crate) mod wire;
 mod tests;
 
 use self::arrivals::Arrivals;
-use self::batch::{BatchOptions, Commands, Dispatched, Observer, Open, Order, Running, Work};
-use self::hold::{Deferred, Hold};
+use self::batch::{BatchOptions, Commands, Observer, Running, Work};
+use self::forwarding::LeaderAffinity;
+use self::hold::Hold;
 use self::interleaved::Interleaved;
 use self::listener::Registration;
+use self::pipeline::{Deferred, Dispatched, Pipeline};
 use self::promotion::Promotion;
 use self::socket::Socket;
 use self::wire::Wire;
@@ -68,7 +67,6 @@ use kvorum_keyspace::{Args, Command, Flags, Run, Sink};
 use kvorum_node::{Batch, ReadError, ReplySink};
 use kvorum_resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use smallvec::SmallVec;
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -80,10 +78,6 @@ use tracing::{debug, warn};
 
 /// Requests handled in one turn.
 const TURN_REQUESTS: usize = 1024;
-/// Batches in flight at a time.
-const BATCHES_IN_FLIGHT: usize = 16;
-/// Batches in flight and replies behind them, at a time.
-const QUEUE_LENGTH: usize = 64;
 /// When replies of this size wait for the client, its requests wait, too, unless their replies are small.
 const UNSENT_BYTES: usize = 1024 * 1024;
 /// A reply up to this size takes hardly more memory than its request did.
@@ -91,18 +85,12 @@ const SMALL_REPLY_BYTES: usize = 64;
 /// Assumed size of a reply before the first one is known. All replies of a batch are in memory at once, so batches are
 /// small until replies prove to be small.
 const FIRST_REPLY_BYTES: usize = UNSENT_BYTES / 16;
-/// In standalone mode, a forwarded client is disconnected when it has been idle for this long. It then looks for the
-/// new leader. Redis disconnects such a client at once, even in the middle of a command.
-const LEAVE_AFTER: Duration = Duration::from_secs(1);
-const LEAVE_SPREAD_MS: u64 = 1000;
 /// A connecting client may have learned the leader's address up to this long ago.
 const LED_LATELY: Duration = Duration::from_secs(1);
 /// A buffer of replies may exceed the hard limit by this much, which a socket can take at once.
 const SOCKET_BYTES: u64 = 4 << 20;
 /// How often a publisher looks whether the other servers have taken its messages.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(1);
-/// Replies that the session writes share a sink until it holds this much.
-const SHARED_SINK_BYTES: usize = 16 * 1024;
 
 fn context<'a, R: Backend>(shared: &'a PortState<R>, replica: &'a Option<Arc<R>>) -> PortContext<'a> {
     shared.context(replica.as_deref().map(|replica| replica as &dyn Backend))
@@ -129,32 +117,20 @@ struct Connection<R, S> {
     draining: bool,
     /// Replies that are next in order for the client.
     out: BatchOutcome,
-    /// Replies have moved from `queue` to `out` since the client's messages were last taken.
+    /// Replies have moved from the pipeline to `out` since the client's messages were last taken.
     has_new_replies: bool,
     /// Bytes of requests that are not handled yet.
     unread: usize,
     arrivals: Arrivals,
     /// When the current request arrived, or when the client took the replies that the request had to wait for.
     arrived: Instant,
-    /// The same for the first entry of `deferred`.
-    deferred_arrived: Instant,
     /// When the client last took replies that its next request had to wait for.
     room_since: Option<Instant>,
     /// The server's view of the cluster, as of this turn.
     view: Option<Arc<View>>,
-    /// Standalone mode: this replica led during a turn of this connection, or shortly before the client connected.
-    led: bool,
-    /// Resolves when a forwarded client has been idle for a while.
-    leave: Option<Pin<Box<tokio::time::Sleep>>>,
-    /// The batch that is being filled.
-    open: Option<Open>,
-    /// Dispatched requests whose replies are not in `out` yet, in order.
-    queue: VecDeque<Dispatched>,
-    batches_in_flight: usize,
-    bytes_in_flight: usize,
-    /// Requests and replies that wait until `queue` is empty, in order. While there are any, no new request is handled.
-    deferred: VecDeque<Deferred>,
-    /// Why `deferred` has to wait.
+    affinity: LeaderAffinity,
+    pipeline: Pipeline,
+    /// Why the deferred requests have to wait.
     held: Option<Hold>,
     /// Resolves when held commands should be routed again.
     retry: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -170,7 +146,6 @@ struct Connection<R, S> {
     requests: Charge,
     /// Held from the arrival of a large request to its outcome, while memory for clients is scarce.
     receive_turn: Option<ReceiveTurn>,
-    order: Order,
     promotion: Promotion,
     /// The client has published since it last waited for the other servers.
     publishes: bool,
@@ -197,16 +172,10 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         unread: 0,
         arrivals: Arrivals::default(),
         arrived: now,
-        deferred_arrived: now,
         room_since: None,
         view: None,
-        led: client.needs_leader.is_on(),
-        leave: None,
-        open: None,
-        queue: VecDeque::new(),
-        batches_in_flight: 0,
-        bytes_in_flight: 0,
-        deferred: VecDeque::new(),
+        affinity: LeaderAffinity::new(client.needs_leader.is_on()),
+        pipeline: Pipeline::new(now),
         held: None,
         retry: None,
         spare: Vec::new(),
@@ -216,7 +185,6 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         uses: 0,
         requests: Charge::default(),
         receive_turn: None,
-        order: Order::Settled,
         promotion: Promotion::new(context(&shared, &shared.replica())),
         publishes: false,
     };
@@ -228,7 +196,9 @@ pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl So
         debug!(client = %client.peer, %error, "connection lost");
     }
     connection.tally.flush(&shared.port.stats);
-    if outcome.is_err_and(|error| error.kind() == io::ErrorKind::OutOfMemory) && connection.queue.is_empty() {
+    if outcome.is_err_and(|error| error.kind() == io::ErrorKind::OutOfMemory)
+        && !connection.pipeline.has_dispatched()
+    {
         connection.session.multi = None;
         connection.record_turn();
         Box::pin(connection.wire.discard_input()).await;
@@ -242,7 +212,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         loop {
             let mut turn_is_over = self.take_turn().await;
             self.record_turn();
-            self.record_rest();
+            self.record_idleness();
             // Replies that the client can take at once do not count, as in Redis, which writes replies before it measures them.
             if self.is_over_hard_limit() {
                 // The written replies made room, so there may be more to do.
@@ -318,10 +288,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             self.retry = None;
             progress = true;
         }
-        if let Some(leave) = &mut self.leave
-            && leave.as_mut().poll(cx).is_ready()
-        {
-            self.leave = None;
+        if self.affinity.poll_idle_timeout(cx) {
             // The client stays if more bytes have arrived by now.
             self.finishing |= !self.poll_read(cx)? && self.is_at_rest() && self.unsent() == 0;
             progress = true;
@@ -358,7 +325,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         self.record_leader();
         self.advance();
         self.take_up_deferred().await;
-        if self.queue.is_empty() && self.deferred.is_empty() {
+        if self.pipeline.is_empty() {
             self.held = None;
         }
         // The requests borrow from the decoder's buffer while they are handled.
@@ -418,25 +385,22 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         // A client that connected shortly after the leadership ended may have been told that this replica leads.
         let led_lately =
             || self.shared.last_led.ended().is_some_and(|ended| self.client.created < ended + LED_LATELY);
-        self.led = leads || self.led || led_lately();
-        self.session.is_forwarded = self.led && !leads;
+        self.affinity.record_role(leads, led_lately);
+        self.session.is_forwarded = self.affinity.is_forwarding();
     }
 
-    /// After a turn: frees the queue of an idle client, and starts the timer after which an idle forwarded client is disconnected.
-    fn record_rest(&mut self) {
-        if self.is_at_rest() {
-            self.queue = VecDeque::new();
+    /// After a turn, frees an idle client's queue and starts its idle timer if it is being forwarded.
+    fn record_idleness(&mut self) {
+        let is_idle = self.is_at_rest();
+        if is_idle {
+            self.pipeline.release_memory();
         }
-        self.leave = (self.session.is_forwarded && self.is_at_rest()).then(|| {
-            // Spread over time, because each client will ask for the leader and connect there.
-            let spread = Duration::from_millis(self.client.id % LEAVE_SPREAD_MS);
-            Box::pin(tokio::time::sleep(LEAVE_AFTER + spread))
-        });
+        self.affinity.reset_idle_timer(is_idle, self.client.id);
     }
 
     /// Whether a client of a leader port has to connect again now: this replica no longer leads, and the client is between requests.
     fn has_lost_its_leader(&self) -> bool {
-        self.session.is_forwarded
+        self.affinity.is_forwarding()
             && self.client.needs_leader.is_on()
             && !self.finishing
             && self.is_at_rest()
@@ -446,21 +410,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Whether no request of the client is pending.
     fn is_at_rest(&self) -> bool {
-        self.wants_bytes
-            && self.decoder.pending_bytes() == 0
-            && self.open.is_none()
-            && self.queue.is_empty()
-            && self.deferred.is_empty()
+        self.wants_bytes && self.decoder.pending_bytes() == 0 && self.pipeline.is_empty()
     }
 
     /// Whether the next request may be handled.
     fn may_handle_request(&self) -> bool {
         !self.finishing
             && !self.out.is_cut()
-            && !self.awaits_last()
-            && self.deferred.is_empty()
-            && self.batches_in_flight < BATCHES_IN_FLIGHT
-            && self.queue.len() < QUEUE_LENGTH
+            && self.pipeline.accepts_requests()
             && self.may_submit_more_bytes()
             && self.may_take_replies()
     }
@@ -518,29 +475,25 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Bytes of replies that the client has not taken, including those that wait for earlier replies.
     fn unsent(&self) -> usize {
-        let waiting = self.queue.iter().map(|dispatched| match dispatched {
-            Dispatched::Done { out, .. } => out.bytes().len(),
-            _ => 0,
-        });
-        self.wire.unsent(&self.out) + waiting.sum::<usize>()
+        self.wire.unsent(&self.out) + self.pipeline.reply_bytes()
     }
 
     /// Whether there is nothing left to do but to write finished replies. A client that closed only its sending half
     /// may read its replies as slowly as it likes, unless the port closes.
     fn is_over(&self) -> bool {
-        if self.read_closed && !self.draining && self.retry.is_some() && self.queue.is_empty() {
+        if self.read_closed && !self.draining && self.retry.is_some() && !self.pipeline.has_dispatched() {
             // The held commands were not proposed, and the client does not wait for them any more.
             return true;
         }
         if self.read_closed
-            && let Some(Dispatched::Running(Running { work: Work::Later(later), .. })) = self.queue.front()
+            && let Some(Dispatched::Running(Running { work: Work::Later(later), .. })) =
+                self.pipeline.dispatched().next()
             && later.ends_with_client
         {
             return true;
         }
         (self.finishing || self.read_closed && self.wants_bytes && (self.draining || !self.has_unsent()))
-            && self.queue.is_empty()
-            && self.deferred.is_empty()
+            && self.pipeline.is_empty()
     }
 
     /// Updates the statistics, and what CLIENT LIST shows of this connection.
@@ -553,12 +506,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if !command.is_empty() {
             self.client.update(|profile| profile.command = command);
         }
-        let deferred = self.deferred.iter().map(Deferred::bytes).sum::<usize>();
-        let waits = self.later_replies().any(DeferredReply::can_be_unblocked);
-        let is_blocked = self.later_replies().next().is_some() || matches!(self.held, Some(Hold::Pause));
+        let deferred = self.pipeline.deferred_bytes();
+        let waits = self.pipeline.waiting_commands().any(DeferredReply::can_be_unblocked);
+        let is_blocked =
+            self.pipeline.waiting_commands().next().is_some() || matches!(self.held, Some(Hold::Pause));
         let meters = &self.client.meters;
         meters.commands.fetch_add(commands, Ordering::Relaxed);
-        meters.argument_bytes.store(deferred + self.bytes_in_flight, Ordering::Relaxed);
+        meters.argument_bytes.store(deferred + self.pipeline.bytes_in_flight(), Ordering::Relaxed);
         let multi = self.session.multi.as_ref();
         meters.queued.store(multi.map_or(0, |multi| multi.commands.len() + 1), Ordering::Relaxed);
         meters

@@ -88,7 +88,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let waits = timing != Timing::AtOnce || self.waits_for_watch(command);
         if !self.may_answer(waits).await {
-            if timing != Timing::Observing || !self.deferred.is_empty() {
+            if timing != Timing::Observing || self.pipeline.has_deferred() {
                 return self.defer_request(args);
             }
             self.last_command = command.name;
@@ -110,11 +110,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn observe(&mut self, Observer { command, args, muted }: Observer) {
         let args: SmallVec<[&[u8]; 8]> = args.iter().map(Vec::as_slice).collect();
         // Its reply comes before those of all requests that are pending.
-        let later = (std::mem::take(&mut self.queue), std::mem::take(&mut self.deferred), self.open.take());
+        let pending = std::mem::replace(&mut self.pipeline, Pipeline::new(self.arrived));
         let was_muted = std::mem::replace(&mut self.session.muted, muted);
         self.serve_command(command, &args);
         self.session.muted = was_muted;
-        (self.queue, self.deferred, self.open) = later;
+        debug_assert!(self.pipeline.is_empty(), "an observer replies immediately");
+        self.pipeline = pending;
     }
 
     /// Whether the session may answer a request now; `waits` says that all earlier ones must be answered for that. Dispatches the open batch
@@ -123,20 +124,20 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if waits || !self.batch_takes_replies() {
             self.close_batch().await;
         }
-        if waits && self.deferred.is_empty() {
+        if waits && !self.pipeline.has_deferred() {
             // A replica without followers may have run the batch already.
             self.take_done();
         }
-        self.deferred.is_empty() && (!waits || self.queue.is_empty())
+        !self.pipeline.has_deferred() && (!waits || !self.pipeline.has_dispatched())
     }
 
     /// The row by which a PUBLISH joins the pending commands on data. Without such commands, the session sends the message.
     fn publishes_in_batch(&self, command: &Command, args: Args<'_>) -> Option<&'static Command> {
         let waits_to_publish = |dispatched: &Dispatched| matches!(dispatched, Dispatched::Observer(waiting) if waiting.command.flags.has(Flags::PUBLISHES));
         let is_behind_data = command.flags.has(Flags::PUBLISHES)
-            && (self.batch_takes_replies() || !self.queue.is_empty())
-            && self.later_replies().next().is_none()
-            && !self.queue.iter().any(waits_to_publish);
+            && (self.batch_takes_replies() || self.pipeline.has_dispatched())
+            && self.pipeline.waiting_commands().next().is_none()
+            && !self.pipeline.dispatched().any(waits_to_publish);
         let row = is_behind_data.then(|| message::row(args[0]))??;
         matches!(self.decide(row, args, self.options())?, Decision::Run(Executor::Leads)).then_some(row)
     }
@@ -172,7 +173,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// How the client uses this replica, which decides about redirects.
     pub(super) fn expected_role(&self, options: BatchOptions) -> ExpectedRole {
-        match (self.led, options.readonly) {
+        match (self.affinity.expects_leader(), options.readonly) {
             (_, true) => ExpectedRole::Follower,
             (true, false) => ExpectedRole::Leader,
             (false, false) => ExpectedRole::Any,
@@ -198,7 +199,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         options: BatchOptions,
     ) {
         self.uses += 1;
-        if !self.deferred.is_empty() {
+        if self.pipeline.has_deferred() {
             return self.defer_command(command, args, options);
         }
         let Some(decision) = self.decide(command, args, options) else {
@@ -231,7 +232,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Decision::Run(executor) if command.flags.has(Flags::BLOCKING) || kills => {
                 // Nothing behind it runs before its reply is there, so it goes alone. A kill that went through the log would find no script.
                 self.close_batch().await;
-                if !self.deferred.is_empty() || kills && !self.queue.is_empty() {
+                if self.pipeline.has_deferred() || kills && self.pipeline.has_dispatched() {
                     return self.defer_command(command, args, options);
                 }
                 self.add_to_batch(command, args, BatchOptions { executor, ..options }).await;
@@ -248,7 +249,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         };
         self.close_batch().await;
         match refusal {
-            Some(text) if self.deferred.is_empty() => {
+            Some(text) if !self.pipeline.has_deferred() => {
                 self.tally.reject(command);
                 count_error(&self.shared.port.stats, text.as_bytes());
                 if !options.muted {
@@ -319,26 +320,6 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         None
     }
 
-    /// The replies that come later, of the requests that are not answered yet.
-    pub(super) fn later_replies(&self) -> impl Iterator<Item = &DeferredReply> {
-        self.queue.iter().filter_map(|dispatched| match dispatched {
-            Dispatched::Running(Running { work: Work::Later(later), .. }) => Some(later),
-            _ => None,
-        })
-    }
-
-    /// Whether no request may be handled before the last reply is there.
-    pub(super) fn awaits_last(&self) -> bool {
-        match self.queue.back() {
-            Some(Dispatched::Running(Running { work: Work::Later(later), .. })) => later.is_last,
-            // The command may wait for a key.
-            Some(Dispatched::Running(Running { commands, .. })) => {
-                commands.get(0).is_some_and(|command| command.flags.has(Flags::BLOCKING))
-            }
-            _ => false,
-        }
-    }
-
     pub(super) fn notify_monitors(&self, command: &'static Command, args: Args<'_>) {
         if let Some(line) = monitor::line(&self.client.peer, self.client.db(), command, args) {
             self.shared.port.notify_monitors(&line);
@@ -352,9 +333,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         commands: Commands,
         slow: Option<SlowCommand>,
     ) {
-        debug_assert!(self.open.is_none(), "a command that takes time runs in order");
-        self.batches_in_flight += 1;
-        self.queue.push_back(Dispatched::Running(Running {
+        self.pipeline.push(Dispatched::Running(Running {
             work: Work::Later(later),
             commands,
             between: Interleaved::default(),
@@ -389,31 +368,24 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             let mark = out.bytes().len();
             (write(session, context, out), out.bytes().len().saturating_sub(mark))
         };
-        let (result, bytes) = if self.open.is_some() {
+        let (result, bytes) = if self.pipeline.open_batch().is_some() {
             let mut out = self.sink(protocol);
             let written = write(&mut self.session, context(&self.shared, &self.replica), &mut out);
             if out.is_cut() {
                 self.out.append(&mut out);
-            } else if let Some(open) = &mut self.open {
+            } else if let Some(open) = self.pipeline.open_batch_mut() {
                 open.between.push(open.batch.len(), out.bytes());
             }
             self.recycle(out);
             written
-        } else if self.queue.is_empty() && self.deferred.is_empty() {
+        } else if self.pipeline.is_empty() {
             write(&mut self.session, context(&self.shared, &self.replica), &mut self.out)
-        } else if self.deferred.is_empty()
-            && let Some(Dispatched::Done { out, ran: false }) = self.queue.back_mut()
-            && out.bytes().len() < SHARED_SINK_BYTES
-        {
+        } else if let Some(out) = self.pipeline.last_sink_mut() {
             write(&mut self.session, context(&self.shared, &self.replica), out)
         } else {
             let mut out = self.sink(protocol);
             let written = write(&mut self.session, context(&self.shared, &self.replica), &mut out);
-            if self.deferred.is_empty() {
-                self.queue.push_back(Dispatched::Done { out, ran: false });
-            } else {
-                self.deferred.push_back(Deferred::Reply(out));
-            }
+            self.pipeline.push_reply(out);
             written
         };
         self.record_reply_bytes(bytes);

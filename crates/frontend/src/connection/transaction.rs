@@ -62,11 +62,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             Dispatched::Returned { .. } => true,
             _ => false,
         };
-        if self.queue.iter().any(is_watching) {
+        if self.pipeline.dispatched().any(is_watching) {
             return true;
         }
         let takes_replies = self.batch_takes_replies();
-        let Some(open) = &mut self.open else { return false };
+        let Some(open) = self.pipeline.open_batch_mut() else { return false };
         let mut runs = open.commands.runs().skip_while(|(command, _)| !watches(command));
         let Some((watch, times)) = runs.next() else { return false };
         if runs.next().is_some() || !takes_replies {
