@@ -156,7 +156,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let port = &self.shared.port;
         port.stats.query_limit_disconnections.fetch_add(1, Ordering::Relaxed);
         let client = self.client.describe(clock::now());
-        warn!(%client, limit, "a client sent more than a request may be and is disconnected");
+        warn!(%client, limit, "disconnecting a client that exceeded the query buffer limit");
         Err(if error.is_some() { io::ErrorKind::OutOfMemory } else { io::ErrorKind::InvalidData }.into())
     }
 }

@@ -176,7 +176,7 @@ pub(crate) async fn accept_until<C>(
     };
     if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
         let left = port.clients.len();
-        warn!(port = port.number, left, "some connections do not finish and are cut");
+        warn!(port = port.number, left, "closing connections that did not drain in time");
     }
 }
 
@@ -191,7 +191,7 @@ fn report_refusals(port: &Port, reported: &mut u64) {
             port = port.number,
             refused = total - *reported,
             since_start = why.join(" "),
-            "clients are refused"
+            "refused client connections"
         );
     }
     *reported = total;
@@ -337,7 +337,7 @@ fn end_unread(port: &Port, now: Instant) {
         let limit = port.output_limit(&client);
         if limit.soft_bytes > 0 && client.is_over_soft_limit(limit, now) && !client.is_killed() {
             port.stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
-            warn!(client = %client.describe(now), "a client left too much unread for too long and is disconnected");
+            warn!(client = %client.describe(now), "disconnecting a client that exceeded the soft output buffer limit");
             client.kill();
         }
     }
@@ -347,7 +347,7 @@ fn report(ended: Result<(), JoinError>) {
     if let Err(error) = ended
         && error.is_panic()
     {
-        error!(%error, "a connection failed");
+        error!(%error, "connection task failed");
     }
 }
 
