@@ -201,7 +201,7 @@ async fn reads_without_a_lease_wait_for_one() {
     let mut client = server.client().await;
     client.send("GET bar\r\nPING\r\nEXISTS bar\r\n").await;
     client.expect("$-1\r\n+PONG\r\n:0\r\n").await;
-    assert!(server.held() >= 1);
+    assert_eq!(server.held(), 1, "both attempts belong to one hold");
 }
 
 #[tokio::test(start_paused = true)]
