@@ -337,7 +337,10 @@ fn end_unread(port: &Port, now: Instant) {
         let limit = port.output_limit(&client);
         if limit.soft_bytes > 0 && client.is_over_soft_limit(limit, now) && !client.is_killed() {
             port.stats.output_limit_disconnections.fetch_add(1, Ordering::Relaxed);
-            warn!(client = %client.describe(now), "disconnecting a client that exceeded the soft output buffer limit");
+            warn!(
+                client = %client.describe(now),
+                "disconnecting a client that exceeded the soft output buffer limit"
+            );
             client.kill();
         }
     }

@@ -224,7 +224,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 if by_memory { &stats.evicted_clients } else { &stats.output_limit_disconnections }
                     .fetch_add(1, Ordering::Relaxed);
                 let limit = if by_memory { "maxmemory-clients" } else { "client-output-buffer-limit" };
-                warn!(client = %client.describe(clock::now()), limit, "disconnecting a client that exceeded the output buffer limit");
+                warn!(
+                    client = %client.describe(clock::now()),
+                    limit,
+                    "disconnecting a client that exceeded the output buffer limit"
+                );
                 return Ok(());
             }
             if client.is_killed() {

@@ -56,8 +56,8 @@ pub(crate) const COMMAND_BYTES: usize = kvorum_raft::ENTRY_BYTES - (64 << 10);
 /// A tick removes at most this many keys, so that it delays other commands by a few milliseconds at most.
 const TICK_LIMIT: u64 = 1_000;
 
-/// Keys that an entry with writes may remove for each write, if that is more than [`TICK_LIMIT`]. So expiry keeps up
-/// with any rate of writes.
+/// Expired keys that an entry may remove per write, if that exceeds [`TICK_LIMIT`]. This lets expiration keep
+/// up with any write rate.
 const TICK_PER_WRITE: u64 = 2;
 
 /// The components and settings of one replica's proposer.

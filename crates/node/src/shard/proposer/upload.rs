@@ -188,7 +188,7 @@ impl Uploader {
         let _ = self.propose(|entry| _ = entry.chunk(0, 0, &[])).await;
     }
 
-    /// Decodes the payload of the large write, if it has one. Another thread does it, because this task proposes the entries of all clients.
+    /// Decodes the large write's payload, if any, on another thread so that other proposals continue.
     async fn decode(&self, submission: Submission) -> (Submission, Option<Box<Decoded>>) {
         let has_payload =
             submission.batch.large(self.chunk_bytes).is_some_and(|item| item.command.has_payload());
