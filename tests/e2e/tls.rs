@@ -84,7 +84,7 @@ async fn from_nothing_to_all_required_and_through_a_rotation_without_a_failed_co
     };
     for number in cluster.numbers() {
         let said = refusal(&mut secure(&cluster))?;
-        ensure!(said.contains("speaks no TLS"), "{said}");
+        ensure!(said.contains("does not use TLS"), "{said}");
         cluster.configure(number, &[&tls::SETTINGS[..], &["tls = \"optional\""]].concat())?;
         restart(&mut cluster, number).await?;
     }
@@ -110,7 +110,7 @@ async fn from_nothing_to_all_required_and_through_a_rotation_without_a_failed_co
     restart(&mut cluster, 1).await?;
     for number in cluster.numbers() {
         let said = refusal(status(&cluster, number).env("KVORUM_CLUSTER_SECRET_FILE", &old))?;
-        ensure!(said.contains("do not have the same cluster secret"), "{said}");
+        ensure!(said.contains("cluster secret mismatch"), "{said}");
         let said = refusal(status(&cluster, number).env_remove("KVORUM_CLUSTER_SECRET_FILE"))?;
         ensure!(said.contains("--cluster-secret-file"), "{said}");
     }
@@ -230,7 +230,7 @@ tls.wrap_socket(socket.create_connection(('127.0.0.1', sys.argv[1]))).recv(1)";
         "--new",
         &cluster.peer_addr(3),
     ]))?;
-    ensure!(said.contains("do not have the same cluster secret"), "{said}");
+    ensure!(said.contains("cluster secret mismatch"), "{said}");
     cluster.kill(3)?;
 
     // A change that cannot work changes nothing. New files count without a restart.
@@ -241,7 +241,7 @@ tls.wrap_socket(socket.create_connection(('127.0.0.1', sys.argv[1]))).recv(1)";
             cluster.tls_file("client.key").display()
         )))
         .await?;
-    ensure!(reply.to_string().contains("it is not the key of"), "{reply}");
+    ensure!(reply.to_string().contains("private key does not match the certificate"), "{reply}");
     ensure!(admin.call(&words("CONFIG GET tls")).await?.to_string().contains("required"));
     on_all(&cluster, "CONFIG SET tls-auth-clients no tls-protocols TLSv1.2").await?;
     let next = Authority::new("next")?;

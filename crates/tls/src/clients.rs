@@ -73,7 +73,10 @@ impl AcceptorConfig {
             let known = SUITES.iter().find(|(known, _)| *known == name);
             let suite = known.and_then(|(_, id)| all.iter().find(|suite| suite.suite() == *id));
             let unknown = || {
-                format!("the cipher suite {name:?} is not one of {}", SUITES.map(|(name, _)| name).join(":"))
+                format!(
+                    "unsupported cipher suite {name:?}: expected one of {}",
+                    SUITES.map(|(name, _)| name).join(":")
+                )
             };
             provider.cipher_suites.push(*suite.ok_or_else(|| TlsError(unknown()))?);
         }
@@ -89,7 +92,7 @@ impl AcceptorConfig {
             self.protocols.split_ascii_whitespace().map(|name| match name.to_ascii_lowercase().as_str() {
                 "tlsv1.2" => Ok(&version::TLS12),
                 "tlsv1.3" => Ok(&version::TLS13),
-                _ => Err(TlsError(format!("the protocol {name:?} is neither TLSv1.2 nor TLSv1.3"))),
+                _ => Err(TlsError(format!("unsupported protocol {name:?}: expected TLSv1.2 or TLSv1.3"))),
             });
         let named: Vec<_> = named.collect::<Result<_, _>>()?;
         Ok(if named.is_empty() { rustls::ALL_VERSIONS.to_vec() } else { named })

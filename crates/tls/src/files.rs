@@ -32,7 +32,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES + 1).read_to_end(&mut bytes));
     if read.map_err(|error| TlsError::at(path, error))? as u64 > FILE_BYTES {
-        return Err(TlsError::at(path, format!("it is larger than {} MiB", FILE_BYTES >> 20)));
+        return Err(TlsError::at(path, format!("file is larger than {} MiB", FILE_BYTES >> 20)));
     }
     // Editors of Windows begin a file with a byte order mark.
     Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
@@ -41,23 +41,22 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
     let found = found.map_err(|error| TlsError::at(path, error))?;
-    if found.is_empty() { Err(TlsError::at(path, "it has no certificate in PEM format")) } else { Ok(found) }
+    if found.is_empty() { Err(TlsError::at(path, "no certificate found in PEM format")) } else { Ok(found) }
 }
 
 /// Reads a certificate and its key, and checks that they belong together.
 pub(crate) fn identity(certificate: &Path, key_file: &Path) -> Result<Identity, TlsError> {
     let chain = certificates(certificate)?;
     let key = PrivateKeyDer::from_pem_slice(&read(key_file)?).map_err(|error| match error {
-        pem::Error::NoItemsFound => {
-            TlsError::at(key_file, "it has no key in PEM format without a passphrase")
-        }
+        pem::Error::NoItemsFound => TlsError::at(key_file, "no unencrypted private key found in PEM format"),
         error => TlsError::at(key_file, error),
     })?;
     match rustls::sign::CertifiedKey::from_der(chain.clone(), key.clone_key(), &crate::provider()) {
         Ok(_) => Ok((chain, key)),
-        Err(rustls::Error::InconsistentKeys(_)) => {
-            Err(TlsError::at(key_file, format!("it is not the key of {}", certificate.display())))
-        }
+        Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError::at(
+            key_file,
+            format!("private key does not match the certificate {}", certificate.display()),
+        )),
         Err(error @ rustls::Error::InvalidCertificate(_)) => Err(TlsError::at(certificate, error)),
         Err(error) => Err(TlsError::at(key_file, error)),
     }

@@ -48,12 +48,13 @@ pub(crate) async fn connect(
     (config, host): (std::sync::Arc<rustls::ClientConfig>, &str),
     threads: &'static Semaphore,
 ) -> io::Result<Stream> {
-    let name = host.to_owned().try_into().map_err(|_| io::Error::other(format!("{host} is no host name")))?;
+    let name =
+        host.to_owned().try_into().map_err(|_| io::Error::other(format!("invalid host name {host}")))?;
     let mut tls = rustls::ClientConnection::new(config, name).map_err(io::Error::other)?.into();
     send(&mut tls, &mut tcp).await?;
     match first_byte(&tcp).await {
         Ok(HANDSHAKE | ALERT) => finish(tcp, tls, threads).await,
-        _ => Err(io::Error::new(io::ErrorKind::Unsupported, "the other side speaks no TLS")),
+        _ => Err(io::Error::new(io::ErrorKind::Unsupported, "the remote endpoint does not use TLS")),
     }
 }
 
@@ -128,7 +129,7 @@ async fn receive(
     mut read: impl FnMut(&mut dyn io::Read) -> io::Result<usize>,
 ) -> io::Result<()> {
     match poll_fn(|cx| pending_if_blocked(read(&mut Polled(tcp, cx)))).await? {
-        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed during the handshake")),
+        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed during the TLS handshake")),
         _ => Ok(()),
     }
 }

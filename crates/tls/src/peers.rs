@@ -153,7 +153,7 @@ impl PeerTls {
             (
                 Some(Error::InvalidCertificate(UnknownIssuer) | Error::AlertReceived(UnknownCA)),
                 PeerFiles::Secret(_),
-            ) => io::Error::new(error.kind(), "the two sides do not have the same cluster secret"),
+            ) => io::Error::new(error.kind(), "cluster secret mismatch"),
             _ => error,
         }
     }

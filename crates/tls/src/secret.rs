@@ -44,7 +44,7 @@ impl Secrets {
     pub fn generate() -> Result<Secrets, TlsError> {
         let random = ring::rand::generate(&ring::rand::SystemRandom::new());
         Ok(Secrets {
-            signing: random.map_err(|_| TlsError::of("the system has no random numbers"))?.expose(),
+            signing: random.map_err(|_| TlsError::of("the system random number generator failed"))?.expose(),
             other: None,
         })
     }
@@ -60,7 +60,7 @@ impl Secrets {
             Some(&[signing, other]) => Ok(Secrets { signing, other: Some(other) }),
             _ => Err(TlsError::at(
                 path,
-                "it must have one or two lines of 64 hex digits; `kvorum secret` writes one",
+                "expected one or two lines of 64 hex digits; generate the file with `kvorum secret`",
             )),
         }
     }
@@ -81,9 +81,9 @@ impl Secrets {
             (Rotation::Switch, Some(other)) => Ok(Secrets { signing: other, other: Some(signing) }),
             (Rotation::Drop, Some(_)) => Ok(Secrets { signing, other: None }),
             (Rotation::Add, Some(_)) => Err(TlsError::of(
-                "there are two secrets already; the next step is switch, or drop after that",
+                "a rotation is already in progress; continue with --rotate switch, then --rotate drop",
             )),
-            (_, None) => Err(TlsError::of("there is only one secret; the first step is add")),
+            (_, None) => Err(TlsError::of("no rotation is in progress; start one with --rotate add")),
         }
     }
 

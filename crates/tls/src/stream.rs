@@ -181,7 +181,7 @@ impl Layer {
         match self {
             Layer::Tls(session) => session.lock().poll_read(tcp, cx, into),
             Layer::Tolerated(is_forbidden) if is_forbidden.load(Ordering::Relaxed) => {
-                Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, "TLS is required now")))
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, "TLS is now required")))
             }
             Layer::Plain | Layer::Tolerated(_) => Pin::new(tcp).poll_read(cx, into),
         }

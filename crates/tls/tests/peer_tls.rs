@@ -30,7 +30,7 @@ async fn neighbouring_steps_of_a_rotation_connect_and_the_old_secret_ends() {
     }
     for (from, to) in (0..4_usize).flat_map(|from| (0..4).map(move |to| (from, to))) {
         let refusal = connect(&steps[from], &steps[to]).await.err().map(|error| error.to_string());
-        let expected = (from.abs_diff(to) > 1).then_some("the two sides do not have the same cluster secret");
+        let expected = (from.abs_diff(to) > 1).then_some("cluster secret mismatch");
         assert_eq!(refusal.as_deref(), expected, "step {from} to step {to}");
     }
     assert!(steps[0].rotated(Rotation::Drop).is_err() && steps[1].rotated(Rotation::Add).is_err());
