@@ -2,7 +2,7 @@
 
 mod args;
 mod create;
-pub(crate) mod events;
+mod events;
 mod health;
 mod members;
 mod overview;
