@@ -1,6 +1,7 @@
 //! The replies to HELP, made from the rows of a container's subcommands.
 
 pub(crate) mod level_1;
+mod level_2;
 
 use super::{Command, data};
 use crate::{Args, Feature, FeatureLevel, Reader, Sink};
@@ -13,7 +14,7 @@ pub fn write(container: &Command, out: &mut dyn Sink) {
     out.simple(&format!("{} has these subcommands:", container.name.to_ascii_uppercase()));
     for row in rows {
         out.simple(format!("{} {}", row.subname().to_ascii_uppercase(), row.usage).trim_end());
-        out.simple(&format!("    {}.", row.summary));
+        out.simple(&format!("    {}.", level_2::description(row.name).unwrap_or(row.summary)));
     }
 }
 
