@@ -40,7 +40,7 @@ impl Found {
 
     /// Subcommands and flags, from the help texts. The flags of `kvorum server` are also the names of its settings.
     fn command_line(&mut self, words: &[&str]) -> Result<()> {
-        let help = succeed(Command::new(binary::kvorum()).args(words).arg("-h"))?;
+        let help = succeed(Command::new(binary::kvorum()).args(words).arg("--help"))?;
         let command = [&["kvorum"], words].concat().join(" ");
         self.add("subcommand", &command);
         let subcommands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
@@ -54,7 +54,7 @@ impl Found {
         for line in help.lines().filter(|line| line.trim_start().starts_with('-')) {
             let flags = line.split([' ', ',']).filter(|word| !word.is_empty());
             flags
-                .take_while(|word| word.starts_with('-'))
+                .take_while(|word| word.starts_with('-') && word.ends_with(char::is_alphabetic))
                 .for_each(|flag| self.add("flag", format!("{command} {flag}")));
         }
         Ok(())

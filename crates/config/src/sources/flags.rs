@@ -15,6 +15,23 @@ use std::sync::LazyLock;
 /// The hidden flag that carries a flag of redis-server, as `name=value`.
 const OF_REDIS: &str = "of-redis";
 
+/// The settings that `-h` lists, each with a one-line description. `--help` lists all settings in full.
+const COMMON: &[(&str, &str)] = &[
+    ("announce-host", "Host that clients use to reach this server"),
+    ("seeds", "Comma-separated servers to form or join a cluster with"),
+    ("bootstrap", "Mode of a new cluster: `cluster`, `standalone` or `off`"),
+    ("standalone", "Run as a single server"),
+    ("bind", "Listen address"),
+    ("base-port", "First client port"),
+    ("leader-port", "Port that always reaches the leader in standalone mode"),
+    ("dir", "Data directory"),
+    ("requirepass-file", "File containing the client password"),
+    ("cluster-secret-file", "File containing the secret that authenticates servers"),
+    ("log-level", "`error`, `warn`, `info`, `debug` or `trace`"),
+    ("maxmemory", "Data limit per shard, such as 1GiB"),
+    ("maxmemory-policy", "Eviction policy, such as `allkeys-lfu`"),
+];
+
 /// clap borrows names for ever.
 static NAMES: LazyLock<Vec<(String, Setting)>> =
     LazyLock::new(|| Setting::all().map(|setting| (setting.name(), setting)).collect());
@@ -108,6 +125,16 @@ fn of_flag(name: &str, value: &[u8]) -> Directive {
     Directive { name: name.to_owned(), value: value.to_vec(), place: Place::Flag }
 }
 
+/// Moves a flag's description to `--help` and the man page, and lists the flag in `-h` only if it is common.
+fn with_short_help(arg: Arg) -> Arg {
+    let description = arg.get_help().cloned().unwrap_or_default();
+    let arg = arg.long_help(description);
+    match COMMON.iter().find(|(name, _)| arg.get_id() == name) {
+        Some((_, summary)) => arg.help(*summary),
+        None => arg.hide_short_help(true),
+    }
+}
+
 impl clap::Args for Source {
     fn augment_args(command: clap::Command) -> clap::Command {
         let arg = |name: &'static str| {
@@ -122,12 +149,13 @@ impl clap::Args for Source {
                 Form::Flag => arg(name).value_name("yes|no").num_args(0..=1).default_missing_value("yes"),
                 _ => arg(name),
             };
-            match setting {
+            let arg = match setting {
                 Setting::Own(row) => arg
                     .help(row.help.trim())
                     .help_heading("Settings (also in the file, and as KVORUM_<NAME> in the environment)"),
                 Setting::Cluster(setting) => cluster::described(arg, setting),
-            }
+            };
+            with_short_help(arg)
         });
         command.args(settings).arg(arg(OF_REDIS).hide(true))
     }
@@ -169,5 +197,24 @@ impl clap::FromArgMatches for Source {
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         self.0.extend(Source::from_arg_matches(matches)?.0);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Args;
+
+    #[test]
+    fn short_help_lists_the_common_flags_and_long_help_lists_all() {
+        let mut command = Source::augment_args(clap::Command::new("server"));
+        let short = command.render_help().to_string();
+        let long = command.render_long_help().to_string();
+        let flag_count = short.lines().filter(|line| line.trim_start().starts_with("--")).count();
+        assert_eq!(flag_count, COMMON.len(), "{short}");
+        assert!(short.lines().count() <= 50, "{short}");
+        for (name, _) in NAMES.iter() {
+            assert!(long.contains(&format!("--{name} ")), "{name} is missing from --help");
+        }
     }
 }
